@@ -2,6 +2,7 @@
 //!
 //! What a release brings at a shared path is only the first content. Many programs save by putting a new file in the place of
 //! the link. Before the next switch, that file moves to `DIR/shared`, unless what is there was saved later: then it is kept.
+//! Of a directory in the place of a link, as `tar` and `rsync` leave it, each file does so by itself.
 
 use std::fs;
 use std::io;
@@ -45,25 +46,14 @@ fn is_reached(root: &Dir, path: &[u8]) -> bool {
     carry::above(path).chain([path]).any(|path| is_linked(root, path))
 }
 
-/// Moves what a directory of a release has, and the shared one lacks, there. The program that runs finds all of it at every
-/// step, by links.
-fn unite(tree: &Dir, store: &Dir, path: &[u8]) -> io::Result<()> {
-    for (name, kind) in tree.dir(path)?.entries()?.collect::<io::Result<Vec<_>>>()? {
-        let path = [path, &*name].join(&b'/');
-        if is_linked(tree, &path) {
-            continue;
-        }
-        if is_linked(store, &path) {
-            // The node was killed before it had exchanged the two.
-            store.remove(&path)?;
-        }
-        if !is_there(store, &path)? {
-            tree.replace_by_link(&path, store, &path, &link_text(&path))?;
-        } else if kind == Kind::Directory && store.dir(&path).is_ok() {
-            unite(tree, store, &path)?;
-        }
-    }
-    Ok(())
+/// Whether the file of a release was saved after the shared one. `runs`: it is the current release.
+fn is_later(own: Option<Look>, shared: Option<Look>, runs: bool) -> bool {
+    // What a release brings has a date of another clock, which may be still to come.
+    let saved = |found: Look| found.modified_ns.min(found.changed_ns);
+    // In the running release, a file counts from the moment when it was put there, even if its content is older.
+    let own = own.map(|own| if runs { own.changed_ns } else { saved(own) });
+    // Of two that are as old, the one of the program that runs is the later.
+    (own, runs) > (shared.map(saved), false)
 }
 
 impl InstallDir {
@@ -87,12 +77,7 @@ impl InstallDir {
                 let path = path.as_str().as_bytes();
                 listing.has_link(path, &link_text(path))
             };
-            // What a release brings has a date of another clock, which may be still to come.
-            let saved = |found: Look| found.modified_ns.min(found.changed_ns);
-            // In the running release, a file counts from the moment when it was put there, even if its content is older.
-            let own = look(&tree).map(|own| if runs { own.changed_ns } else { saved(own) });
-            // Of two that are as old, the one of the program that runs is the later.
-            listing.as_ref().is_some_and(was_linked) && (own, runs) > (look(&store).map(saved), false)
+            listing.as_ref().is_some_and(was_linked) && is_later(look(&tree), look(&store), runs)
         };
         let shared = self.link_shared(&tree, name, &is_newest, false);
         // Where one path is refused, a program may put files in the place of the other links for days.
@@ -161,7 +146,7 @@ impl InstallDir {
                 store.create_dir(path, 0o755)?;
             }
             tree.symlink(&text, path)?;
-        } else if is_shared && !is_newest && !self.merge(tree, store, path, name)? {
+        } else if is_shared && !self.takes_place(tree, store, path, name, is_newest)? {
             let place = [name.as_bytes(), path].join(&b'/');
             match self.keep(&place, |kept, new| tree.replace_by_link(path, kept, new, &text)) {
                 // Going back must need no room. So it stays in its release until that goes, and is kept then.
@@ -192,8 +177,7 @@ impl InstallDir {
                     if error.kind() != io::ErrorKind::PermissionDenied
                         && [tree, store].iter().all(|root| root.look(path).is_ok()) =>
                 {
-                    let place = [SHARED.as_bytes(), path].join(&b'/');
-                    self.keep(&place, |kept, new| store.rename(path, kept, new))?;
+                    self.keep_shared(store, path)?;
                     tree.replace_by_link(path, store, path, &text)?;
                 }
                 moved => moved?,
@@ -207,19 +191,61 @@ impl InstallDir {
         tree.sync_above(path)
     }
 
-    /// A program may have written into a directory before all of it was shared, and the shared one may lack that. True if
-    /// the shared one was empty, and made way.
-    fn merge(&self, tree: &Dir, store: &Dir, path: &[u8], name: &str) -> io::Result<bool> {
+    /// Whether what a release has at `path` takes the place of what is shared. Of two directories, only an empty one makes
+    /// way: the others are united.
+    fn takes_place(&self, tree: &Dir, store: &Dir, path: &[u8], name: &str, is_newest: bool) -> io::Result<bool> {
         if tree.dir(path).is_err() || store.dir(path).is_err() {
-            return Ok(false);
+            return Ok(is_newest);
         }
-        if self.listing(name).is_some_and(|listing| listing.has_link_below(path, link_text)) {
+        let listing = self.listing(name);
+        if listing.as_ref().is_some_and(|listing| listing.has_link(path, &link_text(path))) {
+            // Somebody put it in the place of the link, so that nothing in it is the release's.
+            let runs = self.stands(name);
+            let is_newer = |path: &[u8]| is_later(tree.look(path).ok(), store.look(path).ok(), runs);
+            return self.unite(tree, store, path, &is_newer).map(|()| false);
+        }
+        if listing.is_some_and(|listing| listing.has_link_below(path, link_text)) {
             // Single files of it were shared, so both are the program's.
-            return unite(tree, store, path).map(|()| false);
+            return self.unite(tree, store, path, &|_| false).map(|()| false);
         }
+        // A program may have written into it before it was shared.
         let below = [path, b"/"].concat();
         let is_written = self.written(name, tree)?.iter().any(|at| at == path || at.starts_with(&below));
         Ok(is_written && store.remove_dir(path).is_ok())
+    }
+
+    /// Moves what a directory of a release has to the shared one, if that lacks it or has an older one. The program that runs
+    /// finds all of it at every step, by links.
+    fn unite(&self, tree: &Dir, store: &Dir, path: &[u8], is_newer: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
+        for (name, kind) in tree.dir(path)?.entries()?.collect::<io::Result<Vec<_>>>()? {
+            let path = [path, &*name].join(&b'/');
+            if is_linked(tree, &path) {
+                continue;
+            }
+            if is_linked(store, &path) {
+                // The node was killed before it had exchanged the two.
+                store.remove(&path)?;
+            }
+            if is_there(store, &path)? {
+                if kind == Kind::Directory && store.dir(&path).is_ok() {
+                    self.unite(tree, store, &path, is_newer)?;
+                    continue;
+                }
+                if !is_newer(&path) {
+                    continue;
+                }
+                // The program did not see it, and may have begun anew.
+                self.keep_shared(store, &path)?;
+            }
+            tree.replace_by_link(&path, store, &path, &link_text(&path))?;
+        }
+        Ok(())
+    }
+
+    /// Moves what is shared to `kept/shared`.
+    fn keep_shared(&self, store: &Dir, path: &[u8]) -> io::Result<()> {
+        let place = [SHARED.as_bytes(), path].join(&b'/');
+        self.keep(&place, |kept, new| store.rename(path, kept, new)).map(drop)
     }
 }
 

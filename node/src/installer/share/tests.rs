@@ -286,6 +286,34 @@ fn a_directory_of_which_one_file_was_shared_is_shared_with_all_that_is_in_it() {
 }
 
 #[test]
+fn a_directory_in_the_place_of_a_link_takes_no_shared_file_away() {
+    let bed = Bed::new(&["data/"]);
+    bed.install("1-a", &FILES);
+    for path in ["customers", "logo", "prices", "log/monday"] {
+        bed.write(&format!("current/data/{path}"), "shared");
+    }
+    // As `tar` and `rsync` do.
+    fs::remove_file(bed.root().join("current/data")).expect("a link");
+    for path in ["logo", "prices", "log/friday"] {
+        bed.write(&format!("current/data/{path}"), "restored");
+    }
+    write_later(&bed, "shared/data/prices", "edited");
+    bed.install("2-b", &FILES);
+    for (path, text) in [
+        ("current/data/customers", "shared"),
+        ("current/data/log/monday", "shared"),
+        ("current/data/log/friday", "restored"),
+        ("current/data/logo", "restored"),
+        ("kept/shared/data/logo", "shared"),
+        ("current/data/prices", "edited"),
+        ("kept/1-a/data/prices", "restored"),
+        ("releases/1-a/data/customers", "shared"),
+    ] {
+        assert_eq!(bed.read(path).as_deref(), Some(text), "{path}");
+    }
+}
+
+#[test]
 fn of_a_directory_that_was_shared_one_file_can_stay_so() {
     let bed = Bed::new(&["conf/"]);
     bed.install("1-a", &FILES);
