@@ -106,13 +106,11 @@ impl InstallDir {
 
     fn inspect_tree(&self, name: &str, every_file: bool) -> io::Result<Inspection> {
         let path = self.releases().join(name);
-        if !self.has(name) {
-            return Ok(damaged(true, format!("{} is missing", path.display())));
-        }
         match self.current() {
+            // Somebody switched to another release by hand, or the data directory came from a backup. What runs stays.
+            Some(current) if current != name && self.has(&current) => return Ok(Inspection::default()),
+            _ if !self.has(name) => return Ok(damaged(true, format!("{} is missing", path.display()))),
             Some(current) if current == name => {}
-            // Somebody switched to another release by hand.
-            Some(current) if self.has(&current) => return Ok(Inspection::default()),
             _ => return Ok(damaged(true, format!("{} does not lead to it", self.current_link().display()))),
         }
         let Some(mut listing) = self.listing(name) else {

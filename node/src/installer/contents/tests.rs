@@ -327,3 +327,12 @@ fn a_release_goes_though_another_user_wrote_into_it() {
     assert!(!bed.root().join("kept/1-a/bin").exists() && !bed.root().join("kept/1-a/help/de").exists());
     assert_eq!(fs::read_dir(bed.root().join("staging")).expect("there").count(), 0);
 }
+
+#[test]
+fn a_release_that_only_an_old_database_knows_is_not_brought_back_over_one_that_runs() {
+    let bed = Bed::new(&[]);
+    bed.install("2-b", &FILES);
+    assert_eq!(bed.damage("1-a"), None);
+    fs::remove_file(bed.root().join("current")).expect("there");
+    assert!(bed.damage("1-a").is_some());
+}
