@@ -175,7 +175,7 @@ pub fn judge(policy: &ChannelPolicy, tally: &Tally) -> Option<String> {
         silent => format!("; {silent} of these began to install it and never reported the end"),
     };
     let why = if halt == FAILED_EVERYWHERE {
-        "it works nowhere".to_owned()
+        "that always stops a rollout".to_owned()
     } else {
         format!("the limit is {} %", halt.failures_percent)
     };

@@ -141,7 +141,7 @@ pub fn plan(view: &CatalogView, facts: &Facts<'_>, now: UtcTime) -> Decision {
 }
 
 /// While a machine without the product may not install what its channel points to, it would have nothing, perhaps for days. So
-/// it begins with the last good release, which the others still have.
+/// it begins with the last good release, which the others still have. So does a machine that was off while the others went back.
 fn begin_before(
     newest: &Decision,
     view: &CatalogView,
@@ -150,15 +150,23 @@ fn begin_before(
     now: UtcTime,
 ) -> Option<Decision> {
     // What others ask about over HTTP may have any version.
-    let is_new = facts.installed.is_none() && facts.window.is_some();
+    facts.window?;
     // The build for its platform may come hours after the first one.
     let must_wait = newest.is_closed(&[GateName::Platform, GateName::Pause, GateName::Yank, GateName::Rollout]);
-    let version = policy.previous.as_ref().filter(|_| is_new && must_wait)?;
+    let version = policy.previous.as_ref().filter(|_| must_wait)?;
+    let may_go_back = policy.allow_downgrade_to.as_ref() == Some(version);
+    let who = match facts.installed {
+        None => "a new machine gets",
+        Some(installed) if may_go_back && installed > version && Some(installed) < policy.version.as_ref() => {
+            "this machine goes back to"
+        }
+        Some(_) => return None,
+    };
     let policy =
         ChannelPolicy { version: Some(version.clone()), rollout: Rollout::full(), paused: false, ..policy.clone() };
     let mut decision = judge(view, Some(&policy), facts, now);
     let channel = &newest.gates.first()?.reason;
-    decision.gates.first_mut()?.reason = format!("{channel}; until it may install that, a new machine gets {version}");
+    decision.gates.first_mut()?.reason = format!("{channel}; until it may install that, {who} {version}");
     let is_good = !decision.is_closed(&[GateName::Platform, GateName::Floor, GateName::Yank]);
     is_good.then_some(decision)
 }
@@ -231,7 +239,10 @@ fn target<'a>(
     };
     decision.gate(GateName::Channel, true, format!("channel '{channel}' is at {wanted}"), None);
     let Some(release) = view.release(product, wanted, facts.platform).cloned() else {
-        let reason = format!("{product} {wanted} has no build for {}", facts.platform);
+        let reason = match view.trusted.signers(&RoleName::releases(product)) {
+            Some(_) => format!("{product} {wanted} has no build for {}", facts.platform),
+            None => format!("{product} was removed from the repository"),
+        };
         decision.gate(GateName::Platform, false, reason, None);
         return None;
     };

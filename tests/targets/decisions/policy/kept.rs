@@ -153,6 +153,28 @@ fn the_way_back_leads_everybody_to_the_last_good_release_at_once() {
 }
 
 #[test]
+fn a_machine_that_was_off_goes_back_while_it_waits_for_the_next_release() {
+    let gets = |seed: &Seed, installed, second| {
+        let decision = decide(&seed.0, &Node { installed: Some(installed), ..Node::default() }, at(second));
+        offered(&decision).filter(|_| decision.verdict == Verdict::Install)
+    };
+    let mut seed = Seed::new();
+    seed.offer("1.1.0", None, 10);
+    seed.back(None, 20).expect("granted");
+    seed.offer("1.2.0", Some("ring=lab@now,100@+2h"), 30);
+    assert_eq!(gets(&seed, "1.1.0", 40).as_deref(), Some("1.0.0"));
+    assert_eq!(["1.0.0", "1.2.0", "1.3.0"].map(|installed| gets(&seed, installed, 40)), [None, None, None]);
+    assert_eq!(gets(&seed, "1.1.0", 3 * HOUR_S).as_deref(), Some("1.2.0"));
+
+    // Nobody has told these to go back.
+    let mut seed = Seed::new();
+    seed.offer("1.1.0", None, 10);
+    seed.change(&Change::Yank { version: version("1.1.0"), undo: false }, 20).expect("granted");
+    seed.offer("1.2.0", Some("ring=lab@now,100@+2h"), 30);
+    assert_eq!(gets(&seed, "1.1.0", 40), None);
+}
+
+#[test]
 fn a_machine_that_is_older_than_the_last_good_release_waits_for_its_hours() {
     let mut seed = Seed::new();
     seed.offer("1.1.0", None, 10);
