@@ -282,8 +282,9 @@ impl Charge {
                 tracing::warn!(%error, "the backup in the bucket is not up to date");
             }
             // Many machines may join one after another.
-            sleep(self.beat / 5).await;
-            let _ = timeout(self.beat, self.news.notified()).await;
+            let at_least = self.beat / 5;
+            sleep(at_least).await;
+            let _ = timeout(self.beat.saturating_sub(at_least), self.news.notified()).await;
         }
     }
 
@@ -378,9 +379,9 @@ impl Client {
         let Some(charge) = &self.event_loop.charge else { return Ok(()) };
         let progress = mirror::Progress::default();
         let keeping = charge.tell_progress(Some(&self.reply), &progress, charge.keep());
-        if let Err(error) = keeping.await {
-            tracing::warn!(%error, "another seed that takes over now would not know what was changed");
-        }
-        Ok(())
+        keeping.await.map_err(|error| {
+            failure(format!("it is in force here, and the bucket does not have it: {error}"))
+                .with_hint("if another seed takes over before the bucket has it, repeat the command there")
+        })
     }
 }

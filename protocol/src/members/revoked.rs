@@ -28,6 +28,8 @@ pub enum ShutOut {
         /// The machines that came with them, too.
         with_machines: bool,
     },
+    /// The ticket for one machine that has this number. A seed from a backup would not know that it is used up.
+    Once(u64),
     /// What only later versions know. It has no effect here, and is kept and passed on like the others.
     #[serde(untagged)]
     Later(Value),
@@ -66,6 +68,7 @@ pub struct Closed {
 pub struct Revoked {
     machines: BTreeSet<PeerId>,
     tickets: BTreeMap<Label, Closed>,
+    once: BTreeSet<u64>,
     signed: BTreeSet<Signed>,
 }
 
@@ -80,6 +83,7 @@ impl Revoked {
                 closed.next = closed.next.max(next);
                 closed.ended = closed.ended.max(if with_machines { next } else { 0 });
             }
+            ShutOut::Once(once) => _ = self.once.insert(once),
             ShutOut::Later(_) => {}
         }
         self.signed.insert(signed)
@@ -97,6 +101,7 @@ impl Revoked {
     /// Whether a ticket lets nobody in any more.
     pub fn closes(&self, terms: &Terms) -> bool {
         terms.number < self.closed(terms.ticket.as_str()).next
+            || terms.once.is_some_and(|once| self.once.contains(&once))
     }
 
     /// Whether a grant, or a token, with these terms is not valid any more because of its ticket.
@@ -164,6 +169,14 @@ mod tests {
         assert!(!revoked.ends(&terms(0)));
         assert!(add(&mut revoked, ticket(0, true), 2));
         assert!(revoked.ends(&terms(0)) && !revoked.ends(&terms(1)));
+    }
+
+    #[test]
+    fn a_ticket_for_one_machine_is_closed_without_the_others_of_its_name() {
+        let mut revoked = Revoked::default();
+        let terms = |once| Terms { once, ..Terms::new("acme".parse().expect("a name"), 0) };
+        assert!(add(&mut revoked, serde_json::from_str(r#"{"once":18446744073709551615}"#).expect("an entry"), 0));
+        assert_eq!([Some(u64::MAX), Some(1), None].map(|once| revoked.closes(&terms(once))), [true, false, false]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use updraft_tests::object_store::{ObjectStore, give_credentials};
 
 use super::*;
 use crate::config::{NodeConfig, Role};
+use crate::control::members::RevokeRequest;
 use crate::control::messages::{ErrorBody, PublishRequest, Request};
 use crate::engine::io::NodeRecord;
 use crate::runtime::{RunningNode, StartError, start, start_offline};
@@ -152,6 +153,20 @@ async fn what_was_published_counts_even_if_the_seed_dies_before_anybody_sees_it(
     assert_eq!(releases(&two).await, ["1.0.0", "1.1.0"]);
     until_found("the release in the bucket", async || (scene.shown() > before).then_some(())).await;
     scene.stop("two", two).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_closes_a_ticket_at_a_seed_that_was_replaced_is_told() {
+    let scene = Scene::new().await;
+    let one = scene.start("one").await;
+    let request: RevokeRequest = serde_json::from_str(r#"{"ticket":"default"}"#).expect("a request");
+    let _: Value = one.ask(Request::Revoke(request.clone())).await.expect("the bucket has it");
+    scene.bring_key().await;
+    take_over(&scene.config("two")).await.expect("the operator says so");
+    let refused = one.ask::<Value>(Request::Revoke(request)).await.expect_err("only this seed knows it");
+    assert!(refused.message.contains("is in charge"), "{refused:?}");
+    one.is_displaced().await;
+    scene.stop("one", one).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

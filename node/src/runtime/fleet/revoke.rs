@@ -71,14 +71,16 @@ impl Plan {
                     plan.warnings.push(format!("nobody knows here with which ticket {name} has joined, so that it is still open; close it at the seed: `updraft revoke --ticket NAME --keep-machines`"));
                 }
             }
-            // A ticket for one machine is used up. Others of its name may still be waiting for theirs.
-            if let Some(terms) = terms.filter(|terms| !request.keep_ticket && terms.once.is_none()) {
+            if let Some(terms) = terms.filter(|_| !request.keep_ticket) {
                 let (name, number) = (terms.ticket.clone(), terms.number);
-                let closed = ShutOut::Ticket { name, number, with_machines: false };
+                // Others of the name of a ticket for one machine may still be waiting for theirs.
+                let closed = terms.once.map_or(ShutOut::Ticket { name, number, with_machines: false }, ShutOut::Once);
                 if !revoked.closes(terms) && !plan.entries.contains(&closed) {
                     plan.entries.push(closed);
                 }
-                plan.tickets.insert(terms.ticket.clone(), Some(terms.clone()));
+                if terms.once.is_none() {
+                    plan.tickets.insert(terms.ticket.clone(), Some(terms.clone()));
+                }
             }
             plan.machines.insert(peer);
         }
@@ -268,7 +270,7 @@ mod tests {
         let known = BTreeMap::from([(peer(1), machine)]);
         let request = RevokeRequest { machines: vec!["till-7".to_owned()], ..RevokeRequest::default() };
         let plan = Plan::new(&request, &known, &Revoked::default()).expect("known");
-        assert_eq!((plan.entries, plan.tickets.len()), (vec![ShutOut::Machine(peer(1))], 0));
+        assert_eq!((plan.entries, plan.tickets.len()), (vec![ShutOut::Machine(peer(1)), ShutOut::Once(7)], 0));
     }
 
     #[test]

@@ -209,6 +209,7 @@ impl Engine {
             ShutOut::Machine(peer) => (Some(peer), format!("{} was shut out", self.machine_name(peer))),
             ShutOut::Ticket { name, with_machines: false, .. } => (None, format!("the ticket {name} was closed")),
             ShutOut::Ticket { name, .. } => (None, format!("the ticket {name} and its machines were shut out")),
+            ShutOut::Once(_) => (None, "a ticket for one machine was closed".to_owned()),
             ShutOut::Later(_) => (None, "something was shut out that only a later version of Updraft knows".to_owned()),
         };
         self.tell(EventKind::MemberRevoked, peer, text);
