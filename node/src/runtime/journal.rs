@@ -16,10 +16,10 @@ pub(super) type Written = Result<(), String>;
 
 /// Sets or lifts a hold in the state database.
 pub(super) fn write_hold(opened: &Opened, hold: &Hold) -> Result<(), StateError> {
-    let (state, directory, version) = (&opened.state, Path::new(&hold.directory), hold.version.as_ref());
+    let (state, version) = (&opened.state, hold.version.as_ref());
     match &hold.reason {
-        Some(reason) => state.put_hold(directory, &hold.product, version, reason),
-        None => state.lift_hold(directory, &hold.product, version),
+        Some(reason) => state.put_hold(&hold.product, version, reason),
+        None => state.lift_hold(&hold.product, version),
     }
 }
 
@@ -33,7 +33,7 @@ pub(super) fn recover(
 ) -> Result<Recovered, StateError> {
     let Releases { installed, previous, kept, quarantine } = state.releases(directory)?;
     let mut holds = Holds::default();
-    for (version, reason) in state.holds(directory, product)? {
+    for (version, reason) in state.holds(product)? {
         holds.add(version.as_ref(), &reason);
     }
     let on_disk = InstallDir::new(directory);

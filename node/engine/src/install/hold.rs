@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use semver::Version;
+use updraft_protocol::release::same_precedence;
 
-/// Versions that may be held at a time in one directory. Bounds memory and the table.
+/// Versions that may be held at a time for one product. Bounds memory and the table.
 pub const MAX_HELD_VERSIONS: usize = 64;
 
 /// The holds on one subscription.
@@ -25,7 +26,8 @@ impl Holds {
         if let Some(reason) = &self.everything {
             return Some(format!("every update is held: {reason}"));
         }
-        self.versions.get(version).map(|reason| format!("{version} is held: {reason}"))
+        let (_, reason) = self.versions.iter().find(|(held, _)| same_precedence(held, version))?;
+        Some(format!("{version} is held: {reason}"))
     }
 
     /// Holds `version`, or everything. False where nothing changed.
@@ -50,5 +52,19 @@ impl Holds {
     /// Nothing is held.
     pub fn is_empty(&self) -> bool {
         self.everything.is_none() && self.versions.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hold_does_not_depend_on_the_number_of_a_build() {
+        let version = |text: &str| text.parse::<Version>().expect("a version");
+        let mut holds = Holds::default();
+        holds.add(Some(&version("1.1.0")), "slow");
+        assert_eq!(holds.of(&version("1.1.0+5")).as_deref(), Some("1.1.0+5 is held: slow"));
+        assert_eq!(holds.of(&version("1.1.0-rc.1")), None);
     }
 }

@@ -223,7 +223,7 @@ async fn what_follows_a_hold_waits_until_it_is_written() {
     assert!(failure.reason.contains("facts"), "{failure:?}");
     bed.rename("elsewhere", "facts");
     bed.until_idle(&directory).await;
-    let rows = bed.opened.state.holds(std::path::Path::new(&directory), &hold.product).expect("readable");
+    let rows = bed.opened.state.holds(&hold.product).expect("readable");
     assert_eq!(rows, [(None, "an operator went back".to_owned())]);
 }
 

@@ -20,7 +20,7 @@ use crate::engine::io::{AttemptOutcome, Event, EventKind, Installed, JournalEntr
 const JOURNAL: &str = "journal ";
 const RELEASES: &str = "releases ";
 const ASSIGNED: &str = "assigned ";
-/// The product comes before the directory.
+/// Of a product, so that they stay when its directory moves.
 const HOLDS: &str = "holds ";
 
 /// Releases of a directory that are remembered. Bounds the row.
@@ -35,8 +35,8 @@ fn key(start: &str, directory: &Path) -> Result<String, StateError> {
     text.map(|text| format!("{start}{text}")).ok_or_else(|| StateError::Path { path: directory.to_owned() })
 }
 
-fn holds_key(directory: &Path, product: &Product) -> Result<String, StateError> {
-    key(&format!("{HOLDS}{product} "), directory)
+fn holds_key(product: &Product) -> String {
+    format!("{HOLDS}{product}")
 }
 
 /// The releases of an install directory.
@@ -139,35 +139,29 @@ impl StateDb {
         self.facts(ASSIGNED)
     }
 
-    /// Holds `version` of `product` in a directory, or every version; the latest reason counts.
+    /// Holds `version` of `product`, or every version; the latest reason counts.
     pub(crate) fn put_hold(
         &self,
-        directory: &Path,
         product: &Product,
         version: Option<&Version>,
         reason: &str,
     ) -> Result<(), StateError> {
-        self.change_fact(&holds_key(directory, product)?, |holds: &mut Holds| {
+        self.change_fact(&holds_key(product), |holds: &mut Holds| {
             holds.retain(|(held, _)| held.as_ref() != version);
             holds.push((version.cloned(), reason.to_owned()));
             holds.sort();
         })
     }
 
-    /// Lifts the hold on `version`, or every hold on `product` in a directory.
-    pub(crate) fn lift_hold(
-        &self,
-        directory: &Path,
-        product: &Product,
-        version: Option<&Version>,
-    ) -> Result<(), StateError> {
-        self.change_fact(&holds_key(directory, product)?, |holds: &mut Holds| {
+    /// Lifts the hold on `version`, or every hold on `product`.
+    pub(crate) fn lift_hold(&self, product: &Product, version: Option<&Version>) -> Result<(), StateError> {
+        self.change_fact(&holds_key(product), |holds: &mut Holds| {
             holds.retain(|(held, _)| version.is_some() && held.as_ref() != version);
         })
     }
 
-    /// The holds on `product` in a directory: a version, or none for every version, and why.
-    pub fn holds(&self, directory: &Path, product: &Product) -> Result<Vec<(Option<Version>, String)>, StateError> {
-        Ok(self.fact(&holds_key(directory, product)?)?.unwrap_or_default())
+    /// The holds on `product`: a version, or none for every version, and why.
+    pub fn holds(&self, product: &Product) -> Result<Vec<(Option<Version>, String)>, StateError> {
+        Ok(self.fact(&holds_key(product))?.unwrap_or_default())
     }
 }

@@ -439,17 +439,17 @@ fn bans_are_kept_replaced_forgotten_and_bounded() {
 #[test]
 fn holds_are_kept_by_version_and_lifted_one_by_one_or_together() {
     let (_directory, database) = database();
-    let (directory, editor) = (Path::new("/srv/editor"), product("editor"));
+    let editor = product("editor");
     let bad = release(2).version;
-    database.put_hold(directory, &editor, Some(&bad), "slow").expect("put");
-    database.put_hold(directory, &editor, None, "fair week").expect("put");
+    database.put_hold(&editor, Some(&bad), "slow").expect("put");
+    database.put_hold(&editor, None, "fair week").expect("put");
     let both = [(None, "fair week".to_owned()), (Some(bad.clone()), "slow".to_owned())];
-    assert_eq!(database.holds(directory, &editor).expect("read"), both);
-    assert_eq!(database.holds(directory, &product("kiosk")).expect("read"), []);
-    database.lift_hold(directory, &editor, Some(&bad)).expect("lifted");
-    assert_eq!(database.holds(directory, &editor).expect("read"), both[..1]);
-    database.lift_hold(directory, &editor, None).expect("lifted");
-    assert_eq!(database.holds(directory, &editor).expect("read"), []);
+    assert_eq!(database.holds(&editor).expect("read"), both);
+    assert_eq!(database.holds(&product("kiosk")).expect("read"), []);
+    database.lift_hold(&editor, Some(&bad)).expect("lifted");
+    assert_eq!(database.holds(&editor).expect("read"), both[..1]);
+    database.lift_hold(&editor, None).expect("lifted");
+    assert_eq!(database.holds(&editor).expect("read"), []);
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl Site {
             line: state.last_line(&directory)?,
             installed: releases.installed,
             quarantined: releases.quarantine.into_keys().collect(),
-            held: state.holds(&directory, &product)?.into_iter().filter_map(|(version, _)| version).collect(),
+            held: state.holds(&product)?.into_iter().filter_map(|(version, _)| version).collect(),
         })
     }
 
