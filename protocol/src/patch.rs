@@ -7,7 +7,7 @@
 use crate::digest::Digest;
 use crate::limits::{MAX_ARTIFACT_BYTES, MAX_MANIFEST_BYTES};
 use crate::names::Product;
-use crate::release::ManifestRef;
+use crate::release::{Format, ManifestRef, Release};
 use crate::tuf::{Custom, TargetInfo};
 
 /// The version of `custom.updraft`. It also stands for the bytes that packing a tree gives: if another packer, or another
@@ -51,6 +51,11 @@ impl Patch {
     /// The target path.
     pub fn path(&self) -> String {
         format!("{PREFIX}{}/{}/{}", self.product, self.from, self.to)
+    }
+
+    /// Whether the installed files of `from` can take the place of its artifact: both releases are directories.
+    pub fn applies_to_tree_of(&self, from: &Release) -> bool {
+        self.level.is_some() && from.format == Format::TarZst
     }
 
     /// The product and the two artifacts that the path of a patch names. `None` if it is another target's.

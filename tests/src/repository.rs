@@ -65,6 +65,8 @@ pub struct TestRepository {
     pub signed: Signed,
     /// Every file that was ever signed, but for timestamps and snapshots.
     pub files: BTreeMap<MetaFile, Vec<u8>>,
+    /// What the next releases of [`Self::publish`] claim to be.
+    pub format: Format,
     roles: BTreeMap<RoleName, Targets>,
     pub(crate) keys: TestKeys,
     /// Of the timestamp and the snapshot.
@@ -144,6 +146,7 @@ impl TestRepository {
             signed: Signed { head: Vec::new(), files: Vec::new(), trusted },
             files: BTreeMap::from([(MetaFile::Root { version: 1 }, root.clone())]),
             root,
+            format: Format::File,
             roles: BTreeMap::new(),
             keys,
             version: 0,
@@ -204,6 +207,7 @@ impl TestRepository {
     /// On a version that is no version.
     pub fn publish(&mut self, version: &str, bytes: &[u8], now: UtcTime) -> Arc<Manifest> {
         let (release, manifest) = release("app", version, bytes);
+        let release = Release { format: self.format, ..release };
         self.add(&release, now);
         self.set_channel(&ChannelPolicy { version: Some(release.id.version), ..ChannelPolicy::default() }, now);
         self.sign(now);

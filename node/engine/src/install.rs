@@ -292,8 +292,11 @@ impl Subscription {
         };
         self.goal = Some(Goal { release: Some(release.clone()), ..Goal::new(transaction, self.installed.clone(), to) });
         self.enter(InstallState::Fetching);
-        let how = patch.map(|patch| format!(" as a {patch}")).unwrap_or_default();
-        self.tell(EventKind::FetchStarted, release.id.version.clone(), format!("fetching {}{how}", release.id));
+        // At a later try it is here already.
+        if self.retries.iter().all(|retry| retry.artifact != release.artifact) {
+            let how = patch.map(|patch| format!(" as a {patch}")).unwrap_or_default();
+            self.tell(EventKind::FetchStarted, release.id.version.clone(), format!("fetching {}{how}", release.id));
+        }
     }
 
     /// Gives up a goal that is not needed any more. From `Armed` on it is carried through instead.

@@ -446,6 +446,10 @@ mod tests {
         ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
         let without = apply(&ceremony, &view(&renewed), &keys, later).expect("applied");
         assert_eq!(versions(&without)[2], 0);
+        // The seed cannot sign for a publisher whose key is elsewhere.
+        let mut delegated = Draft::of(&view(&without), later);
+        delegated.delegate(&product, &keys.generate("other", None).expect("made").public());
+        assert!(matches!(delegated.sign(&keys), Err(DraftError::Removed(_))));
         let mut again = Draft::of(&view(&without), later);
         again.add_product(&product, &keys.generate("again", None).expect("made").public());
         assert_eq!(versions(&again.sign(&keys).expect("signed"))[2], 3, "versions never go back");

@@ -53,6 +53,10 @@ pub enum DraftError {
     Expired(TufError),
     #[error("the repository lacks its {0} metadata; it must be whole before anything is added")]
     Incomplete(RoleName),
+    #[error(
+        "this product was removed, and the repository still lists its role {0}; run `updraft key rotate snapshot`, then add it again"
+    )]
+    Removed(RoleName),
     /// A thief of the role's key pushed its version to the end.
     #[error(
         "the {0} metadata has reached the last version that there is: somebody else signed it; replace its key by a new root (updraft key rotate {0}), after which versions start anew"
@@ -370,11 +374,12 @@ impl Draft {
         carry_roles(&mut trusted, &before);
         while let Some(request) = trusted.missing_roles().into_iter().next() {
             let wanted = MetaFile::Role { name: request.role.as_str().to_owned(), version: request.version };
-            let bytes = files
-                .iter()
-                .find(|(file, _)| *file == wanted)
-                .map(|(_, bytes)| bytes)
-                .ok_or_else(|| DraftError::Incomplete(request.role.clone()))?;
+            let bytes = files.iter().find(|(file, _)| *file == wanted).map(|(_, bytes)| bytes).ok_or_else(|| {
+                match before.signers(&request.role) {
+                    Some(_) => DraftError::Incomplete(request.role.clone()),
+                    None => DraftError::Removed(request.role.clone()),
+                }
+            })?;
             let _new = trusted.update_targets(&request.role, bytes, enforce).map_err(does_not_verify)?;
             carry_roles(&mut trusted, &before);
         }

@@ -343,8 +343,9 @@ impl Runtime {
     /// A wish of an operator, with a number of its own.
     fn change_of(&mut self, product: &Product, is_rollback: bool) -> Change {
         self.wishes += 1;
-        let installed = self.install_of(product).and_then(|found| found.installed.as_ref());
-        let from = installed.map(|installed| installed.version.to_string());
+        let found = self.install_of(product);
+        let left = found.and_then(|found| found.on_trial().filter(|_| is_rollback).or(found.installed.as_ref()));
+        let from = left.map(|left| left.version.to_string());
         Change { product: product.clone(), from, number: self.wishes, is_rollback }
     }
 

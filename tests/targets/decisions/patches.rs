@@ -17,6 +17,7 @@ use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::names::{Channel, Platform, ReleaseId};
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::peer::PeerId;
+use updraft_protocol::release::Format;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{Control, Hello};
 use updraft_tests::disk::{config, subscription};
@@ -55,6 +56,7 @@ impl Node {
 
     fn with_trial(holds: bool, patch_bytes: usize, level: Option<u8>, trial: Trial) -> Self {
         let mut repository = TestRepository::new(start());
+        repository.format = level.map_or(Format::File, |_| Format::TarZst);
         let old = repository.publish("1.0.0", &vec![0; 100_000], start());
         let new = repository.publish("1.1.0", &vec![1; 100_000], start());
         let patch = repository.add_patch((&old, &new), &vec![2; patch_bytes], level, start());
@@ -376,6 +378,23 @@ fn a_tree_that_cannot_be_patched_is_unpacked() {
 }
 
 #[test]
+fn a_patch_from_a_single_file_to_a_directory_needs_the_old_artifact() {
+    let mut repository = TestRepository::new(start());
+    let old = repository.publish("1.0.0", &vec![0; 100_000], start());
+    repository.format = Format::TarZst;
+    let new = repository.publish("1.1.0", &vec![1; 100_000], start());
+    let patch = repository.add_patch((&old, &new), &[2; 1_000], Some(9), start());
+    let node = |holds| Node::start(&repository, holds, &old, new.clone(), patch.clone(), Trial::default());
+
+    let mut with = node(true);
+    with.fetch_patch();
+    assert_eq!((with.steps().len(), with.applied().len()), (0, 1), "the store makes the artifact first");
+    let mut without = node(false);
+    assert_eq!(without.request_for(&patch), None);
+    without.fetches_the_whole();
+}
+
+#[test]
 fn what_kept_a_patch_from_a_tree_is_named_if_the_artifact_cannot_be_made_either() {
     let mut node = Node::with_level(true, 1_000, Some(9));
     node.fetch_patch();
@@ -399,6 +418,7 @@ fn a_disk_that_stays_full_costs_no_patch_and_raises_one_alarm() {
         node.wait(1);
     }
     assert!(tries > 5, "{tries}");
+    assert_eq!(node.told(EventKind::FetchStarted).len(), 1, "it is fetched once");
     assert_eq!((node.applied().len(), node.request_for(&node.new)), (0, None), "a whole release needs more room");
     let alarms = node.told(EventKind::Alarm);
     assert_eq!(alarms, ["this machine has been unable to update for 10m: app: the disk is full"]);
@@ -408,6 +428,7 @@ fn a_disk_that_stays_full_costs_no_patch_and_raises_one_alarm() {
 /// and the patch to it.
 fn two_behind() -> (Node, Arc<Manifest>, Arc<Manifest>) {
     let mut repository = TestRepository::new(start());
+    repository.format = Format::TarZst;
     let mut publish = |version, fill| repository.publish(version, &vec![fill; 100_000], start());
     let (old, between, new) = (publish("1.0.0", 0), publish("1.1.0", 1), publish("1.2.0", 2));
     let first = repository.add_patch((&old, &between), &[3; 1_000], Some(9), start());

@@ -262,6 +262,7 @@ fn the_way_back_waits_for_no_probation() {
         assert!(!network.has_installed(newcomer, "1.1.0"));
         network.has_installed(newcomer, "1.0.0")
     }));
+    assert!(!fleet.network.told(newcomer, EventKind::InstallFailed), "nothing has failed there either");
     // Its turn is over.
     fleet.publish("1.2.0");
     fleet.run_until_installed("1.2.0", 1);

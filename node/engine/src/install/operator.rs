@@ -60,6 +60,18 @@ impl Subscription {
         self.decision = Some(decision);
     }
 
+    /// The new release from which an operator can go back before it has proved itself.
+    pub fn on_trial(&self) -> Option<&Installed> {
+        // What is just being started is not pulled away under its starter: that ends soon, by its deadline. What is
+        // repaired is no other release.
+        let is_on_trial = |goal: &&Goal| {
+            matches!(self.state, InstallState::Switched | InstallState::Probation)
+                && !matches!(goal.phase, Phase::Starting { .. })
+                && self.installed.as_ref() != Some(&goal.to)
+        };
+        self.goal.as_ref().filter(is_on_trial).map(|goal| &goal.to)
+    }
+
     /// Goes back to the release before what runs, or to any of `kept`. What is left is held, unless `hold` says no.
     pub(crate) fn roll_back_to(
         &mut self,
@@ -70,14 +82,7 @@ impl Subscription {
         wish: u64,
     ) -> Result<(), Refusal> {
         let product = self.spec.product.clone();
-        // What is just being started is not pulled away under its starter: that ends soon, by its deadline. What is
-        // repaired is no other release.
-        let is_on_trial = |goal: &&Goal| {
-            matches!(self.state, InstallState::Switched | InstallState::Probation)
-                && !matches!(goal.phase, Phase::Starting { .. })
-                && self.installed.as_ref() != Some(&goal.to)
-        };
-        let on_trial = self.goal.as_ref().filter(is_on_trial).map(|goal| &goal.to);
+        let on_trial = self.on_trial();
         if self.is_busy() && on_trial.is_none() {
             let state = self.state;
             return Err(format!("{product} is being installed right now ({state}); try again in a moment").into());

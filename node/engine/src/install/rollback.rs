@@ -36,7 +36,7 @@ impl Subscription {
                 self.goal = Some(goal);
                 self.drop_goal();
             }
-            None => self.stay(goal, reason),
+            None => self.stay(goal, direction, reason),
         }
     }
 
@@ -89,12 +89,18 @@ impl Subscription {
     }
 
     /// Nothing to go back to.
-    fn stay(&mut self, goal: Goal, reason: &str) {
-        let text = format!(
-            "{} failed: {reason}; there is no release to go back to; `updraft install {}` tries it again",
-            goal.to.version, self.spec.product
-        );
-        let outcome = self.failure(&goal.to, reason, text);
+    fn stay(&mut self, goal: Goal, direction: Direction, reason: &str) {
+        let version = goal.to.version.clone();
+        let outcome = if direction == Direction::Back {
+            let text = format!(
+                "{version} failed: {reason}; there is no release to go back to; `updraft install {}` tries it again",
+                self.spec.product
+            );
+            self.failure(&goal.to, reason, text)
+        } else {
+            let text = format!("{version} stays in place until another release is offered, though {reason}");
+            AttemptOutcome { kind: EventKind::Alarm, version, text, installed: None, quarantine: None }
+        };
         self.state = self.rest();
         self.end(goal, outcome);
     }

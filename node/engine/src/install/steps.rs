@@ -63,7 +63,7 @@ impl Subscription {
     /// one. This takes less time than making its artifact, and unpacking that.
     pub(crate) fn patch_complete(&mut self, step: &PatchStep) {
         let is_installed = self.installed.as_ref().is_some_and(|installed| installed.artifact == step.from.artifact);
-        let is_tree = step.patch.level.is_some();
+        let is_tree = step.patch.applies_to_tree_of(&step.from);
         if self.state != InstallState::Fetching || self.spec.directory.is_none() || !is_installed || !is_tree {
             return;
         }

@@ -130,11 +130,11 @@ impl Patches {
         let whole = missing(&release.artifact, release.length);
         let has_failed =
             |artifact: &Digest| self.chosen.get(artifact).is_some_and(|(_, state)| *state == State::Failed);
-        // A tree takes the place of the artifact if the patch makes a tree. If that is there already, nothing else is needed.
+        // The old tree can take the place of its artifact. If the new tree is there already, nothing else is needed.
         let has_tree = |patch: &Patch| {
             let is_made = |tree: &Digest| *tree == patch.to && fetch.is_complete(&patch.sha256);
             patch.to == release.artifact
-                && patch.level.is_some()
+                && view.release_of(&patch.from).is_some_and(|from| patch.applies_to_tree_of(from))
                 && installed.is_some_and(|tree| *tree == patch.from || is_made(tree))
         };
         let mut routes: BTreeMap<Digest, Route<'_>> = BTreeMap::new();
