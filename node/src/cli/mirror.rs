@@ -120,6 +120,11 @@ fn failed(error: io::Error) -> CommandError {
 async fn open(args: &MirrorArgs, node: &Node, output: &mut Output) -> Result<Box<dyn Target>, CommandError> {
     let to = &args.to;
     let Some(address) = to.to_str().filter(|text| text.starts_with("s3://")) else {
+        // It has files of the same names, which a copy would remove.
+        if to.join("node.key").exists() {
+            let text = format!("{} is the data directory of a node", to.display());
+            return Err(CommandError::usage(text).with_hint("name the directory to which the copy is written"));
+        }
         let directory = Directory::open(to).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => failed(error).with_hint("mount the disk, or make the directory"),
             _ => failed(error),

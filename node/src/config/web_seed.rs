@@ -4,10 +4,8 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
+use updraft_protocol::limits::MAX_ADDRESS_BYTES;
 use url::Url;
-
-/// Bytes of a URL. Bounds what one costs wherever it is shown.
-const MAX_URL_BYTES: usize = 1_024;
 
 /// Where an HTTP server keeps a repository, or a directory that has a copy, such as a stick.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,11 +21,14 @@ impl FromStr for WebSeedUrl {
                 "'{text}' is not a URL such as https://cdn.example.com/updraft/ or a directory such as /media/stick: {reason}"
             )
         };
-        if text.len() > MAX_URL_BYTES {
-            return Err(bad("it is too long"));
-        }
+        // As it is written in a ticket.
+        let fitting = |url: Url| {
+            Some(Self(url))
+                .filter(|url| url.to_string().len() <= MAX_ADDRESS_BYTES)
+                .ok_or_else(|| bad(&format!("it is too long: a ticket has room for {MAX_ADDRESS_BYTES} bytes")))
+        };
         if Path::new(text).is_absolute() {
-            return Url::from_directory_path(text).map(Self).map_err(|()| bad("it cannot be a path"));
+            return fitting(Url::from_directory_path(text).map_err(|()| bad("it cannot be a path"))?);
         }
         let mut url = Url::parse(text).map_err(|error| bad(&error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
@@ -43,7 +44,7 @@ impl FromStr for WebSeedUrl {
         if !url.path().ends_with('/') {
             url.set_path(&format!("{}/", url.path()));
         }
-        Ok(Self(url))
+        fitting(url)
     }
 }
 
@@ -92,7 +93,9 @@ mod tests {
             ("https://me:secret@cdn.example.com/", "password"),
             ("https://cdn.example.com/?a=b", "'?'"),
             ("https://cdn.example.com/#a", "'#'"),
-            (&format!("https://{}/", "a".repeat(MAX_URL_BYTES)), "too long"),
+            (&format!("https://example.org/{}", "a".repeat(MAX_ADDRESS_BYTES)), "too long"),
+            // Each takes six bytes in a URL.
+            (&format!("https://example.org/{}", "ä".repeat(50)), "too long"),
         ] {
             let error = WebSeedUrl::from_str(text).expect_err(text);
             assert!(error.contains(reason), "{error}");

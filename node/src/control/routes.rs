@@ -73,6 +73,9 @@ pub fn decode(method: &str, target: &str, body: &[u8]) -> Result<Request, Refusa
     let decoded = if method == "GET" {
         let fields = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
         decode_fields(name, fields).map_err(|error| error.to_string())
+    } else if !query.is_empty() {
+        // If it were ignored, `?dry_run=true` would delete.
+        Err("the fields of a POST request belong in its body, as JSON, and not after a '?'".to_owned())
     } else {
         let mut fields = serde_json::Deserializer::from_slice(if body.is_empty() { b"{}" } else { body });
         let request = decode_fields(name, &mut fields);
@@ -143,6 +146,7 @@ mod tests {
             ("GET", "/v1/releases?product=../etc", "", 400, "../etc"),
             ("GET", "/v1/history?limit=-1", "", 400, "invalid digit"),
             ("POST", "/v1/gc", r#"{"dry_run":true,"force":true}"#, 400, "unknown field `force`"),
+            ("POST", "/v1/gc?dry_run=true", "", 400, "belong in its body"),
             ("POST", "/v1/gc", "{} {}", 400, "trailing"),
             ("POST", "/v1/rollback", r#"{"product":"editor","to":"1.0"}"#, 400, "1.0"),
             ("POST", "/v1/verify", "", 400, "missing field `product`"),

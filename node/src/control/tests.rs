@@ -101,7 +101,8 @@ fn every_route_and_field_is_documented() {
         let heading = format!("{method} /v1/{name}");
         let section = section(&heading);
         assert!(section.contains("Answer:"), "{heading} does not show its answer");
-        let unknown = decode(method, &format!("/v1/{name}?-="), br#"{"-":0}"#).expect_err("unknown").error.message;
+        let query = if method == "GET" { "?-=" } else { "" };
+        let unknown = decode(method, &format!("/v1/{name}{query}"), br#"{"-":0}"#).expect_err("unknown").error.message;
         assert_eq!(first_column(&section).collect::<BTreeSet<_>>(), expected_names(&unknown), "{heading}");
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
-use updraft_protocol::limits::{MAX_ADDRESS_BYTES, MAX_ROOT_BYTES, MAX_TARGETS_BYTES, MAX_TICKET_WEB_SEEDS};
+use updraft_protocol::limits::{MAX_ROOT_BYTES, MAX_TARGETS_BYTES, MAX_TICKET_WEB_SEEDS};
 use updraft_protocol::members::Pass;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Product;
@@ -267,7 +267,6 @@ impl Opened {
         web_seeds: &[WebSeedUrl],
         pass: Option<Pass>,
     ) -> Ticket {
-        let web_seeds = web_seeds.iter().map(ToString::to_string).filter(|url| url.len() <= MAX_ADDRESS_BYTES);
         let role = view.trusted.members_keys();
         // The joiner gets a grant by the key that is here.
         let here = self.members_keys.of(&role).ok().and_then(|here| here.first().map(SigningKey::public));
@@ -278,7 +277,7 @@ impl Opened {
             root_sha256: view.trusted.root().signed_digest(),
             min_timestamp_version: view.timestamp_version(),
             addresses,
-            web_seeds: web_seeds.take(MAX_TICKET_WEB_SEEDS).collect(),
+            web_seeds: web_seeds.iter().take(MAX_TICKET_WEB_SEEDS).map(ToString::to_string).collect(),
             // Zeros are no key of anybody.
             members_key: members_key.unwrap_or_default(),
             pass,

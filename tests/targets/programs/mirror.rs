@@ -58,6 +58,9 @@ fn a_first_copy_for_machines_without_a_network_gets_a_ticket() {
     seed.run(["mirror", plain(&stick), "--plain"]).succeeded();
     assert_eq!(fs::read_to_string(stick.join("ticket")).expect("made"), format!("{}\n", seed.ticket(&[])));
     seed.run(["mirror", plain(&stick)]).failed(2, "--plain");
+    let node = scratch.path().join("node");
+    write(&node.join("node.key"), "a key");
+    seed.run(["mirror", plain(&node), "--plain"]).failed(2, "data directory");
     let missing = scratch.path().join("missing");
     seed.run(["mirror", plain(&missing)]).failed(1, "no such file");
     assert!(!missing.exists(), "a stick that is not mounted is no place on this disk");
