@@ -203,7 +203,8 @@ impl Runtime {
         metrics.counters("release_sent_bytes", "Block bytes sent of a current release", sent);
     }
 
-    /// Size and traffic of each release that a channel points to, its artifacts for all platforms together.
+    /// Size and traffic of each release that a channel points to, its artifacts for all platforms together. The traffic
+    /// includes the patches to them.
     fn current_releases(&self) -> BTreeMap<(String, String), (u64, ByteCounts)> {
         let mut found: BTreeMap<_, (u64, ByteCounts)> = BTreeMap::new();
         let Some(view) = self.engine.catalog() else { return found };
@@ -213,13 +214,16 @@ impl Runtime {
             let is_current = view.channels.iter().any(|((product, _), policy)| {
                 *product == release.id.product && policy.version.as_ref() == Some(&release.id.version)
             });
-            let Some(transfer) = self.engine.fetch().view(&release.artifact).filter(|_| is_current) else { continue };
+            let patches = view.patches.iter().filter(|patch| patch.to == release.artifact).map(|patch| &patch.sha256);
+            let files = patches.chain([&release.artifact]).filter(|_| is_current);
+            let traffic = files.filter_map(|file| Some(self.engine.fetch().view(file)?.counts));
+            let Some(traffic) = traffic.reduce(ByteCounts::plus) else { continue };
             let key = (release.id.product.to_string(), release.id.version.to_string());
             let has_room = found.len() < MAX_RELEASES || found.contains_key(&key);
             if has_room && counted.insert((key.clone(), release.artifact)) {
                 let (size, counts) = found.entry(key).or_default();
-                *size += transfer.bytes_total;
-                *counts = counts.plus(transfer.counts);
+                *size += release.length;
+                *counts = counts.plus(traffic);
             }
         }
         found

@@ -8,8 +8,10 @@ use updraft::control::results::{FetchView, PublishView};
 use updraft::control::views::StatusView;
 use updraft::{Role, start};
 use updraft_protocol::units::bytes;
-use updraft_tests::cluster::{Cluster, ask, config, has_installed, head_version, product, status, tree, until};
-use updraft_tests::noise;
+use updraft_tests::cluster::{
+    Cluster, ask, config, has_installed, head_version, product, status, tree, until, until_found,
+};
+use updraft_tests::{http, noise};
 
 /// A tree with a large file, of which a few bytes depend on the version.
 fn make_tree(root: &Path, version: &str) {
@@ -56,6 +58,10 @@ async fn an_update_costs_the_bytes_of_its_patch_and_the_node_is_a_source_of_the_
     assert!(updated.subscriptions[0].reason.as_ref().is_some_and(|reason| reason.contains(&how)), "{updated:#?}");
     assert!(updated.artifacts.iter().any(|row| row.patch_from.as_deref() == Some("1.0.0")), "{updated:#?}");
     assert_eq!(tree(&cluster.peers[0].install_dir.join("current")), tree(&source));
+    let labels = r#"product="app",version="1.1.0",copy="first""#;
+    let metric = format!("updraft_release_sent_bytes_total{{{labels}}} {}\n", patch.size_bytes);
+    let metrics = || http::get(&cluster.http().to_string(), "/metrics", &[]).text();
+    until_found("the patch in the metrics of its release", async || metrics().contains(&metric).then_some(())).await;
 
     // A newcomer asks for it when only this peer is left.
     let config = config(&cluster.scratch().join("newcomer"), Role::Peer, Some(cluster.ticket.clone()));
