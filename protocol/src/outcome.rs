@@ -36,7 +36,7 @@ impl Outcome {
 /// An install of a product, and how far it came.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// Grows with everything that happens to an install of this product on this node.
+    /// Random. It tells this install from others of the same release.
     pub number: u64,
     #[serde(deserialize_with = "version_from_json")]
     pub version: Version,
