@@ -106,29 +106,39 @@ impl Drop for SeaweedFs {
     }
 }
 
-/// A whole request, after which the store closes the connection.
-fn read_request(client: &TcpStream) -> io::Result<Vec<u8>> {
-    let (mut reader, mut request, mut length) = (BufReader::new(client), Vec::new(), 0);
+/// The lines before the body of a request or an answer, and the length that they state.
+fn read_head(reader: &mut BufReader<&TcpStream>) -> io::Result<(Vec<u8>, Option<u64>)> {
+    let (mut head, mut length) = (Vec::new(), None);
     loop {
         let mut line = String::new();
         reader.read_line(&mut line)?;
         if line.trim().is_empty() {
-            break;
+            return Ok((head, length));
         }
         if let Some(bytes) = line.to_lowercase().strip_prefix("content-length:") {
-            length = bytes.trim().parse().map_err(io::Error::other)?;
+            length = Some(bytes.trim().parse().map_err(io::Error::other)?);
         }
-        request.extend_from_slice(line.as_bytes());
+        head.extend_from_slice(line.as_bytes());
     }
+}
+
+/// A whole request, after which the store closes the connection.
+fn read_request(client: &TcpStream) -> io::Result<Vec<u8>> {
+    let mut reader = BufReader::new(client);
+    let (mut request, length) = read_head(&mut reader)?;
     request.extend_from_slice(b"Connection: close\r\n\r\n");
-    reader.take(length).read_to_end(&mut request)?;
+    reader.take(length.unwrap_or(0)).read_to_end(&mut request)?;
     Ok(request)
 }
 
 fn ask(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
-    let (mut stream, mut answer) = (TcpStream::connect(server)?, Vec::new());
+    let mut stream = TcpStream::connect(server)?;
     stream.write_all(request)?;
-    stream.read_to_end(&mut answer)?;
+    let mut reader = BufReader::new(&stream);
+    let (mut answer, length) = read_head(&mut reader)?;
+    answer.extend_from_slice(b"\r\n");
+    // On a busy machine, the store sometimes sends a whole file and never closes the connection.
+    reader.take(length.unwrap_or(u64::MAX)).read_to_end(&mut answer)?;
     Ok(answer)
 }
 
