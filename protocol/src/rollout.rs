@@ -89,6 +89,9 @@ pub struct ChannelPolicy {
     pub resumed_at: Option<UtcTime>,
     /// Versions that nobody is to install any more.
     pub yanked: BTreeSet<Version>,
+    /// Those of them from which the channel went back. Machines do not keep these while they wait for `version`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub recalled: BTreeSet<Version>,
     /// How far nodes may go back.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
     pub allow_downgrade_to: Option<Version>,
@@ -310,7 +313,8 @@ impl ChannelPolicy {
     /// Checks what [`ChannelPolicy::parse`] would refuse: a publisher asks before it encodes.
     pub fn validate(&self) -> Result<(), PolicyError> {
         self.check_lists()?;
-        within_file(self.encode().len())
+        // Nobody could change a channel whose file cannot be read.
+        Self::parse(&self.encode()).map(drop)
     }
 
     fn check_lists(&self) -> Result<(), PolicyError> {
@@ -331,11 +335,11 @@ impl ChannelPolicy {
         self.rollout.validate()
     }
 
-    /// The channel file: canonical JSON.
+    /// The channel file: canonical JSON, with control characters escaped.
     pub fn encode(&self) -> Vec<u8> {
         let mut file = canonical::value_of(self);
         file["schema"] = SCHEMA.into();
-        canonical::encode(&file)
+        canonical::escape_controls(canonical::encode(&file))
     }
 }
 

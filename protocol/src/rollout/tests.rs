@@ -71,6 +71,7 @@ fn what_a_channel_keeps_has_the_published_form() {
         halt: Some(Halt { failures_percent: 20, min_reports: 5, silence_s: Some(3_600) }),
         plan: "ring=lab@now,100@+1d".parse().ok(),
         previous: Some(Version::new(1, 2, 3)),
+        recalled: [Version::new(1, 2, 2)].into(),
         is_halted: true,
         is_urgent: true,
         turns: vec!["group=web:1".parse().expect("a group")],
@@ -82,7 +83,7 @@ fn what_a_channel_keeps_has_the_published_form() {
         r#"{"assigned_to":["site=berlin","all"],"halt":{"failures_percent":20,"min_reports":5,"silence_s":3600},"#,
         r#""instead_of":["editor"],"is_halted":true,"is_urgent":true,"pause_reason":"2 of 5 nodes failed","#,
         r#""paused":true,"paused_at":"2027-01-15T08:00:00Z","plan":"ring=lab@now,100@+1d","previous":"1.2.3","#,
-        r#""resumed_at":"2027-01-15T08:01:40Z","rollout":{"start":"1970-01-01T00:00:00Z"},"schema":1,"#,
+        r#""recalled":["1.2.2"],"resumed_at":"2027-01-15T08:01:40Z","rollout":{"start":"1970-01-01T00:00:00Z"},"schema":1,"#,
         r#""since":"2027-01-15T08:00:00Z","turns":[{"at_once":1,"key":"group","value":"web"}],"version":"1.2.4","#,
         r#""yanked":[]}"#
     );
@@ -126,6 +127,12 @@ fn a_threshold_or_a_reason_out_of_bounds_is_refused() {
     assert!(matches!(ChannelPolicy::parse(&bad.encode()), Err(PolicyError::Halt(_))));
     let bad = ChannelPolicy { pause_reason: Some("x".repeat(513)), ..policy() };
     assert_eq!(ChannelPolicy::parse(&bad.encode()), Err(PolicyError::Reason { found: 513 }));
+}
+
+#[test]
+fn a_reason_may_have_several_lines() {
+    let policy = ChannelPolicy { pause_reason: Some("it crashes\n\tsee ticket 42\0".to_owned()), ..policy() };
+    assert_eq!(ChannelPolicy::parse(&policy.encode()), Ok(policy));
 }
 
 #[test]

@@ -154,19 +154,21 @@ fn begin_before(
     // The build for its platform may come hours after the first one.
     let must_wait = newest.is_closed(&[GateName::Platform, GateName::Pause, GateName::Yank, GateName::Rollout]);
     let version = policy.previous.as_ref().filter(|_| must_wait)?;
-    let may_go_back = policy.allow_downgrade_to.as_ref() == Some(version);
     let who = match facts.installed {
-        None => "a new machine gets",
-        Some(installed) if may_go_back && installed > version && Some(installed) < policy.version.as_ref() => {
-            "this machine goes back to"
-        }
+        None => "a new machine",
+        Some(installed) if policy.recalled.contains(installed) => "this machine",
         Some(_) => return None,
     };
-    let policy =
-        ChannelPolicy { version: Some(version.clone()), rollout: Rollout::full(), paused: false, ..policy.clone() };
+    let policy = ChannelPolicy {
+        version: Some(version.clone()),
+        allow_downgrade_to: Some(version.clone()),
+        rollout: Rollout::full(),
+        paused: false,
+        ..policy.clone()
+    };
     let mut decision = judge(view, Some(&policy), facts, now);
     let channel = &newest.gates.first()?.reason;
-    decision.gates.first_mut()?.reason = format!("{channel}; until it may install that, {who} {version}");
+    decision.gates.first_mut()?.reason = format!("{channel}; until it may install that, {who} gets {version}");
     let is_good = !decision.is_closed(&[GateName::Platform, GateName::Floor, GateName::Yank]);
     is_good.then_some(decision)
 }

@@ -163,8 +163,14 @@ fn a_machine_that_was_off_goes_back_while_it_waits_for_the_next_release() {
     seed.back(None, 20).expect("granted");
     seed.offer("1.2.0", Some("ring=lab@now,100@+2h"), 30);
     assert_eq!(gets(&seed, "1.1.0", 40).as_deref(), Some("1.0.0"));
-    assert_eq!(["1.0.0", "1.2.0", "1.3.0"].map(|installed| gets(&seed, installed, 40)), [None, None, None]);
+    for good in ["1.0.0", "1.1.5", "1.2.0", "1.3.0"] {
+        assert_eq!(gets(&seed, good, 40), None, "{good}");
+    }
     assert_eq!(gets(&seed, "1.1.0", 3 * HOUR_S).as_deref(), Some("1.2.0"));
+    seed.pause(60);
+    assert_eq!((gets(&seed, "1.1.0", 3 * HOUR_S).as_deref(), gets(&seed, "1.2.0", 70)), (Some("1.0.0"), None));
+    seed.change(&Change::Yank { version: version("1.1.0"), undo: true }, 80).expect("granted");
+    assert_eq!(gets(&seed, "1.1.0", 90), None, "it was good after all");
 
     // Nobody has told these to go back.
     let mut seed = Seed::new();

@@ -42,15 +42,10 @@ pub fn point_to(policy: &mut ChannelPolicy, version: &Version, rollout: Rollout,
     let before = policy.version.replace(version.clone());
     // Nobody knows what was good before an older one.
     policy.previous = way_back.filter(|_| before.as_ref().is_none_or(|before| before < version));
-    // Machines that have not gone back yet go to what comes next, or still back while they must wait for that.
+    // Machines that have not gone back yet go to what comes next.
     let is_left = policy.yanked.iter().any(|yanked| yanked > version);
-    let must_wait = !policy.yanked.is_empty() && !rollout.is_full_at(policy.clock(now));
-    policy.allow_downgrade_to = match policy.allow_downgrade_to.take() {
-        Some(allowed) if allowed == *version => Some(allowed),
-        allowed if allowed.is_none() || allowed != before => None,
-        _ if is_left => Some(version.clone()),
-        allowed => allowed.filter(|_| must_wait),
-    };
+    let may_go_back = |allowed: &Version| allowed == version || (is_left && before.as_ref() == Some(allowed));
+    policy.allow_downgrade_to = policy.allow_downgrade_to.take().filter(may_go_back).map(|_| version.clone());
     policy.rollout = rollout;
     policy.since = Some(now);
     policy.resumed_at = None;

@@ -17,6 +17,7 @@ impl Next<'_> {
             if !self.policy.yanked.remove(version) {
                 return Err(Refusal::NothingToDo(format!("{version} is not yanked")));
             }
+            self.policy.recalled.remove(version);
             self.changes.push(format!("{version} may be installed again"));
             return Ok(());
         }
@@ -60,6 +61,7 @@ impl Next<'_> {
         let builds = self.permitted(&target)?;
         if target < current {
             self.policy.yanked.insert(current.clone());
+            self.policy.recalled.insert(current.clone());
             point_to(&mut self.policy, &target, Rollout::full(), self.now);
             self.changes.push(format!("release: {current} -> {target}"));
             self.changes.push(format!("{current} is yanked"));
@@ -106,11 +108,13 @@ impl Next<'_> {
     pub(super) fn make_room(&mut self) {
         let (listed, current) = (self.listed(), self.policy.version.as_ref());
         self.policy.yanked.retain(|version| listed.contains(version) || Some(version) > current);
+        self.policy.recalled.retain(|version| self.policy.yanked.contains(version));
         for oldest in &self.before.yanked {
             if !matches!(self.policy.validate(), Err(PolicyError::TooLarge { .. })) {
                 return;
             }
             if self.policy.version.as_ref() != Some(oldest) && self.policy.yanked.remove(oldest) {
+                self.policy.recalled.remove(oldest);
                 let product = self.product;
                 self.warnings.push(format!(
                     "the policy has no room for more yanked releases: {oldest} is not yanked any more; `updraft retire {product} {oldest}` removes it"
