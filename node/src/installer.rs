@@ -252,17 +252,27 @@ impl InstallDir {
 
     /// Points `current` at `releases/<release_dir>`. An error says that it does not.
     pub fn switch(&self, release_dir: &str) -> Result<(), InstallError> {
-        self.point_at(release_dir).or_else(|error| self.unless_there(release_dir, error))
+        self.point_at(release_dir, false).or_else(|error| self.unless_there(release_dir, error))
     }
 
-    fn point_at(&self, release_dir: &str) -> Result<(), InstallError> {
+    /// The same on the way back, which does not wait for files of the release that is left: they stay there.
+    pub(crate) fn switch_back(&self, release_dir: &str) -> Result<(), InstallError> {
+        self.point_at(release_dir, true).or_else(|error| self.unless_there(release_dir, error))
+    }
+
+    fn point_at(&self, release_dir: &str, goes_back: bool) -> Result<(), InstallError> {
         self.prepare()?;
         let target = self.releases().join(release_dir);
         if !target.is_dir() {
             return Err(InstallError::NotARelease { path: target });
         }
         // What the program wrote until now is what the next release finds.
-        self.current().map_or(Ok(()), |current| self.share(&current))?;
+        match self.current().map_or(Ok(()), |current| self.share(&current)) {
+            Err(error @ InstallError::NotShared(_)) if goes_back => {
+                tracing::warn!(%error, "the release that comes back lacks what the other one has saved");
+            }
+            shared => shared?,
+        }
         self.share(release_dir)?;
         let relative = Path::new("releases").join(release_dir);
         let link = self.current_link();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use crate::platform::dir::Dir;
-use crate::platform::file::{Kind, Look, set_mode};
+use crate::platform::file::{Kind, Look, copy_owner, set_mode};
 
 /// The right of an owner to make and remove things in a directory.
 const WRITE: u32 = 0o200;
@@ -66,11 +66,13 @@ pub(super) fn copy(from: &Dir, path: &[u8], to: &Dir, new: &[u8]) -> io::Result<
             for (name, _) in from.dir(path)?.entries()?.collect::<io::Result<Vec<_>>>()? {
                 copy(from, &[path, &*name].join(&b'/'), to, &[new, &*name].join(&b'/'))?;
             }
+            copy_owner(from.dir(path)?.file(), to.dir(new)?.file());
             set_mode(to.dir(new)?.file(), mode)
         }
         _ => {
-            let mut file = to.create(new, 0o600)?;
-            io::copy(&mut from.read(path)?, &mut file)?;
+            let (mut old, mut file) = (from.read(path)?, to.create(new, 0o600)?);
+            io::copy(&mut old, &mut file)?;
+            copy_owner(&old, &file);
             set_mode(&file, mode)?;
             file.sync_all()
         }

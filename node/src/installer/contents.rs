@@ -40,6 +40,11 @@ pub(super) fn make_dirs(path: &Path) -> io::Result<()> {
     if path.is_dir() { Ok(()) } else { atomic::make_dirs(path) }
 }
 
+/// The version in the name of a tree.
+fn version_of(name: &str) -> Option<semver::Version> {
+    name.rsplit_once('-')?.0.parse().ok()
+}
+
 fn damaged(is_gone: bool, text: String) -> Inspection {
     Inspection { damage: Some(Damage { is_gone, text }), ..Inspection::default() }
 }
@@ -106,11 +111,14 @@ impl InstallDir {
 
     fn inspect_tree(&self, name: &str, every_file: bool) -> io::Result<Inspection> {
         let path = self.releases().join(name);
-        match self.current() {
-            // Somebody switched to another release by hand, or the data directory came from a backup. What runs stays.
-            Some(current) if current != name && self.has(&current) => return Ok(Inspection::default()),
+        let other = self.current().filter(|current| current != name && self.has(current));
+        match other {
+            // Somebody switched to another release by hand.
+            Some(_) if self.has(name) => return Ok(Inspection::default()),
+            // The data directory came from a backup. A repair must not be a downgrade.
+            Some(other) if version_of(&other) > version_of(name) => return Ok(Inspection::default()),
             _ if !self.has(name) => return Ok(damaged(true, format!("{} is missing", path.display()))),
-            Some(current) if current == name => {}
+            _ if self.current().as_deref() == Some(name) => {}
             _ => return Ok(damaged(true, format!("{} does not lead to it", self.current_link().display()))),
         }
         let Some(mut listing) = self.listing(name) else {

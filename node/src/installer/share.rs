@@ -158,6 +158,12 @@ impl InstallDir {
             }
         } else {
             if is_shared && self.stands(name) {
+                // A `chown` makes a file look as if it was just put there.
+                let written = |root: &Dir| root.look(path).ok().map(|found| found.modified_ns);
+                if written(store) > written(tree) {
+                    // Without room it is lost, as if the program had saved over it.
+                    let _ = self.keep_shared(store, path, name);
+                }
                 // So the two can be exchanged. The program that runs has its own file. A directory stays.
                 let _ = store.remove(path);
             }
@@ -177,7 +183,7 @@ impl InstallDir {
                     if error.kind() != io::ErrorKind::PermissionDenied
                         && [tree, store].iter().all(|root| root.look(path).is_ok()) =>
                 {
-                    self.keep_shared(store, path)?;
+                    self.keep_shared(store, path, name)?;
                     tree.replace_by_link(path, store, path, &text)?;
                 }
                 moved => moved?,
@@ -194,6 +200,10 @@ impl InstallDir {
     /// Whether what a release has at `path` takes the place of what is shared. Of two directories, only an empty one makes
     /// way: the others are united.
     fn takes_place(&self, tree: &Dir, store: &Dir, path: &[u8], name: &str, is_newest: bool) -> io::Result<bool> {
+        if is_newest && tree.dir(path).is_ok() && store.read_link(path).is_ok() {
+            // An operator's link. What it leads to would be out of sight.
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the node moves nothing through a link"));
+        }
         if tree.dir(path).is_err() || store.dir(path).is_err() {
             return Ok(is_newest);
         }
@@ -202,11 +212,11 @@ impl InstallDir {
             // Somebody put it in the place of the link, so that nothing in it is the release's.
             let runs = self.stands(name);
             let is_newer = |path: &[u8]| is_later(tree.look(path).ok(), store.look(path).ok(), runs);
-            return self.unite(tree, store, path, &is_newer).map(|()| false);
+            return self.unite(tree, store, path, name, &is_newer).map(|()| false);
         }
         if listing.is_some_and(|listing| listing.has_link_below(path, link_text)) {
             // Single files of it were shared, so both are the program's.
-            return self.unite(tree, store, path, &|_| false).map(|()| false);
+            return self.unite(tree, store, path, name, &|_| false).map(|()| false);
         }
         // A program may have written into it before it was shared.
         let below = [path, b"/"].concat();
@@ -216,9 +226,16 @@ impl InstallDir {
 
     /// Moves what a directory of a release has to the shared one, if that lacks it or has an older one. The program that runs
     /// finds all of it at every step, by links.
-    fn unite(&self, tree: &Dir, store: &Dir, path: &[u8], is_newer: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
-        for (name, kind) in tree.dir(path)?.entries()?.collect::<io::Result<Vec<_>>>()? {
-            let path = [path, &*name].join(&b'/');
+    fn unite(
+        &self,
+        tree: &Dir,
+        store: &Dir,
+        path: &[u8],
+        name: &str,
+        is_newer: &dyn Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        for (entry, kind) in tree.dir(path)?.entries()?.collect::<io::Result<Vec<_>>>()? {
+            let path = [path, &*entry].join(&b'/');
             if is_linked(tree, &path) {
                 continue;
             }
@@ -228,24 +245,26 @@ impl InstallDir {
             }
             if is_there(store, &path)? {
                 if kind == Kind::Directory && store.dir(&path).is_ok() {
-                    self.unite(tree, store, &path, is_newer)?;
+                    self.unite(tree, store, &path, name, is_newer)?;
                     continue;
                 }
                 if !is_newer(&path) {
                     continue;
                 }
                 // The program did not see it, and may have begun anew.
-                self.keep_shared(store, &path)?;
+                self.keep_shared(store, &path, name)?;
             }
             tree.replace_by_link(&path, store, &path, &link_text(&path))?;
         }
         Ok(())
     }
 
-    /// Moves what is shared to `kept/shared`.
-    fn keep_shared(&self, store: &Dir, path: &[u8]) -> io::Result<()> {
-        let place = [SHARED.as_bytes(), path].join(&b'/');
-        self.keep(&place, |kept, new| store.rename(path, kept, new)).map(drop)
+    /// Moves what is shared to `kept/<name>/shared`, because the release `name` has something in its place.
+    fn keep_shared(&self, store: &Dir, path: &[u8], name: &str) -> io::Result<()> {
+        let place = [name.as_bytes(), SHARED.as_bytes(), path].join(&b'/');
+        let kept = self.keep(&place, |kept, new| store.rename(path, kept, new))?;
+        tracing::warn!("a shared file was replaced by one in the release; the old one is {}", kept.display());
+        Ok(())
     }
 }
 

@@ -294,8 +294,12 @@ impl Worker {
             }
             InstallEffect::Switch { transaction, release_dir, is_new } => {
                 let place = &self.install_dir;
-                let checked = if is_new { place.require_unchanged(&release_dir) } else { Ok(()) };
-                let result = checked.and_then(|()| place.switch(&release_dir)).map_err(InstallError::into_failure);
+                let result = if is_new {
+                    place.require_unchanged(&release_dir).and_then(|()| place.switch(&release_dir))
+                } else {
+                    place.switch_back(&release_dir)
+                };
+                let result = result.map_err(InstallError::into_failure);
                 if is_new && result.is_ok() {
                     self.forget_refusal();
                 }

@@ -329,10 +329,11 @@ fn a_release_goes_though_another_user_wrote_into_it() {
 }
 
 #[test]
-fn a_release_that_only_an_old_database_knows_is_not_brought_back_over_one_that_runs() {
+fn after_a_restore_a_release_is_brought_back_over_an_older_one_only() {
     let bed = Bed::new(&[]);
-    bed.install("2-b", &FILES);
-    assert_eq!(bed.damage("1-a"), None);
+    bed.install("1.10.0-b", &FILES);
+    assert_eq!(bed.damage("1.9.0-a"), None, "the database is old");
+    assert!(bed.damage("2.0.0-rc.1-c").is_some(), "the install directory is old");
     fs::remove_file(bed.root().join("current")).expect("there");
-    assert!(bed.damage("1-a").is_some());
+    assert!(bed.damage("1.9.0-a").is_some());
 }

@@ -1,6 +1,6 @@
 //! What releases share, and who wrote it last.
 
-use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -104,6 +104,7 @@ fn of_a_program_and_an_operator_the_one_who_saved_last_is_heard() {
     set_modified(&bed, "current/defaults.ini", SystemTime::UNIX_EPOCH);
     bed.install("3-c", &FILES);
     assert_eq!(bed.read("current/defaults.ini").as_deref(), Some("copy"));
+    assert_eq!(bed.read("kept/2-b/shared/defaults.ini").as_deref(), Some("operator"), "it was written later");
 }
 
 #[test]
@@ -135,7 +136,7 @@ fn what_a_program_saves_while_another_path_is_refused_is_not_undone() {
 fn what_is_shared_stays_there_though_the_disk_takes_no_link_to_it() {
     let Some(disk) = FewFiles::mount(64) else { return };
     let at = |path: &str| disk.path().join(path);
-    for directory in ["releases/1-a", "shared", "kept/shared"] {
+    for directory in ["releases/1-a", "shared", "kept/1-a/shared"] {
         fs::create_dir_all(at(directory)).expect("writable");
     }
     symlink("releases/2-b", at("current")).expect("writable");
@@ -245,6 +246,26 @@ fn a_link_of_an_operator_to_what_several_products_share_stays() {
 }
 
 #[test]
+fn a_directory_hides_nothing_behind_a_link_of_an_operator_and_does_not_block_the_way_back() {
+    let bed = Bed::new(&["data/"]);
+    let large = bed.scratch.path().join("large");
+    for directory in [&large, &bed.root().join(SHARED)] {
+        fs::create_dir_all(directory).expect("writable");
+    }
+    symlink(&large, bed.root().join("shared/data")).expect("writable");
+    bed.install("1-a", &FILES);
+    bed.install("2-b", &FILES);
+    bed.write("current/data/rows", "1");
+    fs::remove_file(bed.root().join("current/data")).expect("a link");
+    bed.write("current/data/logo", "restored");
+    let refused = bed.directory.switch("1-a").expect_err("an update waits").to_string();
+    assert!(refused.contains("move what is in"), "{refused}");
+    bed.directory.switch_back("1-a").expect("the way back does not");
+    assert_eq!(bed.read("current/data/rows").as_deref(), Some("1"));
+    assert_eq!(bed.read("releases/2-b/data/logo").as_deref(), Some("restored"));
+}
+
+#[test]
 fn settings_that_were_written_before_they_were_shared_are_taken_over() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &FILES);
@@ -304,7 +325,7 @@ fn a_directory_in_the_place_of_a_link_takes_no_shared_file_away() {
         ("current/data/log/monday", "shared"),
         ("current/data/log/friday", "restored"),
         ("current/data/logo", "restored"),
-        ("kept/shared/data/logo", "shared"),
+        ("kept/1-a/shared/data/logo", "shared"),
         ("current/data/prices", "edited"),
         ("kept/1-a/data/prices", "restored"),
         ("releases/1-a/data/customers", "shared"),
@@ -358,8 +379,11 @@ fn what_releases_share_may_be_on_a_disk_of_its_own() {
     assert_eq!(fs::read_to_string(disk.path().join("help/de/index")).expect("copied"), "Hilfe");
     assert_eq!(bed.read("current/defaults.ini").as_deref(), Some("a=1"));
     bed.save("current/defaults.ini", "a=2");
+    let is_given = chown(bed.root().join("current/defaults.ini"), Some(54_321), None).is_ok();
     bed.install("2-b", &FILES);
     assert_eq!(bed.read("current/defaults.ini").as_deref(), Some("a=2"));
+    let owner = fs::metadata(disk.path().join("defaults.ini")).expect("copied").uid();
+    assert!(!is_given || owner == 54_321, "the program's user keeps it");
     // A program may have this open, and write on while it is copied.
     let bed = bed.sharing(&["bin/app"]);
     let refused = bed.directory.share("2-b").expect_err("it is in use").to_string();

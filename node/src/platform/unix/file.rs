@@ -101,6 +101,12 @@ pub(crate) fn set_mode(file: &File, mode: u32) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(mode))
 }
 
+/// Gives a copy the user and the group of its original, if this process may do that.
+pub(crate) fn copy_owner(from: &File, to: &File) {
+    use std::os::unix::fs::{MetadataExt as _, fchown};
+    let _ = from.metadata().and_then(|old| fchown(to, Some(old.uid()), Some(old.gid())));
+}
+
 /// When a file was made, if its file system says that.
 pub(crate) fn birth(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).ok()?.created().ok()

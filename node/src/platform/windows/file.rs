@@ -136,6 +136,9 @@ pub(crate) fn set_mode(_: &File, _: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// A new file gets its rights from its directory.
+pub(crate) fn copy_owner(_: &File, _: &File) {}
+
 /// Nobody can tell: a copy may have the time of its original, and a file that replaces another gets the time of that one.
 pub(crate) fn birth(_: &Path) -> Option<SystemTime> {
     None
