@@ -72,6 +72,11 @@ impl VirtualNetwork {
         self.nodes[index].kept.ill.insert(version.parse().expect("a version"));
     }
 
+    /// A process on a node uses its releases for ever.
+    pub fn keep_in_use(&mut self, index: usize) {
+        self.nodes[index].kept.is_in_use = true;
+    }
+
     /// Whether a node has left one release, and the next one has not proved itself.
     pub fn is_installing(&self, index: usize) -> bool {
         self.nodes[index].engine.subscriptions().iter().any(Subscription::is_busy)
@@ -93,6 +98,10 @@ impl VirtualNetwork {
             }
             InstallEffect::Check { transaction, number, subject, .. } => {
                 InstallAnswer::Checked { transaction, number, result: health(&subject.version), output }
+            }
+            InstallEffect::Remove { .. } if kept.is_in_use => {
+                kept.installs.remove(&directory);
+                InstallAnswer::Removed { result: Err("a process uses it".to_owned()) }
             }
             InstallEffect::Remove { .. } => {
                 kept.installs.remove(&directory);

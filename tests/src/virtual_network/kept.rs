@@ -33,6 +33,8 @@ pub(super) struct Kept {
     pub(super) trial: Trial,
     /// Versions that are not healthy there.
     pub(super) ill: BTreeSet<Version>,
+    /// A process uses the releases, so that no product can be removed.
+    pub(super) is_in_use: bool,
 }
 
 impl Kept {

@@ -110,6 +110,17 @@ fn machines_install_what_is_assigned_to_their_label_until_it_is_not() {
 }
 
 #[test]
+fn a_product_that_could_not_be_removed_comes_back_when_it_is_assigned_again() {
+    let mut fleet = Fleet::new(&["site=berlin"]);
+    fleet.publish("editor", "1.0.0");
+    fleet.network.keep_in_use(1);
+    for (to, expected) in [(&["all"][..], &["editor 1.0.0"][..]), (&[], &[]), (&["all"], &["editor 1.0.0"])] {
+        fleet.assign("editor", "stable", "1.0.0", to, &[]);
+        fleet.until_installed(1, expected);
+    }
+}
+
+#[test]
 fn a_product_with_a_new_name_takes_the_place_of_the_old_one_when_it_is_here() {
     let mut fleet = Fleet::new(&["site=berlin"]);
     fleet.publish("editor", "1.0.0");

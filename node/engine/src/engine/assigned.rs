@@ -95,6 +95,9 @@ impl Engine {
             |product: &Product| self.subscriptions.iter().any(|s| !s.is_assigned && s.spec.product == *product);
         wanted.retain(|product, _| !is_own(product));
         self.make_way(view, &mut wanted);
+        // What could not be removed, and is wanted again, need not go first.
+        let has_failed = |leaving: &Leaving| leaving.reason.is_some() && leaving.again_ms.is_some();
+        self.assigned.leaving.retain(|_, leaving| !(has_failed(leaving) && wanted.contains_key(&leaving.product)));
         self.leave(&wanted, now);
         self.assigned.asked.retain(|product, _| wanted.contains_key(product));
         for (product, channel) in wanted {

@@ -26,8 +26,12 @@ impl Holds {
         if let Some(reason) = &self.everything {
             return Some(format!("every update is held: {reason}"));
         }
-        let (_, reason) = self.versions.iter().find(|(held, _)| same_precedence(held, version))?;
-        Some(format!("{version} is held: {reason}"))
+        self.versions.get(&self.spelled(version)).map(|reason| format!("{version} is held: {reason}"))
+    }
+
+    /// A version as its hold names it: `1.1.0` and `1.1.0+5` are the same release.
+    pub(super) fn spelled(&self, version: &Version) -> Version {
+        self.versions.keys().find(|held| same_precedence(held, version)).unwrap_or(version).clone()
     }
 
     /// Holds `version`, or everything. False where nothing changed.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use semver::Version;
+use updraft_protocol::release::same_precedence;
 
 use super::gates::{Decision, Verdict};
 use super::{Goal, MAX_HELD_VERSIONS, Phase, Subscription};
@@ -94,14 +95,15 @@ impl Subscription {
         };
         let runs = on_trial.or(self.installed.as_ref()).cloned().ok_or_else(no_previous)?;
         let is_other = |other: &&Installed| runs != **other;
-        let mut before = self.installed.iter().chain(&self.previous).filter(is_other);
-        let others = before.clone().chain(kept.iter().filter(is_other));
+        let others = self.installed.iter().chain(&self.previous).chain(kept).filter(is_other);
+        // After a rollback, the release before is the bad one.
+        let is_way_back = |other: &&Installed| on_trial.is_some() || other.version < runs.version;
         let back = match to {
-            None => before.next().ok_or_else(no_previous)?,
-            Some(wanted) if runs.version == *wanted => {
+            None => others.clone().find(is_way_back).ok_or_else(no_previous)?,
+            Some(wanted) if same_precedence(&runs.version, wanted) => {
                 return Err(Refusal::NothingToDo(format!("{product} {wanted} is what runs here")));
             }
-            Some(wanted) => others.clone().find(|other| other.version == *wanted).ok_or_else(|| {
+            Some(wanted) => others.clone().find(|other| same_precedence(&other.version, wanted)).ok_or_else(|| {
                 let kept: BTreeSet<&Version> = others.map(|other| &other.version).collect();
                 let kept: Vec<String> = kept.into_iter().map(ToString::to_string).collect();
                 let kept = if kept.is_empty() {
@@ -124,6 +126,8 @@ impl Subscription {
 
     /// Keeps `version`, or everything, from being installed. No effects where that holds already.
     pub(crate) fn hold(&mut self, version: Option<&Version>, reason: &str) {
+        let version = version.map(|version| self.holds.spelled(version));
+        let version = version.as_ref();
         if version.is_some_and(|version| !self.holds.versions.contains_key(version))
             && self.holds.versions.len() >= MAX_HELD_VERSIONS
         {
@@ -140,6 +144,8 @@ impl Subscription {
 
     /// Lifts the hold on `version`, or every hold. No effects where there was none.
     pub(crate) fn unhold(&mut self, version: Option<&Version>) {
+        let version = version.map(|version| self.holds.spelled(version));
+        let version = version.as_ref();
         if !self.holds.lift(version) {
             return;
         }

@@ -29,6 +29,8 @@ fn an_operator_goes_back_to_any_kept_release_and_what_is_left_is_held() {
     assert_eq!(world.subscription.state, InstallState::Committed);
     assert!(world.subscription.holds.of(&Version::new(1, 3, 0)).is_some());
     assert!(world.quarantine.is_empty(), "a person's word is no verdict about the artifact");
+    let again = world.subscription.roll_back_to(None, &[kept(3), kept(2)], true, "back".to_owned(), 1);
+    assert!(refused(again).contains("no older release"), "the one before is the bad one");
 }
 
 #[test]
@@ -170,4 +172,15 @@ fn the_oldest_hold_makes_room_for_one_more() {
     let held = &world.subscription.holds.versions;
     assert_eq!(held.len(), MAX_HELD_VERSIONS);
     assert!(!held.contains_key(&Version::new(1, 0, 0)));
+}
+
+#[test]
+fn a_hold_is_lifted_with_or_without_the_number_of_its_build() {
+    let mut world = with_one_installed();
+    let [short, long] = ["1.5.0", "1.5.0+7"].map(|text| text.parse::<Version>().expect("a version"));
+    world.subscription.hold(Some(&long), "it was slow");
+    world.subscription.hold(Some(&short), "it was very slow");
+    assert_eq!(world.subscription.holds.versions.len(), 1);
+    world.subscription.unhold(Some(&short));
+    assert!(world.subscription.holds.is_empty());
 }
