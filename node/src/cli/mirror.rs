@@ -174,7 +174,9 @@ pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) ->
         let copied = mirror.update(output).await?;
         tell(&to, copied, output)?;
         if plain && !output.is_json() {
-            output.note("whoever has this copy can read its releases, and join with its ticket: keep it like a key");
+            output.note(
+                "whoever has this copy can read its releases, and get all that its ticket permits: keep it like a key",
+            );
         }
         if !watch {
             return Ok(ExitCode::Ok);

@@ -58,7 +58,7 @@ pub struct RevokeRequest {
     /// Close the ticket or token of this name, and shut out all machines that have joined with it
     #[arg(long, value_name = "NAME", conflicts_with = "machines")]
     pub ticket: Option<Label>,
-    /// Close the ticket only for new machines
+    /// Close the ticket only for new machines. Tokens of this name stay valid
     #[arg(long, requires = "ticket", conflicts_with = "machines")]
     pub keep_machines: bool,
     /// On another machine than the seed: a private key of the role `members`

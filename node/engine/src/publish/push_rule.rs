@@ -248,15 +248,17 @@ pub fn judge(push: &Push, bytes: &[u8], view: &CatalogView, now: UtcTime) -> Res
     Ok(Judged { file, release: Some(Arc::new(release)), patches, retired })
 }
 
-/// Refuses a file that only other products have, if the ticket of the publisher permits none of them. A publisher may know
-/// the hash of a file that it does not have: this seed would add the file, and the publisher could fetch it from here.
+/// Refuses a release of a product that the ticket of the publisher does not permit: its files would never arrive. And a file
+/// that only such products have. A publisher may know the hash of a file that it does not have: this seed would add the file,
+/// and the publisher could fetch it from here.
 pub(crate) fn check_files(judged: &Judged, terms: &Terms, view: &CatalogView) -> Result<(), RuleError> {
-    let release = judged.release.iter().map(|release| (&release.artifact, &release.id.product));
-    let patches = judged.patches.iter().map(|patch| (&patch.sha256, &patch.product));
-    for (file, own) in release.chain(patches) {
+    let Some(release) = &judged.release else { return Ok(()) };
+    if !terms.covers(&release.id.product) {
+        return Err(format!("the ticket of this machine does not permit {}", release.id.product).into());
+    }
+    for file in judged.patches.iter().map(|patch| &patch.sha256).chain([&release.artifact]) {
         let products: Vec<&Product> = view.products_of(file).collect();
-        let may_have = |product: &&Product| *product == own || terms.covers(product);
-        if let Some(other) = products.first().filter(|_| !products.iter().any(may_have)) {
+        if let Some(other) = products.first().filter(|_| !products.iter().any(|product| terms.covers(product))) {
             return Err(format!("{other} has this file, and the ticket of this machine does not permit {other}").into());
         }
     }

@@ -79,7 +79,7 @@ impl Plan {
                     plan.entries.push(closed);
                 }
                 if terms.once.is_none() {
-                    plan.tickets.insert(terms.ticket.clone(), Some(terms.clone()));
+                    plan.replace(&terms.ticket, Some(terms), known, revoked);
                 }
             }
             plan.machines.insert(peer);
@@ -95,11 +95,25 @@ impl Plan {
                 plan.machines.extend(joined.map(|(peer, _)| peer.clone()));
                 plan.tickets.insert(name.clone(), None);
             } else {
-                let last = joined.map(|(_, terms)| terms).max_by_key(|terms| terms.number);
-                plan.tickets.insert(name.clone(), last.cloned());
+                plan.replace(name, None, known, revoked);
             }
         }
         Ok(plan)
+    }
+
+    /// The next ticket of a name is like the newest one with which a machine has joined: a seed keeps no list of tickets.
+    /// `own`: that of the machine that is shut out.
+    fn replace(&mut self, name: &Label, own: Option<&Terms>, known: &BTreeMap<PeerId, Known>, revoked: &Revoked) {
+        let used = known.values().filter(|machine| !machine.is_seed).filter_map(|machine| machine.terms.as_ref());
+        let used = used.chain(own).filter(|terms| terms.ticket == *name && terms.once.is_none());
+        let newest = used.clone().max_by_key(|terms| terms.number);
+        let differs = |newest: &Terms| used.clone().any(|other| other.number == newest.number && other != newest);
+        let is_unsure = newest.is_some_and(|newest| revoked.closes(newest) || differs(newest));
+        if self.tickets.insert(name.clone(), newest.cloned()).is_none() && is_unsure {
+            self.warnings.push(format!(
+                "the new ticket '{name}' permits what an earlier one of that name did; if you have made one with other limits since, use `updraft ticket` instead"
+            ));
+        }
     }
 }
 
@@ -261,6 +275,17 @@ mod tests {
         let kept = RevokeRequest { machines: vec!["pc-1".to_owned()], keep_ticket: true, ..RevokeRequest::default() };
         let kept = plan(&kept, &mut revoked).expect("known");
         assert_eq!((kept.entries, kept.tickets.len()), (vec![ShutOut::Machine(peer(1))], 0));
+    }
+
+    #[test]
+    fn a_machine_with_an_old_ticket_does_not_bring_the_rights_of_that_back() {
+        let paid = Terms { products: ["app".parse().expect("a name")].into(), ..terms("acme", 1) };
+        let mut known = known();
+        known.get_mut(&peer(2)).expect("known").terms = Some(paid.clone());
+        known.get_mut(&peer(3)).expect("known").terms = Some(Terms { once: Some(7), ..terms("acme", 2) });
+        let request = RevokeRequest { machines: vec!["pc-1".to_owned()], ..RevokeRequest::default() };
+        let plan = Plan::new(&request, &known, &Revoked::default()).expect("known");
+        assert_eq!((&plan.tickets[&label("acme")], plan.warnings.len()), (&Some(paid), 0));
     }
 
     #[test]

@@ -37,6 +37,8 @@ fn a_publisher_does_not_get_a_file_by_its_hash_that_its_ticket_does_not_permit()
     let pushed = seed.forge(Some(&copy), &key(), |_| {});
     seed.connect_as(1, false, member_with(only("app")));
     assert!(seed.refuses(1, &pushed).contains("does not permit tool"));
+    seed.connect_as(3, false, member_with(only("tool")));
+    assert!(seed.refuses(3, &pushed).contains("does not permit app"));
     // This one may have both.
     seed.connect(2);
     seed.push(2, &pushed.push);
