@@ -109,7 +109,7 @@ impl Repository for Fake {
     }
 
     fn report(&self, feedback: Feedback) -> BoxFuture<'_, bool> {
-        Box::pin(ready(feedback.action == feeds::hawkbit::action(&Digest::of(BODY))))
+        Box::pin(ready(feedback.action == feeds::hawkbit::action("1.1.0", &Digest::of(BODY))))
     }
 
     fn admits_guests(&self) -> bool {

@@ -336,8 +336,9 @@ impl Repository for HttpBackend {
                 platforms: vec![self.platform.clone()],
                 caller: None,
             });
+            let has_ended = |version: &str| record.ended.iter().any(|ended| ended.to_string() == version);
             match answer {
-                UpdateAnswer::Offer(offer) if record.ended.contains(&offer.sha256) => UpdateAnswer::Nothing,
+                UpdateAnswer::Offer(offer) if has_ended(&offer.version) => UpdateAnswer::Nothing,
                 answer => answer,
             }
         })
@@ -347,11 +348,14 @@ impl Repository for HttpBackend {
         Box::pin(async move {
             let Feedback { device, action, outcome, text } = feedback;
             let Some(view) = self.view() else { return false };
-            let mut releases = view.releases_of(&device.product).iter();
-            let found = releases.find(|release| hawkbit::action(&release.artifact) == action);
+            // Otherwise one token could fill the table of devices.
+            let has_channel = view.channels.contains_key(&(device.product.clone(), device.channel.clone()));
+            let mut releases = view.releases_of(&device.product).iter().filter(|_| has_channel);
+            let found = releases.find(|one| hawkbit::action(&one.id.version.to_string(), &one.artifact) == action);
             // A release that was retired meanwhile is not offered again.
-            let Some(artifact) = found.map(|release| release.artifact) else { return true };
-            self.tell(DeviceInput::Reported(DeviceReport { device, artifact, outcome, text })).await
+            let Some(release) = found else { return true };
+            let (version, artifact) = (release.id.version.clone(), release.artifact);
+            self.tell(DeviceInput::Reported(DeviceReport { device, version, artifact, outcome, text })).await
         })
     }
 

@@ -22,12 +22,10 @@ impl Engine {
     /// one vote.
     pub(super) fn device_reported(&mut self, told: &DeviceReport, now: Now) {
         let device = &told.device;
-        let release = self.catalog.view().and_then(|view| view.release_of(&told.artifact));
-        let Some(release) = release.filter(|release| release.id.product == device.product).cloned() else { return };
         if let Some(forgotten) = self.devices.make_room(device, now.wall) {
             self.push(StoreEffect::ForgetDevice(forgotten));
         }
-        if let Some(record) = self.devices.take(told, &release.id.version, now.wall).cloned() {
+        if let Some(record) = self.devices.take(told, now.wall).cloned() {
             self.push(StoreEffect::KeepDevice(device.clone(), record));
         }
     }

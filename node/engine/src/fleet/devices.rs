@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use semver::Version;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::outcome::{Attempt, Outcome, fitting};
@@ -67,9 +66,9 @@ impl Devices {
         Some(gone)
     }
 
-    /// Takes a report about a release of this version. Returns the record of the device if that is news.
-    pub(crate) fn take(&mut self, report: &DeviceReport, version: &Version, now: UtcTime) -> Option<&DeviceRecord> {
-        let DeviceReport { device, artifact, outcome, text } = report;
+    /// Takes a report. Returns the record of the device if that is news.
+    pub(crate) fn take(&mut self, report: &DeviceReport, now: UtcTime) -> Option<&DeviceRecord> {
+        let DeviceReport { device, version, artifact, outcome, text } = report;
         if !self.0.contains_key(device) && self.0.len() >= MAX_DEVICES {
             return None;
         }
@@ -82,7 +81,8 @@ impl Devices {
             at: UtcTime::from_unix(0),
             text: fitting(text),
         };
-        if record.ended.contains(artifact) || record.last.as_ref().is_some_and(|before| before.is_same(&last)) {
+        let is_repeated = |before: &Attempt| before.version == *version && before.is_same(&last);
+        if record.ended.contains(version) || record.last.as_ref().is_some_and(is_repeated) {
             return None;
         }
         (record.seen, record.last) = (Some(now), Some(last));
@@ -90,7 +90,7 @@ impl Devices {
             if record.ended.len() >= MAX_ENDED {
                 record.ended.remove(0);
             }
-            record.ended.push(*artifact);
+            record.ended.push(version.clone());
         }
         if *outcome == Outcome::Installed {
             record.runs = Some(version.clone());
@@ -115,6 +115,7 @@ impl Devices {
 
 #[cfg(test)]
 mod tests {
+    use semver::Version;
     use updraft_protocol::digest::Digest;
 
     use super::*;
@@ -125,7 +126,9 @@ mod tests {
             channel: "stable".parse().expect("a name"),
             name: name.to_owned(),
         };
-        DeviceReport { device, artifact: Digest::of(&release.to_be_bytes()), outcome, text: String::new() }
+        // An image can be published again.
+        let (version, artifact) = (Version::new(release, 0, 0), Digest::of(b"image"));
+        DeviceReport { device, version, artifact, outcome, text: String::new() }
     }
 
     fn at(seconds: i64) -> UtcTime {
@@ -133,7 +136,7 @@ mod tests {
     }
 
     fn take(devices: &mut Devices, name: &str, release: u64, outcome: Outcome) -> bool {
-        devices.take(&report(name, release, outcome), &Version::new(release, 0, 0), at(0)).is_some()
+        devices.take(&report(name, release, outcome), at(0)).is_some()
     }
 
     #[test]

@@ -28,7 +28,8 @@ pub enum DeviceInput {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceReport {
     pub device: Device,
-    /// The artifact of the release.
+    /// The version of the release, and its artifact.
+    pub version: Version,
     pub artifact: Digest,
     /// How far the install came.
     pub outcome: Outcome,
@@ -41,8 +42,8 @@ pub struct DeviceReport {
 pub struct DeviceRecord {
     /// The version that it installed last.
     pub runs: Option<Version>,
-    /// Artifacts whose install ended, the latest last.
-    pub ended: Vec<Digest>,
+    /// Versions whose install ended, the latest last.
+    pub ended: Vec<Version>,
     /// Its last install.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<Attempt>,

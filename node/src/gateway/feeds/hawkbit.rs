@@ -38,7 +38,7 @@ const DEVICE: &str = "/{followed}/controller/v1/{name}";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Feedback {
     pub device: Device,
-    /// Which deployment: [`action`] of the artifact.
+    /// Which deployment: [`action`] of the release.
     pub action: u32,
     /// How far the install came.
     pub outcome: Outcome,
@@ -46,9 +46,9 @@ pub(crate) struct Feedback {
     pub text: String,
 }
 
-/// The number of a release's deployment. Clients read 31 bits.
-pub(crate) fn action(artifact: &Digest) -> u32 {
-    let [a, b, c, d, ..] = *artifact.as_bytes();
+/// The number of a release's deployment. Clients read 31 bits, and install no number twice.
+pub(crate) fn action(version: &str, artifact: &Digest) -> u32 {
+    let [a, b, c, d, ..] = *Digest::of(format!("{version} {artifact}").as_bytes()).as_bytes();
     u32::from_be_bytes([a & 0x7f, b, c, d])
 }
 
@@ -90,11 +90,13 @@ async fn answer(
     let offer = offered(repository.deployment(&device(&caller, &followed, name)?).await)?;
     let base = base(&*repository, &caller, &headers)?;
     if let Some(wanted) = wanted {
-        let offer = offer.filter(|offer| action(&offer.sha256) == wanted);
+        let offer = offer.filter(|offer| action(&offer.version, &offer.sha256) == wanted);
         let offer = offer.ok_or_else(|| Refused::unknown("there is no such deployment for this device"))?;
         return Ok(json(StatusCode::OK, &render(&base, &offer)));
     }
-    let href = |offer: Offer| format!("{base}/{followed}/controller/v1/{own}/deploymentBase/{}", action(&offer.sha256));
+    let href = |offer: Offer| {
+        format!("{base}/{followed}/controller/v1/{own}/deploymentBase/{}", action(&offer.version, &offer.sha256))
+    };
     let links = offer.map_or(json!({}), |offer| json!({ "deploymentBase": { "href": href(offer) } }));
     let sleep = if caller.is_here { POLL_HERE } else { POLL };
     Ok(json(StatusCode::OK, &json!({ "config": { "polling": { "sleep": sleep } }, "_links": links })))
@@ -110,7 +112,7 @@ fn render(base: &str, offer: &Offer) -> Value {
         "_links": { "download": link, "download-http": link },
     });
     json!({
-        "id": action(&offer.sha256).to_string(),
+        "id": action(&offer.version, &offer.sha256).to_string(),
         "deployment": {
             "download": "forced",
             "update": "forced",
@@ -181,7 +183,7 @@ mod tests {
         };
         let link = json!({ "href": "http://127.0.0.1:8888/releases/firmware/2.0.0/any/update.swu" });
         let expected = json!({
-            "id": "0",
+            "id": "261689917",
             "deployment": {
                 "download": "forced",
                 "update": "forced",

@@ -76,7 +76,7 @@ mod tests {
         let state = StateDb::open(&directory.path().join("state.db")).expect("opens");
         let (product, channel) = ("app".parse().expect("a name"), "stable".parse().expect("a name"));
         let device = Device { product, channel, name: "a \"name\"".to_owned() };
-        let ended = vec![Digest::of(b"artifact")];
+        let ended = vec![Version::new(1, 0, 0)];
         let seen = Some(UtcTime::from_unix(1_800_000_000));
         let record = DeviceRecord { runs: Some(Version::new(1, 0, 0)), ended, last: None, seen };
         for record in [&DeviceRecord::default(), &record] {

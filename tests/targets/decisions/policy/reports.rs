@@ -341,7 +341,7 @@ fn a_node_with_much_to_say_waits_and_then_says_everything_at_once() {
         let channel = format!("c{n}").parse().expect("a name");
         let device = Device { product: app(), channel, name: "one".to_owned() };
         let (artifact, outcome) = (Digest::of(b"1.0.0"), Outcome::Began);
-        let report = DeviceReport { device, artifact, outcome, text: String::new() };
+        let report = DeviceReport { device, version: version("1.0.0"), artifact, outcome, text: String::new() };
         let effects = node.engine.handle(Input::Device(DeviceInput::Reported(report)), node.now);
         messages += products(effects).len();
     }
@@ -364,8 +364,8 @@ fn the_devices_of_a_node_have_one_vote_and_it_remembers_how_their_installs_ended
     };
     assert_eq!(tell(DeviceInput::Asked(device("one"))), (0, None), "there is nothing to remember yet");
     let mut say = |name: &str, outcome: Outcome| {
-        let artifact = Digest::of(b"1.0.0");
-        tell(DeviceInput::Reported(DeviceReport { device: device(name), artifact, outcome, text: String::new() }))
+        let (device, version, artifact) = (device(name), version("1.0.0"), Digest::of(b"1.0.0"));
+        tell(DeviceInput::Reported(DeviceReport { device, version, artifact, outcome, text: String::new() }))
     };
     assert_eq!(say("one", Outcome::Began), (1, Some(Outcome::Began)));
     assert_eq!(say("one", Outcome::Began), (0, None), "it says so for each step");
