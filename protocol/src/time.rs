@@ -14,8 +14,8 @@ pub struct UtcTime(i64);
 #[error("not a UTC time of the form 2026-11-22T14:31:00Z")]
 pub struct InvalidTime;
 
-/// The last second of the year 9999, the largest that the text form can state.
-const MAX_SECONDS: i64 = 253_402_300_799;
+/// Near the end of the year 9999: the last time that `jiff` writes.
+const MAX_SECONDS: i64 = 253_402_207_200;
 
 impl UtcTime {
     /// From seconds since 1970, clamped to the years 1970-9999 that the text form can state.
@@ -110,6 +110,11 @@ mod tests {
         ] {
             assert_eq!(bad.parse::<UtcTime>(), Err(InvalidTime), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_last_time_has_a_text() {
+        assert_eq!(UtcTime::from_unix(i64::MAX).to_string(), "9999-12-30T22:00:00Z");
     }
 
     proptest! {

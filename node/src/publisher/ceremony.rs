@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use semver::Version;
 use updraft_protocol::key::{KeyId, PublicKey};
-use updraft_protocol::names::Product;
+use updraft_protocol::names::{Product, ReleaseId};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{
     Ceremony, CeremonyError, Delegations, Edits, RoleName, Root, Signers, Targets, TopRole, Trusted,
@@ -54,6 +54,10 @@ pub(crate) enum ChangeError {
     /// The set cannot be signed.
     #[error(transparent)]
     Draft(#[from] DraftError),
+    #[error(
+        "a floor of {floor} would shut out every release of {product}, and nodes never forget it; publish that version first"
+    )]
+    Floor { product: Product, floor: Version },
     #[error("this ceremony file belongs to another repository")]
     OtherRepository,
     #[error("{0} was changed since this ceremony file was made, so that it no longer fits; draft it again")]
@@ -182,6 +186,14 @@ impl Workbench<'_> {
         for product in change.remove_products.iter().chain(floors) {
             if !self.has(product)? {
                 return Err(ChangeError::NoProduct(product.clone()));
+            }
+        }
+        for (product, floor) in &change.floors {
+            let paths =
+                self.trusted.role(&RoleName::releases(product)).into_iter().flat_map(|role| role.targets.keys());
+            let newest = paths.filter_map(|path| Some(ReleaseId::from_path(path).ok()?.0.version)).max();
+            if newest.is_some_and(|newest| newest < *floor) {
+                return Err(ChangeError::Floor { product: product.clone(), floor: floor.clone() });
             }
         }
         for product in &change.remove_products {

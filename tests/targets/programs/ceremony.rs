@@ -238,6 +238,9 @@ fn a_product_is_added_by_those_who_hold_the_targets_key() {
     PROGRAM.run(&data_dir, ["key", "import", plain(&publisher.keys.join("tool-publisher.pem"))]).succeeded();
     publish(&data_dir, &tree, "tool", "1.0.0").succeeded();
     publish(&data_dir, &tree, "app", "1.0.0").succeeded();
+    let mistyped = scratch.path().join("floor.json");
+    let arguments = ["targets", "draft", "--security-floor", "app=10.0.0", "--output", plain(&mistyped)];
+    PROGRAM.run(&data_dir, arguments).failed(ERROR, "would shut out every release");
 }
 
 #[test]
