@@ -313,7 +313,7 @@ impl ChannelPolicy {
     /// Checks what [`ChannelPolicy::parse`] would refuse: a publisher asks before it encodes.
     pub fn validate(&self) -> Result<(), PolicyError> {
         self.check_lists()?;
-        // Nobody could change a channel whose file cannot be read.
+        // The seed cannot change a channel again once it has signed a file that it cannot read.
         Self::parse(&self.encode()).map(drop)
     }
 

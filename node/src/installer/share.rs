@@ -209,7 +209,7 @@ impl InstallDir {
         }
         let listing = self.listing(name);
         if listing.as_ref().is_some_and(|listing| listing.has_link(path, &link_text(path))) {
-            // Somebody put it in the place of the link, so that nothing in it is the release's.
+            // This directory replaced the link. So a person or a program wrote all files in it.
             let runs = self.stands(name);
             let is_newer = |path: &[u8]| is_later(tree.look(path).ok(), store.look(path).ok(), runs);
             return self.unite(tree, store, path, name, &is_newer).map(|()| false);

@@ -172,7 +172,7 @@ fn a_machine_that_was_off_goes_back_while_it_waits_for_the_next_release() {
     seed.change(&Change::Yank { version: version("1.1.0"), undo: true }, 80).expect("granted");
     assert_eq!(gets(&seed, "1.1.0", 90), None, "it was good after all");
 
-    // Nobody has told these to go back.
+    // A yank alone brings no machine back.
     let mut seed = Seed::new();
     seed.offer("1.1.0", None, 10);
     seed.change(&Change::Yank { version: version("1.1.0"), undo: false }, 20).expect("granted");
