@@ -17,16 +17,16 @@ use updraft_protocol::members::{ArtifactKey, Credential, Signed};
 use updraft_protocol::peer::PeerId;
 
 /// Bytes of an answer.
-pub(crate) const MAX_ANSWER_BYTES: u64 = 16 * 1024;
+pub(crate) const MAX_RESPONSE_BYTES: u64 = 16 * 1024;
 
 /// What the answer is encrypted for, in the words of RFC 9180.
-const INFO: &[u8] = b"updraft artifact key";
+const HPKE_INFO: &[u8] = b"updraft artifact key";
 /// Bytes with which an encrypted key begins: the public half of a key that was made for it.
 const ENCAPSULATED_BYTES: usize = 32;
 
 /// What a machine asks.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct AdmissionRequest {
     pub peer: PeerId,
     /// What it would show on a connection.
     pub credential: Credential,
@@ -38,7 +38,7 @@ pub(crate) struct Question {
 
 /// A question as it is sent.
 #[derive(Serialize, Deserialize)]
-struct Envelope {
+struct RequestEnvelope {
     /// In JSON, as it was signed.
     question: String,
     signature: String,
@@ -46,7 +46,7 @@ struct Envelope {
 
 /// What a node answers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct AdmissionResponse {
     /// None: that of the machine lasts.
     pub grant: Option<Signed>,
     /// The encrypted key. None: this node has none, or the machine does not get this product.
@@ -54,40 +54,41 @@ pub(crate) struct Answer {
 }
 
 /// A question that was asked, and what opens the answer.
-pub(crate) struct Asked {
+pub(crate) struct PendingAdmission {
     /// As a part of a URL: signed, in base64url.
-    pub question: String,
+    pub request: String,
     artifact: Digest,
     private_key: HpkePrivateKey,
 }
 
-fn message(repository: &Digest, question: &str) -> Vec<u8> {
-    format!("updraft question {repository} {question}").into_bytes()
+fn signed_bytes(repository: &Digest, request: &str) -> Vec<u8> {
+    format!("updraft question {repository} {request}").into_bytes()
 }
 
-impl Question {
+impl AdmissionRequest {
     /// The question in a URL, if the machine that it names has signed it.
-    pub(crate) fn read(question: &str, repository: &Digest) -> Option<Self> {
-        let envelope = BASE64URL_NOPAD.decode(question.as_bytes()).ok()?;
-        let Envelope { question: text, signature } = serde_json::from_slice(&envelope).ok()?;
-        let question: Self = serde_json::from_str(&text).ok()?;
+    pub(crate) fn decode(request: &str, repository: &Digest) -> Option<Self> {
+        let envelope = BASE64URL_NOPAD.decode(request.as_bytes()).ok()?;
+        let RequestEnvelope { question: text, signature } = serde_json::from_slice(&envelope).ok()?;
+        let request: Self = serde_json::from_str(&text).ok()?;
         let signature = BASE64URL_NOPAD.decode(signature.as_bytes()).ok()?;
-        let key = PublicKey::ed25519(question.peer.ed25519()?);
-        key.verify(&message(repository, &text), &signature).then_some(question)
+        let key = PublicKey::ed25519(request.peer.ed25519()?);
+        key.verify(&signed_bytes(repository, &text), &signature).then_some(request)
     }
 
-    pub(crate) fn answer(&self, grant: Option<Signed>, key: Option<ArtifactKey>) -> Answer {
-        Answer { grant, key: key.and_then(|key| self.encrypt(&key)) }
+    pub(crate) fn respond(&self, grant: Option<Signed>, key: Option<ArtifactKey>) -> AdmissionResponse {
+        AdmissionResponse { grant, key: key.and_then(|key| self.encrypt(&key)) }
     }
 
     fn encrypt(&self, ArtifactKey(key): &ArtifactKey) -> Option<String> {
-        let answer_key = HpkePublicKey(BASE64URL_NOPAD.decode(self.answer_key.as_bytes()).ok()?);
-        let (EncapsulatedSecret(begin), rest) = HPKE.seal(INFO, self.artifact.as_bytes(), key, &answer_key).ok()?;
-        Some(BASE64URL_NOPAD.encode(&[begin, rest].concat()))
+        let public_key = HpkePublicKey(BASE64URL_NOPAD.decode(self.answer_key.as_bytes()).ok()?);
+        let (EncapsulatedSecret(encapsulated), ciphertext) =
+            HPKE.seal(HPKE_INFO, self.artifact.as_bytes(), key, &public_key).ok()?;
+        Some(BASE64URL_NOPAD.encode(&[encapsulated, ciphertext].concat()))
     }
 }
 
-impl Asked {
+impl PendingAdmission {
     /// Asks for the key of an artifact. None: the system has no randomness.
     pub(crate) fn new(
         peer: &PeerId,
@@ -98,24 +99,24 @@ impl Asked {
     ) -> Option<Self> {
         let (HpkePublicKey(answer_key), private_key) = HPKE.generate_key_pair().ok()?;
         let answer_key = BASE64URL_NOPAD.encode(&answer_key);
-        let question = Question { peer: peer.clone(), credential: credential.clone(), artifact, answer_key };
-        let question = serde_json::to_string(&question).expect("plain data");
-        let signature = BASE64URL_NOPAD.encode(&signer.sign(&message(repository, &question)));
-        let envelope = serde_json::to_vec(&Envelope { question, signature }).expect("plain data");
-        Some(Self { question: BASE64URL_NOPAD.encode(&envelope), artifact, private_key })
+        let request = AdmissionRequest { peer: peer.clone(), credential: credential.clone(), artifact, answer_key };
+        let request = serde_json::to_string(&request).expect("plain data");
+        let signature = BASE64URL_NOPAD.encode(&signer.sign(&signed_bytes(repository, &request)));
+        let envelope = serde_json::to_vec(&RequestEnvelope { question: request, signature }).expect("plain data");
+        Some(Self { request: BASE64URL_NOPAD.encode(&envelope), artifact, private_key })
     }
 
     /// The key in the answer.
-    pub(crate) fn key(&self, answer: &Answer) -> Option<ArtifactKey> {
-        let encrypted = BASE64URL_NOPAD.decode(answer.key.as_ref()?.as_bytes()).ok()?;
-        let (begin, rest) = encrypted.split_at_checked(ENCAPSULATED_BYTES)?;
-        let begin = EncapsulatedSecret(begin.to_vec());
-        let key = HPKE.open(&begin, INFO, self.artifact.as_bytes(), rest, &self.private_key).ok()?;
+    pub(crate) fn decrypt_key(&self, response: &AdmissionResponse) -> Option<ArtifactKey> {
+        let encrypted = BASE64URL_NOPAD.decode(response.key.as_ref()?.as_bytes()).ok()?;
+        let (encapsulated, ciphertext) = encrypted.split_at_checked(ENCAPSULATED_BYTES)?;
+        let encapsulated = EncapsulatedSecret(encapsulated.to_vec());
+        let key = HPKE.open(&encapsulated, HPKE_INFO, self.artifact.as_bytes(), ciphertext, &self.private_key).ok()?;
         Some(ArtifactKey(key.try_into().ok()?))
     }
 }
 
-impl fmt::Debug for Asked {
+impl fmt::Debug for PendingAdmission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Asked").field("artifact", &self.artifact).finish_non_exhaustive()
     }
@@ -124,39 +125,40 @@ impl fmt::Debug for Asked {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm::Identity;
+    use crate::swarm::SwarmIdentity;
 
-    fn ask(repository: &Digest) -> Asked {
-        let (peer, signer) = (Identity::from_ed25519_seed([1; 32]).peer_id(), SigningKey::from_seed([1; 32]));
-        Asked::new(&peer, &Credential::default(), Digest::of(b"artifact"), repository, &signer).expect("randomness")
+    fn pending(repository: &Digest) -> PendingAdmission {
+        let (peer, signer) = (SwarmIdentity::from_ed25519_seed([1; 32]).peer_id(), SigningKey::from_seed([1; 32]));
+        PendingAdmission::new(&peer, &Credential::default(), Digest::of(b"artifact"), repository, &signer)
+            .expect("randomness")
     }
 
     #[test]
-    fn only_who_asked_can_read_the_key() {
+    fn only_the_requester_can_decrypt_the_key() {
         let repository = Digest::of(b"repository");
-        let (asked, other) = (ask(&repository), ask(&repository));
-        let question = Question::read(&asked.question, &repository).expect("signed");
-        assert_eq!(question.artifact, Digest::of(b"artifact"));
+        let (asked, other) = (pending(&repository), pending(&repository));
+        let request = AdmissionRequest::decode(&asked.request, &repository).expect("signed");
+        assert_eq!(request.artifact, Digest::of(b"artifact"));
         let key = ArtifactKey([7; 32]);
-        let answer = serde_json::to_string(&question.answer(None, Some(key))).expect("plain data");
-        let answer = serde_json::from_str(&answer).expect("an answer");
-        assert_eq!(asked.key(&answer), Some(key));
-        assert_eq!(other.key(&answer), None);
-        assert_eq!(asked.key(&question.answer(None, None)), None);
+        let response = serde_json::to_string(&request.respond(None, Some(key))).expect("plain data");
+        let response = serde_json::from_str(&response).expect("an answer");
+        assert_eq!(asked.decrypt_key(&response), Some(key));
+        assert_eq!(other.decrypt_key(&response), None);
+        assert_eq!(asked.decrypt_key(&request.respond(None, None)), None);
     }
 
     #[test]
-    fn a_question_is_of_the_machine_that_signed_it_and_for_one_repository() {
+    fn a_request_is_bound_to_its_signer_and_to_one_repository() {
         let repository = Digest::of(b"repository");
-        let asked = ask(&repository);
-        assert!(Question::read(&asked.question, &Digest::of(b"another")).is_none());
-        let other = Identity::from_ed25519_seed([2; 32]).peer_id().to_string();
-        let me = Identity::from_ed25519_seed([1; 32]).peer_id().to_string();
-        let envelope = BASE64URL_NOPAD.decode(asked.question.as_bytes()).expect("base64url");
+        let asked = pending(&repository);
+        assert!(AdmissionRequest::decode(&asked.request, &Digest::of(b"another")).is_none());
+        let other = SwarmIdentity::from_ed25519_seed([2; 32]).peer_id().to_string();
+        let me = SwarmIdentity::from_ed25519_seed([1; 32]).peer_id().to_string();
+        let envelope = BASE64URL_NOPAD.decode(asked.request.as_bytes()).expect("base64url");
         let envelope = String::from_utf8(envelope).expect("JSON");
         assert!(envelope.contains(&me));
         let changed = BASE64URL_NOPAD.encode(envelope.replace(&me, &other).as_bytes());
-        assert!(Question::read(&changed, &repository).is_none());
-        assert!(Question::read("e30", &repository).is_none());
+        assert!(AdmissionRequest::decode(&changed, &repository).is_none());
+        assert!(AdmissionRequest::decode("e30", &repository).is_none());
     }
 }

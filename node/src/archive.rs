@@ -14,6 +14,7 @@ mod directories;
 pub(crate) mod entry;
 mod hashing;
 mod inspect;
+mod lints;
 mod pack;
 mod patch;
 mod patched;
@@ -22,7 +23,6 @@ mod record;
 mod scan;
 mod source;
 mod staging;
-mod survey;
 mod tarball;
 mod unpack;
 mod walk;
@@ -35,30 +35,30 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use updraft_protocol::manifest::{Manifest, ManifestError};
-use updraft_protocol::release::Content;
+use updraft_protocol::release::ReleaseContent;
 
 use crate::platform::access;
 
-pub(crate) use self::attributes::Attributes;
-pub(crate) use self::entry::{Admitted, Object, RelPath};
+pub(crate) use self::attributes::EntryAttributes;
 pub use self::entry::{EntryError, EntryProblem};
+pub(crate) use self::entry::{EntryObject, RelPath, ValidEntry};
 pub use self::inspect::inspect;
+pub(crate) use self::lints::{TreeLints, is_program};
 pub(crate) use self::pack::{DEFAULT_LEVEL, MAX_LEVEL};
 pub use self::pack::{MIN_LEVEL, PackOptions, pack};
-pub use self::patch::{Contents, make_patch};
+pub use self::patch::{ArtifactFiles, make_patch};
 pub(crate) use self::patch::{PatchError, apply_patch, memory_for_patch};
-pub(crate) use self::patched::{OldTree, pack_again, unpack_patched};
-pub(crate) use self::read_back::Files;
-pub(crate) use self::record::Record;
+pub(crate) use self::patched::{BaseTree, repack, unpack_patched};
+pub(crate) use self::read_back::FileDigests;
+pub(crate) use self::record::EntryList;
 pub(crate) use self::source::{decode_error, digest};
-pub(crate) use self::staging::{Staging, Unpacked};
-pub(crate) use self::survey::{Survey, is_program};
+pub(crate) use self::staging::{StagingWriter, UnpackedTree};
 pub use self::unpack::unpack;
-pub(crate) use self::walk::Sink;
+pub(crate) use self::walk::EntrySink;
 
 /// How far a pass over a tree or an artifact has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct ArchiveProgress {
     /// Bytes done: of files while packing, of the artifact otherwise.
     pub bytes_done: u64,
     pub bytes_total: u64,
@@ -66,21 +66,21 @@ pub struct Progress {
 
 /// What publishing needs to know about an artifact.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Packed {
+pub struct ArtifactInfo {
     /// Digest, length and pieces of the artifact.
     pub manifest: Manifest,
     /// What it unpacks to: digest and length of the uncompressed tar stream or of the single file, and the number
     /// of entries (1 for a single file).
-    pub content: Content,
+    pub content: ReleaseContent,
     /// Whether it will run.
-    pub(crate) survey: Survey,
+    pub(crate) lints: TreeLints,
 }
 
 /// Why a tree cannot be packed, or an artifact not be published or unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// The system refused.
-    #[error("cannot {action} `{}`: {}", path.display(), access::reason(path, cause))]
+    #[error("cannot {action} `{}`: {}", path.display(), access::explain(path, cause))]
     Io {
         action: &'static str,
         path: PathBuf,
@@ -104,7 +104,7 @@ pub enum ArchiveError {
     NoTopDirectory(PathBuf),
     /// A compression level out of range.
     #[error("compression level {0} is not between {MIN_LEVEL} and {MAX_LEVEL}")]
-    Level(i32),
+    InvalidLevel(i32),
     /// The archive ends too early.
     #[error("`{}` is cut short: it ends inside the archive; build or copy it again", .0.display())]
     Truncated(PathBuf),
@@ -173,7 +173,7 @@ fn stopped_in(entry: Option<&str>) -> String {
 impl ArchiveError {
     /// The same error about `path`, where what failed was a private copy of it.
     #[must_use]
-    pub(crate) fn about(self, path: &Path) -> Self {
+    pub(crate) fn with_path(self, path: &Path) -> Self {
         let path = path.to_owned();
         match self {
             Self::Io { action, cause, .. } => Self::Io { action, path, cause },

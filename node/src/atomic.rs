@@ -15,9 +15,9 @@ use std::time::SystemTime;
 
 use tempfile::{Builder, TempPath};
 
-use self::steps::{Step, tell};
+use self::steps::{DiskStep, emit_step};
 use crate::platform::dir::Dir;
-use crate::platform::file::{self, Kind, Look, create_new, create_open_dir, set_mode, sync_directory};
+use crate::platform::file::{self, FileKind, FileStat, create_new, create_public_dir, set_mode, sync_directory};
 
 /// How the name of every temporary file and link begins. No state file may be named like this.
 pub(crate) const TEMP_PREFIX: &str = ".updraft-tmp-";
@@ -40,14 +40,14 @@ pub(crate) fn with_temp_name<T>(
     Ok(Builder::new().prefix(TEMP_PREFIX).make_in(directory, create)?.into_parts())
 }
 
-pub(crate) fn put_in_place(temp: TempPath, path: &Path) -> io::Result<()> {
-    move_in_place(temp, path)?;
+pub(crate) fn persist(temp: TempPath, path: &Path) -> io::Result<()> {
+    persist_unsynced(temp, path)?;
     sync_dir(parent_of(path))
 }
 
-fn move_in_place(temp: TempPath, path: &Path) -> io::Result<()> {
+fn persist_unsynced(temp: TempPath, path: &Path) -> io::Result<()> {
     file::rename(&temp, path)?;
-    tell(|| Step::Rename { from: temp.to_path_buf(), to: path.into() });
+    emit_step(|| DiskStep::Rename { from: temp.to_path_buf(), to: path.into() });
     // Nothing is left to remove.
     let _ = temp.keep();
     Ok(())
@@ -62,63 +62,63 @@ pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 /// The same; the first line of the file is its own time of birth. No tool can set that time, so a copy states another one
 /// than it has: see [`is_copy`].
 pub(crate) fn write_with_birth(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    write_synced(path, mode, |new| Ok([birth(new)?.as_bytes(), bytes].concat()))
+    write_synced(path, mode, |new| Ok([birth_line(new)?.as_bytes(), bytes].concat()))
 }
 
 /// Whether the file at `path`, which [`write_with_birth`] made, was copied since.
 pub(crate) fn is_copy(path: &Path) -> io::Result<bool> {
     let mut stated = String::new();
     BufReader::new(File::open(path)?).read_line(&mut stated)?;
-    Ok(stated != birth(path)?)
+    Ok(stated != birth_line(path)?)
 }
 
 /// Replaces the file at `path` without a sync: a power cut may leave anything of it. Only for what can be made again.
-pub(crate) fn write_copy(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    move_in_place(write_new(path, mode, |_| Ok(bytes.to_vec()))?.1, path)
+pub(crate) fn write_unsynced(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    persist_unsynced(write_temp(path, mode, |_| Ok(bytes.to_vec()))?.1, path)
 }
 
 /// The time at which a file was made, or its number where the system does not know that time.
-fn birth(path: &Path) -> io::Result<String> {
-    let since = file::birth(path).and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+fn birth_line(path: &Path) -> io::Result<String> {
+    let since = file::birth_time(path).and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
     Ok(match since {
         Some(since) => format!("born {}\n", since.as_nanos()),
-        None => format!("file {}\n", Look::at(path)?.id.1),
+        None => format!("file {}\n", FileStat::at(path)?.id.1),
     })
 }
 
 /// Writes what is to become the file at `path`. `content` gets its present name.
-fn write_new(
+fn write_temp(
     path: &Path,
     mode: u32,
     content: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
 ) -> io::Result<(File, TempPath)> {
     let (mut file, temp) = with_temp_name(parent_of(path), |name| create_new(name, mode))?;
-    tell(|| Step::CreateFile(temp.to_path_buf()));
+    emit_step(|| DiskStep::CreateFile(temp.to_path_buf()));
     let bytes = content(&temp)?;
     file.write_all(&bytes)?;
-    tell(|| Step::Append { path: temp.to_path_buf(), bytes: &bytes });
+    emit_step(|| DiskStep::Append { path: temp.to_path_buf(), bytes: &bytes });
     Ok((file, temp))
 }
 
 fn write_synced(path: &Path, mode: u32, content: impl FnOnce(&Path) -> io::Result<Vec<u8>>) -> io::Result<()> {
-    let (file, temp) = write_new(path, mode, content)?;
+    let (file, temp) = write_temp(path, mode, content)?;
     file.sync_all()?;
-    tell(|| Step::SyncFile(temp.to_path_buf()));
+    emit_step(|| DiskStep::SyncFile(temp.to_path_buf()));
     drop(file);
-    put_in_place(temp, path)
+    persist(temp, path)
 }
 
 /// Makes the entries of `directory` (renames, new names, removals) survive a power cut.
 pub(crate) fn sync_dir(directory: &Path) -> io::Result<()> {
     sync_directory(directory)?;
-    tell(|| Step::SyncDir(directory.into()));
+    emit_step(|| DiskStep::SyncDir(directory.into()));
     Ok(())
 }
 
 /// Makes the directory at `path` and those above it where they are missing, for everybody to enter. After `Ok`
 /// they survive a power cut, as do names that others put into the directories above.
 pub(crate) fn make_dirs(path: &Path) -> io::Result<()> {
-    match create_open_dir(path) {
+    match create_public_dir(path) {
         Ok(()) => {}
         // Whoever made it may have been killed before that was durable.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {
@@ -130,7 +130,7 @@ pub(crate) fn make_dirs(path: &Path) -> io::Result<()> {
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound && path.parent().is_some() => {
             make_dirs(parent_of(path))?;
-            match create_open_dir(path) {
+            match create_public_dir(path) {
                 // Not tried again and again: some file systems, such as `/proc`, say for ever that it is not there.
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
@@ -138,14 +138,14 @@ pub(crate) fn make_dirs(path: &Path) -> io::Result<()> {
         }
         Err(error) => return Err(error),
     }
-    tell(|| Step::MakeDir(path.into()));
+    emit_step(|| DiskStep::MakeDir(path.into()));
     sync_dir(parent_of(path))
 }
 
 /// Makes an empty directory that need not survive a power cut.
 pub(crate) fn make_dir(path: &Path) -> io::Result<()> {
-    create_open_dir(path)?;
-    tell(|| Step::MakeDir(path.into()));
+    create_public_dir(path)?;
+    emit_step(|| DiskStep::MakeDir(path.into()));
     Ok(())
 }
 
@@ -156,7 +156,7 @@ pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     let removed = match file::remove_dir_all(path) {
         // Releases may have directories that their own owner may not write in.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Dir::open_unlinked(path).and_then(|tree| make_writable(&tree)).and_then(|()| file::remove_dir_all(path))
+            Dir::open_nofollow(path).and_then(|tree| make_writable(&tree)).and_then(|()| file::remove_dir_all(path))
         }
         removed => removed,
     };
@@ -165,7 +165,7 @@ pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     }
-    tell(|| Step::RemoveTree(path.into()));
+    emit_step(|| DiskStep::RemoveTree(path.into()));
     Ok(())
 }
 
@@ -173,7 +173,7 @@ pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
 fn make_writable(directory: &Dir) -> io::Result<()> {
     set_mode(directory.file(), 0o700)?;
     for entry in directory.entries()? {
-        if let (name, Kind::Directory) = entry? {
+        if let (name, FileKind::Directory) = entry? {
             make_writable(&directory.dir(&name)?)?;
         }
     }
@@ -183,7 +183,7 @@ fn make_writable(directory: &Dir) -> io::Result<()> {
 /// Moves `from` to `to` (same file system) and makes both directories' entries durable.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     file::rename(from, to)?;
-    tell(|| Step::Rename { from: from.into(), to: to.into() });
+    emit_step(|| DiskStep::Rename { from: from.into(), to: to.into() });
     let (source, target) = (parent_of(from), parent_of(to));
     sync_dir(target)?;
     if source == target { Ok(()) } else { sync_dir(source) }
@@ -191,7 +191,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Removes the file at `path` and makes that durable. `false` when there was none.
 pub(crate) fn remove(path: &Path) -> io::Result<bool> {
-    let removed = remove_old(path)?;
+    let removed = remove_unsynced(path)?;
     if removed {
         sync_dir(parent_of(path))?;
     }
@@ -199,10 +199,10 @@ pub(crate) fn remove(path: &Path) -> io::Result<bool> {
 }
 
 /// The same for a file that may come back: that it is gone is durable some time later.
-pub(crate) fn remove_old(path: &Path) -> io::Result<bool> {
+pub(crate) fn remove_unsynced(path: &Path) -> io::Result<bool> {
     match file::remove_file(path) {
         Ok(()) => {
-            tell(|| Step::RemoveFile(path.into()));
+            emit_step(|| DiskStep::RemoveFile(path.into()));
             Ok(true)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

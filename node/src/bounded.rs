@@ -5,21 +5,21 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 /// Reads a file that has at most so many bytes.
-pub(crate) fn read(path: &Path, most_bytes: u64) -> io::Result<Vec<u8>> {
-    read_open(File::open(path)?, most_bytes)
+pub(crate) fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    read_open(File::open(path)?, max_bytes)
 }
 
 /// The same for a file that is open already.
-pub(crate) fn read_open(file: File, most_bytes: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn read_open(file: File, max_bytes: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    file.take(most_bytes.saturating_add(1)).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > most_bytes {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("it is larger than {most_bytes} bytes")));
+    file.take(max_bytes.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > max_bytes {
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("it is larger than {max_bytes} bytes")));
     }
     Ok(bytes)
 }
 
 /// The same for a text.
-pub(crate) fn read_text(path: &Path, most_bytes: u64) -> io::Result<String> {
-    String::from_utf8(read(path, most_bytes)?).map_err(|_| io::Error::other("it is not a text in UTF-8"))
+pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
+    String::from_utf8(read(path, max_bytes)?).map_err(|_| io::Error::other("it is not a text in UTF-8"))
 }

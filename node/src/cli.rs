@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use clap::{Args, ColorChoice, CommandFactory as _, Parser, Subcommand};
 use updraft_protocol::tuf::RoleName;
 
-use crate::config::{Settings, default_data_dir};
+use crate::config::{ConfigLayer, default_data_dir};
 use crate::control::members::{RevokeRequest, TicketRequest, TokenRequest};
 use crate::telemetry::{self, BackgroundWriter};
 
-mod ask;
+mod api;
 mod attributes;
 mod ceremony;
 mod channel;
@@ -24,6 +24,7 @@ mod demo;
 mod doctor;
 mod error;
 mod events;
+mod failover;
 mod fetch;
 mod fleet;
 mod gc;
@@ -51,7 +52,6 @@ mod seed;
 mod setup;
 mod status;
 mod table;
-mod take_over;
 mod trust;
 
 use error::{CommandError, ExitCode};
@@ -69,26 +69,26 @@ pub(crate) struct Cli {
     pub global: GlobalArgs,
     /// Which command.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
 /// The part of the help that comes after what a command has of its own.
-const EVERY_COMMAND: &str = "Options of every command";
+const GLOBAL_HEADING: &str = "Options of every command";
 
 /// Flags of every command.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GlobalArgs {
     /// The node's directory [default: /var/lib/updraft for root, else the user's data directory]
-    #[arg(long, global = true, help_heading = EVERY_COMMAND, value_name = "DIR", env = "UPDRAFT_DATA_DIR", hide_env_values = true)]
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_name = "DIR", env = "UPDRAFT_DATA_DIR", hide_env_values = true)]
     pub data_dir: Option<PathBuf>,
     /// Print one JSON object (`events`: one per line)
-    #[arg(long, global = true, help_heading = EVERY_COMMAND)]
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     pub json: bool,
     /// When to print in colour
-    #[arg(long, global = true, help_heading = EVERY_COMMAND, value_name = "WHEN", value_enum, default_value_t = ColorChoice::Auto)]
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_name = "WHEN", value_enum, default_value_t = ColorChoice::Auto)]
     pub color: ColorChoice,
     /// Log more to stderr (or set `UPDRAFT_LOG` to a filter such as `updraft=debug`)
-    #[arg(long, short, global = true, help_heading = EVERY_COMMAND)]
+    #[arg(long, short, global = true, help_heading = GLOBAL_HEADING)]
     pub verbose: bool,
 }
 
@@ -102,8 +102,8 @@ impl GlobalArgs {
     }
 
     /// The settings that flags give, with the data directory.
-    fn settings(&self, flags: Settings) -> Result<Settings, CommandError> {
-        Ok(Settings { data_dir: self.data_dir.as_deref().map(absolute).transpose()?, ..flags })
+    fn settings(&self, flags: ConfigLayer) -> Result<ConfigLayer, CommandError> {
+        Ok(ConfigLayer { data_dir: self.data_dir.as_deref().map(absolute).transpose()?, ..flags })
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn absolute(path: &std::path::Path) -> Result<PathBuf, CommandError> 
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum CliCommand {
     /// See what Updraft does: a seed and four machines, all on this one, without setup
     Demo(demo::DemoArgs),
     /// Create a repository with its keys
@@ -209,16 +209,16 @@ pub(crate) enum Command {
     Man(manual::ManArgs),
 }
 
-impl Command {
+impl CliCommand {
     /// Whether it runs a node until it is stopped.
-    fn is_node(&self) -> bool {
+    fn runs_node(&self) -> bool {
         matches!(self, Self::Seed(_) | Self::Peer(_) | Self::Launch(_))
     }
 }
 
 /// The program, from arguments to exit code.
 pub fn main() -> std::process::ExitCode {
-    crate::platform::first_process::run(|arguments| run(arguments) as u8)
+    crate::platform::entry_point::run(|arguments| run(arguments) as u8)
 }
 
 /// Runs one command line, the program's name first.
@@ -232,23 +232,23 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let mut output = Output::standard(cli.global.json, cli.global.color);
-    let [out, log] = BackgroundWriter::start([Box::new(std::io::stdout()), crate::platform::service::log()]);
-    if cli.command.is_node() {
-        output.never_wait(out, log.clone());
+    let [out, log] = BackgroundWriter::start([Box::new(std::io::stdout()), crate::platform::service::log_writer()]);
+    if cli.command.runs_node() {
+        output.make_non_blocking(out, log.clone());
     }
     let code = start(cli, &mut output, &log).unwrap_or_else(|error| {
         output.error(&error);
         error.exit_code()
     });
-    log.wait_until_written(telemetry::LAST_WORDS);
+    log.wait_until_written(telemetry::FLUSH_TIMEOUT);
     code
 }
 
 fn start(cli: Cli, output: &mut Output, log: &BackgroundWriter) -> Result<ExitCode, CommandError> {
     let level = match &cli.command {
-        _ if cli.global.verbose => telemetry::Level::Verbose,
-        command if command.is_node() => telemetry::Level::Node,
-        _ => telemetry::Level::Command,
+        _ if cli.global.verbose => telemetry::LogLevel::Verbose,
+        command if command.runs_node() => telemetry::LogLevel::Node,
+        _ => telemetry::LogLevel::Command,
     };
     telemetry::init(level, output.colors_stderr(), log).map_err(|error| CommandError::usage(error.to_string()))?;
     dispatch(cli, output)
@@ -257,46 +257,46 @@ fn start(cli: Cli, output: &mut Output, log: &BackgroundWriter) -> Result<ExitCo
 fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
     let global = cli.global;
     match cli.command {
-        Command::Demo(args) => demo::run(&args, output),
-        Command::Init(args) => init::run(args, &global, output),
-        Command::Seed(args) => seed::run(args, &global, output),
-        Command::Peer(args) => peer::run(args, &global, output),
-        Command::Setup(command) => setup::run(command, &global, output),
-        Command::Ticket(request) => members::ticket(request, &global, output),
-        Command::Revoke(request) => members::revoke(request, &global, output),
-        Command::Token(request) => members::token(request, &global, output),
-        Command::Guests(command) => members::guests(&command, &global, output),
-        Command::Publish(args) => publish::run(args, &global, output),
-        Command::Releases(args) => releases::run(args, &global, output),
-        Command::Retire(args) => publish::retire(args, &global, output),
-        Command::Status(args) => status::run(&args, &global, output),
-        Command::Peers(args) => peers::run(args, &global, output),
-        Command::Channel(command) => channel::run(command, &global, output),
-        Command::Assign(args) => channel::assign(args, &global, output),
-        Command::Unassign(args) => channel::unassign(args, &global, output),
-        Command::Fleet(args) => fleet::run(&args, &global, output),
-        Command::Dashboard(args) => dashboard::run(&args, &global, output),
-        Command::Notify(command) => notify::run(command, &global, output),
-        Command::Clock(command) => trust::clock(command, &global, output),
-        Command::Metadata(command) => trust::metadata(command, &global, output),
-        Command::Mirror(args) => mirror::run(args, &global, output),
-        Command::Fetch(args) => fetch::run(&args, &global, output),
-        Command::Install(args) => install::install(args, &global, output),
-        Command::Rollback(args) => install::roll_back(args, &global, output),
-        Command::Verify(args) => install::verify(args, &global, output),
-        Command::Gc(args) => gc::run(&args, &global, output),
-        Command::Hold(args) => install::hold(args, &global, output),
-        Command::Unhold(args) => install::unhold(args, &global, output),
-        Command::Launch(args) => launch::run(&args, &global, output),
-        Command::History(args) => history::run(args, &global, output),
-        Command::Events(args) => events::run(&args, &global, output),
-        Command::Key(command) => key::run(command, &global, output),
-        Command::Root(command) => ceremony::run(command, RoleName::root(), &global, output),
-        Command::Targets(command) => ceremony::run(command, RoleName::targets(), &global, output),
-        Command::Doctor => doctor::run(&global, output),
-        Command::Config(command) => config::run(command, &global, output),
-        Command::Completions(args) => manual::completions(&args, output),
-        Command::Man(args) => manual::man(&args, output),
+        CliCommand::Demo(args) => demo::run(&args, output),
+        CliCommand::Init(args) => init::run(args, &global, output),
+        CliCommand::Seed(args) => seed::run(args, &global, output),
+        CliCommand::Peer(args) => peer::run(args, &global, output),
+        CliCommand::Setup(command) => setup::run(command, &global, output),
+        CliCommand::Ticket(request) => members::ticket(request, &global, output),
+        CliCommand::Revoke(request) => members::revoke(request, &global, output),
+        CliCommand::Token(request) => members::token(request, &global, output),
+        CliCommand::Guests(command) => members::guests(&command, &global, output),
+        CliCommand::Publish(args) => publish::run(args, &global, output),
+        CliCommand::Releases(args) => releases::run(args, &global, output),
+        CliCommand::Retire(args) => publish::retire(args, &global, output),
+        CliCommand::Status(args) => status::run(&args, &global, output),
+        CliCommand::Peers(args) => peers::run(args, &global, output),
+        CliCommand::Channel(command) => channel::run(command, &global, output),
+        CliCommand::Assign(args) => channel::assign(args, &global, output),
+        CliCommand::Unassign(args) => channel::unassign(args, &global, output),
+        CliCommand::Fleet(args) => fleet::run(&args, &global, output),
+        CliCommand::Dashboard(args) => dashboard::run(&args, &global, output),
+        CliCommand::Notify(command) => notify::run(command, &global, output),
+        CliCommand::Clock(command) => trust::clock(command, &global, output),
+        CliCommand::Metadata(command) => trust::metadata(command, &global, output),
+        CliCommand::Mirror(args) => mirror::run(args, &global, output),
+        CliCommand::Fetch(args) => fetch::run(&args, &global, output),
+        CliCommand::Install(args) => install::install(args, &global, output),
+        CliCommand::Rollback(args) => install::roll_back(args, &global, output),
+        CliCommand::Verify(args) => install::verify(args, &global, output),
+        CliCommand::Gc(args) => gc::run(&args, &global, output),
+        CliCommand::Hold(args) => install::hold(args, &global, output),
+        CliCommand::Unhold(args) => install::unhold(args, &global, output),
+        CliCommand::Launch(args) => launch::run(&args, &global, output),
+        CliCommand::History(args) => history::run(args, &global, output),
+        CliCommand::Events(args) => events::run(&args, &global, output),
+        CliCommand::Key(command) => key::run(command, &global, output),
+        CliCommand::Root(command) => ceremony::run(command, RoleName::root(), &global, output),
+        CliCommand::Targets(command) => ceremony::run(command, RoleName::targets(), &global, output),
+        CliCommand::Doctor => doctor::run(&global, output),
+        CliCommand::Config(command) => config::run(command, &global, output),
+        CliCommand::Completions(args) => manual::completions(&args, output),
+        CliCommand::Man(args) => manual::man(&args, output),
     }
 }
 

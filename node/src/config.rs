@@ -3,6 +3,7 @@
 //! [`settings`] defines every setting. An unknown key is an error, because a misspelt limit would be no limit. The
 //! configuration decides what this machine does; it never weakens the check of a signature.
 
+mod activation;
 pub(crate) mod address;
 mod assigned;
 pub(crate) mod bucket;
@@ -13,7 +14,6 @@ pub(crate) mod notify;
 pub(crate) mod settings;
 mod subscription;
 pub(crate) mod text;
-mod trial;
 pub(crate) mod web_seed;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,14 +26,14 @@ use serde_json::{Value, json};
 use updraft_protocol::names::Platform;
 use updraft_protocol::node_status::{Label, Labels};
 
-use crate::engine::io::{self, Caps, Limits, Maintenance};
+use crate::engine::io::{self, BandwidthLimits, MaintenanceSchedule, RateCaps};
 use crate::platform::{access, machine};
-pub(crate) use assigned::Assigned;
+pub(crate) use assigned::AssignedTemplate;
 use bucket::BucketOrOff;
-use file::Problem;
-use notify::Notify;
-pub(crate) use settings::Settings;
-pub use subscription::Subscription;
+use file::ConfigProblem;
+use notify::NotifyTarget;
+pub(crate) use settings::ConfigLayer;
+pub use subscription::SubscriptionConfig;
 use text::{DurationMs, EgressBudget, ListenAddress, RateLimit, SizeLimit, SocketOrOff, ZoneName};
 use web_seed::WebSeedUrl;
 
@@ -57,26 +57,26 @@ const MIN_KEEP_RELEASES: u32 = 2;
 pub enum ConfigError {
     #[error("no data directory: neither XDG_DATA_HOME nor HOME is set; name one with --data-dir or UPDRAFT_DATA_DIR")]
     NoDataDirectory,
-    #[error("cannot read {}: {}", file.display(), access::reason(file, source))]
+    #[error("cannot read {}: {}", file.display(), access::explain(file, source))]
     Unreadable { file: PathBuf, source: std::io::Error },
     /// The file has a mistake.
     #[error("{}:{}: {}", file.display(), problem.line, problem.text)]
-    Invalid { file: PathBuf, problem: Problem },
+    Invalid { file: PathBuf, problem: ConfigProblem },
     /// Values that do not fit together.
     #[error("the configuration cannot be used: {0}")]
-    Contradiction(String),
+    Conflict(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Role {
+pub enum NodeRole {
     /// Owns the repository: publishes, re-signs freshness, answers HTTP.
     Seed,
     /// Follows products and installs or mirrors them.
     Peer,
 }
 
-impl FromStr for Role {
+impl FromStr for NodeRole {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -92,7 +92,7 @@ impl FromStr for Role {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
     pub data_dir: PathBuf,
-    pub role: Role,
+    pub role: NodeRole,
     /// A node that has joined before needs none.
     pub ticket: Option<String>,
     pub listen: Vec<String>,
@@ -105,8 +105,8 @@ pub struct NodeConfig {
     pub metrics: Option<SocketAddr>,
     pub mdns: bool,
     pub platform: Platform,
-    pub subscriptions: Vec<Subscription>,
-    pub assigned: Option<Assigned>,
+    pub subscriptions: Vec<SubscriptionConfig>,
+    pub assigned: Option<AssignedTemplate>,
     /// Where releases of the node itself are installed, if `updraft launch` runs it.
     pub launched_from: Option<PathBuf>,
     pub adopt_wait_seconds: u32,
@@ -116,14 +116,14 @@ pub struct NodeConfig {
     pub take_over_after: Option<Duration>,
     pub web_seeds: Vec<WebSeedUrl>,
     /// What the engine decides by.
-    pub settings: io::Settings,
-    pub notify: Vec<Notify>,
+    pub settings: io::LiveSettings,
+    pub notify: Vec<NotifyTarget>,
 }
 
 /// Where a value came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Source {
+pub(crate) enum SettingSource {
     /// Not set.
     Default,
     /// The configuration file.
@@ -132,7 +132,7 @@ pub(crate) enum Source {
     Flag,
 }
 
-updraft_protocol::display_as_in_json!(Role, Source);
+updraft_protocol::display_as_in_json!(NodeRole, SettingSource);
 
 /// One value, as `config show` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -141,7 +141,7 @@ pub(crate) struct SettingView {
     pub key: &'static str,
     /// The value as it is written in the file.
     pub value: Value,
-    pub source: Source,
+    pub source: SettingSource,
 }
 
 /// A configuration and where each value came from.
@@ -156,7 +156,7 @@ pub struct EffectiveConfig {
 }
 
 /// Reads the configuration file, if there is one. `flags` override it, and defaults fill the gaps.
-pub(crate) fn load(flags: Settings) -> Result<EffectiveConfig, ConfigError> {
+pub(crate) fn load(flags: ConfigLayer) -> Result<EffectiveConfig, ConfigError> {
     let data_dir = flags.data_dir.clone().map_or_else(default_data_dir, Ok)?;
     let path = data_dir.join(CONFIG_NAME);
     let file = file::read(&path)?;
@@ -166,18 +166,18 @@ pub(crate) fn load(flags: Settings) -> Result<EffectiveConfig, ConfigError> {
 
 impl EffectiveConfig {
     /// The configuration that a node reads from a file with this text.
-    pub fn of_text(data_dir: &Path, text: &str) -> Result<Self, ConfigError> {
+    pub fn from_text(data_dir: &Path, text: &str) -> Result<Self, ConfigError> {
         let file =
             file::parse(text).map_err(|problem| ConfigError::Invalid { file: data_dir.join(CONFIG_NAME), problem })?;
-        merge(data_dir.to_owned(), file, Settings::default())
+        merge(data_dir.to_owned(), file, ConfigLayer::default())
     }
 }
 
 impl NodeConfig {
     /// The defaults.
-    pub fn new(data_dir: &Path, role: Role) -> Result<Self, ConfigError> {
-        let settings = Settings { role: Some(role), ..Settings::default() };
-        Ok(merge(data_dir.to_owned(), Settings::default(), settings)?.config)
+    pub fn new(data_dir: &Path, role: NodeRole) -> Result<Self, ConfigError> {
+        let settings = ConfigLayer { role: Some(role), ..ConfigLayer::default() };
+        Ok(merge(data_dir.to_owned(), ConfigLayer::default(), settings)?.config)
     }
 }
 
@@ -190,33 +190,34 @@ fn pick<T: Serialize>(
     default: T,
 ) -> T {
     let (value, source) = match (flag, file) {
-        (Some(value), _) => (value, Source::Flag),
-        (None, Some(value)) => (value, Source::File),
-        (None, None) => (default, Source::Default),
+        (Some(value), _) => (value, SettingSource::Flag),
+        (None, Some(value)) => (value, SettingSource::File),
+        (None, None) => (default, SettingSource::Default),
     };
     values.push(SettingView { key, value: json!(value), source });
     value
 }
 
-fn merge(data_dir: PathBuf, file: Settings, flags: Settings) -> Result<EffectiveConfig, ConfigError> {
+fn merge(data_dir: PathBuf, file: ConfigLayer, flags: ConfigLayer) -> Result<EffectiveConfig, ConfigError> {
     check_role(&data_dir, file.role, flags.role)?;
-    let mut warnings = ignored(&file, &flags);
-    let source = if flags.data_dir.is_some() { Source::Flag } else { Source::Default };
+    let mut warnings = override_warnings(&file, &flags);
+    let source = if flags.data_dir.is_some() { SettingSource::Flag } else { SettingSource::Default };
     let mut values = vec![SettingView { key: "data_dir", value: json!(data_dir.display().to_string()), source }];
-    let config = choose(data_dir, file, flags, &mut values)?;
-    check::check(&config).map_err(ConfigError::Contradiction)?;
-    let is_set = |key: &str| values.iter().any(|setting| setting.key == key && setting.source != Source::Default);
+    let config = resolve(data_dir, file, flags, &mut values)?;
+    check::check(&config).map_err(ConfigError::Conflict)?;
+    let is_set =
+        |key: &str| values.iter().any(|setting| setting.key == key && setting.source != SettingSource::Default);
     warnings.extend(check::without_effect(&config, &is_set));
-    warnings.extend(config.subscriptions.iter().filter_map(unstarted));
-    warnings.extend(unserved(&config));
+    warnings.extend(config.subscriptions.iter().filter_map(activation_warning));
+    warnings.extend(serve_warning(&config));
     Ok(EffectiveConfig { config, file: None, values, warnings })
 }
 
 /// Chooses the value of every setting, and lists them in `values`.
-fn choose(
+fn resolve(
     data_dir: PathBuf,
-    file: Settings,
-    flags: Settings,
+    file: ConfigLayer,
+    flags: ConfigLayer,
     values: &mut Vec<SettingView>,
 ) -> Result<NodeConfig, ConfigError> {
     macro_rules! pick {
@@ -227,14 +228,14 @@ fn choose(
             pick(values, stringify!($key), flags.$key.map(Some), file.$key.map(Some), None)
         };
     }
-    let role = pick!(role, flags.default_role.unwrap_or(Role::Peer));
-    let http = (role == Role::Seed).then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_HTTP_PORT)));
+    let role = pick!(role, flags.default_role.unwrap_or(NodeRole::Peer));
+    let http = (role == NodeRole::Seed).then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_HTTP_PORT)));
     let ticket = pick!(ticket).map(|ticket| ticket.0);
     let listen: Vec<String> = pick!(listen, default_listen()).into_iter().map(|address| address.0).collect();
     let external: Vec<String> = pick!(external, Vec::new()).into_iter().map(|address| address.0).collect();
     let zone = pick!(time_zone, ZoneName(limits::LOCAL.to_owned())).0;
-    let zone = limits::look_up(&zone).map_err(ConfigError::Contradiction)?;
-    let defaults = io::Settings::default();
+    let zone = limits::resolve_zone(&zone).map_err(ConfigError::Conflict)?;
+    let defaults = io::LiveSettings::default();
     let gone_after = DurationMs(defaults.gone_after_s.unsigned_abs() * 1_000);
     Ok(NodeConfig {
         data_dir,
@@ -252,7 +253,7 @@ fn choose(
         bucket: pick!(bucket),
         take_over_after: pick!(take_over_after).map(|after| Duration::from_millis(after.0)),
         web_seeds: pick!(web_seeds, Vec::new()),
-        settings: io::Settings {
+        settings: io::LiveSettings {
             name: pick!(name).or_else(host_name),
             labels: pick!(labels, Labels::new()),
             gone_after_s: i64::try_from(pick!(gone_after, gone_after).0 / 1_000).unwrap_or(i64::MAX),
@@ -260,8 +261,8 @@ fn choose(
             max_peers: pick!(max_peers, defaults.max_peers),
             keep_releases: pick!(keep_releases, defaults.keep_releases),
             cache_limit_bytes: pick!(cache_limit, SizeLimit(None)).0,
-            limits: Limits {
-                always: Caps {
+            limits: BandwidthLimits {
+                always: RateCaps {
                     upload_bytes_per_second: pick!(upload_limit, RateLimit(None)).0,
                     download_bytes_per_second: pick!(download_limit, RateLimit(None)).0,
                 },
@@ -270,7 +271,7 @@ fn choose(
                 windows: pick!(limit_windows, Vec::new()).into_iter().map(|window| window.0).collect(),
             },
             egress_budget_percent: pick!(egress_budget, EgressBudget(None)).0,
-            maintenance: Maintenance {
+            maintenance: MaintenanceSchedule {
                 zone,
                 windows: pick!(maintenance_windows, Vec::new()).into_iter().map(|window| window.0).collect(),
             },
@@ -283,9 +284,9 @@ fn choose(
 }
 
 /// Refuses a command that does not fit the file.
-fn check_role(data_dir: &Path, file: Option<Role>, flag: Option<Role>) -> Result<(), ConfigError> {
+fn check_role(data_dir: &Path, file: Option<NodeRole>, flag: Option<NodeRole>) -> Result<(), ConfigError> {
     match (file, flag) {
-        (Some(role), Some(flag)) if flag != role => Err(ConfigError::Contradiction(format!(
+        (Some(role), Some(flag)) if flag != role => Err(ConfigError::Conflict(format!(
             "{CONFIG_NAME} in {} says that this node is a {role}, the command that it is a {flag}; \
              run `updraft {role}`, or change the file, or use another --data-dir",
             data_dir.display()
@@ -295,10 +296,10 @@ fn check_role(data_dir: &Path, file: Option<Role>, flag: Option<Role>) -> Result
 }
 
 /// Warns if subscriptions on the command line replace how the file starts and checks releases.
-fn ignored(file: &Settings, flags: &Settings) -> Vec<String> {
+fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
     let replaced = file.subscriptions.iter().filter(|_| flags.subscriptions.is_some()).flatten();
     replaced
-        .filter(|subscription| subscription.trial.is_set() || subscription.serve)
+        .filter(|subscription| subscription.trial.can_fail() || subscription.serve)
         .map(|subscription| {
             format!(
                 "--subscribe and --mirror replace every [[subscriptions]] of {CONFIG_NAME}: what it says about starting, \
@@ -310,9 +311,9 @@ fn ignored(file: &Settings, flags: &Settings) -> Vec<String> {
 }
 
 /// Warns of a health check of a release that nothing starts.
-fn unstarted(subscription: &Subscription) -> Option<String> {
-    let trial = &subscription.trial;
-    (trial.health.is_some() && trial.activation.is_none()).then(|| {
+fn activation_warning(subscription: &SubscriptionConfig) -> Option<String> {
+    let settings = &subscription.trial;
+    (settings.health.is_some() && settings.activation.is_none()).then(|| {
         format!(
             "{} has a health check, but neither `restart` nor `activate`: no update starts the new release, so the \
              old process may answer the check",
@@ -322,7 +323,7 @@ fn unstarted(subscription: &Subscription) -> Option<String> {
 }
 
 /// Warns of a product that should be served over HTTP and is not.
-fn unserved(config: &NodeConfig) -> Option<String> {
+fn serve_warning(config: &NodeConfig) -> Option<String> {
     let unserved = config.subscriptions.iter().find(|one| one.serve && config.http.is_none())?;
     Some(format!(
         "{} is not served: the HTTP server is off; set `http`, such as \"127.0.0.1:{DEFAULT_HTTP_PORT}\"",

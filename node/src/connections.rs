@@ -13,65 +13,68 @@ use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::engine::io::eviction::{self, Networks};
+use crate::engine::io::eviction::{self, NetworkPrefixes};
 use crate::lock::lock;
 pub(crate) use stall::StallGuard;
 
 #[derive(Debug)]
-struct Entry {
-    networks: Networks,
+struct OpenConnection {
+    networks: NetworkPrefixes,
     /// Microseconds after the start of the table.
     used_us: Arc<AtomicU64>,
-    dropped: CancellationToken,
+    evicted: CancellationToken,
 }
 
 #[derive(Debug, Default)]
-struct Entries {
-    open: BTreeMap<u64, Entry>,
-    next: u64,
+struct OpenConnections {
+    open: BTreeMap<u64, OpenConnection>,
+    next_id: u64,
 }
 
 /// The open connections. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct Connections {
-    most: usize,
+pub(crate) struct ConnectionTable {
+    capacity: usize,
     started: Instant,
-    entries: Arc<Mutex<Entries>>,
+    entries: Arc<Mutex<OpenConnections>>,
 }
 
 /// A connection's place, for as long as it lives.
 #[derive(Debug)]
-pub(crate) struct Place {
-    number: u64,
+pub(crate) struct ConnectionSlot {
+    id: u64,
     used_us: Arc<AtomicU64>,
-    dropped: CancellationToken,
-    table: Connections,
+    evicted: CancellationToken,
+    table: ConnectionTable,
 }
 
-impl Connections {
+impl ConnectionTable {
     /// Room for `most` connections.
-    pub(crate) fn new(most: usize) -> Self {
-        Self { most, started: Instant::now(), entries: Arc::default() }
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { capacity, started: Instant::now(), entries: Arc::default() }
     }
 
     /// Gives a connection from `remote` a place. Another connection may be dropped for it.
-    pub(crate) fn add(&self, remote: Option<IpAddr>) -> Place {
-        let (used_us, dropped) = (Arc::new(AtomicU64::new(self.now_us())), CancellationToken::new());
-        let entry =
-            Entry { networks: eviction::networks(remote), used_us: Arc::clone(&used_us), dropped: dropped.clone() };
+    pub(crate) fn add(&self, remote: Option<IpAddr>) -> ConnectionSlot {
+        let (used_us, evicted) = (Arc::new(AtomicU64::new(self.now_us())), CancellationToken::new());
+        let entry = OpenConnection {
+            networks: eviction::networks(remote),
+            used_us: Arc::clone(&used_us),
+            evicted: evicted.clone(),
+        };
         let mut entries = lock(&self.entries);
-        if entries.open.len() >= self.most {
+        if entries.open.len() >= self.capacity {
             let open = entries.open.iter();
-            let open = open.map(|(number, entry)| (*number, entry.networks, entry.used_us.load(Ordering::Relaxed)));
-            if let Some(entry) = eviction::to_drop(open).and_then(|number| entries.open.remove(&number)) {
-                entry.dropped.cancel();
+            let open = open.map(|(id, entry)| (*id, entry.networks, entry.used_us.load(Ordering::Relaxed)));
+            if let Some(entry) = eviction::to_evict(open).and_then(|id| entries.open.remove(&id)) {
+                entry.evicted.cancel();
             }
         }
-        let number = entries.next;
-        entries.next += 1;
-        entries.open.insert(number, entry);
+        let id = entries.next_id;
+        entries.next_id += 1;
+        entries.open.insert(id, entry);
         drop(entries);
-        Place { number, used_us, dropped, table: self.clone() }
+        ConnectionSlot { id, used_us, evicted, table: self.clone() }
     }
 
     fn now_us(&self) -> u64 {
@@ -79,21 +82,21 @@ impl Connections {
     }
 }
 
-impl Place {
+impl ConnectionSlot {
     /// The connection did something useful: it is not idle.
-    pub(crate) fn used(&self) {
+    pub(crate) fn touch(&self) {
         self.used_us.store(self.table.now_us(), Ordering::Relaxed);
     }
 
     /// Waits until the connection has to go because a newer one needs its place.
-    pub(crate) async fn dropped(&self) {
-        self.dropped.cancelled().await;
+    pub(crate) async fn evicted(&self) {
+        self.evicted.cancelled().await;
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        lock(&self.table.entries).open.remove(&self.number);
+        lock(&self.table.entries).open.remove(&self.id);
     }
 }
 
@@ -101,39 +104,39 @@ impl Drop for Place {
 mod tests {
     use super::*;
 
-    fn from(table: &Connections, ip: &str) -> Place {
+    fn from(table: &ConnectionTable, ip: &str) -> ConnectionSlot {
         table.add(Some(ip.parse().expect("an address")))
     }
 
-    fn is_dropped(place: &Place) -> bool {
-        place.dropped.is_cancelled()
+    fn is_evicted(slot: &ConnectionSlot) -> bool {
+        slot.evicted.is_cancelled()
     }
 
     #[tokio::test]
     async fn silent_connections_of_two_addresses_keep_nobody_out() {
-        let table = Connections::new(8);
+        let table = ConnectionTable::new(8);
         let mut silent = Vec::new();
-        for number in 0..40 {
-            silent.push(from(&table, if number % 4 == 0 { "198.51.100.1" } else { "203.0.113.1" }));
+        for id in 0..40 {
+            silent.push(from(&table, if id % 4 == 0 { "198.51.100.1" } else { "203.0.113.1" }));
         }
         let honest = from(&table, "192.0.2.1");
         silent.extend((0..40).map(|_| from(&table, "203.0.113.1")));
-        assert!(!is_dropped(&honest));
+        assert!(!is_evicted(&honest));
         assert_eq!(lock(&table.entries).open.len(), 8);
-        silent.retain(|place| !is_dropped(place));
+        silent.retain(|slot| !is_evicted(slot));
         assert_eq!(silent.len(), 7);
         drop((silent, honest));
         assert!(lock(&table.entries).open.is_empty());
     }
 
     #[tokio::test]
-    async fn of_one_network_the_idlest_goes() {
-        let table = Connections::new(2);
+    async fn the_idlest_connection_of_a_network_is_evicted() {
+        let table = ConnectionTable::new(2);
         let busy = table.add(None);
         let idle = table.add(None);
         idle.used_us.store(1, Ordering::Relaxed);
         busy.used_us.store(2, Ordering::Relaxed);
         let _new = table.add(None);
-        assert!(is_dropped(&idle) && !is_dropped(&busy));
+        assert!(is_evicted(&idle) && !is_evicted(&busy));
     }
 }

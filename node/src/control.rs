@@ -3,14 +3,14 @@
 //! The command line asks a running node through it, and so can scripts. The socket's file permissions decide who may.
 //!
 //! Architecture invariant: this shell knows nothing of the swarm, the store or the installer. It
-//! turns HTTP requests into `Call`s, and the runtime's replies into HTTP answers. It never holds more than a
+//! turns HTTP requests into `ApiCall`s, and the runtime's replies into HTTP answers. It never holds more than a
 //! bounded amount for a client, and it never makes the runtime wait.
 
 pub mod channels;
 pub mod client;
 pub(crate) mod error;
 pub mod fleet;
-pub mod garbage;
+pub mod gc;
 pub mod members;
 pub mod messages;
 pub(crate) mod reply;
@@ -25,7 +25,7 @@ pub(crate) mod tests;
 
 use std::fs::File;
 
-use messages::Request;
+use messages::ApiRequest;
 use reply::ReplySender;
 
 /// Clients served at once. Bounds the memory that a faulty script can cost the node. A new client replaces the one that
@@ -47,8 +47,8 @@ pub(crate) const MAX_QUEUED_EVENTS: usize = 1_024;
 
 /// A request and the way to answer it: what the runtime receives.
 #[derive(Debug)]
-pub(crate) struct Call {
-    pub request: Request,
+pub(crate) struct ApiCall {
+    pub request: ApiRequest,
     /// Files that the client opened, in the order in which the request names their paths.
     pub files: Vec<File>,
     /// Where progress, events and the end go. Dropping it unanswered tells the client so.

@@ -19,7 +19,7 @@
 //! TUF percent-encodes role names in URLs. A path is decoded exactly once, here; the repository sees
 //! the name as it stands in metadata, and never one with an empty, `.` or `..` component.
 //!
-//! Architecture invariant: this shell knows a [`Repository`] and nothing of the swarm, the store or
+//! Architecture invariant: this shell knows a [`ServedRepository`] and nothing of the swarm, the store or
 //! the publisher. It only reads, and passes on what devices report. A client can cause only a limited amount of
 //! work for a limited time: there are [`MAX_CONNECTIONS`], of which the idlest of the busiest network is dropped for
 //! a newer one; headers have a deadline, bodies have one buffer and a deadline for progress. Releases obey the node's
@@ -66,15 +66,15 @@ use updraft_protocol::members::{ArtifactKey, Refusal, Signed, Terms};
 use updraft_protocol::names::Product;
 use updraft_protocol::time::UtcTime;
 
-use crate::admission::Answer;
-use crate::connections::{Connections, Place, StallGuard};
-use crate::engine::io::Device;
+use crate::admission::AdmissionResponse;
+use crate::connections::{ConnectionSlot, ConnectionTable, StallGuard};
+use crate::engine::io::DeviceKey;
 use crate::tasks::{blocking, spawn};
-pub(crate) use base_url::is_for_this_machine;
-pub(crate) use feeds::hawkbit::Feedback;
-pub(crate) use throttle::Throttle;
+pub(crate) use base_url::has_local_host;
+pub(crate) use feeds::hawkbit::DeviceFeedback;
+pub(crate) use throttle::UploadThrottle;
 pub use update::UpdateQuery;
-pub(crate) use update::{Offer, UpdateAnswer};
+pub(crate) use update::{UpdateOffer, UpdateResponse};
 
 /// Connections served at once: a site may have hundreds of machines that all ask in the morning. Bounds memory and
 /// descriptors.
@@ -82,8 +82,8 @@ pub(crate) const MAX_CONNECTIONS: usize = 1_024;
 
 /// Calls that read files at once; more of them wait for their turn. The threads that make them are those that the node
 /// stores blocks and signs with, and each of them keeps memory for as long as it is in use.
-const MAX_CALLS: u32 = 2;
-static CALLS: Semaphore = Semaphore::const_new(MAX_CALLS as usize);
+const MAX_BLOCKING_CALLS: u32 = 2;
+static BLOCKING_PERMITS: Semaphore = Semaphore::const_new(MAX_BLOCKING_CALLS as usize);
 
 /// Time for a request's headers, and for the next request on an open connection. Load balancers keep theirs open for 60 s:
 /// if the node closed it first, they would answer 502 to whoever asks at that moment.
@@ -109,23 +109,23 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Between two tries to listen on an address that this machine does not have yet.
-const NEXT_BIND: Duration = Duration::from_secs(10);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the gateway needs from the node. Whatever reads files is called by [`off_thread`]. The rest answers from memory, so
+/// What the gateway needs from the node. Whatever reads files is called by [`run_blocking`]. The rest answers from memory, so
 /// that it never waits for a disk or for somebody's download.
-pub(crate) trait Repository: Send + Sync + 'static {
+pub(crate) trait ServedRepository: Send + Sync + 'static {
     /// A metadata file by its name in the repository (decoded once), whole. Reads a file, except for `timestamp.json`.
     fn metadata(&self, file: &str) -> Option<Vec<u8>>;
 
     /// A target by its consistent-snapshot path, `releases/P/1.0.0/any/<sha256>.name`. `is_sealed`: for web servers, which
     /// must not read artifacts. Reads files.
-    fn target(&self, path: &str, is_sealed: bool) -> Option<TargetFile>;
+    fn target(&self, path: &str, is_encrypted: bool) -> Option<TargetFile>;
 
     /// The artifact of a release by its target path, `releases/P/1.0.0/any/name`, if all of it is here. Reads files.
     fn release(&self, path: &str) -> Option<TargetFile>;
 
     /// The URL, relative to this server, of the newest release of a product whose artifact has this name.
-    fn named(&self, product: &Product, name: &str) -> Option<String>;
+    fn artifact_url(&self, product: &Product, name: &str) -> Option<String>;
 
     /// Where clients reach this server, without a slash at the end; `None`: where their requests say.
     fn public_url(&self) -> Option<&str>;
@@ -133,32 +133,32 @@ pub(crate) trait Repository: Send + Sync + 'static {
     /// A file of the installed release of a product, by its path there (decoded once). Reads files.
     fn site_file(&self, product: &str, path: &str) -> Option<TargetFile>;
 
-    /// What a caller of `/update` may have. [`UpdateQuery::Newest`] takes long: it is asked by [`off_thread`], too.
-    fn update(&self, query: &UpdateQuery) -> UpdateAnswer;
+    /// What a caller of `/update` may have. [`UpdateQuery::Newest`] takes long: it is asked by [`run_blocking`], too.
+    fn update(&self, query: &UpdateQuery) -> UpdateResponse;
 
     /// What a device may install that takes its updates through hawkBit's API.
-    fn deployment<'a>(&'a self, device: &'a Device) -> BoxFuture<'a, UpdateAnswer>;
+    fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse>;
 
     /// What such a device says. Ends when that is on disk; false if it cannot be kept now.
-    fn report(&self, feedback: Feedback) -> BoxFuture<'_, bool>;
+    fn report(&self, feedback: DeviceFeedback) -> BoxFuture<'_, bool>;
 
     /// Whether everybody may fetch.
     fn admits_guests(&self) -> bool;
 
     /// What a token permits; `None`: nothing, or not any more.
-    fn terms(&self, token: &Signed) -> Option<Terms>;
+    fn token_claims(&self, token: &Signed) -> Option<Terms>;
 
-    /// Answers a [question](crate::admission::Question) of a machine at this address. Reads private keys [`off_thread`].
-    fn let_in<'a>(&'a self, question: &'a str, address: IpAddr) -> BoxFuture<'a, Result<Answer, Refusal>>;
+    /// Answers a [question](crate::admission::Question) of a machine at this address. Reads private keys [`run_blocking`].
+    fn admit<'a>(&'a self, request: &'a str, address: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>>;
 
     /// These bytes of a target are about to be sent. An error where they are not right any more. Reads files.
-    fn sends(&self, target: &Digest, range: Range<u64>) -> io::Result<()>;
+    fn verify_range(&self, target: &Digest, range: Range<u64>) -> io::Result<()>;
 
     /// What targets leave through.
-    fn throttle(&self) -> &Throttle;
+    fn throttle(&self) -> &UploadThrottle;
 
     /// Whether the node is well.
-    fn health(&self) -> Health;
+    fn health(&self) -> HealthReport;
 
     /// The node's metrics.
     fn metrics(&self) -> Arc<Registry>;
@@ -175,7 +175,7 @@ pub(crate) struct TargetFile {
     /// When it was last written, if other programs can write to it: then it is served only while that stays the same.
     pub modified: Option<SystemTime>,
     /// The date of its content, if its name can get other content: for clients that know no entity tags.
-    pub dated: Option<UtcTime>,
+    pub last_modified: Option<UtcTime>,
     /// It leaves this node encrypted with this key.
     pub key: Option<ArtifactKey>,
 }
@@ -192,14 +192,14 @@ impl TargetFile {
 
 /// Whether the node is well.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Health {
+pub(crate) struct HealthReport {
     /// What is wrong, in sentences; nothing is well.
     pub problems: Vec<String>,
 }
 
 /// What one address answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Face {
+pub(crate) enum RouteSet {
     Full,
     /// Everything but metrics, which have an address of their own.
     WithoutMetrics,
@@ -214,23 +214,23 @@ pub enum GatewayError {
     Bind { address: SocketAddr, source: io::Error },
 }
 
-pub(crate) type Shared = Arc<dyn Repository>;
+pub(crate) type SharedRepository = Arc<dyn ServedRepository>;
 
-/// Where a request comes from; [`throttle::HERE`]: a command of this machine.
+/// Where a request comes from; [`throttle::LOCAL_COMMAND`]: a command of this machine.
 #[derive(Debug, Clone, Copy)]
-struct Client(IpAddr);
+struct ClientAddr(IpAddr);
 
 /// Binds `address` and serves `face` of `repository` until `shutdown`. Returns the address that it really has, port 0
 /// resolved, and a task that ends after `shutdown`, once open requests are done or out of time. Nothing waits for an address
 /// that a VPN or a slow network gives this machine later.
 pub(crate) async fn serve(
     address: SocketAddr,
-    repository: Arc<dyn Repository>,
-    face: Face,
+    repository: Arc<dyn ServedRepository>,
+    route_set: RouteSet,
     shutdown: CancellationToken,
 ) -> Result<(SocketAddr, JoinHandle<()>), GatewayError> {
     let bind = |source| GatewayError::Bind { address, source };
-    let routes = routes(repository, face);
+    let routes = routes(repository, route_set);
     let listener = match TcpListener::bind(address).await {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
             tracing::warn!("{}; or wait until this machine has the address", bind(error));
@@ -246,7 +246,7 @@ pub(crate) async fn serve(
 async fn accept_later(address: SocketAddr, routes: Router, shutdown: CancellationToken) {
     let bound = async {
         loop {
-            tokio::time::sleep(NEXT_BIND).await;
+            tokio::time::sleep(BIND_RETRY_INTERVAL).await;
             if let Ok(listener) = TcpListener::bind(address).await {
                 break listener;
             }
@@ -258,43 +258,43 @@ async fn accept_later(address: SocketAddr, routes: Router, shutdown: Cancellatio
 }
 
 /// The files of the repository alone, for a command of this machine that copies them.
-pub(crate) fn repository(repository: Shared) -> Router {
-    copied().fallback(nowhere).with_state(repository).layer(Extension(Client(throttle::HERE)))
+pub(crate) fn local_router(repository: SharedRepository) -> Router {
+    mirrored_routes().fallback(fallback).with_state(repository).layer(Extension(ClientAddr(throttle::LOCAL_COMMAND)))
 }
 
 /// What web seeds have.
-fn copied() -> Router<Shared> {
+fn mirrored_routes() -> Router<SharedRepository> {
     Router::new()
         .route("/metadata/{*file}", get(files::metadata))
         .route("/targets/{*path}", get(files::artifact))
         .route("/sealed/{*path}", get(files::artifact))
 }
 
-fn routes(repository: Shared, face: Face) -> Router {
+fn routes(repository: SharedRepository, route_set: RouteSet) -> Router {
     let mut routes = Router::new().route("/healthz", get(monitoring::health));
-    if face != Face::WithoutMetrics {
+    if route_set != RouteSet::WithoutMetrics {
         routes = routes.route("/metrics", get(monitoring::metrics));
     }
-    if face != Face::MetricsOnly {
+    if route_set != RouteSet::MetricsOnly {
         routes = routes
-            .route("/update", get(update::answer))
-            .merge(copied())
+            .route("/update", get(update::handle))
+            .merge(mirrored_routes())
             .route("/releases/{*path}", get(files::artifact))
-            .route("/feeds/{kind}/{product}/{*path}", get(feeds::answer))
+            .route("/feeds/{kind}/{product}/{*path}", get(feeds::handle))
             .merge(feeds::hawkbit::routes())
-            .route("/members/{question}", get(members::answer))
+            .route("/members/{question}", get(members::handle))
             .route("/sites/{*path}", get(files::site))
             .route("/v2/", get(registry::version))
-            .route("/v2/{*path}", get(registry::answer));
+            .route("/v2/{*path}", get(registry::handle));
     }
-    let routes: Router = routes.fallback(nowhere).with_state(Shared::clone(&repository));
+    let routes: Router = routes.fallback(fallback).with_state(SharedRepository::clone(&repository));
     // Outside, because it changes the path by which the route is chosen.
-    Router::new().fallback_service(routes).layer(from_fn_with_state(repository, access::enter))
+    Router::new().fallback_service(routes).layer(from_fn_with_state(repository, access::authorise))
 }
 
 /// Serves `routes` until `shutdown`, within the limits of this module.
 pub(crate) async fn accept(listener: TcpListener, routes: Router, shutdown: CancellationToken) {
-    let places = Connections::new(MAX_CONNECTIONS);
+    let slots = ConnectionTable::new(MAX_CONNECTIONS);
     let connections = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
@@ -304,8 +304,8 @@ pub(crate) async fn accept(listener: TcpListener, routes: Router, shutdown: Canc
         match accepted {
             Ok((stream, address)) => {
                 let client = address.ip().to_canonical();
-                let routes = routes.clone().layer(Extension(Client(client)));
-                let serving = connection(stream, places.add(Some(client)), routes, shutdown.clone());
+                let routes = routes.clone().layer(Extension(ClientAddr(client)));
+                let serving = serve_connection(stream, slots.add(Some(client)), routes, shutdown.clone());
                 spawn(connections.track_future(serving));
             }
             Err(error) => {
@@ -321,53 +321,53 @@ pub(crate) async fn accept(listener: TcpListener, routes: Router, shutdown: Canc
     }
 }
 
-async fn connection(stream: TcpStream, place: Place, routes: Router, shutdown: CancellationToken) {
-    let place = Arc::new(place);
+async fn serve_connection(stream: TcpStream, slot: ConnectionSlot, routes: Router, shutdown: CancellationToken) {
+    let slot = Arc::new(slot);
     // Small answers leave at once; failing to ask for that costs time, not correctness.
     let _ = stream.set_nodelay(true);
-    let io = TokioIo::new(StallGuard::new(stream, STALL_TIMEOUT, Arc::clone(&place)));
+    let io = TokioIo::new(StallGuard::new(stream, STALL_TIMEOUT, Arc::clone(&slot)));
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     server.max_header_size(MAX_HEADER_BYTES).max_buf_size(CHUNK_BYTES);
     // Boot loaders and other small clients know `Content-Length` only like this.
     server.title_case_headers(true);
     let mut serving = std::pin::pin!(server.serve_connection(io, TowerToHyperService::new(routes)));
-    let ended = tokio::select! {
-        ended = &mut serving => ended,
-        () = place.dropped() => {
+    let result = tokio::select! {
+        result = &mut serving => result,
+        () = slot.evicted() => {
             tracing::debug!("an idle HTTP connection was closed for a newer one");
             return;
         }
         () = shutdown.cancelled() => {
             serving.as_mut().graceful_shutdown();
             match tokio::time::timeout(DRAIN_TIMEOUT, serving).await {
-                Ok(ended) => ended,
+                Ok(result) => result,
                 Err(_) => Ok(()),
             }
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(%error, "an HTTP connection ended early");
     }
 }
 
-async fn nowhere() -> Response {
-    refusal(StatusCode::NOT_FOUND, "there is nothing here; try /update, /metadata/timestamp.json, /healthz")
+async fn fallback() -> Response {
+    error_response(StatusCode::NOT_FOUND, "there is nothing here; try /update, /metadata/timestamp.json, /healthz")
 }
 
 /// Runs a call that reads files, or takes long, away from the threads that serve connections, when its turn comes.
-pub(crate) async fn off_thread<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
-    let turn = CALLS.acquire().await;
-    let calling = blocking(move || {
+pub(crate) async fn run_blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    let permit = BLOCKING_PERMITS.acquire().await;
+    let task = blocking(move || {
         // A client that leaves does not end the call.
-        let _turn = turn;
+        let _permit = permit;
         call()
     });
-    calling.await
+    task.await
 }
 
 /// An error response with its reason: `{"error": "..."}`.
-pub(crate) fn refusal(status: StatusCode, reason: impl fmt::Display) -> Response {
+pub(crate) fn error_response(status: StatusCode, reason: impl fmt::Display) -> Response {
     let mut response = json(status, &serde_json::json!({ "error": reason.to_string() }));
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER_S));

@@ -16,21 +16,21 @@ use url::{Host, Url};
 use crate::lock::lock;
 
 /// A server that takes longer to accept a connection cannot be reached.
-const CONNECT: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A server that says nothing for so long has failed. Some proxies check a whole file before they send its first byte. That
 /// nobody is there any more, TCP finds out sooner.
-const SILENCE: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 /// Redirects that are followed: from a name to a place nearby, and once more.
 const MAX_REDIRECTS: usize = 4;
 /// Pauses before a request is sent again that a server cannot answer just now. Few: many machines may ask it.
-const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
 /// A server that asks for a longer pause has failed: somebody else may have the file.
-const MAX_PAUSE: Duration = Duration::from_secs(20);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 const USER_AGENT: &str = concat!("updraft/", env!("CARGO_PKG_VERSION"));
 
 /// For simple servers on this machine and in its network: each request has a connection of its own, without TLS.
-pub(crate) static DIRECT: LazyLock<Client> = LazyLock::new(|| {
+pub(crate) static DIRECT_CLIENT: LazyLock<Client> = LazyLock::new(|| {
     let client = Client::builder()
         .user_agent(USER_AGENT)
         .default_headers([(CONNECTION, HeaderValue::from_static("close"))].into_iter().collect())
@@ -56,17 +56,17 @@ impl LazyClient {
         let client = Client::builder()
             .user_agent(USER_AGENT)
             .redirect(redirect::Policy::limited(MAX_REDIRECTS))
-            .connect_timeout(CONNECT)
-            .read_timeout(SILENCE);
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(READ_TIMEOUT);
         // A proxy of the environment does not know this machine's own servers.
         let client = if is_loopback(base) { client.no_proxy() } else { client };
-        let client = client.build().map_err(|error| explain(&error))?;
+        let client = client.build().map_err(|error| describe_error(&error))?;
         *slot = Some(client.clone());
         Ok(client)
     }
 
     /// The next request gets a new client.
-    pub(crate) fn renew(&self) {
+    pub(crate) fn reset(&self) {
         *lock(&self.0) = None;
     }
 }
@@ -88,26 +88,27 @@ pub(crate) fn is_temporary(status: StatusCode) -> bool {
 
 /// Sends a request without a body; a few times, if the server cannot answer just now.
 pub(crate) async fn send(request: RequestBuilder) -> Result<Response, String> {
-    for pause in PAUSES {
-        let Some(first) = request.try_clone() else { break };
-        let response = first.send().await.map_err(|error| explain(&error))?;
-        let asked = response.headers().get(RETRY_AFTER).and_then(|asked| asked.to_str().ok()?.parse::<u64>().ok());
-        let pause = pause.max(Duration::from_secs(asked.unwrap_or(0)));
-        if !is_temporary(response.status()) || pause > MAX_PAUSE {
+    for delay in RETRY_DELAYS {
+        let Some(attempt) = request.try_clone() else { break };
+        let response = attempt.send().await.map_err(|error| describe_error(&error))?;
+        let retry_after =
+            response.headers().get(RETRY_AFTER).and_then(|retry_after| retry_after.to_str().ok()?.parse::<u64>().ok());
+        let delay = delay.max(Duration::from_secs(retry_after.unwrap_or(0)));
+        if !is_temporary(response.status()) || delay > MAX_RETRY_DELAY {
             return Ok(response);
         }
         drop(response);
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
-    request.send().await.map_err(|error| explain(&error))
+    request.send().await.map_err(|error| describe_error(&error))
 }
 
 /// Reads the body of an answer: the file `name`, which has at most so many bytes.
-pub(crate) async fn read_body(mut response: Response, name: &str, most_bytes: u64) -> Result<Vec<u8>, String> {
+pub(crate) async fn read_body(mut response: Response, name: &str, max_bytes: u64) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| explain(&error))? {
-        if (bytes.len() + chunk.len()) as u64 > most_bytes {
-            return Err(format!("its {name} has more than {most_bytes} bytes"));
+    while let Some(chunk) = response.chunk().await.map_err(|error| describe_error(&error))? {
+        if (bytes.len() + chunk.len()) as u64 > max_bytes {
+            return Err(format!("its {name} has more than {max_bytes} bytes"));
         }
         bytes.extend_from_slice(&chunk);
     }
@@ -115,7 +116,7 @@ pub(crate) async fn read_body(mut response: Response, name: &str, most_bytes: u6
 }
 
 /// An error with its causes. The URL is known to whoever reads it.
-pub(crate) fn explain(error: &reqwest::Error) -> String {
+pub(crate) fn describe_error(error: &reqwest::Error) -> String {
     let mut cause = None;
     let mut next = error.source();
     while let Some(error) = next {

@@ -13,7 +13,7 @@
 //! Every step may be repeated, and each leaves `current` resolving to a complete tree whatever
 //! happens in the middle of it.
 
-mod carry;
+mod activation;
 pub(crate) mod collect;
 mod contents;
 mod http;
@@ -25,7 +25,7 @@ mod removal;
 pub(crate) mod served;
 mod share;
 mod stage;
-mod trial;
+mod tree_ops;
 
 use std::fs;
 use std::io;
@@ -36,25 +36,25 @@ use updraft_protocol::units::bytes;
 use crate::archive::{ArchiveError, PatchError};
 use crate::atomic;
 use crate::engine::install::Shared;
-use crate::engine::io::{Fault, StepFailure};
+use crate::engine::io::{FailureCause, StepFailure};
 use crate::platform::dir::Dir;
-use crate::platform::file::Look;
-use crate::platform::owner::{OthersWrite, others_write};
+use crate::platform::file::FileStat;
+use crate::platform::owner::{UnsafeDirectory, find_unsafe_dir};
 use crate::platform::{access, link, mounts};
 
-pub(crate) use trial::{activate, ask, check, is_started, left_running, stop};
+pub(crate) use activation::{activate, check_health, is_started, left_running, run_pre_install_hook, stop};
 
 /// What the system's words do not say where a file exists already.
-const ONE_NAME: &str = "; the release has another file whose name differs only in case, and this file system takes both names for one: install into a directory on a file system that keeps them apart";
+const CASE_CONFLICT_ADVICE: &str = "; the release has another file whose name differs only in case, and this file system takes both names for one: install into a directory on a file system that keeps them apart";
 
 /// Why a step failed.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
     /// The file system refused.
-    #[error("cannot {action} {}: {}", path.display(), access::reason(path, source))]
+    #[error("cannot {action} {}: {}", path.display(), access::explain(path, source))]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{path} has room for {}, and {} are needed; free some space there", bytes(*available), bytes(*needed))]
-    NoRoom {
+    NoSpace {
         /// The subscription's directory.
         path: PathBuf,
         /// Free bytes.
@@ -68,10 +68,10 @@ pub enum InstallError {
     NoInodes { path: PathBuf, available: u64, needed: u64 },
     /// Directories in `kept/` that should go, for a command line.
     #[error("files of another user cannot be removed by the node and take space: as root, run rm -r {0}")]
-    OfOthers(String),
+    OwnedByOthers(String),
     /// Something that is not ours is in the way.
     #[error("{path} exists and was not made by updraft; move it away")]
-    InTheWay {
+    Occupied {
         /// What is in the way.
         path: PathBuf,
     },
@@ -86,9 +86,9 @@ pub enum InstallError {
     Altered { path: PathBuf, what: String },
     /// What must be renamed into each other lies on two file systems.
     #[error("{path} lies on another file system than {other}; keep the whole install directory on one")]
-    Apart { path: PathBuf, other: PathBuf },
+    CrossDevice { path: PathBuf, other: PathBuf },
     #[error(transparent)]
-    OthersWrite(#[from] OthersWrite),
+    UnsafeDirectory(#[from] UnsafeDirectory),
     /// Paths that the releases should share, each with what keeps it from that.
     #[error("cannot share {0}")]
     NotShared(String),
@@ -124,7 +124,7 @@ impl InstallError {
     /// The failure as the engine takes it.
     pub(crate) fn into_failure(self) -> StepFailure {
         use ArchiveError as E;
-        let is_of_the_release = match &self {
+        let is_release_fault = match &self {
             // A file that somebody touched while it was read says nothing of the release.
             Self::Archive(error) => {
                 !matches!(error, E::Cancelled | E::Changed(_) | E::Altered(_) | E::Io { .. } | E::Output(_))
@@ -132,24 +132,24 @@ impl InstallError {
             error => matches!(error, Self::NotARelease { .. }),
         };
         let fault = match self.missing_bytes() {
-            Some(_) => Fault::Room,
-            None if is_of_the_release => Fault::Release,
-            None => Fault::Environment,
+            Some(_) => FailureCause::NoSpace,
+            None if is_release_fault => FailureCause::Release,
+            None => FailureCause::Environment,
         };
         // The guard admits each name once.
-        let is_one_name =
+        let is_case_conflict =
             matches!(&self, Self::Archive(E::Io { cause, .. }) if cause.kind() == io::ErrorKind::AlreadyExists);
-        let advice = if is_one_name { ONE_NAME } else { "" };
-        StepFailure { reason: format!("{self}{advice}"), fault }
+        let advice = if is_case_conflict { CASE_CONFLICT_ADVICE } else { "" };
+        StepFailure { reason: format!("{self}{advice}"), cause: fault }
     }
 
     /// Bytes of disk space that are missing, or 1 if nobody knows how many. `None`: something else is wrong.
     pub(crate) fn missing_bytes(&self) -> Option<u64> {
         match self {
-            Self::NoRoom { available, needed, .. } => Some(needed.saturating_sub(*available)),
+            Self::NoSpace { available, needed, .. } => Some(needed.saturating_sub(*available)),
             Self::NoInodes { .. } => Some(1),
             Self::Io { source, .. } | Self::Archive(ArchiveError::Io { cause: source, .. }) => {
-                access::is_full(source).then_some(1)
+                access::is_disk_full(source).then_some(1)
             }
             _ => None,
         }
@@ -173,7 +173,7 @@ impl InstallDir {
 
     /// The same directory, where files may get setuid, setgid and capabilities or not.
     #[must_use]
-    pub(crate) fn allowing_setuid(self, allow_setuid: bool) -> Self {
+    pub(crate) fn with_setuid(self, allow_setuid: bool) -> Self {
         Self { allow_setuid, ..self }
     }
 
@@ -192,14 +192,14 @@ impl InstallDir {
 
     /// The name below `releases/` that `current` points at, however it was made to.
     pub(crate) fn current(&self) -> Option<String> {
-        self.current_as_switched().or_else(|| {
+        self.current_relative().or_else(|| {
             let target = fs::canonicalize(self.current_link()).ok()?;
             let is_tree = target.parent() == Some(&fs::canonicalize(self.releases()).ok()?) && target.is_dir();
             is_tree.then(|| target.file_name()?.to_str().map(str::to_owned)).flatten()
         })
     }
 
-    fn current_as_switched(&self) -> Option<String> {
+    fn current_relative(&self) -> Option<String> {
         let target = link::read(&self.current_link()).ok()?;
         let mut parts = target.components();
         match (parts.next(), parts.next(), parts.next()) {
@@ -215,52 +215,52 @@ impl InstallDir {
         // Only before the first release is it unknown whether directories that exist would survive a power cut.
         let is_in_use = fs::symlink_metadata(self.current_link()).is_ok();
         let mut device = None;
-        self.require_own()?;
+        self.require_safe_owner()?;
         for directory in &all {
             if !is_in_use || !directory.is_dir() {
                 atomic::make_dirs(directory).map_err(InstallError::io("create", directory))?;
             }
             // A file system that was mounted read-only, or went so, says it here.
             access::check_write(directory).map_err(InstallError::io("write in", directory))?;
-            let found = Dir::open(directory).and_then(|found| Look::of(found.file()));
+            let found = Dir::open(directory).and_then(|found| FileStat::of(found.file()));
             let (found, _) = found.map_err(InstallError::io("look at", directory))?.id;
             if *device.get_or_insert(found) != found {
-                return Err(InstallError::Apart { path: directory.clone(), other: self.root.clone() });
+                return Err(InstallError::CrossDevice { path: directory.clone(), other: self.root.clone() });
             }
         }
-        self.require_own()?;
+        self.require_safe_owner()?;
         match fs::symlink_metadata(self.current_link()) {
             Ok(_) if link::read(&self.current_link()).is_err() => {
-                Err(InstallError::InTheWay { path: self.current_link() })
+                Err(InstallError::Occupied { path: self.current_link() })
             }
             Ok(_) => Ok(()),
             // Before the first release is unpacked: whether `current` can be made.
             Err(_) => {
-                link::try_at(&self.staging(".link")).map_err(InstallError::io("create a symbolic link in", &self.root))
+                link::probe(&self.staging(".link")).map_err(InstallError::io("create a symbolic link in", &self.root))
             }
         }
     }
 
     /// Refuses a directory that belongs to another user, or in which one may write, if this process is root.
-    pub(crate) fn require_own(&self) -> Result<(), InstallError> {
+    pub(crate) fn require_safe_owner(&self) -> Result<(), InstallError> {
         for name in ["releases", "staging", "kept", "listings"] {
             let path = self.root.join(name);
-            others_write(&path).map_err(InstallError::io("look at", &path))?.map_or(Ok(()), Err)?;
+            find_unsafe_dir(&path).map_err(InstallError::io("look at", &path))?.map_or(Ok(()), Err)?;
         }
         Ok(())
     }
 
     /// Points `current` at `releases/<release_dir>`. An error says that it does not.
     pub fn switch(&self, release_dir: &str) -> Result<(), InstallError> {
-        self.point_at(release_dir, false).or_else(|error| self.unless_there(release_dir, error))
+        self.point_at(release_dir, false).or_else(|error| self.ok_if_switched(release_dir, error))
     }
 
     /// The same on the way back, which does not wait for files of the release that is left: they stay there.
-    pub(crate) fn switch_back(&self, release_dir: &str) -> Result<(), InstallError> {
-        self.point_at(release_dir, true).or_else(|error| self.unless_there(release_dir, error))
+    pub(crate) fn roll_back(&self, release_dir: &str) -> Result<(), InstallError> {
+        self.point_at(release_dir, true).or_else(|error| self.ok_if_switched(release_dir, error))
     }
 
-    fn point_at(&self, release_dir: &str, goes_back: bool) -> Result<(), InstallError> {
+    fn point_at(&self, release_dir: &str, is_rollback: bool) -> Result<(), InstallError> {
         self.prepare()?;
         let target = self.releases().join(release_dir);
         if !target.is_dir() {
@@ -268,7 +268,7 @@ impl InstallDir {
         }
         // What the program wrote until now is what the next release finds.
         match self.current().map_or(Ok(()), |current| self.share(&current)) {
-            Err(error @ InstallError::NotShared(_)) if goes_back => {
+            Err(error @ InstallError::NotShared(_)) if is_rollback => {
                 tracing::warn!(%error, "the release that comes back lacks what the other one has saved");
             }
             shared => shared?,
@@ -281,8 +281,8 @@ impl InstallDir {
 
     /// The link may have moved before the error came. Then it is the new release that runs, and whoever
     /// decides what follows must know; that the link survives a power cut is tried once more.
-    fn unless_there(&self, release_dir: &str, error: InstallError) -> Result<(), InstallError> {
-        if self.current().as_deref() != Some(release_dir) || !self.has(release_dir) {
+    fn ok_if_switched(&self, release_dir: &str, error: InstallError) -> Result<(), InstallError> {
+        if self.current().as_deref() != Some(release_dir) || !self.has_release(release_dir) {
             return Err(error);
         }
         if let Err(cause) = atomic::sync_dir(&self.root) {
@@ -293,17 +293,17 @@ impl InstallDir {
 
     /// Removes what an attempt left in staging.
     pub(crate) fn discard(&self, transaction: &str) -> Result<(), InstallError> {
-        self.require_own()?;
+        self.require_safe_owner()?;
         Self::remove_tree(&self.staging(transaction))
     }
 
     /// Whether releases were ever installed here. Not while the disk is missing that the directory is on.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.releases().is_dir()
     }
 
     /// Whether the tree of this name is there, which means that it is whole.
-    pub(crate) fn has(&self, release_dir: &str) -> bool {
+    pub(crate) fn has_release(&self, release_dir: &str) -> bool {
         self.releases().join(release_dir).is_dir()
     }
 
@@ -330,7 +330,7 @@ mod tests {
     fn two_names_that_a_file_system_takes_for_one_are_no_fault_of_the_release() {
         let (path, cause) = (PathBuf::from("/app/staging/1/readme"), io::ErrorKind::AlreadyExists.into());
         let failure = InstallError::Archive(ArchiveError::Io { action: "create", path, cause }).into_failure();
-        assert_eq!(failure.fault, Fault::Environment);
+        assert_eq!(failure.cause, FailureCause::Environment);
         assert!(failure.reason.contains("`/app/staging/1/readme`") && failure.reason.contains("differs only in case"));
     }
 
@@ -355,14 +355,14 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_that_failed_after_the_link_had_moved_is_one_that_was_made() {
+    fn a_switch_that_failed_after_the_link_had_moved_succeeds() {
         let (scratch, directory) = installed(&["1.0.0-aa", "1.1.0-bb"]);
         directory.switch("1.1.0-bb").expect("it exists");
         let error = || InstallError::io("switch", scratch.path())(io::Error::other("the disk"));
-        assert!(directory.unless_there("1.1.0-bb", error()).is_ok());
-        assert!(directory.unless_there("1.0.0-aa", error()).is_err());
+        assert!(directory.ok_if_switched("1.1.0-bb", error()).is_ok());
+        assert!(directory.ok_if_switched("1.0.0-aa", error()).is_err());
         fs::remove_dir(scratch.path().join("releases/1.1.0-bb")).expect("it was made above");
-        assert!(directory.unless_there("1.1.0-bb", error()).is_err(), "a link to nothing is no release");
+        assert!(directory.ok_if_switched("1.1.0-bb", error()).is_err(), "a link to nothing is no release");
     }
 
     #[test]
@@ -372,7 +372,7 @@ mod tests {
             InstallError::Archive(error).into_failure()
         };
         let full = refused(rustix::io::Errno::NOSPC);
-        assert_eq!(full.fault, Fault::Room);
+        assert_eq!(full.cause, FailureCause::NoSpace);
         assert!(full.reason.contains("/opt/app") && full.reason.contains("free some space there"), "{}", full.reason);
         assert!(refused(rustix::io::Errno::ROFS).reason.contains("it is mounted read-only"));
     }
@@ -388,15 +388,15 @@ mod tests {
         child.kill().expect("it runs");
         child.wait().expect("it was killed");
         let failure = failure.expect_err("it is used");
-        assert_eq!(failure.fault, Fault::Environment);
+        assert_eq!(failure.cause, FailureCause::Environment);
         assert!(failure.reason.contains(&format!("process {}", child.id())), "{}", failure.reason);
         assert!(directory.check_unused("1.0.0-aa").is_ok());
     }
 
     #[test]
-    fn a_directory_in_the_place_of_the_link_is_left_alone() {
+    fn a_directory_instead_of_the_link_is_left_alone() {
         let (scratch, directory) = installed(&["1-a"]);
         fs::create_dir(scratch.path().join("current")).expect("writable");
-        assert!(matches!(directory.switch("1-a"), Err(InstallError::InTheWay { .. })));
+        assert!(matches!(directory.switch("1-a"), Err(InstallError::Occupied { .. })));
     }
 }

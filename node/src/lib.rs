@@ -8,6 +8,7 @@ mod admission;
 mod archive;
 mod atomic;
 mod bounded;
+mod cipher;
 mod cli;
 mod config;
 mod connections;
@@ -23,7 +24,6 @@ mod port_mapping;
 mod publish_request;
 mod publisher;
 mod runtime;
-mod seal;
 mod store;
 mod swarm;
 mod tasks;
@@ -33,19 +33,19 @@ mod web_seeds;
 pub use updraft_engine as engine;
 
 pub use archive::{
-    ArchiveError, Contents, EntryError, EntryProblem, MIN_LEVEL, PackOptions, inspect, make_patch, pack, unpack,
+    ArchiveError, ArtifactFiles, EntryError, EntryProblem, MIN_LEVEL, PackOptions, inspect, make_patch, pack, unpack,
 };
 pub use atomic::steps;
 pub use cli::{description, main};
-pub use config::address::{check_dialable, check_listen, parse_switch};
-pub use config::{ConfigError, EffectiveConfig, NodeConfig, Role, Subscription, this_platform};
-pub use gateway::files::requested;
+pub use config::address::{check_dialable, check_listen, parse_socket_or_off};
+pub use config::{ConfigError, EffectiveConfig, NodeConfig, NodeRole, SubscriptionConfig, this_platform};
+pub use gateway::files::decode_path;
 pub use gateway::{UpdateQuery, range};
 pub use installer::InstallDir;
 pub use platform::descriptors;
-pub use publisher::draft::{Draft, KeySource, releases_delegation};
+pub use publisher::draft::{KeySource, MetadataDraft, releases_delegation};
 pub use publisher::keys::KeysError;
-pub use publisher::{Signed, pushed};
-pub use runtime::open::{Opened, wall_clock};
+pub use publisher::{SignedMetadata, pushed};
+pub use runtime::open::{NodeStorage, wall_clock};
 pub use runtime::{RunningNode, start};
 pub use store::state::{StateDb, StateError};

@@ -1,4 +1,4 @@
-//! Copies of the repository: in a directory, or wherever else a [`Target`] keeps files.
+//! Copies of the repository: in a directory, or wherever else a [`MirrorTarget`] keeps files.
 //!
 //! A file is written before any other that names it, and the timestamp last. So a reader never finds half a release, whenever
 //! a copy is interrupted. All names but that of the timestamp hold a hash or a version: the next copy goes on where the last one
@@ -19,10 +19,10 @@ use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{Freshness, repository_id};
 
-use self::signed::{FIRST_ROOT, Signed, TIMESTAMP};
-pub(crate) use self::target::{Content, Target};
-use crate::engine::metadata::catalog::{CatalogView, Download};
-use crate::engine::transfer::web_seeds::{manifest_path_of, path_of, sealed};
+use self::signed::{FIRST_ROOT, MetadataSet, TIMESTAMP};
+pub(crate) use self::target::{ByteStream, MirrorTarget};
+use crate::engine::metadata::catalog::{CatalogView, DownloadTarget};
+use crate::engine::transfer::web_seeds::{encrypted_path, manifest_path_of, path_of};
 
 pub(crate) mod bucket;
 pub(crate) mod directory;
@@ -30,20 +30,20 @@ mod signed;
 mod target;
 
 /// The places below which a copy has its files.
-const PLACES: [&str; 3] = ["metadata", "targets", "sealed"];
+const PREFIXES: [&str; 3] = ["metadata", "targets", "sealed"];
 
 /// How often the metadata is read again if it was replaced meanwhile.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// Where the files come from, by the paths that they get: a node.
-pub(crate) trait Source: Send + Sync {
+pub(crate) trait MirrorSource: Send + Sync {
     /// The bytes of a file; `None` if it is not there.
-    fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<Content>>>;
+    fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<ByteStream>>>;
 }
 
 /// What a copy is to have.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wish {
+pub(crate) struct MirrorFilter {
     /// Of these products alone. Empty: of all.
     pub(crate) products: BTreeSet<Product>,
     /// Releases as they are, also if only members may have them.
@@ -52,14 +52,14 @@ pub(crate) struct Wish {
 
 /// How many bytes of releases are written, of how many.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct MirrorProgress {
     pub(crate) done: AtomicU64,
     pub(crate) total: AtomicU64,
 }
 
 /// What was done.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Copied {
+pub(crate) struct MirrorReport {
     /// The version of the timestamp.
     pub(crate) version: u64,
     /// Machines install from the copy until then.
@@ -74,28 +74,28 @@ pub(crate) struct Copied {
 }
 
 /// The newest timestamp of a node. It changes with everything else.
-pub(crate) async fn timestamp(from: &dyn Source) -> io::Result<Option<Vec<u8>>> {
+pub(crate) async fn timestamp(from: &dyn MirrorSource) -> io::Result<Option<Vec<u8>>> {
     read(from, TIMESTAMP.to_owned(), MAX_TIMESTAMP_BYTES).await
 }
 
 /// Makes `to` what the repository is now. Whatever left it is removed in the end.
 pub(crate) async fn copy(
-    from: &dyn Source,
-    to: &dyn Target,
-    wish: &Wish,
-    progress: &Arc<Progress>,
-) -> io::Result<Copied> {
+    from: &dyn MirrorSource,
+    to: &dyn MirrorTarget,
+    filter: &MirrorFilter,
+    progress: &Arc<MirrorProgress>,
+) -> io::Result<MirrorReport> {
     let (new, view, channels) = newest(from).await?;
-    if let Some(product) = wish.products.iter().find(|product| !view.has_product(product)) {
+    if let Some(product) = filter.products.iter().find(|product| !view.has_product(product)) {
         return Err(io::Error::other(format!("there is no product {product}")));
     }
     let old = previous(to, &new).await?;
-    let mut there = BTreeMap::new();
-    for place in PLACES {
-        there.extend(to.list(place).await?);
+    let mut existing = BTreeMap::new();
+    for prefix in PREFIXES {
+        existing.extend(to.list(prefix).await?);
     }
-    let is_plain = wish.is_plain || new.trusted.admits_guests();
-    let copied = Copied {
+    let is_plain = filter.is_plain || new.trusted.admits_guests();
+    let report = MirrorReport {
         version: view.timestamp_version(),
         valid_until: valid_until(&new),
         is_plain,
@@ -104,7 +104,7 @@ pub(crate) async fn copy(
         removed: 0,
         missing: 0,
     };
-    let mut copying = Copying { from, to, there, progress: Arc::clone(progress), copied };
+    let mut job = MirrorJob { from, to, existing, progress: Arc::clone(progress), report };
     // Somebody may have read the last timestamp just now, and look for what it names.
     let mut kept = BTreeSet::new();
     for signed in [&new].into_iter().chain(&old) {
@@ -117,31 +117,31 @@ pub(crate) async fn copy(
     if let Some(old) = &old {
         named.extend(release_files(&CatalogView::new(&old.trusted, &BTreeMap::new())));
     }
-    copying.remove_all_but(&named).await?;
-    kept.extend(copying.releases(&view, &wish.products, is_plain).await?);
+    job.remove_all_but(&named).await?;
+    kept.extend(job.copy_releases(&view, &filter.products, is_plain).await?);
     for (path, bytes) in &channels {
-        if !copying.has(path, bytes.len() as u64) {
-            copying.write(path, bytes).await?;
+        if !job.has(path, bytes.len() as u64) {
+            job.write(path, bytes).await?;
         }
     }
     let is_new = |file: &&(String, Vec<u8>)| old.as_ref().is_none_or(|old| !old.files.contains(file));
     for (path, bytes) in new.files.iter().filter(is_new) {
-        copying.write(path, bytes).await?;
+        job.write(path, bytes).await?;
     }
     if old.as_ref().is_none_or(|old| old.timestamp != new.timestamp) {
-        copying.write(TIMESTAMP, &new.timestamp).await?;
+        job.write(TIMESTAMP, &new.timestamp).await?;
     }
-    copying.remove_all_but(&kept).await?;
-    Ok(copying.copied)
+    job.remove_all_but(&kept).await?;
+    Ok(job.report)
 }
 
 /// Where copies have the releases and patches that a set lists, encrypted or not.
 fn release_files(view: &CatalogView) -> Vec<String> {
     let files = view.downloads().flat_map(|download| [manifest_path_of(&download), path_of(&download)]);
-    files.flat_map(|path| [sealed(&path), path]).collect()
+    files.flat_map(|path| [encrypted_path(&path), path]).collect()
 }
 
-fn valid_until(signed: &Signed) -> UtcTime {
+fn valid_until(signed: &MetadataSet) -> UtcTime {
     let start = UtcTime::from_unix(0);
     match signed.trusted.freshness(start) {
         Freshness::Fresh { until } => until,
@@ -150,9 +150,9 @@ fn valid_until(signed: &Signed) -> UtcTime {
 }
 
 /// The newest set that a node has, its catalog, and the files of channels.
-async fn newest(from: &dyn Source) -> io::Result<(Signed, CatalogView, Vec<(String, Vec<u8>)>)> {
-    for _ in 0..TRIES {
-        let Some(signed) = Signed::read(|path, most| read(from, path, most)).await? else { continue };
+async fn newest(from: &dyn MirrorSource) -> io::Result<(MetadataSet, CatalogView, Vec<(String, Vec<u8>)>)> {
+    for _ in 0..MAX_ATTEMPTS {
+        let Some(signed) = MetadataSet::read(|path, max_bytes| read(from, path, max_bytes)).await? else { continue };
         let (mut files, mut digests) = (Vec::new(), BTreeMap::new());
         let wanted = signed.channel_files();
         for file in &wanted {
@@ -169,20 +169,20 @@ async fn newest(from: &dyn Source) -> io::Result<(Signed, CatalogView, Vec<(Stri
 }
 
 /// A whole file that has at most so many bytes.
-async fn read(from: &dyn Source, path: String, most_bytes: u64) -> io::Result<Option<Vec<u8>>> {
+async fn read(from: &dyn MirrorSource, path: String, max_bytes: u64) -> io::Result<Option<Vec<u8>>> {
     let Some(mut content) = from.open(&path).await? else { return Ok(None) };
     let mut bytes = Vec::new();
     while let Some(part) = content.try_next().await? {
         bytes.extend_from_slice(&part);
-        if bytes.len() as u64 > most_bytes {
-            return Err(io::Error::other(format!("{path} has more than {most_bytes} bytes")));
+        if bytes.len() as u64 > max_bytes {
+            return Err(io::Error::other(format!("{path} has more than {max_bytes} bytes")));
         }
     }
     Ok(Some(bytes))
 }
 
 /// The set that a copy has now, if it is whole. An error if it must not be replaced by `new`.
-async fn previous(to: &dyn Target, new: &Signed) -> io::Result<Option<Signed>> {
+async fn previous(to: &dyn MirrorTarget, new: &MetadataSet) -> io::Result<Option<MetadataSet>> {
     if let Some(root) = to.get(FIRST_ROOT, MAX_ROOT_BYTES).await?
         && repository_id(&root).ok() != new.trusted.repository()
     {
@@ -190,7 +190,7 @@ async fn previous(to: &dyn Target, new: &Signed) -> io::Result<Option<Signed>> {
             "there is a copy of another repository, or a damaged one; remove it, or choose another place",
         ));
     }
-    match Signed::read(|path, most| async move { to.get(&path, most).await }).await {
+    match MetadataSet::read(|path, max_bytes| async move { to.get(&path, max_bytes).await }).await {
         Ok(Some(old)) if old.trusted.versions() > new.trusted.versions() => {
             Err(io::Error::other("the copy there is newer than what this node has; run this at another node, or later"))
         }
@@ -199,18 +199,18 @@ async fn previous(to: &dyn Target, new: &Signed) -> io::Result<Option<Signed>> {
     }
 }
 
-struct Copying<'a> {
-    from: &'a dyn Source,
-    to: &'a dyn Target,
+struct MirrorJob<'a> {
+    from: &'a dyn MirrorSource,
+    to: &'a dyn MirrorTarget,
     /// The files that were there before, and their lengths.
-    there: BTreeMap<String, u64>,
-    progress: Arc<Progress>,
-    copied: Copied,
+    existing: BTreeMap<String, u64>,
+    progress: Arc<MirrorProgress>,
+    report: MirrorReport,
 }
 
-impl Copying<'_> {
+impl MirrorJob<'_> {
     /// Copies releases and patches. Returns the paths of all files that they have.
-    async fn releases(
+    async fn copy_releases(
         &mut self,
         view: &CatalogView,
         products: &BTreeSet<Product>,
@@ -219,21 +219,21 @@ impl Copying<'_> {
         let is_wanted = |product: &Product| products.is_empty() || products.contains(product);
         let releases = view.releases.iter().filter(|release| is_wanted(&release.id.product));
         let patches = view.patches.iter().filter(|patch| is_wanted(&patch.product));
-        let releases = releases.map(|release| (Download::from(&**release), Some(release)));
-        let wanted: Vec<_> = releases.chain(patches.map(|patch| (Download::from(&**patch), None))).collect();
-        let files_of = |download: &Download| {
+        let releases = releases.map(|release| (DownloadTarget::from(&**release), Some(release)));
+        let wanted: Vec<_> = releases.chain(patches.map(|patch| (DownloadTarget::from(&**patch), None))).collect();
+        let files_of = |download: &DownloadTarget| {
             let files = [(manifest_path_of(download), download.manifest.length), (path_of(download), download.length)];
-            if is_plain { files } else { files.map(|(path, length)| (sealed(&path), length)) }
+            if is_plain { files } else { files.map(|(path, length)| (encrypted_path(&path), length)) }
         };
         let files: Vec<_> = wanted.iter().map(|(download, _)| files_of(download)).collect();
         let new = files.iter().flatten().filter(|(path, length)| !self.has(path, *length));
         self.progress.total.store(new.map(|(_, length)| length).sum(), Ordering::Relaxed);
-        for ((_, release), [list, artifact]) in wanted.iter().zip(&files) {
+        for ((_, release), [manifest, artifact]) in wanted.iter().zip(&files) {
             // Whoever has the list of pieces looks for the artifact.
-            let is_there = self.copy(&artifact.0, artifact.1).await? && self.copy(&list.0, list.1).await?;
+            let is_present = self.copy(&artifact.0, artifact.1).await? && self.copy(&manifest.0, manifest.1).await?;
             match release {
-                Some(release) if !is_there && is_offered(view, release) => return Err(lacks(release)),
-                Some(_) if !is_there => self.copied.missing += 1,
+                Some(release) if !is_present && is_offered(view, release) => return Err(missing_release(release)),
+                Some(_) if !is_present => self.report.missing += 1,
                 // Without a patch, machines fetch the release.
                 _ => {}
             }
@@ -242,7 +242,7 @@ impl Copying<'_> {
     }
 
     fn has(&self, path: &str, length: u64) -> bool {
-        self.there.get(path) == Some(&length)
+        self.existing.get(path) == Some(&length)
     }
 
     /// Copies a file, unless it is there. False: the node does not have it.
@@ -264,19 +264,19 @@ impl Copying<'_> {
         self.put(path, bytes.len() as u64, content.boxed()).await
     }
 
-    async fn put(&mut self, path: &str, length: u64, content: Content) -> io::Result<()> {
+    async fn put(&mut self, path: &str, length: u64, content: ByteStream) -> io::Result<()> {
         self.to.put(path, length, content).await?;
-        self.copied.files += 1;
-        self.copied.bytes += length;
+        self.report.files += 1;
+        self.report.bytes += length;
         Ok(())
     }
 
     async fn remove_all_but(&mut self, kept: &BTreeSet<String>) -> io::Result<()> {
-        let is_gone = |path: &&String| !kept.contains(*path) && is_of_copy(path);
-        for path in self.there.keys().filter(is_gone).cloned().collect::<Vec<_>>() {
+        let is_gone = |path: &&String| !kept.contains(*path) && is_mirror_file(path);
+        for path in self.existing.keys().filter(is_gone).cloned().collect::<Vec<_>>() {
             self.to.remove(&path).await?;
-            self.there.remove(&path);
-            self.copied.removed += 1;
+            self.existing.remove(&path);
+            self.report.removed += 1;
         }
         Ok(())
     }
@@ -289,7 +289,7 @@ fn is_offered(view: &CatalogView, release: &Release) -> bool {
     })
 }
 
-fn lacks(release: &Release) -> io::Error {
+fn missing_release(release: &Release) -> io::Error {
     let id = &release.id;
     io::Error::other(format!(
         "this node does not have {} {} for {}, which a channel offers; run this at the seed, or first: updraft fetch {}@{} --platform {}",
@@ -298,10 +298,10 @@ fn lacks(release: &Release) -> io::Error {
 }
 
 /// Whether a copy gives files such names, with a hash or a version. What else is there is not ours to remove.
-fn is_of_copy(path: &str) -> bool {
-    let (place, name) = path.rsplit_once('/').unwrap_or(("", path));
+fn is_mirror_file(path: &str) -> bool {
+    let (prefix, name) = path.rsplit_once('/').unwrap_or(("", path));
     let id = name.split('.').next().unwrap_or_default();
-    id.parse::<Digest>().is_ok() || (place == "metadata" && id.parse::<u64>().is_ok())
+    id.parse::<Digest>().is_ok() || (prefix == "metadata" && id.parse::<u64>().is_ok())
 }
 
 #[cfg(test)]

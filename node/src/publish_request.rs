@@ -10,7 +10,7 @@ use updraft_protocol::limits::MAX_INLINE_NOTES_BYTES;
 use updraft_protocol::names::{
     Channel, Platform, Product, ReleaseId, optional_version_from_json, parse_version, version_from_json,
 };
-use updraft_protocol::rollout::Schedule;
+use updraft_protocol::rollout::RolloutSchedule;
 
 use crate::archive::{DEFAULT_LEVEL, MAX_LEVEL, MIN_LEVEL};
 use crate::bounded;
@@ -43,7 +43,7 @@ pub struct PublishRequest {
     /// [default: the plan of the channel, or all machines now]
     #[arg(long, value_name = "STAGES")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rollout: Option<Schedule>,
+    pub rollout: Option<RolloutSchedule>,
     /// The platform: linux-x86_64, or any
     #[arg(long, value_name = "T", default_value_t = Platform::any())]
     pub platform: Platform,
@@ -112,7 +112,7 @@ fn kept_versions() -> u32 {
 fn read_notes(path: &str) -> Result<String, String> {
     let path = Path::new(path);
     bounded::read_text(path, MAX_INLINE_NOTES_BYTES as u64).map_err(|error| {
-        let reason = access::reason(path, &error);
+        let reason = access::explain(path, &error);
         format!("{reason}; notes are a file of at most {MAX_INLINE_NOTES_BYTES} bytes of UTF-8")
     })
 }

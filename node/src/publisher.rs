@@ -15,19 +15,19 @@ use tempfile::NamedTempFile;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::{FileName, InvalidName, Product};
-use updraft_protocol::release::{Content, Format, ManifestRef, Notes, Release};
+use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release, ReleaseContent, ReleaseNotes};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TopRole, TufError, repository_id};
 
-use self::artifact::Taken;
-use self::draft::{Draft, DraftError};
-use self::keys::{Keys, KeysError};
+use self::artifact::BuiltArtifact;
+use self::draft::{DraftError, MetadataDraft};
+use self::keys::{KeyStore, KeysError};
 use self::publisher_keys::PublisherKeys;
-use crate::archive::{self, ArchiveError, PackOptions, Packed, Progress};
+use crate::archive::{self, ArchiveError, ArchiveProgress, ArtifactInfo, PackOptions};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::push_rule::{self, RuleError};
 use crate::platform::access;
-use crate::platform::file::{WRITE_BYTES, open_at_once};
+use crate::platform::file::{WRITE_CHUNK_BYTES, open_nonblocking};
 use crate::publish_request::PublishRequest;
 use crate::store::{Store, StoreError};
 
@@ -44,13 +44,13 @@ pub mod pushed;
 mod signed;
 
 pub(crate) use self::patches::PreparedPatch;
-pub use self::signed::Signed;
+pub use self::signed::SignedMetadata;
 
 /// Why something cannot be published.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
     /// There is nothing to publish there.
-    #[error("cannot read {}: {}", path.display(), access::reason(path, source))]
+    #[error("cannot read {}: {}", path.display(), access::explain(path, source))]
     Source {
         /// What was to be published.
         path: PathBuf,
@@ -65,7 +65,7 @@ pub enum PublishError {
     #[error(
         "{why}. Machines that run {before} would lose its programs. Nothing was published; if you want this, add --yes"
     )]
-    Breaks {
+    LosesPrograms {
         why: String,
         /// The release that the channel points to.
         before: Version,
@@ -74,7 +74,7 @@ pub enum PublishError {
     #[error(
         "machines that run {newest} could not update to it: they need {from} or newer first. Publish that before, or add --yes"
     )]
-    NoStep {
+    NoUpgradePath {
         /// The newest release before it.
         newest: Version,
         from: Version,
@@ -105,7 +105,7 @@ pub enum PublishError {
 
 /// A release whose artifact is in the store.
 #[derive(Debug, Clone)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedRelease {
     /// The release as it will be signed.
     pub release: Release,
     /// Its pieces.
@@ -115,7 +115,7 @@ pub(crate) struct Prepared {
     /// Patches from earlier releases.
     pub patches: Vec<PreparedPatch>,
     /// The artifact was in the store before.
-    pub was_held: bool,
+    pub was_stored: bool,
     /// It was published before, the very same.
     pub is_published: bool,
     /// What the publisher should know, in sentences.
@@ -127,11 +127,11 @@ pub(crate) struct Prepared {
 pub(crate) struct NewRepository {
     pub id: Digest,
     /// The first set.
-    pub signed: Signed,
+    pub signed: SignedMetadata,
 }
 
 /// Makes the keys that are missing, and signs a repository with these products and no releases.
-pub(crate) fn create(keys: &Keys, products: &[Product], now: UtcTime) -> Result<NewRepository, PublishError> {
+pub(crate) fn create(keys: &KeyStore, products: &[Product], now: UtcTime) -> Result<NewRepository, PublishError> {
     let make = |role: &RoleName| Ok::<_, KeysError>(keys.get_or_generate(&role.file_stem())?.public());
     let (root, targets) = (make(&RoleName::root())?, make(&RoleName::targets())?);
     let (snapshot, timestamp) = (make(&RoleName::snapshot())?, make(&RoleName::timestamp())?);
@@ -143,7 +143,7 @@ pub(crate) fn create(keys: &Keys, products: &[Product], now: UtcTime) -> Result<
     };
     let root = draft::first_root(&public, keys, now)?;
     let id = repository_id(&root).map_err(PublishError::Verify)?;
-    let mut draft = Draft::first(&root, &id, &make, now)?;
+    let mut draft = MetadataDraft::first(&root, &id, &make, now)?;
     for product in products {
         let key = keys.get_or_generate(&RoleName::releases(product).file_stem())?;
         draft.add_product(product, &key.public());
@@ -153,34 +153,35 @@ pub(crate) fn create(keys: &Keys, products: &[Product], now: UtcTime) -> Result<
 }
 
 /// The artifact that a publication becomes: packed, or copied into the store's temporary place.
-fn take(
+fn build_artifact(
     request: &PublishRequest,
-    opened: Option<&File>,
+    client_file: Option<&File>,
     store: &Store,
-    progress: &mut dyn FnMut(&Progress),
-) -> Result<Taken, PublishError> {
+    progress: &mut dyn FnMut(&ArchiveProgress),
+) -> Result<BuiltArtifact, PublishError> {
     let path = &request.path;
     let source = |source| PublishError::Source { path: path.clone(), source };
-    let is_directory = match opened {
+    let is_directory = match client_file {
         Some(_) => is_packed(path),
         None => fs::metadata(path).map_err(source)?.is_dir(),
     };
     let mut temp = store.temp_file().map_err(PublishError::Temporary)?;
     if is_directory {
-        if let Some(file) = opened {
+        if let Some(file) = client_file {
             copy_unchanged(file, path, &mut temp)?;
-            let packed = archive::inspect(temp.path(), Format::TarZst, progress).map_err(|error| error.about(path))?;
-            return Taken::tree(temp, packed, &request.id());
+            let packed = archive::inspect(temp.path(), ArtifactFormat::TarZst, progress)
+                .map_err(|error| error.with_path(path))?;
+            return BuiltArtifact::tree(temp, packed, &request.id());
         }
         let packed = pack(path, request, temp.as_file_mut(), progress)?;
-        return Taken::tree(temp, packed, &request.id());
+        return BuiltArtifact::tree(temp, packed, &request.id());
     }
     // A private copy first: what is inspected is then what is published, whatever happens to the original.
-    match opened {
+    match client_file {
         Some(file) => copy_unchanged(file, path, &mut temp)?,
         None => copy_unchanged(&open(path)?, path, &mut temp)?,
     }
-    Taken::file(temp, request, store, progress)
+    BuiltArtifact::file(temp, request, store, progress)
 }
 
 /// Whether the client packed the directory at `path`, and the open file is the archive.
@@ -192,7 +193,7 @@ fn is_packed(path: &Path) -> bool {
 pub(crate) fn open(path: &Path) -> Result<File, PublishError> {
     let source = |source| PublishError::Source { path: path.to_owned(), source };
     // A pipe is opened without waiting for a writer, and then refused like any other special file.
-    let file = open_at_once(path).map_err(source)?;
+    let file = open_nonblocking(path).map_err(source)?;
     if file.metadata().map_err(source)?.is_file() {
         Ok(file)
     } else {
@@ -223,10 +224,10 @@ pub(crate) fn pack(
     path: &Path,
     request: &PublishRequest,
     archive: &mut File,
-    progress: &mut dyn FnMut(&Progress),
-) -> Result<Packed, PublishError> {
-    let mut out = BufWriter::with_capacity(WRITE_BYTES, archive);
-    let options = PackOptions { level: request.level, latest: request.source_date_epoch };
+    progress: &mut dyn FnMut(&ArchiveProgress),
+) -> Result<ArtifactInfo, PublishError> {
+    let mut out = BufWriter::with_capacity(WRITE_CHUNK_BYTES, archive);
+    let options = PackOptions { level: request.level, max_mtime: request.source_date_epoch };
     let tree = if request.strip_top { artifact::top_directory(path)? } else { path.to_owned() };
     let packed = archive::pack(&tree, &mut out, &options, progress)?;
     out.flush().map_err(PublishError::Temporary)?;
@@ -238,16 +239,16 @@ pub(crate) fn pack(
 /// right to read the path, which then ends with `/` for a directory.
 pub(crate) fn prepare(
     request: &PublishRequest,
-    opened: Option<&File>,
+    client_file: Option<&File>,
     view: &CatalogView,
     store: &Store,
-    progress: &mut dyn FnMut(&Progress),
-) -> Result<Prepared, PublishError> {
+    progress: &mut dyn FnMut(&ArchiveProgress),
+) -> Result<PreparedRelease, PublishError> {
     // The cheap check comes before the long work.
-    let existing = check(request, view)?;
-    let taken = take(request, opened, store, progress)?;
-    let taken = if existing.is_some() { taken } else { taken.check(request, view, store)? };
-    let (temp, mut prepared) = prepared(request, taken);
+    let existing = validate_request(request, view)?;
+    let built = build_artifact(request, client_file, store, progress)?;
+    let built = if existing.is_some() { built } else { built.validate(request, view, store)? };
+    let (temp, mut prepared) = into_prepared(request, built);
     if let Some(existing) = existing {
         // A publication whose end was not seen may be repeated. Only the very same artifact will do.
         if prepared.release.artifact != existing.artifact {
@@ -262,12 +263,12 @@ pub(crate) fn prepare(
             .into());
         }
         push_rule::check_offered(view, &existing.id, &request.channel)?;
-        return Ok(Prepared { is_published: true, ..prepared });
+        return Ok(PreparedRelease { is_published: true, ..prepared });
     }
-    prepared.warnings.extend(new_product(&request.product, view));
-    prepared.warnings.extend(same_files(&prepared.release, view));
+    prepared.warnings.extend(new_product_warning(&request.product, view));
+    prepared.warnings.extend(same_files_warning(&prepared.release, view));
     prepared.release.check_limits().map_err(|error| DraftError::Limit(error.to_string()))?;
-    prepared.was_held = store.get(&prepared.release.artifact).is_some_and(|held| held.is_complete());
+    prepared.was_stored = store.get(&prepared.release.artifact).is_some_and(|stored| stored.is_complete());
     if !request.dry_run {
         store.import(temp, &prepared.manifest)?;
     }
@@ -275,7 +276,7 @@ pub(crate) fn prepare(
 }
 
 /// A warning that this adds a product. A name with a typing mistake would do so, too, and no machine would update.
-fn new_product(product: &Product, view: &CatalogView) -> Option<String> {
+fn new_product_warning(product: &Product, view: &CatalogView) -> Option<String> {
     let is_new = view.trusted.signers(&RoleName::releases(product)).is_none();
     is_new.then(|| {
         format!(
@@ -285,7 +286,7 @@ fn new_product(product: &Product, view: &CatalogView) -> Option<String> {
 }
 
 /// A warning that another version has exactly these files.
-fn same_files(new: &Release, view: &CatalogView) -> Option<String> {
+fn same_files_warning(new: &Release, view: &CatalogView) -> Option<String> {
     let is_same = |old: &&Arc<Release>| {
         old.id.product == new.id.product && old.id.version != new.id.version && old.content.sha256 == new.content.sha256
     };
@@ -296,23 +297,23 @@ fn same_files(new: &Release, view: &CatalogView) -> Option<String> {
 }
 
 /// The artifact, and its release.
-fn prepared(request: &PublishRequest, taken: Taken) -> (NamedTempFile, Prepared) {
-    let Taken { temp, packed, format, name, warnings, hashes, .. } = taken;
+fn into_prepared(request: &PublishRequest, built: BuiltArtifact) -> (NamedTempFile, PreparedRelease) {
+    let BuiltArtifact { temp, packed, format, name, warnings, hashes, .. } = built;
     let mut release = Release {
         artifact: *packed.manifest.artifact(),
         length: packed.manifest.length(),
         format,
         content: packed.content,
-        manifest: patches::reference(&packed.manifest),
-        ..unpacked(request, name)
+        manifest: patches::manifest_ref(&packed.manifest),
+        ..release_template(request, name)
     };
     release.attributes.extend(hashes);
-    let prepared = Prepared {
+    let prepared = PreparedRelease {
         release,
         manifest: Arc::new(packed.manifest),
-        level: (format == Format::TarZst).then(|| request.level.try_into().ok()).flatten(),
+        level: (format == ArtifactFormat::TarZst).then(|| request.level.try_into().ok()).flatten(),
         patches: Vec::new(),
-        was_held: false,
+        was_stored: false,
         is_published: false,
         warnings,
     };
@@ -320,7 +321,7 @@ fn prepared(request: &PublishRequest, taken: Taken) -> (NamedTempFile, Prepared)
 }
 
 /// The release as far as it is known before anything is packed.
-fn unpacked(request: &PublishRequest, file_name: FileName) -> Release {
+fn release_template(request: &PublishRequest, file_name: FileName) -> Release {
     let id = request.id();
     Release {
         path: id.path(&file_name),
@@ -328,12 +329,12 @@ fn unpacked(request: &PublishRequest, file_name: FileName) -> Release {
         file_name,
         artifact: Digest::ZERO,
         length: 1,
-        format: Format::File,
-        content: Content { sha256: Digest::ZERO, length: 1, entries: 1 },
+        format: ArtifactFormat::File,
+        content: ReleaseContent { sha256: Digest::ZERO, length: 1, entries: 1 },
         manifest: ManifestRef { sha256: Digest::ZERO, length: 1 },
         channels: std::iter::once(&request.channel).chain(&request.also_on).cloned().collect(),
         min_from: request.min_from.clone(),
-        notes: request.notes.clone().map_or(Notes::None, Notes::Text),
+        notes: request.notes.clone().map_or(ReleaseNotes::None, ReleaseNotes::Text),
         critical: request.critical,
         attributes: request.attributes.clone(),
     }
@@ -341,38 +342,43 @@ fn unpacked(request: &PublishRequest, file_name: FileName) -> Release {
 
 /// Refuses what cannot be published whatever is in it: a version that exists, or that would move its channel back.
 /// Returns the release if there is one that may be the very same.
-pub(crate) fn check<'a>(request: &PublishRequest, view: &'a CatalogView) -> Result<Option<&'a Release>, PublishError> {
+pub(crate) fn validate_request<'a>(
+    request: &PublishRequest,
+    view: &'a CatalogView,
+) -> Result<Option<&'a Release>, PublishError> {
     let id = request.id();
     if let Some(existing) = push_rule::existing(view, &id).filter(|existing| existing.id == id) {
         return Ok(Some(existing));
     }
-    unpacked(request, "file".parse().map_err(PublishError::FileName)?)
+    release_template(request, "file".parse().map_err(PublishError::FileName)?)
         .check_limits()
         .map_err(|error| DraftError::Limit(error.to_string()))?;
-    push_rule::check_place(view, &id, &request.channel)?;
-    check_step(request, view)?;
+    push_rule::check_version(view, &id, &request.channel)?;
+    check_upgrade_path(request, view)?;
     Ok(None)
 }
 
 /// Refuses `--min-from` where no release leads there. That one could not come later: channels do not move back.
-fn check_step(request: &PublishRequest, view: &CatalogView) -> Result<(), PublishError> {
+fn check_upgrade_path(request: &PublishRequest, view: &CatalogView) -> Result<(), PublishError> {
     let Some(from) = request.min_from.as_ref().filter(|_| !request.yes) else { return Ok(()) };
     let is_before = |old: &&Arc<Release>| {
         old.id.version < request.version
-            && old.id.platform.serves(&request.platform)
+            && old.id.platform.runs_on(&request.platform)
             && old.channels.contains(&request.channel)
     };
     match view.releases_of(&request.product).iter().rev().find(is_before).map(|newest| &newest.id.version) {
-        Some(newest) if newest < from => Err(PublishError::NoStep { newest: newest.clone(), from: from.clone() }),
+        Some(newest) if newest < from => {
+            Err(PublishError::NoUpgradePath { newest: newest.clone(), from: from.clone() })
+        }
         _ => Ok(()),
     }
 }
 
 /// Whether the keys are here that can add a product.
-pub(crate) fn check_new_product(product: &Product, view: &CatalogView, keys: &Keys) -> Result<(), PublishError> {
+pub(crate) fn check_new_product(product: &Product, view: &CatalogView, keys: &KeyStore) -> Result<(), PublishError> {
     let signers = view.trusted.signers(&RoleName::targets());
-    let is_here = signers.is_some_and(|signers| keys.can_sign(&signers));
-    if is_here { Ok(()) } else { Err(PublishError::NewProduct { product: product.clone() }) }
+    let can_sign = signers.is_some_and(|signers| keys.can_sign(&signers));
+    if can_sign { Ok(()) } else { Err(PublishError::NewProduct { product: product.clone() }) }
 }
 
 /// Signs the set in which a new product belongs to the publisher with these keys. Needs the targets keys.
@@ -380,12 +386,12 @@ pub(crate) fn add_product(
     product: &Product,
     publisher: &PublisherKeys,
     view: &CatalogView,
-    keys: &Keys,
+    keys: &KeyStore,
     now: UtcTime,
-) -> Result<Signed, PublishError> {
+) -> Result<SignedMetadata, PublishError> {
     check_new_product(product, view, keys)?;
-    let mut draft = Draft::of(view, now);
-    draft.delegate(product, &publisher.of_new_product(product)?);
+    let mut draft = MetadataDraft::of(view, now);
+    draft.delegate(product, &publisher.new_product_key(product)?);
     Ok(draft.sign(keys)?)
 }
 
@@ -393,17 +399,17 @@ pub(crate) fn add_product(
 pub(crate) fn admit_guests(
     admits: bool,
     view: &CatalogView,
-    keys: &Keys,
+    keys: &KeyStore,
     now: UtcTime,
-) -> Result<Signed, PublishError> {
-    let mut draft = Draft::of(view, now);
+) -> Result<SignedMetadata, PublishError> {
+    let mut draft = MetadataDraft::of(view, now);
     draft.admit_guests(admits);
     Ok(draft.sign(keys)?)
 }
 
 /// Signs the same set again, with a new timestamp.
-pub(crate) fn renew(view: &CatalogView, keys: &Keys, now: UtcTime) -> Result<Signed, PublishError> {
-    Ok(Draft::of(view, now).sign(keys)?)
+pub(crate) fn renew(view: &CatalogView, keys: &KeyStore, now: UtcTime) -> Result<SignedMetadata, PublishError> {
+    Ok(MetadataDraft::of(view, now).sign(keys)?)
 }
 
 #[cfg(test)]
@@ -417,16 +423,18 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let [known, mistyped] = ["editor", "edtior"].map(|name| name.parse::<Product>().expect("a name"));
         let now = UtcTime::from_unix(1_800_000_000);
-        let made = create(&Keys::new(directory.path()), std::slice::from_ref(&known), now).expect("made");
+        let made = create(&KeyStore::new(directory.path()), std::slice::from_ref(&known), now).expect("made");
         let view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
-        assert_eq!(new_product(&known, &view), None);
-        assert!(new_product(&mistyped, &view).is_some_and(|warning| warning.starts_with("edtior is a new product")));
+        assert_eq!(new_product_warning(&known, &view), None);
+        assert!(
+            new_product_warning(&mistyped, &view).is_some_and(|warning| warning.starts_with("edtior is a new product"))
+        );
     }
 
     #[test]
     fn a_release_that_needs_one_which_is_not_there_is_refused() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (keys, product): (_, Product) = (Keys::new(directory.path()), "app".parse().expect("a name"));
+        let (keys, product): (_, Product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
         let now = UtcTime::from_unix(1_800_000_000);
         let made = create(&keys, std::slice::from_ref(&product), now).expect("made");
         let mut view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
@@ -434,11 +442,11 @@ mod tests {
             min_from: min_from.map(|minor| Version::new(1, minor, 0)),
             ..PublishRequest::new("build".into(), product.clone(), Version::new(1, minor, 0), 1)
         };
-        assert!(check(&request(3, Some(2)), &view).is_ok(), "nobody runs anything yet");
+        assert!(validate_request(&request(3, Some(2)), &view).is_ok(), "nobody runs anything yet");
         for (minor, may_follow) in [(1, false), (2, true)] {
-            let release = unpacked(&request(minor, None), "app".parse().expect("a name"));
+            let release = release_template(&request(minor, None), "app".parse().expect("a name"));
             view.releases.push(Arc::new(release));
-            assert_eq!(check(&request(3, Some(2)), &view).is_ok(), may_follow, "after 1.{minor}.0");
+            assert_eq!(validate_request(&request(3, Some(2)), &view).is_ok(), may_follow, "after 1.{minor}.0");
         }
     }
 }

@@ -17,32 +17,33 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
-use self::event_loop::{EventLoop, Step as LoopStep};
-use self::events::Events;
+use self::event_loop::{EventLoop, LoopStep};
+use self::events::EventLog;
 use self::http_backend::HttpBackend;
-use self::installs::{Installs, Step};
-use self::journal::Written;
-use self::open::{Opened, wall_clock};
+use self::installs::{InstallJob, InstallWorkers};
+use self::journal::PersistResult;
+use self::open::{NodeStorage, wall_clock};
 use self::pending_writes::WriteError;
-use self::programs::Programs;
+use self::programs::ProgramMonitor;
 pub use self::running::RunningNode;
 pub use self::start::start;
 pub(crate) use self::start::{StartError, start_offline};
-use self::worker::Job;
+use self::worker::DiskJob;
 use crate::config::NodeConfig;
 use crate::control::messages::ErrorBody;
 use crate::control::views::SubscriptionView;
 use crate::engine::Engine;
 use crate::engine::io::{
-    Command, DeviceInput, Effect, Event, EventKind, Hold, Input, InstallEffect, Now, Settings, SwarmEffect, SwarmInput,
+    DeviceInput, Effect, EventKind, HoldChange, Input, InstallEffect, LiveSettings, NodeEvent, Now, OperatorCommand,
+    SwarmEffect, SwarmInput,
 };
 use crate::engine::metadata::catalog::CatalogView;
-use crate::gateway::Repository as _;
+use crate::gateway::ServedRepository as _;
 use crate::notifier::Notifier;
-use crate::swarm::{Counters, Effects, SwarmHandle};
-use crate::web_seeds::WebSeeds;
+use crate::swarm::{SwarmCounters, SwarmHandle, SwarmSender};
+use crate::web_seeds::WebSeedClients;
 
 mod admission;
 mod alarms;
@@ -52,15 +53,14 @@ mod blocks;
 mod calls;
 pub(crate) mod ceremony;
 mod channel;
-pub(crate) mod charge;
 mod delivery;
 mod disk;
 pub(crate) mod doctor;
 mod event_loop;
 mod events;
+pub(crate) mod failover;
 mod fleet;
 mod gc;
-mod hand_over;
 mod http_backend;
 mod identity;
 pub(crate) mod inspect;
@@ -81,6 +81,7 @@ mod retire;
 mod running;
 mod signing;
 mod start;
+mod submit;
 mod ticket;
 mod traffic;
 mod trust;
@@ -93,46 +94,46 @@ mod worker;
 pub(crate) const AGENT: &str = concat!("updraft/", env!("CARGO_PKG_VERSION"));
 
 /// Inputs taken in one go before anything else gets its turn.
-const BATCH: usize = 64;
+const MAX_BATCH_INPUTS: usize = 64;
 /// The engine receives the time this often.
 const TICK: Duration = Duration::from_millis(100);
 /// And this often while blocks move.
 const QUICK_TICK: Duration = Duration::from_millis(20);
 /// Progress of downloads is saved this often.
-const CHECKPOINT: Duration = Duration::from_secs(5);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// Metrics are this old at most.
-const METRICS: Duration = Duration::from_secs(1);
+const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Runtime {
     config: NodeConfig,
     /// It has a network and does things by itself. Else it only answers calls.
     is_online: bool,
     peer_id: PeerId,
-    opened: Opened,
+    storage: NodeStorage,
     engine: Engine,
-    swarm: Effects,
-    counters: Arc<Counters>,
-    web_seeds: WebSeeds,
+    swarm: SwarmSender,
+    counters: Arc<SwarmCounters>,
+    web_seeds: WebSeedClients,
     /// Ends when the node stops and the router has closed the port.
     port_mapping: Option<JoinHandle<()>>,
-    files: mpsc::Sender<Job>,
+    disk_jobs: mpsc::Sender<DiskJob>,
     /// Why rows wait for the disk.
     write_error: WriteError,
     notifier: Notifier,
-    installs: Installs,
-    programs: Programs,
+    installs: InstallWorkers,
+    programs: ProgramMonitor,
     results: mpsc::Receiver<Input>,
     backlog: VecDeque<Input>,
     /// For tasks that need this loop.
     event_loop: EventLoop,
     /// How many installs and rollbacks operators asked for.
-    wishes: u64,
-    expiry: alarms::Expiry,
-    disk: disk::Disk,
-    lifetime: traffic::Lifetime,
-    events: Events,
+    request_count: u64,
+    expiry: alarms::NextExpiryCheck,
+    disk: disk::DiskUsage,
+    lifetime: traffic::LifetimeTraffic,
+    events: EventLog,
     http_backend: Arc<HttpBackend>,
-    shown: Option<Arc<CatalogView>>,
+    served_catalog: Option<Arc<CatalogView>>,
     listening: watch::Sender<Vec<String>>,
     http: Option<SocketAddr>,
     started: Instant,
@@ -155,10 +156,10 @@ impl Runtime {
         first: Vec<Effect>,
     ) {
         if self.is_online {
-            self.carry_out(first).await;
-            self.start_programs_again();
+            self.apply_effects(first).await;
+            self.restart_programs();
             // A seed has its own grant before anybody asks.
-            self.work_off().await;
+            self.drain_backlog().await;
         }
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -170,7 +171,7 @@ impl Runtime {
                 () = self.stop.cancelled() => break,
                 Some(input) = inputs.recv() => {
                     self.input(Input::Swarm(input)).await;
-                    for _ in 0..BATCH {
+                    for _ in 0..MAX_BATCH_INPUTS {
                         let Ok(input) = inputs.try_recv() else { break };
                         self.input(Input::Swarm(input)).await;
                     }
@@ -180,17 +181,17 @@ impl Runtime {
                 _ = quick.tick(), if self.is_online && self.engine.fetch().is_busy() => self.input(Input::Tick).await,
                 _ = tick.tick(), if self.is_online => {
                     self.tick().await;
-                    if checkpoint.elapsed() >= CHECKPOINT && self.engine.fetch().is_active() {
+                    if checkpoint.elapsed() >= CHECKPOINT_INTERVAL && self.engine.fetch().is_active() {
                         checkpoint = Instant::now();
-                        self.file_job(Job::Checkpoint).await;
+                        self.disk_job(DiskJob::Checkpoint).await;
                     }
-                    if metrics.is_none_or(|at| at.elapsed() >= METRICS) {
+                    if metrics.is_none_or(|at| at.elapsed() >= METRICS_INTERVAL) {
                         metrics = Some(Instant::now());
                         self.refresh_metrics();
                     }
                 }
             }
-            self.work_off().await;
+            self.drain_backlog().await;
             self.refresh_view();
         }
         self.finish_signing(steps).await;
@@ -198,7 +199,7 @@ impl Runtime {
     }
 
     /// Takes the results that came in meanwhile.
-    async fn work_off(&mut self) {
+    async fn drain_backlog(&mut self) {
         while let Some(input) = self.backlog.pop_front() {
             self.input(input).await;
         }
@@ -207,10 +208,10 @@ impl Runtime {
     /// Waits for the change that is being signed: it may be on disk already. Others are not begun any more.
     async fn finish_signing(&mut self, mut steps: mpsc::Receiver<LoopStep>) {
         let signing = self.event_loop.signing.clone();
-        let mut turn = pin!(signing.lock());
+        let mut locking = pin!(signing.lock());
         loop {
             tokio::select! {
-                _turn = &mut turn => return,
+                _guard = &mut locking => return,
                 Some(step) = steps.recv() => step(self).await,
                 // A disk thread that waits to hand over a result would not get to what is being signed.
                 Some(result) = self.results.recv() => self.backlog.push_back(result),
@@ -225,7 +226,7 @@ impl Runtime {
         self.check_programs();
         self.warn_of_expiry();
         self.measure_disk();
-        self.note_traffic().await;
+        self.track_traffic().await;
     }
 
     async fn shut_down(mut self, swarm: SwarmHandle, mut inputs: mpsc::Receiver<SwarmInput>) {
@@ -243,27 +244,27 @@ impl Runtime {
         if self.is_online {
             self.save_traffic().await;
         }
-        self.file_job(Job::Checkpoint).await;
+        self.disk_job(DiskJob::Checkpoint).await;
         match self.barrier().await.await {
             Ok(Ok(())) => {}
             Ok(Err(reason)) => tracing::error!(reason, "the latest changes are lost"),
             Err(_) => tracing::warn!("the disk worker ended early"),
         }
-        if let Some(charge) = &self.event_loop.charge {
-            charge.end().await;
+        if let Some(lease) = &self.event_loop.lease {
+            lease.shut_down().await;
         }
     }
 
     /// The receiver has its answer as soon as the disk worker has done everything that it was told. An error says why rows
     /// still wait for the disk.
-    async fn barrier(&mut self) -> oneshot::Receiver<Written> {
+    async fn barrier(&mut self) -> oneshot::Receiver<PersistResult> {
         let (sender, reached) = oneshot::channel();
-        self.file_job(Job::Barrier(sender)).await;
+        self.disk_job(DiskJob::Barrier(sender)).await;
         reached
     }
 
     /// Takes what a device says over HTTP. It is answered when that is on disk.
-    async fn device_input(&mut self, input: DeviceInput) -> oneshot::Receiver<Written> {
+    async fn device_input(&mut self, input: DeviceInput) -> oneshot::Receiver<PersistResult> {
         self.input(Input::Device(input)).await;
         self.http_backend.set(|snapshot| snapshot.devices = self.engine.devices().clone());
         self.barrier().await
@@ -272,7 +273,7 @@ impl Runtime {
     /// Takes over what needs no restart.
     async fn configure(&mut self, config: NodeConfig) {
         let started_with = &self.config.settings;
-        let settings = Settings {
+        let settings = LiveSettings {
             keep_releases: started_with.keep_releases,
             max_peers: started_with.max_peers,
             site: started_with.site.clone(),
@@ -284,13 +285,13 @@ impl Runtime {
 
     /// Tells the engine what the HTTP server sent, and the server its part of the upload limit.
     async fn share_uplink(&mut self) {
-        let sent = self.http_backend.throttle().take_counted();
+        let sent = self.http_backend.throttle().take_unreported();
         self.input(Input::SentOverHttp(sent)).await;
         self.http_backend.throttle().set_limit(self.engine.http_limit());
     }
 
     /// Gives a command of an operator to the engine. Returns what follows, or why the command is refused.
-    fn command(&mut self, command: Command) -> Result<Vec<Effect>, ErrorBody> {
+    fn command_effects(&mut self, command: OperatorCommand) -> Result<Vec<Effect>, ErrorBody> {
         let now = self.now();
         let effects = self.engine.handle(Input::Operator(command), now);
         match effects.as_slice() {
@@ -300,17 +301,20 @@ impl Runtime {
     }
 
     /// Gives a command of an operator to the engine, and does what follows.
-    async fn obey(&mut self, command: Command) -> Result<(), ErrorBody> {
-        let effects = self.command(command)?;
-        self.carry_out(effects).await;
+    async fn handle_command(&mut self, command: OperatorCommand) -> Result<(), ErrorBody> {
+        let effects = self.command_effects(command)?;
+        self.apply_effects(effects).await;
         Ok(())
     }
 
     /// Hands an input to the engine and does what follows.
     async fn input(&mut self, input: Input) {
-        if let Input::Swarm(SwarmInput::Control { peer: from, message: Control::ArtifactKey { artifact, key } }) = input
+        if let Input::Swarm(SwarmInput::Control {
+            peer: from,
+            message: ControlMessage::ArtifactKey { artifact, key },
+        }) = input
         {
-            self.file_job(Job::ArtifactKey { from, artifact, key }).await;
+            self.disk_job(DiskJob::ArtifactKey { from, artifact, key }).await;
             return;
         }
         if let Input::Swarm(SwarmInput::Listening { address }) = &input {
@@ -330,37 +334,37 @@ impl Runtime {
         }
         let now = self.now();
         let effects = self.engine.handle(input, now);
-        self.carry_out(effects).await;
+        self.apply_effects(effects).await;
     }
 
     /// Does what the engine wants, in order. In a box, because many futures hold this one: each would have all of its code.
-    fn carry_out(&mut self, effects: Vec<Effect>) -> BoxFuture<'_, ()> {
+    fn apply_effects(&mut self, effects: Vec<Effect>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             for effect in effects {
-                self.effect(effect).await;
+                self.apply_effect(effect).await;
             }
         })
     }
 
-    async fn effect(&mut self, effect: Effect) {
+    async fn apply_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Swarm(SwarmEffect::Request { peer, handle, artifact, block }) if self.web_seeds.contains(&peer) => {
-                self.ask_web_seed(peer, handle, artifact, block);
+                self.request_web_block(peer, handle, artifact, block);
             }
             Effect::Swarm(SwarmEffect::Cancel { peer, handle, block }) if self.web_seeds.contains(&peer) => {
                 self.web_seeds.cancel(&peer, handle, block);
             }
-            Effect::Swarm(SwarmEffect::MetaAsk { request_id, peer, request }) if self.web_seeds.contains(&peer) => {
-                self.ask_web_seed_for_file(peer, request_id, &request);
+            Effect::Swarm(SwarmEffect::RequestMeta { request_id, peer, request }) if self.web_seeds.contains(&peer) => {
+                self.request_web_file(peer, request_id, &request);
             }
             Effect::Swarm(effect) => self.swarm_effect(effect).await,
-            Effect::Store(effect) => self.file_job(Job::Store(effect)).await,
+            Effect::Store(effect) => self.disk_job(DiskJob::Store(effect)).await,
             // `command` has told whoever asked.
             Effect::Refused(_) => {}
-            Effect::AnswerFromStore { channel, file } => self.answer_from_store(channel, file).await,
+            Effect::RespondFromStore { channel, file } => self.respond_from_store(channel, file).await,
             Effect::Journal(entry) => {
                 let directory = entry.directory.clone();
-                self.install_step(&directory, Step::Journal(entry)).await;
+                self.install_step(&directory, InstallJob::Journal(entry)).await;
             }
             // A client that waits for it has `Runtime::hold` write it.
             Effect::Hold(hold) => drop(self.write_hold(hold).await),
@@ -368,27 +372,27 @@ impl Runtime {
                 if let InstallEffect::Discard { transaction } = &effect {
                     self.installs.abandon(&directory, transaction);
                 }
-                self.install_step(&directory, Step::Install(effect)).await;
+                self.install_step(&directory, InstallJob::Install(effect)).await;
             }
-            Effect::Follow { product, channel } => self.follow(product, channel),
+            Effect::Subscribe { product, channel } => self.follow(product, channel),
             Effect::Push(effect) => self.push_effect(effect).await,
             Effect::Halt { product, channel, version, reason } => self.halt(product, channel, version, reason),
             Effect::Resign => self.renew(),
             Effect::Grant { peer, grant } => self.grant(peer, &grant).await,
             Effect::RenewIdentity => self.renew_identity(),
-            Effect::SecondSeed { alarm, head } => self.suspect_second_seed(alarm, head).await,
+            Effect::DuplicateSeed { alarm, head } => self.suspect_second_seed(alarm, head).await,
             Effect::Event(event) => {
                 if event.kind == EventKind::FetchComplete {
                     self.event_loop.fetched.notify_waiters();
                 }
-                self.tell(event).await;
+                self.emit(event).await;
             }
         }
     }
 
     async fn swarm_effect(&mut self, effect: SwarmEffect) {
-        if let SwarmEffect::LetIn(door) = &effect {
-            self.http_backend.set(|snapshot| snapshot.door = Some(door.clone()));
+        if let SwarmEffect::SetAdmission(door) = &effect {
+            self.http_backend.set(|snapshot| snapshot.admission = Some(door.clone()));
         }
         for effect in self.key_before(&effect).into_iter().chain([effect]) {
             if self.swarm.send(effect).await.is_err() {
@@ -397,23 +401,23 @@ impl Runtime {
         }
     }
 
-    async fn file_job(&mut self, job: Job) {
-        let queue = self.files.clone();
+    async fn disk_job(&mut self, job: DiskJob) {
+        let queue = self.disk_jobs.clone();
         self.submit(queue, job).await;
     }
 
-    async fn install_step(&mut self, directory: &str, step: Step) {
+    async fn install_step(&mut self, directory: &str, step: InstallJob) {
         let queue = self.installs.queue(directory);
         self.submit(queue, step).await;
     }
 
     /// Has a hold written. What is to be done in its directory from now on waits until it is.
-    async fn write_hold(&mut self, hold: Hold) -> oneshot::Receiver<Written> {
-        let (told, written) = oneshot::channel();
+    async fn write_hold(&mut self, hold: HoldChange) -> oneshot::Receiver<PersistResult> {
+        let (sender, written) = oneshot::channel();
         let (reached, barrier) = oneshot::channel();
-        self.file_job(Job::Hold(hold.clone(), vec![told, reached])).await;
+        self.disk_job(DiskJob::Hold(hold.clone(), vec![sender, reached])).await;
         let directory = hold.directory.clone();
-        self.install_step(&directory, Step::Held(hold, barrier)).await;
+        self.install_step(&directory, InstallJob::AwaitHold(hold, barrier)).await;
         written
     }
 
@@ -435,37 +439,37 @@ impl Runtime {
         }
     }
 
-    async fn tell(&mut self, event: Event) {
+    async fn emit(&mut self, event: NodeEvent) {
         let now = wall_clock();
-        let level_is_high = event.kind.is_alarm()
+        let is_warning = event.kind.is_alarm()
             || matches!(event.kind, EventKind::PeerBlamed | EventKind::InstallFailed | EventKind::InstallPostponed);
-        if level_is_high {
+        if is_warning {
             tracing::warn!(kind = %event.kind, "{}", event.text);
         } else {
             tracing::info!(kind = %event.kind, "{}", event.text);
         }
-        let shown = self.events.add(&event, now);
+        let message = self.events.add(&event, now);
         if event.kind.is_alarm() {
-            self.notifier.tell(alarms::alarm(self.config.settings.name.as_ref(), &shown));
+            self.notifier.notify(alarms::alarm(self.config.settings.name.as_ref(), &message));
         }
         // How installs end is written to the history together with what that changes.
         let written = matches!(event.kind, EventKind::Installed | EventKind::RolledBack | EventKind::InstallFailed);
         if event.kind.is_history() && !written {
-            self.file_job(Job::History { event, at: now }).await;
+            self.disk_job(DiskJob::History { event, at: now }).await;
         }
     }
 
     /// Shows the catalog in force over HTTP.
     fn refresh_view(&mut self) {
         let view = self.engine.catalog();
-        let same = match (view, &self.shown) {
+        let same = match (view, &self.served_catalog) {
             (Some(view), Some(shown)) => Arc::ptr_eq(view, shown),
             (None, None) => true,
             _ => false,
         };
         if !same {
-            let before = std::mem::replace(&mut self.shown, view.cloned());
-            self.http_backend.set(|snapshot| snapshot.view.clone_from(&self.shown));
+            let before = std::mem::replace(&mut self.served_catalog, view.cloned());
+            self.http_backend.set(|snapshot| snapshot.view.clone_from(&self.served_catalog));
             self.sign_revocations_again(before.as_deref());
         }
     }

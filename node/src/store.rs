@@ -18,10 +18,10 @@
 //! knows nothing of networks, signatures or releases.
 
 mod artifact;
+mod attribution;
 mod error;
 mod files;
 mod have;
-mod liars;
 mod load;
 mod lock;
 mod metadata;
@@ -41,32 +41,32 @@ use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 
-pub(crate) use self::artifact::Artifact;
+pub(crate) use self::artifact::ArtifactHandle;
 pub(crate) use self::error::StoreError;
-use self::files::ReadFiles;
-use self::have::Have;
-use self::load::Found;
+use self::files::OpenFileCache;
+use self::have::HaveFile;
+use self::load::LoadedArtifacts;
 use self::lock::DirectoryLock;
 pub(crate) use self::metadata::MetadataDir;
 pub(crate) use self::signed::{SignedSet, is_copy};
-use self::targets::Targets;
+use self::targets::TargetStore;
 use crate::atomic;
 use crate::lock::lock;
-use crate::platform::file::{create_private_dirs, room};
+use crate::platform::file::{create_private_dirs, free_space};
 
 /// What artifacts share with the store, and keep alive when they outlive it: above all the lock.
 #[derive(Debug)]
-struct Shared {
-    readers: ReadFiles,
+struct StoreResources {
+    readers: OpenFileCache,
     _lock: DirectoryLock,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct StoreInner {
     root: PathBuf,
-    shared: Arc<Shared>,
-    targets: Targets,
-    artifacts: Mutex<BTreeMap<Digest, Arc<Artifact>>>,
+    shared: Arc<StoreResources>,
+    targets: TargetStore,
+    artifacts: Mutex<BTreeMap<Digest, Arc<ArtifactHandle>>>,
     /// Held while a directory under `artifacts` is made, replaced or removed.
     changes: Mutex<()>,
     damaged: Vec<(Digest, u64)>,
@@ -76,7 +76,7 @@ struct Inner {
 /// The store of one node. Clones are the same store.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
-    inner: Arc<Inner>,
+    inner: Arc<StoreInner>,
 }
 
 impl Store {
@@ -85,15 +85,16 @@ impl Store {
     pub(crate) fn open(data_dir: &Path) -> Result<Self, StoreError> {
         let create = |path: &Path| create_private_dirs(path).map_err(StoreError::io("create", path));
         create(data_dir)?;
-        let shared = Arc::new(Shared { _lock: DirectoryLock::acquire(data_dir)?, readers: ReadFiles::default() });
+        let shared =
+            Arc::new(StoreResources { _lock: DirectoryLock::acquire(data_dir)?, readers: OpenFileCache::default() });
         create(&data_dir.join("artifacts"))?;
         create(&data_dir.join("metadata"))?;
-        let targets = Targets(MetadataDir::open(data_dir.join("targets"))?);
+        let targets = TargetStore(MetadataDir::open(data_dir.join("targets"))?);
         load::remove_leftovers(data_dir);
-        let Found { artifacts, damaged, warnings } = load::artifacts(&data_dir.join("artifacts"), &shared)?;
+        let LoadedArtifacts { artifacts, damaged, warnings } = load::artifacts(&data_dir.join("artifacts"), &shared)?;
         let artifacts = Mutex::new(artifacts);
         let (root, changes) = (data_dir.to_owned(), Mutex::new(()));
-        Ok(Self { inner: Arc::new(Inner { root, shared, targets, artifacts, changes, damaged, warnings }) })
+        Ok(Self { inner: Arc::new(StoreInner { root, shared, targets, artifacts, changes, damaged, warnings }) })
     }
 
     /// What [`Store::open`] found wrong, for people.
@@ -121,27 +122,31 @@ impl Store {
     ///
     /// A manifest that differs from the one held replaces it and its pieces, unless the artifact is
     /// complete: then the caller decides ([`StoreError::ManifestConflict`], [`Store::remove`]).
-    /// Where the store lost track of pieces that may be on disk, see [`Artifact::is_recoverable`].
-    pub(crate) fn begin(&self, manifest: &Manifest) -> Result<Arc<Artifact>, StoreError> {
+    /// Where the store lost track of pieces that may be on disk, see [`ArtifactHandle::is_recoverable`].
+    pub(crate) fn begin(&self, manifest: &Manifest) -> Result<Arc<ArtifactHandle>, StoreError> {
         let _changes = lock(&self.inner.changes);
-        if let Some(existing) = self.usable(manifest)? {
+        if let Some(existing) = self.find_matching(manifest)? {
             return Ok(existing);
         }
-        let home = self.home(manifest.artifact());
-        let nothing = Bitmap::empty(manifest.piece_count());
+        let directory = self.artifact_dir(manifest.artifact());
+        let empty = Bitmap::empty(manifest.piece_count());
         // Unlisted after its manifest rotted: its data may still be good.
-        if self.get(manifest.artifact()).is_none() && home.join("data").is_file() {
-            describe(&home, manifest, &nothing)?;
-            return Ok(self.add(manifest, home, nothing, true));
+        if self.get(manifest.artifact()).is_none() && directory.join("data").is_file() {
+            write_sidecars(&directory, manifest, &empty)?;
+            return Ok(self.add(manifest, directory, empty, true));
         }
         let staged = self.staging()?;
         files::create_data(&staged.path().join("data"), manifest.length())?;
-        self.put_in_place(staged, manifest, nothing)
+        self.persist(staged, manifest, empty)
     }
 
     /// Takes over `complete`, a finished file from [`Store::temp_file`] whose `manifest` the caller
     /// made from these very bytes. Replaces an incomplete artifact; keeps a complete one.
-    pub(crate) fn import(&self, complete: NamedTempFile, manifest: &Manifest) -> Result<Arc<Artifact>, StoreError> {
+    pub(crate) fn import(
+        &self,
+        complete: NamedTempFile,
+        manifest: &Manifest,
+    ) -> Result<Arc<ArtifactHandle>, StoreError> {
         let path = complete.path().to_owned();
         let failed = StoreError::io("import", &path);
         let found = complete.as_file().metadata().map_err(&failed)?.len();
@@ -151,38 +156,38 @@ impl Store {
         }
         complete.as_file().sync_all().map_err(&failed)?;
         let _changes = lock(&self.inner.changes);
-        if let Some(existing) = self.usable(manifest)?.filter(|existing| existing.is_complete()) {
+        if let Some(existing) = self.find_matching(manifest)?.filter(|existing| existing.is_complete()) {
             return Ok(existing);
         }
         let staged = self.staging()?;
         let data = staged.path().join("data");
         complete.persist(&data).map_err(|error| StoreError::io("import", &data)(error.error))?;
-        self.put_in_place(staged, manifest, Bitmap::full(manifest.piece_count()))
+        self.persist(staged, manifest, Bitmap::full(manifest.piece_count()))
     }
 
     /// A new file on the disk of the artifacts, removed when dropped.
     pub(crate) fn temp_file(&self) -> io::Result<NamedTempFile> {
-        Builder::new().prefix(atomic::TEMP_PREFIX).tempfile_in(self.temporary()?)
+        Builder::new().prefix(atomic::TEMP_PREFIX).tempfile_in(self.temp_parent()?)
     }
 
     /// A new directory there, removed when dropped.
     pub(crate) fn temp_dir(&self) -> io::Result<TempDir> {
-        Builder::new().prefix(atomic::TEMP_PREFIX).tempdir_in(self.temporary()?)
+        Builder::new().prefix(atomic::TEMP_PREFIX).tempdir_in(self.temp_parent()?)
     }
 
     /// Somebody may have removed `artifacts` while the node runs.
-    fn temporary(&self) -> io::Result<PathBuf> {
+    fn temp_parent(&self) -> io::Result<PathBuf> {
         let artifacts = self.artifacts_path();
         create_private_dirs(&artifacts).map(|()| artifacts)
     }
 
     /// The artifact with this digest, complete or not.
-    pub(crate) fn get(&self, artifact: &Digest) -> Option<Arc<Artifact>> {
+    pub(crate) fn get(&self, artifact: &Digest) -> Option<Arc<ArtifactHandle>> {
         lock(&self.inner.artifacts).get(artifact).cloned()
     }
 
     /// All artifacts, by digest.
-    pub(crate) fn list(&self) -> Vec<Arc<Artifact>> {
+    pub(crate) fn list(&self) -> Vec<Arc<ArtifactHandle>> {
         lock(&self.inner.artifacts).values().cloned().collect()
     }
 
@@ -190,7 +195,7 @@ impl Store {
     /// get [`StoreError::Removed`]. `false` when there was none.
     pub(crate) fn remove(&self, artifact: &Digest) -> Result<bool, StoreError> {
         let _changes = lock(&self.inner.changes);
-        let was_there = self.get(artifact).is_some() || self.home(artifact).exists();
+        let was_there = self.get(artifact).is_some() || self.artifact_dir(artifact).exists();
         self.clear(artifact).map(|()| was_there)
     }
 
@@ -202,7 +207,7 @@ impl Store {
     }
 
     /// The small files of the repository.
-    pub(crate) fn targets(&self) -> &Targets {
+    pub(crate) fn targets(&self) -> &TargetStore {
         &self.inner.targets
     }
 
@@ -214,10 +219,10 @@ impl Store {
     /// Bytes that the disk of the artifacts offers this process.
     pub(crate) fn available_bytes(&self) -> Result<u64, StoreError> {
         let artifacts = self.artifacts_path();
-        Ok(room(&artifacts).map_err(StoreError::io("measure", &artifacts))?.bytes)
+        Ok(free_space(&artifacts).map_err(StoreError::io("measure", &artifacts))?.bytes)
     }
 
-    fn home(&self, artifact: &Digest) -> PathBuf {
+    fn artifact_dir(&self, artifact: &Digest) -> PathBuf {
         self.artifacts_path().join(artifact.to_string())
     }
 
@@ -226,7 +231,7 @@ impl Store {
     }
 
     /// The artifact held under this very manifest. An error where it is complete under another.
-    fn usable(&self, manifest: &Manifest) -> Result<Option<Arc<Artifact>>, StoreError> {
+    fn find_matching(&self, manifest: &Manifest) -> Result<Option<Arc<ArtifactHandle>>, StoreError> {
         match self.get(manifest.artifact()) {
             Some(existing) if existing.manifest() == manifest => Ok(Some(existing)),
             Some(existing) if existing.is_complete() => {
@@ -237,45 +242,45 @@ impl Store {
     }
 
     /// Completes `staged`, which has the data, and makes it the artifact's directory.
-    fn put_in_place(&self, staged: TempDir, manifest: &Manifest, have: Bitmap) -> Result<Arc<Artifact>, StoreError> {
-        let home = self.home(manifest.artifact());
-        describe(staged.path(), manifest, &have)?;
+    fn persist(&self, staged: TempDir, manifest: &Manifest, have: Bitmap) -> Result<Arc<ArtifactHandle>, StoreError> {
+        let directory = self.artifact_dir(manifest.artifact());
+        write_sidecars(staged.path(), manifest, &have)?;
         self.clear(manifest.artifact())?;
-        atomic::rename(staged.path(), &home).map_err(StoreError::io("create", &home))?;
+        atomic::rename(staged.path(), &directory).map_err(StoreError::io("create", &directory))?;
         // Nothing is left at its path.
         let _ = staged.keep();
-        Ok(self.add(manifest, home, have, false))
+        Ok(self.add(manifest, directory, have, false))
     }
 
-    fn add(&self, manifest: &Manifest, home: PathBuf, have: Bitmap, recoverable: bool) -> Arc<Artifact> {
+    fn add(&self, manifest: &Manifest, directory: PathBuf, have: Bitmap, recoverable: bool) -> Arc<ArtifactHandle> {
         let shared = Arc::clone(&self.inner.shared);
-        let artifact = Arc::new(Artifact::new(manifest.clone(), home, have, recoverable, shared));
+        let artifact = Arc::new(ArtifactHandle::new(manifest.clone(), directory, have, recoverable, shared));
         lock(&self.inner.artifacts).insert(*manifest.artifact(), Arc::clone(&artifact));
         artifact
     }
 
     /// Removes what there is of an artifact, listed or not, while nobody uses it.
     fn clear(&self, artifact: &Digest) -> Result<(), StoreError> {
-        let home = self.home(artifact);
+        let directory = self.artifact_dir(artifact);
         let remove = || {
             // Without it, the next start removes what a crash leaves of the rest.
-            atomic::remove_old(&home.join("manifest"))?;
-            atomic::remove_tree(&home)
+            atomic::remove_unsynced(&directory.join("manifest"))?;
+            atomic::remove_tree(&directory)
         };
         let removed = match self.get(artifact) {
-            Some(listed) => listed.retire(remove),
+            Some(listed) => listed.remove_with(remove),
             None => remove(),
         };
-        removed.map_err(StoreError::io("remove", &home))?;
+        removed.map_err(StoreError::io("remove", &directory))?;
         lock(&self.inner.artifacts).remove(artifact);
         Ok(())
     }
 }
 
 /// Writes the files beside the data of an artifact: its manifest, and which pieces are there.
-fn describe(directory: &Path, manifest: &Manifest, pieces: &Bitmap) -> Result<(), StoreError> {
+fn write_sidecars(directory: &Path, manifest: &Manifest, pieces: &Bitmap) -> Result<(), StoreError> {
     let encoded = manifest.encode();
-    let have = Have { manifest: Digest::of(&encoded), pieces: pieces.clone() }.encode();
+    let have = HaveFile { manifest: Digest::of(&encoded), pieces: pieces.clone() }.encode();
     for (name, bytes) in [("have", &have), ("manifest", &encoded)] {
         let path = directory.join(name);
         atomic::write(&path, bytes, 0o600).map_err(StoreError::io("write", &path))?;

@@ -19,11 +19,12 @@
 //! | `driver.rs`, `translate.rs` | the task that ties them together |
 
 mod addresses;
+mod admission;
 mod behaviour;
 mod buffers;
 mod counters;
 mod dials;
-mod doorkeeper;
+mod dns;
 mod driver;
 mod half_open;
 mod inbound_limit;
@@ -31,13 +32,12 @@ mod links;
 mod listening_port;
 mod meta;
 mod muxer;
-mod names;
 mod own_address;
 mod pass_through;
-mod places;
 mod read_ahead;
 mod session;
 mod sessions;
+mod stream_limit;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -66,34 +66,34 @@ use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use self::addresses::Announced;
-pub(crate) use self::counters::Counters;
-use self::doorkeeper::Doorkeeper;
+use self::addresses::AnnouncedAddresses;
+use self::admission::AdmissionControl;
+pub(crate) use self::counters::SwarmCounters;
 use self::own_address::OwnAddresses;
-pub(crate) use self::sessions::Effects;
-use self::sessions::Sessions;
+use self::sessions::SessionTable;
+pub(crate) use self::sessions::SwarmSender;
 use crate::engine::io::{BlockOutcome, SwarmInput};
 use crate::tasks;
 
 /// Effects that may wait for the shell.
-const EFFECTS: usize = 256;
+const MAX_QUEUED_EFFECTS: usize = 256;
 /// Calls of [`BlockIo`] on other threads that run at once, at most; no more than the machine has cores, for each of
 /// them hashes or copies and more would only contend.
-const IO_SLOTS: usize = 8;
+const MAX_IO_THREADS: usize = 8;
 /// Addresses of one peer that are dialled at once.
 const DIAL_CONCURRENCY: NonZeroU8 = NonZeroU8::new(8).expect("not zero");
 /// Streams of one connection that the remote may have under negotiation.
 const MAX_NEGOTIATING: usize = 64;
 /// Longer than any deadline of ours: [`streams`] decides when a connection ends.
-const IDLE_CONNECTION: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node's key on the network. Its debug form shows the peer id only.
 #[derive(Clone)]
-pub(crate) struct Identity {
+pub(crate) struct SwarmIdentity {
     keypair: identity::Keypair,
 }
 
-impl Identity {
+impl SwarmIdentity {
     /// The identity of an ed25519 secret key.
     ///
     /// # Panics
@@ -110,34 +110,34 @@ impl Identity {
     }
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for SwarmIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Identity").field("peer_id", &self.peer_id()).finish_non_exhaustive()
     }
 }
 
 /// Finds the private halves of these keys, as far as they are on this machine.
-pub(crate) type FindKeys = Arc<dyn Fn(&[PublicKey]) -> Vec<SigningKey> + Send + Sync>;
+pub(crate) type KeyLookup = Arc<dyn Fn(&[PublicKey]) -> Vec<SigningKey> + Send + Sync>;
 
 /// How a node appears on the network.
 #[derive(Clone)]
 pub(crate) struct SwarmConfig {
     /// Its key.
-    pub identity: Identity,
+    pub identity: SwarmIdentity,
     /// Multiaddresses to listen on, TCP (`/ip6/::/tcp/4880`) or QUIC (`/ip6/::/udp/4880/quic-v1`).
     pub listen: Vec<String>,
     /// Listen on another port if one cannot be had. Only a node that nobody looks for at its port may do that.
-    pub takes_any_port: bool,
+    pub port_fallback: bool,
     /// Multiaddresses at which others reach the node, announced to all peers.
     pub external: Vec<String>,
     /// Find and be found on local links by multicast DNS. Off means that no socket is opened.
     pub mdns: bool,
     /// Peers of the ticket. They always have a place, and see an address at which others can reach this node.
-    pub favoured: Vec<PeerId>,
+    pub bootstrap: Vec<PeerId>,
     /// Peers that the node wants at most; a few connections more are let in.
     pub max_peers: usize,
     /// Asked when a machine comes with a ticket.
-    pub private_keys: FindKeys,
+    pub private_keys: KeyLookup,
 }
 
 impl fmt::Debug for SwarmConfig {
@@ -147,8 +147,8 @@ impl fmt::Debug for SwarmConfig {
 }
 
 impl SwarmConfig {
-    fn favoured(&self) -> HashSet<libp2p::PeerId> {
-        self.favoured.iter().filter_map(translate::peer_from_protocol).collect()
+    fn bootstrap(&self) -> HashSet<libp2p::PeerId> {
+        self.bootstrap.iter().filter_map(translate::peer_from_protocol).collect()
     }
 }
 
@@ -163,9 +163,9 @@ pub(crate) trait BlockIo: Send + Sync + 'static {
     }
 
     /// Stores a block. Waits for the disk only if the system makes it, because too much is to be written.
-    fn write(&self, received: &Received<'_>) -> Written;
+    fn write(&self, received: &ReceivedBlock<'_>) -> BlockWriteResult;
 
-    /// Waits until the disk keeps what was written of an artifact. See [`Written::is_save_due`].
+    /// Waits until the disk keeps what was written of an artifact. See [`BlockWriteResult::is_save_due`].
     fn save(&self, _: &Digest) -> Result<(), String> {
         Ok(())
     }
@@ -173,7 +173,7 @@ pub(crate) trait BlockIo: Send + Sync + 'static {
 
 /// A block that a peer sent because it was asked for it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Received<'a> {
+pub(crate) struct ReceivedBlock<'a> {
     pub from: &'a PeerId,
     pub artifact: Digest,
     pub block: BlockRange,
@@ -183,19 +183,19 @@ pub(crate) struct Received<'a> {
 
 /// What became of a block, and what it brought to light.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct BlockWriteResult {
     /// What the store made of it.
     pub outcome: BlockOutcome,
     /// Who is proven by it to have sent wrong bytes for its piece, now or before.
-    pub liars: Vec<PeerId>,
+    pub culprits: Vec<PeerId>,
     /// The outcome holds after [`BlockIo::save`].
     pub is_save_due: bool,
 }
 
-impl Written {
+impl BlockWriteResult {
     /// Waits for the disk if that is due.
     #[must_use]
-    pub(crate) fn saved(self, io: &dyn BlockIo, artifact: &Digest) -> Self {
+    pub(crate) fn save_if_due(self, io: &dyn BlockIo, artifact: &Digest) -> Self {
         match if self.is_save_due { io.save(artifact) } else { Ok(()) } {
             Ok(()) => self,
             Err(reason) => BlockOutcome::Failed(reason).into(),
@@ -203,23 +203,24 @@ impl Written {
     }
 
     /// The engine's inputs for a block that `peer` sent.
-    pub(crate) fn news(self, peer: &PeerId, artifact: Digest, block: BlockRange) -> Vec<SwarmInput> {
+    pub(crate) fn into_inputs(self, peer: &PeerId, artifact: Digest, block: BlockRange) -> Vec<SwarmInput> {
         let piece = match self.outcome {
             BlockOutcome::PieceVerified(piece) | BlockOutcome::PieceRejected(piece) => Some(piece),
-            BlockOutcome::Stored { .. } | BlockOutcome::Duplicate | BlockOutcome::Held(_) | BlockOutcome::Failed(_) => {
-                None
-            }
+            BlockOutcome::Stored { .. }
+            | BlockOutcome::Duplicate
+            | BlockOutcome::AlreadyVerified(_)
+            | BlockOutcome::Failed(_) => None,
         };
         let arrived = SwarmInput::BlockArrived { peer: peer.clone(), artifact, block, outcome: self.outcome };
-        let liars = self.liars.into_iter().zip(piece.into_iter().cycle());
-        let lied = liars.map(|(peer, piece)| SwarmInput::Lied { peer, piece });
-        std::iter::once(arrived).chain(lied).collect()
+        let culprits = self.culprits.into_iter().zip(piece.into_iter().cycle());
+        let reports = culprits.map(|(peer, piece)| SwarmInput::CorruptPiece { peer, piece });
+        std::iter::once(arrived).chain(reports).collect()
     }
 }
 
-impl From<BlockOutcome> for Written {
+impl From<BlockOutcome> for BlockWriteResult {
     fn from(outcome: BlockOutcome) -> Self {
-        Self { outcome, liars: Vec::new(), is_save_due: false }
+        Self { outcome, culprits: Vec::new(), is_save_due: false }
     }
 }
 
@@ -255,67 +256,67 @@ pub(crate) fn spawn(
     io: Arc<dyn BlockIo>,
     inputs: mpsc::Sender<SwarmInput>,
 ) -> Result<SwarmHandle, SwarmError> {
-    let counters = Arc::new(Counters::default());
+    let counters = Arc::new(SwarmCounters::default());
     let keypair = &config.identity.keypair;
     let own_addresses = OwnAddresses::default();
-    let most_connections = behaviour::most_connections(config.max_peers);
-    let doorkeeper = Doorkeeper::new(keypair.public().to_peer_id(), Arc::clone(&config.private_keys));
-    let transport = transport::build(keypair, most_connections, &counters, own_addresses.clone(), &doorkeeper);
+    let max_connections = behaviour::max_connections(config.max_peers);
+    let admission = AdmissionControl::new(keypair.public().to_peer_id(), Arc::clone(&config.private_keys));
+    let transport = transport::build(keypair, max_connections, &counters, own_addresses.clone(), &admission);
     let transport = transport.map_err(SwarmError::Transport)?;
     let behaviour = behaviour::Behaviour::new(config, keypair.public().to_peer_id())?;
     let settings = swarm::Config::with_tokio_executor()
         .with_dial_concurrency_factor(DIAL_CONCURRENCY)
         .with_max_negotiating_inbound_streams(MAX_NEGOTIATING)
-        .with_idle_connection_timeout(IDLE_CONNECTION);
+        .with_idle_connection_timeout(IDLE_TIMEOUT);
     let mut swarm = Swarm::new(transport, behaviour, keypair.public().to_peer_id(), settings);
     let absent = listen(&mut swarm, config)?;
-    let mut announced = Announced::default();
+    let mut announced = AnnouncedAddresses::default();
     for text in &config.external {
         announced.external.insert(parse(text)?.to_string());
     }
 
-    let (driver, receiver) = mpsc::channel(EFFECTS);
-    let effects = Effects { driver, sessions: Sessions::default() };
-    let common = session::Common {
-        disk: session::Disk::new(io, io_slots(), inputs.clone()),
-        pool: buffers::Pool::new(config.max_peers),
+    let (driver, receiver) = mpsc::channel(MAX_QUEUED_EFFECTS);
+    let effects = SwarmSender { driver, sessions: SessionTable::default() };
+    let context = session::SessionContext {
+        disk: session::BlockDisk::new(io, io_threads(), inputs.clone()),
+        pool: buffers::BufferPool::new(config.max_peers),
         counters: Arc::clone(&counters),
         inputs,
     };
     let stop = CancellationToken::new();
     let effects_in = (effects.sessions.clone(), receiver);
-    let shared = (own_addresses, announced, doorkeeper);
-    let driver = driver::Driver::new(swarm, shared, common, effects_in, config.favoured(), stop.clone());
+    let shared = (own_addresses, announced, admission);
+    let driver = driver::SwarmDriver::new(swarm, shared, context, effects_in, config.bootstrap(), stop.clone());
     let task = tasks::spawn(driver.run(absent));
     Ok(SwarmHandle { effects, counters, stop, task })
 }
 
-fn io_slots() -> usize {
-    std::thread::available_parallelism().map_or(2, usize::from).clamp(2, IO_SLOTS)
+fn io_threads() -> usize {
+    std::thread::available_parallelism().map_or(2, usize::from).clamp(2, MAX_IO_THREADS)
 }
 
 fn parse(text: &str) -> Result<Multiaddr, SwarmError> {
     let invalid = |reason: String| SwarmError::Address { address: text.to_owned(), reason };
     let address: Multiaddr = text.parse().map_err(|error| invalid(format!("{error}")))?;
     let (address, _) = addresses::split_peer(address);
-    addresses::via(&address).map(|_| address).ok_or_else(|| invalid("neither TCP nor QUIC".to_owned()))
+    addresses::transport_of(&address).map(|_| address).ok_or_else(|| invalid("neither TCP nor QUIC".to_owned()))
 }
 
 /// Listens on every address that this machine has, and returns the others: a VPN may bring them later. It must have one.
 fn listen(swarm: &mut Swarm<behaviour::Behaviour>, config: &SwarmConfig) -> Result<Vec<Multiaddr>, SwarmError> {
     let addresses: Vec<Multiaddr> = config.listen.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
     // All before the first: a socket of this node must not look like that of another program.
-    let free: Vec<io::Result<()>> = addresses.iter().map(is_free).collect();
+    let free: Vec<io::Result<()>> = addresses.iter().map(check_port).collect();
     let (mut absent, mut unavailable) = (Vec::new(), None);
     for ((text, address), free) in config.listen.iter().zip(addresses).zip(free) {
         let Err(source) = free.and_then(|()| listen_on(swarm, address.clone())) else { continue };
         let error = SwarmError::Listen { address: text.clone(), source };
-        if config.takes_any_port && listen_on(swarm, with_any_port(&address)).is_ok() {
+        if config.port_fallback && listen_on(swarm, with_any_port(&address)).is_ok() {
             tracing::warn!(%error, "this node listens on another port until its next start");
             continue;
         }
-        let is_here = |ip: IpAddr| UdpSocket::bind((ip, 0)).is_ok();
-        if addresses::ip(&address).is_none_or(is_here) {
+        let is_local = |ip: IpAddr| UdpSocket::bind((ip, 0)).is_ok();
+        if addresses::ip(&address).is_none_or(is_local) {
             return Err(error);
         }
         tracing::warn!(%error, "an address is left out until this machine has it");
@@ -349,7 +350,7 @@ fn with_any_port(address: &Multiaddr) -> Multiaddr {
 /// Finds out whether the system gives a port to this node, and why not: libp2p hides the reason. It also listens with
 /// `SO_REUSEPORT`, so that two nodes of one user could listen on the same TCP port, and each would get half of the other's
 /// connections.
-fn is_free(address: &Multiaddr) -> io::Result<()> {
+fn check_port(address: &Multiaddr) -> io::Result<()> {
     let mut parts = address.iter();
     let ip = match parts.next() {
         Some(Protocol::Ip4(ip)) => IpAddr::V4(ip),
@@ -371,34 +372,34 @@ fn is_free(address: &Multiaddr) -> io::Result<()> {
 }
 
 /// Whether this node could have all these ports now.
-pub(crate) fn are_free(listen: &[String]) -> bool {
-    listen.iter().filter_map(|text| parse(text).ok()).all(|address| is_free(&address).is_ok())
+pub(crate) fn ports_are_free(listen: &[String]) -> bool {
+    listen.iter().filter_map(|text| parse(text).ok()).all(|address| check_port(&address).is_ok())
 }
 
 /// A running network shell.
 #[derive(Debug)]
 pub(crate) struct SwarmHandle {
-    effects: Effects,
-    counters: Arc<Counters>,
+    effects: SwarmSender,
+    counters: Arc<SwarmCounters>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
 impl SwarmHandle {
     /// No network: effects go nowhere, and no input ever comes. Must be called inside a runtime.
-    pub(crate) fn none() -> Self {
+    pub(crate) fn offline() -> Self {
         let (driver, _) = mpsc::channel(1);
-        let effects = Effects { driver, sessions: Sessions::default() };
+        let effects = SwarmSender { driver, sessions: SessionTable::default() };
         let task = tasks::spawn(std::future::ready(()));
         Self { effects, counters: Arc::default(), stop: CancellationToken::new(), task }
     }
 
-    pub(crate) fn effects(&self) -> Effects {
+    pub(crate) fn effects(&self) -> SwarmSender {
         self.effects.clone()
     }
 
     /// Bytes moved so far.
-    pub(crate) fn counters(&self) -> Arc<Counters> {
+    pub(crate) fn counters(&self) -> Arc<SwarmCounters> {
         Arc::clone(&self.counters)
     }
 

@@ -13,12 +13,12 @@ pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 's
 }
 
 /// Takes one value from one task to another. The future ends with `None` if the value cannot come any more.
-pub(crate) fn one_value<T: Send + 'static>()
+pub(crate) fn boxed_oneshot<T: Send + 'static>()
 -> (impl FnOnce(T) + Send + 'static, impl Future<Output = Option<T>> + Send + 'static) {
     let (sender, receiver) = oneshot::channel::<Box<dyn Any + Send>>();
     // Nobody may wait any more.
-    let tell = move |value: T| drop(sender.send(Box::new(value)));
-    (tell, receiver.map(|value| value.ok().map(|value| *value.downcast::<T>().expect("`tell` takes nothing else"))))
+    let send = move |value: T| drop(sender.send(Box::new(value)));
+    (send, receiver.map(|value| value.ok().map(|value| *value.downcast::<T>().expect("`tell` takes nothing else"))))
 }
 
 /// Starts what takes long, or waits for a disk, on a thread for that.
@@ -29,8 +29,8 @@ pub(crate) fn spawn_blocking(work: impl FnOnce() + Send + 'static) -> JoinHandle
 
 /// The same, and waits for its end.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let (tell, done) = one_value::<T>();
-    let working = spawn_blocking(move || tell(work()));
+    let (send, done) = boxed_oneshot::<T>();
+    let working = spawn_blocking(move || send(work()));
     match done.await {
         Some(done) => done,
         None => match working.await.map_err(JoinError::try_into_panic) {
@@ -45,7 +45,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 mod tests {
     #[tokio::test]
     #[should_panic(expected = "the disk is gone")]
-    async fn a_panic_reaches_whoever_waits() {
+    async fn a_panic_reaches_the_caller() {
         super::blocking::<()>(|| panic!("the disk is gone")).await;
     }
 }

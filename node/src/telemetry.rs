@@ -25,11 +25,11 @@ pub(crate) const FILTER_VARIABLE: &str = "UPDRAFT_LOG";
 const PANIC_CODE: i32 = 101;
 
 /// How long the last lines may take when the program ends.
-pub(crate) const LAST_WORDS: Duration = Duration::from_secs(1);
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How much is said where nobody asked for anything else.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Level {
+pub(crate) enum LogLevel {
     /// A command: only what is wrong.
     Command,
     /// A node: also what it does.
@@ -38,7 +38,7 @@ pub(crate) enum Level {
     Verbose,
 }
 
-impl Level {
+impl LogLevel {
     fn directives(self) -> &'static str {
         match self {
             Self::Command => "warn",
@@ -57,35 +57,35 @@ pub(crate) enum TelemetryError {
     Filter { text: String, reason: String },
     /// Someone else installed a subscriber first.
     #[error("telemetry was started twice")]
-    Twice,
+    AlreadyStarted,
 }
 
 /// Starts logging to `log`, in colour where `color` says so. From now on a panic ends the program.
-pub(crate) fn init(level: Level, color: bool, log: &BackgroundWriter) -> Result<(), TelemetryError> {
+pub(crate) fn init(level: LogLevel, color: bool, log: &BackgroundWriter) -> Result<(), TelemetryError> {
     let filter = filter(level, std::env::var(FILTER_VARIABLE).ok().as_deref())?;
-    end_on_panic(log.clone());
+    exit_on_panic(log.clone());
     let log = log.clone();
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(move || log.clone())
         .with_ansi(color)
-        .with_target(level == Level::Verbose);
-    tracing_subscriber::registry().with(lines).with(filter).try_init().map_err(|_| TelemetryError::Twice)
+        .with_target(level == LogLevel::Verbose);
+    tracing_subscriber::registry().with(lines).with(filter).try_init().map_err(|_| TelemetryError::AlreadyStarted)
 }
 
 /// A panic in any thread or task is written to `log` and ends the program.
-fn end_on_panic(log: BackgroundWriter) {
+fn exit_on_panic(log: BackgroundWriter) {
     std::panic::set_hook(Box::new(move |panic| {
         let backtrace = Backtrace::capture();
         let trace = if backtrace.status() == BacktraceStatus::Captured { backtrace.to_string() } else { String::new() };
         let mut log = log.clone();
         // It never fails.
         let _ = log.write_all(format!("internal error, please report it: {panic}\n{trace}").as_bytes());
-        log.wait_until_written(LAST_WORDS);
+        log.wait_until_written(FLUSH_TIMEOUT);
         std::process::exit(PANIC_CODE);
     }));
 }
 
-fn filter(level: Level, variable: Option<&str>) -> Result<Targets, TelemetryError> {
+fn filter(level: LogLevel, variable: Option<&str>) -> Result<Targets, TelemetryError> {
     let text = variable.filter(|text| !text.is_empty()).unwrap_or(level.directives());
     text.parse()
         .map_err(|error: ParseError| TelemetryError::Filter { text: text.to_owned(), reason: error.to_string() })
@@ -97,14 +97,14 @@ mod tests {
 
     #[test]
     fn the_variable_wins_over_the_level_and_an_empty_one_does_not() {
-        let shown = |variable| filter(Level::Node, variable).expect("valid").to_string();
+        let shown = |variable| filter(LogLevel::Node, variable).expect("valid").to_string();
         assert_eq!(shown(Some("trace")), "trace");
         assert_eq!(shown(Some("")), shown(None));
     }
 
     #[test]
     fn every_level_is_a_valid_filter() {
-        for level in [Level::Command, Level::Node, Level::Verbose] {
+        for level in [LogLevel::Command, LogLevel::Node, LogLevel::Verbose] {
             assert!(filter(level, None).is_ok());
         }
     }
@@ -114,13 +114,13 @@ mod tests {
     #[ignore = "it ends the process"]
     fn a_task_that_panics() {
         let [log] = BackgroundWriter::start([Box::new(std::io::stderr())]);
-        init(Level::Node, false, &log).expect("the first");
+        init(LogLevel::Node, false, &log).expect("the first");
         // Nobody waits for what became of it.
         let _ = std::thread::spawn(|| panic!("a part of the node is gone")).join();
     }
 
     #[test]
-    fn a_panic_anywhere_ends_the_process_and_is_told() {
+    fn a_panic_anywhere_ends_the_process_and_is_logged() {
         let program = std::env::current_exe().expect("this one");
         let arguments = ["telemetry::tests::a_task_that_panics", "--exact", "--ignored", "--nocapture"];
         let ended = std::process::Command::new(program).args(arguments).output().expect("it runs");
@@ -130,8 +130,8 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_makes_no_sense_is_an_error() {
-        let error = filter(Level::Node, Some("updraft=loud=er")).expect_err("invalid");
+    fn an_invalid_filter_is_an_error() {
+        let error = filter(LogLevel::Node, Some("updraft=loud=er")).expect_err("invalid");
         assert!(error.to_string().contains("UPDRAFT_LOG"), "{error}");
     }
 }

@@ -22,14 +22,14 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 use url::Url;
 
-use self::files::LastHead;
-pub(crate) use self::files::WantedFile;
-use self::keys::Proven;
-use crate::admission::Asked;
+use self::files::CachedHead;
+pub(crate) use self::files::WebFileRequest;
+use self::keys::VerifiedKeys;
+use crate::admission::PendingAdmission;
+use crate::cipher;
 use crate::engine::io::{Input, SwarmInput};
-use crate::http_client::{self, LazyClient, explain};
+use crate::http_client::{self, LazyClient, describe_error};
 use crate::lock::lock;
-use crate::seal;
 use crate::tasks::{blocking, spawn};
 
 mod directory;
@@ -41,35 +41,35 @@ const MAX_REQUESTS: usize = 3;
 /// While a request is under way, another begins only if so many bytes wait: servers are paid by requests, too.
 const MIN_REQUEST_BYTES: u64 = 512 * 1024;
 /// The first request waits so long for more blocks that belong to it.
-const GATHER: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Bytes that one request asks for at most, so that others get their turn.
 const MAX_REQUEST_BYTES: u64 = 8 * 1024 * 1024;
 /// The answer of a server that ignores ranges stays open for so long while nothing else is asked for: limits may slow a
 /// download.
-const PAUSE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A request that takes longer for a block has failed. The scheduler waits for it.
-const BLOCK_DEADLINE: Duration = Duration::from_secs(300);
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(300);
 /// A metadata file that takes longer has failed. The largest has some megabytes.
-const FILE_DEADLINE: Duration = Duration::from_secs(600);
+const FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What web seeds need of the node. Calls may wait for the disk.
-pub(crate) trait Backend: Send + Sync + 'static {
+pub(crate) trait WebSeedBackend: Send + Sync + 'static {
     /// Stores a block that came from somebody, and says what there is to know about it.
-    fn keep(&self, from: &PeerId, artifact: &Digest, block: BlockRange, bytes: &[u8]) -> Vec<SwarmInput>;
+    fn store_block(&self, from: &PeerId, artifact: &Digest, block: BlockRange, bytes: &[u8]) -> Vec<SwarmInput>;
 
     /// The key with which the first piece of an artifact was encrypted, if somebody has sent it.
-    fn key_of(&self, artifact: &Digest, first_piece: &[u8]) -> Option<ArtifactKey>;
+    fn matching_key(&self, artifact: &Digest, first_piece: &[u8]) -> Option<ArtifactKey>;
 
     /// What to ask a seed's HTTP server for, to get the key. `None`: the node cannot ask now.
-    fn ask_for_key(&self, artifact: &Digest) -> Option<Asked>;
+    fn key_request(&self, artifact: &Digest) -> Option<PendingAdmission>;
 
     /// Somebody sent a key.
-    fn hear_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey);
+    fn receive_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey);
 }
 
 /// A block that is wanted of a web seed.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct WebBlockRequest {
     /// The number under which it is asked for and cancelled.
     pub handle: u32,
     pub artifact: Digest,
@@ -83,76 +83,78 @@ pub(crate) struct Wanted {
 }
 
 /// Every web seed of a node.
-pub(crate) struct WebSeeds {
-    seeds: BTreeMap<PeerId, Arc<Seed>>,
+pub(crate) struct WebSeedClients {
+    seeds: BTreeMap<PeerId, Arc<WebSeedClient>>,
 }
 
 /// One server, and what is asked of it. The engine bounds how much that is.
-struct Seed {
+struct WebSeedClient {
     id: PeerId,
     base: Url,
     client: LazyClient,
     /// All servers of the node. One may be a seed's.
     servers: Arc<[Url]>,
-    backend: Arc<dyn Backend>,
-    proven: Proven,
+    backend: Arc<dyn WebSeedBackend>,
+    verified_keys: VerifiedKeys,
     inputs: mpsc::Sender<Input>,
     stop: CancellationToken,
-    queue: Mutex<Queue>,
+    queue: Mutex<BlockQueue>,
     /// Something was put into the queue.
-    asked: Notify,
+    queued: Notify,
     /// Metadata files on their way, and the request that gets the answer.
-    files: Mutex<BTreeMap<WantedFile, u64>>,
-    last_head: Mutex<Option<LastHead>>,
+    files: Mutex<BTreeMap<WebFileRequest, u64>>,
+    last_head: Mutex<Option<CachedHead>>,
 }
 
 #[derive(Default)]
-struct Queue {
-    waiting: VecDeque<Wanted>,
+struct BlockQueue {
+    waiting: VecDeque<WebBlockRequest>,
     /// What is wanted still, waiting or on its way.
-    open: BTreeSet<(u32, BlockRange)>,
+    pending: BTreeSet<(u32, BlockRange)>,
     workers: usize,
     /// It ignores ranges: a second request would bring the same file once more.
-    sends_whole_files: bool,
+    ignores_ranges: bool,
 }
 
-impl Queue {
+impl BlockQueue {
     /// Blocks that follow each other, for one request: the one that has waited longest, and its neighbours.
-    fn take_run(&mut self) -> VecDeque<Wanted> {
-        let joins = |one: &Wanted, next: &Wanted| one.artifact == next.artifact && one.block.end() == next.block.offset;
+    fn take_run(&mut self) -> VecDeque<WebBlockRequest> {
+        let joins = |one: &WebBlockRequest, next: &WebBlockRequest| {
+            one.artifact == next.artifact && one.block.end() == next.block.offset
+        };
         let before = |next: usize| {
             let next = self.waiting.get(next)?;
             self.waiting.iter().position(|one| joins(one, next))
         };
         let mut first = 0;
-        while let Some(at) = before(first) {
-            first = at;
+        while let Some(index) = before(first) {
+            first = index;
         }
-        let mut run: VecDeque<Wanted> = self.waiting.remove(first).into_iter().collect();
+        let mut run: VecDeque<WebBlockRequest> = self.waiting.remove(first).into_iter().collect();
         let mut bytes = 0;
         while let Some(last) = run.back() {
             bytes += u64::from(last.block.length);
             let next = self.waiting.iter().position(|next| joins(last, next));
-            let Some(at) = next.filter(|_| bytes < MAX_REQUEST_BYTES) else { break };
-            run.extend(self.waiting.remove(at));
+            let Some(index) = next.filter(|_| bytes < MAX_REQUEST_BYTES) else { break };
+            run.extend(self.waiting.remove(index));
         }
         run
     }
 
     /// The first block of an artifact that begins at `offset` or later.
-    fn take_from(&mut self, artifact: &Digest, offset: u64) -> Option<Wanted> {
+    fn take_from(&mut self, artifact: &Digest, offset: u64) -> Option<WebBlockRequest> {
         let waiting = self.waiting.iter().enumerate();
         let later = waiting.filter(|(_, wanted)| wanted.artifact == *artifact && wanted.block.offset >= offset);
-        let (at, _) = later.min_by_key(|(_, wanted)| wanted.block.offset)?;
-        self.waiting.remove(at)
+        let (index, _) = later.min_by_key(|(_, wanted)| wanted.block.offset)?;
+        self.waiting.remove(index)
     }
 }
 
-impl WebSeeds {
+impl WebSeedClients {
     /// Web seeds by their ids and base URLs. What comes of requests goes to `inputs` until `stop`.
     pub(crate) fn new(
         urls: impl IntoIterator<Item = (PeerId, Url)>,
-        backend: &Arc<dyn Backend>,
+        backend: &Arc<dyn WebSeedBackend>,
         inputs: &mpsc::Sender<Input>,
         stop: &CancellationToken,
     ) -> Self {
@@ -160,17 +162,17 @@ impl WebSeeds {
         let servers = urls.iter().map(|(_, base)| base).filter(|base| base.scheme() != "file");
         let servers: Arc<[Url]> = servers.cloned().collect();
         let seed = |(id, base): (PeerId, Url)| {
-            let seed = Seed {
+            let seed = WebSeedClient {
                 id: id.clone(),
                 base,
                 client: LazyClient::default(),
                 servers: Arc::clone(&servers),
                 backend: Arc::clone(backend),
-                proven: Proven::default(),
+                verified_keys: VerifiedKeys::default(),
                 inputs: inputs.clone(),
                 stop: stop.clone(),
                 queue: Mutex::default(),
-                asked: Notify::new(),
+                queued: Notify::new(),
                 files: Mutex::default(),
                 last_head: Mutex::default(),
             };
@@ -190,22 +192,22 @@ impl WebSeeds {
     }
 
     /// Asks a web seed for a block.
-    pub(crate) fn request(&self, id: &PeerId, wanted: Wanted) {
+    pub(crate) fn request(&self, id: &PeerId, wanted: WebBlockRequest) {
         let Some(seed) = self.seeds.get(id) else { return };
         let mut queue = lock(&seed.queue);
-        queue.open.insert((wanted.handle, wanted.block));
+        queue.pending.insert((wanted.handle, wanted.block));
         queue.waiting.push_back(wanted);
-        seed.asked.notify_one();
-        let most = if queue.sends_whole_files { 1 } else { MAX_REQUESTS };
+        seed.queued.notify_one();
+        let max_workers = if queue.ignores_ranges { 1 } else { MAX_REQUESTS };
         let waiting_bytes = || queue.waiting.iter().map(|wanted| u64::from(wanted.block.length)).sum::<u64>();
-        if queue.workers == 0 || (queue.workers < most && waiting_bytes() >= MIN_REQUEST_BYTES) {
+        if queue.workers == 0 || (queue.workers < max_workers && waiting_bytes() >= MIN_REQUEST_BYTES) {
             queue.workers += 1;
             let seed = Arc::clone(seed);
             spawn(async move {
                 // Blocks are asked for one by one, in a row.
-                tokio::time::sleep(GATHER).await;
+                tokio::time::sleep(BATCH_DELAY).await;
                 let stop = seed.stop.clone();
-                stop.run_until_cancelled(seed.work()).await;
+                stop.run_until_cancelled(seed.drain_queue()).await;
             });
         }
     }
@@ -215,11 +217,11 @@ impl WebSeeds {
         let Some(seed) = self.seeds.get(id) else { return };
         let mut queue = lock(&seed.queue);
         queue.waiting.retain(|wanted| (wanted.handle, wanted.block) != (handle, block));
-        queue.open.remove(&(handle, block));
+        queue.pending.remove(&(handle, block));
     }
 }
 
-impl Seed {
+impl WebSeedClient {
     /// The URL of a file of the repository.
     fn url(&self, path: &str) -> Url {
         let mut url = self.base.clone();
@@ -232,7 +234,7 @@ impl Seed {
     }
 
     /// Carries out what waits, until nothing does.
-    async fn work(&self) {
+    async fn drain_queue(&self) {
         loop {
             let mut run = {
                 let mut queue = lock(&self.queue);
@@ -244,11 +246,11 @@ impl Seed {
                 run
             };
             if let Err(reason) = self.fetch_all(&mut run).await {
-                for (at, Wanted { handle, artifact, block, .. }) in run.into_iter().enumerate() {
+                for (index, WebBlockRequest { handle, artifact, block, .. }) in run.into_iter().enumerate() {
                     // What is not wanted any more is not open. One failure is told all the same.
-                    if lock(&self.queue).open.remove(&(handle, block)) || at == 0 {
+                    if lock(&self.queue).pending.remove(&(handle, block)) || index == 0 {
                         let (seed, reason) = (self.id.clone(), reason.clone());
-                        self.tell(Input::WebSeedFailed { seed, artifact, block, reason }).await;
+                        self.emit(Input::WebSeedFailed { seed, artifact, block, reason }).await;
                     }
                 }
             }
@@ -257,24 +259,24 @@ impl Seed {
 
     /// Gets blocks that follow each other. Some servers and proxies end long answers: what is left is asked for again, as long
     /// as something comes.
-    async fn fetch_all(&self, run: &mut VecDeque<Wanted>) -> Result<(), String> {
+    async fn fetch_all(&self, run: &mut VecDeque<WebBlockRequest>) -> Result<(), String> {
         loop {
             let before = run.len();
             let Err(reason) = self.fetch(run).await else { return Ok(()) };
-            self.client.renew();
+            self.client.reset();
             if run.len() == before {
                 return Err(reason);
             }
         }
     }
 
-    async fn tell(&self, input: Input) {
+    async fn emit(&self, input: Input) {
         // Nobody listens to a node that stops.
         let _ = self.inputs.send(input).await;
     }
 
     /// Asks for an artifact from a block on, up to `end`.
-    async fn ask(&self, first: &Wanted, end: u64) -> Result<Response, String> {
+    async fn request_range(&self, first: &WebBlockRequest, end: u64) -> Result<Response, String> {
         let range = format!("bytes={}-{}", first.block.offset, end - 1);
         let request = self.client.get(&self.base)?.get(self.url(&first.path)).header(RANGE, range);
         let response = http_client::send(request).await?;
@@ -284,19 +286,19 @@ impl Seed {
 
     /// Gets them with one request. What has come leaves `run`. If the answer is the whole file, it also brings what is asked
     /// for meanwhile.
-    async fn fetch(&self, run: &mut VecDeque<Wanted>) -> Result<(), String> {
+    async fn fetch(&self, run: &mut VecDeque<WebBlockRequest>) -> Result<(), String> {
         if self.is_directory() {
             return self.read_blocks(run).await;
         }
         let (Some(first), Some(last)) = (run.front(), run.back()) else { return Ok(()) };
         let (start, end) = (first.block.offset, last.block.end());
         let key = self.key_of(first).await?;
-        let mut response = self.ask(first, end).await?;
+        let mut response = self.request_range(first, end).await?;
         let is_whole = response.status() == StatusCode::OK;
-        let (mut at, end) = if is_whole { (0, first.length) } else { (start, end) };
+        let (mut offset, end) = if is_whole { (0, first.length) } else { (start, end) };
         {
             let (artifact, mut queue) = (first.artifact, lock(&self.queue));
-            queue.sends_whole_files = is_whole;
+            queue.ignores_ranges = is_whole;
             if is_whole {
                 // Something else may come sooner.
                 queue.waiting.extend(run.drain(..));
@@ -305,23 +307,24 @@ impl Seed {
         }
         let mut left_over = Bytes::new();
         while let Some(next) = run.front() {
-            let is_open = |wanted: &Wanted| lock(&self.queue).open.contains(&(wanted.handle, wanted.block));
-            if !run.iter().any(is_open) {
+            let is_pending =
+                |wanted: &WebBlockRequest| lock(&self.queue).pending.contains(&(wanted.handle, wanted.block));
+            if !run.iter().any(is_pending) {
                 return Ok(());
             }
             // Of a whole file, what nobody asked for is passed over.
-            let gap = u32::try_from(next.block.offset.saturating_sub(at)).unwrap_or(MAX_BLOCK_BYTES);
+            let gap = u32::try_from(next.block.offset.saturating_sub(offset)).unwrap_or(MAX_BLOCK_BYTES);
             let length = if gap > 0 { gap.min(MAX_BLOCK_BYTES) } else { next.block.length };
             let reading = read_block(&mut response, &mut left_over, length as usize);
-            let block = tokio::time::timeout(BLOCK_DEADLINE, reading).await;
+            let block = tokio::time::timeout(BLOCK_TIMEOUT, reading).await;
             let block = block.map_err(|_| "it takes too long for a block".to_owned())??;
-            at += u64::from(length);
+            offset += u64::from(length);
             if gap == 0
                 && let Some(wanted) = run.pop_front()
             {
-                self.arrived(&wanted, block, key).await;
-                if run.is_empty() && at < end {
-                    run.extend(self.asked_from(&wanted.artifact, at).await);
+                self.handle_block(&wanted, block, key).await;
+                if run.is_empty() && offset < end {
+                    run.extend(self.next_queued(&wanted.artifact, offset).await);
                 }
             }
         }
@@ -329,7 +332,7 @@ impl Seed {
     }
 
     /// What else is wanted of an artifact from `offset` on. Waits for that, unless something else is wanted.
-    async fn asked_from(&self, artifact: &Digest, offset: u64) -> Option<Wanted> {
+    async fn next_queued(&self, artifact: &Digest, offset: u64) -> Option<WebBlockRequest> {
         let next = async {
             loop {
                 {
@@ -338,29 +341,29 @@ impl Seed {
                         return queue.take_from(artifact, offset);
                     }
                 }
-                self.asked.notified().await;
-                tokio::time::sleep(GATHER).await;
+                self.queued.notified().await;
+                tokio::time::sleep(BATCH_DELAY).await;
             }
         };
-        tokio::time::timeout(PAUSE, next).await.ok().flatten()
+        tokio::time::timeout(IDLE_TIMEOUT, next).await.ok().flatten()
     }
 
-    async fn arrived(&self, wanted: &Wanted, mut bytes: Vec<u8>, key: Option<ArtifactKey>) {
-        let Wanted { handle, artifact, block, .. } = *wanted;
-        if !lock(&self.queue).open.remove(&(handle, block)) {
+    async fn handle_block(&self, wanted: &WebBlockRequest, mut bytes: Vec<u8>, key: Option<ArtifactKey>) {
+        let WebBlockRequest { handle, artifact, block, .. } = *wanted;
+        if !lock(&self.queue).pending.remove(&(handle, block)) {
             let (peer, cancelled) = (self.id.clone(), Some(artifact));
-            self.tell(Input::Swarm(SwarmInput::BlockUnwanted { peer, cancelled, block })).await;
+            self.emit(Input::Swarm(SwarmInput::BlockUnwanted { peer, cancelled, block })).await;
             return;
         }
         let (backend, id) = (Arc::clone(&self.backend), self.id.clone());
-        let keeping = blocking(move || {
+        let storing = blocking(move || {
             if let Some(key) = &key {
-                seal::apply(key, block.offset, &mut bytes);
+                cipher::apply_keystream(key, block.offset, &mut bytes);
             }
-            backend.keep(&id, &artifact, block, &bytes)
+            backend.store_block(&id, &artifact, block, &bytes)
         });
-        for news in keeping.await {
-            self.tell(Input::Swarm(news)).await;
+        for input in storing.await {
+            self.emit(Input::Swarm(input)).await;
         }
     }
 }
@@ -370,7 +373,7 @@ async fn read_block(response: &mut Response, left_over: &mut Bytes, length: usiz
     let mut block = Vec::with_capacity(length);
     while block.len() < length {
         if left_over.is_empty() {
-            let chunk = response.chunk().await.map_err(|error| explain(&error))?;
+            let chunk = response.chunk().await.map_err(|error| describe_error(&error))?;
             *left_over = chunk.ok_or_else(|| "the answer ended too early".to_owned())?;
         }
         let part = left_over.split_to(left_over.len().min(length - block.len()));
@@ -380,16 +383,16 @@ async fn read_block(response: &mut Response, left_over: &mut Bytes, length: usiz
 }
 
 /// Whether the body is what was asked for, or the whole artifact: some servers and proxies ignore ranges.
-fn require_artifact(response: &Response, wanted: &Wanted) -> Result<(), String> {
+fn require_artifact(response: &Response, wanted: &WebBlockRequest) -> Result<(), String> {
     let (status, start) = (response.status(), wanted.block.offset);
-    let said = response.headers().get(CONTENT_RANGE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let range = response.headers().get(CONTENT_RANGE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let is_page = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     let length = match status {
-        StatusCode::PARTIAL_CONTENT if said.starts_with(&format!("bytes {start}-")) => {
-            said.rsplit('/').next().and_then(|length| length.parse().ok())
+        StatusCode::PARTIAL_CONTENT if range.starts_with(&format!("bytes {start}-")) => {
+            range.rsplit('/').next().and_then(|length| length.parse().ok())
         }
         StatusCode::PARTIAL_CONTENT => {
-            return Err(format!("it answered with another range than was asked for: '{said}'"));
+            return Err(format!("it answered with another range than was asked for: '{range}'"));
         }
         // Networks with a login page answer so for every server. This one must not pass for a liar.
         StatusCode::OK if is_page && response.content_length().is_none() => {
@@ -406,7 +409,7 @@ fn require_artifact(response: &Response, wanted: &Wanted) -> Result<(), String> 
     }
 }
 
-impl std::fmt::Debug for WebSeeds {
+impl std::fmt::Debug for WebSeedClients {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.seeds.values().map(|seed| seed.base.as_str())).finish()
     }

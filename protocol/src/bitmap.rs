@@ -9,7 +9,7 @@ pub struct Bitmap {
     ones: u32,
 }
 
-fn place(index: u32) -> (usize, u8) {
+fn bit_position(index: u32) -> (usize, u8) {
     ((index / 8) as usize, 0x80 >> (index % 8))
 }
 
@@ -63,7 +63,7 @@ impl Bitmap {
 
     /// Whether `index` is held; false for an index out of range.
     pub fn get(&self, index: u32) -> bool {
-        let (byte, bit) = place(index);
+        let (byte, bit) = bit_position(index);
         index < self.count && self.bytes[byte] & bit != 0
     }
 
@@ -72,7 +72,7 @@ impl Bitmap {
         if index >= self.count || self.get(index) {
             return false;
         }
-        let (byte, bit) = place(index);
+        let (byte, bit) = bit_position(index);
         self.bytes[byte] |= bit;
         self.ones += 1;
         true
@@ -83,7 +83,7 @@ impl Bitmap {
         if !self.get(index) {
             return false;
         }
-        let (byte, bit) = place(index);
+        let (byte, bit) = bit_position(index);
         self.bytes[byte] &= !bit;
         self.ones -= 1;
         true
@@ -128,7 +128,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_bitmap_survives_its_bytes(held in proptest::collection::vec(any::<bool>(), 0..100)) {
+        fn every_bitmap_round_trips(held in proptest::collection::vec(any::<bool>(), 0..100)) {
             let count = u32::try_from(held.len()).expect("short");
             let mut bitmap = Bitmap::empty(count);
             for (index, _) in (0..count).zip(&held).filter(|(_, held)| **held) {
@@ -140,7 +140,7 @@ mod tests {
         }
 
         #[test]
-        fn what_one_holds_without_the_other_is_found_wherever_the_search_starts(
+        fn the_difference_is_found_wherever_the_search_starts(
             pairs in proptest::collection::vec(any::<(bool, bool)>(), 0..200),
             start in 0u32..300,
         ) {
@@ -158,7 +158,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_decode_only_in_their_one_form(bytes in proptest::collection::vec(any::<u8>(), 0..20), count in 0u32..170) {
+        fn arbitrary_bytes_decode_only_if_canonical(bytes in proptest::collection::vec(any::<u8>(), 0..20), count in 0u32..170) {
             if let Some(bitmap) = Bitmap::from_bytes(&bytes, count) {
                 prop_assert_eq!(bitmap.as_bytes(), &bytes[..]);
             }

@@ -24,7 +24,7 @@ pub struct JsonError(String);
 pub fn parse(bytes: &[u8]) -> Result<Value, JsonError> {
     let refuse = |error: serde_json::Error| JsonError(error.to_string());
     let mut reader = serde_json::Deserializer::from_slice(bytes);
-    let value = Strict { depth: 0 }.deserialize(&mut reader).map_err(refuse)?;
+    let value = StrictVisitor { depth: 0 }.deserialize(&mut reader).map_err(refuse)?;
     reader.end().map_err(refuse)?;
     Ok(value)
 }
@@ -116,12 +116,12 @@ fn write_text(text: &str, out: &mut Vec<u8>) {
 
 /// Builds a [`Value`] while refusing what two readers could understand differently.
 #[derive(Clone, Copy)]
-struct Strict {
+struct StrictVisitor {
     /// Arrays and objects around the value being read.
     depth: usize,
 }
 
-impl Strict {
+impl StrictVisitor {
     fn deeper<E: serde::de::Error>(self) -> Result<Self, E> {
         if self.depth >= MAX_JSON_DEPTH {
             return Err(E::custom(format_args!("nested deeper than {MAX_JSON_DEPTH}")));
@@ -130,7 +130,7 @@ impl Strict {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Strict {
+impl<'de> DeserializeSeed<'de> for StrictVisitor {
     type Value = Value;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
@@ -138,7 +138,7 @@ impl<'de> DeserializeSeed<'de> for Strict {
     }
 }
 
-impl<'de> Visitor<'de> for Strict {
+impl<'de> Visitor<'de> for StrictVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -267,7 +267,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_value_survives_its_encoding(value in any_value()) {
+        fn every_value_round_trips(value in any_value()) {
             prop_assert_eq!(parse(&encode(&value)), Ok(value));
         }
     }

@@ -40,7 +40,7 @@ impl Digest {
     }
 
     /// The first eight bytes, where a number will do.
-    pub fn number(&self) -> u64 {
+    pub fn prefix_u64(&self) -> u64 {
         u64::from_be_bytes(*self.0.first_chunk().expect("a digest has 32 bytes"))
     }
 
@@ -53,16 +53,16 @@ impl Digest {
 /// Hashes a stream: with the processor's own instructions where it has them, else with `ring`'s assembly, which
 /// does nearly twice as much in the same time as `sha2`'s portable code.
 #[derive(Clone)]
-pub struct Hasher(State);
+pub struct Hasher(HashBackend);
 
 #[derive(Clone)]
-enum State {
+enum HashBackend {
     Instructions(Sha256),
     Assembly(Context),
 }
 
 /// Whether `sha2` finds instructions for SHA-256 in this processor.
-fn has_instructions() -> bool {
+fn has_sha_instructions() -> bool {
     #[cfg(target_arch = "x86_64")]
     return std::arch::is_x86_feature_detected!("sha");
     #[cfg(target_arch = "aarch64")]
@@ -71,7 +71,7 @@ fn has_instructions() -> bool {
     false
 }
 
-impl State {
+impl HashBackend {
     fn instructions() -> Self {
         Self::Instructions(Sha256::new())
     }
@@ -83,7 +83,7 @@ impl State {
 
 impl Default for Hasher {
     fn default() -> Self {
-        Self(if has_instructions() { State::instructions() } else { State::assembly() })
+        Self(if has_sha_instructions() { HashBackend::instructions() } else { HashBackend::assembly() })
     }
 }
 
@@ -95,8 +95,8 @@ impl Hasher {
 
     pub fn update(&mut self, bytes: &[u8]) {
         match &mut self.0 {
-            State::Instructions(hash) => hash.update(bytes),
-            State::Assembly(hash) => hash.update(bytes),
+            HashBackend::Instructions(hash) => hash.update(bytes),
+            HashBackend::Assembly(hash) => hash.update(bytes),
         }
     }
 
@@ -104,8 +104,8 @@ impl Hasher {
     pub fn finish(self) -> Digest {
         let mut digest = [0; 32];
         match self.0 {
-            State::Instructions(hash) => digest.copy_from_slice(&hash.finalize()),
-            State::Assembly(hash) => digest.copy_from_slice(hash.finish().as_ref()),
+            HashBackend::Instructions(hash) => digest.copy_from_slice(&hash.finalize()),
+            HashBackend::Assembly(hash) => digest.copy_from_slice(hash.finish().as_ref()),
         }
         Digest(digest)
     }
@@ -163,10 +163,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_hashes_does_not_matter_nor_how_the_bytes_come(parts in vec(vec(any::<u8>(), 0..200), 0..5)) {
+        fn the_digest_is_independent_of_backend_and_chunking(parts in vec(vec(any::<u8>(), 0..200), 0..5)) {
             let whole = parts.concat();
             let expected = Digest(Sha256::digest(&whole).into());
-            for state in [State::instructions(), State::assembly()] {
+            for state in [HashBackend::instructions(), HashBackend::assembly()] {
                 let mut hasher = Hasher(state);
                 for part in &parts {
                     hasher.update(part);

@@ -8,9 +8,9 @@
 //! node holds, `Ignore`: its sender may be honest and behind, or ahead.
 
 mod evidence;
-mod judge;
+mod verdict;
 mod wire;
 
-pub use evidence::{Contradiction, Evidence, EvidenceError};
-pub use judge::{Accepted, Ignored, Rejected, Verdict, judge};
-pub use wire::{Head, HeadError, Inline};
+pub use evidence::{Evidence, EvidenceError, EvidenceSummary};
+pub use verdict::{AcceptedHead, HeadVerdict, IgnoreReason, RejectReason, evaluate};
+pub use wire::{Head, HeadError, InlineFile};

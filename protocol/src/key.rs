@@ -84,7 +84,7 @@ impl fmt::Debug for KeyId {
 
 /// A signature scheme that metadata may name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Scheme {
+pub enum SignatureScheme {
     /// `ed25519`: signed and verified.
     Ed25519,
     /// `ecdsa-sha2-nistp256`: verified.
@@ -95,7 +95,7 @@ pub enum Scheme {
     Unknown(String),
 }
 
-impl Scheme {
+impl SignatureScheme {
     fn of(text: &str) -> Self {
         match text {
             "ed25519" => Self::Ed25519,
@@ -121,7 +121,7 @@ impl Scheme {
 #[serde(try_from = "KeyObject", into = "KeyObject")]
 pub struct PublicKey {
     object: KeyObject,
-    scheme: Scheme,
+    scheme: SignatureScheme,
     usable: Option<VerifyingKey>,
 }
 
@@ -143,7 +143,7 @@ struct KeyValue {
 
 impl From<KeyObject> for PublicKey {
     fn from(object: KeyObject) -> Self {
-        let scheme = Scheme::of(&object.scheme);
+        let scheme = SignatureScheme::of(&object.scheme);
         let usable = VerifyingKey::read(&object.keytype, &scheme, &object.keyval.public);
         Self { object, scheme, usable }
     }
@@ -170,7 +170,7 @@ impl PublicKey {
     /// The bytes that [`PublicKey::ed25519`] takes. `None` for a key of another scheme.
     pub fn ed25519_bytes(&self) -> Option<[u8; 32]> {
         let bytes = HEXLOWER_PERMISSIVE.decode(self.public().as_bytes()).ok()?;
-        bytes.try_into().ok().filter(|_| self.scheme == Scheme::Ed25519)
+        bytes.try_into().ok().filter(|_| self.scheme == SignatureScheme::Ed25519)
     }
 
     /// The key id that signers use: SHA-256 of the canonical JSON of the key object.
@@ -179,7 +179,7 @@ impl PublicKey {
     }
 
     /// The scheme that the key states.
-    pub fn scheme(&self) -> &Scheme {
+    pub fn scheme(&self) -> &SignatureScheme {
         &self.scheme
     }
 
@@ -201,8 +201,8 @@ impl PublicKey {
     /// The one form of a signature that [`PublicKey::verify`] takes: of several that anybody can turn
     /// into one another without the key, always the same. What must have one encoding carries this one
     /// alone. `None` for what is no signature, and for a key that is not usable.
-    pub(crate) fn exact_signature(&self, signature: &[u8]) -> Option<Vec<u8>> {
-        self.usable.as_ref()?.exact_signature(signature)
+    pub(crate) fn canonical_signature(&self, signature: &[u8]) -> Option<Vec<u8>> {
+        self.usable.as_ref()?.canonical_signature(signature)
     }
 
     /// Whether both objects name one key, however their text or their key ids differ. Two names of
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_private_key_survives_its_pem_file() {
+    fn a_private_key_round_trips_through_pem() {
         let pem = key(7).to_pkcs8_pem().expect("a PEM file");
         assert!(pem.starts_with("-----BEGIN PRIVATE KEY-----\n"));
         let back = SigningKey::from_pkcs8_pem(&pem).expect("the same key");
@@ -361,7 +361,7 @@ mod tests {
             ));
             assert_eq!(other.scheme().as_str(), scheme);
             assert!(!other.is_usable() && !other.verify(b"m", &signature), "{scheme}");
-            assert_eq!(other.exact_signature(&signature), None, "{scheme}");
+            assert_eq!(other.canonical_signature(&signature), None, "{scheme}");
         }
     }
 
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn every_vector_is_judged_as_it_says() {
+    fn every_vector_has_its_expected_result() {
         let (message, vectors) = vectors();
         for Vector { name, key, signature, usable, valid } in &vectors {
             assert_eq!(key.is_usable(), *usable, "{name}");
@@ -423,22 +423,22 @@ mod tests {
     }
 
     #[test]
-    fn both_signatures_that_anybody_can_make_of_one_have_one_form() {
+    fn both_forms_of_a_malleable_signature_normalise_alike() {
         let (message, vectors) = vectors();
         let low = named(&vectors, "P-256, low s");
         let high = named(&vectors, "P-256, high s: the same signature as TUF sees it");
         assert_ne!(low.signature, high.signature);
-        assert_eq!(low.key.exact_signature(&low.signature), Some(low.signature.clone()));
-        assert_eq!(low.key.exact_signature(&high.signature), Some(low.signature.clone()));
+        assert_eq!(low.key.canonical_signature(&low.signature), Some(low.signature.clone()));
+        assert_eq!(low.key.canonical_signature(&high.signature), Some(low.signature.clone()));
         assert!(low.key.verify(message.as_bytes(), &low.signature));
     }
 
     #[test]
-    fn signatures_of_the_other_schemes_have_one_form_already() {
+    fn signatures_of_the_other_schemes_are_canonical_already() {
         let (_, vectors) = vectors();
         let rsa = named(&vectors, "RSA 2048");
-        assert_eq!(rsa.key.exact_signature(&rsa.signature), Some(rsa.signature.clone()));
-        assert_eq!(key(1).public().exact_signature(&key(1).sign(b"m")), Some(key(1).sign(b"m")));
+        assert_eq!(rsa.key.canonical_signature(&rsa.signature), Some(rsa.signature.clone()));
+        assert_eq!(key(1).public().canonical_signature(&key(1).sign(b"m")), Some(key(1).sign(b"m")));
     }
 
     #[test]

@@ -38,8 +38,8 @@ const MAX_SCRYPT_BYTES: u64 = 256 * 1024 * 1024;
 const MAX_SCRYPT_P: u16 = 16;
 const MAX_PBKDF2_ROUNDS: u32 = 10_000_000;
 
-const PLAIN: &str = "PRIVATE KEY";
-const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
+const PLAIN_LABEL: &str = "PRIVATE KEY";
+const ENCRYPTED_LABEL: &str = "ENCRYPTED PRIVATE KEY";
 
 /// Why a file is not a usable key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -94,20 +94,20 @@ impl fmt::Debug for Passphrase {
 
 /// Whether a file needs a passphrase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum KeyFileKind {
     Plain,
     Encrypted,
 }
 
 /// What `pem` is, by its label alone. As in all files here, there may be empty lines around the key: variables of a CI
 /// system often have them.
-pub fn form(pem: &str) -> Result<Form, KeyFileError> {
+pub fn detect_kind(pem: &str) -> Result<KeyFileKind, KeyFileError> {
     let malformed = |reason: &str| KeyFileError::Malformed { reason: reason.to_owned() };
     let first = pem.trim_start().lines().next().ok_or_else(|| malformed("it is empty"))?;
     let label = first.trim_end().strip_prefix("-----BEGIN ").and_then(|rest| rest.strip_suffix("-----"));
     match label {
-        Some(PLAIN) => Ok(Form::Plain),
-        Some(ENCRYPTED) => Ok(Form::Encrypted),
+        Some(PLAIN_LABEL) => Ok(KeyFileKind::Plain),
+        Some(ENCRYPTED_LABEL) => Ok(KeyFileKind::Encrypted),
         Some(all) if all.contains("-----END ") => {
             Err(malformed("its line breaks are lost; in a shell, write the variable that has it in quotes"))
         }
@@ -143,7 +143,7 @@ pub fn encrypt(
     };
     let der = info.to_der().map_err(|error| failed(&error))?;
     let document = SecretDocument::try_from(der).map_err(|error| failed(&error))?;
-    document.to_pem(ENCRYPTED, LineEnding::LF).map_err(|error| failed(&error))
+    document.to_pem(ENCRYPTED_LABEL, LineEnding::LF).map_err(|error| failed(&error))
 }
 
 /// Reads a plain file.
@@ -155,14 +155,14 @@ pub fn read(pem: &str) -> Result<SigningKey, KeyFileError> {
 pub fn decrypt(pem: &str, passphrase: &Passphrase) -> Result<SigningKey, KeyFileError> {
     let malformed = |error: pkcs8::der::Error| KeyFileError::Malformed { reason: error.to_string() };
     let (label, document) = SecretDocument::from_pem(pem.trim()).map_err(malformed)?;
-    if label != ENCRYPTED {
+    if label != ENCRYPTED_LABEL {
         return Err(KeyFileError::Malformed { reason: "it is not encrypted".to_owned() });
     }
     let info = EncryptedPrivateKeyInfoRef::from_der(document.as_bytes()).map_err(malformed)?;
     let Scheme::Pbes2(parameters) = &info.encryption_algorithm else {
         return Err(KeyFileError::Unsupported { reason: "PBES1; convert it with `openssl pkcs8 -topk8`".to_owned() });
     };
-    check_work(&parameters.kdf)?;
+    check_kdf_cost(&parameters.kdf)?;
     let plain = match parameters.decrypt(passphrase.0.as_bytes(), info.encrypted_data.as_bytes()) {
         Ok(plain) => Zeroizing::new(plain),
         // With a wrong passphrase the padding is wrong, except once in some hundred times.
@@ -171,11 +171,11 @@ pub fn decrypt(pem: &str, passphrase: &Passphrase) -> Result<SigningKey, KeyFile
     };
     // The one time the padding was right by chance, the bytes are no PKCS#8.
     let document = SecretDocument::try_from(plain.as_slice()).map_err(|_| KeyFileError::WrongPassphrase)?;
-    let pem = document.to_pem(PLAIN, LineEnding::LF).map_err(malformed)?;
+    let pem = document.to_pem(PLAIN_LABEL, LineEnding::LF).map_err(malformed)?;
     Ok(SigningKey::from_pkcs8_pem(&pem)?)
 }
 
-fn check_work(kdf: &Kdf) -> Result<(), KeyFileError> {
+fn check_kdf_cost(kdf: &Kdf) -> Result<(), KeyFileError> {
     let too_much =
         |what: String| Err(KeyFileError::Unsupported { reason: format!("{what} is more work than is done") });
     match kdf {
@@ -238,7 +238,7 @@ mod tests {
     fn an_encrypted_key_opens_with_its_passphrase_alone() {
         let pem = encrypt(&key(), &passphrase("correct horse"), [9; ENTROPY_BYTES]).expect("written");
         let pem = format!("\n{}\n", pem.as_str());
-        assert_eq!(form(&pem), Ok(Form::Encrypted));
+        assert_eq!(detect_kind(&pem), Ok(KeyFileKind::Encrypted));
         assert_eq!(decrypt(&pem, &passphrase("correct horse")).expect("opened").public(), key().public());
         assert_eq!(
             decrypt(&pem, &passphrase("correct horse ")).expect_err("another passphrase"),
@@ -247,33 +247,33 @@ mod tests {
     }
 
     #[test]
-    fn the_forms_are_told_apart_by_their_label() {
+    fn the_kind_is_detected_by_the_label() {
         let plain = key().to_pkcs8_pem().expect("written");
-        assert_eq!(form(&plain), Ok(Form::Plain));
+        assert_eq!(detect_kind(&plain), Ok(KeyFileKind::Plain));
         assert!(read(&plain).is_ok() && read(&format!("\n{}\n", plain.as_str())).is_ok());
         assert!(decrypt(&plain, &passphrase("x")).is_err());
         for other in ["", "x", "-----BEGIN RSA PRIVATE KEY-----\n", "-----BEGIN PUBLIC KEY-----\n"] {
-            assert!(form(other).is_err(), "{other}");
+            assert!(detect_kind(other).is_err(), "{other}");
         }
         // `echo $KEY` without quotes.
         let in_one_line = plain.replace('\n', " ");
-        assert!(form(&in_one_line).expect_err("no key").to_string().contains("line breaks"));
+        assert!(detect_kind(&in_one_line).expect_err("no key").to_string().contains("line breaks"));
     }
 
     #[test]
-    fn a_file_that_asks_for_too_much_work_is_refused_before_any_is_done() {
+    fn a_costly_key_derivation_is_refused_before_it_starts() {
         let scrypt = |cost_parameter, block_size, parallelization| {
             let salt = Salt::new([1; 16]).expect("short");
             Kdf::Scrypt(ScryptParams { salt, cost_parameter, block_size, parallelization, key_length: None })
         };
-        assert_eq!(check_work(&scrypt(SCRYPT_N, SCRYPT_R, SCRYPT_P)), Ok(()));
+        assert_eq!(check_kdf_cost(&scrypt(SCRYPT_N, SCRYPT_R, SCRYPT_P)), Ok(()));
         for (n, r, p) in [(1 << 40, 8, 1), (u64::MAX, u16::MAX, 1), (1 << 14, 8, 1000), (1 << 19, 8, 1)] {
-            assert!(matches!(check_work(&scrypt(n, r, p)), Err(KeyFileError::Unsupported { .. })), "{n} {r} {p}");
+            assert!(matches!(check_kdf_cost(&scrypt(n, r, p)), Err(KeyFileError::Unsupported { .. })), "{n} {r} {p}");
         }
         let pbkdf2 =
             |rounds| Kdf::Pbkdf2(pkcs8::pkcs5::pbes2::Pbkdf2Params::hmac_sha256(rounds, &[1; 16]).expect("parameters"));
-        assert_eq!(check_work(&pbkdf2(600_000)), Ok(()));
-        assert!(check_work(&pbkdf2(MAX_PBKDF2_ROUNDS + 1)).is_err());
+        assert_eq!(check_kdf_cost(&pbkdf2(600_000)), Ok(()));
+        assert!(check_kdf_cost(&pbkdf2(MAX_PBKDF2_ROUNDS + 1)).is_err());
     }
 
     #[test]
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_public_key_is_refused_and_says_so() {
+    fn an_invalid_public_key_is_refused_with_a_reason() {
         let pem = key().to_pkcs8_pem().expect("written");
         for bytes in [
             pem.as_bytes(),
@@ -333,7 +333,7 @@ mod tests {
         fn arbitrary_files_never_panic(
             text in "(-----BEGIN ENCRYPTED PRIVATE KEY-----\n)?[A-Za-z0-9+/=\n]{0,160}(-----END ENCRYPTED PRIVATE KEY-----\n)?",
         ) {
-            let _ = form(&text);
+            let _ = detect_kind(&text);
             let _ = decrypt(&text, &passphrase("x"));
             let _ = parse_public(text.as_bytes());
         }

@@ -91,7 +91,7 @@ pub const MAX_LABELS: usize = 16;
 pub const MAX_CLOSED_GATES: usize = 32;
 
 /// Products of one node, each on each of its channels, that its seed is told of. Bounds the same.
-pub const MAX_FOLLOWED: usize = 64;
+pub const MAX_REPORTED_PRODUCTS: usize = 64;
 
 /// Entries that one message names of those that were shut out. Bounds a frame; further ones follow in others.
 pub const MAX_REVOCATIONS: usize = 64;

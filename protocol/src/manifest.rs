@@ -16,7 +16,7 @@ use crate::limits::{LEAF_BYTES, MAX_MANIFEST_BYTES, MAX_PIECE_BYTES, MAX_PIECES}
 
 /// Pieces an artifact is cut into where its length and the piece bounds allow: at most this many,
 /// and so at least half as many.
-const WANTED_PIECES: u64 = 1024;
+const TARGET_PIECE_COUNT: u64 = 1024;
 
 /// Why bytes are not a usable manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +46,7 @@ pub enum ManifestError {
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-struct Wire {
+struct WireManifest {
     /// Version of this encoding: 1.
     #[prost(uint32, tag = "1")]
     schema: u32,
@@ -72,7 +72,7 @@ impl PieceIndex {
     }
 
     /// The index for slices.
-    pub fn slot(self) -> usize {
+    pub fn as_usize(self) -> usize {
         usize::try_from(self.0).expect("u32 fits usize on every supported target")
     }
 }
@@ -91,7 +91,7 @@ pub struct Manifest {
 /// 4 MiB, that cuts it into at most 1,024 pieces.
 pub(crate) fn piece_length_for(length: u64) -> u32 {
     let mut piece = LEAF_BYTES;
-    while piece < MAX_PIECE_BYTES && length.div_ceil(u64::from(piece)) > WANTED_PIECES {
+    while piece < MAX_PIECE_BYTES && length.div_ceil(u64::from(piece)) > TARGET_PIECE_COUNT {
         piece *= 2;
     }
     piece
@@ -126,7 +126,7 @@ impl Manifest {
         if found != *expected {
             return Err(ManifestError::Digest { expected: *expected, found });
         }
-        let wire = Wire::decode(bytes).map_err(|error| ManifestError::Encoding(error.to_string()))?;
+        let wire = WireManifest::decode(bytes).map_err(|error| ManifestError::Encoding(error.to_string()))?;
         if wire.schema != 1 {
             return Err(ManifestError::Invalid("unknown schema; update this node"));
         }
@@ -172,7 +172,7 @@ impl Manifest {
 
     /// The one encoding of this manifest.
     pub fn encode(&self) -> Vec<u8> {
-        Wire {
+        WireManifest {
             schema: 1,
             artifact: self.artifact.as_bytes().to_vec(),
             length: self.length,
@@ -235,7 +235,7 @@ impl Manifest {
 
     /// The signed digest of `piece`.
     pub fn digest_of(&self, piece: PieceIndex) -> &Digest {
-        &self.pieces[piece.slot()]
+        &self.pieces[piece.as_usize()]
     }
 
     /// Whether `leaves`, the leaf digests of `piece` in order, are those that were signed.
@@ -293,8 +293,8 @@ impl ManifestBuilder {
         self.whole.update(bytes);
         self.length += bytes.len() as u64;
         while !bytes.is_empty() {
-            let room = (LEAF_BYTES - self.leaf_bytes) as usize;
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let free = (LEAF_BYTES - self.leaf_bytes) as usize;
+            let (now, later) = bytes.split_at(free.min(bytes.len()));
             self.leaf.update(now);
             self.leaf_bytes += u32::try_from(now.len()).expect("at most one leaf");
             if self.leaf_bytes == LEAF_BYTES {
@@ -308,8 +308,8 @@ impl ManifestBuilder {
         let digest = std::mem::take(&mut self.leaf).finish();
         self.leaf_bytes = 0;
         self.push(LEAF_BYTES, digest);
-        let most = usize::try_from(WANTED_PIECES).expect("a small constant") * 2;
-        while self.layer.len() >= most && self.granularity < MAX_PIECE_BYTES {
+        let max_len = usize::try_from(TARGET_PIECE_COUNT).expect("a small constant") * 2;
+        while self.layer.len() >= max_len && self.granularity < MAX_PIECE_BYTES {
             self.layer = self.layer.chunks(2).map(|pair| Digest::of_pair(&pair[0], &pair[1])).collect();
             self.granularity *= 2;
         }

@@ -14,14 +14,14 @@ use crate::limits::{
     MAX_META_RESPONSE_BYTES, MAX_PATCHES, MAX_REASON_BYTES, MAX_ROLE_NAME_BYTES, MAX_ROOT_BYTES, MAX_TARGET_PATH_BYTES,
     MAX_TARGETS_BYTES,
 };
-use crate::push::{Push, PushAnswer};
+use crate::push::{PushRequest, PushResponse};
 
 pub const META_PROTOCOL: &str = "/updraft/meta/1";
 
 /// Bytes of an answer without a file: a reason, or several hashes. JSON may have six bytes in place of one.
-const MAX_WORDS_BYTES: u64 = 4 * 1024;
+const MAX_JSON_RESPONSE_BYTES: u64 = 4 * 1024;
 /// What an answer begins with that is a file. All others are JSON.
-const FILE: u8 = 0;
+const FILE_TAG: u8 = 0;
 
 /// Why received bytes are not a request or an answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,7 +70,7 @@ pub enum MetaFile {
         sha256: Digest,
     },
     /// No file: that the other side take and publish one which the asker holds.
-    Push(Push),
+    Push(PushRequest),
 }
 
 /// A request for one file of one repository.
@@ -94,10 +94,10 @@ pub enum MetaResponse {
     /// This peer will not answer.
     Refused { reason: String },
     /// Where a push stands.
-    Push(PushAnswer),
+    Push(PushResponse),
 }
 
-fn within(length: usize, limit: u64) -> Result<(), MetaError> {
+fn check_limit(length: usize, limit: u64) -> Result<(), MetaError> {
     let found = length as u64;
     if found > limit { Err(MetaError::TooLong { found, limit }) } else { Ok(()) }
 }
@@ -113,13 +113,13 @@ impl MetaRequest {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
-        within(bytes.len(), MAX_META_REQUEST_BYTES)?;
+        check_limit(bytes.len(), MAX_META_REQUEST_BYTES)?;
         let request: Self = from_json(bytes)?;
         match &request.file {
-            MetaFile::Role { name, .. } => within(name.len(), MAX_ROLE_NAME_BYTES as u64)?,
-            MetaFile::Target { path, .. } => within(path.len(), MAX_TARGET_PATH_BYTES as u64)?,
-            MetaFile::Push(Push { release: Some(release), .. }) => {
-                within(release.path.len(), MAX_TARGET_PATH_BYTES as u64)?;
+            MetaFile::Role { name, .. } => check_limit(name.len(), MAX_ROLE_NAME_BYTES as u64)?,
+            MetaFile::Target { path, .. } => check_limit(path.len(), MAX_TARGET_PATH_BYTES as u64)?,
+            MetaFile::Push(PushRequest { release: Some(release), .. }) => {
+                check_limit(release.path.len(), MAX_TARGET_PATH_BYTES as u64)?;
             }
             _ => {}
         }
@@ -128,7 +128,7 @@ impl MetaRequest {
 
     /// Most bytes that an honest answer to this request can have.
     pub fn max_response_bytes(&self) -> u64 {
-        let most = match &self.file {
+        let max = match &self.file {
             MetaFile::Head => MAX_HEAD_BYTES as u64,
             MetaFile::Root { .. } => MAX_ROOT_BYTES,
             MetaFile::Role { .. } => MAX_TARGETS_BYTES,
@@ -137,8 +137,8 @@ impl MetaRequest {
             MetaFile::Evidence { .. } => MAX_EVIDENCE_BYTES as u64,
             MetaFile::Push(_) => 0,
         };
-        let file = self.limit.map_or(most, |limit| limit.min(most));
-        (1 + file).max(MAX_WORDS_BYTES)
+        let file = self.limit.map_or(max, |limit| limit.min(max));
+        (1 + file).max(MAX_JSON_RESPONSE_BYTES)
     }
 }
 
@@ -146,22 +146,23 @@ impl MetaResponse {
     /// The answer as bytes, without its length.
     pub fn encode(&self) -> Vec<u8> {
         match self {
-            Self::File(bytes) => [&[FILE], &bytes[..]].concat(),
-            words => serde_json::to_vec(words).expect("plain data"),
+            Self::File(bytes) => [&[FILE_TAG], &bytes[..]].concat(),
+            response => serde_json::to_vec(response).expect("plain data"),
         }
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
-        within(bytes.len(), MAX_META_RESPONSE_BYTES)?;
-        if let Some(file) = bytes.strip_prefix(&[FILE]) {
+        check_limit(bytes.len(), MAX_META_RESPONSE_BYTES)?;
+        if let Some(file) = bytes.strip_prefix(&[FILE_TAG]) {
             return Ok(Self::File(file.to_vec()));
         }
         let response: Self = from_json(bytes)?;
         match &response {
-            Self::Refused { reason } | Self::Push(PushAnswer::Refused { reason } | PushAnswer::Busy { reason, .. }) => {
-                within(reason.len(), MAX_REASON_BYTES as u64)?;
+            Self::Refused { reason }
+            | Self::Push(PushResponse::Refused { reason } | PushResponse::Busy { reason, .. }) => {
+                check_limit(reason.len(), MAX_REASON_BYTES as u64)?;
             }
-            Self::Push(PushAnswer::Bases { artifacts }) => within(artifacts.len(), MAX_PATCHES as u64)?,
+            Self::Push(PushResponse::Bases { artifacts }) => check_limit(artifacts.len(), MAX_PATCHES as u64)?,
             _ => {}
         }
         Ok(response)
@@ -188,19 +189,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_request_survives_its_bytes(file in file(), repository in any::<[u8; 32]>()) {
+        fn every_request_round_trips(file in file(), repository in any::<[u8; 32]>()) {
             let request = MetaRequest { repository: repository.into(), file, limit: None };
             prop_assert_eq!(MetaRequest::decode(&request.encode()), Ok(request));
         }
 
         #[test]
-        fn every_answer_survives_its_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn every_response_round_trips(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let answer = MetaResponse::File(bytes);
             prop_assert_eq!(MetaResponse::decode(&answer.encode()), Ok(answer));
         }
 
         #[test]
-        fn every_answer_to_a_push_survives_its_bytes(answer in crate::push::tests::answer()) {
+        fn every_push_response_round_trips(answer in crate::push::tests::response()) {
             let answer = MetaResponse::Push(answer);
             prop_assert_eq!(MetaResponse::decode(&answer.encode()), Ok(answer));
         }

@@ -85,7 +85,7 @@ pub fn is_windows_reserved(name: &str) -> bool {
 }
 
 /// Why Windows can have no file of this name, as a sentence. Some of these names would lead to another directory.
-pub fn refused_by_windows(name: &[u8]) -> Option<&'static str> {
+pub fn windows_name_error(name: &[u8]) -> Option<&'static str> {
     let Ok(name) = str::from_utf8(name) else { return Some("names there are Unicode") };
     if name.contains(|c: char| c < ' ' || r#"\/:*?"<>|"#.contains(c)) {
         Some(r#"names there have no control characters and none of \ / : * ? " < > |"#)
@@ -118,11 +118,11 @@ fn check(
     Ok(())
 }
 
-fn is_in_name(character: char) -> bool {
+fn is_name_char(character: char) -> bool {
     character.is_ascii_lowercase() || character.is_ascii_digit() || matches!(character, '.' | '_' | '-')
 }
 
-fn is_in_file_name(character: char) -> bool {
+fn is_file_name_char(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '+' | '-')
 }
 
@@ -166,19 +166,19 @@ macro_rules! name {
 
 name!(
     /// What is shipped: `editor`, `kiosk-app`.
-    Product, "product", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_in_name
+    Product, "product", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_name_char
 );
 name!(
     /// A line of releases that subscribers follow: `stable`, `beta`.
-    Channel, "channel", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_in_name
+    Channel, "channel", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_name_char
 );
 name!(
     /// What a release runs on: `linux-x86_64`, or `any`.
-    Platform, "platform", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_in_name
+    Platform, "platform", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_name_char
 );
 name!(
     /// The file name of an artifact: `[A-Za-z0-9._+-]`, 1-160 bytes.
-    FileName, "file name", MAX_FILE_NAME_BYTES, "A-Z a-z 0-9 . _ + -", is_in_file_name
+    FileName, "file name", MAX_FILE_NAME_BYTES, "A-Z a-z 0-9 . _ + -", is_file_name_char
 );
 
 impl Channel {
@@ -208,26 +208,26 @@ impl Platform {
     }
 
     /// Whether a release for `self` runs on a node of platform `node`.
-    pub fn serves(&self, node: &Self) -> bool {
+    pub fn runs_on(&self, node: &Self) -> bool {
         self.0 == "any" || self == node
     }
 }
 
 /// What platforms call a system and a processor for which others have other names, such as `darwin` and `amd64`.
-pub fn usual_names<'a>(system: &'a str, machine: &'a str) -> (&'a str, &'a str) {
-    let system = match system {
+pub fn normalise_platform<'a>(os: &'a str, arch: &'a str) -> (&'a str, &'a str) {
+    let os = match os {
         "darwin" | "mac" | "osx" => "macos",
         "win" | "win32" => "windows",
         other => other,
     };
-    let machine = match machine {
+    let arch = match arch {
         "x64" | "amd64" => "x86_64",
         "arm64" => "aarch64",
         "ia32" | "i686" => "x86",
         "armv7" | "armv7l" => "arm",
         other => other,
     };
-    (system, machine)
+    (os, arch)
 }
 
 /// Parses a semantic version within its byte limit.
@@ -291,7 +291,7 @@ impl fmt::Display for ReleaseId {
 }
 
 /// Why semantic versions call `older` the older one, if people may expect the opposite; begins with `; `, or is empty.
-pub fn why_older(older: &Version, newer: &Version) -> String {
+pub fn explain_order(older: &Version, newer: &Version) -> String {
     let core = |version: &Version| (version.major, version.minor, version.patch);
     if core(older) != core(newer) || older.pre.is_empty() {
         return String::new();
@@ -344,10 +344,10 @@ mod tests {
             b"what?",
             b"\xff",
         ] {
-            assert!(refused_by_windows(bad).is_some(), "{}", bad.escape_ascii());
+            assert!(windows_name_error(bad).is_some(), "{}", bad.escape_ascii());
         }
         for good in ["auxiliary", "com", "com10", ".profile", "a b.txt", "grüße.txt", "console.exe"] {
-            assert_eq!(refused_by_windows(good.as_bytes()), None, "{good}");
+            assert_eq!(windows_name_error(good.as_bytes()), None, "{good}");
         }
     }
 
@@ -356,7 +356,7 @@ mod tests {
         let why = |older: &str, newer: &str| {
             let (older, newer) = (parse_version(older).expect("valid"), parse_version(newer).expect("valid"));
             assert!(older < newer, "{older} {newer}");
-            why_older(&older, &newer)
+            explain_order(&older, &newer)
         };
         assert!(why("1.0.0-rc10", "1.0.0-rc9").contains("use 1.0.0-rc9.1 now"));
         assert!(why("1.0.0-rc9", "1.0.0-rc9.1").is_empty(), "what is advised is newer, and needs no reason");

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::limits::MAX_LABEL_BYTES;
 use crate::names::{Channel, Product, optional_version_from_json};
-use crate::outcome::{Attempt, if_understood};
+use crate::outcome::{InstallReport, if_understood};
 use crate::time::UtcTime;
 
 /// The name of a machine, or the key or the value of one of its labels: a short text in one line.
@@ -70,7 +70,7 @@ crate::json_as_text!(Label);
 pub type Labels = BTreeMap<Label, Label>;
 
 /// A label as people write it: `site=berlin`.
-pub fn key_and_value(text: &str) -> Option<(Label, Label)> {
+pub fn parse_label(text: &str) -> Option<(Label, Label)> {
     let (key, value) = text.split_once('=')?;
     Some((key.trim().parse().ok()?, value.trim().parse().ok()?))
 }
@@ -88,20 +88,20 @@ pub struct NodeStatus {
     /// [`MAX_CLOSED_GATES`](crate::limits::MAX_CLOSED_GATES).
     pub closed: Vec<ClosedGate>,
     /// What the node installs, or devices behind it do. A seed keeps it apart from the rest, and forgets other products. At
-    /// most [`MAX_FOLLOWED`](crate::limits::MAX_FOLLOWED).
+    /// most [`MAX_REPORTED_PRODUCTS`](crate::limits::MAX_REPORTED_PRODUCTS).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(serialize_with = "as_list", deserialize_with = "from_list")]
     pub products: BTreeMap<(Product, Channel), ProductRecord>,
 }
 
-type Products = BTreeMap<(Product, Channel), ProductRecord>;
+type ProductRecords = BTreeMap<(Product, Channel), ProductRecord>;
 
 /// In JSON, only a text can be a key.
-fn as_list<S: Serializer>(products: &Products, serializer: S) -> Result<S::Ok, S::Error> {
+fn as_list<S: Serializer>(products: &ProductRecords, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(products)
 }
 
-fn from_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Products, D::Error> {
+fn from_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ProductRecords, D::Error> {
     let products: Vec<((Product, Channel), ProductRecord)> = Vec::deserialize(deserializer)?;
     Ok(products.into_iter().collect())
 }
@@ -113,7 +113,7 @@ pub struct ProductRecord {
     pub runs: Option<Version>,
     /// Its last install.
     #[serde(default, deserialize_with = "if_understood")]
-    pub last: Option<Attempt>,
+    pub last: Option<InstallReport>,
 }
 
 /// Why a node does not install what its channel offers.
@@ -162,7 +162,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_label_survives_json(text in ".{0,80}") {
+        fn every_label_round_trips_through_json(text in ".{0,80}") {
             if let Ok(label) = text.parse::<Label>() {
                 let json = serde_json::to_string(&label).expect("a text");
                 prop_assert_eq!(serde_json::from_str::<Label>(&json).expect("valid"), label);

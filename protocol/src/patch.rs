@@ -7,15 +7,15 @@
 use crate::digest::Digest;
 use crate::limits::{MAX_ARTIFACT_BYTES, MAX_MANIFEST_BYTES};
 use crate::names::Product;
-use crate::release::{Format, ManifestRef, Release};
-use crate::tuf::{Custom, TargetInfo};
+use crate::release::{ArtifactFormat, ManifestRef, Release};
+use crate::tuf::{CustomJson, TargetInfo};
 
 /// The version of `custom.updraft`. It also stands for the bytes that packing a tree gives: if another packer, or another
 /// version of zstd, gives others, raise it.
 const SCHEMA: u64 = 1;
 
 /// The highest zstd level of an artifact that nodes pack again.
-const MAX_LEVEL: u8 = 19;
+const MAX_ZSTD_LEVEL: u8 = 19;
 
 /// The start of every patch's target path.
 const PREFIX: &str = "patches/";
@@ -40,7 +40,7 @@ pub struct Patch {
 
 /// `custom.updraft`, field by field.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct Description {
+struct PatchDescription {
     schema: u64,
     manifest: ManifestRef,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,7 +55,7 @@ impl Patch {
 
     /// Whether the installed files of `from` can take the place of its artifact: both releases are directories.
     pub fn applies_to_tree_of(&self, from: &Release) -> bool {
-        self.level.is_some() && from.format == Format::TarZst
+        self.level.is_some() && from.format == ArtifactFormat::TarZst
     }
 
     /// The product and the two artifacts that the path of a patch names. `None` if it is another target's.
@@ -71,20 +71,21 @@ impl Patch {
     pub fn from_target(path: &str, target: &TargetInfo) -> Option<Self> {
         let (product, from, to) = Self::parse_path(path)?;
         let custom = target.custom.as_ref()?.value();
-        let Description { schema, manifest, level } = serde::Deserialize::deserialize(custom.get("updraft")?).ok()?;
+        let PatchDescription { schema, manifest, level } =
+            serde::Deserialize::deserialize(custom.get("updraft")?).ok()?;
         let is_usable = schema == SCHEMA
             && (1..=MAX_ARTIFACT_BYTES).contains(&target.length)
             && manifest.length <= MAX_MANIFEST_BYTES
-            && level.is_none_or(|level| (1..=MAX_LEVEL).contains(&level));
+            && level.is_none_or(|level| (1..=MAX_ZSTD_LEVEL).contains(&level));
         let sha256 = target.sha256()?;
         is_usable.then_some(Self { product, from, to, sha256, length: target.length, manifest, level })
     }
 
     /// The target that describes this patch, to be signed.
     pub fn to_target(&self) -> TargetInfo {
-        let description = Description { schema: SCHEMA, manifest: self.manifest, level: self.level };
+        let description = PatchDescription { schema: SCHEMA, manifest: self.manifest, level: self.level };
         let mut target = TargetInfo::new(self.length, self.sha256);
-        target.custom = Some(Custom::new(&serde_json::json!({ "updraft": description })));
+        target.custom = Some(CustomJson::new(&serde_json::json!({ "updraft": description })));
         target
     }
 }
@@ -110,19 +111,19 @@ mod tests {
         let mut target = patch().to_target();
         let mut custom = target.custom.as_ref().expect("a description").value();
         custom["updraft"][field] = value.into();
-        target.custom = Some(Custom::new(&custom));
+        target.custom = Some(CustomJson::new(&custom));
         Patch::from_target(&patch().path(), &target)
     }
 
     #[test]
-    fn a_patch_survives_its_target() {
+    fn a_patch_round_trips_through_its_target() {
         for patch in [patch(), Patch { level: None, ..patch() }] {
             assert_eq!(Patch::from_target(&patch.path(), &patch.to_target()), Some(patch));
         }
     }
 
     #[test]
-    fn what_this_version_cannot_use_is_no_patch() {
+    fn a_patch_that_this_version_cannot_use_is_ignored() {
         assert_eq!(with("note", "unknown fields do not matter"), Some(patch()));
         for (field, value) in
             [("schema", 0), ("schema", 2), ("level", 0), ("level", 20), ("level", 300), ("manifest", 1)]

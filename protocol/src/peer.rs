@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_id_survives_its_text() {
+    fn a_peer_id_round_trips_through_text() {
         let peer = PeerId::from_bytes(&[0, 36, 8, 1, 18, 32, 7]).expect("a valid length");
         assert_eq!(peer.to_string().parse(), Ok(peer));
     }

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use crate::digest::Digest;
 use crate::limits::MAX_REASON_BYTES;
 use crate::names::Channel;
-use crate::rollout::Schedule;
-use crate::text::beginning;
+use crate::rollout::RolloutSchedule;
+use crate::text::truncate;
 use crate::tuf::RoleName;
 
 /// A next version of a product's role.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Push {
+pub struct PushRequest {
     /// The delegated role: `releases-PRODUCT`.
     pub role: RoleName,
     /// The version of the pushed file: one more than the version in force.
@@ -39,13 +39,13 @@ pub struct PushedRelease {
     /// The channel that is to point to it.
     pub channel: Channel,
     /// Who may install it when; everybody at once where absent.
-    pub rollout: Option<Schedule>,
+    pub rollout: Option<RolloutSchedule>,
 }
 
 /// Where a push stands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum PushAnswer {
+pub enum PushResponse {
     /// It is worked on. Whoever pushes asks again.
     Taken {
         /// What is being done.
@@ -92,19 +92,19 @@ pub enum PushStage {
 }
 
 /// A reason cut to what an answer may carry, at a character.
-fn reason(text: &str) -> String {
-    beginning(text, MAX_REASON_BYTES).to_owned()
+fn truncate_reason(text: &str) -> String {
+    truncate(text, MAX_REASON_BYTES).to_owned()
 }
 
-impl PushAnswer {
+impl PushResponse {
     /// A refusal for this reason, cut to what an answer may carry.
-    pub fn refused(why: &str) -> Self {
-        Self::Refused { reason: reason(why) }
+    pub fn refused(reason: &str) -> Self {
+        Self::Refused { reason: truncate_reason(reason) }
     }
 
     /// "Not now", for this reason.
-    pub fn busy(why: &str, retry_after_ms: u32) -> Self {
-        Self::Busy { reason: reason(why), retry_after_ms }
+    pub fn busy(reason: &str, retry_after_ms: u32) -> Self {
+        Self::Busy { reason: truncate_reason(reason), retry_after_ms }
     }
 }
 
@@ -118,11 +118,11 @@ pub(crate) mod tests {
     use crate::meta::{MetaError, MetaFile, MetaRequest, MetaResponse};
     use proptest::prelude::*;
 
-    pub(crate) fn push() -> impl Strategy<Value = Push> {
+    pub(crate) fn push() -> impl Strategy<Value = PushRequest> {
         let rollout = proptest::option::of(0_u8..=100);
         let release = proptest::option::of(("[a-z/.-]{1,80}", "[a-z]{1,20}", rollout));
         ("releases-[a-z]{1,40}", any::<u64>(), any::<[u8; 32]>(), any::<u64>(), release, any::<bool>()).prop_map(
-            |(role, version, sha256, length, release, asks_bases)| Push {
+            |(role, version, sha256, length, release, asks_bases)| PushRequest {
                 role: role.parse().expect("a role name"),
                 version,
                 sha256: sha256.into(),
@@ -137,32 +137,32 @@ pub(crate) mod tests {
         )
     }
 
-    pub(crate) fn answer() -> impl Strategy<Value = PushAnswer> {
+    pub(crate) fn response() -> impl Strategy<Value = PushResponse> {
         let stages =
             [PushStage::Checking, PushStage::Fetching, PushStage::Signing, PushStage::Other].map(Just).to_vec();
         prop_oneof![
             (proptest::strategy::Union::new(stages), any::<u64>(), any::<u64>())
-                .prop_map(|(stage, bytes_done, bytes_total)| PushAnswer::Taken { stage, bytes_done, bytes_total }),
-            any::<u64>().prop_map(|timestamp_version| PushAnswer::Published { timestamp_version }),
+                .prop_map(|(stage, bytes_done, bytes_total)| PushResponse::Taken { stage, bytes_done, bytes_total }),
+            any::<u64>().prop_map(|timestamp_version| PushResponse::Published { timestamp_version }),
             ("\\PC{0,40}", any::<u32>())
-                .prop_map(|(reason, retry_after_ms)| PushAnswer::Busy { reason, retry_after_ms }),
-            any::<u64>().prop_map(|version| PushAnswer::Overtaken { version }),
-            "\\PC{0,40}".prop_map(|reason| PushAnswer::Refused { reason }),
+                .prop_map(|(reason, retry_after_ms)| PushResponse::Busy { reason, retry_after_ms }),
+            any::<u64>().prop_map(|version| PushResponse::Overtaken { version }),
+            "\\PC{0,40}".prop_map(|reason| PushResponse::Refused { reason }),
             proptest::collection::vec(any::<[u8; 32]>().prop_map(Digest::from), 0..=MAX_PATCHES)
-                .prop_map(|artifacts| PushAnswer::Bases { artifacts }),
+                .prop_map(|artifacts| PushResponse::Bases { artifacts }),
         ]
     }
 
-    fn renewal() -> Push {
+    fn renewal() -> PushRequest {
         let (role, sha256) = (RoleName::targets(), Digest::ZERO);
-        Push { role, version: 1, sha256, length: 1, release: None, asks_bases: false }
+        PushRequest { role, version: 1, sha256, length: 1, release: None, asks_bases: false }
     }
 
     #[test]
     fn the_longest_push_fits_a_request() {
         let label = "l".repeat(MAX_LABEL_BYTES);
         let stage = format!("{label}={label}@2026-12-01T08:00:00Z");
-        let push = Push {
+        let push = PushRequest {
             role: "r".repeat(MAX_ROLE_NAME_BYTES).parse().expect("a role name"),
             version: u64::MAX,
             sha256: Digest::ZERO,
@@ -180,33 +180,33 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_long_reason_is_cut_at_a_character_and_fits_the_answer() {
-        let refused = PushAnswer::refused(&"ä".repeat(MAX_REASON_BYTES));
+    fn a_long_reason_is_truncated_at_a_character_and_fits_the_response() {
+        let refused = PushResponse::refused(&"ä".repeat(MAX_REASON_BYTES));
         let response = MetaResponse::Push(refused.clone());
         assert_eq!(MetaResponse::decode(&response.encode()), Ok(response.clone()));
         let request = MetaRequest { repository: Digest::ZERO, file: MetaFile::Push(renewal()), limit: None };
         assert!(response.encode().len() as u64 <= request.max_response_bytes());
-        let PushAnswer::Refused { reason } = refused else { panic!("a refusal") };
+        let PushResponse::Refused { reason } = refused else { panic!("a refusal") };
         assert_eq!(reason.len(), MAX_REASON_BYTES);
     }
 
     #[test]
     fn texts_over_their_limits_are_refused() {
-        let long = MetaResponse::Push(PushAnswer::Refused { reason: "x".repeat(MAX_REASON_BYTES + 1) });
+        let long = MetaResponse::Push(PushResponse::Refused { reason: "x".repeat(MAX_REASON_BYTES + 1) });
         assert!(matches!(MetaResponse::decode(&long.encode()), Err(MetaError::TooLong { .. })));
-        let busy = PushAnswer::Busy { reason: "x".repeat(MAX_REASON_BYTES + 1), retry_after_ms: 1 };
+        let busy = PushResponse::Busy { reason: "x".repeat(MAX_REASON_BYTES + 1), retry_after_ms: 1 };
         let long = MetaResponse::Push(busy);
         assert!(matches!(MetaResponse::decode(&long.encode()), Err(MetaError::TooLong { .. })));
         let path = "p".repeat(MAX_TARGET_PATH_BYTES + 1);
         let release = PushedRelease { path, channel: Channel::stable(), rollout: None };
-        let push = Push { release: Some(release), ..renewal() };
+        let push = PushRequest { release: Some(release), ..renewal() };
         let request = MetaRequest { repository: Digest::ZERO, file: MetaFile::Push(push), limit: None };
         assert!(matches!(MetaRequest::decode(&request.encode()), Err(MetaError::TooLong { .. })));
     }
 
     #[test]
-    fn too_many_bases_are_refused_and_the_others_fit_the_answer() {
-        let answer = |count| MetaResponse::Push(PushAnswer::Bases { artifacts: vec![Digest::ZERO; count] }).encode();
+    fn too_many_bases_are_refused_and_the_others_fit_the_response() {
+        let answer = |count| MetaResponse::Push(PushResponse::Bases { artifacts: vec![Digest::ZERO; count] }).encode();
         let request = MetaRequest { repository: Digest::ZERO, file: MetaFile::Push(renewal()), limit: None };
         assert!(answer(MAX_PATCHES).len() as u64 <= request.max_response_bytes());
         assert!(MetaResponse::decode(&answer(MAX_PATCHES)).is_ok());
@@ -216,7 +216,7 @@ pub(crate) mod tests {
     #[test]
     fn a_stage_that_is_not_known_is_not_an_error() {
         let answer = br#"{"push":{"taken":{"stage":"thinking","bytes_done":0,"bytes_total":0}}}"#;
-        let expected = PushAnswer::Taken { stage: PushStage::Other, bytes_done: 0, bytes_total: 0 };
+        let expected = PushResponse::Taken { stage: PushStage::Other, bytes_done: 0, bytes_total: 0 };
         assert_eq!(MetaResponse::decode(answer), Ok(MetaResponse::Push(expected)));
     }
 }

@@ -17,7 +17,7 @@ use crate::limits::{
     MAX_CRITICAL_FIELDS, MAX_INLINE_NOTES_BYTES, MAX_MANIFEST_BYTES,
 };
 use crate::names::{Channel, FileName, InvalidName, ReleaseId, parse_version};
-use crate::tuf::{Custom, TargetInfo};
+use crate::tuf::{CustomJson, TargetInfo};
 
 /// The version of `custom.updraft` that this version of Updraft writes and reads.
 const SCHEMA: u64 = 1;
@@ -67,7 +67,7 @@ pub enum ReleaseError {
 
 /// How an artifact is packed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
-pub enum Format {
+pub enum ArtifactFormat {
     /// A directory, as `publish` packs it: a tar archive, compressed with zstd.
     #[serde(rename = "tar.zst")]
     TarZst,
@@ -76,11 +76,11 @@ pub enum Format {
     File,
 }
 
-crate::display_as_in_json!(Format);
+crate::display_as_in_json!(ArtifactFormat);
 
 /// The unpacked content of an artifact, as one canonical stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Content {
+pub struct ReleaseContent {
     /// SHA-256 of the stream.
     pub sha256: Digest,
     pub length: u64,
@@ -99,7 +99,7 @@ pub struct ManifestRef {
 /// What the publisher says about a release to people.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 #[serde(untagged)]
-pub enum Notes {
+pub enum ReleaseNotes {
     /// A short text.
     Text(String),
     /// A longer text, in a file of its own.
@@ -108,7 +108,7 @@ pub enum Notes {
     None,
 }
 
-impl Notes {
+impl ReleaseNotes {
     fn is_none(&self) -> bool {
         matches!(self, Self::None)
     }
@@ -128,9 +128,9 @@ pub struct Release {
     /// Bytes of the artifact.
     pub length: u64,
     /// How the artifact is packed.
-    pub format: Format,
+    pub format: ArtifactFormat,
     /// What it unpacks to.
-    pub content: Content,
+    pub content: ReleaseContent,
     /// Where its pieces are listed.
     pub manifest: ManifestRef,
     /// The channels that may point to it. A channel not listed here must not.
@@ -138,7 +138,7 @@ pub struct Release {
     /// The lowest installed version that can go to this one in one step.
     pub min_from: Option<Version>,
     /// What it says to people.
-    pub notes: Notes,
+    pub notes: ReleaseNotes,
     /// Whether it is urgent: wanted sooner than an ordinary update.
     pub critical: bool,
     /// What update clients other than Updraft need to know of the artifact, such as `tauri.signature`.
@@ -147,19 +147,19 @@ pub struct Release {
 
 /// `custom.updraft`, field by field.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct Description {
+struct ReleaseDescription {
     schema: u64,
     product: String,
     version: String,
     platform: String,
-    format: Format,
-    content: Content,
+    format: ArtifactFormat,
+    content: ReleaseContent,
     manifest: ManifestRef,
     channels: BTreeSet<Channel>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     min_from: Option<String>,
-    #[serde(default, skip_serializing_if = "Notes::is_none")]
-    notes: Notes,
+    #[serde(default, skip_serializing_if = "ReleaseNotes::is_none")]
+    notes: ReleaseNotes,
     #[serde(default, skip_serializing_if = "is_default")]
     critical: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -187,13 +187,13 @@ const KNOWN_FIELDS: [&str; 13] = [
 
 /// What decides whether the rest can be read at all, read before the rest.
 #[derive(serde::Deserialize)]
-struct Preamble {
+struct ReleasePreamble {
     schema: u64,
     #[serde(default)]
     critical_fields: Vec<String>,
 }
 
-fn within(what: &'static str, found: u64, limit: u64) -> Result<(), ReleaseError> {
+fn check_limit(what: &'static str, found: u64, limit: u64) -> Result<(), ReleaseError> {
     if found > limit { Err(ReleaseError::TooLarge { what, found, limit }) } else { Ok(()) }
 }
 
@@ -201,7 +201,7 @@ fn count(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }
 
-fn agree(field: &'static str, stated: &str, path: &str) -> Result<(), ReleaseError> {
+fn check_match(field: &'static str, stated: &str, path: &str) -> Result<(), ReleaseError> {
     if stated == path {
         return Ok(());
     }
@@ -213,7 +213,7 @@ impl Release {
     /// Reads the release that `target`, from verified metadata, is at `path`.
     pub fn from_target(path: &str, target: &TargetInfo) -> Result<Self, ReleaseError> {
         let (id, file_name) = ReleaseId::from_path(path)?;
-        let custom = target.custom.as_ref().map(Custom::value);
+        let custom = target.custom.as_ref().map(CustomJson::value);
         let value = custom
             .as_ref()
             .and_then(|custom| custom.get("updraft"))
@@ -221,9 +221,9 @@ impl Release {
             .ok_or_else(|| ReleaseError::Malformed("the object custom.updraft is missing".to_owned()))?;
         let description = read_description(value)?;
 
-        agree("product", &description.product, id.product.as_str())?;
-        agree("version", &description.version, &id.version.to_string())?;
-        agree("platform", &description.platform, id.platform.as_str())?;
+        check_match("product", &description.product, id.product.as_str())?;
+        check_match("version", &description.version, &id.version.to_string())?;
+        check_match("platform", &description.platform, id.platform.as_str())?;
         let release = Self {
             artifact: target.sha256().ok_or(ReleaseError::NoDigest)?,
             length: target.length,
@@ -246,24 +246,24 @@ impl Release {
     /// Checks every number and list against its limit: what a publisher asks before signing, and a
     /// node before believing.
     pub fn check_limits(&self) -> Result<(), ReleaseError> {
-        within("artifact length", self.length, MAX_ARTIFACT_BYTES)?;
-        within("content length", self.content.length, MAX_CONTENT_BYTES)?;
-        within("number of entries", self.content.entries, MAX_CONTENT_ENTRIES)?;
-        within("manifest length", self.manifest.length, MAX_MANIFEST_BYTES)?;
-        within("number of channels", count(self.channels.len()), count(MAX_CHANNELS))?;
-        within("number of attributes", count(self.attributes.len()), count(MAX_ATTRIBUTES))?;
+        check_limit("artifact length", self.length, MAX_ARTIFACT_BYTES)?;
+        check_limit("content length", self.content.length, MAX_CONTENT_BYTES)?;
+        check_limit("number of entries", self.content.entries, MAX_CONTENT_ENTRIES)?;
+        check_limit("manifest length", self.manifest.length, MAX_MANIFEST_BYTES)?;
+        check_limit("number of channels", count(self.channels.len()), count(MAX_CHANNELS))?;
+        check_limit("number of attributes", count(self.attributes.len()), count(MAX_ATTRIBUTES))?;
         let attributes = self.attributes.iter().map(|(key, value)| key.len() + value.len()).sum();
-        within("length of all attributes", count(attributes), count(MAX_ATTRIBUTES_BYTES))?;
+        check_limit("length of all attributes", count(attributes), count(MAX_ATTRIBUTES_BYTES))?;
         match &self.notes {
-            Notes::None => Ok(()),
-            Notes::Text(text) => within("notes", count(text.len()), count(MAX_INLINE_NOTES_BYTES)),
-            Notes::File { length, .. } => within("notes file", *length, MAX_NOTES_FILE_BYTES),
+            ReleaseNotes::None => Ok(()),
+            ReleaseNotes::Text(text) => check_limit("notes", count(text.len()), count(MAX_INLINE_NOTES_BYTES)),
+            ReleaseNotes::File { length, .. } => check_limit("notes file", *length, MAX_NOTES_FILE_BYTES),
         }
     }
 
     /// The target that describes this release, to be signed.
     pub fn to_target(&self) -> TargetInfo {
-        let description = Description {
+        let description = ReleaseDescription {
             schema: SCHEMA,
             product: self.id.product.to_string(),
             version: self.id.version.to_string(),
@@ -279,18 +279,18 @@ impl Release {
             critical_fields: Vec::new(),
         };
         let mut target = TargetInfo::new(self.length, self.artifact);
-        target.custom = Some(Custom::new(&serde_json::json!({ "updraft": description })));
+        target.custom = Some(CustomJson::new(&serde_json::json!({ "updraft": description })));
         target
     }
 }
 
-fn read_description(value: &Value) -> Result<Description, ReleaseError> {
+fn read_description(value: &Value) -> Result<ReleaseDescription, ReleaseError> {
     let malformed = |error: serde_json::Error| ReleaseError::Malformed(error.to_string());
-    let preamble: Preamble = serde::Deserialize::deserialize(value).map_err(malformed)?;
+    let preamble: ReleasePreamble = serde::Deserialize::deserialize(value).map_err(malformed)?;
     if preamble.schema != SCHEMA {
         return Err(ReleaseError::Schema(preamble.schema));
     }
-    within("number of critical fields", count(preamble.critical_fields.len()), count(MAX_CRITICAL_FIELDS))?;
+    check_limit("number of critical fields", count(preamble.critical_fields.len()), count(MAX_CRITICAL_FIELDS))?;
     let unknown = |field: &&String| !KNOWN_FIELDS.contains(&field.as_str());
     if let Some(field) = preamble.critical_fields.iter().find(unknown) {
         return Err(ReleaseError::Critical(field.chars().take(80).flat_map(char::escape_debug).collect()));
@@ -319,12 +319,12 @@ mod tests {
             path: PATH.to_owned(),
             artifact: Digest::of(b"artifact"),
             length: 8,
-            format: Format::TarZst,
-            content: Content { sha256: Digest::of(b"content"), length: 100, entries: 3 },
+            format: ArtifactFormat::TarZst,
+            content: ReleaseContent { sha256: Digest::of(b"content"), length: 100, entries: 3 },
             manifest: ManifestRef { sha256: Digest::of(b"manifest"), length: 64 },
             channels: ["stable", "beta"].iter().map(|name| name.parse().expect("a channel")).collect(),
             min_from: Some(Version::new(1, 0, 0)),
-            notes: Notes::Text("Faster.".to_owned()),
+            notes: ReleaseNotes::Text("Faster.".to_owned()),
             critical: true,
             attributes: BTreeMap::from([("tauri.signature".to_owned(), "dW50cnVzdGVk".to_owned())]),
         }
@@ -333,9 +333,9 @@ mod tests {
     /// The target of `release()` with `custom.updraft` changed.
     fn edited(edit: impl FnOnce(&mut serde_json::Map<String, Value>)) -> TargetInfo {
         let mut target = release().to_target();
-        let mut custom = target.custom.as_ref().map(Custom::value).expect("a description");
+        let mut custom = target.custom.as_ref().map(CustomJson::value).expect("a description");
         edit(custom["updraft"].as_object_mut().expect("an object"));
-        target.custom = Some(Custom::new(&custom));
+        target.custom = Some(CustomJson::new(&custom));
         target
     }
 
@@ -344,12 +344,12 @@ mod tests {
     }
 
     #[test]
-    fn a_release_survives_its_target() {
+    fn a_release_round_trips_through_its_target() {
         assert_eq!(Release::from_target(PATH, &release().to_target()), Ok(release()));
         let attributes = BTreeMap::new();
-        let plain = Release { min_from: None, notes: Notes::None, critical: false, attributes, ..release() };
+        let plain = Release { min_from: None, notes: ReleaseNotes::None, critical: false, attributes, ..release() };
         assert_eq!(Release::from_target(PATH, &plain.to_target()), Ok(plain));
-        let notes = Notes::File { sha256: Digest::of(b"notes"), length: 5000 };
+        let notes = ReleaseNotes::File { sha256: Digest::of(b"notes"), length: 5000 };
         let long = Release { notes, ..release() };
         assert_eq!(Release::from_target(PATH, &long.to_target()), Ok(long));
     }
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn a_format_has_one_name() {
-        for format in [Format::TarZst, Format::File] {
+        for format in [ArtifactFormat::TarZst, ArtifactFormat::File] {
             assert_eq!(serde_json::to_value(format).expect("JSON"), format.to_string());
         }
     }

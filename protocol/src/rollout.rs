@@ -21,13 +21,13 @@ use crate::time::UtcTime;
 
 mod assignee;
 mod halt;
+mod rolling_group;
 mod schedule;
-mod turns;
 
 pub use self::assignee::{Assignee, InvalidAssignee};
-pub use self::halt::Halt;
-pub use self::schedule::{InvalidSchedule, Schedule};
-pub use self::turns::InvalidTurns;
+pub use self::halt::HaltThreshold;
+pub use self::rolling_group::InvalidRollingGroup;
+pub use self::schedule::{InvalidSchedule, RolloutSchedule};
 
 /// The version of the channel file that this version of Updraft writes and reads.
 const SCHEMA: u64 = 1;
@@ -36,7 +36,7 @@ const SCHEMA: u64 = 1;
 pub const MAX_PAUSE_REASON_BYTES: usize = 512;
 
 /// Buckets that nodes fall into: a hundredth of a percent each.
-pub const BUCKETS: u16 = 10_000;
+pub const PERCENTILE_STEPS: u16 = 10_000;
 
 /// Why a channel file is not a usable policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -100,10 +100,10 @@ pub struct ChannelPolicy {
     pub max_head_age_s: Option<u64>,
     /// When the seed pauses the channel by itself.
     #[serde(skip_serializing_if = "is_default")]
-    pub halt: Option<Halt>,
+    pub halt: Option<HaltThreshold>,
     /// The stages of every release that is published without stages of its own.
     #[serde(skip_serializing_if = "is_default")]
-    pub plan: Option<Schedule>,
+    pub plan: Option<RolloutSchedule>,
     /// When the pause began: the stages that were to come then come later by as much as it lasts.
     #[serde(skip_serializing_if = "is_default")]
     pub paused_at: Option<UtcTime>,
@@ -118,7 +118,7 @@ pub struct ChannelPolicy {
     pub is_urgent: bool,
     /// Machines that install in turns.
     #[serde(skip_serializing_if = "is_default")]
-    pub turns: Vec<Turns>,
+    pub turns: Vec<RollingGroup>,
     /// Machines that install the product although their own settings do not name it.
     #[serde(skip_serializing_if = "is_default")]
     pub assigned_to: BTreeSet<Assignee>,
@@ -137,7 +137,7 @@ pub struct Rollout {
     pub start: UtcTime,
     /// How the share grows. None: everybody from the start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub stages: Vec<Stage>,
+    pub stages: Vec<PercentStage>,
     /// Labels whose nodes need not wait for their share.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<LabelStage>,
@@ -145,7 +145,7 @@ pub struct Rollout {
 
 /// From when on which share of the nodes may install.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Stage {
+pub struct PercentStage {
     /// Percent of the nodes, 0 to 100.
     pub percent: u8,
     pub at: UtcTime,
@@ -167,7 +167,7 @@ impl fmt::Display for LabelStage {
 
 /// Machines of which only some may install at once, such as those behind one load balancer.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Turns {
+pub struct RollingGroup {
     /// All machines with this label are one group, whatever they install.
     pub key: Label,
     pub value: Label,
@@ -177,7 +177,7 @@ pub struct Turns {
 
 /// When a node's turn comes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Opens {
+pub enum RolloutOpening {
     Now,
     /// It comes at this time, if the policy stays as it is.
     At(UtcTime),
@@ -185,14 +185,15 @@ pub enum Opens {
     Never,
 }
 
-/// The bucket, below [`BUCKETS`], of the node `node_id` in every rollout of `artifact`. Another
+/// The bucket, below [`PERCENTILE_STEPS`], of the node `node_id` in every rollout of `artifact`. Another
 /// artifact shuffles the nodes anew, so that the same few are not always first.
-pub fn bucket(artifact: &Digest, node_id: &[u8]) -> u16 {
+pub fn percentile_of(artifact: &Digest, node_id: &[u8]) -> u16 {
     let mut hasher = Hasher::new();
     hasher.update(artifact.as_bytes());
     hasher.update(node_id);
     // 2^64 is so much larger than the number of buckets that the remainder favours none noticeably.
-    u16::try_from(hasher.finish().number() % u64::from(BUCKETS)).expect("less than BUCKETS, which is a u16")
+    u16::try_from(hasher.finish().prefix_u64() % u64::from(PERCENTILE_STEPS))
+        .expect("less than BUCKETS, which is a u16")
 }
 
 impl Default for Rollout {
@@ -228,23 +229,24 @@ impl Rollout {
 
     /// The first stage for a node with `labels`, apart from its share.
     pub fn stage_of(&self, labels: &Labels) -> Option<&LabelStage> {
-        let its_own = self.labels.iter().filter(|stage| labels.get(&stage.key) == Some(&stage.value));
-        its_own.min_by_key(|stage| stage.at)
+        let matching = self.labels.iter().filter(|stage| labels.get(&stage.key) == Some(&stage.value));
+        matching.min_by_key(|stage| stage.at)
     }
 
     /// When the turn of the nodes in `bucket` with `labels` comes, as seen at `now`.
-    pub fn opens_at(&self, bucket: u16, labels: &Labels, now: UtcTime) -> Opens {
+    pub fn opens_at(&self, percentile: u16, labels: &Labels, now: UtcTime) -> RolloutOpening {
         let by_share = if self.stages.is_empty() {
             Some(self.start)
         } else {
-            let covering = self.stages.iter().filter(|stage| bucket < u16::from(stage.percent) * (BUCKETS / 100));
+            let covering =
+                self.stages.iter().filter(|stage| percentile < u16::from(stage.percent) * (PERCENTILE_STEPS / 100));
             covering.map(|stage| stage.at.max(self.start)).min()
         };
         let by_label = self.stage_of(labels).map(|stage| stage.at.max(self.start));
         match by_share.into_iter().chain(by_label).min() {
-            Some(at) if at <= now => Opens::Now,
-            Some(at) => Opens::At(at),
-            None => Opens::Never,
+            Some(at) if at <= now => RolloutOpening::Now,
+            Some(at) => RolloutOpening::At(at),
+            None => RolloutOpening::Never,
         }
     }
 
@@ -263,12 +265,12 @@ impl Rollout {
     }
 
     fn validate(&self) -> Result<(), PolicyError> {
-        within("rollout stages", self.stages.len(), MAX_ROLLOUT_STAGES)?;
-        within("labels of a rollout", self.labels.len(), MAX_ROLLOUT_STAGES)?;
-        let mut before: Option<&Stage> = None;
+        check_count("rollout stages", self.stages.len(), MAX_ROLLOUT_STAGES)?;
+        check_count("labels of a rollout", self.labels.len(), MAX_ROLLOUT_STAGES)?;
+        let mut before: Option<&PercentStage> = None;
         for (index, stage) in self.stages.iter().enumerate() {
-            let goes_on = before.is_none_or(|before| before.at <= stage.at && before.percent <= stage.percent);
-            if !goes_on || stage.percent > 100 {
+            let is_ordered = before.is_none_or(|before| before.at <= stage.at && before.percent <= stage.percent);
+            if !is_ordered || stage.percent > 100 {
                 return Err(PolicyError::Stages { stage: index + 1 });
             }
             before = Some(stage);
@@ -277,25 +279,25 @@ impl Rollout {
     }
 }
 
-fn within(what: &'static str, found: usize, limit: usize) -> Result<(), PolicyError> {
+fn check_count(what: &'static str, found: usize, limit: usize) -> Result<(), PolicyError> {
     if found > limit { Err(PolicyError::TooMany { what, found, limit }) } else { Ok(()) }
 }
 
-fn within_file(found: usize) -> Result<(), PolicyError> {
+fn check_file_size(found: usize) -> Result<(), PolicyError> {
     let fits = u64::try_from(found).is_ok_and(|found| found <= MAX_CHANNEL_FILE_BYTES);
     if fits { Ok(()) } else { Err(PolicyError::TooLarge { found }) }
 }
 
 impl ChannelPolicy {
     /// The time by which the stages count: a pause stops their clock.
-    pub fn clock(&self, now: UtcTime) -> UtcTime {
+    pub fn rollout_time(&self, now: UtcTime) -> UtcTime {
         self.paused_at.filter(|_| self.paused).map_or(now, |paused_at| paused_at.min(now))
     }
 
     /// Reads a channel file whose hash verified metadata states. Unknown fields are kept and change
     /// nothing.
     pub fn parse(bytes: &[u8]) -> Result<Self, PolicyError> {
-        within_file(bytes.len())?;
+        check_file_size(bytes.len())?;
         let malformed = PolicyError::Malformed;
         let mut file = canonical::parse(bytes).map_err(|error| malformed(error.to_string()))?;
         // A newer schema may have changed any other field, so its number is read before they are.
@@ -322,13 +324,13 @@ impl ChannelPolicy {
         if found > MAX_PAUSE_REASON_BYTES {
             return Err(PolicyError::Reason { found });
         }
-        self.halt.as_ref().map_or(Ok(()), Halt::validate)?;
+        self.halt.as_ref().map_or(Ok(()), HaltThreshold::validate)?;
         if self.plan.as_ref().is_some_and(|plan| !plan.is_relative()) {
             return Err(PolicyError::Plan);
         }
-        within("groups that take turns", self.turns.len(), MAX_ROLLOUT_STAGES)?;
-        within("labels that the product is assigned to", self.assigned_to.len(), MAX_ROLLOUT_STAGES)?;
-        within("products that it takes the place of", self.instead_of.len(), MAX_ROLLOUT_STAGES)?;
+        check_count("groups that take turns", self.turns.len(), MAX_ROLLOUT_STAGES)?;
+        check_count("labels that the product is assigned to", self.assigned_to.len(), MAX_ROLLOUT_STAGES)?;
+        check_count("products that it takes the place of", self.instead_of.len(), MAX_ROLLOUT_STAGES)?;
         if self.turns.iter().any(|turns| turns.at_once == 0) {
             return Err(PolicyError::Malformed("at_once must be at least 1".to_owned()));
         }

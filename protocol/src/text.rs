@@ -1,8 +1,8 @@
 //! Types that JSON has as a text, and texts that must not be too long.
 
 /// As much of `text` as fits into so many bytes, cut at a character.
-pub fn beginning(text: &str, most_bytes: usize) -> &str {
-    let end = (0..=most_bytes.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
+pub fn truncate(text: &str, max_bytes: usize) -> &str {
+    let end = (0..=max_bytes.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
 

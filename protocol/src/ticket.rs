@@ -54,7 +54,7 @@ pub struct Ticket {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Wire {
+struct WireTicket {
     #[prost(bytes = "vec", tag = "1")]
     repository: Vec<u8>,
     #[prost(uint64, tag = "2")]
@@ -92,7 +92,7 @@ impl Ticket {
 
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = Wire {
+        let mut bytes = WireTicket {
             repository: self.repository.as_bytes().to_vec(),
             root_version: self.root_version,
             root_sha256: self.root_sha256.as_bytes().to_vec(),
@@ -127,7 +127,7 @@ impl FromStr for Ticket {
         if Digest::of(bytes).as_bytes()[..CHECKSUM_BYTES] != *checksum {
             return Err(TicketError::Damaged("its checksum does not match"));
         }
-        let wire = Wire::decode(bytes).map_err(|_| TicketError::Invalid("it cannot be decoded"))?;
+        let wire = WireTicket::decode(bytes).map_err(|_| TicketError::Invalid("it cannot be decoded"))?;
         if wire.addresses.len() > MAX_PEER_ADDRESSES
             || wire.addresses.iter().any(|address| address.len() > MAX_ADDRESS_BYTES)
         {
@@ -207,7 +207,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_ticket_survives_its_text(root_version in 1u64.., timestamp in any::<u64>()) {
+        fn every_ticket_round_trips_through_text(root_version in 1u64.., timestamp in any::<u64>()) {
             let ticket = Ticket { root_version, min_timestamp_version: timestamp, ..sample() };
             prop_assert_eq!(ticket.to_string().parse(), Ok(ticket));
         }

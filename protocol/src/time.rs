@@ -119,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_time_survives_its_text(seconds in 0..=MAX_SECONDS) {
+        fn every_time_round_trips_through_text(seconds in 0..=MAX_SECONDS) {
             let time = UtcTime::from_unix(seconds);
             prop_assert_eq!(time.to_string().parse(), Ok(time));
         }

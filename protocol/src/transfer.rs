@@ -61,7 +61,7 @@ pub struct PeerRecord {
 /// In JSON, each message is an object with its name: `{"goodbye":{"reason":"it is full"}}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Control {
+pub enum ControlMessage {
     /// First message of each side.
     Hello(Hello),
     /// Binds `handle` to an artifact and says what the sender holds of it. Sent again to replace.
@@ -213,7 +213,7 @@ pub struct Hello {
     /// A random number that the sender chose when it started. Two of them from one peer id, in turns, are two running
     /// machines that share a key.
     pub instance: u64,
-    /// The name of the sender's site, as [`site_mark`] hides it.
+    /// The name of the sender's site, as [`site_hash`] hides it.
     pub site: Option<Digest>,
     /// What the sender knows of those that were shut out ([`Revoked::digest`](crate::members::Revoked::digest)). Who knows
     /// something else sends all of it.
@@ -224,21 +224,21 @@ pub struct Hello {
 
 /// What `peer` sends in place of the name of its site. Only a node that knows the name understands it, and no other peer
 /// can repeat it to pass for a machine of that site.
-pub fn site_mark(site: &str, peer: &PeerId) -> Digest {
+pub fn site_hash(site: &str, peer: &PeerId) -> Digest {
     Digest::of(&[b"updraft site ", peer.as_bytes(), b" ", site.as_bytes()].concat())
 }
 
-fn valid(holds: bool, what: &'static str) -> Result<(), TransferError> {
-    if holds { Ok(()) } else { Err(TransferError::Invalid(what)) }
+fn require(condition: bool, what: &'static str) -> Result<(), TransferError> {
+    if condition { Ok(()) } else { Err(TransferError::Invalid(what)) }
 }
 
 impl BlockRange {
     /// A block inside the bounds that every artifact shares. The artifact's own length and pieces are
     /// checked by who knows its manifest.
     pub fn new(offset: u64, length: u32) -> Result<Self, TransferError> {
-        valid(offset.is_multiple_of(u64::from(LEAF_BYTES)), "a block starts inside a leaf")?;
-        valid(length > 0 && length <= MAX_BLOCK_BYTES, "a block's length is out of bounds")?;
-        valid(offset.checked_add(u64::from(length)).is_some(), "a block's end overflows")?;
+        require(offset.is_multiple_of(u64::from(LEAF_BYTES)), "a block starts inside a leaf")?;
+        require(length > 0 && length <= MAX_BLOCK_BYTES, "a block's length is out of bounds")?;
+        require(offset.checked_add(u64::from(length)).is_some(), "a block's end overflows")?;
         Ok(Self { offset, length })
     }
 
@@ -275,7 +275,7 @@ impl BlockHeader {
         let (offset, length) = rest.split_first_chunk::<8>().expect("12 bytes");
         let length = length.first_chunk::<4>().expect("4 bytes");
         let handle = u32::from_be_bytes(*handle);
-        valid(handle < MAX_SESSION_ARTIFACTS, "a handle is out of bounds")?;
+        require(handle < MAX_SESSION_ARTIFACTS, "a handle is out of bounds")?;
         let block = BlockRange::new(u64::from_be_bytes(*offset), u32::from_be_bytes(*length))?;
         Ok(Self { handle, block })
     }

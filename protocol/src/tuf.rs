@@ -1,6 +1,6 @@
 //! The Update Framework (specification 1.0.34): signed metadata, and the client workflow over it.
 //!
-//! Bytes become typed metadata only by passing the signature check ([`Verified`]); [`Trusted`] is
+//! Bytes become typed metadata only by passing the signature check ([`Verified`]); [`TrustedMetadata`] is
 //! the workflow of section 5 without input or output. Building and signing new metadata starts from
 //! the plain structs and ends in [`sign_role`].
 
@@ -24,16 +24,16 @@ mod verified;
 #[cfg(test)]
 pub(crate) mod fixture;
 
-pub use ceremony::{Ceremony, CeremonyChange, CeremonyError, Edits, Finished, Quorum};
-pub use custom::Custom;
+pub use ceremony::{Ceremony, CeremonyChange, CeremonyEdits, CeremonyError, FinishedCeremony, Quorum};
+pub use custom::CustomJson;
 pub use delegation::{DelegatedRole, Delegations};
 pub use error::TufError;
-pub(crate) use head_form::FormError;
-pub use lookup::{Freshness, Resolution, RoleRequest};
-pub use part::{FileMeta, Hashes, InvalidRoleName, Keys, RoleKeys, RoleName, TargetInfo};
+pub(crate) use head_form::HeadFormError;
+pub use lookup::{Freshness, RoleRequest, TargetResolution};
+pub use part::{FileMeta, Hashes, InvalidRoleName, KeyTable, RoleKeys, RoleName, TargetInfo};
 pub use role::{Root, RootRoles, Snapshot, Targets, Timestamp, TopRole};
 pub use sign::{cosign, sign_role};
 pub use signed_part::Role;
-pub use signers::Signers;
-pub use trusted::{Change, Expiry, Trusted, repository_id};
+pub use signers::RoleSigners;
+pub use trusted::{ExpiryCheck, MetadataChange, TrustedMetadata, repository_id};
 pub use verified::Verified;

@@ -28,7 +28,7 @@ const MIN_BYTES_PER_SECOND: u64 = 16 * 1024;
 /// The highest rate. Bounds every sum of rates.
 const MAX_BYTES_PER_SECOND: u64 = 1 << 40;
 /// Units of a duration in seconds, the largest first.
-const DURATIONS: [(char, u64); 6] =
+const DURATION_UNITS: [(char, u64); 6] =
     [('y', 31_536_000), ('w', 604_800), ('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
 /// The longest duration: ten years.
 const MAX_DURATION_S: u64 = 10 * 366 * 86_400;
@@ -127,7 +127,7 @@ pub fn parse_duration(text: &str) -> Result<u64, InvalidDuration> {
     let invalid = || InvalidDuration(quote(text));
     let mut rest = text;
     let mut total: u64 = 0;
-    let mut units = DURATIONS.iter();
+    let mut units = DURATION_UNITS.iter();
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
         let number: u64 = rest[..digits].parse().map_err(|_| invalid())?;
@@ -145,7 +145,7 @@ pub fn parse_duration(text: &str) -> Result<u64, InvalidDuration> {
 pub fn duration_text(seconds: u64) -> String {
     let mut left = seconds;
     let mut text = String::new();
-    for (unit, size) in DURATIONS {
+    for (unit, size) in DURATION_UNITS {
         if left >= size {
             text += &(left / size).to_string();
             text.push(unit);
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_rate_is_refused_with_what_to_write() {
+    fn an_invalid_rate_is_refused_with_advice() {
         for (text, part) in [
             ("500", "write it as 500KiB/s"),
             ("fast", "not a valid rate"),

@@ -96,7 +96,7 @@ impl Browser {
     ///
     /// # Panics
     /// Where it does not within the deadline.
-    pub fn shows(&mut self, part: &str) {
+    pub fn wait_for_text(&mut self, part: &str) {
         until(&format!("the page showing '{part}'"), || self.text().contains(part).then_some(()));
     }
 

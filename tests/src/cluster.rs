@@ -11,10 +11,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 use updraft::control::fleet::FleetView;
 use updraft::control::members::TicketRequest;
-use updraft::control::messages::{ErrorBody, PublishRequest, Request};
+use updraft::control::messages::{ApiRequest, ErrorBody, PublishRequest};
 use updraft::control::results::{PublishView, TicketView};
 use updraft::control::views::{InstallState, StatusView};
-use updraft::{NodeConfig, Opened, Role, RunningNode, Subscription, descriptors, start};
+use updraft::{NodeConfig, NodeRole, NodeStorage, RunningNode, SubscriptionConfig, descriptors, start};
 use updraft_protocol::names::{Channel, Platform, Product};
 
 /// The longest that one step of a test may take. It only ends tests that hang: a slow machine must never reach it, and no
@@ -51,16 +51,16 @@ pub fn product() -> Product {
 }
 
 /// A subscription to that product.
-pub fn subscription(directory: Option<PathBuf>) -> Subscription {
-    Subscription { directory, ..Subscription::mirror(product(), Channel::stable()) }
+pub fn subscription(directory: Option<PathBuf>) -> SubscriptionConfig {
+    SubscriptionConfig { directory, ..SubscriptionConfig::mirror(product(), Channel::stable()) }
 }
 
 /// What a node of a test is told: everything on loopback, nothing that reaches farther.
-pub fn config(data_dir: &Path, role: Role, ticket: Option<String>) -> NodeConfig {
+pub fn config(data_dir: &Path, role: NodeRole, ticket: Option<String>) -> NodeConfig {
     NodeConfig {
         ticket,
         listen: vec!["/ip4/127.0.0.1/tcp/0".to_owned()],
-        http: (role == Role::Seed).then(|| SocketAddr::from(([127, 0, 0, 1], 0))),
+        http: (role == NodeRole::Seed).then(|| SocketAddr::from(([127, 0, 0, 1], 0))),
         platform: Platform::any(),
         ..NodeConfig::new(data_dir, role).expect("defaults are valid")
     }
@@ -73,8 +73,8 @@ pub fn config(data_dir: &Path, role: Role, ticket: Option<String>) -> NodeConfig
 ///
 /// # Panics
 /// Where the node does not answer within the deadline.
-pub async fn ask<R: DeserializeOwned>(node: &RunningNode, request: Request) -> Result<R, ErrorBody> {
-    tokio::time::timeout(DEADLINE, node.ask(request)).await.expect("an answer within the deadline")
+pub async fn call<R: DeserializeOwned>(node: &RunningNode, request: ApiRequest) -> Result<R, ErrorBody> {
+    tokio::time::timeout(DEADLINE, node.request(request)).await.expect("an answer within the deadline")
 }
 
 /// A node's status.
@@ -82,7 +82,7 @@ pub async fn ask<R: DeserializeOwned>(node: &RunningNode, request: Request) -> R
 /// # Panics
 /// Where the node gives none.
 pub async fn status(node: &RunningNode) -> StatusView {
-    ask(node, Request::Status { explain: true }).await.expect("a status")
+    call(node, ApiRequest::Status { explain: true }).await.expect("a status")
 }
 
 /// Waits until `holds`, and panics with the node's status where it takes too long.
@@ -105,10 +105,10 @@ pub async fn until(node: &RunningNode, what: &str, holds: impl Fn(&StatusView) -
 ///
 /// # Panics
 /// Where it takes longer than the deadline.
-pub async fn until_found<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+pub async fn until_found<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let started = std::time::Instant::now();
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
         assert!(started.elapsed() < DEADLINE, "{what} did not happen");
@@ -140,8 +140,8 @@ pub fn running(fleet: &FleetView, version: &str) -> usize {
 /// Where the node gives none.
 pub async fn ticket(node: &RunningNode, addresses: &[&str]) -> String {
     let addresses = addresses.iter().map(ToString::to_string).collect();
-    let request = Request::Ticket(TicketRequest { addresses, ..TicketRequest::default() });
-    ask::<TicketView>(node, request).await.expect("a ticket").ticket
+    let request = ApiRequest::Ticket(TicketRequest { addresses, ..TicketRequest::default() });
+    call::<TicketView>(node, request).await.expect("a ticket").ticket
 }
 
 /// Waits until a node that has stopped lets go of its directory, where there was one: its last threads end after it, and
@@ -190,7 +190,7 @@ impl Cluster {
         descriptors::raise_limit().expect("up to the maximum it may be raised");
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let data_dir = scratch.path().join("seed");
-        drop(Opened::create(&data_dir, &[product()]).expect("a new repository"));
+        drop(NodeStorage::create(&data_dir, &[product()]).expect("a new repository"));
         let mut cluster = Self { scratch, seed: None, peers: Vec::new(), ticket: String::new() };
         cluster.start_seed_in(data_dir, change).await;
         cluster
@@ -209,7 +209,7 @@ impl Cluster {
     /// # Panics
     /// Where it does not start.
     pub async fn start_seed_in(&mut self, data_dir: PathBuf, change: impl FnOnce(&mut NodeConfig)) {
-        let mut config = config(&data_dir, Role::Seed, None);
+        let mut config = config(&data_dir, NodeRole::Seed, None);
         change(&mut config);
         let mut node = start(config).await.expect("the seed starts");
         node.listening().await;
@@ -226,7 +226,7 @@ impl Cluster {
 
     /// From now on, everybody may fetch without a ticket, and web servers have artifacts as they are.
     pub async fn admit_guests(&self) {
-        ask::<Value>(self.seed(), Request::Guests { admitted: true }).await.expect("a seed says so");
+        call::<Value>(self.seed(), ApiRequest::Guests { admitted: true }).await.expect("a seed says so");
     }
 
     /// The seed's HTTP face.
@@ -244,7 +244,7 @@ impl Cluster {
     pub async fn add_peer(&mut self) {
         let data_dir = self.scratch.path().join(format!("peer-{}", self.peers.len()));
         let install_dir = data_dir.join("app");
-        let mut config = config(&data_dir, Role::Peer, Some(self.ticket.clone()));
+        let mut config = config(&data_dir, NodeRole::Peer, Some(self.ticket.clone()));
         config.subscriptions = vec![subscription(Some(install_dir.clone()))];
         let node = start(config).await.expect("the peer starts");
         self.peers.push(TestNode { node, data_dir, install_dir });
@@ -260,7 +260,7 @@ impl Cluster {
         let mut starting = Vec::new();
         for number in first..first + count {
             let data_dir = self.scratch.path().join(format!("peer-{number}"));
-            let mut config = config(&data_dir, Role::Peer, Some(self.ticket.clone()));
+            let mut config = config(&data_dir, NodeRole::Peer, Some(self.ticket.clone()));
             config.subscriptions = vec![subscription(None)];
             change(&mut config);
             starting.push((tokio::spawn(start(config)), data_dir));
@@ -291,11 +291,11 @@ impl Cluster {
     /// # Panics
     /// On a version that is no version.
     pub async fn publish_with(&self, path: &Path, version: &str, patches: bool) -> Result<PublishView, ErrorBody> {
-        let request = Request::Publish(Box::new(PublishRequest {
+        let request = ApiRequest::Publish(Box::new(PublishRequest {
             no_patches: !patches,
             ..PublishRequest::new(path.to_owned(), product(), version.parse().expect("a version"), 3)
         }));
-        ask(self.seed(), request).await
+        call(self.seed(), request).await
     }
 
     /// A directory for a test's own files.

@@ -5,10 +5,10 @@
 //! touch the directory [`WATCH`], or are transactions of the state database.
 
 pub mod campaign;
+pub mod fault;
+pub mod rig;
 pub mod saves;
-pub mod scene;
-pub mod site;
-pub mod trouble;
+pub mod scenario;
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -18,12 +18,12 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
-use updraft::steps::{self, Step};
+use updraft::steps::{self, DiskStep};
 
+use self::fault::DiskFault;
 use self::saves::unsigned;
-use self::trouble::Trouble;
 use crate::cluster::tree;
-use crate::process::say;
+use crate::process::print_note;
 
 /// Names the directory whose steps count.
 pub const WATCH: &str = "CRASH_WATCH";
@@ -31,12 +31,12 @@ pub const WATCH: &str = "CRASH_WATCH";
 pub const KILL_AT: &str = "CRASH_KILL_AT";
 /// SIGKILL when the first directory is made in [`WATCH`], if set at all: so begins the unpacking.
 pub const KILL_ON_TOUCH: &str = "CRASH_KILL_ON_TOUCH";
-/// Make [`TROUBLE`] once so many steps were taken.
-pub const TROUBLE_AT: &str = "CRASH_TROUBLE_AT";
-/// Names what kind of trouble: see [`trouble::Trouble`].
-pub const TROUBLE: &str = "CRASH_TROUBLE";
+/// Make [`FAULT`] once so many steps were taken.
+pub const FAULT_AT: &str = "CRASH_TROUBLE_AT";
+/// Names what kind of trouble: see [`fault::DiskFault`].
+pub const FAULT: &str = "CRASH_TROUBLE";
 /// Names the directory that is in trouble.
-pub const TROUBLE_IN: &str = "CRASH_TROUBLE_IN";
+pub const FAULT_IN: &str = "CRASH_TROUBLE_IN";
 /// Names the trees as they were signed, but for the end of each name: `-VERSION`.
 pub const SIGNED: &str = "CRASH_SIGNED";
 /// Names the file to which every step is added, one JSON object a line.
@@ -46,7 +46,7 @@ pub const STATE: &str = "CRASH_STATE";
 
 /// One step as it is written down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recorded {
+pub struct CrashStep {
     /// The kind of step, one word in snake case.
     pub step: String,
     /// What it was about.
@@ -57,59 +57,61 @@ pub struct Recorded {
     pub bytes: String,
 }
 
-impl Recorded {
-    fn of(step: &Step<'_>) -> Self {
+impl CrashStep {
+    fn of(step: &DiskStep<'_>) -> Self {
         let nothing = PathBuf::new;
         let (path, to, bytes) = match step {
-            Step::MakeDir(path)
-            | Step::CreateFile(path)
-            | Step::SyncFile(path)
-            | Step::SyncDir(path)
-            | Step::SyncTree(path)
-            | Step::RemoveFile(path)
-            | Step::RemoveTree(path) => (path.clone(), nothing(), String::new()),
-            Step::Append { path, bytes } => (path.clone(), nothing(), data_encoding::HEXLOWER.encode(bytes)),
-            Step::Symlink { path, target } => (path.clone(), target.clone(), String::new()),
-            Step::HardLink { from, to } | Step::Rename { from, to } => (from.clone(), to.clone(), String::new()),
-            Step::Committed => (nothing(), nothing(), String::new()),
+            DiskStep::MakeDir(path)
+            | DiskStep::CreateFile(path)
+            | DiskStep::SyncFile(path)
+            | DiskStep::SyncDir(path)
+            | DiskStep::SyncTree(path)
+            | DiskStep::RemoveFile(path)
+            | DiskStep::RemoveTree(path) => (path.clone(), nothing(), String::new()),
+            DiskStep::Append { path, bytes } => (path.clone(), nothing(), data_encoding::HEXLOWER.encode(bytes)),
+            DiskStep::Symlink { path, target } => (path.clone(), target.clone(), String::new()),
+            DiskStep::HardLink { from, to } | DiskStep::Rename { from, to } => {
+                (from.clone(), to.clone(), String::new())
+            }
+            DiskStep::Committed => (nothing(), nothing(), String::new()),
         };
         Self { step: kind(step).to_owned(), path, to, bytes }
     }
 }
 
-fn kind(step: &Step<'_>) -> &'static str {
+fn kind(step: &DiskStep<'_>) -> &'static str {
     match step {
-        Step::MakeDir(_) => "make_dir",
-        Step::CreateFile(_) => "create_file",
-        Step::Append { .. } => "append",
-        Step::Symlink { .. } => "symlink",
-        Step::HardLink { .. } => "hard_link",
-        Step::Rename { .. } => "rename",
-        Step::SyncFile(_) => "sync_file",
-        Step::SyncDir(_) => "sync_dir",
-        Step::SyncTree(_) => "sync_tree",
-        Step::RemoveFile(_) => "remove_file",
-        Step::RemoveTree(_) => "remove_tree",
-        Step::Committed => "committed",
+        DiskStep::MakeDir(_) => "make_dir",
+        DiskStep::CreateFile(_) => "create_file",
+        DiskStep::Append { .. } => "append",
+        DiskStep::Symlink { .. } => "symlink",
+        DiskStep::HardLink { .. } => "hard_link",
+        DiskStep::Rename { .. } => "rename",
+        DiskStep::SyncFile(_) => "sync_file",
+        DiskStep::SyncDir(_) => "sync_dir",
+        DiskStep::SyncTree(_) => "sync_tree",
+        DiskStep::RemoveFile(_) => "remove_file",
+        DiskStep::RemoveTree(_) => "remove_tree",
+        DiskStep::Committed => "committed",
     }
 }
 
 /// What the environment asks for.
 #[derive(Debug)]
-struct Plan {
+struct CrashPlan {
     watch: PathBuf,
     kill_at: Option<u64>,
     kill_on_touch: bool,
-    trouble_at: Option<u64>,
-    trouble: Option<Trouble>,
-    trouble_in: PathBuf,
+    fault_at: Option<u64>,
+    fault: Option<DiskFault>,
+    fault_in: PathBuf,
     signed: PathBuf,
     record: Option<PathBuf>,
     state: Option<PathBuf>,
 }
 
 #[derive(Debug)]
-struct Progress {
+struct StepProgress {
     steps: u64,
     record: Option<File>,
 }
@@ -125,13 +127,13 @@ pub fn listen() {
         text.map(|text| text.to_str().and_then(|text| text.parse().ok()).expect("a number"))
     };
     let Some(watch) = path(WATCH) else { return };
-    let plan = Plan {
+    let plan = CrashPlan {
         watch,
         kill_at: number(KILL_AT),
         kill_on_touch: std::env::var_os(KILL_ON_TOUCH).is_some(),
-        trouble_at: number(TROUBLE_AT),
-        trouble: std::env::var(TROUBLE).ok().and_then(|name| Trouble::from_name(&name)),
-        trouble_in: path(TROUBLE_IN).unwrap_or_default(),
+        fault_at: number(FAULT_AT),
+        fault: std::env::var(FAULT).ok().and_then(|name| DiskFault::from_name(&name)),
+        fault_in: path(FAULT_IN).unwrap_or_default(),
         signed: path(SIGNED).unwrap_or_default(),
         record: path(RECORD),
         state: path(STATE),
@@ -140,20 +142,20 @@ pub fn listen() {
         .record
         .as_ref()
         .map(|record| OpenOptions::new().create(true).append(true).open(record).expect("the record can be written"));
-    let progress = Mutex::new(Progress { steps: 0, record });
-    steps::listen(move |step| plan.heed(step, &mut progress.lock().unwrap_or_else(PoisonError::into_inner)));
+    let progress = Mutex::new(StepProgress { steps: 0, record });
+    steps::listen(move |step| plan.on_step(step, &mut progress.lock().unwrap_or_else(PoisonError::into_inner)));
 }
 
-impl Plan {
-    fn heed(&self, step: &Step<'_>, progress: &mut Progress) {
-        let recorded = Recorded::of(step);
-        let counts = matches!(step, Step::Committed)
+impl CrashPlan {
+    fn on_step(&self, step: &DiskStep<'_>, progress: &mut StepProgress) {
+        let recorded = CrashStep::of(step);
+        let counts = matches!(step, DiskStep::Committed)
             || recorded.path.starts_with(&self.watch)
             || recorded.to.starts_with(&self.watch);
         if !counts {
             return;
         }
-        if let Step::Symlink { path, target } = step
+        if let DiskStep::Symlink { path, target } = step
             && path.parent() == Some(self.watch.as_path())
         {
             self.require_signed(target);
@@ -161,17 +163,17 @@ impl Plan {
         progress.steps += 1;
         if let Some(record) = &mut progress.record {
             // The line goes last: whoever reads it finds the state whole, whenever this process is killed.
-            if matches!(step, Step::Committed) {
+            if matches!(step, DiskStep::Committed) {
                 self.keep_state(progress.steps);
             }
             let mut line = serde_json::to_vec(&recorded).expect("plain data");
             line.push(b'\n');
             record.write_all(&line).expect("the record can be written");
         }
-        if let Some(trouble) = self.trouble.filter(|_| self.trouble_at == Some(progress.steps)) {
-            trouble.make(&self.trouble_in);
+        if let Some(trouble) = self.fault.filter(|_| self.fault_at == Some(progress.steps)) {
+            trouble.inject(&self.fault_in);
         }
-        if self.kill_at == Some(progress.steps) || self.kill_on_touch && matches!(step, Step::MakeDir(_)) {
+        if self.kill_at == Some(progress.steps) || self.kill_on_touch && matches!(step, DiskStep::MakeDir(_)) {
             // Nothing of this process runs on: not this thread, nor any other.
             let _ = kill_process(getpid(), Signal::KILL);
             loop {
@@ -187,7 +189,7 @@ impl Plan {
         let signed = PathBuf::from(format!("{}-{version}", self.signed.display()));
         let wrong = unsigned(&tree(&signed), &tree(&self.watch.join(release)));
         if !wrong.is_empty() {
-            say(&format!("`current` was about to move to {name}, which is not what was signed: {wrong:#?}"));
+            print_note(&format!("`current` was about to move to {name}, which is not what was signed: {wrong:#?}"));
             std::process::abort();
         }
     }

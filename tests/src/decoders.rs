@@ -31,7 +31,7 @@ pub use wire::{control_socket, meta, transfer};
 
 /// One decoder under test.
 #[derive(Debug, Clone, Copy)]
-pub struct Decoder {
+pub struct FuzzTarget {
     /// Its name, and that of the directory with its corpus.
     pub name: &'static str,
     /// Takes any bytes, and panics where something does not hold. Tells whether they were accepted, in
@@ -39,28 +39,28 @@ pub struct Decoder {
     pub body: fn(&[u8]) -> bool,
 }
 
-pub const ALL: [Decoder; 23] = [
-    Decoder { name: "canonical", body: canonical },
-    Decoder { name: "channel_policy", body: channel_policy },
-    Decoder { name: "config", body: config },
-    Decoder { name: "control_socket", body: control_socket },
-    Decoder { name: "credential", body: credential },
-    Decoder { name: "evidence", body: evidence },
-    Decoder { name: "head", body: head },
-    Decoder { name: "http", body: http },
-    Decoder { name: "key", body: key },
-    Decoder { name: "manifest", body: manifest },
-    Decoder { name: "meta", body: meta },
-    Decoder { name: "names", body: names },
-    Decoder { name: "patch", body: patch },
-    Decoder { name: "path_pattern", body: path_pattern },
-    Decoder { name: "release", body: release },
-    Decoder { name: "root", body: root },
-    Decoder { name: "session", body: session },
-    Decoder { name: "snapshot", body: snapshot },
-    Decoder { name: "tar", body: tar },
-    Decoder { name: "targets", body: targets },
-    Decoder { name: "ticket", body: ticket },
-    Decoder { name: "timestamp", body: timestamp },
-    Decoder { name: "transfer", body: transfer },
+pub const ALL: [FuzzTarget; 23] = [
+    FuzzTarget { name: "canonical", body: canonical },
+    FuzzTarget { name: "channel_policy", body: channel_policy },
+    FuzzTarget { name: "config", body: config },
+    FuzzTarget { name: "control_socket", body: control_socket },
+    FuzzTarget { name: "credential", body: credential },
+    FuzzTarget { name: "evidence", body: evidence },
+    FuzzTarget { name: "head", body: head },
+    FuzzTarget { name: "http", body: http },
+    FuzzTarget { name: "key", body: key },
+    FuzzTarget { name: "manifest", body: manifest },
+    FuzzTarget { name: "meta", body: meta },
+    FuzzTarget { name: "names", body: names },
+    FuzzTarget { name: "patch", body: patch },
+    FuzzTarget { name: "path_pattern", body: path_pattern },
+    FuzzTarget { name: "release", body: release },
+    FuzzTarget { name: "root", body: root },
+    FuzzTarget { name: "session", body: session },
+    FuzzTarget { name: "snapshot", body: snapshot },
+    FuzzTarget { name: "tar", body: tar },
+    FuzzTarget { name: "targets", body: targets },
+    FuzzTarget { name: "ticket", body: ticket },
+    FuzzTarget { name: "timestamp", body: timestamp },
+    FuzzTarget { name: "transfer", body: transfer },
 ];

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use updraft::engine::install::{Builds, SubscriptionSpec};
-use updraft::engine::io::{Effect, Membership, Now, Settings};
-use updraft::engine::metadata::memory::Memory;
-use updraft::engine::{Engine, EngineConfig, Restored};
+use updraft::engine::io::{Effect, LiveSettings, MembershipRecord, Now};
+use updraft::engine::metadata::memory::MetadataMemory;
+use updraft::engine::{Engine, EngineConfig, RestoredState};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{DEFAULT_TICKET, Grant, Holder, Standing};
 use updraft_protocol::names::{Channel, Platform};
@@ -18,12 +18,12 @@ use crate::repository::{TestKeys, TestRepository};
 
 /// Metadata by file name, and small targets by digest.
 #[derive(Debug, Clone, Default)]
-pub struct Disk {
+pub struct StoredFiles {
     pub metadata: BTreeMap<String, Vec<u8>>,
     pub targets: BTreeMap<Digest, Vec<u8>>,
 }
 
-impl Disk {
+impl StoredFiles {
     /// An engine that starts with these files, and with what `change` adds to them. The node was let in before.
     ///
     /// # Panics
@@ -32,15 +32,15 @@ impl Disk {
         &self,
         config: EngineConfig,
         now: Now,
-        change: impl FnOnce(&mut Restored<'_>),
+        change: impl FnOnce(&mut RestoredState<'_>),
     ) -> (Engine, Vec<Effect>) {
-        let mut found = Restored {
+        let mut found = RestoredState {
             metadata: &|name| self.metadata.get(name).cloned(),
             target: &|sha256| self.targets.get(sha256).cloned(),
             artifacts: Vec::new(),
             subscriptions: Vec::new(),
             peers: Vec::new(),
-            memory: Memory::default(),
+            memory: MetadataMemory::default(),
             bans: Vec::new(),
             membership: membership(&config, now),
         };
@@ -49,12 +49,12 @@ impl Disk {
     }
 }
 
-fn membership(config: &EngineConfig, now: Now) -> Membership {
+fn membership(config: &EngineConfig, now: Now) -> MembershipRecord {
     let (standing, ticket) = if config.is_seed { (Standing::Seed, "seed") } else { (Standing::Member, DEFAULT_TICKET) };
     let grant = Grant::new(standing, terms(ticket), now.wall);
     let key = TestKeys::default().key(&RoleName::members());
     let grant = grant.sign(Holder::Machine(&config.me), &config.repository, &key);
-    Membership { grant: Some(grant), ..Membership::default() }
+    MembershipRecord { grant: Some(grant), ..MembershipRecord::default() }
 }
 
 /// The configuration of a node. A peer has a ticket without addresses.
@@ -70,8 +70,8 @@ pub fn config(me: PeerId, repository: &TestRepository, is_seed: bool) -> EngineC
         random_seed: 1,
         adopt_wait_ms: 0,
         web_seeds: Vec::new(),
-        takes_assigned: false,
-        settings: Settings::default(),
+        installs_assigned: false,
+        settings: LiveSettings::default(),
     }
 }
 

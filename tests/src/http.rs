@@ -6,14 +6,14 @@ use std::net::TcpStream;
 use crate::process::DEADLINE;
 
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     /// Names in lower case, and values.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     /// The value of a header; the name in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
@@ -37,19 +37,19 @@ impl Answer {
 ///
 /// # Panics
 /// Where there is no answer, or one that breaks its own framing.
-pub fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> Answer {
-    ask(address, "GET", path, headers, "")
+pub fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> TestResponse {
+    send(address, "GET", path, headers, "")
 }
 
 /// `POST path` with a body, and with one more header.
 ///
 /// # Panics
 /// As [`get`].
-pub fn post(address: &str, path: &str, header: (&str, &str), body: &str) -> Answer {
-    ask(address, "POST", path, &[header, ("Content-Length", &body.len().to_string())], body)
+pub fn post(address: &str, path: &str, header: (&str, &str), body: &str) -> TestResponse {
+    send(address, "POST", path, &[header, ("Content-Length", &body.len().to_string())], body)
 }
 
-fn ask(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+fn send(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> TestResponse {
     let mut stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
     stream.set_read_timeout(Some(DEADLINE)).expect("a deadline above zero");
     let mut request = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
@@ -64,7 +64,7 @@ fn ask(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: 
     parse(&bytes).unwrap_or_else(|| panic!("{path}: no HTTP: {}", String::from_utf8_lossy(&bytes)))
 }
 
-fn parse(bytes: &[u8]) -> Option<Answer> {
+fn parse(bytes: &[u8]) -> Option<TestResponse> {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
     let (head, body) = (str::from_utf8(&bytes[..end]).ok()?, bytes[end + 4..].to_vec());
     let mut lines = head.split("\r\n");
@@ -72,7 +72,7 @@ fn parse(bytes: &[u8]) -> Option<Answer> {
     let headers: Vec<(String, String)> = lines
         .map(|line| line.split_once(':').map(|(name, value)| (name.to_lowercase(), value.trim().to_owned())))
         .collect::<Option<_>>()?;
-    let answer = Answer { status, headers, body };
+    let answer = TestResponse { status, headers, body };
     let declared = answer.header("content-length").map(|length| length.parse() == Ok(answer.body.len()));
     // Without a length the body ends with the connection; chunks are not read here.
     (declared != Some(false) && answer.header("transfer-encoding").is_none()).then_some(answer)

@@ -4,21 +4,21 @@ use std::fs;
 use std::path::PathBuf;
 
 use serde_json::Value;
-use updraft::Opened;
+use updraft::NodeStorage;
 use updraft::control::channels::ChannelRequest;
-use updraft::control::messages::Request;
-use updraft::control::traffic::{LifetimeView, Moved, ReleaseTraffic};
+use updraft::control::messages::ApiRequest;
+use updraft::control::traffic::{LifetimeView, ReleaseTraffic, TrafficTotals};
 use updraft::engine::io::NodeRecord;
 use updraft::engine::publish::policy::{Change, Setting, Settings};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::DEFAULT_TICKET;
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::{ClosedGate, Label, NodeStatus, ProductRecord};
-use updraft_protocol::outcome::{Attempt, Outcome};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
-use crate::cluster::{Cluster, ask, product, until_free};
+use crate::cluster::{Cluster, call, product, until_free};
 use crate::now;
 use crate::repository::members::terms;
 
@@ -50,11 +50,11 @@ pub async fn start(machines: u32) -> (Cluster, PathBuf) {
     };
     let (product, channel, change) = (product(), Channel::stable(), Change::Set(settings));
     let change = ChannelRequest { product, channel, change, dry_run: false };
-    ask::<Value>(cluster.seed(), Request::ChangeChannel(Box::new(change))).await.expect("the channel changes");
+    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(change))).await.expect("the channel changes");
 
     let data_dir = cluster.seed.as_ref().expect("the seed runs").data_dir.clone();
     cluster.stop_seed().await;
-    let opened = Opened::open(&data_dir, None).expect("the seed has stopped");
+    let opened = NodeStorage::open(&data_dir, None).expect("the seed has stopped");
     let nodes: Vec<_> = (0..machines).map(|number| node(number, now())).collect();
     opened.state.put_nodes(&nodes, &[]).expect("written");
     opened.state.put_fact("traffic", &traffic(u64::from(machines))).expect("written");
@@ -66,7 +66,7 @@ pub async fn start(machines: u32) -> (Cluster, PathBuf) {
 
 /// What such a fleet has downloaded: nearly all from each other.
 fn traffic(installs: u64) -> LifetimeView {
-    let moved = Moved { installs, bytes_needed: installs << 20, bytes_sent: 3 << 20 };
+    let moved = TrafficTotals { installs, bytes_needed: installs << 20, bytes_sent: 3 << 20 };
     let release = |version: &str| ReleaseTraffic { product: product(), version: version.to_owned(), moved };
     LifetimeView { releases: vec![release(OLD), release(NEW)], ..LifetimeView::new(now().plus_days(-100)) }
 }
@@ -76,9 +76,9 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
     let site = ["berlin", "hamburg", "leipzig", "munich", "vienna"][number as usize % 5];
     let later = |hours: i64| Some(now.plus_seconds(hours * HOUR_S));
     let (tried, outcome) = match number % 100 {
-        0 => (NEW, Outcome::Failed),
-        3 => (NEW, Outcome::Began),
-        _ => (OLD, Outcome::Installed),
+        0 => (NEW, InstallOutcome::Failed),
+        3 => (NEW, InstallOutcome::Began),
+        _ => (OLD, InstallOutcome::Installed),
     };
     let (gate, reason, opens_at) = match number % 100 {
         1 => ("hold", "inventory week", None),
@@ -88,7 +88,7 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
         _ => ("", "", None),
     };
     let is_gone = number % 200 == 4;
-    let is_current = gate.is_empty() && outcome == Outcome::Installed && !is_gone;
+    let is_current = gate.is_empty() && outcome == InstallOutcome::Installed && !is_gone;
     // Many install soon after their turn comes, and some much later. The last ones install when the seed runs again: it
     // corrects times in the future.
     let place = i64::from(number % 97);
@@ -103,8 +103,8 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
         opens_at,
     };
     let version = |text: &str| text.parse().expect("a version");
-    let text = if outcome == Outcome::Failed { "the health check failed: status 503" } else { "" };
-    let last = Attempt {
+    let text = if outcome == InstallOutcome::Failed { "the health check failed: status 503" } else { "" };
+    let last = InstallReport {
         number: 1,
         version: version(if is_current { NEW } else { tried }),
         artifact: Digest::ZERO,

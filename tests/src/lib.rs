@@ -3,7 +3,7 @@
 //! | module | provides |
 //! |---|---|
 //! | [`cluster`] | real nodes in one process |
-//! | [`process`], [`itself`] | real processes; Updraft as a product that updates itself |
+//! | [`process`], [`self_update`] | real processes; Updraft as a product that updates itself |
 //! | [`machine`], [`relay`] | a real systemd; a slow link |
 //! | [`routers`] | machines on networks of their own, behind routers |
 //! | [`crash`] | nodes that are killed at a chosen step |
@@ -21,7 +21,6 @@ pub mod crash;
 pub mod decoders;
 pub mod disk;
 pub mod http;
-pub mod itself;
 pub mod large_fleet;
 pub mod machine;
 mod namespace;
@@ -31,6 +30,7 @@ pub mod process;
 pub mod relay;
 pub mod repository;
 pub mod routers;
+pub mod self_update;
 mod simulator;
 pub mod swarm_model;
 pub mod swarm_scenarios;

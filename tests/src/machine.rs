@@ -3,7 +3,7 @@
 //! It shares the network and the file system of this machine, and sees its own `/run`, `/dev`, `/proc` and
 //! control groups; what belongs to the kernel is read-only there. Its mounts are nobody else's, and it and
 //! everything that it started are killed with the value that stands for it. It needs root and a mounted
-//! cgroup2; where it cannot be, [`Machine::boot`] says why.
+//! cgroup2; where it cannot be, [`SystemdMachine::boot`] says why.
 
 use std::fs;
 use std::io::Read as _;
@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::itself::{children_of, program_of};
-use crate::process::{DEADLINE, Ended, run_to_end, until, write};
+use crate::process::{CommandRun, DEADLINE, run_to_end, until, write};
+use crate::self_update::{children_of, program_of};
 
 /// What the first process starts.
 const TARGET: &str = "test.target";
 /// Where distributions keep it.
-const PLACES: [&str; 2] = ["/usr/lib/systemd/systemd", "/lib/systemd/systemd"];
+const SYSTEMD_PATHS: [&str; 2] = ["/usr/lib/systemd/systemd", "/lib/systemd/systemd"];
 
 /// Moves itself into the group `$1`, and becomes the root of a hierarchy there.
 const OUTSIDE: &str = r#"
@@ -51,18 +51,18 @@ exec env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin co
 
 /// A machine; it ends with the value.
 #[derive(Debug)]
-pub struct Machine {
+pub struct SystemdMachine {
     keeper: Child,
     init: u32,
     // Removed after the others are gone: fields end in this order, and after the value itself.
-    group: Group,
+    group: ControlGroup,
 }
 
 /// A control group that is removed with the value.
 #[derive(Debug)]
-struct Group(PathBuf);
+struct ControlGroup(PathBuf);
 
-impl Drop for Group {
+impl Drop for ControlGroup {
     fn drop(&mut self) {
         let started = Instant::now();
         // Its last processes may still be on their way out.
@@ -92,7 +92,7 @@ fn hierarchies() -> Vec<PathBuf> {
         .collect()
 }
 
-impl Machine {
+impl SystemdMachine {
     /// A machine with these units beside those without which systemd starts nothing. `scratch` is its own. If
     /// there are `etc`, `opt`, `usr/local` or `var/lib` in `scratch/root`, they take the place of this machine's.
     ///
@@ -105,12 +105,12 @@ impl Machine {
         if !rustix::process::geteuid().is_root() {
             return Err("only root makes namespaces and mounts in them".to_owned());
         }
-        let systemd = PLACES.into_iter().find(|place| Path::new(place).exists()).ok_or("there is no systemd")?;
+        let systemd = SYSTEMD_PATHS.into_iter().find(|place| Path::new(place).exists()).ok_or("there is no systemd")?;
         let hierarchy = hierarchies().into_iter().next().ok_or("no cgroup2 is mounted")?;
         let name = format!("updraft-test-{}-{:08x}", std::process::id(), rand::random::<u32>());
         let group = hierarchy.join(name);
         fs::create_dir(&group).map_err(|error| format!("no control group can be made: {error}"))?;
-        let group = Group(group);
+        let group = ControlGroup(group);
         for name in ["sysinit.target", "basic.target", "shutdown.target", TARGET] {
             write(&scratch.join("units").join(name), "[Unit]\nDefaultDependencies=no\n");
         }
@@ -158,7 +158,7 @@ impl Machine {
     ///
     /// # Panics
     /// Where it does not end.
-    pub fn systemctl<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Ended {
+    pub fn systemctl<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> CommandRun {
         self.run(std::iter::once("systemctl").chain(arguments))
     }
 
@@ -166,7 +166,7 @@ impl Machine {
     ///
     /// # Panics
     /// Where it does not end.
-    pub fn run<'a>(&self, command: impl IntoIterator<Item = &'a str>) -> Ended {
+    pub fn run<'a>(&self, command: impl IntoIterator<Item = &'a str>) -> CommandRun {
         let words: Vec<&str> = command.into_iter().collect();
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.init.to_string(), "--mount", "--pid", "--ipc", "--uts"]);
@@ -198,7 +198,7 @@ impl Machine {
     }
 }
 
-impl Drop for Machine {
+impl Drop for SystemdMachine {
     fn drop(&mut self) {
         // The first process takes every other one with it, and the keeper the first.
         let _ = self.keeper.kill();

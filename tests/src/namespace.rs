@@ -10,13 +10,13 @@ use std::thread;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::process::{self, Ended, Node, Program, run_to_end, script};
+use crate::process::{self, CommandRun, NodeProcess, TestProgram, run_to_end, script};
 
 /// A network namespace, held by a process that does nothing else.
 #[derive(Debug)]
-pub(crate) struct Namespace(Child);
+pub(crate) struct NetworkNamespace(Child);
 
-impl Namespace {
+impl NetworkNamespace {
     pub(crate) fn new() -> Result<Self, String> {
         // Whatever becomes of this process, the holder is killed with it.
         let mut command = Command::new("setpriv");
@@ -46,7 +46,7 @@ impl Namespace {
         command
     }
 
-    pub(crate) fn run(&self, script: &str) -> Ended {
+    pub(crate) fn run(&self, script: &str) -> CommandRun {
         run_to_end(self.command("sh").args(["-ec", script]), script)
     }
 
@@ -60,22 +60,22 @@ impl Namespace {
         thread.join().expect("it does not panic")
     }
 
-    /// Starts a node there, as [`Node::start_at`] does in the network of this process.
+    /// Starts a node there, as [`NodeProcess::start_at`] does in the network of this process.
     pub(crate) fn start<'a>(
         &self,
-        program: Program,
+        program: TestProgram,
         data_dir: &Path,
         listen: &str,
         arguments: impl IntoIterator<Item = &'a str>,
-    ) -> Node {
+    ) -> NodeProcess {
         let path = data_dir.with_extension("program");
         script(&path, &format!("exec nsenter --net={} -- {} \"$@\"", self.path(), program.0));
         // As long as the process: a test starts few.
-        Node::start_at(Program(path.display().to_string().leak()), data_dir, listen, arguments)
+        NodeProcess::start_at(TestProgram(path.display().to_string().leak()), data_dir, listen, arguments)
     }
 }
 
-impl Drop for Namespace {
+impl Drop for NetworkNamespace {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

@@ -32,14 +32,14 @@ pub fn give_credentials(data_dir: &Path) {
 
 /// A request that writes a file, to be sent once more.
 #[derive(Debug, Clone)]
-struct Written {
+struct WriteRequest {
     path: String,
     headers: HeaderMap,
     body: Bytes,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct FakeBucket {
     files: BTreeMap<String, Bytes>,
     parts: BTreeMap<(String, u16), Bytes>,
     ignores_conditions: bool,
@@ -47,55 +47,55 @@ struct State {
     lost: BTreeMap<&'static str, usize>,
     /// Ends of paths that cannot be written.
     refused: Vec<&'static str>,
-    written: Vec<Written>,
+    written: Vec<WriteRequest>,
 }
 
 /// The store in memory. It has one bucket, `updates`.
 #[derive(Debug, Clone)]
-pub struct ObjectStore {
+pub struct FakeObjectStore {
     address: SocketAddr,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<FakeBucket>>,
 }
 
-fn tag(bytes: &[u8]) -> String {
+fn etag(bytes: &[u8]) -> String {
     format!("\"{}\"", &Digest::of(bytes).to_string()[..32])
 }
 
-fn answer(status: StatusCode, tag: Option<String>, body: impl Into<Body>) -> Response<Body> {
+fn respond(status: StatusCode, tag: Option<String>, body: impl Into<Body>) -> Response<Body> {
     let builder = Response::builder().status(status);
     let builder = if let Some(tag) = tag { builder.header(header::ETAG, tag) } else { builder };
     builder.body(body.into()).expect("a valid answer")
 }
 
 fn refusal(status: StatusCode, code: &str) -> Response<Body> {
-    answer(status, None, format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code></Error>"))
+    respond(status, None, format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code></Error>"))
 }
 
-impl State {
+impl FakeBucket {
     /// Whether the conditions of a request hold.
     fn permits(&self, path: &str, headers: &HeaderMap) -> bool {
-        let found = self.files.get(path).map(|bytes| tag(bytes));
+        let found = self.files.get(path).map(|bytes| etag(bytes));
         let condition = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let is_same = condition(header::IF_MATCH).is_none_or(|wanted| found.as_deref() == Some(wanted));
         self.ignores_conditions || (is_same && (condition(header::IF_NONE_MATCH).is_none() || found.is_none()))
     }
 
-    fn write(&mut self, request: &Written) -> Response<Body> {
+    fn write(&mut self, request: &WriteRequest) -> Response<Body> {
         if !self.permits(&request.path, &request.headers) {
             return refusal(StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
         }
         self.files.insert(request.path.clone(), request.body.clone());
-        answer(StatusCode::OK, Some(tag(&request.body)), Body::empty())
+        respond(StatusCode::OK, Some(etag(&request.body)), Body::empty())
     }
 
-    fn put(&mut self, request: Written, part: Option<u16>) -> Response<Body> {
+    fn put(&mut self, request: WriteRequest, part: Option<u16>) -> Response<Body> {
         if self.refused.iter().any(|end| request.path.ends_with(end)) {
             return refusal(StatusCode::SERVICE_UNAVAILABLE, "SlowDown");
         }
         if let Some(part) = part {
-            let tag = tag(&request.body);
+            let tag = etag(&request.body);
             self.parts.insert((request.path, part), request.body);
-            return answer(StatusCode::OK, Some(tag), Body::empty());
+            return respond(StatusCode::OK, Some(tag), Body::empty());
         }
         let done = self.write(&request);
         let lost = self.lost.iter_mut().find(|(end, left)| **left > 0 && request.path.ends_with(**end));
@@ -109,18 +109,18 @@ impl State {
         for (path, bytes) in self.files.iter().filter(|(path, _)| path.starts_with(prefix)) {
             let _ = write!(text, "<Contents><Key>{path}</Key><Size>{}</Size></Contents>", bytes.len());
         }
-        answer(StatusCode::OK, None, text + "</ListBucketResult>")
+        respond(StatusCode::OK, None, text + "</ListBucketResult>")
     }
 
     fn get(&self, path: &str, headers: &HeaderMap) -> Response<Body> {
         let Some(bytes) = self.files.get(path) else { return refusal(StatusCode::NOT_FOUND, "NoSuchKey") };
         let range = headers.get(header::RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes="));
         let Some((first, last)) = range.and_then(|range| range.split_once('-')) else {
-            return answer(StatusCode::OK, Some(tag(bytes)), bytes.clone());
+            return respond(StatusCode::OK, Some(etag(bytes)), bytes.clone());
         };
         let (first, last): (usize, usize) = (first.parse().expect("a number"), last.parse().expect("a number"));
         let part = bytes.slice(first.min(bytes.len())..(last + 1).min(bytes.len()));
-        answer(StatusCode::PARTIAL_CONTENT, Some(tag(bytes)), part)
+        respond(StatusCode::PARTIAL_CONTENT, Some(etag(bytes)), part)
     }
 
     fn join_parts(&mut self, path: &str) -> Response<Body> {
@@ -128,10 +128,10 @@ impl State {
         let whole = parts.flat_map(|(_, bytes)| bytes).collect::<Bytes>();
         let text = format!(
             "<CompleteMultipartUploadResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><ETag>{}</ETag></CompleteMultipartUploadResult>",
-            tag(&whole).replace('"', "&quot;")
+            etag(&whole).replace('"', "&quot;")
         );
         self.files.insert(path.to_owned(), whole);
-        answer(StatusCode::OK, None, text)
+        respond(StatusCode::OK, None, text)
     }
 
     fn handle(&mut self, method: &Method, uri: &Uri, headers: HeaderMap, body: Bytes) -> Response<Body> {
@@ -146,35 +146,35 @@ impl State {
             Method::GET if path.is_empty() => self.list(query.get("prefix").map_or("", String::as_str)),
             Method::GET => self.get(&path, &headers),
             Method::HEAD => match self.files.get(&path) {
-                Some(bytes) => answer(StatusCode::OK, Some(tag(bytes)), Body::empty()),
-                None => answer(StatusCode::NOT_FOUND, None, Body::empty()),
+                Some(bytes) => respond(StatusCode::OK, Some(etag(bytes)), Body::empty()),
+                None => respond(StatusCode::NOT_FOUND, None, Body::empty()),
             },
             Method::PUT => {
                 let part = query.get("partNumber").and_then(|part| part.parse().ok());
-                self.put(Written { path, headers, body }, part)
+                self.put(WriteRequest { path, headers, body }, part)
             }
             Method::POST if query.contains_key("uploads") => {
                 let text = "<InitiateMultipartUploadResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><UploadId>1</UploadId></InitiateMultipartUploadResult>";
-                answer(StatusCode::OK, None, text)
+                respond(StatusCode::OK, None, text)
             }
             Method::POST => self.join_parts(&path),
             Method::DELETE => {
                 self.files.remove(&path);
-                answer(StatusCode::NO_CONTENT, None, Body::empty())
+                respond(StatusCode::NO_CONTENT, None, Body::empty())
             }
             _ => refusal(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
         }
     }
 }
 
-impl ObjectStore {
+impl FakeObjectStore {
     /// Starts it. Must be called inside a runtime, and ends with that.
     ///
     /// # Panics
     /// Where there is no port.
     pub async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let (address, state) = (listener.local_addr().expect("bound"), Arc::<Mutex<State>>::default());
+        let (address, state) = (listener.local_addr().expect("bound"), Arc::<Mutex<FakeBucket>>::default());
         let shared = Arc::clone(&state);
         let route = move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
             let answer = lock(&shared).handle(&method, &uri, headers, body);
@@ -196,11 +196,11 @@ impl ObjectStore {
     }
 
     /// The answers to the next requests that write a file whose path ends so are lost. The file is written.
-    pub fn lose_answers(&self, end: &'static str, count: usize) {
+    pub fn lose_responses(&self, end: &'static str, count: usize) {
         lock(&self.state).lost.insert(end, count);
     }
 
-    /// Files whose paths end so cannot be written, until [`ObjectStore::permit`].
+    /// Files whose paths end so cannot be written, until [`FakeObjectStore::permit`].
     pub fn refuse(&self, end: &'static str) {
         lock(&self.state).refused.push(end);
     }
@@ -211,7 +211,7 @@ impl ObjectStore {
     }
 
     /// All requests of before that wrote a file arrive once more, late. Returns how many changed something.
-    pub fn repeat_all(&self) -> usize {
+    pub fn replay_all(&self) -> usize {
         let mut state = lock(&self.state);
         let all = state.written.clone();
         let changes = all.iter().filter(|request| {
@@ -233,6 +233,6 @@ impl ObjectStore {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<FakeBucket>) -> MutexGuard<'_, FakeBucket> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }

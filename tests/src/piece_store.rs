@@ -11,13 +11,13 @@ use updraft_protocol::transfer::BlockRange;
 
 /// What became of a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept<S> {
+pub struct StoredBlock<S> {
     /// What the store made of it.
     pub outcome: BlockOutcome,
     /// Who is proven by it to have sent wrong bytes.
-    pub liars: BTreeSet<S>,
+    pub culprits: BTreeSet<S>,
     /// Who spoilt the piece that it made whole.
-    pub spoilers: BTreeSet<S>,
+    pub polluters: BTreeSet<S>,
 }
 
 /// The unfinished pieces of one artifact at one node, sent by `S`.
@@ -37,7 +37,7 @@ impl<S> Default for PieceStore<S> {
 
 impl<S: Ord + Clone> PieceStore<S> {
     /// Whether somebody other than `sender` has a part in an unfinished piece.
-    pub fn has_part_of_others(&self, piece: u32, sender: &S) -> bool {
+    pub fn has_other_senders(&self, piece: u32, sender: &S) -> bool {
         self.leaves.get(&piece).is_some_and(|leaves| leaves.values().any(|(other, _)| other != sender))
     }
 
@@ -52,8 +52,8 @@ impl<S: Ord + Clone> PieceStore<S> {
         block: BlockRange,
         from: &S,
         is_right: bool,
-    ) -> Kept<S> {
-        let kept = |outcome| Kept { outcome, liars: BTreeSet::new(), spoilers: BTreeSet::new() };
+    ) -> StoredBlock<S> {
+        let kept = |outcome| StoredBlock { outcome, culprits: BTreeSet::new(), polluters: BTreeSet::new() };
         let piece = manifest.piece_at(block.offset).expect("a block of the artifact");
         let number = piece.get();
         if have.get(number) {
@@ -72,20 +72,20 @@ impl<S: Ord + Clone> PieceStore<S> {
             return kept(BlockOutcome::Stored { attempt: self.attempts.get(&number).copied().unwrap_or_default() });
         }
         let leaves = self.leaves.remove(&number).unwrap_or_default();
-        let spoilers: BTreeSet<S> =
+        let polluters: BTreeSet<S> =
             leaves.values().filter(|(_, is_right)| !is_right).map(|(sender, _)| sender.clone()).collect();
-        if spoilers.is_empty() {
+        if polluters.is_empty() {
             have.set(number);
-            let liars = self.wrong.remove(&number).unwrap_or_default();
-            return Kept { outcome: BlockOutcome::PieceVerified(number), liars, spoilers };
+            let culprits = self.wrong.remove(&number).unwrap_or_default();
+            return StoredBlock { outcome: BlockOutcome::PieceVerified(number), culprits, polluters };
         }
         *self.attempts.entry(number).or_default() += 1;
         let senders: BTreeSet<&S> = leaves.values().map(|(sender, _)| sender).collect();
-        let liars = if senders.len() == 1 { spoilers.clone() } else { BTreeSet::new() };
-        if liars.is_empty() {
-            self.wrong.entry(number).or_default().extend(spoilers.iter().cloned());
+        let culprits = if senders.len() == 1 { polluters.clone() } else { BTreeSet::new() };
+        if culprits.is_empty() {
+            self.wrong.entry(number).or_default().extend(polluters.iter().cloned());
         }
-        Kept { outcome: BlockOutcome::PieceRejected(number), liars, spoilers }
+        StoredBlock { outcome: BlockOutcome::PieceRejected(number), culprits, polluters }
     }
 
     /// How many pieces are begun and not whole.

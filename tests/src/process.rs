@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-pub use self::node::Node;
+pub use self::node::NodeProcess;
 pub use crate::cluster::DEADLINE;
 
 mod node;
 
 /// Pause between two looks at something that is waited for.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Starts a process.
 ///
@@ -34,7 +34,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub fn start(command: &mut Command) -> io::Result<Child> {
     loop {
         match command.spawn() {
-            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::sleep(PAUSE),
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::sleep(POLL_INTERVAL),
             started => return started,
         }
     }
@@ -42,7 +42,7 @@ pub fn start(command: &mut Command) -> io::Result<Child> {
 
 /// Says something to whoever runs the tests.
 #[expect(clippy::print_stderr, reason = "the reader of a test's output is whom this is for")]
-pub fn say(text: &str) {
+pub fn print_note(text: &str) {
     eprintln!("{text}");
 }
 
@@ -73,24 +73,24 @@ pub fn processor_seconds() -> f64 {
 ///
 /// # Panics
 /// Where it finds nothing within the deadline.
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(started.elapsed() < DEADLINE, "{what} did not happen within {} s", DEADLINE.as_secs());
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// The program under test.
 #[derive(Debug, Clone, Copy)]
-pub struct Program(pub &'static str);
+pub struct TestProgram(pub &'static str);
 
 /// A command that ended.
 #[derive(Debug, Clone)]
-pub struct Ended {
+pub struct CommandRun {
     /// What was run, for messages.
     pub what: String,
     /// Its exit code; none where a signal ended it.
@@ -102,7 +102,7 @@ pub struct Ended {
 }
 
 #[allow(clippy::return_self_not_must_use, reason = "most tests want the check, few the command that passed it")]
-impl Ended {
+impl CommandRun {
     /// The same, once it is sure that the command did what it was told.
     ///
     /// # Panics
@@ -132,7 +132,7 @@ impl Ended {
     }
 }
 
-impl Program {
+impl TestProgram {
     /// A command of the program, with an environment that is the same on every machine.
     fn command(self, data_dir: &Path, arguments: &[OsString]) -> Command {
         let mut command = Command::new(self.0);
@@ -151,7 +151,7 @@ impl Program {
     ///
     /// # Panics
     /// Where it does not end within the deadline.
-    pub fn run<A: AsRef<OsStr>>(self, data_dir: &Path, arguments: impl IntoIterator<Item = A>) -> Ended {
+    pub fn run<A: AsRef<OsStr>>(self, data_dir: &Path, arguments: impl IntoIterator<Item = A>) -> CommandRun {
         let arguments: Vec<OsString> = arguments.into_iter().map(|argument| argument.as_ref().to_owned()).collect();
         run_to_end(&mut self.command(data_dir, &arguments), &format!("updraft {arguments:?}"))
     }
@@ -172,7 +172,7 @@ impl Program {
     ///
     /// # Panics
     /// Where it cannot be started.
-    pub fn spawn<A: AsRef<OsStr>>(self, data_dir: &Path, arguments: impl IntoIterator<Item = A>) -> Running {
+    pub fn spawn<A: AsRef<OsStr>>(self, data_dir: &Path, arguments: impl IntoIterator<Item = A>) -> ChildProcess {
         self.spawn_in(&[], data_dir, arguments)
     }
 
@@ -185,7 +185,7 @@ impl Program {
         environment: &[(&str, String)],
         data_dir: &Path,
         arguments: impl IntoIterator<Item = A>,
-    ) -> Running {
+    ) -> ChildProcess {
         let arguments: Vec<OsString> = arguments.into_iter().map(|argument| argument.as_ref().to_owned()).collect();
         let mut command = self.command(data_dir, &arguments);
         command.envs(environment.iter().map(|(name, value)| (name, value)));
@@ -213,32 +213,32 @@ fn text(file: &File) -> String {
 ///
 /// # Panics
 /// Where it cannot be started.
-pub fn spawn(command: &mut Command, what: &str) -> Running {
+pub fn spawn(command: &mut Command, what: &str) -> ChildProcess {
     let (out, err) = (anonymous(), anonymous());
     command.stdin(Stdio::null()).stdout(duplicate(&out)).stderr(duplicate(&err));
     let child = start(command).unwrap_or_else(|error| panic!("{what} cannot be started: {error}"));
-    Running { child, out, err }
+    ChildProcess { child, out, err }
 }
 
 /// Runs any command to its end, under the deadline.
 ///
 /// # Panics
 /// Where it cannot be started or does not end.
-pub fn run_to_end(command: &mut Command, what: &str) -> Ended {
+pub fn run_to_end(command: &mut Command, what: &str) -> CommandRun {
     let mut running = spawn(command, what);
     let status = running.wait(what);
-    Ended { what: what.to_owned(), code: status.code(), stdout: running.stdout(), stderr: running.stderr() }
+    CommandRun { what: what.to_owned(), code: status.code(), stdout: running.stdout(), stderr: running.stderr() }
 }
 
 /// A process that runs; it is killed when this is dropped.
 #[derive(Debug)]
-pub struct Running {
+pub struct ChildProcess {
     child: Child,
     out: File,
     err: File,
 }
 
-impl Running {
+impl ChildProcess {
     /// Its process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
@@ -297,7 +297,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill();
     }
@@ -318,20 +318,21 @@ pub fn differences(expected: &BTreeMap<PathBuf, String>, found: &BTreeMap<PathBu
 ///
 /// # Panics
 /// Where it does not start.
-pub fn seed(program: Program, scratch: &Path) -> Node {
+pub fn seed(program: TestProgram, scratch: &Path) -> NodeProcess {
     let data_dir = scratch.join("seed");
     program.run(&data_dir, ["init", "--product", "app"]).succeeded();
-    Node::start(program, &data_dir, ["seed", "--http", "127.0.0.1:0"])
+    NodeProcess::start(program, &data_dir, ["seed", "--http", "127.0.0.1:0"])
 }
 
 /// A peer below `scratch` that installs `app` in the returned directory.
 ///
 /// # Panics
 /// Where it does not start.
-pub fn installing_peer(program: Program, scratch: &Path, name: &str, ticket: &str) -> (Node, PathBuf) {
+pub fn installing_peer(program: TestProgram, scratch: &Path, name: &str, ticket: &str) -> (NodeProcess, PathBuf) {
     let install_dir = scratch.join(format!("{name}-apps")).join("app");
     let subscription = format!("app={}", install_dir.display());
-    let node = Node::start(program, &scratch.join(name), ["peer", "--join", ticket, "--subscribe", &subscription]);
+    let node =
+        NodeProcess::start(program, &scratch.join(name), ["peer", "--join", ticket, "--subscribe", &subscription]);
     (node, install_dir)
 }
 

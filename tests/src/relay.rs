@@ -11,22 +11,22 @@ use std::time::{Duration, Instant};
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Pause between two looks at whether something may pass again.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A relay. Its threads end with the connections that they forward, at the latest with the process.
 #[derive(Debug)]
-pub struct Relay {
+pub struct TcpRelay {
     /// Where to connect instead.
     pub address: SocketAddr,
     /// From the target.
-    pace: Arc<Pace>,
+    pace: Arc<LinkShaper>,
     /// To the target.
-    upload: Arc<Pace>,
+    upload: Arc<LinkShaper>,
 }
 
 /// What all connections of a relay together may forward in one direction.
 #[derive(Debug)]
-struct Pace {
+struct LinkShaper {
     bytes_per_second: AtomicU64,
     /// Bytes that may still pass.
     left: AtomicU64,
@@ -35,7 +35,7 @@ struct Pace {
     start: Instant,
 }
 
-impl Pace {
+impl LinkShaper {
     fn unlimited() -> Arc<Self> {
         let (bytes_per_second, free_at_ns) = (AtomicU64::new(0), AtomicU64::new(0));
         Arc::new(Self { bytes_per_second, left: AtomicU64::new(u64::MAX), free_at_ns, start: Instant::now() })
@@ -53,7 +53,7 @@ impl Pace {
     fn pass(&self, bytes: usize) {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         while self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).is_err() {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         let rate = self.bytes_per_second.load(Ordering::Relaxed);
         if rate == 0 {
@@ -67,7 +67,7 @@ impl Pace {
     }
 }
 
-impl Relay {
+impl TcpRelay {
     /// Forwards connections to `target`, as fast as they go.
     ///
     /// # Panics
@@ -75,7 +75,7 @@ impl Relay {
     pub fn start(target: SocketAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");
-        let (pace, upload) = (Pace::unlimited(), Pace::unlimited());
+        let (pace, upload) = (LinkShaper::unlimited(), LinkShaper::unlimited());
         let shared = (Arc::clone(&pace), Arc::clone(&upload));
         thread::spawn(move || {
             while let Ok((client, _)) = listener.accept() {
@@ -111,7 +111,7 @@ impl Relay {
     }
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream, pace: &Pace) {
+fn forward(mut from: TcpStream, mut to: TcpStream, pace: &LinkShaper) {
     let mut buffer = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = from.read(&mut buffer[..pace.chunk()]) {
         pace.pass(count);

@@ -12,16 +12,16 @@ use updraft_protocol::manifest::{Manifest, ManifestBuilder};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Platform, Product, ReleaseId};
 use updraft_protocol::patch::Patch;
-use updraft_protocol::release::{Content, Format, ManifestRef, Notes, Release};
+use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release, ReleaseContent, ReleaseNotes};
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{
-    DelegatedRole, Expiry, FileMeta, RoleName, Root, Signers, Snapshot, TargetInfo, Targets, Timestamp, TopRole,
-    Trusted, repository_id, sign_role,
+    DelegatedRole, ExpiryCheck, FileMeta, RoleName, RoleSigners, Root, Snapshot, TargetInfo, Targets, Timestamp,
+    TopRole, TrustedMetadata, repository_id, sign_role,
 };
 
 use crate::cluster::product;
-use crate::disk::Disk;
+use crate::disk::StoredFiles;
 
 pub mod members;
 
@@ -40,19 +40,19 @@ impl TestKeys {
 }
 
 impl KeySource for TestKeys {
-    fn signers(&self, role: &RoleName, _authorised: &Signers) -> Result<Vec<SigningKey>, KeysError> {
+    fn signers(&self, role: &RoleName, _authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
         Ok(vec![self.key(role)])
     }
 }
 
 /// A signed set as a seed has it.
 #[derive(Debug, Clone)]
-pub struct Signed {
+pub struct SignedRoles {
     pub head: Vec<u8>,
     /// Roots, the newest roles, and the policies of channels.
     pub files: Vec<(MetaFile, Vec<u8>)>,
     /// The set, verified.
-    pub trusted: Trusted,
+    pub trusted: TrustedMetadata,
 }
 
 /// A repository with everything it ever signed.
@@ -62,11 +62,11 @@ pub struct TestRepository {
     /// The newest root.
     pub root: Vec<u8>,
     /// The newest set.
-    pub signed: Signed,
+    pub signed: SignedRoles,
     /// Every file that was ever signed, but for timestamps and snapshots.
     pub files: BTreeMap<MetaFile, Vec<u8>>,
     /// What the next releases of [`Self::publish`] claim to be.
-    pub format: Format,
+    pub format: ArtifactFormat,
     roles: BTreeMap<RoleName, Targets>,
     pub(crate) keys: TestKeys,
     /// Of the timestamp and the snapshot.
@@ -81,9 +81,9 @@ pub fn release_of(
     product: &str,
     version: &str,
     file_name: &str,
-    format: Format,
+    format: ArtifactFormat,
     manifest: &Manifest,
-    content: Content,
+    content: ReleaseContent,
 ) -> Release {
     let id = ReleaseId {
         product: product.parse().expect("a name"),
@@ -101,7 +101,7 @@ pub fn release_of(
         manifest: ManifestRef { sha256: Digest::of(&encoded), length: encoded.len() as u64 },
         channels: BTreeSet::from([Channel::stable()]),
         min_from: None,
-        notes: Notes::None,
+        notes: ReleaseNotes::None,
         critical: false,
         attributes: BTreeMap::new(),
         id,
@@ -114,9 +114,9 @@ pub fn release_of(
 /// On invalid names, and without bytes.
 pub fn release(product: &str, version: &str, bytes: &[u8]) -> (Release, Arc<Manifest>) {
     let manifest = manifest_of(bytes);
-    let content = Content { sha256: *manifest.artifact(), length: manifest.length(), entries: 1 };
+    let content = ReleaseContent { sha256: *manifest.artifact(), length: manifest.length(), entries: 1 };
     let name = format!("{product}-{version}.bin");
-    (release_of(product, version, &name, Format::File, &manifest, content), manifest)
+    (release_of(product, version, &name, ArtifactFormat::File, &manifest, content), manifest)
 }
 
 fn manifest_of(bytes: &[u8]) -> Arc<Manifest> {
@@ -140,13 +140,13 @@ impl TestRepository {
             root.with_role(top, 1, &[keys.key(&top.name()).public()])
         });
         let root = sign_role(&root, &[&keys.key(&RoleName::root())]);
-        let trusted = Trusted::from_trusted_root(&root).expect("just signed");
+        let trusted = TrustedMetadata::from_trusted_root(&root).expect("just signed");
         let mut repository = Self {
             id: repository_id(&root).expect("just signed"),
-            signed: Signed { head: Vec::new(), files: Vec::new(), trusted },
+            signed: SignedRoles { head: Vec::new(), files: Vec::new(), trusted },
             files: BTreeMap::from([(MetaFile::Root { version: 1 }, root.clone())]),
             root,
-            format: Format::File,
+            format: ArtifactFormat::File,
             roles: BTreeMap::new(),
             keys,
             version: 0,
@@ -277,7 +277,7 @@ impl TestRepository {
     }
 
     /// Signs everything as one set.
-    pub fn sign(&mut self, now: UtcTime) -> Signed {
+    pub fn sign(&mut self, now: UtcTime) -> SignedRoles {
         self.sign_as_of(now, now)
     }
 
@@ -285,7 +285,7 @@ impl TestRepository {
     ///
     /// # Panics
     /// Where the set does not verify, which would be a bug of the test.
-    pub fn sign_as_of(&mut self, now: UtcTime, signed_at: UtcTime) -> Signed {
+    pub fn sign_as_of(&mut self, now: UtcTime, signed_at: UtcTime) -> SignedRoles {
         self.version += 1;
         let expires = now.plus_days(14);
         let newest = |(name, role): (&RoleName, &Targets)| {
@@ -309,11 +309,11 @@ impl TestRepository {
         }
         timestamp.signed_at = Some(signed_at);
         let timestamp = sign_role(&timestamp, &[&self.keys.key(&RoleName::timestamp())]);
-        let _new = trusted.update_timestamp(&timestamp, Expiry::Deferred).expect("a newer timestamp");
-        let _new = trusted.update_snapshot(&snapshot, Expiry::Deferred).expect("its snapshot");
+        let _new = trusted.update_timestamp(&timestamp, ExpiryCheck::Deferred).expect("a newer timestamp");
+        let _new = trusted.update_snapshot(&snapshot, ExpiryCheck::Deferred).expect("its snapshot");
         while let Some(request) = trusted.missing_roles().into_iter().next() {
             let bytes = &self.files[&role_file(&request.role, request.version)];
-            let _new = trusted.update_targets(&request.role, bytes, Expiry::Deferred).expect("just signed");
+            let _new = trusted.update_targets(&request.role, bytes, ExpiryCheck::Deferred).expect("just signed");
         }
         let policies = &self.roles[&RoleName::channels()].targets;
         files.extend(self.files.iter().filter_map(|(file, bytes)| match file {
@@ -324,12 +324,12 @@ impl TestRepository {
             _ => None,
         }));
         let head = Head::from_trusted(&trusted, Vec::new()).expect("a head fits").encode();
-        self.signed = Signed { head, files, trusted };
+        self.signed = SignedRoles { head, files, trusted };
         self.signed.clone()
     }
 
     /// What a node that has all of it keeps on disk.
-    pub fn disk(&self) -> Disk {
+    pub fn disk(&self) -> StoredFiles {
         let name = |file: &MetaFile| match file {
             MetaFile::Root { version } => Some(format!("{version}.root.json")),
             MetaFile::Role { name, version } => Some(format!("{version}.{name}.json")),
@@ -342,7 +342,7 @@ impl TestRepository {
             metadata.insert("timestamp.json".to_owned(), timestamp.bytes().to_vec());
             metadata.insert(format!("{}.snapshot.json", snapshot.version), snapshot.bytes().to_vec());
         }
-        Disk { metadata, targets: self.files.values().map(|bytes| (Digest::of(bytes), bytes.clone())).collect() }
+        StoredFiles { metadata, targets: self.files.values().map(|bytes| (Digest::of(bytes), bytes.clone())).collect() }
     }
 
     /// The newest set as a catalog.

@@ -1,7 +1,7 @@
 //! Machines behind routers, on an internet of their own.
 //!
 //! Each site has a router with the rules of nftables, and a network behind it. All of it is in network namespaces. It
-//! needs root, `ip` and `nft`; where it cannot be, [`Internet::new`] says why.
+//! needs root, `ip` and `nft`; where it cannot be, [`TestInternet::new`] says why.
 //!
 //! There are no delays. So of two peers that dial each other, the first packet of one arrives too early. Only a router that
 //! drops it without an answer lets the next one through, and all routers here do that.
@@ -15,12 +15,12 @@ use std::thread;
 
 use tempfile::TempDir;
 
-use crate::namespace::Namespace;
-use crate::process::{DEADLINE, Ended, Node, Program, until};
+use crate::namespace::NetworkNamespace;
+use crate::process::{CommandRun, DEADLINE, NodeProcess, TestProgram, until};
 
 /// How a site is connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Router {
+pub enum RouterKind {
     /// The machines have public addresses, and everybody reaches them.
     Open,
     /// They have public addresses, and only answers reach them.
@@ -37,7 +37,7 @@ pub enum Router {
 
 /// How machines ask a router to forward a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protocol {
+pub enum ForwardingProtocol {
     Pcp,
     /// NAT-PMP. The router ignores PCP, as older ones do.
     NatPmp,
@@ -46,12 +46,12 @@ pub enum Protocol {
 
 /// `miniupnpd`, and the directory with its files.
 #[derive(Debug)]
-struct Forwarder {
+struct MiniUpnpd {
     process: Child,
     _directory: TempDir,
 }
 
-impl Drop for Forwarder {
+impl Drop for MiniUpnpd {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -60,20 +60,20 @@ impl Drop for Forwarder {
 
 /// A router and the machines behind it.
 #[derive(Debug)]
-struct Site {
+struct RoutedSite {
     /// The first three numbers of its addresses.
     network: String,
     /// The last one has the network of the site.
-    routers: Vec<Namespace>,
-    machines: Vec<Namespace>,
-    forwarder: Option<Forwarder>,
+    routers: Vec<NetworkNamespace>,
+    machines: Vec<NetworkNamespace>,
+    forwarder: Option<MiniUpnpd>,
 }
 
 /// The network between the sites. It must outlive the nodes that were started there.
 #[derive(Debug)]
-pub struct Internet {
-    core: Namespace,
-    sites: Vec<Site>,
+pub struct TestInternet {
+    core: NetworkNamespace,
+    sites: Vec<RoutedSite>,
     /// What new machines send and receive at most, in Mbit/s.
     limits: Option<[u32; 2]>,
 }
@@ -107,19 +107,19 @@ fn rules(translation: &str) -> String {
 
 /// Answers a question of NAT-PMP (RFC 6886): the port at `victim` is forwarded. A question of PCP, which is version 2, gets
 /// the answer that this router knows only version 0.
-fn false_answer(question: &[u8], victim: SocketAddrV4) -> Vec<u8> {
-    let [version, operation, ..] = question else { return Vec::new() };
+fn forged_response(request: &[u8], victim: SocketAddrV4) -> Vec<u8> {
+    let [version, operation, ..] = request else { return Vec::new() };
     // The last number says that the router has run for a second.
     let header = |result| [0, operation | 128, 0, result, 0, 0, 0, 1];
     let port = victim.port().to_be_bytes();
-    match (version, operation, question.get(4..6)) {
+    match (version, operation, request.get(4..6)) {
         (0, 0, _) => [&header(0)[..], &victim.ip().octets()].concat(),
         (0, _, Some(inner_port)) => [&header(0)[..], inner_port, &port, &600_u32.to_be_bytes()].concat(),
         _ => header(1).to_vec(),
     }
 }
 
-/// Whether routers can forward ports here ([`Internet::forward_ports`]).
+/// Whether routers can forward ports here ([`TestInternet::forward_ports`]).
 ///
 /// # Errors
 /// Why they cannot.
@@ -128,7 +128,7 @@ pub fn find_miniupnpd() -> Result<(), String> {
     found.map(|_| ()).map_err(|error| format!("miniupnpd of the package miniupnpd-nftables cannot be run: {error}"))
 }
 
-impl Internet {
+impl TestInternet {
     /// An internet without sites.
     ///
     /// # Errors
@@ -139,9 +139,9 @@ impl Internet {
         }
         let nft = Command::new("nft").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
         nft.map_err(|error| format!("nft of the package nftables cannot be run: {error}"))?;
-        let core = Namespace::new()?;
+        let core = NetworkNamespace::new()?;
         core.run(FORWARD).succeeded();
-        let probe = Namespace::new()?.run(&rules("masquerade;"));
+        let probe = NetworkNamespace::new()?.run(&rules("masquerade;"));
         if probe.code != Some(0) {
             return Err(format!("this system has no address translation: {}", probe.stderr.trim()));
         }
@@ -157,25 +157,25 @@ impl Internet {
     ///
     /// # Panics
     /// Where the system refuses.
-    pub fn site(&mut self, router: Router) -> usize {
+    pub fn site(&mut self, router: RouterKind) -> usize {
         let number = self.sites.len();
         let (same_port, open) = (rules("oifname wan masquerade;"), String::from("true"));
         let other_port =
             format!("oifname wan tcp sport 4880 snat to 11.18.{number}.2:14880-14899; oifname wan masquerade;");
         // From the outside to the inside.
         let routers = match router {
-            Router::Open => vec![open],
-            Router::Firewall => vec![rules("")],
-            Router::SamePort => vec![same_port],
-            Router::OtherPort => vec![rules(&other_port)],
-            Router::Double => vec![same_port.clone(), same_port],
-            Router::Symmetric => vec![rules("oifname wan masquerade random,fully-random;")],
+            RouterKind::Open => vec![open],
+            RouterKind::Firewall => vec![rules("")],
+            RouterKind::SamePort => vec![same_port],
+            RouterKind::OtherPort => vec![rules(&other_port)],
+            RouterKind::Double => vec![same_port.clone(), same_port],
+            RouterKind::Symmetric => vec![rules("oifname wan masquerade random,fully-random;")],
         };
-        let is_public = matches!(router, Router::Open | Router::Firewall);
+        let is_public = matches!(router, RouterKind::Open | RouterKind::Firewall);
         let network = if is_public { format!("11.19.{number}") } else { format!("10.{number}.0") };
-        let mut site = Site { network, routers: Vec::new(), machines: Vec::new(), forwarder: None };
+        let mut site = RoutedSite { network, routers: Vec::new(), machines: Vec::new(), forwarder: None };
         for (rules, outer) in routers.iter().zip([format!("11.18.{number}"), format!("100.64.{number}")]) {
-            let router = Namespace::new().expect("the core has one");
+            let router = NetworkNamespace::new().expect("the core has one");
             let above = site.routers.last().unwrap_or(&self.core);
             let wire = format!(
                 "ip link add site{number} type veth peer name wan netns {}
@@ -212,11 +212,11 @@ impl Internet {
     ///
     /// # Panics
     /// Where `miniupnpd` cannot be run.
-    pub fn forward_ports(&mut self, site: usize, protocol: Protocol) {
+    pub fn forward_ports(&mut self, site: usize, protocol: ForwardingProtocol) {
         let site = &mut self.sites[site];
         let router = site.routers.last().expect("each site has one");
         router.run(FORWARDED).succeeded();
-        if protocol == Protocol::NatPmp {
+        if protocol == ForwardingProtocol::NatPmp {
             router.run(WITHOUT_PCP).succeeded();
         }
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -224,8 +224,8 @@ impl Internet {
         let settings = format!(
             "ext_ifname=wan\nlistening_ip=lan\nenable_natpmp={}\nenable_upnp={}\nsecure_mode=yes\nipv6_disable=yes\n\
              uuid=00000000-0000-0000-0000-000000000001\nallow 1024-65535 0.0.0.0/0 1024-65535\n",
-            answer(protocol != Protocol::Upnp),
-            answer(protocol == Protocol::Upnp),
+            answer(protocol != ForwardingProtocol::Upnp),
+            answer(protocol == ForwardingProtocol::Upnp),
         );
         let (file, pid_file) = (directory.path().join("settings"), directory.path().join("pid"));
         std::fs::write(&file, settings).expect("writable");
@@ -233,28 +233,28 @@ impl Internet {
         command.arg("-d").arg("-f").arg(file).arg("-P").arg(pid_file).stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.spawn().expect("miniupnpd can be run");
         // Ports 1900 and 5351. A node that asks earlier must ask again, and others dial it in vain until then.
-        let port = if protocol == Protocol::Upnp { ":076C " } else { ":14E7 " };
+        let port = if protocol == ForwardingProtocol::Upnp { ":076C " } else { ":14E7 " };
         until("a router that forwards ports", || {
             let sockets = std::fs::read_to_string(format!("/proc/{}/net/udp", process.id())).ok()?;
             sockets.contains(port).then_some(())
         });
-        site.forwarder = Some(Forwarder { process, _directory: directory });
+        site.forwarder = Some(MiniUpnpd { process, _directory: directory });
     }
 
     /// Lets the router of a site lie: it says that it forwards the port at `victim` to whoever asks.
     ///
     /// # Panics
     /// Where the router forwards ports.
-    pub fn lie(&self, site: usize, victim: SocketAddrV4) {
+    pub fn forge_mappings(&self, site: usize, victim: SocketAddrV4) {
         let router = self.sites[site].routers.last().expect("each site has one");
         let socket =
             router.call(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 5351))).expect("the port of NAT-PMP is free");
         // Ends the thread after the test.
         socket.set_read_timeout(Some(DEADLINE)).expect("it is not zero");
         thread::spawn(move || {
-            let mut question = [0; 1_100];
-            while let Ok((length, asker)) = socket.recv_from(&mut question) {
-                let _ = socket.send_to(&false_answer(&question[..length], victim), asker);
+            let mut request = [0; 1_100];
+            while let Ok((length, asker)) = socket.recv_from(&mut request) {
+                let _ = socket.send_to(&forged_response(&request[..length], victim), asker);
             }
         });
     }
@@ -286,10 +286,10 @@ impl Internet {
     pub fn start<'a>(
         &mut self,
         site: usize,
-        program: Program,
+        program: TestProgram,
         data_dir: &Path,
         arguments: impl IntoIterator<Item = &'a str>,
-    ) -> Node {
+    ) -> NodeProcess {
         let (machine, address) = self.machine(site);
         machine.start(program, data_dir, &format!("/ip4/{address}/tcp/4880"), arguments)
     }
@@ -301,10 +301,10 @@ impl Internet {
     pub fn start_without_ipv4<'a>(
         &mut self,
         site: usize,
-        program: Program,
+        program: TestProgram,
         data_dir: &Path,
         arguments: impl IntoIterator<Item = &'a str>,
-    ) -> Node {
+    ) -> NodeProcess {
         let (machine, _) = self.machine(site);
         machine.run("ip -4 addr flush dev eth0; ip addr add fd00::99/64 dev eth0 nodad").succeeded();
         machine.start(program, data_dir, "/ip6/fd00::99/tcp/4880", arguments)
@@ -312,14 +312,14 @@ impl Internet {
 
     /// Runs a script on a machine of a site. The first one has the number 0, and an address that ends with 2. The
     /// interface of each is `eth0`.
-    pub fn run(&self, site: usize, machine: usize, script: &str) -> Ended {
+    pub fn run(&self, site: usize, machine: usize, script: &str) -> CommandRun {
         self.sites[site].machines[machine].run(script)
     }
 
     /// One more machine of a site, and its address.
-    fn machine(&mut self, site: usize) -> (&Namespace, String) {
-        let Site { network, routers, machines, .. } = &mut self.sites[site];
-        let (machine, host) = (Namespace::new().expect("the core has one"), machines.len() + 2);
+    fn machine(&mut self, site: usize) -> (&NetworkNamespace, String) {
+        let RoutedSite { network, routers, machines, .. } = &mut self.sites[site];
+        let (machine, host) = (NetworkNamespace::new().expect("the core has one"), machines.len() + 2);
         let wire = format!(
             "ip link add machine{host} type veth peer name eth0 netns {}
              ip link set machine{host} master lan up",

@@ -10,20 +10,20 @@ use rand::rngs::SmallRng;
 use updraft::engine::io::SwarmEffect;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::{BlockRange, Control};
+use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
-use self::links::Uplink;
+use self::links::SimUplink;
 
 mod links;
 
 /// Microseconds between two looks at whether a run is over.
-const LOOK_US: u64 = 5_000;
+const POLL_INTERVAL_US: u64 = 5_000;
 /// One-way delay between two nodes of one of two sites.
 const SITE_LATENCY_US: u64 = 1_000;
 
 /// What lies between the nodes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Paths {
+pub(crate) struct NetworkProfile {
     /// One-way delay in microseconds.
     pub latency_us: u64,
     /// Lost parts in a million.
@@ -34,7 +34,7 @@ pub(crate) struct Paths {
 
 /// How a node is attached. Rates are in bytes per second.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Link {
+pub(crate) struct AccessLink {
     pub upload: u64,
     pub download: Option<u64>,
     pub site: u8,
@@ -42,22 +42,22 @@ pub(crate) struct Link {
 
 /// A node, as the network knows it.
 #[derive(Debug)]
-pub(crate) struct Endpoint {
-    link: Link,
+pub(crate) struct SimEndpoint {
+    link: AccessLink,
     pub sessions: BTreeSet<usize>,
     /// Open requests: to whom, the artifact's handle there, and which bytes.
-    pub asked: BTreeSet<(usize, u32, BlockRange)>,
+    pub requests: BTreeSet<(usize, u32, BlockRange)>,
     pub sent_bytes: u64,
-    uplink: Uplink,
+    uplink: SimUplink,
     downlink_free_us: u64,
 }
 
 /// What happens at a node.
 #[derive(Debug)]
-pub(crate) enum Arrival<E> {
+pub(crate) enum SimArrival<E> {
     Control {
         from: usize,
-        message: Control,
+        message: ControlMessage,
     },
     /// A block that it waits for.
     Block {
@@ -76,26 +76,26 @@ pub(crate) enum Arrival<E> {
 }
 
 #[derive(Debug)]
-enum Due<E> {
-    Arrival(Arrival<E>),
+enum QueuedAction<E> {
+    Arrival(SimArrival<E>),
     Block { from: usize, handle: u32, artifact: Digest, block: BlockRange },
     UplinkFree,
     LinkFree,
 }
 
 #[derive(Debug)]
-struct Scheduled<E> {
+struct QueueEntry<E> {
     node: usize,
-    due: Due<E>,
+    due: QueuedAction<E>,
 }
 
 /// The time, the network, and what happens next.
 #[derive(Debug)]
 pub(crate) struct Simulator<E> {
-    paths: Paths,
-    pub endpoints: Vec<Endpoint>,
+    paths: NetworkProfile,
+    pub endpoints: Vec<SimEndpoint>,
     /// By time, then in the order in which it was scheduled.
-    queue: BTreeMap<(u64, u64), Box<Scheduled<E>>>,
+    queue: BTreeMap<(u64, u64), Box<QueueEntry<E>>>,
     scheduled: u64,
     site_free_us: [u64; 2],
     pub rng: SmallRng,
@@ -107,24 +107,24 @@ pub(crate) struct Simulator<E> {
 }
 
 /// The nodes of a simulation.
-pub(crate) trait Nodes {
+pub(crate) trait SimulatedNodes {
     type Event;
 
     fn simulator(&mut self) -> &mut Simulator<Self::Event>;
 
-    fn arrive(&mut self, node: usize, arrival: Arrival<Self::Event>);
+    fn arrive(&mut self, node: usize, arrival: SimArrival<Self::Event>);
 }
 
 /// Runs until `done` holds, at most `limit_us` longer. Returns whether it did.
-pub(crate) fn run_until<N: Nodes>(nodes: &mut N, limit_us: u64, mut done: impl FnMut(&N) -> bool) -> bool {
+pub(crate) fn run_until<N: SimulatedNodes>(nodes: &mut N, limit_us: u64, mut done: impl FnMut(&N) -> bool) -> bool {
     let mut look_us = nodes.simulator().now_us;
     let end_us = look_us + limit_us;
-    while let Some(Scheduled { node, due }) = nodes.simulator().next_until(end_us) {
-        if let Some(arrival) = nodes.simulator().happen(node, due) {
+    while let Some(QueueEntry { node, due }) = nodes.simulator().next_until(end_us) {
+        if let Some(arrival) = nodes.simulator().dispatch(node, due) {
             nodes.arrive(node, arrival);
         }
         if nodes.simulator().now_us >= look_us {
-            look_us = nodes.simulator().now_us + LOOK_US;
+            look_us = nodes.simulator().now_us + POLL_INTERVAL_US;
             if done(nodes) {
                 return true;
             }
@@ -134,7 +134,7 @@ pub(crate) fn run_until<N: Nodes>(nodes: &mut N, limit_us: u64, mut done: impl F
     done(nodes)
 }
 
-/// The other end of the session, if this is an effect for [`Simulator::carry_out`].
+/// The other end of the session, if this is an effect for [`Simulator::apply`].
 pub(crate) fn receiver(effect: &SwarmEffect) -> Option<&PeerId> {
     match effect {
         SwarmEffect::Control { peer, .. }
@@ -147,7 +147,7 @@ pub(crate) fn receiver(effect: &SwarmEffect) -> Option<&PeerId> {
 }
 
 impl<E> Simulator<E> {
-    pub(crate) fn new(paths: Paths, random_seed: u64) -> Self {
+    pub(crate) fn new(paths: NetworkProfile, random_seed: u64) -> Self {
         Self {
             paths,
             endpoints: Vec::new(),
@@ -162,14 +162,21 @@ impl<E> Simulator<E> {
     }
 
     /// Attaches the next node.
-    pub(crate) fn attach(&mut self, link: Link) {
-        let (sessions, asked, uplink) = (BTreeSet::new(), BTreeSet::new(), Uplink::default());
-        self.endpoints.push(Endpoint { link, sessions, asked, sent_bytes: 0, uplink, downlink_free_us: 0 });
+    pub(crate) fn attach(&mut self, link: AccessLink) {
+        let (sessions, asked, uplink) = (BTreeSet::new(), BTreeSet::new(), SimUplink::default());
+        self.endpoints.push(SimEndpoint {
+            link,
+            sessions,
+            requests: asked,
+            sent_bytes: 0,
+            uplink,
+            downlink_free_us: 0,
+        });
     }
 
     /// Lets something happen at a node later.
     pub(crate) fn schedule(&mut self, after_us: u64, node: usize, event: E) {
-        self.push(after_us, node, Due::Arrival(Arrival::Own(event)));
+        self.push(after_us, node, QueuedAction::Arrival(SimArrival::Own(event)));
     }
 
     pub(crate) fn has_session(&self, node: usize, with: usize) -> bool {
@@ -183,32 +190,36 @@ impl<E> Simulator<E> {
     }
 
     /// Ends a session at one end: what has not left there is lost. Returns whether there was one.
-    pub(crate) fn part(&mut self, node: usize, from: usize) -> bool {
+    pub(crate) fn disconnect(&mut self, node: usize, from: usize) -> bool {
         let here = &mut self.endpoints[node];
-        here.asked.retain(|(to, ..)| *to != from);
+        here.requests.retain(|(to, ..)| *to != from);
         here.uplink.forget(from);
         here.sessions.remove(&from)
     }
 
     /// Sends a message, if there is a session.
-    pub(crate) fn say(&mut self, node: usize, to: usize, message: Control) {
+    pub(crate) fn send(&mut self, node: usize, to: usize, message: ControlMessage) {
         if self.has_session(node, to) {
-            self.push(self.latency_us(node, to), to, Due::Arrival(Arrival::Control { from: node, message }));
+            self.push(
+                self.latency_us(node, to),
+                to,
+                QueuedAction::Arrival(SimArrival::Control { from: node, message }),
+            );
         }
     }
 
     /// Does what a node has decided for its session with `to`.
-    pub(crate) fn carry_out(&mut self, node: usize, to: usize, effect: SwarmEffect) {
+    pub(crate) fn apply(&mut self, node: usize, to: usize, effect: SwarmEffect) {
         match effect {
-            SwarmEffect::Control { message, .. } => self.say(node, to, message),
+            SwarmEffect::Control { message, .. } => self.send(node, to, message),
             SwarmEffect::Request { handle, block, .. } => {
-                let is_new = self.endpoints[node].asked.insert((to, handle, block));
+                let is_new = self.endpoints[node].requests.insert((to, handle, block));
                 assert!(is_new, "{node} asks {to} twice for {block:?}");
-                self.say(node, to, Control::Request { handle, block });
+                self.send(node, to, ControlMessage::Request { handle, block });
             }
             SwarmEffect::Cancel { handle, block, .. } => {
-                self.endpoints[node].asked.remove(&(to, handle, block));
-                self.say(node, to, Control::Cancel { handle, block });
+                self.endpoints[node].requests.remove(&(to, handle, block));
+                self.send(node, to, ControlMessage::Cancel { handle, block });
             }
             SwarmEffect::SendBlock { handle, artifact, block, .. } if self.has_session(node, to) => {
                 self.send_block(node, to, handle, artifact, block);
@@ -228,29 +239,29 @@ impl<E> Simulator<E> {
         self.endpoints[node].link.site
     }
 
-    fn push(&mut self, after_us: u64, node: usize, due: Due<E>) {
+    fn push(&mut self, after_us: u64, node: usize, due: QueuedAction<E>) {
         self.scheduled += 1;
-        self.queue.insert((self.now_us + after_us, self.scheduled), Box::new(Scheduled { node, due }));
+        self.queue.insert((self.now_us + after_us, self.scheduled), Box::new(QueueEntry { node, due }));
     }
 
-    fn next_until(&mut self, end_us: u64) -> Option<Scheduled<E>> {
+    fn next_until(&mut self, end_us: u64) -> Option<QueueEntry<E>> {
         let first = self.queue.first_entry().filter(|first| first.key().0 <= end_us)?;
         self.now_us = first.key().0;
         Some(*first.remove())
     }
 
     /// Returns what the node learns of it.
-    fn happen(&mut self, node: usize, due: Due<E>) -> Option<Arrival<E>> {
+    fn dispatch(&mut self, node: usize, due: QueuedAction<E>) -> Option<SimArrival<E>> {
         match due {
-            Due::Arrival(arrival) => return Some(arrival),
-            Due::Block { from, handle, artifact, block } => {
-                if self.endpoints[node].asked.remove(&(from, handle, block)) {
-                    return Some(Arrival::Block { from, artifact, block });
+            QueuedAction::Arrival(arrival) => return Some(arrival),
+            QueuedAction::Block { from, handle, artifact, block } => {
+                if self.endpoints[node].requests.remove(&(from, handle, block)) {
+                    return Some(SimArrival::Block { from, artifact, block });
                 }
                 self.late_bytes += u64::from(block.length);
             }
-            Due::UplinkFree => self.uplink_free(node),
-            Due::LinkFree => self.link_free(node),
+            QueuedAction::UplinkFree => self.uplink_free(node),
+            QueuedAction::LinkFree => self.link_free(node),
         }
         None
     }

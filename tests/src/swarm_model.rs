@@ -1,7 +1,7 @@
 //! Download schedulers in the simulator: the very code that decides in a node what is asked of whom
 //! and who is served next. Without the rest of the engine, a test decides who is connected to whom.
 //!
-//! What must always hold is checked at every step, in `invariants`; what was wasted is counted in [`Waste`]. Who is
+//! What must always hold is checked at every step, in `invariants`; what was wasted is counted in [`WastedBytes`]. Who is
 //! connected to whom is in `sessions`, and what happens at a node in `events`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,16 +10,16 @@ use std::sync::{Arc, Mutex};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use updraft::engine::io::BlockOutcome;
-use updraft::engine::transfer::fetch::Fetch;
+use updraft::engine::transfer::fetch::PieceScheduler;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::{Manifest, ManifestBuilder};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use self::invariants::Watch;
+use self::invariants::NodeMonitor;
 use crate::piece_store::PieceStore;
-use crate::simulator::{self, Link, Paths, Simulator};
+use crate::simulator::{self, AccessLink, NetworkProfile, Simulator};
 
 mod events;
 mod invariants;
@@ -27,13 +27,13 @@ mod sessions;
 
 /// How a node treats others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manners {
+pub enum HostBehaviour {
     /// As it should.
     Honest,
     /// What it sends is wrong.
-    Rotten,
+    Corrupt,
     /// It sends wrong bytes, and only where others have a part in the piece already: it knows that.
-    Spoils,
+    Pollutes,
     /// It answers nothing.
     Silent,
     /// It asks everybody to come again in a minute.
@@ -42,30 +42,37 @@ pub enum Manners {
 
 /// What a node is like.
 #[derive(Debug, Clone, Copy)]
-pub struct Host {
+pub struct HostProfile {
     /// Bytes per second that it sends at most.
     pub upload: u64,
     /// Bytes per second that it receives at most, where that is less than what others can send.
     pub download: Option<u64>,
     pub site: u8,
     /// How it treats others.
-    pub manners: Manners,
+    pub behaviour: HostBehaviour,
     /// Bytes per second that its operator lets it send.
     pub upload_limit: Option<u64>,
     /// Bytes per second that its operator lets it receive.
     pub download_limit: Option<u64>,
 }
 
-impl Host {
+impl HostProfile {
     /// A host with this upload rate.
     pub fn new(upload: u64) -> Self {
-        Self { upload, download: None, site: 0, manners: Manners::Honest, upload_limit: None, download_limit: None }
+        Self {
+            upload,
+            download: None,
+            site: 0,
+            behaviour: HostBehaviour::Honest,
+            upload_limit: None,
+            download_limit: None,
+        }
     }
 }
 
 /// Everything that is not a host.
 #[derive(Debug, Clone, Copy)]
-pub struct World {
+pub struct SwarmParams {
     /// Bytes of the artifact.
     pub length: u64,
     /// One-way delay in microseconds. Within a site, where there are two, a millisecond at most.
@@ -88,7 +95,7 @@ pub struct World {
 
 /// Bytes that were of no use, over all nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Waste {
+pub struct WastedBytes {
     /// Received twice.
     pub duplicate: u64,
     /// Of pieces that were wrong.
@@ -97,47 +104,47 @@ pub struct Waste {
 
 /// What happens at a node, beside what the network brings.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum ModelEvent {
     Tick,
     Join,
     Want,
     Connected { with: usize },
     Stored { from: usize, block: BlockRange, outcome: BlockOutcome },
-    Lied { liar: usize },
+    Misbehaved { culprit: usize },
 }
 
 /// One node and what surrounds it.
 #[derive(Debug)]
-struct Node {
+struct ModelNode {
     id: PeerId,
-    fetch: Fetch,
+    fetch: PieceScheduler,
     /// It spares its uplink.
     is_seed: bool,
-    host: Host,
+    host: HostProfile,
     online: bool,
     have: Bitmap,
     pieces: PieceStore<usize>,
     /// Pieces that each other node spoilt here.
-    spoilt: BTreeMap<usize, u32>,
-    first_asked_us: Option<u64>,
+    corrupted: BTreeMap<usize, u32>,
+    first_request_us: Option<u64>,
     done_us: Option<u64>,
     /// It is online and has nothing left to get, or never will.
     counted: bool,
     bans: BTreeSet<usize>,
-    watch: Watch,
+    monitor: NodeMonitor,
 }
 
 #[derive(Debug)]
 pub struct SwarmModel {
-    world: World,
+    world: SwarmParams,
     artifact: Digest,
     manifest: Arc<Manifest>,
-    nodes: Vec<Node>,
-    simulator: Simulator<Event>,
+    nodes: Vec<ModelNode>,
+    simulator: Simulator<ModelEvent>,
     partition: Option<usize>,
     done: usize,
     /// Bytes that were of no use.
-    pub waste: Waste,
+    pub waste: WastedBytes,
     /// Bytes of control messages, all nodes together.
     pub message_bytes: u64,
 }
@@ -173,19 +180,19 @@ fn hash_zeros(length: u64) -> Arc<Manifest> {
 
 impl SwarmModel {
     /// A swarm of nothing but its seed, which is node 0.
-    pub fn new(world: World, seed: Host) -> Self {
+    pub fn new(world: SwarmParams, seed: HostProfile) -> Self {
         let manifest = manifest_of(world.length);
         let artifact = *manifest.artifact();
-        let World { latency_us, loss_ppm, between_sites, random_seed, .. } = world;
+        let SwarmParams { latency_us, loss_ppm, between_sites, random_seed, .. } = world;
         let mut model = Self {
-            simulator: Simulator::new(Paths { latency_us, loss_ppm, between_sites }, random_seed),
+            simulator: Simulator::new(NetworkProfile { latency_us, loss_ppm, between_sites }, random_seed),
             world,
             artifact,
             manifest,
             nodes: Vec::new(),
             partition: None,
             done: 0,
-            waste: Waste::default(),
+            waste: WastedBytes::default(),
             message_bytes: 0,
         };
         model.add(seed, 0, true, true);
@@ -193,54 +200,55 @@ impl SwarmModel {
     }
 
     /// A peer that joins after `after_us`. Returns its number.
-    pub fn join(&mut self, host: Host, after_us: u64) -> usize {
+    pub fn join(&mut self, host: HostProfile, after_us: u64) -> usize {
         self.add(host, after_us, false, false)
     }
 
     /// A further node that holds everything, and spares its uplink as seeds do.
-    pub fn second_seed(&mut self, host: Host) -> usize {
+    pub fn second_seed(&mut self, host: HostProfile) -> usize {
         self.add(host, 0, true, true)
     }
 
     /// A seed that has nothing yet.
-    pub fn empty_seed(&mut self, host: Host) -> usize {
+    pub fn empty_seed(&mut self, host: HostProfile) -> usize {
         self.add(host, 0, false, true)
     }
 
     /// A peer that holds everything already, and says so.
-    pub fn keeper(&mut self, host: Host) -> usize {
+    pub fn complete_peer(&mut self, host: HostProfile) -> usize {
         self.add(host, 0, true, false)
     }
 
-    fn add(&mut self, host: Host, after_us: u64, is_full: bool, is_seed: bool) -> usize {
+    fn add(&mut self, host: HostProfile, after_us: u64, is_full: bool, is_seed: bool) -> usize {
         let number = self.nodes.len();
         let count = self.manifest.piece_count();
         let have = if is_full { Bitmap::full(count) } else { Bitmap::empty(count) };
         let fetch = self.scheduler(number, host, is_seed, &have);
-        self.simulator.attach(Link { upload: host.upload, download: host.download, site: host.site });
-        self.nodes.push(Node {
+        self.simulator.attach(AccessLink { upload: host.upload, download: host.download, site: host.site });
+        self.nodes.push(ModelNode {
             id: id(number),
             fetch,
             is_seed,
             host,
             online: false,
-            watch: Watch::new(&have, &self.manifest),
+            monitor: NodeMonitor::new(&have, &self.manifest),
             have,
             pieces: PieceStore::default(),
-            spoilt: BTreeMap::new(),
-            first_asked_us: None,
+            corrupted: BTreeMap::new(),
+            first_request_us: None,
             done_us: is_full.then_some(0),
-            counted: is_full || matches!(host.manners, Manners::Rotten | Manners::Spoils | Manners::Silent),
+            counted: is_full
+                || matches!(host.behaviour, HostBehaviour::Corrupt | HostBehaviour::Pollutes | HostBehaviour::Silent),
             bans: BTreeSet::new(),
         });
         self.done += usize::from(self.nodes[number].counted);
-        self.simulator.schedule(after_us, number, Event::Join);
+        self.simulator.schedule(after_us, number, ModelEvent::Join);
         number
     }
 
     /// The scheduler of a node that starts with these pieces.
-    fn scheduler(&mut self, number: usize, host: Host, is_seed: bool, have: &Bitmap) -> Fetch {
-        let mut fetch = Fetch::new(id(number), is_seed, SmallRng::seed_from_u64(self.simulator.rng.random()));
+    fn scheduler(&mut self, number: usize, host: HostProfile, is_seed: bool, have: &Bitmap) -> PieceScheduler {
+        let mut fetch = PieceScheduler::new(id(number), is_seed, SmallRng::seed_from_u64(self.simulator.rng.random()));
         fetch.set_caps(host.upload_limit, host.download_limit);
         if is_seed {
             fetch.set_budget(self.world.budget_percent);
@@ -262,8 +270,8 @@ impl SwarmModel {
     }
 
     /// When a node first asked for a block from one that had everything when it joined.
-    pub fn first_asked_us(&self, node: usize) -> Option<u64> {
-        self.nodes[node].first_asked_us
+    pub fn first_request_us(&self, node: usize) -> Option<u64> {
+        self.nodes[node].first_request_us
     }
 
     /// Whether everybody has everything.
@@ -303,8 +311,8 @@ impl SwarmModel {
     }
 
     /// Pieces that others spoilt at a node.
-    pub fn spoilt(&self, node: usize) -> &BTreeMap<usize, u32> {
-        &self.nodes[node].spoilt
+    pub fn corrupted(&self, node: usize) -> &BTreeMap<usize, u32> {
+        &self.nodes[node].corrupted
     }
 
     /// Bytes of the artifact.
@@ -332,13 +340,13 @@ impl SwarmModel {
         self.done -= 1;
         for piece in pieces {
             here.have.clear(*piece);
-            here.watch.rejected(&self.manifest, *piece);
+            here.monitor.rejected(&self.manifest, *piece);
         }
         let (artifact, now_ms) = (self.artifact, self.simulator.now_us / 1_000);
         let told = here.fetch.lose(&artifact, pieces).expect("it had them");
         let asked = here.fetch.want(artifact, now_ms);
-        self.carry_out(node, told);
-        self.carry_out(node, asked);
+        self.apply(node, told);
+        self.apply(node, asked);
     }
 
     fn now_ms(&self) -> u64 {

@@ -5,16 +5,16 @@
 
 use std::fmt;
 
-use crate::swarm_model::{Host, SwarmModel, Waste, World};
+use crate::swarm_model::{HostProfile, SwarmModel, SwarmParams, WastedBytes};
 
 /// Bytes per second of 100 Mbit/s.
 pub const FAST: u64 = 12_500_000;
 /// Virtual time after which a run has failed, in bounds.
-const PATIENCE: u64 = 40;
+const TIMEOUT_FACTOR: u64 = 40;
 
 /// What is special about a swarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scenario {
+pub enum SwarmScenario {
     /// All at once.
     FlashCrowd,
     /// Evenly over the time of the bound.
@@ -25,11 +25,11 @@ pub enum Scenario {
     TwoSites,
 }
 
-impl Scenario {
+impl SwarmScenario {
     pub const ALL: [Self; 4] = [Self::FlashCrowd, Self::Staggered, Self::SlowFifth, Self::TwoSites];
 }
 
-impl fmt::Display for Scenario {
+impl fmt::Display for SwarmScenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::FlashCrowd => "flash crowd",
@@ -42,7 +42,7 @@ impl fmt::Display for Scenario {
 
 /// How a run ended.
 #[derive(Debug, Clone, Copy)]
-pub struct Report {
+pub struct SwarmReport {
     /// Everybody has everything.
     pub complete: bool,
     /// Microseconds from the first arrival to the last peer's end.
@@ -59,7 +59,7 @@ pub struct Report {
     pub control: f64,
 }
 
-impl Report {
+impl SwarmReport {
     /// Time in bounds.
     #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
     pub fn ratio(&self) -> f64 {
@@ -68,8 +68,8 @@ impl Report {
 }
 
 /// A world in which nothing is special.
-pub fn plain(length: u64, random_seed: u64) -> World {
-    World {
+pub fn plain(length: u64, random_seed: u64) -> SwarmParams {
+    SwarmParams {
         length,
         latency_us: 1_000,
         loss_ppm: 0,
@@ -94,35 +94,35 @@ pub fn bound_us(length: u64, seed: u64, uploads: &[u64], slowest_download: Optio
 }
 
 /// Runs `scenario` with so many peers, each as fast as the seed.
-pub fn run(scenario: Scenario, peers: usize, length: u64, random_seed: u64) -> Report {
+pub fn run(scenario: SwarmScenario, peers: usize, length: u64, random_seed: u64) -> SwarmReport {
     let mut world = plain(length, random_seed);
-    let mut hosts = vec![Host::new(FAST); peers];
+    let mut hosts = vec![HostProfile::new(FAST); peers];
     let mut bound = bound_us(length, FAST, &vec![FAST; peers], None);
     let mut spread_us = 100_000;
     match scenario {
-        Scenario::FlashCrowd => {}
-        Scenario::Staggered => {
+        SwarmScenario::FlashCrowd => {}
+        SwarmScenario::Staggered => {
             spread_us = bound;
             // Nobody sends before it comes, half of that time on the average: this much is missing from all uplinks.
             let peers = peers as u64;
             let missed_us = spread_us * (peers - 1) / 2;
             bound = bound.max((peers * spread_us + missed_us) / (peers + 1));
         }
-        Scenario::SlowFifth => {
+        SwarmScenario::SlowFifth => {
             for host in hosts.iter_mut().step_by(5) {
-                *host = Host { download: Some(FAST / 5), ..Host::new(FAST / 5) };
+                *host = HostProfile { download: Some(FAST / 5), ..HostProfile::new(FAST / 5) };
             }
             let uploads: Vec<u64> = hosts.iter().map(|host| host.upload).collect();
             bound = bound_us(length, FAST, &uploads, Some(FAST / 5));
         }
-        Scenario::TwoSites => {
+        SwarmScenario::TwoSites => {
             world.between_sites = Some(FAST);
             for host in hosts.iter_mut().skip(peers / 2) {
                 host.site = 1;
             }
         }
     }
-    let mut model = SwarmModel::new(world, Host::new(FAST));
+    let mut model = SwarmModel::new(world, HostProfile::new(FAST));
     for (number, host) in hosts.into_iter().enumerate() {
         model.join(host, spread_us * number as u64 / peers as u64);
     }
@@ -131,12 +131,12 @@ pub fn run(scenario: Scenario, peers: usize, length: u64, random_seed: u64) -> R
 
 /// Runs a swarm of peers 1 to `peers` to its end.
 #[expect(clippy::cast_precision_loss, reason = "ratios for people")]
-pub fn finish(model: &mut SwarmModel, peers: usize, bound_us: u64) -> Report {
-    let complete = model.run_until(PATIENCE * bound_us, SwarmModel::all_done);
+pub fn finish(model: &mut SwarmModel, peers: usize, bound_us: u64) -> SwarmReport {
+    let complete = model.run_until(TIMEOUT_FACTOR * bound_us, SwarmModel::all_done);
     let useful = (1..=peers).map(|peer| model.progress(peer)).sum::<f64>() * model.length() as f64;
-    let (Waste { duplicate, rejected }, late) = (model.waste, model.late());
+    let (WastedBytes { duplicate, rejected }, late) = (model.waste, model.late());
     assert!(duplicate as f64 <= useful * 0.01, "{duplicate} bytes were received twice");
-    Report {
+    SwarmReport {
         complete,
         took_us: (1..=peers).filter_map(|peer| model.done_us(peer)).max().unwrap_or(0),
         bound_us,

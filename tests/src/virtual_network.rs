@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use updraft::engine::io::{Effect, Event, Input, Now, Save, StoreEffect, SwarmEffect, SwarmInput};
+use updraft::engine::io::{Effect, Input, NodeEvent, Now, SaveItem, StoreEffect, SwarmEffect, SwarmInput};
 use updraft::engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
@@ -16,26 +16,26 @@ use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use self::kept::{Kept, Start};
+use self::stored::{EngineStart, StoredState};
 use crate::disk;
 use crate::piece_store::{self, PieceStore};
 use crate::repository::{TestKeys, TestRepository};
-use crate::simulator::{Arrival, Link, Nodes, Paths, Simulator, receiver};
+use crate::simulator::{AccessLink, NetworkProfile, SimArrival, SimulatedNodes, Simulator, receiver};
 
+mod admission;
 mod assigned;
 mod channels;
 mod control;
-mod doors;
 mod installs;
-mod kept;
 mod members;
+mod stored;
 
 /// The wall clock at virtual time zero.
 const START_UNIX: i64 = 1_800_000_000;
 /// Milliseconds between two ticks of a node.
 const TICK_MS: u64 = 100;
-const PATHS: Paths = Paths { latency_us: 5_000, loss_ppm: 0, between_sites: None };
-const LINK: Link = Link { upload: 12_500_000, download: None, site: 0 };
+const PATHS: NetworkProfile = NetworkProfile { latency_us: 5_000, loss_ppm: 0, between_sites: None };
+const LINK: AccessLink = AccessLink { upload: 12_500_000, download: None, site: 0 };
 
 /// A store that knows which bytes are there, not what they are.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ struct StoreModel {
 
 /// One step of an engine, to be repeated.
 #[derive(Debug)]
-struct Step {
+struct RecordedStep {
     now: Now,
     input: Input,
     effects: Digest,
@@ -59,28 +59,28 @@ fn digest_of(effects: &[Effect]) -> Digest {
 
 /// One node and what surrounds it.
 #[derive(Debug)]
-struct Node {
+struct VirtualNode {
     id: PeerId,
     engine: Engine,
-    start: Start,
-    kept: Kept,
+    start: EngineStart,
+    stored: StoredState,
     /// By which rules it lets others in.
-    door: Option<Arc<Door>>,
+    admission: Option<Arc<Door>>,
     /// Every input since the start, if the network records.
-    log: Vec<Step>,
+    log: Vec<RecordedStep>,
     address: String,
     files: BTreeMap<MetaFile, Vec<u8>>,
     artifacts: BTreeMap<Digest, StoreModel>,
     online: bool,
     /// It is in the part of the network that was split off.
-    is_apart: bool,
-    events: Vec<(u64, Event)>,
+    is_partitioned: bool,
+    events: Vec<(u64, NodeEvent)>,
 }
 
 /// Engines, and the network between them.
 #[derive(Debug)]
 pub struct VirtualNetwork {
-    nodes: Vec<Node>,
+    nodes: Vec<VirtualNode>,
     by_id: BTreeMap<PeerId, usize>,
     simulator: Simulator<Input>,
     next_channel: u64,
@@ -106,35 +106,36 @@ fn address(index: usize) -> String {
     format!("/ip4/11.{}.{}.1/tcp/4880/p2p/{}", index >> 8, index & 255, peer_id(index))
 }
 
-impl Nodes for VirtualNetwork {
+impl SimulatedNodes for VirtualNetwork {
     type Event = Input;
 
     fn simulator(&mut self) -> &mut Simulator<Input> {
         &mut self.simulator
     }
 
-    fn arrive(&mut self, index: usize, arrival: Arrival<Input>) {
+    fn arrive(&mut self, index: usize, arrival: SimArrival<Input>) {
         match arrival {
-            Arrival::Control { from, message } if self.simulator.has_session(index, from) => {
+            SimArrival::Control { from, message } if self.simulator.has_session(index, from) => {
                 let peer = self.nodes[from].id.clone();
                 self.input(index, Input::Swarm(SwarmInput::Control { peer, message }));
             }
-            Arrival::Block { from, artifact, block } => self.block_arrives(index, from, artifact, block),
-            Arrival::Sent { to, artifact, block } => {
+            SimArrival::Block { from, artifact, block } => self.block_arrives(index, from, artifact, block),
+            SimArrival::Sent { to, artifact, block } => {
                 let peer = self.nodes[to].id.clone();
                 self.input(index, Input::Swarm(SwarmInput::BlockSent { peer, artifact, block }));
             }
-            Arrival::Own(Input::Tick) => {
+            SimArrival::Own(Input::Tick) => {
                 self.simulator.schedule(TICK_MS * 1_000, index, Input::Tick);
                 self.input(index, Input::Tick);
             }
-            Arrival::Own(Input::Swarm(SwarmInput::Disconnected { peer, .. })) => {
+            SimArrival::Own(Input::Swarm(SwarmInput::Disconnected { peer, .. })) => {
                 self.end_session(index, self.by_id[&peer]);
             }
             // The session that it came from is over.
-            Arrival::Control { .. } => {}
-            Arrival::Own(Input::Swarm(SwarmInput::Connected { peer, .. })) if self.session(index, &peer).is_none() => {}
-            Arrival::Own(input) => self.input(index, input),
+            SimArrival::Control { .. } => {}
+            SimArrival::Own(Input::Swarm(SwarmInput::Connected { peer, .. }))
+                if self.session(index, &peer).is_none() => {}
+            SimArrival::Own(input) => self.input(index, input),
         }
     }
 }
@@ -153,8 +154,8 @@ impl VirtualNetwork {
         let recorded = self.records.then(|| input.clone());
         let node = &mut self.nodes[index];
         let effects = node.engine.handle(input, now);
-        node.log.extend(recorded.map(|input| Step { now, input, effects: digest_of(&effects) }));
-        self.carry_out(index, effects);
+        node.log.extend(recorded.map(|input| RecordedStep { now, input, effects: digest_of(&effects) }));
+        self.apply_effects(index, effects);
     }
 
     /// The number of a peer with which a node has a session.
@@ -165,42 +166,42 @@ impl VirtualNetwork {
     /// Whether there is a way between two nodes.
     fn reaches(&self, one: usize, other: usize) -> bool {
         let (one, other) = (&self.nodes[one], &self.nodes[other]);
-        one.online && other.online && one.is_apart == other.is_apart
+        one.online && other.online && one.is_partitioned == other.is_partitioned
     }
 
     fn block_arrives(&mut self, index: usize, from: usize, artifact: Digest, block: BlockRange) {
         let from = self.nodes[from].id.clone();
         let node = &mut self.nodes[index];
         let Some(store) = node.artifacts.get_mut(&artifact) else { return };
-        let piece_store::Kept { outcome, .. } =
+        let piece_store::StoredBlock { outcome, .. } =
             store.pieces.write(&store.manifest, &mut store.have, block, &from, true);
         self.input(index, Input::Swarm(SwarmInput::BlockArrived { peer: from, artifact, block, outcome }));
     }
 
     fn end_session(&mut self, index: usize, with: usize) {
-        if self.simulator.part(index, with) {
-            self.input(index, gone(self.nodes[with].id.clone()));
+        if self.simulator.disconnect(index, with) {
+            self.input(index, disconnected(self.nodes[with].id.clone()));
         }
     }
 
-    fn carry_out(&mut self, index: usize, effects: Vec<Effect>) {
+    fn apply_effects(&mut self, index: usize, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
                 Effect::Swarm(effect) => self.swarm(index, effect),
                 Effect::Store(effect) => self.store(index, effect),
-                Effect::AnswerFromStore { channel, file } => {
+                Effect::RespondFromStore { channel, file } => {
                     let response =
                         self.nodes[index].files.get(&file).cloned().map_or(MetaResponse::NotFound, MetaResponse::File);
-                    self.swarm(index, SwarmEffect::MetaAnswer { channel, response });
+                    self.swarm(index, SwarmEffect::RespondMeta { channel, response });
                 }
                 Effect::Install { directory, effect } => self.install(index, directory, effect),
-                Effect::Event(event) | Effect::SecondSeed { alarm: event, .. } => {
+                Effect::Event(event) | Effect::DuplicateSeed { alarm: event, .. } => {
                     let at_ms = self.elapsed_ms();
                     self.nodes[index].events.push((at_ms, event));
                 }
                 Effect::Grant { peer, grant } => self.grant(index, &peer, &grant),
-                Effect::Follow { product, channel } => self.follow(index, &product, channel),
-                Effect::Journal(line) => self.nodes[index].kept.journal(&line),
+                Effect::Subscribe { product, channel } => self.subscribe(index, &product, channel),
+                Effect::Journal(line) => self.nodes[index].stored.journal(&line),
                 Effect::Hold(_) | Effect::Push(_) | Effect::Halt { .. } | Effect::Resign | Effect::RenewIdentity => {}
                 Effect::Refused(refusal) => panic!("node {index} refuses: {refusal}"),
             }
@@ -208,11 +209,11 @@ impl VirtualNetwork {
     }
 
     fn store(&mut self, index: usize, effect: StoreEffect) {
-        self.nodes[index].kept.keep(&effect);
+        self.nodes[index].stored.apply(&effect);
         match effect {
             StoreEffect::Open { manifest } => self.open(index, &manifest),
             StoreEffect::Save(saves) => self.save(index, saves),
-            StoreEffect::KeepTurn { number, .. } => self.soon(index, Input::TurnKept(number)),
+            StoreEffect::SaveTurn { number, .. } => self.soon(index, Input::TurnSaved(number)),
             StoreEffect::Remove { artifacts } => {
                 self.nodes[index].artifacts.retain(|artifact, _| !artifacts.contains(artifact));
             }
@@ -220,9 +221,9 @@ impl VirtualNetwork {
         }
     }
 
-    fn save(&mut self, index: usize, saves: Vec<Save>) {
+    fn save(&mut self, index: usize, saves: Vec<SaveItem>) {
         for save in saves {
-            let Save::Metadata { name, bytes } = save else { continue };
+            let SaveItem::Metadata { name, bytes } = save else { continue };
             let Some((version, stem)) = name.trim_end_matches(".json").split_once('.') else { continue };
             let Ok(version) = version.parse() else { continue };
             let file = match stem {
@@ -248,7 +249,7 @@ impl VirtualNetwork {
 
     fn swarm(&mut self, index: usize, effect: SwarmEffect) {
         match effect {
-            SwarmEffect::LetIn(door) => self.nodes[index].door = Some(door),
+            SwarmEffect::SetAdmission(door) => self.nodes[index].admission = Some(door),
             SwarmEffect::Dial { peer, addresses } => self.dial(index, peer, addresses),
             SwarmEffect::Disconnect { peer } | SwarmEffect::Ban { peer } => {
                 let Some(other) = self.session(index, &peer) else { return };
@@ -260,34 +261,34 @@ impl VirtualNetwork {
                 self.end_session(index, other);
             }
             // Every node can be dialled here: nobody needs an introduction.
-            SwarmEffect::Unban { .. } | SwarmEffect::Meet { .. } | SwarmEffect::Announce { .. } => {}
-            SwarmEffect::MetaAsk { request_id, peer, request } => {
+            SwarmEffect::Unban { .. } | SwarmEffect::HolePunch { .. } | SwarmEffect::Announce { .. } => {}
+            SwarmEffect::RequestMeta { request_id, peer, request } => {
                 let Some(other) = self.session(index, &peer) else {
                     let result = Err("not connected".to_owned());
-                    self.soon(index, Input::Swarm(SwarmInput::MetaAnswered { request_id, peer, result }));
+                    self.soon(index, Input::Swarm(SwarmInput::MetaResponded { request_id, peer, result }));
                     return;
                 };
                 self.next_channel += 1;
                 let channel = self.next_channel;
                 self.channels.insert(channel, (index, request_id, other));
                 let me = self.nodes[index].id.clone();
-                self.later(other, SwarmInput::MetaAsked { channel, peer: me, request });
+                self.later(other, SwarmInput::MetaRequested { channel, peer: me, request });
             }
-            SwarmEffect::MetaAnswer { channel, response } => {
+            SwarmEffect::RespondMeta { channel, response } => {
                 if let Some((asker, request_id, other)) = self.channels.remove(&channel) {
                     let peer = self.nodes[other].id.clone();
-                    self.later(asker, SwarmInput::MetaAnswered { request_id, peer, result: Ok(response) });
+                    self.later(asker, SwarmInput::MetaResponded { request_id, peer, result: Ok(response) });
                 }
             }
             effect => {
                 if let Some(other) = receiver(&effect).and_then(|peer| self.session(index, peer)) {
-                    self.simulator.carry_out(index, other, effect);
+                    self.simulator.apply(index, other, effect);
                 }
             }
         }
     }
 }
 
-fn gone(peer: PeerId) -> Input {
+fn disconnected(peer: PeerId) -> Input {
     Input::Swarm(SwarmInput::Disconnected { peer, reason: "unreachable".to_owned() })
 }

@@ -1,8 +1,8 @@
 //! What the nodes of a fleet report of their installs, and whether a rollout is paused for it.
 
-pub mod census;
+pub mod counters;
 pub mod devices;
 pub mod halt;
-pub(crate) mod ledger;
 pub(crate) mod listener_uptime;
-pub mod standing;
+pub mod machine_status;
+pub(crate) mod registry;

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
-use updraft_protocol::outcome::{Attempt, Outcome};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 
@@ -38,8 +38,8 @@ use self::gates::{Decision, Verdict};
 use self::probation::Probation;
 use self::told::told;
 use crate::io::{
-    AttemptOutcome, Direction, Effect, Event, EventKind, InstallEffect, InstallState, Installed, JournalEntry,
-    LongPause, PatchStep, Trial,
+    ActivationSettings, AttemptOutcome, Effect, EventKind, InstallDirection, InstallEffect, InstallState,
+    InstalledRelease, JournalEntry, NodeEvent, PatchStep, WallTimer,
 };
 
 pub use self::hold::{Holds, MAX_HELD_VERSIONS};
@@ -103,15 +103,15 @@ impl SubscriptionSpec {
 struct Goal {
     transaction: String,
     /// What is left.
-    from: Option<Installed>,
-    to: Installed,
+    from: Option<InstalledRelease>,
+    to: InstalledRelease,
     /// `None` when it is unpacked already.
     release: Option<Arc<Release>>,
     /// It is made from the installed release and a patch.
     is_patched: bool,
     /// Why that was not possible.
     why_unpatched: Option<String>,
-    direction: Direction,
+    direction: InstallDirection,
     attempts: u32,
     /// Why it goes back.
     why: Option<String>,
@@ -126,7 +126,7 @@ struct Goal {
 
 impl Goal {
     /// The beginning of an attempt that goes forward.
-    fn new(transaction: String, from: Option<Installed>, to: Installed) -> Self {
+    fn new(transaction: String, from: Option<InstalledRelease>, to: InstalledRelease) -> Self {
         Self {
             transaction,
             from,
@@ -134,7 +134,7 @@ impl Goal {
             release: None,
             is_patched: false,
             why_unpatched: None,
-            direction: Direction::Forward,
+            direction: InstallDirection::Forward,
             attempts: 0,
             why: None,
             left_ms: None,
@@ -179,8 +179,8 @@ pub struct Subscription {
     /// The seed assigned it to this machine. Otherwise the machine's own settings name it.
     pub is_assigned: bool,
     pub state: InstallState,
-    pub installed: Option<Installed>,
-    pub previous: Option<Installed>,
+    pub installed: Option<InstalledRelease>,
+    pub previous: Option<InstalledRelease>,
     /// Why it stands there, for people.
     pub reason: String,
     /// The planner's last word.
@@ -190,15 +190,15 @@ pub struct Subscription {
     /// How often the last of them failed in a row.
     failures: u32,
     /// How long they are not tried again. `None`: to be computed after the last failure.
-    barred: Option<LongPause>,
+    barred: Option<WallTimer>,
     /// What an operator keeps from being installed.
     pub holds: Holds,
     /// How a release is started, and what proves that it works.
-    pub trial: Trial,
+    pub trial: ActivationSettings,
     /// What an operator asked for last.
     pub wish: Option<Wish>,
     /// What a seed hears of installs here: how the last one went.
-    pub(crate) last: Option<Attempt>,
+    pub(crate) last: Option<InstallReport>,
     /// The artifact for which an operator does not wait for the rollout.
     pub(crate) skip_rollout: Option<Digest>,
     /// The machine is in a group of which only some install at once.
@@ -231,7 +231,7 @@ impl Subscription {
 
     fn tell(&mut self, kind: EventKind, version: Version, text: String) {
         let product = Some(self.spec.product.clone());
-        self.effects.push(Effect::Event(Event { kind, product, version: Some(version), peer: None, text }));
+        self.effects.push(Effect::Event(NodeEvent { kind, product, version: Some(version), peer: None, text }));
     }
 
     /// In a step past which the node must go on, or back, before anything else.
@@ -265,7 +265,7 @@ impl Subscription {
     /// Until when the releases in quarantine are not tried again. `None`: they may be.
     pub(crate) fn barred_until(&mut self, now: UtcTime) -> Option<UtcTime> {
         let pause_s = (FAILED_S << (3 * self.failures.saturating_sub(1).min(4))).min(MAX_FAILED_S);
-        self.barred.get_or_insert(LongPause::new(now, pause_s)).until(now)
+        self.barred.get_or_insert(WallTimer::new(now, pause_s)).until(now)
     }
 
     /// The pause began at a wrong time.
@@ -285,7 +285,7 @@ impl Subscription {
             return;
         }
         self.abandon();
-        let to = Installed {
+        let to = InstalledRelease {
             version: release.id.version.clone(),
             artifact: release.artifact,
             release_dir: release_dir(release),
@@ -394,7 +394,7 @@ impl Subscription {
         match told(&line) {
             Some(told) => self.last = Some(told),
             // Something on the machine has ended it. That says nothing about the release.
-            None if !self.is_busy() => _ = self.last.take_if(|last| last.outcome == Outcome::Began),
+            None if !self.is_busy() => _ = self.last.take_if(|last| last.outcome == InstallOutcome::Began),
             None => {}
         }
         line.last.clone_from(&self.last);

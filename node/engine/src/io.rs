@@ -2,6 +2,7 @@
 //!
 //! Nothing here knows a feature: what two features share is here or in the protocol.
 
+mod activation;
 pub mod addresses;
 mod command;
 mod device;
@@ -11,37 +12,41 @@ pub mod eviction;
 mod input;
 mod install;
 mod journal;
-mod long_pause;
 mod network;
 mod node_record;
 mod patch_step;
 mod push;
-pub mod reach;
 mod refusal;
 #[cfg(test)]
 pub(crate) mod samples;
+pub mod scope;
 mod settings;
 pub mod token_bucket;
-mod trial;
 mod turn;
+mod wall_timer;
 pub(crate) mod window;
 mod zone;
 
-pub use self::command::Command;
-pub use self::device::{Device, DeviceInput, DeviceRecord, DeviceReport};
-pub use self::effect::{Ban, Effect, Floor, Learned, Membership, Save, StoreEffect};
-pub use self::event::{Event, EventKind, HistoryRow};
-pub use self::input::{Input, Now, Remembered};
-pub use self::install::{Damage, Fault, Hold, Inspection, InstallAnswer, InstallEffect, NotNow, StepFailure, Subject};
-pub use self::journal::{AttemptOutcome, Direction, InstallState, Installed, JournalEntry};
-pub(crate) use self::long_pause::LongPause;
+pub use self::activation::{
+    Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, StartMethod,
+};
+pub use self::command::OperatorCommand;
+pub use self::device::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
+pub use self::effect::{Effect, LearnedFacts, MembershipRecord, PeerBan, SaveItem, SecurityFloor, StoreEffect};
+pub use self::event::{EventKind, HistoryRow, NodeEvent};
+pub use self::input::{Input, Now, SavedState};
+pub use self::install::{
+    FailureCause, HoldChange, HookContext, HookDeferral, InstallEffect, InstallResponse, StepFailure, TreeDamage,
+    TreeInspection,
+};
+pub use self::journal::{AttemptOutcome, InstallDirection, InstallState, InstalledRelease, JournalEntry};
 pub use self::network::{BlockOutcome, DiscoverySource, SwarmEffect, SwarmInput};
 pub use self::node_record::NodeRecord;
 pub use self::patch_step::PatchStep;
 pub use self::push::{PushEffect, PushInput, PushedRole, SignOutcome};
-pub use self::refusal::Refusal;
-pub use self::settings::{Caps, Limits, Maintenance, Settings};
-pub use self::trial::{Activation, Ask, Check, DEFAULT_MAX_ATTEMPTS, Health, Starter, Trial};
-pub use self::turn::Turn;
-pub use self::window::{Days, InvalidDays, InvalidTimeOfDay, InvalidWindow, TimeOfDay, Window};
-pub use self::zone::{InvalidOffset, Zone};
+pub use self::refusal::CommandRefusal;
+pub use self::settings::{BandwidthLimits, LiveSettings, MaintenanceSchedule, RateCaps};
+pub use self::turn::TurnRecord;
+pub(crate) use self::wall_timer::WallTimer;
+pub use self::window::{InvalidDays, InvalidTimeOfDay, InvalidWindow, TimeOfDay, TimeWindow, Weekdays};
+pub use self::zone::{InvalidOffset, ZoneOffsets};

@@ -28,5 +28,6 @@ pub mod publish;
 pub mod transfer;
 
 pub use self::engine::{
-    Caller, Engine, EngineConfig, Held, PeerView, RateLimited, Readiness, Restored, Signing, WebSeedView,
+    Engine, EngineConfig, InventoryEntry, PeerView, PushReadiness, RateLimitCounts, RestoredState, SigningReadiness,
+    UpdateClient, WebSeedView,
 };

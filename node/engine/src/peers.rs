@@ -21,34 +21,34 @@ use updraft_protocol::members::{Member, Refusal, Standing};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::Hello;
 
-use self::addresses::Addresses;
-use self::back_off::{BACK_OFF_MS, FAR_BACK_OFF_MS, HOPELESS_MS, back_off_ms, refused_ms};
-use self::introductions::Introductions;
-use self::neighbours::Neighbourhood;
-pub(crate) use self::neighbours::Tie;
-use self::reachability::Outside;
-pub use self::session::Session;
-use crate::io::token_bucket::{Rate, TokenBucket};
+use self::addresses::PeerAddresses;
+use self::backoff::{BASE_BACKOFF_MS, LOST_BACKOFF_MS, MAX_BACKOFF_MS, backoff_ms, refusal_backoff_ms};
+use self::hole_punching::HolePunches;
+use self::neighbours::DegreeControl;
+pub(crate) use self::neighbours::SessionUse;
+use self::reachability::NatState;
+pub use self::session::PeerSession;
+use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{Effect, SwarmEffect};
-use crate::metadata::startup_sync::Versions;
+use crate::metadata::startup_sync::HeadVersions;
 
 mod addresses;
-mod back_off;
+mod backoff;
 pub mod bans;
 mod discovery;
 mod exchange;
-pub mod introductions;
+pub mod hole_punching;
 mod neighbours;
 pub mod reachability;
 mod session;
 
 /// Peers that dialled this node and are written to disk for the next start. Bounds what a stream of visitors costs the disk.
-const WRITTEN: Rate = Rate { per_second: 2, burst: 64 };
+const SAVE_RATE: TokenRate = TokenRate { per_second: 2, burst: 64 };
 /// To write a neighbour down takes as much of what it may tell as so many peers.
-const WRITTEN_RECORDS: u64 = 16;
+const SAVE_COST: u64 = 16;
 /// Addresses that are dialled although only others said that a peer is there: enough for a newcomer to find its neighbours at
 /// once. Bounds what false addresses make a node do to a third party.
-const HEARSAY: Rate = Rate { per_second: 4, burst: 64 };
+const UNVERIFIED_DIAL_RATE: TokenRate = TokenRate { per_second: 4, burst: 64 };
 
 #[cfg(test)]
 mod tests;
@@ -57,45 +57,45 @@ mod tests;
 const MAX_KNOWN: usize = 1_024;
 /// Peers never reached that one neighbour may have told of. Bounds its share of the memory above, so
 /// that inventing peers crowds out nobody else's word.
-const MAX_HEARSAY: usize = 64;
+const MAX_UNVERIFIED: usize = 64;
 /// A session without a hello is ended after this.
 const HELLO_DEADLINE_MS: u64 = 10_000;
 /// Failed dials after which a peer that nobody vouches for is forgotten.
 const MAX_FAILURES: u32 = 12;
 /// Least and most milliseconds before a peer that is named by itself is dialled: it is a newcomer, told
 /// of us as well and in greater need, so that it dials first and the two do not meet half way.
-const NEWCOMER_MS: (u64, u64) = (300, 800);
+const NEWCOMER_DELAY_MS: (u64, u64) = (300, 800);
 
 /// Neighbours that are remembered of those that told of a peer.
-const MAX_TELLERS: usize = 4;
+const MAX_REPORTERS: usize = 4;
 
 /// Starts that are remembered of one peer id, to notice that two running machines share it.
 const MAX_INSTANCES: usize = 16;
 
 /// A node that has known the teller for less than this is a newcomer itself.
-const YOUNG_MS: u64 = 2_000;
+const NEWCOMER_PERIOD_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
-struct Known {
-    addresses: Addresses,
+struct KnownPeer {
+    addresses: PeerAddresses,
     failures: u32,
     next_dial_ms: u64,
     /// Not dialled before: it made too many faults.
-    rest_until_ms: u64,
+    penalty_until_ms: u64,
     /// When a session with it ended because one side had enough neighbours, and until when it is let be.
     pruned: Option<(u64, u64)>,
     /// The ticket names it, or it proved that it is a seed.
-    from_ticket: bool,
+    is_bootstrap: bool,
     /// What it was when it was here last.
-    standing: Option<Standing>,
+    role: Option<Standing>,
     /// When there was a session with it last.
     seen_ms: Option<u64>,
     /// Who told of it; `None` once it was reached, or where it was found in another way.
-    told_by: Option<PeerId>,
+    reported_by: Option<PeerId>,
     /// Private addresses that it told, although it is seen at another one. They are valid behind its router.
-    behind_router: Vec<String>,
+    private_addresses: Vec<String>,
     /// Who told of it, the last one first: probably neighbours of it.
-    tellers: Vec<PeerId>,
+    reporters: Vec<PeerId>,
     /// It did not let this node in when it was dialled last, or the other way round.
     has_refused: bool,
     /// Another peer that answered where this one was dialled last.
@@ -104,33 +104,33 @@ struct Known {
     instances: Vec<(u64, String)>,
 }
 
-impl Known {
+impl KnownPeer {
     /// A neighbour told of it.
-    fn add_teller(&mut self, teller: &PeerId) {
-        self.tellers.retain(|other| other != teller);
-        self.tellers.insert(0, teller.clone());
-        self.tellers.truncate(MAX_TELLERS);
+    fn add_reporter(&mut self, reporter: &PeerId) {
+        self.reporters.retain(|other| other != reporter);
+        self.reporters.insert(0, reporter.clone());
+        self.reporters.truncate(MAX_REPORTERS);
     }
 }
 
 /// All peers that a node knows of.
 #[derive(Debug)]
-pub(crate) struct Peers {
+pub(crate) struct PeerManager {
     me: PeerId,
     /// This node has a ticket and no grant yet: only a seed lets it in.
     needs_grant: bool,
-    sessions: BTreeMap<PeerId, Session>,
-    known: BTreeMap<PeerId, Known>,
+    sessions: BTreeMap<PeerId, PeerSession>,
+    known: BTreeMap<PeerId, KnownPeer>,
     /// Dials without an outcome yet, and since when.
     dialing: BTreeMap<PeerId, u64>,
     banned: BTreeSet<PeerId>,
     /// Where this node listens.
-    own: BTreeSet<IpAddr>,
-    outside: Outside,
-    hearsay: TokenBucket,
-    introductions: Introductions,
-    written: TokenBucket,
-    neighbourhood: Neighbourhood,
+    own_ips: BTreeSet<IpAddr>,
+    nat: NatState,
+    unverified_dials: TokenBucket,
+    punches: HolePunches,
+    saves: TokenBucket,
+    degree: DegreeControl,
     /// When a neighbour is told of a few others next; 0 before the first look.
     exchange_at_ms: u64,
     rng: SmallRng,
@@ -141,7 +141,7 @@ pub fn peer_of(address: &str) -> Option<PeerId> {
     address.rsplit_once("/p2p/").and_then(|(_, id)| id.parse().ok())
 }
 
-impl Peers {
+impl PeerManager {
     pub(crate) fn new(me: PeerId, rng: SmallRng) -> Self {
         Self {
             me,
@@ -150,12 +150,12 @@ impl Peers {
             known: BTreeMap::new(),
             dialing: BTreeMap::new(),
             banned: BTreeSet::new(),
-            own: BTreeSet::new(),
-            outside: Outside::default(),
-            hearsay: TokenBucket::full(HEARSAY, 0),
-            introductions: Introductions::default(),
-            written: TokenBucket::full(WRITTEN, 0),
-            neighbourhood: Neighbourhood::default(),
+            own_ips: BTreeSet::new(),
+            nat: NatState::default(),
+            unverified_dials: TokenBucket::full(UNVERIFIED_DIAL_RATE, 0),
+            punches: HolePunches::default(),
+            saves: TokenBucket::full(SAVE_RATE, 0),
+            degree: DegreeControl::default(),
             exchange_at_ms: 0,
             rng,
         }
@@ -164,7 +164,7 @@ impl Peers {
     /// Notes the start that a peer speaks of. If that start was seen before and another one since, two running machines have
     /// this peer id: returns where the other one is. Two seeds both keep their identity, so both are told. Any other node that
     /// is told takes a new identity, so its start is forgotten.
-    pub(crate) fn shared_identity(&mut self, peer: &PeerId, instance: u64) -> Option<String> {
+    pub(crate) fn detect_duplicate(&mut self, peer: &PeerId, instance: u64) -> Option<String> {
         let (known, session) = (self.known.get_mut(peer)?, self.sessions.get(peer)?);
         let (last, other) = known.instances.last().cloned().unzip();
         if last == Some(instance) {
@@ -177,15 +177,15 @@ impl Peers {
             if known.instances.len() == MAX_INSTANCES {
                 known.instances.remove(0);
             }
-            known.instances.push((instance, session.place()));
+            known.instances.push((instance, session.describe()));
         }
         other.filter(|_| is_back)
     }
 
     /// What this node is, and whether it can show that. A member that cannot yet dials only the peers of its ticket.
-    pub(crate) fn set_own_standing(&mut self, standing: Standing, has_grant: bool) {
-        self.needs_grant = standing != Standing::Guest && !has_grant;
-        self.neighbourhood.review_soon();
+    pub(crate) fn set_own_role(&mut self, role: Standing, has_grant: bool) {
+        self.needs_grant = role != Standing::Guest && !has_grant;
+        self.degree.rescan();
     }
 
     /// This node has another grant: who refused it may let it in now.
@@ -195,60 +195,60 @@ impl Peers {
                 known.next_dial_ms = 0;
             }
         }
-        self.neighbourhood.review_soon();
+        self.degree.rescan();
     }
 
     pub(crate) fn connected(&mut self, peer: &PeerId, address: String, outbound: bool, member: Member, now_ms: u64) {
         let was_dialled = self.dialing.remove(peer).is_some();
-        let introduced = self.introductions.connected(peer);
-        let is_introduced = introduced.is_some();
-        self.reached(&address, outbound, is_introduced);
+        let punch = self.punches.connected(peer);
+        let is_punched = punch.is_some();
+        self.record_session(&address, outbound, is_punched);
         // What a peer has brought about by an introduction is not this node's choice.
-        let outbound = outbound && (was_dialled || introduced != Some(false));
+        let outbound = outbound && (was_dialled || punch != Some(false));
         // Where there is no room at all, the session alone knows of it.
-        if self.known.contains_key(peer) || self.make_room() {
+        if self.known.contains_key(peer) || self.free_slot() {
             let known = self.known.entry(peer.clone()).or_default();
             known.failures = 0;
-            known.told_by = None;
+            known.reported_by = None;
             known.replaced_by = None;
             known.pruned = None;
             known.seen_ms = Some(now_ms);
-            known.standing = Some(member.standing);
-            known.from_ticket |= member.standing == Standing::Seed;
+            known.role = Some(member.standing);
+            known.is_bootstrap |= member.standing == Standing::Seed;
             // After an introduction, the router at this address accepts only this node: others must not be sent there.
-            if outbound && !is_introduced {
-                known.addresses.found_at(&address);
+            if outbound && !is_punched {
+                known.addresses.add_own(&address);
             }
         }
-        let session = Session::new(address, outbound, is_introduced, member, now_ms);
+        let session = PeerSession::new(address, outbound, is_punched, member, now_ms);
         self.sessions.insert(peer.clone(), session);
     }
 
     pub(crate) fn disconnected(&mut self, peer: &PeerId, now_ms: u64) {
         self.dialing.remove(peer);
-        let was_here = self.sessions.remove(peer).is_some();
+        let had_session = self.sessions.remove(peer).is_some();
         if let Some(known) = self.known.get_mut(peer) {
-            known.next_dial_ms = now_ms + self.rng.random_range(0..=BACK_OFF_MS);
-            if was_here {
+            known.next_dial_ms = now_ms + self.rng.random_range(0..=BASE_BACKOFF_MS);
+            if had_session {
                 known.seen_ms = Some(now_ms);
             }
         }
-        self.neighbourhood.review_soon();
+        self.degree.rescan();
     }
 
     pub(crate) fn dial_failed(&mut self, peer: &PeerId, now_ms: u64) {
-        let lonely = self.sessions.is_empty();
+        let is_isolated = self.sessions.is_empty();
         self.dialing.remove(peer);
-        self.introductions.dial_failed(peer, now_ms);
-        self.neighbourhood.review_soon();
+        self.punches.dial_failed(peer, now_ms);
+        self.degree.rescan();
         let Some(known) = self.known.get_mut(peer) else { return };
         known.failures = known.failures.saturating_add(1);
-        let near = known.from_ticket || lonely;
-        known.next_dial_ms = now_ms + back_off_ms(known.failures, near, &mut self.rng);
+        let is_urgent = known.is_bootstrap || is_isolated;
+        known.next_dial_ms = now_ms + backoff_ms(known.failures, is_urgent, &mut self.rng);
         if known.replaced_by.take().is_some_and(|other| self.sessions.contains_key(&other)) {
-            known.next_dial_ms = now_ms + self.rng.random_range(HOPELESS_MS.0..=HOPELESS_MS.1);
+            known.next_dial_ms = now_ms + self.rng.random_range(LOST_BACKOFF_MS.0..=LOST_BACKOFF_MS.1);
         }
-        if known.failures > MAX_FAILURES && !known.from_ticket && !lonely {
+        if known.failures > MAX_FAILURES && !known.is_bootstrap && !is_isolated {
             self.known.remove(peer);
         }
     }
@@ -257,17 +257,17 @@ impl Peers {
     /// first, so the next dial waits.
     pub(crate) fn refused(&mut self, peer: &PeerId, refusal: Refusal, now_ms: u64) {
         self.dial_failed(peer, now_ms);
-        self.introductions.refused(peer);
+        self.punches.refused(peer);
         let Some(known) = self.known.get_mut(peer) else { return };
         known.has_refused = true;
-        known.next_dial_ms = now_ms + refused_ms(refusal, known.from_ticket, &mut self.rng);
-        if known.failures > MAX_FAILURES && !known.from_ticket {
+        known.next_dial_ms = now_ms + refusal_backoff_ms(refusal, known.is_bootstrap, &mut self.rng);
+        if known.failures > MAX_FAILURES && !known.is_bootstrap {
             self.known.remove(peer);
         }
     }
 
     /// Takes a peer's hello. `Err` is the reason to part.
-    pub(crate) fn hello(&mut self, peer: &PeerId, hello: Hello) -> Result<(), String> {
+    pub(crate) fn on_hello(&mut self, peer: &PeerId, hello: Hello) -> Result<(), String> {
         let Some(session) = self.sessions.get_mut(peer) else { return Err("there is no session".to_owned()) };
         if session.hello.is_some() {
             return Err("it said hello twice".to_owned());
@@ -293,13 +293,13 @@ impl Peers {
 
     /// Whether a peer that claims root `version` is to be asked for it (again). Notes that it is. A
     /// claim costs its sender nothing, so it must not cost us a request each time.
-    pub(crate) fn may_be_asked_for_root(&mut self, peer: &PeerId, version: u64, now_ms: u64) -> bool {
-        self.sessions.get_mut(peer).is_some_and(|session| session.may_be_asked_for_root(version, now_ms))
+    pub(crate) fn try_request_root(&mut self, peer: &PeerId, version: u64, now_ms: u64) -> bool {
+        self.sessions.get_mut(peer).is_some_and(|session| session.try_request_root(version, now_ms))
     }
 
     pub(crate) fn ban(&mut self, peer: &PeerId) {
         // What the ticket says of it is kept: it is dialled again once the ban is over.
-        if self.known.get(peer).is_some_and(|known| !known.from_ticket) {
+        if self.known.get(peer).is_some_and(|known| !known.is_bootstrap) {
             self.known.remove(peer);
         }
         self.banned.insert(peer.clone());
@@ -307,7 +307,7 @@ impl Peers {
 
     pub(crate) fn unban(&mut self, peer: &PeerId) {
         self.banned.remove(peer);
-        self.neighbourhood.review_soon();
+        self.degree.rescan();
     }
 
     pub(crate) fn is_banned(&self, peer: &PeerId) -> bool {
@@ -315,10 +315,10 @@ impl Peers {
     }
 
     /// The versions of the signed metadata that each peer reports in a session that began at this time or later.
-    pub(crate) fn claims(&self, since_ms: u64) -> BTreeMap<PeerId, Versions> {
+    pub(crate) fn claimed_versions(&self, since_ms: u64) -> BTreeMap<PeerId, HeadVersions> {
         let sessions = self.sessions.iter().filter(|(_, session)| session.since_ms >= since_ms);
         let hellos = sessions.filter_map(|(peer, session)| Some((peer, session.hello.as_ref()?)));
-        let versions = |hello: &Hello| Versions { root: hello.root_version, timestamp: hello.timestamp_version };
+        let versions = |hello: &Hello| HeadVersions { root: hello.root_version, timestamp: hello.timestamp_version };
         hellos.map(|(peer, hello)| (peer.clone(), versions(hello))).collect()
     }
 
@@ -328,38 +328,38 @@ impl Peers {
     }
 
     /// The session, to be counted in.
-    pub(crate) fn session_mut(&mut self, peer: &PeerId) -> Option<&mut Session> {
+    pub(crate) fn session_mut(&mut self, peer: &PeerId) -> Option<&mut PeerSession> {
         self.sessions.get_mut(peer)
     }
 
     /// A block came from a neighbour or went to it.
-    pub(crate) fn moved(&mut self, peer: &PeerId, now_ms: u64) {
+    pub(crate) fn on_block(&mut self, peer: &PeerId, now_ms: u64) {
         if let Some(session) = self.sessions.get_mut(peer) {
-            session.moved_ms = Some(now_ms);
+            session.last_block_ms = Some(now_ms);
         }
     }
 
     /// A session ended for its faults: the peer is not dialled for a while.
-    pub(crate) fn rest(&mut self, peer: &PeerId, now_ms: u64) {
+    pub(crate) fn penalise(&mut self, peer: &PeerId, now_ms: u64) {
         if let Some(known) = self.known.get_mut(peer) {
-            known.rest_until_ms = now_ms + FAR_BACK_OFF_MS;
+            known.penalty_until_ms = now_ms + MAX_BACKOFF_MS;
         }
     }
 
     /// Counts a fault; true once the peer has used up its credit.
-    pub(crate) fn fault(&mut self, peer: &PeerId, most: u32) -> bool {
+    pub(crate) fn count_fault(&mut self, peer: &PeerId, max: u32) -> bool {
         self.sessions.get_mut(peer).is_some_and(|session| {
             session.faults += 1;
-            session.faults >= most
+            session.faults >= max
         })
     }
 
-    pub(crate) fn sessions(&self) -> &BTreeMap<PeerId, Session> {
+    pub(crate) fn sessions(&self) -> &BTreeMap<PeerId, PeerSession> {
         &self.sessions
     }
 
     /// Peers that had a session with this node since its start.
-    pub(crate) fn met(&self) -> Vec<PeerId> {
+    pub(crate) fn seen_peers(&self) -> Vec<PeerId> {
         self.known.iter().filter(|(_, known)| known.seen_ms.is_some()).map(|(peer, _)| peer.clone()).collect()
     }
 
@@ -382,8 +382,8 @@ impl Peers {
     }
 
     /// Whether the ticket names it, or it proved that it is a seed.
-    pub(crate) fn is_of_ticket(&self, peer: &PeerId) -> bool {
-        self.known.get(peer).is_some_and(|known| known.from_ticket)
+    pub(crate) fn is_bootstrap(&self, peer: &PeerId) -> bool {
+        self.known.get(peer).is_some_and(|known| known.is_bootstrap)
     }
 
     /// What a connected peer is in the repository.
@@ -403,22 +403,23 @@ impl Peers {
 
     /// What is to be written down about a neighbour, where that is new: each time costs a disk a write, and a
     /// fleet that joins at once would wait for them.
-    pub(crate) fn write_down(&mut self, peer: &PeerId, now_ms: u64) -> Option<Vec<String>> {
-        let proven = |known: &Known| known.addresses.proven().cloned().collect();
-        let addresses: Vec<String> = self.known.get(peer).map(proven).unwrap_or_default();
-        let session = self.sessions.get_mut(peer).filter(|session| session.remembered != addresses)?;
+    pub(crate) fn addresses_to_save(&mut self, peer: &PeerId, now_ms: u64) -> Option<Vec<String>> {
+        let verified = |known: &KnownPeer| known.addresses.verified().cloned().collect();
+        let addresses: Vec<String> = self.known.get(peer).map(verified).unwrap_or_default();
+        let session = self.sessions.get_mut(peer).filter(|session| session.saved != addresses)?;
         // A neighbour could say something else of itself all the time.
-        if !session.records.take(WRITTEN_RECORDS, now_ms) || (!session.outbound && !self.written.take(1, now_ms)) {
+        if !session.records.take(SAVE_COST, now_ms) || (!session.outbound && !self.saves.take(1, now_ms)) {
             return None;
         }
-        session.remembered.clone_from(&addresses);
+        session.saved.clone_from(&addresses);
         (!addresses.is_empty()).then_some(addresses)
     }
 
     /// Ends sessions without a hello.
-    pub(crate) fn end_handshakes(&self, now_ms: u64, effects: &mut Vec<Effect>) {
-        let is_late =
-            |session: &Session| session.hello.is_none() && now_ms.saturating_sub(session.since_ms) > HELLO_DEADLINE_MS;
+    pub(crate) fn expire_handshakes(&self, now_ms: u64, effects: &mut Vec<Effect>) {
+        let is_late = |session: &PeerSession| {
+            session.hello.is_none() && now_ms.saturating_sub(session.since_ms) > HELLO_DEADLINE_MS
+        };
         let late = self.sessions.iter().filter(|(_, session)| is_late(session));
         effects.extend(late.map(|(peer, _)| Effect::Swarm(SwarmEffect::Disconnect { peer: peer.clone() })));
     }

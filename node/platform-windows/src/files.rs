@@ -16,35 +16,35 @@ use windows_sys::Win32::System::IO::DeviceIoControl;
 use windows_sys::Win32::System::Ioctl::FSCTL_SET_REPARSE_POINT;
 use windows_sys::Win32::System::SystemServices::IO_REPARSE_TAG_MOUNT_POINT;
 
-use crate::{done, wide};
+use crate::{check, wide};
 
 /// What tells a file from all others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct FileIdentity {
     /// The number of its volume.
     pub volume: u32,
     /// Its number there.
-    pub file: u64,
+    pub index: u64,
     /// How many names it has.
-    pub names: u32,
+    pub links: u32,
     /// When anything of it was last changed, in units of 100 ns since 1601.
     pub changed: i64,
 }
 
 /// Identifies an open file or directory.
-pub fn identify(file: &File) -> io::Result<Identity> {
+pub fn identify(file: &File) -> io::Result<FileIdentity> {
     let handle = file.as_raw_handle();
     // SAFETY: both are plain data, for which zeros are valid.
-    let (mut found, mut times): (BY_HANDLE_FILE_INFORMATION, FILE_BASIC_INFO) = unsafe { (zeroed(), zeroed()) };
+    let (mut info, mut times): (BY_HANDLE_FILE_INFORMATION, FILE_BASIC_INFO) = unsafe { (zeroed(), zeroed()) };
     // SAFETY: the handle is open, and `found` is a place for the result.
-    done(unsafe { GetFileInformationByHandle(handle, &raw mut found) })?;
+    check(unsafe { GetFileInformationByHandle(handle, &raw mut info) })?;
     let length = u32::try_from(size_of::<FILE_BASIC_INFO>()).unwrap_or_default();
     // SAFETY: the handle is open, and `times` has room for `length` bytes.
-    done(unsafe { GetFileInformationByHandleEx(handle, FileBasicInfo, (&raw mut times).cast(), length) })?;
-    Ok(Identity {
-        volume: found.dwVolumeSerialNumber,
-        file: u64::from(found.nFileIndexHigh) << 32 | u64::from(found.nFileIndexLow),
-        names: found.nNumberOfLinks,
+    check(unsafe { GetFileInformationByHandleEx(handle, FileBasicInfo, (&raw mut times).cast(), length) })?;
+    Ok(FileIdentity {
+        volume: info.dwVolumeSerialNumber,
+        index: u64::from(info.nFileIndexHigh) << 32 | u64::from(info.nFileIndexLow),
+        links: info.nNumberOfLinks,
         changed: times.ChangeTime,
     })
 }
@@ -53,7 +53,7 @@ pub fn identify(file: &File) -> io::Result<Identity> {
 pub fn free_bytes(directory: &Path) -> io::Result<u64> {
     let (directory, mut free) = (wide(directory), 0);
     // SAFETY: the path ends with a zero, and `free` is a place for the result.
-    done(unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &raw mut free, null_mut(), null_mut()) })?;
+    check(unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &raw mut free, null_mut(), null_mut()) })?;
     Ok(free)
 }
 
@@ -68,7 +68,7 @@ pub fn set_junction(link: &File, target: &Path) -> io::Result<()> {
     let length = u32::try_from(data.len()).map_err(io::Error::other)?;
     let mut unused = 0;
     // SAFETY: the handle is open, and `data` has `length` bytes.
-    done(unsafe {
+    check(unsafe {
         let data = data.as_ptr().cast();
         DeviceIoControl(
             link.as_raw_handle(),
@@ -85,13 +85,13 @@ pub fn set_junction(link: &File, target: &Path) -> io::Result<()> {
 
 /// A `REPARSE_DATA_BUFFER`: the tag, the length of what follows 8 bytes in, and two texts with their places in bytes: where
 /// the junction leads, and how people are told.
-fn junction_data(shown: &[u16]) -> Option<Vec<u8>> {
-    let real: Vec<u16> = r"\??\".encode_utf16().chain(shown.iter().copied()).collect();
-    let (real_bytes, shown_bytes) = (u16::try_from(real.len() * 2).ok()?, u16::try_from(shown.len() * 2).ok()?);
+fn junction_data(print: &[u16]) -> Option<Vec<u8>> {
+    let target: Vec<u16> = r"\??\".encode_utf16().chain(print.iter().copied()).collect();
+    let (target_bytes, print_bytes) = (u16::try_from(target.len() * 2).ok()?, u16::try_from(print.len() * 2).ok()?);
     // Four numbers, and two texts that end with a zero.
-    let length = real_bytes.checked_add(shown_bytes)?.checked_add(8 + 4)?;
-    let numbers = [length, 0, 0, real_bytes, real_bytes + 2, shown_bytes];
-    let texts = real.iter().chain([&0]).chain(shown).chain([&0]);
+    let length = target_bytes.checked_add(print_bytes)?.checked_add(8 + 4)?;
+    let numbers = [length, 0, 0, target_bytes, target_bytes + 2, print_bytes];
+    let texts = target.iter().chain([&0]).chain(print).chain([&0]);
     let mut data = IO_REPARSE_TAG_MOUNT_POINT.to_le_bytes().to_vec();
     data.extend(numbers.iter().chain(texts).flat_map(|number| number.to_le_bytes()));
     Some(data)
@@ -106,7 +106,7 @@ mod tests {
     use crate::{FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT};
 
     #[test]
-    fn the_texts_of_a_junction_are_where_it_says() {
+    fn the_names_of_a_junction_are_at_their_stated_offsets() {
         let data = junction_data(&r"C:\a".encode_utf16().collect::<Vec<_>>()).expect("short");
         let number = |at: usize| usize::from(u16::from_le_bytes([data[at], data[at + 1]]));
         assert_eq!(number(4), data.len() - 8);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_junction_is_led_elsewhere_in_place() {
+    fn a_junction_is_retargeted_in_place() {
         /// As Wine answers.
         const NOT_SUPPORTED: i32 = 50;
         let scratch = tempfile::tempdir().expect("a directory");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn all_names_of_a_file_have_one_identity() {
+    fn all_hard_links_of_a_file_have_one_identity() {
         let scratch = tempfile::tempdir().expect("a directory");
         let [one, two, other] = ["one", "two", "other"].map(|name| scratch.path().join(name));
         fs::write(&one, "").expect("writable");
@@ -152,12 +152,12 @@ mod tests {
         let [one, two, other] =
             [one, two, other].map(|path| identify(&File::open(path).expect("there")).expect("open"));
         assert_eq!(one, two);
-        assert_eq!(one.names, 2);
-        assert_ne!(one.file, other.file);
+        assert_eq!(one.links, 2);
+        assert_ne!(one.index, other.index);
     }
 
     #[test]
-    fn a_disk_has_room() {
+    fn a_disk_has_free_space() {
         assert!(free_bytes(&std::env::temp_dir()).expect("it exists") > 0);
     }
 }

@@ -6,23 +6,23 @@
 
 mod access;
 mod console;
-mod events;
+mod event_log;
 mod files;
 mod jobs;
 mod memory;
+mod named_event;
 mod processes;
-mod requests;
 mod rights;
 
 pub use access::{create_dir, is_administrator, listen};
-pub use console::{Hidden, read_escapes};
-pub use events::report;
-pub use files::{Identity, free_bytes, identify, set_junction};
-pub use jobs::Job;
+pub use console::{ConsoleEchoGuard, enable_ansi};
+pub use event_log::report_event;
+pub use files::{FileIdentity, free_bytes, identify, set_junction};
+pub use jobs::JobObject;
 pub use memory::free_memory;
-pub use processes::{end, programs, wait_for};
-pub use requests::Request;
-pub use rights::{who_inherits, who_may_replace, who_may_write};
+pub use named_event::NamedEvent;
+pub use processes::{programs, terminate, wait_for_exit};
+pub use rights::{inherited_writer, untrusted_replacer, untrusted_writer};
 
 /// How `std::fs::OpenOptions` opens directories, links themselves, and files that others may use meanwhile.
 pub use windows_sys::Win32::Storage::FileSystem::{
@@ -46,8 +46,8 @@ fn wide(text: impl AsRef<OsStr>) -> Vec<u16> {
 }
 
 /// What a call that answers with a truth value came to.
-fn done(answer: BOOL) -> io::Result<()> {
-    if answer == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+fn check(result: BOOL) -> io::Result<()> {
+    if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Takes over a handle that a call just made, or null where it failed.

@@ -4,7 +4,7 @@ use std::mem::zeroed;
 
 use windows_sys::Win32::System::SystemInformation::{GlobalMemoryStatusEx, MEMORYSTATUSEX};
 
-use crate::done;
+use crate::check;
 
 /// Bytes of memory that programs can still get.
 pub fn free_memory() -> Option<u64> {
@@ -12,6 +12,6 @@ pub fn free_memory() -> Option<u64> {
     let mut status: MEMORYSTATUSEX = unsafe { zeroed() };
     status.dwLength = u32::try_from(size_of_val(&status)).ok()?;
     // SAFETY: `status` says its own length.
-    done(unsafe { GlobalMemoryStatusEx(&raw mut status) }).ok()?;
+    check(unsafe { GlobalMemoryStatusEx(&raw mut status) }).ok()?;
     Some(status.ullAvailPhys)
 }

@@ -12,12 +12,12 @@ use windows_sys::Win32::System::Threading::{
     PROCESS_TERMINATE, QueryFullProcessImageNameW, TerminateProcess, WaitForSingleObject,
 };
 
-use crate::done;
+use crate::check;
 
 /// Characters of the longest path.
-const MAX_PATH: usize = 32_768;
+const MAX_PATH_CHARS: usize = 32_768;
 /// Processes that are asked for at first.
-const FEW: usize = 1024;
+const INITIAL_CAPACITY: usize = 1024;
 
 fn open(id: u32, rights: u32) -> io::Result<OwnedHandle> {
     // SAFETY: a process that is not there is an error.
@@ -30,12 +30,12 @@ pub fn programs() -> io::Result<Vec<(u32, PathBuf)>> {
 }
 
 fn ids() -> io::Result<Vec<u32>> {
-    let mut ids = vec![0; FEW];
+    let mut ids = vec![0; INITIAL_CAPACITY];
     loop {
-        let (room, mut used) = (u32::try_from(ids.len() * size_of::<u32>()).map_err(io::Error::other)?, 0);
+        let (capacity, mut used) = (u32::try_from(ids.len() * size_of::<u32>()).map_err(io::Error::other)?, 0);
         // SAFETY: `ids` has room for so many bytes, and `used` is a place for the result.
-        done(unsafe { K32EnumProcesses(ids.as_mut_ptr(), room, &raw mut used) })?;
-        if used < room {
+        check(unsafe { K32EnumProcesses(ids.as_mut_ptr(), capacity, &raw mut used) })?;
+        if used < capacity {
             ids.truncate(usize::try_from(used).unwrap_or_default() / size_of::<u32>());
             return Ok(ids);
         }
@@ -46,24 +46,24 @@ fn ids() -> io::Result<Vec<u32>> {
 
 fn program(id: u32) -> io::Result<PathBuf> {
     let process = open(id, PROCESS_QUERY_LIMITED_INFORMATION)?;
-    let mut path = vec![0; MAX_PATH];
+    let mut path = vec![0; MAX_PATH_CHARS];
     let mut length = u32::try_from(path.len()).map_err(io::Error::other)?;
     let handle = process.as_raw_handle();
     // SAFETY: the process is open, and `path` has room for `length` characters.
-    done(unsafe { QueryFullProcessImageNameW(handle, PROCESS_NAME_WIN32, path.as_mut_ptr(), &raw mut length) })?;
+    check(unsafe { QueryFullProcessImageNameW(handle, PROCESS_NAME_WIN32, path.as_mut_ptr(), &raw mut length) })?;
     path.truncate(usize::try_from(length).unwrap_or_default());
     Ok(OsString::from_wide(&path).into())
 }
 
 /// Ends a process by force. Its exit code says that it did well: it was to end.
-pub fn end(id: u32) -> io::Result<()> {
+pub fn terminate(id: u32) -> io::Result<()> {
     let process = open(id, PROCESS_TERMINATE)?;
     // SAFETY: the process is open.
-    done(unsafe { TerminateProcess(process.as_raw_handle(), 0) })
+    check(unsafe { TerminateProcess(process.as_raw_handle(), 0) })
 }
 
 /// Returns once a process has ended.
-pub fn wait_for(id: u32) -> io::Result<()> {
+pub fn wait_for_exit(id: u32) -> io::Result<()> {
     let process = open(id, PROCESS_SYNCHRONIZE)?;
     // SAFETY: the process is open.
     unsafe { WaitForSingleObject(process.as_raw_handle(), INFINITE) };
@@ -75,18 +75,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_among_those_whose_program_is_known() {
+    fn this_process_is_listed_with_its_program() {
         let own = std::env::current_exe().expect("it has one");
         let found = programs().expect("listed").into_iter().find(|(id, _)| *id == std::process::id());
         assert_eq!(found.expect("it runs").1.file_name(), own.file_name());
     }
 
     #[test]
-    fn a_process_that_is_ended_is_waited_for() {
+    fn a_terminated_process_is_waited_for() {
         let child = std::process::Command::new("ping").args(["-n", "600", "127.0.0.1"]).spawn();
         let mut child = child.expect("every Windows has it");
-        end(child.id()).expect("it is ours");
-        wait_for(child.id()).expect("it is still known");
+        terminate(child.id()).expect("it is ours");
+        wait_for_exit(child.id()).expect("it is still known");
         assert!(child.wait().expect("it is ours").success());
     }
 }

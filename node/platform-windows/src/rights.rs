@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::access::{access_list, list_of_own};
+use crate::access::{current_user_sddl, read_sddl};
 
 /// To remove or replace what is in a directory, the directory itself, or its access list.
 const REPLACE: u32 = 0x000D_0040;
@@ -16,7 +16,7 @@ const WRITE: u32 = REPLACE | 0x6;
 const DELETE: u32 = 0x0001_0000;
 
 /// The system, administrators, the installer of Windows, and owners: by their short names and by their numbers.
-const TRUSTED: [&str; 9] = [
+const TRUSTED_SIDS: [&str; 9] = [
     "SY",
     "S-1-5-18",
     "BA",
@@ -29,45 +29,45 @@ const TRUSTED: [&str; 9] = [
 ];
 
 /// Who else may write in the directory at `path`.
-pub fn who_may_write(path: &Path) -> io::Result<Option<String>> {
-    find_others(path, WRITE, |flags| !flags.contains("IO"))
+pub fn untrusted_writer(path: &Path) -> io::Result<Option<String>> {
+    find_untrusted(path, WRITE, |flags| !flags.contains("IO"))
 }
 
 /// Who else may put something in the place of the directory at `path`, or of what is in it.
-pub fn who_may_replace(path: &Path) -> io::Result<Option<String>> {
-    find_others(path, to_replace(path), |flags| !flags.contains("IO"))
+pub fn untrusted_replacer(path: &Path) -> io::Result<Option<String>> {
+    find_untrusted(path, replace_mask(path), |flags| !flags.contains("IO"))
 }
 
 /// On most drives but the system drive, all users have the right to delete the root. Windows never lets them use it.
-fn to_replace(path: &Path) -> u32 {
+fn replace_mask(path: &Path) -> u32 {
     if path.parent().is_some() { REPLACE } else { REPLACE & !DELETE }
 }
 
 /// Who else may write in directories that are made in the one at `path`, if they get no access list of their own.
-pub fn who_inherits(path: &Path) -> io::Result<Option<String>> {
-    find_others(path, WRITE, |flags| flags.contains("CI"))
+pub fn inherited_writer(path: &Path) -> io::Result<Option<String>> {
+    find_untrusted(path, WRITE, |flags| flags.contains("CI"))
 }
 
-fn find_others(path: &Path, wanted: u32, applies: impl Fn(&str) -> bool) -> io::Result<Option<String>> {
-    let own = list_of_own()?;
+fn find_untrusted(path: &Path, wanted: u32, applies: impl Fn(&str) -> bool) -> io::Result<Option<String>> {
+    let own = current_user_sddl()?;
     let own = own.rsplit(';').next().unwrap_or_default().trim_end_matches(')');
-    Ok(find(&access_list(path)?, own, wanted, applies))
+    Ok(find(&read_sddl(path)?, own, wanted, applies))
 }
 
 /// `own`: the name of this process's user.
-fn find(list: &str, own: &str, wanted: u32, applies: impl Fn(&str) -> bool) -> Option<String> {
-    let is_stranger = |who: &str| who != own && !TRUSTED.contains(&who);
+fn find(sddl: &str, own: &str, wanted: u32, applies: impl Fn(&str) -> bool) -> Option<String> {
+    let is_untrusted = |sid: &str| sid != own && !TRUSTED_SIDS.contains(&sid);
     // An owner may change the list, whatever it says.
-    let owner = list.strip_prefix("O:").and_then(|list| list.split_once("D:"));
-    if let Some((owner, _)) = owner.filter(|(owner, _)| is_stranger(owner)) {
+    let owner = sddl.strip_prefix("O:").and_then(|sddl| sddl.split_once("D:"));
+    if let Some((owner, _)) = owner.filter(|(owner, _)| is_untrusted(owner)) {
         return Some(owner.to_owned());
     }
-    list.split('(').skip(1).find_map(|entry| {
+    sddl.split('(').skip(1).find_map(|entry| {
         let mut fields = entry.trim_end_matches(')').split(';');
         let (kind, flags, rights) = (fields.next()?, fields.next()?, fields.next()?);
-        let who = fields.nth(2)?;
-        let is_found = kind == "A" && applies(flags) && mask(rights) & wanted != 0 && is_stranger(who);
-        is_found.then(|| who.to_owned())
+        let sid = fields.nth(2)?;
+        let is_found = kind == "A" && applies(flags) && mask(rights) & wanted != 0 && is_untrusted(sid);
+        is_found.then(|| sid.to_owned())
     })
 }
 
@@ -103,39 +103,39 @@ mod tests {
     const DATA: &str =
         "D:PAI(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICIIO;GA;;;CO)(A;OICI;0x1200a9;;;BU)(A;CI;DCLCRPCR;;;BU)";
 
-    fn itself(list: &str, wanted: u32) -> Option<String> {
-        find(list, "S-1-5-21-1-2-3-1000", wanted, |flags| !flags.contains("IO"))
+    fn itself(sddl: &str, wanted: u32) -> Option<String> {
+        find(sddl, "S-1-5-21-1-2-3-1000", wanted, |flags| !flags.contains("IO"))
     }
 
     #[test]
     fn users_add_to_the_directories_of_windows_and_replace_nothing() {
-        for (list, who) in [(ROOT, "AU"), (DATA, "BU")] {
-            assert_eq!(itself(list, REPLACE), None);
-            assert_eq!(itself(list, WRITE).as_deref(), Some(who));
-            assert_eq!(find(list, "", WRITE, |flags| flags.contains("CI")).as_deref(), Some(who), "also in new ones");
+        for (sddl, sid) in [(ROOT, "AU"), (DATA, "BU")] {
+            assert_eq!(itself(sddl, REPLACE), None);
+            assert_eq!(itself(sddl, WRITE).as_deref(), Some(sid));
+            assert_eq!(find(sddl, "", WRITE, |flags| flags.contains("CI")).as_deref(), Some(sid), "also in new ones");
         }
     }
 
     #[test]
     fn a_directory_on_a_second_drive_can_be_safe() {
         let drive = "D:(A;;FA;;;BA)(A;;FA;;;SY)(A;;0x1301bf;;;AU)(A;OICIIO;SDGXGWGR;;;AU)(A;;0x1200a9;;;BU)";
-        assert_eq!(itself(drive, to_replace(Path::new(r"\\?\D:\"))), None);
-        assert_eq!(itself(drive, to_replace(Path::new(r"\\?\D:\apps"))).as_deref(), Some("AU"));
+        assert_eq!(itself(drive, replace_mask(Path::new(r"\\?\D:\"))), None);
+        assert_eq!(itself(drive, replace_mask(Path::new(r"\\?\D:\apps"))).as_deref(), Some("AU"));
     }
 
     #[test]
-    fn whoever_made_a_directory_can_give_himself_every_right_again() {
-        let list = |owner: &str| format!("O:{owner}D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)");
+    fn the_owner_of_a_directory_can_regain_every_right() {
+        let sddl = |owner: &str| format!("O:{owner}D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)");
         for owner in ["SY", "BA", "S-1-5-21-1-2-3-1000"] {
-            assert_eq!(itself(&list(owner), REPLACE), None);
+            assert_eq!(itself(&sddl(owner), REPLACE), None);
         }
-        assert_eq!(itself(&list("S-1-5-21-1-2-3-1001"), REPLACE).as_deref(), Some("S-1-5-21-1-2-3-1001"));
+        assert_eq!(itself(&sddl("S-1-5-21-1-2-3-1001"), REPLACE).as_deref(), Some("S-1-5-21-1-2-3-1001"));
     }
 
     #[test]
     fn a_directory_that_users_only_read_is_safe() {
-        let list = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)(A;OICI;0x1200a9;;;BU)(D;;FA;;;WD)(A;;FA;;;S-1-5-21-1-2-3-1000)";
-        assert_eq!(itself(list, WRITE), None);
+        let sddl = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)(A;OICI;0x1200a9;;;BU)(D;;FA;;;WD)(A;;FA;;;S-1-5-21-1-2-3-1000)";
+        assert_eq!(itself(sddl, WRITE), None);
         assert_eq!(itself("D:(A;;0x1301bf;;;S-1-5-21-1-2-3-1001)", REPLACE).as_deref(), Some("S-1-5-21-1-2-3-1001"));
         assert_eq!(itself("D:(A;;0x10000000;;;WD)", REPLACE).as_deref(), Some("WD"));
     }

@@ -3,18 +3,18 @@
 //!
 //! An installed tree has what was published, with three exceptions. Nobody but the owner may write. The
 //! owner may always read, or the node could neither check nor remove the tree. What gives privileges
-//! ([`Attributes::is_privileged`]) is for the machine's own configuration to allow.
+//! ([`EntryAttributes::is_privileged`]) is for the machine's own configuration to allow.
 
 /// The time of what has none of its own, such as a single file. The same on every machine. 1980-02-01 UTC: zip tools
 /// refuse times before 1980, and this is not before it in any time zone.
-pub(crate) const NO_TIME: i64 = 318_211_200;
+pub(crate) const DEFAULT_MTIME: i64 = 318_211_200;
 
 /// setuid and setgid.
 const PRIVILEGED_BITS: u32 = 0o6000;
 
 /// What an entry has beside its name and its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Attributes {
+pub(crate) struct EntryAttributes {
     /// Permission bits as published, with setuid, setgid and sticky.
     pub mode: u32,
     /// Seconds since 1970.
@@ -23,10 +23,10 @@ pub(crate) struct Attributes {
     pub capabilities: Option<Box<[u8]>>,
 }
 
-impl Attributes {
+impl EntryAttributes {
     /// No time, no capabilities.
-    pub(crate) fn of_mode(mode: u32) -> Self {
-        Self { mode, modified: NO_TIME, capabilities: None }
+    pub(crate) fn from_mode(mode: u32) -> Self {
+        Self { mode, modified: DEFAULT_MTIME, capabilities: None }
     }
 
     /// The permissions of an installed file, without those that give privileges.
@@ -78,7 +78,7 @@ mod tests {
             // No mode at all.
             (0, 0o644),
         ] {
-            assert_eq!(Attributes::of_mode(published).file_mode(), found, "{published:o}");
+            assert_eq!(EntryAttributes::from_mode(published).file_mode(), found, "{published:o}");
         }
         for (published, found) in [
             (0o755, 0o755),
@@ -91,7 +91,7 @@ mod tests {
             (0o300, 0o700),
             (0, 0o755),
         ] {
-            assert_eq!(Attributes::of_mode(published).directory_mode(), found, "{published:o}");
+            assert_eq!(EntryAttributes::from_mode(published).directory_mode(), found, "{published:o}");
         }
     }
 }

@@ -6,27 +6,27 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::attributes::{Attributes, NO_TIME};
+use super::attributes::{DEFAULT_MTIME, EntryAttributes};
 use crate::platform::dir::Dir;
-use crate::platform::file::{Kind, Look, set_mode, set_modified};
+use crate::platform::file::{FileKind, FileStat, set_mode, set_modified};
 
 /// The mode of a directory while it is filled.
-pub(super) const OPEN_MODE: u32 = 0o755;
+pub(super) const WRITABLE_MODE: u32 = 0o755;
 
 /// What the directories of one tree will have.
 #[derive(Debug, Default)]
-pub(super) struct Directories {
+pub(super) struct DirectoryAttributes {
     /// Modes, and seconds since 1970.
     by_inode: BTreeMap<u64, (u32, i64)>,
 }
 
 fn inode(directory: &Dir) -> io::Result<u64> {
-    Ok(Look::of(directory.file())?.id.1)
+    Ok(FileStat::of(directory.file())?.id.1)
 }
 
-impl Directories {
+impl DirectoryAttributes {
     /// Keeps what the archive says of `directory`.
-    pub(super) fn remember(&mut self, directory: &Dir, attributes: &Attributes) -> io::Result<()> {
+    pub(super) fn record(&mut self, directory: &Dir, attributes: &EntryAttributes) -> io::Result<()> {
         self.by_inode.insert(inode(directory)?, (attributes.directory_mode(), attributes.modified));
         Ok(())
     }
@@ -35,19 +35,19 @@ impl Directories {
     /// program must get in, and a directory that nobody may write in cannot be moved.
     pub(super) fn apply(&mut self, root: &Dir) -> io::Result<()> {
         if let Some((mode, _)) = self.by_inode.get_mut(&inode(root)?) {
-            *mode = OPEN_MODE;
+            *mode = WRITABLE_MODE;
         }
         self.apply_below(root)
     }
 
     fn apply_below(&self, directory: &Dir) -> io::Result<()> {
         for entry in directory.entries()? {
-            if let (name, Kind::Directory) = entry? {
+            if let (name, FileKind::Directory) = entry? {
                 self.apply_below(&directory.dir(&name)?)?;
             }
         }
         // The directory of a single file is in no list.
-        let (mode, modified) = self.by_inode.get(&inode(directory)?).copied().unwrap_or((OPEN_MODE, NO_TIME));
+        let (mode, modified) = self.by_inode.get(&inode(directory)?).copied().unwrap_or((WRITABLE_MODE, DEFAULT_MTIME));
         set_mode(directory.file(), mode)?;
         set_modified(directory.file(), modified)
     }

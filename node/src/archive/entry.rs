@@ -1,5 +1,5 @@
 //! Archive entries, and the one rule for them. Packer, inspector and unpacker all pass every entry
-//! through [`EntryGuard::admit`], so that publishing refuses what installing would refuse.
+//! through [`EntryValidator::validate`], so that publishing refuses what installing would refuse.
 //!
 //! The rule, in full:
 //! - A path is relative. Its components are 1 to 255 bytes, never `.` or `..`; at most 128 of them,
@@ -37,7 +37,7 @@ pub(crate) const MAX_TARGET_BYTES: usize = 4096;
 pub(crate) const MAX_ENTRIES: u64 = 2_000_000;
 
 /// Characters of a name shown in an error.
-const MAX_SHOWN_CHARS: usize = 200;
+const MAX_PRINTED_CHARS: usize = 200;
 
 /// A path that obeys the rule: relative, without `.` and `..`. Empty means the root of the tree.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -91,7 +91,7 @@ impl PartialOrd for RelPath {
 
 impl fmt::Display for RelPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&if self.is_root() { ".".to_owned() } else { shown(&self.0) })
+        f.write_str(&if self.is_root() { ".".to_owned() } else { printable(&self.0) })
     }
 }
 
@@ -103,7 +103,7 @@ impl fmt::Debug for RelPath {
 
 /// What to place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Object {
+pub(crate) enum EntryObject {
     Directory,
     File {
         /// Bytes of the file.
@@ -123,21 +123,21 @@ pub(crate) enum Object {
 
 /// An entry that may be placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Admitted {
+pub(crate) struct ValidEntry {
     pub path: RelPath,
-    pub object: Object,
+    pub object: EntryObject,
 }
 
 /// Admits the entries of one archive, in their order.
 #[derive(Debug, Default)]
-pub(crate) struct EntryGuard {
+pub(crate) struct EntryValidator {
     last: Option<RelPath>,
     /// The last entry if it is a directory, else the one that it is in.
     directory: Box<[u8]>,
     entries: u64,
 }
 
-impl EntryGuard {
+impl EntryValidator {
     /// A guard that has seen no entry.
     pub(crate) fn new() -> Self {
         Self::default()
@@ -149,27 +149,29 @@ impl EntryGuard {
     }
 
     /// Checks one entry against the rule and against those before it.
-    pub(crate) fn admit(&mut self, path: RelPath, object: Object) -> Result<Admitted, EntryError> {
+    pub(crate) fn validate(&mut self, path: RelPath, object: EntryObject) -> Result<ValidEntry, EntryError> {
         match self.check(&path, &object) {
-            Ok(()) => Ok(Admitted { path, object }),
+            Ok(()) => Ok(ValidEntry { path, object }),
             Err(problem) => Err(EntryError { entry: path.to_string(), problem }),
         }
     }
 
-    fn check(&mut self, path: &RelPath, object: &Object) -> Result<(), EntryProblem> {
+    fn check(&mut self, path: &RelPath, object: &EntryObject) -> Result<(), EntryProblem> {
         match object {
-            Object::Symlink { target } => check_target(target)?,
-            Object::HardLink { target } if target >= path => return Err(EntryProblem::BadHardLink(target.to_string())),
-            Object::HardLink { .. } | Object::Directory | Object::File { .. } => {}
+            EntryObject::Symlink { target } => check_target(target)?,
+            EntryObject::HardLink { target } if target >= path => {
+                return Err(EntryProblem::BadHardLink(target.to_string()));
+            }
+            EntryObject::HardLink { .. } | EntryObject::Directory | EntryObject::File { .. } => {}
         }
-        let is_directory = *object == Object::Directory;
+        let is_directory = *object == EntryObject::Directory;
         let parent = path.split().0;
-        let is_in_place = match &self.last {
+        let is_in_order = match &self.last {
             None => path.is_root() && is_directory,
             Some(last) => last < path && is_at_or_below(&self.directory, parent),
         };
-        if !is_in_place {
-            return Err(EntryProblem::Misplaced);
+        if !is_in_order {
+            return Err(EntryProblem::OutOfOrder);
         }
         if self.entries >= MAX_ENTRIES {
             return Err(EntryProblem::TooMany);
@@ -196,7 +198,7 @@ pub struct EntryError {
 
 impl EntryError {
     pub(crate) fn new(raw: &[u8], problem: EntryProblem) -> Self {
-        Self { entry: shown(raw), problem }
+        Self { entry: printable(raw), problem }
     }
 }
 
@@ -235,10 +237,10 @@ pub enum EntryProblem {
     BadHardLink(String),
     /// It comes twice, or not in order, or not in a directory.
     #[error("is not in its place: a directory comes before what is in it, sorted by name, and nothing comes twice")]
-    Misplaced,
+    OutOfOrder,
     /// Its header has other bytes than Updraft writes for this entry.
     #[error("is not written as Updraft writes it; `updraft publish` packs archives of other programs anew")]
-    Foreign,
+    NonCanonical,
     #[error("is a directory in one place of the archive and something else in another")]
     KindConflict,
     #[error("lies below `{0}`, which is not a directory")]
@@ -288,10 +290,10 @@ fn check_target(target: &[u8]) -> Result<(), EntryProblem> {
 
 /// A name made safe for a terminal and a log line: control characters and bytes that are not UTF-8
 /// are escaped, and a very long name is cut.
-pub(crate) fn shown(raw: &[u8]) -> String {
+pub(crate) fn printable(raw: &[u8]) -> String {
     let mut text = String::new();
-    for (count, chunk) in raw.utf8_chunks().flat_map(|chunk| pieces_of(&chunk)).enumerate() {
-        if count == MAX_SHOWN_CHARS {
+    for (count, chunk) in raw.utf8_chunks().flat_map(|chunk| escaped(&chunk)).enumerate() {
+        if count == MAX_PRINTED_CHARS {
             text.push('…');
             break;
         }
@@ -300,7 +302,7 @@ pub(crate) fn shown(raw: &[u8]) -> String {
     text
 }
 
-fn pieces_of<'a>(chunk: &std::str::Utf8Chunk<'a>) -> impl Iterator<Item = String> + use<'a> {
+fn escaped<'a>(chunk: &std::str::Utf8Chunk<'a>) -> impl Iterator<Item = String> + use<'a> {
     let valid = chunk.valid().chars().map(|character| {
         if character.is_control() { character.escape_default().to_string() } else { character.to_string() }
     });
@@ -312,7 +314,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const FILE: Object = Object::File { size: 0 };
+    const FILE: EntryObject = EntryObject::File { size: 0 };
 
     fn path(name: &str) -> RelPath {
         RelPath::parse(name.as_bytes()).expect("a path")
@@ -324,11 +326,11 @@ mod tests {
 
     /// Why the last of these entries is refused. Names that end in a slash are directories.
     fn last_refusal(paths: &[&str]) -> Option<EntryProblem> {
-        let mut guard = EntryGuard::new();
-        guard.admit(path("."), Object::Directory).expect("the root");
+        let mut guard = EntryValidator::new();
+        guard.validate(path("."), EntryObject::Directory).expect("the root");
         let mut admit = |name: &str| match name.strip_suffix('/') {
-            Some(name) => guard.admit(path(name), Object::Directory),
-            None => guard.admit(path(name), FILE),
+            Some(name) => guard.validate(path(name), EntryObject::Directory),
+            None => guard.validate(path(name), FILE),
         };
         let (last, before) = paths.split_last().expect("entries");
         for path in before {
@@ -348,7 +350,7 @@ mod tests {
     #[test]
     fn paths_with_empty_or_dot_components_are_refused() {
         for path in [&b""[..], b"a//b", b"a/./b", b"./a", b"a/"] {
-            assert_eq!(refusal(path), EntryProblem::EmptyComponent, "{}", shown(path));
+            assert_eq!(refusal(path), EntryProblem::EmptyComponent, "{}", printable(path));
         }
     }
 
@@ -377,17 +379,17 @@ mod tests {
             &["a/", "b", "a/c"],
             &["a/", "ab/c"],
         ] {
-            assert_eq!(last_refusal(misplaced), Some(EntryProblem::Misplaced), "{misplaced:?}");
+            assert_eq!(last_refusal(misplaced), Some(EntryProblem::OutOfOrder), "{misplaced:?}");
         }
-        assert!(EntryGuard::new().admit(path("a"), FILE).is_err(), "the root comes first");
+        assert!(EntryValidator::new().validate(path("a"), FILE).is_err(), "the root comes first");
     }
 
     #[test]
     fn a_hard_link_names_an_entry_before_it() {
-        let mut guard = EntryGuard::new();
-        guard.admit(path("."), Object::Directory).expect("the root");
-        guard.admit(path("b"), FILE).expect("a file");
-        let mut link = |target: &str| guard.admit(path("c"), Object::HardLink { target: path(target) });
+        let mut guard = EntryValidator::new();
+        guard.validate(path("."), EntryObject::Directory).expect("the root");
+        guard.validate(path("b"), FILE).expect("a file");
+        let mut link = |target: &str| guard.validate(path("c"), EntryObject::HardLink { target: path(target) });
         assert!(link("d").is_err() && link("c").is_err());
         assert!(link("b").is_ok());
     }
@@ -399,7 +401,7 @@ mod tests {
             (b"a\0b", EntryProblem::Nul),
             (&[b't'; MAX_TARGET_BYTES], EntryProblem::TargetTooLong),
         ] {
-            let refused = EntryGuard::new().admit(path("l"), Object::Symlink { target: target.into() });
+            let refused = EntryValidator::new().validate(path("l"), EntryObject::Symlink { target: target.into() });
             assert_eq!(refused.expect_err("refused").problem, problem);
         }
     }

@@ -13,45 +13,45 @@ use updraft_protocol::digest::{Digest, Hasher};
 use super::source::BLOCK_BYTES;
 
 /// Bytes up to which starting a thread costs more than it saves.
-const SMALL_BYTES: usize = 1024 * 1024;
+const MAX_INLINE_BYTES: usize = 1024 * 1024;
 
 /// Blocks that may wait to be hashed.
-const WAITING_BLOCKS: usize = 8;
+const MAX_QUEUED_BLOCKS: usize = 8;
 
 /// Hashes bytes in order, on a thread of its own once there are many.
 #[derive(Debug)]
-pub(super) enum BesideHasher {
-    Here { hasher: Hasher, until_thread: Option<usize> },
-    Beside(Helper),
+pub(super) enum BackgroundHasher {
+    Inline { hasher: Hasher, until_thread: Option<usize> },
+    Threaded(HashThread),
 }
 
 /// A thread that hashes.
 #[derive(Debug)]
-pub(super) struct Helper {
+pub(super) struct HashThread {
     blocks: SyncSender<Vec<u8>>,
     /// Blocks that were hashed, to be filled again.
-    emptied: Receiver<Vec<u8>>,
+    recycled: Receiver<Vec<u8>>,
     filling: Vec<u8>,
     thread: JoinHandle<Hasher>,
 }
 
-impl BesideHasher {
+impl BackgroundHasher {
     pub(super) fn new() -> Self {
-        Self::Here { hasher: Hasher::new(), until_thread: Some(SMALL_BYTES) }
+        Self::Inline { hasher: Hasher::new(), until_thread: Some(MAX_INLINE_BYTES) }
     }
 
     pub(super) fn update(&mut self, bytes: &[u8]) {
         match self {
-            Self::Beside(helper) => helper.update(bytes),
-            Self::Here { hasher, until_thread } => {
+            Self::Threaded(thread) => thread.update(bytes),
+            Self::Inline { hasher, until_thread } => {
                 hasher.update(bytes);
                 let Some(left) = until_thread else { return };
                 *left = left.saturating_sub(bytes.len());
                 if *left == 0 {
                     // Where no thread is to be had, this one goes on and asks no more.
                     *until_thread = None;
-                    if let Some(helper) = Helper::start(hasher.clone()) {
-                        *self = Self::Beside(helper);
+                    if let Some(thread) = HashThread::spawn(hasher.clone()) {
+                        *self = Self::Threaded(thread);
                     }
                 }
             }
@@ -60,22 +60,22 @@ impl BesideHasher {
 
     pub(super) fn finish(self) -> Digest {
         match self {
-            Self::Here { hasher, .. } => hasher.finish(),
-            Self::Beside(helper) => helper.finish(),
+            Self::Inline { hasher, .. } => hasher.finish(),
+            Self::Threaded(thread) => thread.finish(),
         }
     }
 }
 
 /// Hashes and counts what it passes on.
-pub(super) struct Hashed<W> {
-    hasher: BesideHasher,
+pub(super) struct HashingWriter<W> {
+    hasher: BackgroundHasher,
     length: u64,
     inner: W,
 }
 
-impl<W: Write> Hashed<W> {
+impl<W: Write> HashingWriter<W> {
     pub(super) fn new(inner: W) -> Self {
-        Self { hasher: BesideHasher::new(), length: 0, inner }
+        Self { hasher: BackgroundHasher::new(), length: 0, inner }
     }
 
     /// The hash and the length of all of it, and where it went.
@@ -84,7 +84,7 @@ impl<W: Write> Hashed<W> {
     }
 }
 
-impl<W: Write> Write for Hashed<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // All or an error: how much the other side takes at once must not decide what is hashed.
         self.inner.write_all(bytes)?;
@@ -99,13 +99,13 @@ impl<W: Write> Write for Hashed<W> {
     }
 }
 
-impl Helper {
+impl HashThread {
     /// Goes on with what `hasher` has seen. `None` where the system has no thread to give.
-    fn start(mut hasher: Hasher) -> Option<Self> {
-        let (blocks, waiting) = mpsc::sync_channel::<Vec<u8>>(WAITING_BLOCKS);
-        let (empty, emptied) = mpsc::sync_channel(WAITING_BLOCKS + 1);
+    fn spawn(mut hasher: Hasher) -> Option<Self> {
+        let (blocks, queue) = mpsc::sync_channel::<Vec<u8>>(MAX_QUEUED_BLOCKS);
+        let (empty, recycled) = mpsc::sync_channel(MAX_QUEUED_BLOCKS + 1);
         let work = move || {
-            for mut block in waiting {
+            for mut block in queue {
                 hasher.update(&block);
                 block.clear();
                 // There is room for every block there is; nobody takes them any more only at the end.
@@ -114,7 +114,7 @@ impl Helper {
             hasher
         };
         let thread = Builder::new().name("hashing".to_owned()).spawn(work).ok()?;
-        Some(Self { blocks, emptied, filling: Vec::with_capacity(BLOCK_BYTES), thread })
+        Some(Self { blocks, recycled, filling: Vec::with_capacity(BLOCK_BYTES), thread })
     }
 
     fn update(&mut self, mut bytes: &[u8]) {
@@ -123,19 +123,19 @@ impl Helper {
             self.filling.extend_from_slice(now);
             bytes = later;
             if self.filling.len() == BLOCK_BYTES {
-                let empty = self.emptied.try_recv().unwrap_or_else(|_| Vec::with_capacity(BLOCK_BYTES));
-                self.hand_over(empty);
+                let empty = self.recycled.try_recv().unwrap_or_else(|_| Vec::with_capacity(BLOCK_BYTES));
+                self.send_block(empty);
             }
         }
     }
 
-    fn hand_over(&mut self, next: Vec<u8>) {
+    fn send_block(&mut self, next: Vec<u8>) {
         let full = std::mem::replace(&mut self.filling, next);
         self.blocks.send(full).expect("the thread takes blocks for as long as there is somebody to send them");
     }
 
     fn finish(mut self) -> Digest {
-        self.hand_over(Vec::new());
+        self.send_block(Vec::new());
         drop(self.blocks);
         self.thread.join().expect("hashing does not panic").finish()
     }
@@ -148,9 +148,17 @@ mod tests {
     #[test]
     fn the_digest_does_not_depend_on_where_it_is_made() {
         let bytes: Vec<u8> = (0..5_000_000_u32).map(|n| n.to_le_bytes()[n as usize % 3]).collect();
-        for length in [0, 1, SMALL_BYTES - 1, SMALL_BYTES, SMALL_BYTES + 1, SMALL_BYTES + BLOCK_BYTES, bytes.len()] {
+        for length in [
+            0,
+            1,
+            MAX_INLINE_BYTES - 1,
+            MAX_INLINE_BYTES,
+            MAX_INLINE_BYTES + 1,
+            MAX_INLINE_BYTES + BLOCK_BYTES,
+            bytes.len(),
+        ] {
             for step in [7_777, BLOCK_BYTES, 3 * BLOCK_BYTES + 1] {
-                let mut hasher = BesideHasher::new();
+                let mut hasher = BackgroundHasher::new();
                 for part in bytes[..length].chunks(step) {
                     hasher.update(part);
                 }
@@ -161,10 +169,10 @@ mod tests {
 
     #[test]
     fn a_hasher_that_is_dropped_ends_its_thread() {
-        let mut hasher = BesideHasher::new();
-        hasher.update(&vec![1; 3 * SMALL_BYTES]);
-        let BesideHasher::Beside(helper) = hasher else { panic!("no thread was started") };
-        let Helper { blocks, thread, .. } = helper;
+        let mut hasher = BackgroundHasher::new();
+        hasher.update(&vec![1; 3 * MAX_INLINE_BYTES]);
+        let BackgroundHasher::Threaded(thread) = hasher else { panic!("no thread was started") };
+        let HashThread { blocks, thread, .. } = thread;
         drop(blocks);
         thread.join().expect("it ends");
     }

@@ -8,36 +8,40 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use updraft_protocol::manifest::ManifestBuilder;
-use updraft_protocol::release::Format;
+use updraft_protocol::release::ArtifactFormat;
 
-use super::attributes::Attributes;
-use super::entry::{Admitted, RelPath};
-use super::source::Artifact;
-use super::survey::{Survey, head_of};
-use super::walk::{Sink, walk};
-use super::{ArchiveError, Packed, Progress};
+use super::attributes::EntryAttributes;
+use super::entry::{RelPath, ValidEntry};
+use super::lints::{TreeLints, read_head};
+use super::source::ArtifactFile;
+use super::walk::{EntrySink, walk};
+use super::{ArchiveError, ArchiveProgress, ArtifactInfo};
 
 /// Checks the artifact at `path`. `progress` counts bytes of the file.
-pub fn inspect(path: &Path, format: Format, progress: &mut dyn FnMut(&Progress)) -> Result<Packed, ArchiveError> {
-    let artifact = Artifact::open(path)?;
+pub fn inspect(
+    path: &Path,
+    format: ArtifactFormat,
+    progress: &mut dyn FnMut(&ArchiveProgress),
+) -> Result<ArtifactInfo, ArchiveError> {
+    let artifact = ArtifactFile::open(path)?;
     let name = path.file_name().ok_or_else(|| ArchiveError::NotAFile(path.into()))?;
     let name = RelPath::parse(name.as_encoded_bytes())?;
-    let (mut manifest, mut survey) = (ManifestBuilder::new(), Survey::default());
-    let mut now = Progress { bytes_done: 0, bytes_total: artifact.length() };
-    let content = walk(&artifact, format, &name, None, &mut survey, &mut |bytes| {
+    let (mut manifest, mut lints) = (ManifestBuilder::new(), TreeLints::default());
+    let mut state = ArchiveProgress { bytes_done: 0, bytes_total: artifact.length() };
+    let content = walk(&artifact, format, &name, None, &mut lints, &mut |bytes| {
         manifest.update(bytes);
-        now.bytes_done += bytes.len() as u64;
-        progress(&now);
+        state.bytes_done += bytes.len() as u64;
+        progress(&state);
     })?;
     let manifest = manifest.finish()?;
     let content = content.summary(*manifest.artifact(), manifest.length());
-    Ok(Packed { manifest, content, survey })
+    Ok(ArtifactInfo { manifest, content, lints })
 }
 
 /// Reads data to its end and keeps nothing of it.
-impl Sink for Survey {
-    fn take(&mut self, entry: Admitted, attributes: &Attributes, data: &mut dyn Read) -> io::Result<()> {
-        self.add(&entry, attributes, &head_of(data)?);
+impl EntrySink for TreeLints {
+    fn accept(&mut self, entry: ValidEntry, attributes: &EntryAttributes, data: &mut dyn Read) -> io::Result<()> {
+        self.add(&entry, attributes, &read_head(data)?);
         io::copy(data, &mut io::sink()).map(drop)
     }
 }

@@ -6,7 +6,7 @@
 //! attributes only capabilities. zstd is always fed through its multi-threaded path, whose output depends on the
 //! level and not on the number of workers, with a content checksum.
 //!
-//! Two builds of one source have different times. [`PackOptions::latest`] makes them equal.
+//! Two builds of one source have different times. [`PackOptions::max_mtime`] makes them equal.
 //!
 //! A tree that is written to meanwhile is never packed half old and half new: it is an error.
 
@@ -15,17 +15,17 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use updraft_protocol::manifest::ManifestBuilder;
-use updraft_protocol::release::Content;
+use updraft_protocol::release::ReleaseContent;
 use zstd::stream::write::Encoder;
 
-use super::attributes::Attributes;
-use super::entry::{Admitted, Object};
-use super::hashing::Hashed;
-use super::scan::{Plan, Planned};
+use super::attributes::EntryAttributes;
+use super::entry::{EntryObject, ValidEntry};
+use super::hashing::HashingWriter;
+use super::lints::{HEAD_BYTES, TreeLints};
+use super::scan::{PackPlan, PlannedEntry};
 use super::source::{BLOCK_BYTES, read_some};
-use super::survey::{HEAD_BYTES, Survey};
 use super::tarball::TarWriter;
-use super::{ArchiveError, Packed, Progress};
+use super::{ArchiveError, ArchiveProgress, ArtifactInfo};
 use crate::platform::file::{self, FileExt as _};
 
 /// The quickest level.
@@ -45,12 +45,12 @@ pub struct PackOptions {
     /// zstd level, `MIN_LEVEL` to `MAX_LEVEL`.
     pub level: i32,
     /// Later times are packed as this one, in seconds since 1970: `SOURCE_DATE_EPOCH`.
-    pub latest: Option<i64>,
+    pub max_mtime: Option<i64>,
 }
 
 impl Default for PackOptions {
     fn default() -> Self {
-        Self { level: DEFAULT_LEVEL, latest: None }
+        Self { level: DEFAULT_LEVEL, max_mtime: None }
     }
 }
 
@@ -61,8 +61,8 @@ pub fn pack(
     dir: &Path,
     out: &mut impl Write,
     options: &PackOptions,
-    progress: &mut dyn FnMut(&Progress),
-) -> Result<Packed, ArchiveError> {
+    progress: &mut dyn FnMut(&ArchiveProgress),
+) -> Result<ArtifactInfo, ArchiveError> {
     pack_with(dir, out, *options, workers(), progress)
 }
 
@@ -72,24 +72,24 @@ pub(super) fn pack_with(
     out: &mut impl Write,
     options: PackOptions,
     workers: u32,
-    progress: &mut dyn FnMut(&Progress),
-) -> Result<Packed, ArchiveError> {
+    progress: &mut dyn FnMut(&ArchiveProgress),
+) -> Result<ArtifactInfo, ArchiveError> {
     if !(MIN_LEVEL..=MAX_LEVEL).contains(&options.level) {
-        return Err(ArchiveError::Level(options.level));
+        return Err(ArchiveError::InvalidLevel(options.level));
     }
-    let plan = Plan::scan(dir, options.latest)?;
-    let mut packing = Packing {
+    let plan = PackPlan::scan(dir, options.max_mtime)?;
+    let mut tree = TreePacker {
         plan: &plan,
-        packer: Packer::new(out, options.level, workers)?,
+        packer: ArchiveWriter::new(out, options.level, workers)?,
         block: vec![0; BLOCK_BYTES],
-        now: Progress { bytes_done: 0, bytes_total: plan.bytes },
+        state: ArchiveProgress { bytes_done: 0, bytes_total: plan.bytes },
         progress,
     };
     for planned in &plan.entries {
-        packing.entry(planned)?;
+        tree.entry(planned)?;
     }
-    packing.packer.survey.left_out = plan.left_out.clone();
-    let packed = packing.packer.finish()?;
+    tree.packer.lints.skipped = plan.skipped.clone();
+    let packed = tree.packer.finish()?;
     plan.require_unchanged()?;
     Ok(packed)
 }
@@ -108,30 +108,30 @@ fn encoder<W: Write>(out: W, level: i32, workers: u32) -> io::Result<Encoder<'st
 }
 
 /// A canonical archive that is being written.
-pub(super) struct Packer<'a, W: Write> {
-    tar: TarWriter<BufWriter<Hashed<Encoder<'static, Artifact<'a, W>>>>>,
+pub(super) struct ArchiveWriter<'a, W: Write> {
+    tar: TarWriter<BufWriter<HashingWriter<Encoder<'static, ManifestWriter<'a, W>>>>>,
     entries: u64,
-    pub(super) survey: Survey,
+    pub(super) lints: TreeLints,
 }
 
-impl<'a, W: Write> Packer<'a, W> {
+impl<'a, W: Write> ArchiveWriter<'a, W> {
     /// At a zstd level. The number of `workers` has no influence on the bytes; each takes memory.
     pub(super) fn new(out: &'a mut W, level: i32, workers: u32) -> Result<Self, ArchiveError> {
-        let encoder = encoder(Artifact::new(out), level, workers).map_err(ArchiveError::Output)?;
-        let tar = TarWriter::new(BufWriter::with_capacity(BLOCK_BYTES, Hashed::new(encoder)));
-        Ok(Self { tar, entries: 0, survey: Survey::default() })
+        let encoder = encoder(ManifestWriter::new(out), level, workers).map_err(ArchiveError::Output)?;
+        let tar = TarWriter::new(BufWriter::with_capacity(BLOCK_BYTES, HashingWriter::new(encoder)));
+        Ok(Self { tar, entries: 0, lints: TreeLints::default() })
     }
 
     /// Writes the header of `entry`. `head` is the first bytes of a file. Exactly its size of data and
     /// [`Self::pad`] follow.
     pub(super) fn header(
         &mut self,
-        entry: &Admitted,
-        attributes: &Attributes,
+        entry: &ValidEntry,
+        attributes: &EntryAttributes,
         head: &[u8],
     ) -> Result<(), ArchiveError> {
         self.entries += 1;
-        self.survey.add(entry, attributes, head);
+        self.lints.add(entry, attributes, head);
         self.tar.header(entry, attributes).map_err(ArchiveError::Output)
     }
 
@@ -145,28 +145,28 @@ impl<'a, W: Write> Packer<'a, W> {
         self.tar.pad(size).map_err(ArchiveError::Output)
     }
 
-    pub(super) fn finish(self) -> Result<Packed, ArchiveError> {
+    pub(super) fn finish(self) -> Result<ArtifactInfo, ArchiveError> {
         let content = self.tar.finish().map_err(ArchiveError::Output)?;
         let content = content.into_inner().map_err(|error| ArchiveError::Output(error.into_error()))?;
         let (sha256, length, encoder) = content.finish();
         let artifact = encoder.finish().map_err(ArchiveError::Output)?;
         artifact.out.flush().map_err(ArchiveError::Output)?;
-        let content = Content { sha256, length, entries: self.entries };
-        Ok(Packed { manifest: artifact.manifest.finish()?, content, survey: self.survey })
+        let content = ReleaseContent { sha256, length, entries: self.entries };
+        Ok(ArtifactInfo { manifest: artifact.manifest.finish()?, content, lints: self.lints })
     }
 }
 
-struct Packing<'a, W: Write> {
-    plan: &'a Plan,
-    packer: Packer<'a, W>,
+struct TreePacker<'a, W: Write> {
+    plan: &'a PackPlan,
+    packer: ArchiveWriter<'a, W>,
     block: Vec<u8>,
-    now: Progress,
-    progress: &'a mut dyn FnMut(&Progress),
+    state: ArchiveProgress,
+    progress: &'a mut dyn FnMut(&ArchiveProgress),
 }
 
-impl<W: Write> Packing<'_, W> {
-    fn entry(&mut self, planned: &Planned) -> Result<(), ArchiveError> {
-        if let Object::File { size } = planned.entry.object {
+impl<W: Write> TreePacker<'_, W> {
+    fn entry(&mut self, planned: &PlannedEntry) -> Result<(), ArchiveError> {
+        if let EntryObject::File { size } = planned.entry.object {
             // Opened before its header is written, so that a file that cannot be read says so first.
             let file = self.plan.open(planned)?;
             let capabilities = file::capabilities(&file);
@@ -175,7 +175,7 @@ impl<W: Write> Packing<'_, W> {
             let mut head = [0; HEAD_BYTES];
             let length =
                 file.read_at(&mut head, 0).map_err(|error| self.plan.error("read", &planned.entry.path, error))?;
-            let attributes = Attributes { capabilities, ..planned.attributes.clone() };
+            let attributes = EntryAttributes { capabilities, ..planned.attributes.clone() };
             self.packer.header(&planned.entry, &attributes, &head[..length])?;
             self.data(planned, &file, size)?;
             self.packer.pad(size)
@@ -184,38 +184,38 @@ impl<W: Write> Packing<'_, W> {
         }
     }
 
-    fn data(&mut self, planned: &Planned, mut file: &File, size: u64) -> Result<(), ArchiveError> {
+    fn data(&mut self, planned: &PlannedEntry, mut file: &File, size: u64) -> Result<(), ArchiveError> {
         let path = &planned.entry.path;
         let mut left = size;
         while left > 0 {
-            let most = usize::try_from(left).unwrap_or(usize::MAX).min(self.block.len());
-            let read = read_some(&mut file, &mut self.block[..most]);
+            let limit = usize::try_from(left).unwrap_or(usize::MAX).min(self.block.len());
+            let read = read_some(&mut file, &mut self.block[..limit]);
             let read = read.map_err(|error| self.plan.error("read", path, error))?;
             if read == 0 {
                 return Err(self.plan.changed(path));
             }
             self.packer.data(&self.block[..read])?;
             left -= read as u64;
-            self.now.bytes_done += read as u64;
-            (self.progress)(&self.now);
+            self.state.bytes_done += read as u64;
+            (self.progress)(&self.state);
         }
         self.plan.require_same(planned, file)
     }
 }
 
 /// The bytes of an artifact, cut into pieces on their way out.
-pub(super) struct Artifact<'a, W> {
+pub(super) struct ManifestWriter<'a, W> {
     out: &'a mut W,
     pub(super) manifest: ManifestBuilder,
 }
 
-impl<'a, W> Artifact<'a, W> {
+impl<'a, W> ManifestWriter<'a, W> {
     pub(super) fn new(out: &'a mut W) -> Self {
         Self { out, manifest: ManifestBuilder::new() }
     }
 }
 
-impl<W: Write> Write for Artifact<'_, W> {
+impl<W: Write> Write for ManifestWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.manifest.update(&bytes[..written]);

@@ -15,30 +15,30 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
-use updraft_delta::tree::{self, Entry, EntryKind, NewTree, ReadSeek, Tree};
+use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TreeEntry, TreeSink};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::release::{Content, Format};
+use updraft_protocol::release::{ArtifactFormat, ReleaseContent};
 
 use super::ArchiveError;
-use super::attributes::Attributes;
-use super::entry::{Admitted, EntryGuard, Object, RelPath};
-use super::pack::{Artifact as Output, Packer};
-use super::record::describe;
-use super::source::{Artifact, BLOCK_BYTES, digest, read_some};
-use super::walk::{Sink, walk};
+use super::attributes::EntryAttributes;
+use super::entry::{EntryObject, EntryValidator, RelPath, ValidEntry};
+use super::pack::{ArchiveWriter, ManifestWriter};
+use super::record::to_tree_entry;
+use super::source::{ArtifactFile, BLOCK_BYTES, digest, read_some};
+use super::walk::{EntrySink, walk};
 use crate::platform::file::FileExt as _;
 
 /// The path of a single file. Its real name may have the version in it, and is no part of the artifact.
 const SINGLE_FILE: &[u8] = b"file";
 
 /// Bytes that are compared at once, and the memory that this takes. Measured with programs of 10 to 126 MB.
-const MAX_AT_ONCE_BYTES: u64 = 256 << 20;
+const MAX_COMPARED_BYTES: u64 = 256 << 20;
 const MEMORY_PER_BYTE: u64 = 12;
 const FIXED_MEMORY_BYTES: u64 = 200 << 20;
 
 /// How compressed files begin: gzip, xz, zstd, bzip2 and zip.
-const COMPRESSED: [&[u8]; 5] = [b"\x1f\x8b", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"BZh", b"PK\x03\x04"];
+const COMPRESSED_MAGIC: [&[u8]; 5] = [b"\x1f\x8b", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"BZh", b"PK\x03\x04"];
 
 /// Why there is no patch, or why it did not help.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ pub enum PatchError {
     Archive(#[from] ArchiveError),
     /// The patch cannot be made or applied.
     #[error(transparent)]
-    Delta(#[from] updraft_delta::Error),
+    Delta(#[from] updraft_delta::DeltaError),
     /// A patch cannot describe the new release.
     #[error("it has {0}, which patches cannot describe")]
     Unsupported(&'static str),
@@ -56,20 +56,25 @@ pub enum PatchError {
 
 /// The files of an artifact, one after the other in a temporary file.
 #[derive(Debug)]
-pub struct Contents {
-    entries: Vec<Entry>,
+pub struct ArtifactFiles {
+    entries: Vec<TreeEntry>,
     /// Where each entry's data begins.
     starts: Vec<u64>,
     content: File,
     /// Something that the entries do not show.
-    missing: Option<&'static str>,
+    unsupported: Option<&'static str>,
 }
 
-impl Contents {
+impl ArtifactFiles {
     /// Unpacks the artifact at `path` into `content`, an empty file, and no more of it than was `signed`.
-    pub fn read(path: &Path, format: Format, signed: &Content, content: File) -> Result<Self, ArchiveError> {
-        let artifact = Artifact::open(path)?;
-        let mut unpacked = Self { entries: Vec::new(), starts: Vec::new(), content, missing: None };
+    pub fn read(
+        path: &Path,
+        format: ArtifactFormat,
+        signed: &ReleaseContent,
+        content: File,
+    ) -> Result<Self, ArchiveError> {
+        let artifact = ArtifactFile::open(path)?;
+        let mut unpacked = Self { entries: Vec::new(), starts: Vec::new(), content, unsupported: None };
         let name = RelPath::parse(SINGLE_FILE)?;
         walk(&artifact, format, &name, Some(signed), &mut unpacked, &mut |_| ())?;
         Ok(unpacked)
@@ -80,67 +85,69 @@ impl Contents {
         let mut files = BTreeMap::new();
         for (entry, start) in self.entries.iter().zip(&self.starts) {
             let EntryKind::File { length } = entry.kind else { continue };
-            let file = Section { content: &self.content, start: *start, position: 0 };
+            let file = SectionReader { content: &self.content, start: *start, position: 0 };
             files.insert(digest(file.take(length))?, length);
         }
         Ok(files)
     }
 
     /// Programs that patches understand only in part.
-    pub(crate) fn partly_understood(&self) -> io::Result<Vec<&str>> {
-        let (mut found, mut bytes) = (Vec::new(), Vec::new());
+    pub(crate) fn partly_parsed(&self) -> io::Result<Vec<&str>> {
+        let (mut paths, mut bytes) = (Vec::new(), Vec::new());
         for (entry, start) in self.entries.iter().zip(&self.starts) {
-            let EntryKind::File { length: length @ ..=MAX_AT_ONCE_BYTES } = entry.kind else { continue };
+            let EntryKind::File { length: length @ ..=MAX_COMPARED_BYTES } = entry.kind else { continue };
             bytes.clear();
-            Section { content: &self.content, start: *start, position: 0 }.take(length).read_to_end(&mut bytes)?;
-            if !updraft_delta::is_understood(&bytes) {
-                found.push(entry.path.as_str());
+            SectionReader { content: &self.content, start: *start, position: 0 }
+                .take(length)
+                .read_to_end(&mut bytes)?;
+            if !updraft_delta::is_fully_parsed(&bytes) {
+                paths.push(entry.path.as_str());
             }
         }
-        Ok(found)
+        Ok(paths)
     }
 
     /// Compressed files of `least_bytes` or more that `old` does not have. A patch cannot make them smaller: all of their
     /// bytes differ if one byte inside does.
-    pub(crate) fn compressed_anew(&self, old: &Self, least_bytes: u64) -> io::Result<Vec<&str>> {
+    pub(crate) fn changed_compressed(&self, old: &Self, min_bytes: u64) -> io::Result<Vec<&str>> {
         let known = old.files()?;
-        let mut found = Vec::new();
+        let mut paths = Vec::new();
         for (entry, start) in self.entries.iter().zip(&self.starts) {
             let EntryKind::File { length } = entry.kind else { continue };
-            let file = || Section { content: &self.content, start: *start, position: 0 }.take(length);
-            let mut beginning = Vec::new();
-            file().take(6).read_to_end(&mut beginning)?;
-            let is_compressed = COMPRESSED.iter().any(|magic| beginning.starts_with(magic));
-            if is_compressed && length >= least_bytes && !known.contains_key(&digest(file())?) {
-                found.push(entry.path.as_str());
+            let file = || SectionReader { content: &self.content, start: *start, position: 0 }.take(length);
+            let mut head = Vec::new();
+            file().take(6).read_to_end(&mut head)?;
+            let is_compressed = COMPRESSED_MAGIC.iter().any(|magic| head.starts_with(magic));
+            if is_compressed && length >= min_bytes && !known.contains_key(&digest(file())?) {
+                paths.push(entry.path.as_str());
             }
         }
-        Ok(found)
+        Ok(paths)
     }
 
-    fn with_tree<T>(&self, run: impl FnOnce(Tree<'_>) -> T) -> T {
+    fn with_tree<T>(&self, run: impl FnOnce(SourceTree<'_>) -> T) -> T {
         let open = |index: usize| -> io::Result<Box<dyn ReadSeek + '_>> {
-            Ok(Box::new(Section { content: &self.content, start: self.starts[index], position: 0 }))
+            Ok(Box::new(SectionReader { content: &self.content, start: self.starts[index], position: 0 }))
         };
-        run(Tree { entries: &self.entries, open: &open })
+        run(SourceTree { entries: &self.entries, open: &open })
     }
 }
 
-impl Sink for Contents {
-    fn take(&mut self, entry: Admitted, attributes: &Attributes, data: &mut dyn Read) -> io::Result<()> {
+impl EntrySink for ArtifactFiles {
+    fn accept(&mut self, entry: ValidEntry, attributes: &EntryAttributes, data: &mut dyn Read) -> io::Result<()> {
         let is_utf8 = |bytes: &[u8]| str::from_utf8(bytes).is_ok();
         let link: &[u8] = match &entry.object {
-            Object::Symlink { target } => target,
-            Object::HardLink { target } => target.as_bytes(),
-            Object::Directory | Object::File { .. } => b"",
+            EntryObject::Symlink { target } => target,
+            EntryObject::HardLink { target } => target.as_bytes(),
+            EntryObject::Directory | EntryObject::File { .. } => b"",
         };
         if !is_utf8(entry.path.as_bytes()) || !is_utf8(link) {
-            self.missing = Some("names that are not UTF-8");
+            self.unsupported = Some("names that are not UTF-8");
         }
         if attributes.capabilities.is_some() {
-            self.missing = Some("files with capabilities");
+            self.unsupported = Some("files with capabilities");
         }
-        let entry = describe(&entry, attributes);
+        let entry = to_tree_entry(&entry, attributes);
         let start = self.content.stream_position().map_err(ArchiveError::Output)?;
         if let EntryKind::File { length } = entry.kind {
             copy(data, length, &mut self.content)?;
@@ -168,13 +175,13 @@ fn block_for(length: u64) -> Vec<u8> {
 }
 
 /// One file within the temporary file. The patch says how much of it is read.
-struct Section<'a> {
+struct SectionReader<'a> {
     content: &'a File,
     start: u64,
     position: u64,
 }
 
-impl Read for Section<'_> {
+impl Read for SectionReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.content.read_at(buffer, self.start.saturating_add(self.position))?;
         self.position += read as u64;
@@ -182,7 +189,7 @@ impl Read for Section<'_> {
     }
 }
 
-impl Seek for Section<'_> {
+impl Seek for SectionReader<'_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.position = match to {
             SeekFrom::Start(position) => position,
@@ -194,18 +201,18 @@ impl Seek for Section<'_> {
 }
 
 /// About how many bytes of memory [`make_patch`] takes: it depends on the files that changed.
-pub(crate) fn memory_for_patch(old: &Contents, new: &Contents) -> io::Result<u64> {
+pub(crate) fn memory_for_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> io::Result<u64> {
     let (old, new) = (old.files()?, new.files()?);
     let changed = |files: &BTreeMap<Digest, u64>, others: &BTreeMap<Digest, u64>| -> u64 {
         files.iter().filter(|(digest, _)| !others.contains_key(*digest)).map(|(_, length)| length).sum()
     };
-    let bytes = changed(&old, &new).max(changed(&new, &old)).min(MAX_AT_ONCE_BYTES);
+    let bytes = changed(&old, &new).max(changed(&new, &old)).min(MAX_COMPARED_BYTES);
     Ok(FIXED_MEMORY_BYTES + bytes * MEMORY_PER_BYTE)
 }
 
 /// Makes a patch from one artifact to another. Takes seconds to minutes.
-pub fn make_patch(old: &Contents, new: &Contents) -> Result<Vec<u8>, PatchError> {
-    if let Some(what) = new.missing {
+pub fn make_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> Result<Vec<u8>, PatchError> {
+    if let Some(what) = new.unsupported {
         return Err(PatchError::Unsupported(what));
     }
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -218,24 +225,24 @@ pub fn make_patch(old: &Contents, new: &Contents) -> Result<Vec<u8>, PatchError>
 /// `level` is the zstd level of the artifact, or `None` for a single file. An artifact whose files have more than
 /// `most_bytes` is an error.
 pub(crate) fn apply_patch(
-    old: &Contents,
+    old: &ArtifactFiles,
     patch: impl Read + Seek,
     level: Option<u8>,
-    most_bytes: u64,
+    max_bytes: u64,
     out: &mut impl Write,
 ) -> Result<Manifest, PatchError> {
-    let packing = match level {
+    let output = match level {
         Some(level) => {
-            let packer = Packer::new(out, level.into(), 1)?;
-            Packing::Tree { packer, guard: EntryGuard::new() }
+            let packer = ArchiveWriter::new(out, level.into(), 1)?;
+            PatchOutput::Tree { packer, validator: EntryValidator::new() }
         }
-        None => Packing::File(Output::new(out)),
+        None => PatchOutput::File(ManifestWriter::new(out)),
     };
-    let mut new = NewArtifact { old, packing, size: 0, left: 0, bytes_left: most_bytes };
+    let mut new = PatchedArtifact { old, output, size: 0, left: 0, bytes_left: max_bytes };
     old.with_tree(|old| tree::apply(old, patch, &mut new))?;
-    match new.packing {
-        Packing::Tree { packer, .. } => Ok(packer.finish()?.manifest),
-        Packing::File(mut file) => {
+    match new.output {
+        PatchOutput::Tree { packer, .. } => Ok(packer.finish()?.manifest),
+        PatchOutput::File(mut file) => {
             file.flush().map_err(ArchiveError::Output)?;
             Ok(file.manifest.finish().map_err(ArchiveError::from)?)
         }
@@ -243,21 +250,24 @@ pub(crate) fn apply_patch(
 }
 
 /// Checks an entry of a patch like one of an archive.
-pub(super) fn admit(guard: &mut EntryGuard, entry: &Entry) -> Result<(Admitted, Attributes), ArchiveError> {
+pub(super) fn validate_entry(
+    validator: &mut EntryValidator,
+    entry: &TreeEntry,
+) -> Result<(ValidEntry, EntryAttributes), ArchiveError> {
     let object = match &entry.kind {
-        EntryKind::File { length } => Object::File { size: *length },
-        EntryKind::Directory => Object::Directory,
-        EntryKind::Symlink { target } => Object::Symlink { target: target.as_bytes().into() },
-        EntryKind::HardLink { target } => Object::HardLink { target: RelPath::parse(target.as_bytes())? },
+        EntryKind::File { length } => EntryObject::File { size: *length },
+        EntryKind::Directory => EntryObject::Directory,
+        EntryKind::Symlink { target } => EntryObject::Symlink { target: target.as_bytes().into() },
+        EntryKind::HardLink { target } => EntryObject::HardLink { target: RelPath::parse(target.as_bytes())? },
     };
-    let admitted = guard.admit(RelPath::parse(entry.path.as_bytes())?, object)?;
-    Ok((admitted, Attributes { mode: entry.mode, modified: entry.modified, capabilities: None }))
+    let valid = validator.validate(RelPath::parse(entry.path.as_bytes())?, object)?;
+    Ok((valid, EntryAttributes { mode: entry.mode, modified: entry.modified, capabilities: None }))
 }
 
 /// Packs the entries that a patch gives.
-struct NewArtifact<'a, W: Write> {
-    old: &'a Contents,
-    packing: Packing<'a, W>,
+struct PatchedArtifact<'a, W: Write> {
+    old: &'a ArtifactFiles,
+    output: PatchOutput<'a, W>,
     /// Bytes of the last file, and how many of them are still to come.
     size: u64,
     left: u64,
@@ -266,34 +276,34 @@ struct NewArtifact<'a, W: Write> {
 }
 
 #[expect(clippy::large_enum_variant, reason = "there is one at a time")]
-enum Packing<'a, W: Write> {
-    Tree { packer: Packer<'a, W>, guard: EntryGuard },
-    File(Output<'a, W>),
+enum PatchOutput<'a, W: Write> {
+    Tree { packer: ArchiveWriter<'a, W>, validator: EntryValidator },
+    File(ManifestWriter<'a, W>),
 }
 
-impl<W: Write> NewArtifact<'_, W> {
-    fn header(&mut self, entry: &Entry) -> Result<(), ArchiveError> {
-        let Packing::Tree { packer, guard } = &mut self.packing else { return Ok(()) };
-        let (admitted, attributes) = admit(guard, entry)?;
-        packer.header(&admitted, &attributes, &[])
+impl<W: Write> PatchedArtifact<'_, W> {
+    fn header(&mut self, entry: &TreeEntry) -> Result<(), ArchiveError> {
+        let PatchOutput::Tree { packer, validator } = &mut self.output else { return Ok(()) };
+        let (valid, attributes) = validate_entry(validator, entry)?;
+        packer.header(&valid, &attributes, &[])
     }
 
     fn copy(&mut self, index: usize) -> io::Result<()> {
         let mut block = block_for(self.left);
         let mut at = self.old.starts[index];
         while self.left > 0 {
-            let most = self.left.min(block.len() as u64);
-            let part = &mut block[..usize::try_from(most).map_err(io::Error::other)?];
+            let limit = self.left.min(block.len() as u64);
+            let part = &mut block[..usize::try_from(limit).map_err(io::Error::other)?];
             self.old.content.read_exact_at(part, at)?;
-            at += most;
+            at += limit;
             self.write(part)?;
         }
         Ok(())
     }
 }
 
-impl<W: Write> NewTree for NewArtifact<'_, W> {
-    fn entry(&mut self, entry: &Entry, same_as: Option<usize>) -> io::Result<()> {
+impl<W: Write> TreeSink for PatchedArtifact<'_, W> {
+    fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()> {
         self.size = if let EntryKind::File { length } = entry.kind { length } else { 0 };
         self.left = self.size;
         let bytes_left = self.bytes_left.checked_sub(self.size);
@@ -304,9 +314,9 @@ impl<W: Write> NewTree for NewArtifact<'_, W> {
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.left = self.left.saturating_sub(bytes.len() as u64);
-        match &mut self.packing {
-            Packing::File(file) => file.write_all(bytes),
-            Packing::Tree { packer, .. } => {
+        match &mut self.output {
+            PatchOutput::File(file) => file.write_all(bytes),
+            PatchOutput::Tree { packer, .. } => {
                 packer.data(bytes)?;
                 if self.left == 0 { Ok(packer.pad(self.size)?) } else { Ok(()) }
             }

@@ -9,23 +9,23 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
-use updraft_delta::tree::{self, Entry, EntryKind, NewTree, ReadSeek, Tree};
+use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TreeEntry, TreeSink};
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::release::Content;
+use updraft_protocol::release::ReleaseContent;
 
 use super::ArchiveError;
-use super::attributes::Attributes;
-use super::entry::{EntryGuard, Object, RelPath};
-use super::pack::Packer;
-use super::patch::{PatchError, admit};
-use super::record::Record;
+use super::attributes::EntryAttributes;
+use super::entry::{EntryObject, EntryValidator, RelPath};
+use super::pack::ArchiveWriter;
+use super::patch::{PatchError, validate_entry};
+use super::record::EntryList;
 use super::source::{BLOCK_BYTES, read_some};
-use super::staging::{Staging, Unpacked, append};
+use super::staging::{StagingWriter, UnpackedTree, append};
 use super::unpack::require_equal;
-use super::walk::Sink as _;
+use super::walk::EntrySink as _;
 
 /// An installed tree. A file that is not as the release brought it is an error.
-pub(crate) trait OldTree {
+pub(crate) trait BaseTree {
     fn open(&self, path: &str) -> io::Result<File>;
 
     /// Copies the file at `path` to an empty one.
@@ -35,26 +35,26 @@ pub(crate) trait OldTree {
 /// Makes the tree that `patch` makes from `old` in `staging`, an empty directory. `record`: the entries of the old
 /// release's artifact. `expected`: what was signed; nothing beyond that is written. `go_on` is asked now and then.
 pub(crate) fn unpack_patched(
-    old: &dyn OldTree,
-    record: Record,
+    old: &dyn BaseTree,
+    record: EntryList,
     patch: impl Read + Seek,
-    expected: &Content,
+    expected: &ReleaseContent,
     staging: &Path,
     allow_setuid: bool,
-    go_on: &mut dyn FnMut() -> bool,
-) -> Result<Unpacked, PatchError> {
+    should_continue: &mut dyn FnMut() -> bool,
+) -> Result<UnpackedTree, PatchError> {
     let entries = record.0;
     let open = |index: usize| -> io::Result<Box<dyn ReadSeek + '_>> { Ok(Box::new(old.open(&entries[index].path)?)) };
     let mut new = PatchedTree {
         old,
         entries: &entries,
-        staging: Staging::open(staging, allow_setuid, go_on)?,
-        guard: EntryGuard::new(),
+        staging: StagingWriter::open(staging, allow_setuid, should_continue)?,
+        validator: EntryValidator::new(),
         writing: None,
         entries_left: expected.entries,
         bytes_left: expected.length,
     };
-    tree::apply(Tree { entries: &entries, open: &open }, patch, &mut new)?;
+    tree::apply(SourceTree { entries: &entries, open: &open }, patch, &mut new)?;
     let unpacked = new.staging.finish()?;
     // The thief of a publisher's key can sign a patch that makes other files.
     require_equal("content's sha256", &expected.sha256, &unpacked.content.sha256)?;
@@ -62,17 +62,17 @@ pub(crate) fn unpack_patched(
 }
 
 /// Packs a tree as the artifact was packed from which it came. `record`: the entries of that artifact.
-pub(crate) fn pack_again(
-    tree: &dyn OldTree,
-    record: Record,
+pub(crate) fn repack(
+    tree: &dyn BaseTree,
+    record: EntryList,
     level: u8,
     out: &mut impl Write,
 ) -> Result<Manifest, PatchError> {
-    let mut packer = Packer::new(out, level.into(), 1)?;
-    let (mut guard, mut block) = (EntryGuard::new(), vec![0; BLOCK_BYTES]);
+    let mut packer = ArchiveWriter::new(out, level.into(), 1)?;
+    let (mut validator, mut block) = (EntryValidator::new(), vec![0; BLOCK_BYTES]);
     for entry in record.0 {
-        let (admitted, attributes) = admit(&mut guard, &entry)?;
-        packer.header(&admitted, &attributes, &[])?;
+        let (valid, attributes) = validate_entry(&mut validator, &entry)?;
+        packer.header(&valid, &attributes, &[])?;
         let EntryKind::File { length } = entry.kind else { continue };
         let failed = |cause| ArchiveError::io("read", &entry.path, cause);
         let mut file = tree.open(&entry.path).map_err(failed)?;
@@ -88,34 +88,34 @@ pub(crate) fn pack_again(
 }
 
 struct PatchedTree<'a> {
-    old: &'a dyn OldTree,
-    entries: &'a [Entry],
-    staging: Staging<'a>,
-    guard: EntryGuard,
-    writing: Option<Writing>,
+    old: &'a dyn BaseTree,
+    entries: &'a [TreeEntry],
+    staging: StagingWriter<'a>,
+    validator: EntryValidator,
+    writing: Option<PartialFile>,
     /// Entries that may follow, and bytes that their files may have.
     entries_left: u64,
     bytes_left: u64,
 }
 
 /// A new file whose content arrives.
-struct Writing {
+struct PartialFile {
     file: File,
     path: RelPath,
-    attributes: Attributes,
+    attributes: EntryAttributes,
     left: u64,
 }
 
-impl NewTree for PatchedTree<'_> {
-    fn entry(&mut self, entry: &Entry, same_as: Option<usize>) -> io::Result<()> {
+impl TreeSink for PatchedTree<'_> {
+    fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()> {
         let too_much = || io::Error::other("the patch makes more than was signed");
         self.entries_left = self.entries_left.checked_sub(1).ok_or_else(too_much)?;
-        let (admitted, attributes) = admit(&mut self.guard, entry)?;
-        let Object::File { size } = admitted.object else {
-            return self.staging.take(admitted, &attributes, &mut io::empty());
+        let (valid, attributes) = validate_entry(&mut self.validator, entry)?;
+        let EntryObject::File { size } = valid.object else {
+            return self.staging.accept(valid, &attributes, &mut io::empty());
         };
         self.bytes_left = self.bytes_left.checked_sub(size).ok_or_else(too_much)?;
-        let mut file = self.staging.create(&admitted, &attributes)?;
+        let mut file = self.staging.create(&valid, &attributes)?;
         if let Some(index) = same_as {
             let old = &self.entries[index];
             if old.kind != (EntryKind::File { length: size }) {
@@ -124,7 +124,7 @@ impl NewTree for PatchedTree<'_> {
             self.old.copy(&old.path, &mut file)?;
         }
         let left = if same_as.is_some() { 0 } else { size };
-        self.writing = Some(Writing { file, path: admitted.path, attributes, left });
+        self.writing = Some(PartialFile { file, path: valid.path, attributes, left });
         self.end_file()
     }
 
@@ -140,7 +140,7 @@ impl PatchedTree<'_> {
     /// Sets mode and time of the last file if it has all its content.
     fn end_file(&mut self) -> io::Result<()> {
         match self.writing.take_if(|writing| writing.left == 0) {
-            Some(Writing { file, path, attributes, .. }) => Ok(self.staging.complete(&path, &attributes, &file)?),
+            Some(PartialFile { file, path, attributes, .. }) => Ok(self.staging.complete(&path, &attributes, &file)?),
             None => Ok(()),
         }
     }

@@ -11,7 +11,7 @@ use updraft_protocol::digest::{Digest, Hasher};
 
 use super::ArchiveError;
 use super::entry::EntryError;
-use crate::platform::file::{Kind, Look, open_at_once};
+use crate::platform::file::{FileKind, FileStat, open_nonblocking};
 
 /// Bytes read at a time.
 pub(super) const BLOCK_BYTES: usize = 128 * 1024;
@@ -40,23 +40,23 @@ pub(crate) fn decode_error(path: &Path, error: io::Error) -> ArchiveError {
 
 /// An artifact file, opened for one reader.
 #[derive(Debug)]
-pub(super) struct Artifact {
+pub(super) struct ArtifactFile {
     path: PathBuf,
     pub(super) file: File,
-    look: Look,
+    stat: FileStat,
 }
 
-impl Artifact {
+impl ArtifactFile {
     pub(super) fn open(path: &Path) -> Result<Self, ArchiveError> {
-        let file = open_at_once(path).map_err(|error| ArchiveError::io("open", path, error))?;
-        let look = Look::of(&file).map_err(|error| ArchiveError::io("inspect", path, error))?;
-        if look.kind != Kind::File {
+        let file = open_nonblocking(path).map_err(|error| ArchiveError::io("open", path, error))?;
+        let stat = FileStat::of(&file).map_err(|error| ArchiveError::io("inspect", path, error))?;
+        if stat.kind != FileKind::File {
             return Err(ArchiveError::NotAFile(path.into()));
         }
-        if look.size == 0 {
+        if stat.size == 0 {
             return Err(ArchiveError::Empty(path.into()));
         }
-        Ok(Self { path: path.into(), file, look })
+        Ok(Self { path: path.into(), file, stat })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -64,13 +64,13 @@ impl Artifact {
     }
 
     pub(super) fn length(&self) -> u64 {
-        self.look.size
+        self.stat.size
     }
 
     /// Fails where the file is no longer what it was when it was opened.
     pub(super) fn require_unchanged(&self) -> Result<(), ArchiveError> {
-        match Look::of(&self.file) {
-            Ok(look) if look == self.look => Ok(()),
+        match FileStat::of(&self.file) {
+            Ok(stat) if stat == self.stat => Ok(()),
             Ok(_) => Err(ArchiveError::Changed(self.path.clone())),
             Err(error) => Err(ArchiveError::io("inspect", &self.path, error)),
         }
@@ -78,21 +78,21 @@ impl Artifact {
 }
 
 /// Shows all bytes that are read to `see`, which may refuse them.
-pub(super) struct Seen<R, F> {
+pub(super) struct ObservedReader<R, F> {
     inner: R,
-    see: F,
+    observe: F,
 }
 
-impl<R: Read, F: FnMut(&[u8]) -> io::Result<()>> Seen<R, F> {
-    pub(super) fn new(inner: R, see: F) -> Self {
-        Self { inner, see }
+impl<R: Read, F: FnMut(&[u8]) -> io::Result<()>> ObservedReader<R, F> {
+    pub(super) fn new(inner: R, observe: F) -> Self {
+        Self { inner, observe }
     }
 }
 
-impl<R: Read, F: FnMut(&[u8]) -> io::Result<()>> Read for Seen<R, F> {
+impl<R: Read, F: FnMut(&[u8]) -> io::Result<()>> Read for ObservedReader<R, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
-        (self.see)(&buffer[..read])?;
+        (self.observe)(&buffer[..read])?;
         Ok(read)
     }
 }

@@ -8,33 +8,33 @@ use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use updraft_protocol::release::Content;
+use updraft_protocol::release::ReleaseContent;
 
 use super::ArchiveError;
-use super::attributes::Attributes;
-use super::directories::{Directories, OPEN_MODE};
-use super::entry::{Admitted, EntryError, EntryProblem, Object, RelPath};
-use super::read_back::{Files, read_back};
-use super::record::Record;
+use super::attributes::EntryAttributes;
+use super::directories::{DirectoryAttributes, WRITABLE_MODE};
+use super::entry::{EntryError, EntryObject, EntryProblem, RelPath, ValidEntry};
+use super::read_back::{FileDigests, read_back};
+use super::record::EntryList;
 use super::source::{BLOCK_BYTES, decode_error, read_some};
-use super::walk::Sink;
-use super::windows::WindowsRule;
-use crate::atomic::steps::{Step, tell};
-use crate::platform::dir::{Dir, TAKES_ALL_NAMES, to_path};
+use super::walk::EntrySink;
+use super::windows::WindowsValidator;
+use crate::atomic::steps::{DiskStep, emit_step};
+use crate::platform::dir::{ALLOWS_ALL_NAMES, Dir, to_path};
 use crate::platform::durable::sync_tree;
-use crate::platform::file::{self, Kind, Look, set_mode};
+use crate::platform::file::{self, FileKind, FileStat, set_mode};
 
 /// Files that were published with setuid, setgid or capabilities, and were installed without.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Unprivileged {
+pub(crate) struct DroppedPrivileges {
     /// The first of them, printable.
     pub first: Option<String>,
     pub count: u64,
 }
 
-impl Unprivileged {
+impl DroppedPrivileges {
     /// What the operator should know, in a sentence; none if nothing was left out.
-    pub(crate) fn note(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let first = self.first.as_ref()?;
         let files = match self.count {
             1 => format!("`{first}` was"),
@@ -49,28 +49,28 @@ impl Unprivileged {
 }
 
 /// A staging directory being filled.
-pub(crate) struct Staging<'a> {
+pub(crate) struct StagingWriter<'a> {
     path: PathBuf,
     root: Dir,
-    directories: Directories,
+    directories: DirectoryAttributes,
     /// Whether files may get setuid, setgid and capabilities.
     allow_setuid: bool,
-    unprivileged: Unprivileged,
+    unprivileged: DroppedPrivileges,
     block: Vec<u8>,
-    placed: Vec<(Admitted, Attributes)>,
-    windows: WindowsRule,
-    go_on: &'a mut dyn FnMut() -> bool,
+    written: Vec<(ValidEntry, EntryAttributes)>,
+    windows: WindowsValidator,
+    should_continue: &'a mut dyn FnMut() -> bool,
 }
 
 /// A tree that is complete.
 #[derive(Debug)]
-pub struct Unpacked {
+pub struct UnpackedTree {
     /// Files that lack privileges.
-    pub(crate) unprivileged: Unprivileged,
-    pub(crate) record: Record,
+    pub(crate) unprivileged: DroppedPrivileges,
+    pub(crate) record: EntryList,
     /// What is on the disk.
-    pub(super) content: Content,
-    pub(crate) files: Files,
+    pub(super) content: ReleaseContent,
+    pub(crate) files: FileDigests,
 }
 
 /// Appends to a file. Zeros become a hole, so that a sparse file stays one. Those at the end are written: they give the file
@@ -82,14 +82,14 @@ pub(super) fn append(file: &mut File, bytes: &[u8], is_end: bool) -> io::Result<
     file.seek_relative(i64::try_from(bytes.len()).map_err(io::Error::other)?)
 }
 
-impl<'a> Staging<'a> {
+impl<'a> StagingWriter<'a> {
     /// Opens the directory at `path`, which must be empty. `go_on` is asked now and then.
     pub(crate) fn open(
         path: &Path,
         allow_setuid: bool,
-        go_on: &'a mut dyn FnMut() -> bool,
+        should_continue: &'a mut dyn FnMut() -> bool,
     ) -> Result<Self, ArchiveError> {
-        let root = Dir::open_unlinked(path);
+        let root = Dir::open_nofollow(path);
         let root = root.map_err(|error| ArchiveError::io("open staging directory", path, error))?;
         if root.entries().map_err(|error| ArchiveError::io("list", path, error))?.next().is_some() {
             return Err(ArchiveError::StagingNotEmpty(path.into()));
@@ -97,25 +97,25 @@ impl<'a> Staging<'a> {
         Ok(Self {
             path: path.into(),
             root,
-            directories: Directories::default(),
+            directories: DirectoryAttributes::default(),
             allow_setuid,
-            unprivileged: Unprivileged::default(),
+            unprivileged: DroppedPrivileges::default(),
             block: vec![0; BLOCK_BYTES],
-            placed: Vec::new(),
-            windows: WindowsRule::default(),
-            go_on,
+            written: Vec::new(),
+            windows: WindowsValidator::default(),
+            should_continue,
         })
     }
 
     /// Returns once the whole tree is on stable storage and was read again. The caller compares its content with what was
     /// signed.
-    pub(super) fn finish(mut self) -> Result<Unpacked, ArchiveError> {
+    pub(super) fn finish(mut self) -> Result<UnpackedTree, ArchiveError> {
         self.complete_directories()?;
-        sync_tree(&self.root, self.placed.len() as u64)
+        sync_tree(&self.root, self.written.len() as u64)
             .map_err(|error| ArchiveError::io("write to stable storage", &self.path, error))?;
-        tell(|| Step::SyncTree(self.path.clone()));
-        let (content, files) = read_back(&self.root, &self.path, &self.placed, self.go_on)?;
-        Ok(Unpacked { unprivileged: self.unprivileged, record: Record::of(&self.placed), content, files })
+        emit_step(|| DiskStep::SyncTree(self.path.clone()));
+        let (content, files) = read_back(&self.root, &self.path, &self.written, self.should_continue)?;
+        Ok(UnpackedTree { unprivileged: self.unprivileged, record: EntryList::of(&self.written), content, files })
     }
 
     /// Gives all directories their modes and times. Nothing can be placed after that.
@@ -125,60 +125,60 @@ impl<'a> Staging<'a> {
     }
 
     /// Makes the directory at `path`, unless it is there.
-    fn directory(&mut self, path: &RelPath, attributes: &Attributes) -> Result<(), ArchiveError> {
+    fn directory(&mut self, path: &RelPath, attributes: &EntryAttributes) -> Result<(), ArchiveError> {
         self.make_directory(path, attributes).map_err(|error| self.error("create directory", path, error))
     }
 
-    fn make_directory(&mut self, path: &RelPath, attributes: &Attributes) -> io::Result<()> {
+    fn make_directory(&mut self, path: &RelPath, attributes: &EntryAttributes) -> io::Result<()> {
         if path.is_root() {
-            return self.directories.remember(&self.root, attributes);
+            return self.directories.record(&self.root, attributes);
         }
-        if self.root.create_dir(path.as_bytes(), OPEN_MODE)? {
-            tell(|| Step::MakeDir(self.full(path.as_bytes())));
+        if self.root.create_dir(path.as_bytes(), WRITABLE_MODE)? {
+            emit_step(|| DiskStep::MakeDir(self.full_path(path.as_bytes())));
         }
-        self.directories.remember(&self.root.dir(path.as_bytes())?, attributes)
+        self.directories.record(&self.root.dir(path.as_bytes())?, attributes)
     }
 
     /// Makes a file of `size` bytes.
-    fn file(&mut self, path: &RelPath, attributes: &Attributes, size: u64, data: &mut dyn Read) -> io::Result<()> {
+    fn file(&mut self, path: &RelPath, attributes: &EntryAttributes, size: u64, data: &mut dyn Read) -> io::Result<()> {
         let mut file = self.create_file(path, attributes)?;
         let mut left = size;
         loop {
-            self.ask()?;
+            self.check_cancelled()?;
             let read = read_some(data, &mut self.block)?;
             if read == 0 {
                 break;
             }
             left = left.saturating_sub(read as u64);
             append(&mut file, &self.block[..read], left == 0).map_err(|error| self.error("write", path, error))?;
-            tell(|| Step::Append { path: self.full(path.as_bytes()), bytes: &self.block[..read] });
+            emit_step(|| DiskStep::Append { path: self.full_path(path.as_bytes()), bytes: &self.block[..read] });
         }
         Ok(self.complete(path, attributes, &file)?)
     }
 
     /// Creates the empty file for an entry. Its data follows, and then [`Self::complete`].
-    pub(super) fn create(&mut self, entry: &Admitted, attributes: &Attributes) -> Result<File, ArchiveError> {
+    pub(super) fn create(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> Result<File, ArchiveError> {
         self.begin(entry, attributes)?;
         self.create_file(&entry.path, attributes)
     }
 
-    fn ask(&mut self) -> Result<(), ArchiveError> {
-        if (self.go_on)() { Ok(()) } else { Err(ArchiveError::Cancelled) }
+    fn check_cancelled(&mut self) -> Result<(), ArchiveError> {
+        if (self.should_continue)() { Ok(()) } else { Err(ArchiveError::Cancelled) }
     }
 
-    fn begin(&mut self, entry: &Admitted, attributes: &Attributes) -> Result<(), ArchiveError> {
-        self.ask()?;
-        if !TAKES_ALL_NAMES {
+    fn begin(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> Result<(), ArchiveError> {
+        self.check_cancelled()?;
+        if !ALLOWS_ALL_NAMES {
             self.windows.check(entry)?;
         }
-        self.placed.push((entry.clone(), attributes.clone()));
+        self.written.push((entry.clone(), attributes.clone()));
         Ok(())
     }
 
-    fn create_file(&mut self, path: &RelPath, attributes: &Attributes) -> Result<File, ArchiveError> {
+    fn create_file(&mut self, path: &RelPath, attributes: &EntryAttributes) -> Result<File, ArchiveError> {
         let created = self.root.create(path.as_bytes(), attributes.file_mode());
         let file = created.map_err(|error| self.error("create", path, error))?;
-        tell(|| Step::CreateFile(self.full(path.as_bytes())));
+        emit_step(|| DiskStep::CreateFile(self.full_path(path.as_bytes())));
         Ok(file)
     }
 
@@ -186,19 +186,24 @@ impl<'a> Staging<'a> {
     pub(super) fn complete(
         &mut self,
         path: &RelPath,
-        attributes: &Attributes,
+        attributes: &EntryAttributes,
         file: &File,
     ) -> Result<(), ArchiveError> {
         // The umask took bits away; the mode of an installed file does not depend on it.
         set_mode(file, attributes.file_mode()).map_err(|error| self.error("set the mode of", path, error))?;
         if attributes.is_privileged() {
-            self.privileges(path, attributes, file)?;
+            self.set_privileges(path, attributes, file)?;
         }
         file::set_modified(file, attributes.modified).map_err(|error| self.error("set the time of", path, error))
     }
 
     /// Gives a file what its users get privileges by, or counts it. After its data: writing takes that away.
-    fn privileges(&mut self, path: &RelPath, attributes: &Attributes, file: &File) -> Result<(), ArchiveError> {
+    fn set_privileges(
+        &mut self,
+        path: &RelPath,
+        attributes: &EntryAttributes,
+        file: &File,
+    ) -> Result<(), ArchiveError> {
         let mut has_all = self.allow_setuid;
         if self.allow_setuid {
             let mode = attributes.file_mode() | attributes.privileged_bits();
@@ -215,22 +220,30 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    fn symbolic_link(&mut self, path: &RelPath, target: &[u8], attributes: &Attributes) -> Result<(), ArchiveError> {
+    fn symbolic_link(
+        &mut self,
+        path: &RelPath,
+        target: &[u8],
+        attributes: &EntryAttributes,
+    ) -> Result<(), ArchiveError> {
         self.root.symlink(target, path.as_bytes()).map_err(|error| self.error("create link", path, error))?;
-        tell(|| Step::Symlink { path: self.full(path.as_bytes()), target: to_path(target).into() });
+        emit_step(|| DiskStep::Symlink { path: self.full_path(path.as_bytes()), target: to_path(target).into() });
         let set = self.root.set_link_modified(path.as_bytes(), attributes.modified);
         set.map_err(|error| self.error("set the time of", path, error))
     }
 
     fn hard_link(&mut self, path: &RelPath, target: &RelPath) -> Result<(), ArchiveError> {
-        if !self.root.look(target.as_bytes()).is_ok_and(|found| found.kind == Kind::File) {
+        if !self.root.stat(target.as_bytes()).is_ok_and(|found| found.kind == FileKind::File) {
             return Err(EntryError::new(path.as_bytes(), EntryProblem::BadHardLink(target.to_string())).into());
         }
         let linked = self.root.hard_link(target.as_bytes(), &self.root, path.as_bytes());
         if !linked.map_err(|error| self.error("create hard link", path, error))? {
             return self.copy(path, target);
         }
-        tell(|| Step::HardLink { from: self.full(target.as_bytes()), to: self.full(path.as_bytes()) });
+        emit_step(|| DiskStep::HardLink {
+            from: self.full_path(target.as_bytes()),
+            to: self.full_path(path.as_bytes()),
+        });
         Ok(())
     }
 
@@ -238,34 +251,34 @@ impl<'a> Staging<'a> {
     fn copy(&mut self, path: &RelPath, target: &RelPath) -> Result<(), ArchiveError> {
         let source = self.root.read(target.as_bytes());
         let mut source = source.map_err(|error| self.error("open", target, error))?;
-        let look = Look::of(&source).map_err(|error| self.error("inspect", target, error))?;
-        let attributes = Attributes {
-            mode: look.mode,
-            modified: look.modified_seconds(),
+        let stat = FileStat::of(&source).map_err(|error| self.error("inspect", target, error))?;
+        let attributes = EntryAttributes {
+            mode: stat.mode,
+            modified: stat.modified_seconds(),
             capabilities: file::capabilities(&source).map_err(|error| self.error("inspect", target, error))?,
         };
-        let copied = self.file(path, &attributes, look.size, &mut source);
-        copied.map_err(|error| decode_error(&self.full(target.as_bytes()), error))
+        let copied = self.file(path, &attributes, stat.size, &mut source);
+        copied.map_err(|error| decode_error(&self.full_path(target.as_bytes()), error))
     }
 
-    /// The path of an entry, for people and for [`Step`]s only.
-    fn full(&self, path: &[u8]) -> PathBuf {
+    /// The path of an entry, for people and for [`DiskStep`]s only.
+    fn full_path(&self, path: &[u8]) -> PathBuf {
         self.path.join(to_path(path))
     }
 
     fn error(&self, action: &'static str, path: &RelPath, cause: impl Into<io::Error>) -> ArchiveError {
-        ArchiveError::io(action, self.full(path.as_bytes()), cause)
+        ArchiveError::io(action, self.full_path(path.as_bytes()), cause)
     }
 }
 
-impl Sink for Staging<'_> {
-    fn take(&mut self, entry: Admitted, attributes: &Attributes, data: &mut dyn Read) -> io::Result<()> {
+impl EntrySink for StagingWriter<'_> {
+    fn accept(&mut self, entry: ValidEntry, attributes: &EntryAttributes, data: &mut dyn Read) -> io::Result<()> {
         self.begin(&entry, attributes)?;
         match entry.object {
-            Object::Directory => self.directory(&entry.path, attributes)?,
-            Object::File { size } => self.file(&entry.path, attributes, size, data)?,
-            Object::Symlink { target } => self.symbolic_link(&entry.path, &target, attributes)?,
-            Object::HardLink { target } => self.hard_link(&entry.path, &target)?,
+            EntryObject::Directory => self.directory(&entry.path, attributes)?,
+            EntryObject::File { size } => self.file(&entry.path, attributes, size, data)?,
+            EntryObject::Symlink { target } => self.symbolic_link(&entry.path, &target, attributes)?,
+            EntryObject::HardLink { target } => self.hard_link(&entry.path, &target)?,
         }
         Ok(())
     }

@@ -11,8 +11,8 @@ use std::io::{self, Read, Write};
 
 use tar::{EntryType, Header};
 
-use super::attributes::Attributes;
-use super::entry::{Admitted, EntryError, EntryGuard, EntryProblem, MAX_PATH_BYTES, Object, RelPath};
+use super::attributes::EntryAttributes;
+use super::entry::{EntryError, EntryObject, EntryProblem, EntryValidator, MAX_PATH_BYTES, RelPath, ValidEntry};
 
 const BLOCK_BYTES: u64 = 512;
 
@@ -27,7 +27,7 @@ const ZEROS: [u8; 1024] = [0; 1024];
 #[derive(Debug)]
 pub(super) struct TarReader<R> {
     inner: R,
-    guard: EntryGuard,
+    validator: EntryValidator,
     /// Bytes of data that were not read yet, and of zeros that follow them.
     data_left: u64,
     padding: u64,
@@ -37,26 +37,26 @@ pub(super) struct TarReader<R> {
 
 impl<R: Read> TarReader<R> {
     pub(super) fn new(inner: R) -> Self {
-        Self { inner, guard: EntryGuard::new(), data_left: 0, padding: 0, head: Vec::new() }
+        Self { inner, validator: EntryValidator::new(), data_left: 0, padding: 0, head: Vec::new() }
     }
 
     /// Entries so far.
     pub(super) fn entries(&self) -> u64 {
-        self.guard.entries()
+        self.validator.entries()
     }
 
     /// The next entry. None at the end of the stream, which was read to its last byte.
-    pub(super) fn next(&mut self) -> io::Result<Option<(Admitted, Attributes)>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<(ValidEntry, EntryAttributes)>> {
         io::copy(self, &mut io::sink())?;
         self.head.clear();
-        let padding = self.blocks(self.padding)?;
+        let padding = self.read_blocks(self.padding)?;
         if self.head[padding].iter().any(|byte| *byte != 0) {
-            return Err(bad("there is data between its entries"));
+            return Err(invalid_data("there is data between its entries"));
         }
         self.head.clear();
         let (mut path, mut link, mut capabilities) = (None, None, None);
         let header = loop {
-            let at = self.blocks(BLOCK_BYTES)?.start;
+            let at = self.read_blocks(BLOCK_BYTES)?.start;
             let mut header = Header::new_old();
             header.as_mut_bytes().copy_from_slice(&self.head[at..]);
             let slot = match header.entry_type() {
@@ -65,66 +65,72 @@ impl<R: Read> TarReader<R> {
                 EntryType::XHeader => &mut capabilities,
                 _ => break header,
             };
-            *slot = Some(self.extension(header.entry_size()?)?);
+            *slot = Some(self.read_extension(header.entry_size()?)?);
         };
         if self.head.iter().all(|byte| *byte == 0) {
             return self.end();
         }
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
         let link = link.or_else(|| header.link_name_bytes().map(Into::into)).unwrap_or_default();
-        let attributes = Attributes {
+        let attributes = EntryAttributes {
             mode: header.mode()?,
             modified: header.mtime()?.try_into().map_err(io::Error::other)?,
-            capabilities: capabilities.map(|record| value_of(&record).into()),
+            capabilities: capabilities.map(|record| pax_value(&record).into()),
         };
         self.entry(&path, &link, &header, &attributes).map(|entry| Some((entry, attributes)))
     }
 
-    fn entry(&mut self, path: &[u8], link: &[u8], header: &Header, attributes: &Attributes) -> io::Result<Admitted> {
+    fn entry(
+        &mut self,
+        path: &[u8],
+        link: &[u8],
+        header: &Header,
+        attributes: &EntryAttributes,
+    ) -> io::Result<ValidEntry> {
         let size = header.entry_size()?;
-        let foreign = || io::Error::from(EntryError::new(path, EntryProblem::Foreign));
+        let non_canonical = || io::Error::from(EntryError::new(path, EntryProblem::NonCanonical));
         let path = RelPath::parse(path.strip_suffix(b"/").unwrap_or(path))?;
         let object = match header.entry_type() {
-            EntryType::Directory => Object::Directory,
-            EntryType::Regular => Object::File { size },
-            EntryType::Symlink => Object::Symlink { target: link.into() },
-            EntryType::Link => Object::HardLink { target: RelPath::parse(link)? },
-            _ => return Err(foreign()),
+            EntryType::Directory => EntryObject::Directory,
+            EntryType::Regular => EntryObject::File { size },
+            EntryType::Symlink => EntryObject::Symlink { target: link.into() },
+            EntryType::Link => EntryObject::HardLink { target: RelPath::parse(link)? },
+            _ => return Err(non_canonical()),
         };
-        let admitted = self.guard.admit(path, object)?;
+        let valid = self.validator.validate(path, object)?;
         let mut written = TarWriter::new(Vec::with_capacity(self.head.len()));
-        written.header(&admitted, attributes)?;
+        written.header(&valid, attributes)?;
         if written.inner != self.head {
-            return Err(foreign());
+            return Err(non_canonical());
         }
         self.data_left = size;
         self.padding = padding(size);
-        Ok(admitted)
+        Ok(valid)
     }
 
     /// Reads the second block of zeros, after which there is nothing.
     fn end<T>(&mut self) -> io::Result<Option<T>> {
-        self.blocks(BLOCK_BYTES)?;
+        self.read_blocks(BLOCK_BYTES)?;
         if self.head == ZEROS && self.inner.read(&mut [0])? == 0 {
             return Ok(None);
         }
-        Err(bad("it goes on after its end"))
+        Err(invalid_data("it goes on after its end"))
     }
 
     /// Reads what did not fit into the next header.
-    fn extension(&mut self, size: u64) -> io::Result<Vec<u8>> {
+    fn read_extension(&mut self, size: u64) -> io::Result<Vec<u8>> {
         // With room for the final NUL. Bounds what a header makes us buffer.
         if size > MAX_PATH_BYTES as u64 + 1 || self.head.len() > 8 * MAX_PATH_BYTES {
-            return Err(bad("a name or a header in it is too long"));
+            return Err(invalid_data("a name or a header in it is too long"));
         }
-        let at = self.blocks(size + padding(size))?.start;
+        let at = self.read_blocks(size + padding(size))?.start;
         let size = usize::try_from(size).map_err(io::Error::other)?;
         let bytes = &self.head[at..at + size];
         Ok(bytes.strip_suffix(&[0]).unwrap_or(bytes).into())
     }
 
     /// Appends so many bytes to the head. Returns where they are in it.
-    fn blocks(&mut self, bytes: u64) -> io::Result<std::ops::Range<usize>> {
+    fn read_blocks(&mut self, bytes: u64) -> io::Result<std::ops::Range<usize>> {
         let at = self.head.len();
         self.head.resize(at + usize::try_from(bytes).map_err(io::Error::other)?, 0);
         self.inner.read_exact(&mut self.head[at..])?;
@@ -134,9 +140,9 @@ impl<R: Read> TarReader<R> {
 
 impl<R: Read> Read for TarReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.data_left).unwrap_or(usize::MAX).min(buffer.len());
-        let read = self.inner.read(&mut buffer[..most])?;
-        if read == 0 && most > 0 {
+        let limit = usize::try_from(self.data_left).unwrap_or(usize::MAX).min(buffer.len());
+        let read = self.inner.read(&mut buffer[..limit])?;
+        if read == 0 && limit > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.data_left -= read as u64;
@@ -144,7 +150,7 @@ impl<R: Read> Read for TarReader<R> {
     }
 }
 
-fn bad(detail: &'static str) -> io::Error {
+fn invalid_data(detail: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
 
@@ -154,13 +160,13 @@ fn padding(size: u64) -> u64 {
 }
 
 /// The one `LENGTH KEY=VALUE\n` record for `value`. Its length counts its own digits.
-fn record_of(value: &[u8]) -> Vec<u8> {
+fn pax_record(value: &[u8]) -> Vec<u8> {
     let rest = CAPABILITIES.len() + value.len() + 3;
     let digits = (1..9).find(|digits| (rest + digits).to_string().len() == *digits).unwrap_or_default();
     [format!("{} {CAPABILITIES}=", rest + digits).as_bytes(), value, b"\n"].concat()
 }
 
-fn value_of(record: &[u8]) -> &[u8] {
+fn pax_value(record: &[u8]) -> &[u8] {
     let value = record.iter().position(|byte| *byte == b'=').map_or(record, |equals| &record[equals + 1..]);
     value.strip_suffix(b"\n").unwrap_or(value)
 }
@@ -177,29 +183,31 @@ impl<W: Write> TarWriter<W> {
     }
 
     /// Writes the header of `entry`. For a file, exactly its size of data and [`Self::pad`] follow.
-    pub(super) fn header(&mut self, entry: &Admitted, attributes: &Attributes) -> io::Result<()> {
+    pub(super) fn header(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> io::Result<()> {
         let (entry_type, mode, size) = match &entry.object {
             // Everybody who runs the program must get in.
-            Object::Directory if entry.path.is_root() => (EntryType::Directory, 0o755, 0),
-            Object::Directory => (EntryType::Directory, attributes.directory_mode(), 0),
-            Object::File { size } => (EntryType::Regular, attributes.file_mode() | attributes.privileged_bits(), *size),
-            Object::Symlink { .. } => (EntryType::Symlink, 0o777, 0),
-            Object::HardLink { .. } => (EntryType::Link, attributes.file_mode(), 0),
+            EntryObject::Directory if entry.path.is_root() => (EntryType::Directory, 0o755, 0),
+            EntryObject::Directory => (EntryType::Directory, attributes.directory_mode(), 0),
+            EntryObject::File { size } => {
+                (EntryType::Regular, attributes.file_mode() | attributes.privileged_bits(), *size)
+            }
+            EntryObject::Symlink { .. } => (EntryType::Symlink, 0o777, 0),
+            EntryObject::HardLink { .. } => (EntryType::Link, attributes.file_mode(), 0),
         };
         let mut path = entry.path.as_bytes().to_vec();
         let target = match &entry.object {
-            Object::Symlink { target } => &target[..],
-            Object::HardLink { target } => target.as_bytes(),
-            Object::Directory => {
+            EntryObject::Symlink { target } => &target[..],
+            EntryObject::HardLink { target } => target.as_bytes(),
+            EntryObject::Directory => {
                 path.extend_from_slice(if path.is_empty() { b"./" } else { b"/" });
                 &[]
             }
-            Object::File { .. } => &[],
+            EntryObject::File { .. } => &[],
         };
-        if let (Object::File { .. }, Some(capabilities)) = (&entry.object, &attributes.capabilities) {
-            self.extension(EntryType::XHeader, b"././@PaxHeader", &record_of(capabilities))?;
+        if let (EntryObject::File { .. }, Some(capabilities)) = (&entry.object, &attributes.capabilities) {
+            self.write_extension(EntryType::XHeader, b"././@PaxHeader", &pax_record(capabilities))?;
         }
-        let mut header = blank(entry_type, mode, size);
+        let mut header = blank_header(entry_type, mode, size);
         header.set_mtime(attributes.modified.try_into().unwrap_or(0));
         let short_target = self.fit(target, header.as_old().linkname.len(), EntryType::GNULongLink)?;
         header.as_old_mut().linkname[..short_target.len()].copy_from_slice(short_target);
@@ -210,20 +218,20 @@ impl<W: Write> TarWriter<W> {
     }
 
     /// The part of `text` that goes into the header; all of it into a record before where it is longer.
-    fn fit<'t>(&mut self, text: &'t [u8], room: usize, long: EntryType) -> io::Result<&'t [u8]> {
+    fn fit<'t>(&mut self, text: &'t [u8], capacity: usize, long: EntryType) -> io::Result<&'t [u8]> {
         // A name that fills the field exactly has no NUL, which some readers trip over.
-        if text.len() < room {
+        if text.len() < capacity {
             return Ok(text);
         }
         debug_assert!(text.len() <= MAX_PATH_BYTES, "the guard admitted it");
-        self.extension(long, LONG_NAME, &[text, &[0]].concat())?;
-        Ok(&text[..room - 1])
+        self.write_extension(long, LONG_NAME, &[text, &[0]].concat())?;
+        Ok(&text[..capacity - 1])
     }
 
     /// Writes what the next header has no room for.
-    fn extension(&mut self, kind: EntryType, name: &[u8], bytes: &[u8]) -> io::Result<()> {
+    fn write_extension(&mut self, kind: EntryType, name: &[u8], bytes: &[u8]) -> io::Result<()> {
         let size = u64::try_from(bytes.len()).map_err(io::Error::other)?;
-        let mut header = blank(kind, 0o644, size);
+        let mut header = blank_header(kind, 0o644, size);
         header.as_old_mut().name[..name.len()].copy_from_slice(name);
         header.set_cksum();
         self.inner.write_all(header.as_bytes())?;
@@ -248,7 +256,7 @@ impl<W: Write> TarWriter<W> {
     }
 }
 
-fn blank(entry_type: EntryType, mode: u32, size: u64) -> Header {
+fn blank_header(entry_type: EntryType, mode: u32, size: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(entry_type);
     header.set_mode(mode);

@@ -19,16 +19,16 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Platform, ReleaseId};
-use updraft_protocol::release::{Format, ManifestRef, Notes, Release};
+use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release, ReleaseNotes};
 
 use super::*;
 use crate::installer::InstallDir;
 
 /// What a tree holds, by path.
-type Tree = BTreeMap<PathBuf, Node>;
+type TestTree = BTreeMap<PathBuf, TestEntry>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Node {
+enum TestEntry {
     Directory,
     File { executable: bool, bytes: Vec<u8> },
     Link(PathBuf),
@@ -38,12 +38,12 @@ fn temporary() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-fn plain(bytes: impl Into<Vec<u8>>) -> Node {
-    Node::File { executable: false, bytes: bytes.into() }
+fn plain(bytes: impl Into<Vec<u8>>) -> TestEntry {
+    TestEntry::File { executable: false, bytes: bytes.into() }
 }
 
-fn program(bytes: impl Into<Vec<u8>>) -> Node {
-    Node::File { executable: true, bytes: bytes.into() }
+fn program(bytes: impl Into<Vec<u8>>) -> TestEntry {
+    TestEntry::File { executable: true, bytes: bytes.into() }
 }
 
 fn path(bytes: &[u8]) -> PathBuf {
@@ -51,14 +51,14 @@ fn path(bytes: &[u8]) -> PathBuf {
 }
 
 /// Makes `nodes` below `root`, in their order.
-fn make<'a>(root: &Path, nodes: impl IntoIterator<Item = (&'a PathBuf, &'a Node)>) {
+fn make<'a>(root: &Path, nodes: impl IntoIterator<Item = (&'a PathBuf, &'a TestEntry)>) {
     for (path, node) in nodes {
         let path = root.join(path);
         fs::create_dir_all(path.parent().expect("below the root")).expect("parents");
         match node {
-            Node::Directory => fs::create_dir_all(&path).expect("a directory"),
-            Node::Link(target) => symlink(target, &path).expect("a link"),
-            Node::File { executable, bytes } => {
+            TestEntry::Directory => fs::create_dir_all(&path).expect("a directory"),
+            TestEntry::Link(target) => symlink(target, &path).expect("a link"),
+            TestEntry::File { executable, bytes } => {
                 fs::write(&path, bytes).expect("a file");
                 let mode = if *executable { 0o755 } else { 0o644 };
                 fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("its mode");
@@ -68,46 +68,46 @@ fn make<'a>(root: &Path, nodes: impl IntoIterator<Item = (&'a PathBuf, &'a Node)
 }
 
 /// Reads a tree, and checks that its modes are the normalised ones.
-fn read(root: &Path) -> Tree {
-    let mut tree = Tree::new();
+fn read(root: &Path) -> TestTree {
+    let mut tree = TestTree::new();
     read_below(root, Path::new(""), &mut tree);
     tree
 }
 
-fn read_below(root: &Path, below: &Path, tree: &mut Tree) {
+fn read_below(root: &Path, below: &Path, tree: &mut TestTree) {
     for entry in fs::read_dir(root.join(below)).expect("a directory") {
         let entry = entry.expect("an entry");
         let path = below.join(entry.file_name());
         let metadata = entry.metadata().expect("metadata");
         let mode = metadata.permissions().mode() & 0o7777;
         let node = if metadata.is_symlink() {
-            Node::Link(fs::read_link(entry.path()).expect("a target"))
+            TestEntry::Link(fs::read_link(entry.path()).expect("a target"))
         } else if metadata.is_dir() {
             assert_eq!(mode, 0o755, "{}", path.display());
             read_below(root, &path, tree);
-            Node::Directory
+            TestEntry::Directory
         } else {
             assert!(mode == 0o755 || mode == 0o644, "{} {mode:o}", path.display());
-            Node::File { executable: mode == 0o755, bytes: fs::read(entry.path()).expect("bytes") }
+            TestEntry::File { executable: mode == 0o755, bytes: fs::read(entry.path()).expect("bytes") }
         };
         tree.insert(path, node);
     }
 }
 
 /// A tree with everything that real ones have and naive code trips over.
-fn nasty_tree() -> Tree {
+fn nasty_tree() -> TestTree {
     let long_name = "n".repeat(255);
     let deep = vec!["deeper"; 60].join("/");
     [
         (path(b"bin/run"), program(*b"#!/bin/sh\nexit 0\n")),
         (path(b"bin-data"), plain(*b"sorts between bin and bin/run")),
         (path(b"lib/libx.so.1"), program(vec![7; 300_000])),
-        (path(b"lib/libx.so"), Node::Link("libx.so.1".into())),
-        (path(b"etc/absolute"), Node::Link("/etc/hostname".into())),
-        (path(b"etc/dangling"), Node::Link("../../no/such/thing".into())),
-        (path(b"etc/long target"), Node::Link(vec!["x"; 900].join("/").into())),
+        (path(b"lib/libx.so"), TestEntry::Link("libx.so.1".into())),
+        (path(b"etc/absolute"), TestEntry::Link("/etc/hostname".into())),
+        (path(b"etc/dangling"), TestEntry::Link("../../no/such/thing".into())),
+        (path(b"etc/long target"), TestEntry::Link(vec!["x"; 900].join("/").into())),
         (path(b"empty file"), plain(*b"")),
-        (path(b"empty dir"), Node::Directory),
+        (path(b"empty dir"), TestEntry::Directory),
         (path(b"one block"), plain(vec![1; 512])),
         (path(b"@scope/it's \"odd\" \\ name"), plain(*b"odd")),
         (path(b"line\nend"), plain(*b"newline")),
@@ -123,7 +123,7 @@ fn nasty_tree() -> Tree {
 }
 
 /// Adds the directories that paths imply, so that trees compare equal.
-fn with_directories(mut tree: Tree) -> Tree {
+fn with_directories(mut tree: TestTree) -> TestTree {
     let parents: Vec<PathBuf> = tree
         .keys()
         .flat_map(|path| path.ancestors().skip(1))
@@ -131,30 +131,30 @@ fn with_directories(mut tree: Tree) -> Tree {
         .map(Path::to_path_buf)
         .collect();
     for parent in parents {
-        tree.entry(parent).or_insert(Node::Directory);
+        tree.entry(parent).or_insert(TestEntry::Directory);
     }
     tree
 }
 
 /// The artifact of a tree.
-fn packed(tree: &Tree) -> (Vec<u8>, Packed) {
+fn packed(tree: &TestTree) -> (Vec<u8>, ArtifactInfo) {
     let source = temporary();
     make(source.path(), tree);
     pack_bytes(source.path(), 1).expect("packed")
 }
 
-fn pack_bytes(root: &Path, level: i32) -> Result<(Vec<u8>, Packed), ArchiveError> {
+fn pack_bytes(root: &Path, level: i32) -> Result<(Vec<u8>, ArtifactInfo), ArchiveError> {
     let mut bytes = Vec::new();
-    let packed = pack(root, &mut bytes, &PackOptions { level, latest: None }, &mut |_| ())?;
+    let packed = pack(root, &mut bytes, &PackOptions { level, max_mtime: None }, &mut |_| ())?;
     Ok((bytes, packed))
 }
 
 /// An artifact on disk beside an empty staging directory.
-struct Bench {
+struct UnpackFixture {
     directory: TempDir,
 }
 
-impl Bench {
+impl UnpackFixture {
     fn new(artifact: &[u8]) -> Self {
         let directory = temporary();
         fs::write(directory.path().join("artifact"), artifact).expect("the artifact");
@@ -170,11 +170,11 @@ impl Bench {
         self.directory.path().join("staging")
     }
 
-    fn inspect(&self, format: Format) -> Result<Packed, ArchiveError> {
+    fn inspect(&self, format: ArtifactFormat) -> Result<ArtifactInfo, ArchiveError> {
         inspect(&self.artifact(), format, &mut |_| ())
     }
 
-    fn unpack(&self, format: Format, release: &Release) -> Result<(), ArchiveError> {
+    fn unpack(&self, format: ArtifactFormat, release: &Release) -> Result<(), ArchiveError> {
         let release = Release { format, ..release.clone() };
         unpack(&self.artifact(), &release, &self.staging(), false, &mut || true).map(drop)
     }
@@ -190,19 +190,19 @@ impl Bench {
     }
 }
 
-fn expected(packed: &Packed) -> Release {
+fn expected(packed: &ArtifactInfo) -> Release {
     let (artifact, length) = (*packed.manifest.artifact(), packed.manifest.length());
-    Release { artifact, length, content: packed.content, ..signed(Format::TarZst, b"") }
+    Release { artifact, length, content: packed.content, ..signed(ArtifactFormat::TarZst, b"") }
 }
 
 /// Signed metadata that declares the artifact truly, and allows any content.
 fn anything(artifact: &[u8]) -> Release {
-    let content = Content { sha256: Digest::ZERO, length: u64::MAX, entries: u64::MAX };
-    Release { content, ..signed(Format::TarZst, artifact) }
+    let content = ReleaseContent { sha256: Digest::ZERO, length: u64::MAX, entries: u64::MAX };
+    Release { content, ..signed(ArtifactFormat::TarZst, artifact) }
 }
 
 /// A release that a thief of signing keys might sign: its artifact as it is, and room for much content.
-fn signed(format: Format, artifact: &[u8]) -> Release {
+fn signed(format: ArtifactFormat, artifact: &[u8]) -> Release {
     let file_name = "tool".parse().expect("a file name");
     let id = ReleaseId {
         product: "app".parse().expect("a product"),
@@ -215,11 +215,11 @@ fn signed(format: Format, artifact: &[u8]) -> Release {
         artifact: Digest::of(artifact),
         length: artifact.len() as u64,
         format,
-        content: Content { sha256: Digest::ZERO, length: 256 << 20, entries: 10_000 },
+        content: ReleaseContent { sha256: Digest::ZERO, length: 256 << 20, entries: 10_000 },
         manifest: ManifestRef { sha256: Digest::ZERO, length: 1 },
         channels: std::collections::BTreeSet::new(),
         min_from: None,
-        notes: Notes::None,
+        notes: ReleaseNotes::None,
         critical: false,
         attributes: BTreeMap::new(),
         id,
@@ -242,19 +242,19 @@ fn install_refusal(release: &Release, artifact: &Path) -> String {
 
 /// Publishing and installing both refuse `artifact`, in the same words; nothing got out, and the
 /// installer left nothing behind.
-fn refusal(format: Format, artifact: &[u8]) -> String {
-    let bench = Bench::new(artifact);
-    let published = bench.inspect(format).expect_err("refused at publish").to_string();
-    let installed = bench.unpack(format, &anything(artifact)).expect_err("refused at install").to_string();
+fn refusal(format: ArtifactFormat, artifact: &[u8]) -> String {
+    let fixture = UnpackFixture::new(artifact);
+    let published = fixture.inspect(format).expect_err("refused at publish").to_string();
+    let installed = fixture.unpack(format, &anything(artifact)).expect_err("refused at install").to_string();
     assert_eq!(published, installed, "publish and install disagree");
-    bench.assert_contained();
-    assert_eq!(published, install_refusal(&signed(format, artifact), &bench.artifact()));
+    fixture.assert_contained();
+    assert_eq!(published, install_refusal(&signed(format, artifact), &fixture.artifact()));
     published
 }
 
 /// The refusal of a `tar.zst` with these entries after its root.
 fn tar_refusal(build: impl for<'t> FnOnce(&'t mut RawTar) -> &'t mut RawTar) -> String {
-    refusal(Format::TarZst, &compress(&raw(build)))
+    refusal(ArtifactFormat::TarZst, &compress(&raw(build)))
 }
 
 fn raw(build: impl for<'t> FnOnce(&'t mut RawTar) -> &'t mut RawTar) -> Vec<u8> {

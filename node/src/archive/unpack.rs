@@ -12,9 +12,9 @@ use updraft_protocol::release::Release;
 
 use super::ArchiveError;
 use super::entry::RelPath;
-use super::hashing::BesideHasher;
-use super::source::Artifact;
-use super::staging::{Staging, Unpacked};
+use super::hashing::BackgroundHasher;
+use super::source::ArtifactFile;
+use super::staging::{StagingWriter, UnpackedTree};
 use super::walk::walk;
 
 /// Unpacks `artifact`, that of `release`, into `staging`, an empty directory that exists.
@@ -27,12 +27,12 @@ pub fn unpack(
     release: &Release,
     staging: &Path,
     allow_setuid: bool,
-    go_on: &mut dyn FnMut() -> bool,
-) -> Result<Unpacked, ArchiveError> {
-    let source = Artifact::open(artifact)?;
+    should_continue: &mut dyn FnMut() -> bool,
+) -> Result<UnpackedTree, ArchiveError> {
+    let source = ArtifactFile::open(artifact)?;
     // Cheaper than reading a terabyte to learn the same.
     require_equal("artifact's length", &release.length, &source.length())?;
-    let tree = Staging::open(staging, allow_setuid, go_on)?;
+    let tree = StagingWriter::open(staging, allow_setuid, should_continue)?;
     match unpack_from(&source, release, tree) {
         Ok(unpacked) if unpacked.content == release.content => Ok(unpacked),
         // What was written was right.
@@ -43,11 +43,15 @@ pub fn unpack(
     }
 }
 
-fn unpack_from(source: &Artifact, release: &Release, mut tree: Staging<'_>) -> Result<Unpacked, ArchiveError> {
+fn unpack_from(
+    source: &ArtifactFile,
+    release: &Release,
+    mut tree: StagingWriter<'_>,
+) -> Result<UnpackedTree, ArchiveError> {
     let (name, signed) = (RelPath::parse(release.file_name.as_str().as_bytes())?, &release.content);
-    let mut hasher = BesideHasher::new();
-    let mut see = |bytes: &[u8]| hasher.update(bytes);
-    let found = walk(source, release.format, &name, Some(signed), &mut tree, &mut see)?;
+    let mut hasher = BackgroundHasher::new();
+    let mut observe = |bytes: &[u8]| hasher.update(bytes);
+    let found = walk(source, release.format, &name, Some(signed), &mut tree, &mut observe)?;
     let digest = hasher.finish();
     require_equal("artifact's sha256", &release.artifact, &digest)?;
     let found = found.summary(digest, source.length());

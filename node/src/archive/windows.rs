@@ -5,36 +5,36 @@
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-use updraft_protocol::names::refused_by_windows;
+use updraft_protocol::names::windows_name_error;
 
-use super::entry::{Admitted, EntryError, EntryProblem, Object};
+use super::entry::{EntryError, EntryObject, EntryProblem, ValidEntry};
 
 /// Judges the entries of one tree. Those of a directory follow it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct WindowsRule {
+pub(super) struct WindowsValidator {
     /// For each directory on the way to the last entry, the names in it: as Windows compares them, and as they are.
     /// Hashes, because there may be millions.
     names: Vec<HashMap<u64, u64>>,
 }
 
-impl WindowsRule {
+impl WindowsValidator {
     /// Fails where Windows cannot hold this entry beside those before it.
-    pub(super) fn check(&mut self, entry: &Admitted) -> Result<(), EntryError> {
-        let refused = |why| Err(EntryError::new(entry.path.as_bytes(), EntryProblem::NotOnWindows(why)));
+    pub(super) fn check(&mut self, entry: &ValidEntry) -> Result<(), EntryError> {
+        let refused = |reason| Err(EntryError::new(entry.path.as_bytes(), EntryProblem::NotOnWindows(reason)));
         if entry.path.is_root() {
             return Ok(());
         }
-        if let Object::Symlink { .. } = entry.object {
+        if let EntryObject::Symlink { .. } = entry.object {
             return refused("not everybody may make symbolic links there; put in what it leads to");
         }
         let (parent, name) = entry.path.split();
-        if let Some(why) = refused_by_windows(name) {
-            return refused(why);
+        if let Some(reason) = windows_name_error(name) {
+            return refused(reason);
         }
         let depth = if parent.is_empty() { 0 } else { parent.split(|byte| *byte == b'/').count() };
         // What lies deeper belongs to another directory.
         self.names.resize_with(depth + 1, HashMap::new);
-        match self.names[depth].insert(hash(&folded(name)), hash(name)) {
+        match self.names[depth].insert(hash(&case_folded(name)), hash(name)) {
             Some(other) if other != hash(name) => refused("another name there differs only in upper and lower case"),
             _ => Ok(()),
         }
@@ -42,7 +42,7 @@ impl WindowsRule {
 }
 
 /// The name as Windows compares it: each letter by itself is made a capital.
-fn folded(name: &[u8]) -> String {
+fn case_folded(name: &[u8]) -> String {
     let capital = |letter: char| {
         let mut capitals = letter.to_uppercase();
         if capitals.len() == 1 { capitals.next().unwrap_or(letter) } else { letter }
@@ -63,14 +63,14 @@ mod tests {
 
     /// The first of these entries that is refused, and why. Names that end in a slash are directories, `@` links.
     fn refusal(entries: &[&str]) -> Option<String> {
-        let mut rule = WindowsRule::default();
+        let mut rule = WindowsValidator::default();
         let entry = |name: &str| {
             let object = match name.chars().last() {
-                Some('/') => Object::Directory,
-                Some('@') => Object::Symlink { target: b"x"[..].into() },
-                _ => Object::File { size: 1 },
+                Some('/') => EntryObject::Directory,
+                Some('@') => EntryObject::Symlink { target: b"x"[..].into() },
+                _ => EntryObject::File { size: 1 },
             };
-            Admitted { path: RelPath::parse(name.trim_end_matches(['/', '@']).as_bytes()).expect("a path"), object }
+            ValidEntry { path: RelPath::parse(name.trim_end_matches(['/', '@']).as_bytes()).expect("a path"), object }
         };
         entries.iter().find_map(|name| rule.check(&entry(name)).err()).map(|refused| refused.to_string())
     }

@@ -10,7 +10,7 @@ use std::sync::{PoisonError, RwLock};
 
 /// A change that was made, or made durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step<'a> {
+pub enum DiskStep<'a> {
     /// A directory was made.
     MakeDir(PathBuf),
     /// An empty file was made.
@@ -41,17 +41,17 @@ pub enum Step<'a> {
     Committed,
 }
 
-type Listener = dyn Fn(&Step<'_>) + Send + Sync;
+type StepListener = dyn Fn(&DiskStep<'_>) + Send + Sync;
 
-static LISTENERS: RwLock<Vec<&Listener>> = RwLock::new(Vec::new());
+static LISTENERS: RwLock<Vec<&StepListener>> = RwLock::new(Vec::new());
 
 /// Has `listener` told of every step of this process from now on, on the thread that took it.
-pub fn listen(listener: impl Fn(&Step<'_>) + Send + Sync + 'static) {
+pub fn listen(listener: impl Fn(&DiskStep<'_>) + Send + Sync + 'static) {
     LISTENERS.write().unwrap_or_else(PoisonError::into_inner).push(Box::leak(Box::new(listener)));
 }
 
 /// A step was taken.
-pub(crate) fn tell<'a>(step: impl FnOnce() -> Step<'a>) {
+pub(crate) fn emit_step<'a>(step: impl FnOnce() -> DiskStep<'a>) {
     // Without the lock: a listener may block, and a test that runs beside it may add another.
     let listeners = LISTENERS.read().unwrap_or_else(PoisonError::into_inner).clone();
     if !listeners.is_empty() {

@@ -38,7 +38,7 @@ fn a_reader_sees_the_old_bytes_or_the_new_ones() {
 }
 
 #[test]
-fn a_write_that_cannot_be_put_in_place_leaves_the_old_and_no_litter() {
+fn a_failed_rename_leaves_the_old_file_and_no_temporary_one() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("state");
     fs::create_dir(&path).expect("made");
@@ -68,7 +68,7 @@ fn what_cannot_be_synced_is_no_error() {
 }
 
 #[test]
-fn the_mode_is_that_asked_for() {
+fn the_mode_is_the_requested_one() {
     use std::os::unix::fs::PermissionsExt;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("secret");
@@ -148,7 +148,7 @@ fn a_tree_is_removed_without_following_its_links() {
 }
 
 #[test]
-fn removing_says_whether_there_was_something() {
+fn removing_returns_whether_the_file_existed() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("state");
     write(&path, b"x", 0o644).expect("written");

@@ -15,30 +15,30 @@ const TAURI_SIGNATURE: &str = "tauri.signature";
 
 /// How every file begins that `tauri signer` makes: "untrusted comment:" in Base64. Other programs write other
 /// signatures to `NAME.sig`.
-const TAURI_BEGINNING: &str = "dW50cnVzdGVkIGNvbW1lbnQ6";
+const TAURI_SIGNATURE_PREFIX: &str = "dW50cnVzdGVkIGNvbW1lbnQ6";
 
 /// Reads `KEY=VALUE` and `KEY=@FILE`.
 pub(super) fn read(attributes: &[String]) -> Result<BTreeMap<String, String>, CommandError> {
-    let mut found = BTreeMap::new();
+    let mut parsed = BTreeMap::new();
     for attribute in attributes {
         let Some((key, value)) = attribute.split_once('=').filter(|(key, _)| !key.is_empty()) else {
             return Err(CommandError::usage(format!("--attribute is '{attribute}', which is not KEY=VALUE"))
                 .with_hint("for example --attribute sparkle.version=1234"));
         };
         let value = match value.strip_prefix('@') {
-            Some(path) => text(Path::new(path))?,
+            Some(path) => read_value(Path::new(path))?,
             None => value.to_owned(),
         };
-        if found.insert(key.to_owned(), value).is_some() {
+        if parsed.insert(key.to_owned(), value).is_some() {
             return Err(CommandError::usage(format!("--attribute {key} is given twice")));
         }
     }
-    Ok(found)
+    Ok(parsed)
 }
 
-fn text(path: &Path) -> Result<String, CommandError> {
+fn read_value(path: &Path) -> Result<String, CommandError> {
     let text = bounded::read_text(path, MAX_ATTRIBUTES_BYTES as u64).map_err(|error| {
-        let reason = access::reason(path, &error);
+        let reason = access::explain(path, &error);
         CommandError::usage(format!("cannot read the attribute in {}: {reason}", path.display()))
     })?;
     Ok(text.trim().to_owned())
@@ -46,9 +46,10 @@ fn text(path: &Path) -> Result<String, CommandError> {
 
 /// Adds the signature that `tauri build` left beside the file, unless another was named.
 pub(super) fn add_signature(path: &Path, attributes: &mut BTreeMap<String, String>) {
-    let mut beside = OsString::from(path);
-    beside.push(".sig");
-    let signature = text(&PathBuf::from(beside)).ok().filter(|text| text.starts_with(TAURI_BEGINNING));
+    let mut signature_path = OsString::from(path);
+    signature_path.push(".sig");
+    let signature =
+        read_value(&PathBuf::from(signature_path)).ok().filter(|text| text.starts_with(TAURI_SIGNATURE_PREFIX));
     if let Some(signature) = signature {
         attributes.entry(TAURI_SIGNATURE.to_owned()).or_insert(signature);
     }
@@ -59,12 +60,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_stand_for_themselves_or_for_a_file() {
+    fn a_value_is_a_literal_or_read_from_a_file() {
         let scratch = tempfile::tempdir().expect("a directory");
         let file = scratch.path().join("signature");
         std::fs::write(&file, "abc=\n").expect("written");
-        let found = read(&["a=1=2".to_owned(), format!("b=@{}", file.display())]).expect("valid");
-        assert_eq!(found, BTreeMap::from([("a".to_owned(), "1=2".to_owned()), ("b".to_owned(), "abc=".to_owned())]));
+        let parsed = read(&["a=1=2".to_owned(), format!("b=@{}", file.display())]).expect("valid");
+        assert_eq!(parsed, BTreeMap::from([("a".to_owned(), "1=2".to_owned()), ("b".to_owned(), "abc=".to_owned())]));
         for bad in [&["a".to_owned()][..], &["=b".to_owned()], &["a=@/nonexistent".to_owned()]] {
             assert!(read(bad).is_err(), "{bad:?}");
         }
@@ -72,18 +73,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_signature_for_tauri_is_taken_by_itself() {
+    fn only_a_tauri_signature_is_added_automatically() {
         let scratch = tempfile::tempdir().expect("a directory");
-        let (app, beside) = (scratch.path().join("app.AppImage"), scratch.path().join("app.AppImage.sig"));
+        let (app, signature_path) = (scratch.path().join("app.AppImage"), scratch.path().join("app.AppImage.sig"));
         let taken = |named: &[(&str, &str)]| {
-            let mut found = named.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-            add_signature(&app, &mut found);
-            found.remove(TAURI_SIGNATURE)
+            let mut parsed = named.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+            add_signature(&app, &mut parsed);
+            parsed.remove(TAURI_SIGNATURE)
         };
         assert_eq!(taken(&[]), None);
-        std::fs::write(&beside, [0x89, 0x02, 0xff]).expect("written");
+        std::fs::write(&signature_path, [0x89, 0x02, 0xff]).expect("written");
         assert_eq!(taken(&[]), None, "made by gpg");
-        std::fs::write(&beside, "dW50cnVzdGVkIGNvbW1lbnQ6IHNpZw==\n").expect("written");
+        std::fs::write(&signature_path, "dW50cnVzdGVkIGNvbW1lbnQ6IHNpZw==\n").expect("written");
         assert_eq!(taken(&[]).as_deref(), Some("dW50cnVzdGVkIGNvbW1lbnQ6IHNpZw=="));
         assert_eq!(taken(&[(TAURI_SIGNATURE, "named")]).as_deref(), Some("named"));
     }

@@ -11,17 +11,17 @@ use serde::Serialize;
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::tuf::{Ceremony, CeremonyChange, CeremonyError, Quorum, RoleName};
 
-use super::output::{Painter, Style, printable, word};
+use super::output::{Painter, Style, printable, shell_quote};
 use super::passphrase::PassphraseFlags;
-use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, ask};
+use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
 use crate::atomic;
-use crate::control::messages::Request;
+use crate::control::messages::ApiRequest;
 use crate::control::results::{AppliedRole, ApplyView};
 use crate::control::views::Schema;
 use crate::platform::access;
 use crate::platform::file::set_mode;
-use crate::publisher::ceremony::{self, Change, ChangeError};
-use crate::publisher::keys::{self, Keys, KeysError};
+use crate::publisher::ceremony::{self, ChangeError, TrustChange};
+use crate::publisher::keys::{self, KeyStore, KeysError};
 use crate::runtime::ceremony as runtime;
 use crate::runtime::inspect;
 use crate::runtime::open::wall_clock;
@@ -61,26 +61,26 @@ pub(crate) struct KeysFlags {
 }
 
 impl KeysFlags {
-    pub(crate) fn directory(&self, global: &GlobalArgs) -> Result<Keys, CommandError> {
+    pub(crate) fn directory(&self, global: &GlobalArgs) -> Result<KeyStore, CommandError> {
         match &self.keys {
-            Some(directory) => Ok(Keys::at(absolute(directory)?)),
-            None => Ok(Keys::new(&global.data_dir()?)),
+            Some(directory) => Ok(KeyStore::at(absolute(directory)?)),
+            None => Ok(KeyStore::new(&global.data_dir()?)),
         }
     }
 
     /// Changes the keys with the rights of the user that owns them.
-    pub(crate) fn change<T: Send>(
+    pub(crate) fn modify<T: Send>(
         &self,
         global: &GlobalArgs,
         change: impl FnOnce() -> Result<T, KeysError> + Send,
     ) -> Result<T, CommandError> {
-        let place = self.keys.clone().map_or_else(|| global.data_dir(), Ok)?;
-        Ok(access::as_owner(&place, change)?)
+        let directory = self.keys.clone().map_or_else(|| global.data_dir(), Ok)?;
+        Ok(access::as_owner(&directory, change)?)
     }
 
     /// The directory of keys, with a source of passphrases.
-    pub(crate) fn open(&self, global: &GlobalArgs, output: &Output) -> Result<Keys, CommandError> {
-        Ok(self.directory(global)?.with_unlock(self.passphrase.unlock(output)?))
+    pub(crate) fn open(&self, global: &GlobalArgs, output: &Output) -> Result<KeyStore, CommandError> {
+        Ok(self.directory(global)?.with_passphrases(self.passphrase.unlock(output)?))
     }
 }
 
@@ -142,7 +142,7 @@ fn view(ceremony: &Ceremony) -> CeremonyView {
     }
 }
 
-fn human(view: &CeremonyView, painter: Painter) -> String {
+fn render(view: &CeremonyView, painter: Painter) -> String {
     let mut text = String::new();
     let repository =
         view.repository.as_deref().unwrap_or("unknown: compare the digest with the person who drafted this");
@@ -199,17 +199,19 @@ impl From<ChangeError> for CommandError {
     fn from(error: ChangeError) -> Self {
         match error {
             ChangeError::Ceremony(error) => error.into(),
-            ChangeError::WhichKey { .. } | ChangeError::NoSuchKey { .. } | ChangeError::NoSuchRole(_) => {
+            ChangeError::AmbiguousKey { .. } | ChangeError::NoSuchKey { .. } | ChangeError::NoSuchRole(_) => {
                 Self::usage(error.to_string()).with_hint("updraft key list shows the roles and their keys")
             }
-            ChangeError::SignsItself(_) | ChangeError::InForce => Self::new(ExitCode::NothingToDo, error.to_string()),
+            ChangeError::OnlineRole(_) | ChangeError::AlreadyApplied => {
+                Self::new(ExitCode::NothingToDo, error.to_string())
+            }
             _ => Self::error(error.to_string()),
         }
     }
 }
 
 /// The public key that a person names: a file, or the label of a key that is here.
-pub(crate) fn public_key(text: &str, keys: &Keys) -> Result<PublicKey, CommandError> {
+pub(crate) fn public_key(text: &str, keys: &KeyStore) -> Result<PublicKey, CommandError> {
     let path = Path::new(text);
     if path.exists() && !path.is_dir() {
         return Ok(keys::read_public(path)?);
@@ -230,24 +232,24 @@ pub(crate) fn public_key(text: &str, keys: &Keys) -> Result<PublicKey, CommandEr
 /// `renewed`: the role that `draft --renew` renews if it names none.
 pub(crate) fn run(
     command: CeremonyCommand,
-    renewed: RoleName,
+    default_role: RoleName,
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
     match command {
         CeremonyCommand::Draft(args) => {
-            let change = args.change(renewed, &args.flags.keys.directory(global)?)?;
-            carry_out(change, args.apply, &args.flags, global, output)?;
+            let change = args.change(default_role, &args.flags.keys.directory(global)?)?;
+            propose(change, args.apply, &args.flags, global, output)?;
         }
-        CeremonyCommand::Show { files } => output.answer(&view(&merged(&files)?), human)?,
+        CeremonyCommand::Show { files } => output.print(&view(&read_merged(&files)?), render)?,
         CeremonyCommand::Sign(args) => sign(&args, global, output)?,
-        CeremonyCommand::Apply { files } => apply(&merged(&files)?, global, output)?,
+        CeremonyCommand::Apply { files } => apply(&read_merged(&files)?, global, output)?,
     }
     Ok(ExitCode::Ok)
 }
 
 /// Reads at least one copy of a ceremony file.
-fn merged(files: &[PathBuf]) -> Result<Ceremony, CommandError> {
+fn read_merged(files: &[PathBuf]) -> Result<Ceremony, CommandError> {
     let mut ceremony = runtime::read(&files[0])?;
     for file in &files[1..] {
         ceremony.merge(&runtime::read(file)?)?;
@@ -256,23 +258,28 @@ fn merged(files: &[PathBuf]) -> Result<Ceremony, CommandError> {
 }
 
 /// Signs with all keys that are here, after somebody has read what is signed. False: no key here may sign it.
-fn sign_here(ceremony: &mut Ceremony, keys: &Keys, yes: bool, output: &mut Output) -> Result<bool, CommandError> {
+fn sign_locally(
+    ceremony: &mut Ceremony,
+    keys: &KeyStore,
+    yes: bool,
+    output: &mut Output,
+) -> Result<bool, CommandError> {
     if !yes && output.can_prompt() {
-        let text = human(&view(ceremony), Painter::new(output.colors_stderr()));
+        let text = render(&view(ceremony), Painter::new(output.colors_stderr()));
         output.note(text.trim_end());
     }
-    if !output.agrees(yes, "Sign this with the keys here?")? {
+    if !output.confirm(yes, "Sign this with the keys here?")? {
         return Err(CommandError::error("nothing was signed"));
     }
-    let signing = keys.all(&ceremony.authorised())?;
+    let signing = keys.open_all(&ceremony.authorised())?;
     ceremony.sign(&signing.iter().collect::<Vec<_>>())?;
     Ok(!signing.is_empty())
 }
 
 fn sign(args: &SignArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
-    let mut ceremony = merged(&args.files)?;
+    let mut ceremony = read_merged(&args.files)?;
     let keys = args.keys.open(global, output)?;
-    if !sign_here(&mut ceremony, &keys, args.yes, output)? {
+    if !sign_locally(&mut ceremony, &keys, args.yes, output)? {
         let command = runtime::command_for(&ceremony);
         return Err(CommandError::error(format!("no key in {} may sign this", keys.directory().display()))
             .with_hint(format!("name the directory with --keys DIR; {command} show FILE lists who may sign")));
@@ -284,8 +291,8 @@ fn sign(args: &SignArgs, global: &GlobalArgs, output: &mut Output) -> Result<(),
 /// Writes a ceremony to a file, shows it, and says whose turn it is.
 fn write(ceremony: &Ceremony, file: &Path, output: &mut Output) -> Result<(), CommandError> {
     atomic::write(file, &ceremony.encode(), 0o644).map_err(|error| CommandError::cannot_write(file, &error))?;
-    output.answer(&view(ceremony), human)?;
-    let (command, file) = (runtime::command_for(ceremony), word(file));
+    output.print(&view(ceremony), render)?;
+    let (command, file) = (runtime::command_for(ceremony), shell_quote(file));
     match ceremony.finish() {
         Ok(_) => output.note(format_args!("all signatures are there; at the seed: {command} apply {file}")),
         Err(error) => {
@@ -308,32 +315,32 @@ fn apply(ceremony: &Ceremony, global: &GlobalArgs, output: &mut Output) -> Resul
     std::fs::write(copy.path(), ceremony.encode()).map_err(failed)?;
     // Nothing in it is secret, and the node may run as another user.
     set_mode(copy.as_file(), 0o644).map_err(failed)?;
-    let request = Request::Apply { path: copy.path().to_owned() };
-    let answer = ask::ask_or_start::<ApplyView>(data_dir, request, Vec::new(), output)?;
-    output.answer(&answer.view, applied)?;
-    answer.note_when_peers_follow(output);
+    let request = ApiRequest::Apply { path: copy.path().to_owned() };
+    let response = api::call_or_start::<ApplyView>(data_dir, request, Vec::new(), output)?;
+    output.print(&response.view, render_applied)?;
+    response.note_if_offline(output);
     Ok(())
 }
 
-fn applied(view: &ApplyView, _painter: Painter) -> String {
+fn render_applied(view: &ApplyView, _painter: Painter) -> String {
     let roles: Vec<String> = view.roles.iter().map(|role| format!("{} {}", role.role, role.version)).collect();
     format!("in force: {} (head {})\n", roles.join(", "), view.timestamp_version)
 }
 
 /// Makes a ceremony of a change. If it `signs`, the keys here sign it first, and it is applied if that is enough. Else it
 /// becomes a file for those who hold the other keys.
-pub(crate) fn carry_out(
-    change: Change,
-    signs: bool,
+pub(crate) fn propose(
+    change: TrustChange,
+    sign_now: bool,
     flags: &ChangeFlags,
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<(), CommandError> {
-    let found = inspect::repository(&global.data_dir()?)?;
-    let change = Change { expires_days: flags.expires_days, ..change };
-    let mut ceremony = ceremony::draft(&found.view.trusted, found.roots, &change, wall_clock())?;
-    if signs {
-        sign_here(&mut ceremony, &flags.keys.open(global, output)?, flags.yes, output)?;
+    let repository = inspect::repository(&global.data_dir()?)?;
+    let change = TrustChange { expires_days: flags.expires_days, ..change };
+    let mut ceremony = ceremony::draft(&repository.view.trusted, repository.roots, &change, wall_clock())?;
+    if sign_now {
+        sign_locally(&mut ceremony, &flags.keys.open(global, output)?, flags.yes, output)?;
         if ceremony.finish().is_ok() {
             return apply(&ceremony, global, output);
         }

@@ -5,41 +5,41 @@ use std::fmt;
 use clap::{Args, Subcommand};
 use semver::Version;
 use updraft_protocol::names::{Channel, Product, parse_version};
-use updraft_protocol::rollout::{Assignee, InvalidTurns, Schedule, Turns};
+use updraft_protocol::rollout::{Assignee, InvalidRollingGroup, RollingGroup, RolloutSchedule};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::{duration_text, parse_duration};
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
-use crate::control::messages::Request;
-use crate::engine::fleet::halt::{FAILED_EVERYWHERE, Tally};
+use crate::control::messages::ApiRequest;
+use crate::engine::fleet::halt::{FAILED_EVERYWHERE, InstallTally};
 use crate::engine::publish::policy::{Change, Setting, Settings, halt_text};
 
 /// `PRODUCT[:CHANNEL]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target {
+pub(crate) struct ChannelSpec {
     product: Product,
     channel: Option<Channel>,
 }
 
-fn target(text: &str) -> Result<Target, String> {
+fn parse_spec(text: &str) -> Result<ChannelSpec, String> {
     let (product, channel) = match text.split_once(':') {
         Some((product, channel)) => (product, Some(channel)),
         None => (text, None),
     };
     let product = product.parse().map_err(|error| format!("the product: {error}"))?;
     let channel = channel.map(str::parse).transpose().map_err(|error| format!("the channel: {error}"))?;
-    Ok(Target { product, channel })
+    Ok(ChannelSpec { product, channel })
 }
 
 /// What every change of a channel says.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Changing {
+pub(crate) struct ChannelArgs {
     /// The product and channel [default channel: stable]
-    #[arg(value_name = "PRODUCT[:CHANNEL]", value_parser = target)]
-    target: Target,
+    #[arg(value_name = "PRODUCT[:CHANNEL]", value_parser = parse_spec)]
+    target: ChannelSpec,
     /// Show what would change, and sign nothing
     #[arg(long)]
     dry_run: bool,
@@ -50,8 +50,8 @@ pub(crate) enum ChannelCommand {
     /// Show the settings of channels, and how many machines have installed their releases (on any node)
     Show {
         /// Only this product, or only this channel
-        #[arg(value_name = "PRODUCT[:CHANNEL]", value_parser = target)]
-        target: Option<Target>,
+        #[arg(value_name = "PRODUCT[:CHANNEL]", value_parser = parse_spec)]
+        target: Option<ChannelSpec>,
     },
     /// Change a channel: its release, rollout, downgrades, automatic halt, turns
     Set(Box<SetArgs>),
@@ -67,7 +67,7 @@ pub(crate) enum ChannelCommand {
         to: Channel,
         /// Stages of the rollout, as for `publish` [default: the plan of the channel, or all machines now]
         #[arg(long, value_name = "STAGES")]
-        rollout: Option<Schedule>,
+        rollout: Option<RolloutSchedule>,
         /// Show what would change, and sign nothing
         #[arg(long)]
         dry_run: bool,
@@ -75,7 +75,7 @@ pub(crate) enum ChannelCommand {
     /// Bring all machines back to the last good release, now. The release that they leave is not installed any more
     Back {
         #[command(flatten)]
-        changing: Changing,
+        changing: ChannelArgs,
         /// Go back to this release [default: the last good one; `channel show` names it]
         #[arg(long, value_name = "VERSION", value_parser = parse_version)]
         to: Option<Version>,
@@ -83,17 +83,17 @@ pub(crate) enum ChannelCommand {
     /// Stop all installs from a channel, and the clock of its rollout
     Pause {
         #[command(flatten)]
-        changing: Changing,
+        changing: ChannelArgs,
         /// The reason, which every machine shows
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
     /// Resume a paused channel where it stopped; resets the failure count that may have caused the pause
-    Resume(Changing),
+    Resume(ChannelArgs),
     /// Stop installs of a release; machines that have it keep it
     Yank {
         #[command(flatten)]
-        changing: Changing,
+        changing: ChannelArgs,
         /// The release
         #[arg(value_name = "VERSION", value_parser = parse_version)]
         version: Version,
@@ -107,44 +107,44 @@ pub(crate) enum ChannelCommand {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SetArgs {
     #[command(flatten)]
-    changing: Changing,
+    changing: ChannelArgs,
     /// The release that the channel offers
     #[arg(long, value_name = "V", value_parser = parse_version)]
     release: Option<Version>,
     /// Stages of the rollout: 10@now,50@+1d,100@+3d for shares in percent (or times such as 2026-12-01T08:00:00Z), or
     /// ring=lab@now for machines with a label
     #[arg(long, value_name = "STAGES")]
-    rollout: Option<Schedule>,
+    rollout: Option<RolloutSchedule>,
     /// Stages of every later release that is published without --rollout; their times are relative
-    #[arg(long, value_name = "STAGES|none", value_parser = |text: &str| value_or(text, "none", str::parse::<Schedule>))]
-    plan: Option<Setting<Schedule>>,
+    #[arg(long, value_name = "STAGES|none", value_parser = |text: &str| parse_setting(text, "none", str::parse::<RolloutSchedule>))]
+    plan: Option<Setting<RolloutSchedule>>,
     /// Let machines go back to this release; `none` ends that
-    #[arg(long, value_name = "V|none", value_parser = |text: &str| value_or(text, "none", parse_version))]
+    #[arg(long, value_name = "V|none", value_parser = |text: &str| parse_setting(text, "none", parse_version))]
     allow_downgrade: Option<Setting<Version>>,
     /// The lowest version that may be installed; needs the targets key
     #[arg(long, value_name = "V", value_parser = parse_version)]
     floor: Option<Version>,
     /// Pause the channel automatically if this share of the machines reports a failure [default of new channels: 20]
-    #[arg(long, value_name = "PERCENT|none", value_parser = |text: &str| value_or(text, "none", percentage))]
+    #[arg(long, value_name = "PERCENT|none", value_parser = |text: &str| parse_setting(text, "none", parse_percent))]
     halt_threshold: Option<Setting<u8>>,
     /// Pause it only if at least N machines have reported [default: 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     halt_min_reports: Option<u32>,
     /// A machine that began to install and sends no report for this long counts as failed
-    #[arg(long, value_name = "DURATION|none", value_parser = |text: &str| value_or(text, "none", parse_duration))]
+    #[arg(long, value_name = "DURATION|none", value_parser = |text: &str| parse_setting(text, "none", parse_duration))]
     halt_silence: Option<Setting<u64>>,
     /// Machines do not install if their newest metadata is older; `default` is 24h during a rollout
-    #[arg(long, value_name = "DURATION|default", value_parser = |text: &str| value_or(text, "default", parse_duration))]
+    #[arg(long, value_name = "DURATION|default", value_parser = |text: &str| parse_setting(text, "default", parse_duration))]
     max_head_age: Option<Setting<u64>>,
     /// Of the machines with this label, let at most N install at once, whatever the product: group=web:1; `none` ends that
-    #[arg(long, value_name = "KEY=VALUE:N|none", value_parser = groups_or_none)]
-    turns: Option<Groups>,
+    #[arg(long, value_name = "KEY=VALUE:N|none", value_parser = parse_groups)]
+    turns: Option<UpdateGroups>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AssignArgs {
     #[command(flatten)]
-    changing: Changing,
+    changing: ChannelArgs,
     /// Machines with this label install the product; repeatable
     #[arg(long, value_name = "KEY=VALUE", required_unless_present = "all")]
     to: Vec<Assignee>,
@@ -159,7 +159,7 @@ pub(crate) struct AssignArgs {
 #[derive(Debug, Args)]
 pub(crate) struct UnassignArgs {
     #[command(flatten)]
-    changing: Changing,
+    changing: ChannelArgs,
     /// Machines with this label stop the product and remove it; repeatable
     #[arg(long, value_name = "KEY=VALUE", required_unless_present = "all")]
     from: Vec<Assignee>,
@@ -169,40 +169,40 @@ pub(crate) struct UnassignArgs {
 }
 
 /// A value, or the word that takes it away.
-fn value_or<T, E: fmt::Display>(
+fn parse_setting<T, E: fmt::Display>(
     text: &str,
-    word: &str,
+    keyword: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<Setting<T>, String> {
-    if text == word { Ok(Setting::Off) } else { parse(text).map(Setting::To).map_err(|error| error.to_string()) }
+    if text == keyword { Ok(Setting::Off) } else { parse(text).map(Setting::To).map_err(|error| error.to_string()) }
 }
 
 /// Several, separated by commas.
-type Groups = Vec<Turns>;
+type UpdateGroups = Vec<RollingGroup>;
 
-fn groups_or_none(text: &str) -> Result<Groups, String> {
+fn parse_groups(text: &str) -> Result<UpdateGroups, String> {
     if text == "none" {
-        return Ok(Groups::new());
+        return Ok(UpdateGroups::new());
     }
-    text.split(',').map(|group| group.parse().map_err(|error: InvalidTurns| error.to_string())).collect()
+    text.split(',').map(|group| group.parse().map_err(|error: InvalidRollingGroup| error.to_string())).collect()
 }
 
-fn percentage(text: &str) -> Result<u8, &'static str> {
+fn parse_percent(text: &str) -> Result<u8, &'static str> {
     let number = text.trim_end_matches('%').parse().ok().filter(|percent| (1..=100).contains(percent));
     number.ok_or("write a percentage from 1 to 100, or none")
 }
 
-impl Changing {
+impl ChannelArgs {
     /// Has the seed change the channel.
-    fn ask(self, change: Change, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-        let Self { target: Target { product, channel }, dry_run } = self;
+    fn submit(self, change: Change, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+        let Self { target: ChannelSpec { product, channel }, dry_run } = self;
         let channel = channel.unwrap_or_else(Channel::stable);
-        let request = Request::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }));
-        let answer = ask::ask_or_start::<ChannelChangeView>(&global.data_dir()?, request, Vec::new(), output)?;
-        output.answer(&answer.view, changed)?;
-        output.warn_all(&answer.view.warnings);
-        if !answer.view.dry_run {
-            answer.note_when_peers_follow(output);
+        let request = ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }));
+        let response = api::call_or_start::<ChannelChangeView>(&global.data_dir()?, request, Vec::new(), output)?;
+        output.print(&response.view, render_change)?;
+        output.warn_all(&response.view.warnings);
+        if !response.view.dry_run {
+            response.note_if_offline(output);
         }
         Ok(ExitCode::Ok)
     }
@@ -210,7 +210,7 @@ impl Changing {
 
 /// Shows or changes channels.
 pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let (changing, change) = match command {
+    let (common, change) = match command {
         ChannelCommand::Show { target } => return show(target, global, output),
         ChannelCommand::Set(args) => {
             let settings = Settings {
@@ -228,45 +228,45 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
             (args.changing, Change::Set(settings))
         }
         ChannelCommand::Promote { product, version, to, rollout, dry_run } => {
-            let target = Target { product, channel: Some(to) };
+            let target = ChannelSpec { product, channel: Some(to) };
             (
-                Changing { target, dry_run },
+                ChannelArgs { target, dry_run },
                 Change::Set(Settings { release: Some(version), rollout, ..Settings::default() }),
             )
         }
-        ChannelCommand::Back { changing, to } => (changing, Change::Back { to }),
-        ChannelCommand::Pause { changing, reason } => (changing, Change::Pause { reason }),
-        ChannelCommand::Resume(changing) => (changing, Change::Resume {}),
-        ChannelCommand::Yank { changing, version, undo } => (changing, Change::Yank { version, undo }),
+        ChannelCommand::Back { changing: common, to } => (common, Change::Back { to }),
+        ChannelCommand::Pause { changing: common, reason } => (common, Change::Pause { reason }),
+        ChannelCommand::Resume(common) => (common, Change::Resume {}),
+        ChannelCommand::Yank { changing: common, version, undo } => (common, Change::Yank { version, undo }),
     };
-    changing.ask(change, global, output)
+    common.submit(change, global, output)
 }
 
 /// Has machines install a product.
 pub(crate) fn assign(args: AssignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let to = args.to.into_iter().chain(args.all.then_some(Assignee::All)).collect();
     let change = Change::Assign { to, instead_of: args.instead_of.into_iter().collect() };
-    args.changing.ask(change, global, output)
+    args.changing.submit(change, global, output)
 }
 
 /// Has machines remove a product that was assigned to them.
 pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let from = args.from.into_iter().chain(args.all.then_some(Assignee::All)).collect();
-    args.changing.ask(Change::Unassign { from }, global, output)
+    args.changing.submit(Change::Unassign { from }, global, output)
 }
 
-fn show(target: Option<Target>, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (product, channel) = target.map_or((None, None), |target| (Some(target.product), target.channel));
-    let request = Request::Channels { product, channel };
-    let view: ChannelsView = ask::ask_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
-    output.answer(&view, human)?;
+    let request = ApiRequest::Channels { product, channel };
+    let view: ChannelsView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+    output.print(&view, render)?;
     if view.channels.is_empty() {
         output.note("there are no channels yet; publishing a release makes one");
     }
     Ok(ExitCode::Ok)
 }
 
-fn changed(view: &ChannelChangeView, painter: Painter) -> String {
+fn render_change(view: &ChannelChangeView, painter: Painter) -> String {
     let row = &view.channel;
     let (title, end) = match view.timestamp_version {
         Some(version) => (
@@ -278,11 +278,11 @@ fn changed(view: &ChannelChangeView, painter: Painter) -> String {
     format!("{}\n{}{end}", painter.paint(Style::Bold, &title), indented(&view.changes))
 }
 
-fn human(view: &ChannelsView, painter: Painter) -> String {
+fn render(view: &ChannelsView, painter: Painter) -> String {
     let mut table = Table::new(&["CHANNEL", "RELEASE", "ROLLOUT", "STATE", "INSTALLED", "FAILED", "INSTALLING"]);
     for row in &view.channels {
         let (state, style) = if row.policy.paused { ("paused", Style::Warn) } else { ("open", Style::Good) };
-        let count = |count: fn(&Tally) -> u64| {
+        let count = |count: fn(&InstallTally) -> u64| {
             Cell::number(row.outcomes.as_ref().map_or_else(String::new, |outcomes| count(outcomes).to_string()))
         };
         table.row(vec![
@@ -295,12 +295,12 @@ fn human(view: &ChannelsView, painter: Painter) -> String {
             count(|outcomes| outcomes.pending),
         ]);
     }
-    let details: String = view.channels.iter().map(|row| details(row, painter)).collect();
+    let details: String = view.channels.iter().map(|row| render_details(row, painter)).collect();
     format!("{}{details}", table.render(painter))
 }
 
 /// The settings of a policy that are not in the table.
-fn details(row: &ChannelRow, painter: Painter) -> String {
+fn render_details(row: &ChannelRow, painter: Painter) -> String {
     let ChannelRow { policy, outcomes, floor, .. } = row;
     let mut lines = Vec::new();
     lines.extend(policy.pause_reason.as_ref().map(|reason| format!("paused: {reason}")));
@@ -311,7 +311,7 @@ fn details(row: &ChannelRow, painter: Painter) -> String {
         };
         let labels = policy.rollout.labels.iter().map(|stage| format!("{stage} {}", when(stage.at)));
         let shares = policy.rollout.stages.iter().map(|stage| format!("{} % {}", stage.percent, when(stage.at)));
-        lines.push(format!("rollout: {}", list(labels.chain(shares))));
+        lines.push(format!("rollout: {}", comma_list(labels.chain(shares))));
     }
     lines.extend(policy.plan.as_ref().map(|plan| format!("plan for every release: {plan}")));
     if policy.is_urgent {
@@ -324,21 +324,21 @@ fn details(row: &ChannelRow, painter: Painter) -> String {
         lines.push(format!("pauses automatically {}", limits.join(", or ")));
     }
     let counts = outcomes.as_ref().filter(|counts| counts.votes_failed != counts.failed);
-    lines.extend(counts.map(|Tally { votes, votes_failed, .. }| {
+    lines.extend(counts.map(|InstallTally { votes, votes_failed, .. }| {
         format!(
             "{votes_failed} of {votes} machines count as failed for the automatic pause. A machine that stopped reporting counts as failed; newcomers, and what was reported before the last `resume`, do not count"
         )
     }));
     lines.extend(policy.allow_downgrade_to.as_ref().map(|version| format!("machines may go back to {version}")));
     if !policy.yanked.is_empty() {
-        lines.push(format!("yanked: {}", list(&policy.yanked)));
+        lines.push(format!("yanked: {}", comma_list(&policy.yanked)));
     }
     lines.extend(floor.as_ref().map(|floor| format!("security floor: {floor}")));
     lines.extend(policy.turns.iter().map(|group| {
         format!("of the machines with {}={}, {} may install at once", group.key, group.value, group.at_once)
     }));
     if !policy.assigned_to.is_empty() {
-        lines.push(format!("assigned to {}", list(&policy.assigned_to)));
+        lines.push(format!("assigned to {}", comma_list(&policy.assigned_to)));
         lines.extend(policy.instead_of.iter().map(|old| format!("takes the place of {old} there")));
     }
     lines.extend(policy.max_head_age_s.map(|age_s| format!("oldest head to install by: {}", duration_text(age_s))));
@@ -349,7 +349,7 @@ fn details(row: &ChannelRow, painter: Painter) -> String {
     format!("\n{title}\n{}", indented(&lines))
 }
 
-fn list(all: impl IntoIterator<Item = impl ToString>) -> String {
+fn comma_list(all: impl IntoIterator<Item = impl ToString>) -> String {
     all.into_iter().map(|one| one.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -360,19 +360,22 @@ fn indented(lines: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use updraft_protocol::rollout::{ChannelPolicy, Halt, Rollout, Stage};
+    use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, PercentStage, Rollout};
 
     use super::*;
 
     #[test]
-    fn it_is_explained_why_a_channel_without_failures_was_paused() {
+    fn a_halt_without_reported_failures_is_explained() {
         let policy = ChannelPolicy {
             version: Some(Version::new(1, 0, 0)),
             paused: true,
             paused_at: Some(UtcTime::from_unix(100)),
             pause_reason: Some("4 of 8 nodes failed".to_owned()),
-            rollout: Rollout { stages: vec![Stage { percent: 100, at: UtcTime::from_unix(3_700) }], ..Rollout::full() },
-            halt: Some(Halt { failures_percent: 50, min_reports: 5, silence_s: None }),
+            rollout: Rollout {
+                stages: vec![PercentStage { percent: 100, at: UtcTime::from_unix(3_700) }],
+                ..Rollout::full()
+            },
+            halt: Some(HaltThreshold { failures_percent: 50, min_reports: 5, silence_s: None }),
             ..ChannelPolicy::default()
         };
         let mut row = ChannelRow {
@@ -381,14 +384,14 @@ mod tests {
             policy,
             rollout_percent: 100,
             floor: None,
-            outcomes: Some(Tally { failed: 0, votes: 8, votes_failed: 4, ..Tally::default() }),
+            outcomes: Some(InstallTally { failed: 0, votes: 8, votes_failed: 4, ..InstallTally::default() }),
         };
         let explained = "4 of 8 machines count as failed for the automatic pause. A machine that stopped";
-        let text = details(&row, Painter::new(false));
+        let text = render_details(&row, Painter::new(false));
         assert!(text.contains(explained), "{text}");
         assert!(text.contains("100 % 1h after `resume`"), "the clock of the stages stands: {text}");
         assert!(text.contains("if 50 % of the machines fail, once at least 5 reported, or if 100 %"), "{text}");
-        row.outcomes = Some(Tally { failed: 4, votes: 8, votes_failed: 4, ..Tally::default() });
-        assert!(!details(&row, Painter::new(false)).contains("count as failed"), "the table says it");
+        row.outcomes = Some(InstallTally { failed: 4, votes: 8, votes_failed: 4, ..InstallTally::default() });
+        assert!(!render_details(&row, Painter::new(false)).contains("count as failed"), "the table says it");
     }
 }

@@ -8,26 +8,26 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::config::{self, CONFIG_NAME, EffectiveConfig, Role, SettingView, Settings, Source};
+use crate::config::{self, CONFIG_NAME, ConfigLayer, EffectiveConfig, NodeRole, SettingSource, SettingView};
 use crate::control::views::Schema;
 use crate::runtime::inspect;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Show every setting and its source: default, file or flag
-    Show(Box<ShowArgs>),
+    Show(Box<ConfigShowArgs>),
     /// Check the configuration file; exits with 2 if it is not valid
     Check,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ShowArgs {
+pub(crate) struct ConfigShowArgs {
     /// The role of the node [default: from the file, or from the data directory]
     #[arg(long, value_name = "seed|peer")]
-    pub role: Option<Role>,
+    pub role: Option<NodeRole>,
     /// Preview these flags.
     #[command(flatten)]
-    pub node: Settings,
+    pub node: ConfigLayer,
 }
 
 /// `updraft config show --json`.
@@ -44,17 +44,17 @@ pub(crate) fn run(command: ConfigCommand, global: &GlobalArgs, output: &mut Outp
     match command {
         ConfigCommand::Show(args) => {
             let args = *args;
-            let effective = config::load(Settings { role: args.role, default_role, ..global.settings(args.node)? })?;
+            let effective = config::load(ConfigLayer { role: args.role, default_role, ..global.settings(args.node)? })?;
             let view = ConfigView { schema: Schema, file: &effective.file, values: &effective.values };
-            output.answer(&view, |_, _| human(&effective))?;
+            output.print(&view, |_, _| render(&effective))?;
             output.warn_all(&effective.warnings);
         }
         ConfigCommand::Check => {
-            let mut effective = config::load(Settings { default_role, ..global.settings(Settings::default())? })?;
+            let mut effective = config::load(ConfigLayer { default_role, ..global.settings(ConfigLayer::default())? })?;
             effective.warnings.extend(inspect::faulty_subscriptions(&effective.config));
             let EffectiveConfig { config, file, warnings, .. } = &effective;
             let view = json!({ "schema": 1, "file": file, "valid": true, "warnings": warnings });
-            output.answer(&view, |_, _| match file {
+            output.print(&view, |_, _| match file {
                 Some(file) => format!("{} is valid\n", file.display()),
                 None => format!("there is no {}; the defaults hold\n", config.data_dir.join(CONFIG_NAME).display()),
             })?;
@@ -66,7 +66,7 @@ pub(crate) fn run(command: ConfigCommand, global: &GlobalArgs, output: &mut Outp
 
 /// As a configuration file that says the same, each value with its source behind it. What a file
 /// cannot say (the data directory, nothing) is a comment.
-fn human(config: &EffectiveConfig) -> String {
+fn render(config: &EffectiveConfig) -> String {
     let head = match &config.file {
         Some(file) => format!("# {}\n", file.display()),
         None => "# no configuration file\n".to_owned(),
@@ -77,7 +77,7 @@ fn human(config: &EffectiveConfig) -> String {
 /// Values as a configuration file, with a remark behind each.
 pub(super) fn file_text<'v>(
     values: impl Iterator<Item = &'v SettingView>,
-    remark: impl Fn(Source) -> String,
+    remark: impl Fn(SettingSource) -> String,
 ) -> String {
     let mut text = String::new();
     let is_table = |value: &Value| value.as_array().is_some_and(|rows| rows.iter().any(Value::is_object));
@@ -109,11 +109,11 @@ fn toml(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Subscription;
+    use crate::config::SubscriptionConfig;
     use crate::config::text::{EgressBudget, ListenAddress, RateLimit};
 
     fn effective() -> EffectiveConfig {
-        config::load(Settings {
+        config::load(ConfigLayer {
             data_dir: Some("/nonexistent/updraft".into()),
             listen: Some(vec![ListenAddress("/ip4/127.0.0.1/tcp/1".to_owned())]),
             platform: Some("linux-x86_64".parse().expect("a name")),
@@ -121,10 +121,10 @@ mod tests {
             egress_budget: Some(EgressBudget(Some(120))),
             web_seeds: Some(vec!["https://cdn.example.com".parse().expect("valid")]),
             subscriptions: Some(vec![
-                Subscription::parse_install("editor=/opt/a \"b\"").expect("valid"),
-                Subscription::parse_mirror("kiosk:beta").expect("valid"),
+                SubscriptionConfig::parse_install("editor=/opt/a \"b\"").expect("valid"),
+                SubscriptionConfig::parse_mirror("kiosk:beta").expect("valid"),
             ]),
-            ..Settings::default()
+            ..ConfigLayer::default()
         })
         .expect("valid")
     }
@@ -132,7 +132,7 @@ mod tests {
     /// A test of `config` checks that every setting is shown.
     #[test]
     fn a_value_is_shown_with_its_source() {
-        let shown = human(&effective());
+        let shown = render(&effective());
         assert!(
             shown.starts_with("# no configuration file\n# data_dir = \"/nonexistent/updraft\"  # flag\n"),
             "{shown}"
@@ -162,10 +162,10 @@ product = \"kiosk\"
     }
 
     #[test]
-    fn what_is_shown_is_a_configuration_file_that_says_the_same() {
+    fn the_output_is_an_equivalent_configuration_file() {
         let dir = tempfile::tempdir().expect("a directory");
-        std::fs::write(dir.path().join(CONFIG_NAME), human(&effective())).expect("writes");
-        let flags = Settings { data_dir: Some(dir.path().to_owned()), ..Settings::default() };
+        std::fs::write(dir.path().join(CONFIG_NAME), render(&effective())).expect("writes");
+        let flags = ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() };
         let read = config::load(flags).expect("valid").config;
         let mut shown = effective().config;
         shown.data_dir = dir.path().to_owned();
@@ -173,15 +173,16 @@ product = \"kiosk\"
     }
 
     #[test]
-    fn how_releases_are_started_is_shown_as_it_is_written() {
+    fn activation_settings_are_shown_as_they_are_written() {
         let dir = tempfile::tempdir().expect("a directory");
         let text = "[[subscriptions]]\nproduct = \"editor\"\ndirectory = \"/opt/editor\"\nactivate = [\"/bin/start\", \"a \\\"b\\\"\"]\nmax_attempts = 5\nhealth = { http = \"http://[::1]:8080/\", probation = \"5m\" }\n\n[[subscriptions]]\nproduct = \"kiosk\"\ndirectory = \"/opt/kiosk\"\nrestart = \"kiosk\"\n";
         let load = |text: &str| {
             std::fs::write(dir.path().join(CONFIG_NAME), text).expect("writes");
-            config::load(Settings { data_dir: Some(dir.path().to_owned()), ..Settings::default() }).expect("valid")
+            config::load(ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() })
+                .expect("valid")
         };
         let first = load(text);
-        let shown = human(&first);
+        let shown = render(&first);
         assert!(shown.contains("restart = \"kiosk.service\"\n"), "{shown}");
         assert!(shown.contains("probation = \"5m\""), "{shown}");
         assert_eq!(load(&shown).config, first.config);
@@ -193,10 +194,11 @@ product = \"kiosk\"
         let text = "time_zone = \"+01:00\"\n\n[[limit_windows]]\ndays = \"mon-fri\"\nfrom = \"22:00\"\nto = \"06:00\"\nupload = \"0\"\n\n[[maintenance_windows]]\nfrom = \"02:00\"\nto = \"04:00\"\n";
         let load = |text: &str| {
             std::fs::write(dir.path().join(CONFIG_NAME), text).expect("writes");
-            config::load(Settings { data_dir: Some(dir.path().to_owned()), ..Settings::default() }).expect("valid")
+            config::load(ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() })
+                .expect("valid")
         };
         let first = load(text);
-        let shown = human(&first);
+        let shown = render(&first);
         assert!(
             shown.contains(
                 "[[limit_windows]]  # file\ndays = \"mon-fri\"\nfrom = \"22:00\"\nto = \"06:00\"\nupload = \"0\"\n"

@@ -16,12 +16,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::run_node::{block_on, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::control::client::Client;
+use crate::control::client::ApiClient;
 use crate::control::views::Schema;
 use crate::gateway;
 use crate::tasks::spawn;
 
-mod access;
+mod auth;
 mod page;
 mod server;
 
@@ -32,25 +32,25 @@ pub(crate) struct DashboardArgs {
     port: u16,
     /// Let the page change something, too: the rollouts
     #[arg(long, value_name = "ACTION", value_enum)]
-    allow: Vec<Action>,
+    allow: Vec<DashboardAction>,
 }
 
 /// What the page may change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Action {
+pub(crate) enum DashboardAction {
     /// Pause and resume rollouts, and go back to the last good release
     Rollout,
 }
 
 /// The address of the page, with a code that works once.
 #[derive(Serialize)]
-struct AddressView {
+struct DashboardUrlView {
     schema: Schema,
     url: String,
 }
 
 /// A page that is being served.
-pub(super) struct Dashboard {
+pub(super) struct DashboardServer {
     address: SocketAddr,
     codes: watch::Receiver<String>,
     stop: CancellationToken,
@@ -60,54 +60,54 @@ pub(super) struct Dashboard {
 pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
     // Where no node answers, the page would be empty.
-    drop(Client::connect(&data_dir)?);
+    drop(ApiClient::connect(&data_dir)?);
     block_on(async {
         let mut signals = listen_for_stop()?;
-        let mut dashboard = Dashboard::start(data_dir, args.port, &args.allow).await?;
+        let mut dashboard = DashboardServer::start(data_dir, args.port, &args.allow).await?;
         output.note("Open this address in a browser on this machine. It works once. Ctrl-C stops the page.");
-        dashboard.show(signals.arrive(), output).await?;
+        dashboard.print_urls(signals.recv(), output).await?;
         Ok(ExitCode::Ok)
     })
 }
 
-impl Dashboard {
+impl DashboardServer {
     /// Starts to serve the page about the node in `data_dir`.
-    pub(super) async fn start(data_dir: PathBuf, port: u16, allow: &[Action]) -> Result<Self, CommandError> {
-        let access = access::Access::new()
+    pub(super) async fn start(data_dir: PathBuf, port: u16, allow: &[DashboardAction]) -> Result<Self, CommandError> {
+        let access = auth::DashboardAuth::new()
             .map_err(|error| CommandError::error(format!("the system has no random numbers: {error}")))?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let busy = |error| {
+        let listen_error = |error| {
             CommandError::error(format!("cannot listen on {address}: {error}"))
                 .with_hint("--port 0 chooses a free port; perhaps another dashboard runs")
         };
-        let listener = TcpListener::bind(address).await.map_err(busy)?;
-        let address = listener.local_addr().map_err(busy)?;
+        let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+        let address = listener.local_addr().map_err(listen_error)?;
         let (codes, stop) = (access.codes(), CancellationToken::new());
-        let may_change = allow.contains(&Action::Rollout);
-        let dashboard = server::Dashboard { access, data_dir, may_change, answers: Mutex::default() };
+        let may_change = allow.contains(&DashboardAction::Rollout);
+        let dashboard = server::DashboardState { auth: access, data_dir, may_change, cache: Mutex::default() };
         spawn(gateway::accept(listener, server::routes(Arc::new(dashboard)), stop.clone()));
         Ok(Self { address, codes, stop })
     }
 
     /// Prints the address, and a new one whenever it was used, until `end`.
-    pub(super) async fn show(
+    pub(super) async fn print_urls(
         &mut self,
-        end: impl Future<Output = ()>,
+        shutdown: impl Future<Output = ()>,
         output: &mut Output,
     ) -> Result<(), CommandError> {
-        let mut end = std::pin::pin!(end);
+        let mut shutdown = std::pin::pin!(shutdown);
         loop {
             let url = format!("http://{}/#code={}", self.address, *self.codes.borrow_and_update());
-            output.answer(&AddressView { schema: Schema, url }, |view, _| format!("{}\n", view.url))?;
+            output.print(&DashboardUrlView { schema: Schema, url }, |view, _| format!("{}\n", view.url))?;
             tokio::select! {
-                () = &mut end => return Ok(()),
+                () = &mut shutdown => return Ok(()),
                 Ok(()) = self.codes.changed() => output.note("The page is open. For another browser:"),
             }
         }
     }
 }
 
-impl Drop for Dashboard {
+impl Drop for DashboardServer {
     fn drop(&mut self) {
         self.stop.cancel();
     }

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use self::fleet::{Fleet, failed};
+use self::fleet::{DemoFleet, failed};
 use super::run_node::{block_on, listen_for_stop};
 use super::{CommandError, ExitCode, Output, absolute};
 
 mod fleet;
-mod show;
+mod script;
 
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
@@ -26,23 +26,23 @@ pub(crate) fn run(args: &DemoArgs, output: &mut Output) -> Result<ExitCode, Comm
     let directory = if let Some(directory) = &args.dir {
         absolute(directory)?
     } else {
-        let made = tempfile::Builder::new().prefix("updraft-demo-").tempdir();
-        let made = made.map_err(|error| failed("no temporary directory", error))?;
-        scratch.insert(made).path().to_owned()
+        let temp = tempfile::Builder::new().prefix("updraft-demo-").tempdir();
+        let temp = temp.map_err(|error| failed("no temporary directory", error))?;
+        scratch.insert(temp).path().to_owned()
     };
     if std::fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(CommandError::usage(format!("the directory {} is not empty", directory.display()))
             .with_hint("name an empty or new one, or leave --dir out"));
     }
-    let played = block_on(async {
+    let result = block_on(async {
         let mut signals = listen_for_stop()?;
-        let mut fleet = Fleet::new(directory)?;
-        let played = tokio::select! {
-            played = show::play(&mut fleet, args.exit, output) => played,
-            () = signals.arrive() => if args.exit { Err(CommandError::error("interrupted")) } else { Ok(()) },
+        let mut fleet = DemoFleet::new(directory)?;
+        let result = tokio::select! {
+            result = script::run(&mut fleet, args.exit, output) => result,
+            () = signals.recv() => if args.exit { Err(CommandError::error("interrupted")) } else { Ok(()) },
         };
-        fleet.end().await;
-        played
+        fleet.kill_all().await;
+        result
     });
-    played.map(|()| ExitCode::Ok)
+    result.map(|()| ExitCode::Ok)
 }

@@ -4,23 +4,23 @@ use std::fmt::Write as _;
 
 use super::output::{Painter, Style, printable};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::runtime::doctor::{DoctorView, Level, examine};
+use crate::runtime::doctor::{DoctorView, Severity, examine};
 
 /// Looks at everything; fails where something does not work.
 pub(crate) fn run(global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let view = examine(&global.data_dir()?);
-    output.answer(&view, human)?;
+    output.print(&view, render)?;
     let worst = view.findings.iter().map(|finding| finding.level).max();
-    Ok(if worst == Some(Level::Problem) { ExitCode::Error } else { ExitCode::Ok })
+    Ok(if worst == Some(Severity::Problem) { ExitCode::Error } else { ExitCode::Ok })
 }
 
-fn human(view: &DoctorView, painter: Painter) -> String {
+fn render(view: &DoctorView, painter: Painter) -> String {
     let mut text = String::new();
     for finding in &view.findings {
         let (word, style) = match finding.level {
-            Level::Ok => ("ok", Style::Good),
-            Level::Warning => ("warning", Style::Warn),
-            Level::Problem => ("problem", Style::Bad),
+            Severity::Ok => ("ok", Style::Good),
+            Severity::Warning => ("warning", Style::Warn),
+            Severity::Problem => ("problem", Style::Bad),
         };
         let _ = writeln!(text, "{}  {}", painter.paint(style, &format!("{word:<7}")), printable(&finding.text));
         if let Some(hint) = &finding.hint {

@@ -32,7 +32,7 @@ pub(crate) enum ExitCode {
     /// No node answers.
     NodeUnreachable = 8,
     /// The node makes way for the release of itself that it installed: start it again.
-    StartAgain = 9,
+    Restart = 9,
 }
 
 impl From<ErrorCode> for ExitCode {
@@ -71,7 +71,7 @@ impl CommandError {
 
     /// A file, or something in a directory, cannot be written.
     pub(super) fn cannot_write(path: &Path, error: &io::Error) -> Self {
-        Self::error(format!("cannot write {}: {}", path.display(), access::reason(path, error)))
+        Self::error(format!("cannot write {}: {}", path.display(), access::explain(path, error)))
     }
 
     pub(crate) fn new(code: ExitCode, message: impl Into<String>) -> Self {
@@ -130,23 +130,23 @@ impl From<ClientError> for CommandError {
             ClientError::Refused(body) => body.into(),
             ClientError::Unreachable { socket, .. } => {
                 let start = "start one (`updraft peer --join TICKET`, or `updraft seed`), or name its directory with --data-dir";
-                let use_sudo = socket.parent().and_then(machine::use_sudo);
+                let use_sudo = socket.parent().and_then(machine::sudo_hint);
                 Self::new(ExitCode::NodeUnreachable, message).with_hint(use_sudo.unwrap_or_else(|| start.to_owned()))
             }
-            ClientError::Silent { .. } => Self::new(ExitCode::NodeUnreachable, message)
+            ClientError::TimedOut { .. } => Self::new(ExitCode::NodeUnreachable, message)
                 .with_hint("it may hang: see its log, and restart it where it does not recover"),
             ClientError::Interrupted { .. } => Self::new(ExitCode::NodeUnreachable, message)
                 .with_hint("it stopped or crashed: see its log, start it again, then look with `updraft status`"),
-            ClientError::Denied { .. } => Self::error(message).with_hint(access::BECOME_ROOT),
-            ClientError::Unreadable { .. } => Self::error(message)
+            ClientError::Denied { .. } => Self::error(message).with_hint(access::ELEVATION_ADVICE),
+            ClientError::InvalidResponse { .. } => Self::error(message)
                 .with_hint("use the updraft that the node runs; restart the node where it was just updated"),
-            ClientError::Unsendable(_) => Self::usage(message).with_hint("use paths in UTF-8"),
+            ClientError::InvalidRequest(_) => Self::usage(message).with_hint("use paths in UTF-8"),
         }
     }
 }
 
 /// What another start would end with, too, has an exit code that keeps supervisors from trying again.
-fn code_of(is_configuration: bool) -> ExitCode {
+fn start_exit_code(is_configuration: bool) -> ExitCode {
     if is_configuration { ExitCode::Usage } else { ExitCode::Error }
 }
 
@@ -158,17 +158,17 @@ impl From<ConfigError> for CommandError {
 
 impl From<OpenError> for CommandError {
     fn from(error: OpenError) -> Self {
-        let failed = Self::new(code_of(error.is_configuration()), error.to_string());
+        let failed = Self::new(start_exit_code(error.is_configuration()), error.to_string());
         let OpenError::NoRepository(data_dir) = error else { return failed };
-        Self { hint: machine::use_sudo(&data_dir), ..failed }
+        Self { hint: machine::sudo_hint(&data_dir), ..failed }
     }
 }
 
 /// Only a seed gets here because of a port: peers take another one.
-fn what_to_listen_on(error: &SwarmError) -> String {
+fn listen_hint(error: &SwarmError) -> String {
     let free_port = match error {
         SwarmError::Listen { address, source } => {
-            address.split('/').nth(4).and_then(|port| network::free_port(port, source.kind()))
+            address.split('/').nth(4).and_then(|port| network::port_advice(port, source.kind()))
         }
         _ => None,
     };
@@ -182,10 +182,10 @@ fn what_to_listen_on(error: &SwarmError) -> String {
 
 impl From<StartError> for CommandError {
     fn from(error: StartError) -> Self {
-        let failed = Self::new(code_of(error.is_configuration()), error.to_string());
+        let failed = Self::new(start_exit_code(error.is_configuration()), error.to_string());
         match error {
             StartError::Open(error) => error.into(),
-            StartError::Swarm(error) => failed.with_hint(what_to_listen_on(&error)),
+            StartError::Swarm(error) => failed.with_hint(listen_hint(&error)),
             _ => failed,
         }
     }
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn a_seed_without_its_port_says_how_to_get_it() {
         let hint_for = |kind: io::ErrorKind| {
-            what_to_listen_on(&SwarmError::Listen { address: "/ip4/0.0.0.0/tcp/4880".to_owned(), source: kind.into() })
+            listen_hint(&SwarmError::Listen { address: "/ip4/0.0.0.0/tcp/4880".to_owned(), source: kind.into() })
         };
         let taken = hint_for(io::ErrorKind::AddrInUse);
         assert!(taken.contains("4880") && taken.contains("new ticket"), "{taken}");
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_went_away_is_no_failure() {
+    fn a_broken_pipe_is_not_a_failure() {
         let error = CommandError::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert!(error.is_silent());
         assert_eq!(error.exit_code(), ExitCode::Ok);

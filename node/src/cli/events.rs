@@ -7,11 +7,11 @@ use clap::Args;
 
 use super::output::{Style, printable};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::control::client::{Client, ClientError};
-use crate::control::messages::{Event, Line, Request};
+use crate::control::client::{ApiClient, ClientError};
+use crate::control::messages::{ApiRequest, EventView, ResponseLine};
 
 /// Pause between two looks whether a node that stopped runs again.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
@@ -26,23 +26,23 @@ pub(crate) struct EventsArgs {
 /// Shows events until there are no more, or the reader goes away.
 pub(crate) fn run(args: &EventsArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
-    let (mut since, mut client) = (args.since, Client::connect(&data_dir)?);
+    let (mut since, mut client) = (args.since, ApiClient::connect(&data_dir)?);
     loop {
-        match read(client, args.follow, &mut since, output) {
+        match print_events(client, args.follow, &mut since, output) {
             Err(error) if args.follow && error.exit_code() == ExitCode::NodeUnreachable => {
                 output.note(format_args!("{error}; waiting for the node to run again"));
-                client = connect_again(&data_dir)?;
+                client = reconnect(&data_dir)?;
                 output.note("the node runs again");
             }
-            end => return end,
+            result => return result,
         }
     }
 }
 
-fn connect_again(data_dir: &Path) -> Result<Client, CommandError> {
+fn reconnect(data_dir: &Path) -> Result<ApiClient, CommandError> {
     loop {
-        std::thread::sleep(LOOK_AGAIN);
-        match Client::connect(data_dir) {
+        std::thread::sleep(RECONNECT_INTERVAL);
+        match ApiClient::connect(data_dir) {
             Err(ClientError::Unreachable { .. }) => {}
             connected => return Ok(connected?),
         }
@@ -50,22 +50,27 @@ fn connect_again(data_dir: &Path) -> Result<Client, CommandError> {
 }
 
 /// Shows what one connection brings; `since` is the last event that was shown.
-fn read(client: Client, follow: bool, since: &mut Option<u64>, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let mut conversation = client.send(&Request::Events { follow, since: *since })?;
+fn print_events(
+    client: ApiClient,
+    follow: bool,
+    since: &mut Option<u64>,
+    output: &mut Output,
+) -> Result<ExitCode, CommandError> {
+    let mut stream = client.send(&ApiRequest::Events { follow, since: *since })?;
     loop {
-        match conversation.receive()? {
-            Line::Event(event) => {
+        match stream.receive()? {
+            ResponseLine::Event(event) => {
                 *since = Some(event.seq);
-                if output.is_json() { output.json(&event)? } else { show(&event, output)? }
+                if output.is_json() { output.json(&event)? } else { print_event(&event, output)? }
             }
-            Line::Dropped(count) => output.warn(&format!("{count} events were lost: this reader is too slow")),
-            Line::Result(_) => return Ok(ExitCode::Ok),
+            ResponseLine::Dropped(count) => output.warn(&format!("{count} events were lost: this reader is too slow")),
+            ResponseLine::Result(_) => return Ok(ExitCode::Ok),
             _ => {}
         }
     }
 }
 
-fn show(event: &Event, output: &mut Output) -> Result<(), CommandError> {
+fn print_event(event: &EventView, output: &mut Output) -> Result<(), CommandError> {
     let painter = output.painter();
     let kind = painter.paint(Style::Bold, &format!("{:<20}", printable(&event.kind)));
     output.line(format_args!("{}  {kind}  {}", event.at, printable(&event.text)))

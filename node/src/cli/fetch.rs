@@ -7,10 +7,10 @@ use updraft_protocol::names::Platform;
 use updraft_protocol::units::bytes;
 
 use super::release_spec::ReleaseSpec;
-use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, ask};
-use crate::atomic::{put_in_place, with_temp_name};
-use crate::control::client::{Client, read};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
+use crate::atomic::{persist, with_temp_name};
+use crate::control::client::{ApiClient, decode};
+use crate::control::messages::ApiRequest;
 use crate::control::results::FetchView;
 use crate::platform::access;
 use crate::platform::file::{create_new, set_mode};
@@ -30,7 +30,7 @@ pub(crate) struct FetchArgs {
 
 pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
-    let request = |output: Option<&Path>| Request::Fetch {
+    let request = |output: Option<&Path>| ApiRequest::Fetch {
         product: args.release.product.clone(),
         version: args.release.version.clone(),
         platform: args.platform.clone(),
@@ -40,22 +40,22 @@ pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) ->
         Some(file) => {
             let file = absolute(file)?;
             let failed = |error| CommandError::cannot_write(&file, &error);
-            let place = file.parent().filter(|place| place.is_dir()).ok_or_else(|| {
+            let parent = file.parent().filter(|parent| parent.is_dir()).ok_or_else(|| {
                 CommandError::error(format!("cannot write {}: there is no such directory", file.display()))
             })?;
-            access::may_write(place).map_err(CommandError::error)?;
+            access::may_write(parent).map_err(CommandError::error)?;
             // Fetched first: a command that is interrupted meanwhile leaves no file behind.
-            let _here: FetchView = ask::ask(&data_dir, &request(None), output)?;
-            let (empty, temp) = with_temp_name(place, |name| create_new(name, 0o600)).map_err(failed)?;
+            let _stored: FetchView = api::call(&data_dir, &request(None), output)?;
+            let (empty, temp) = with_temp_name(parent, |name| create_new(name, 0o600)).map_err(failed)?;
             set_mode(&empty, 0o644).map_err(failed)?;
-            let (client, request) = (Client::connect(&data_dir)?, request(Some(&temp)));
-            let written: FetchView = read(ask::converse(client, &request, vec![empty], output)?)?;
-            put_in_place(temp, &file).map_err(failed)?;
+            let (client, request) = (ApiClient::connect(&data_dir)?, request(Some(&temp)));
+            let written: FetchView = decode(api::call_with(client, &request, vec![empty], output)?)?;
+            persist(temp, &file).map_err(failed)?;
             FetchView { path: file, ..written }
         }
-        None => ask::ask(&data_dir, &request(None), output)?,
+        None => api::call(&data_dir, &request(None), output)?,
     };
-    output.answer(&view, |view, _| {
+    output.print(&view, |view, _| {
         format!(
             "{} {} ({}), {}, verified\n  sha256 {}\n  {}\n",
             view.product,

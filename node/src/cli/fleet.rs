@@ -8,10 +8,12 @@ use updraft_protocol::node_status::Label;
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::config::Role;
-use crate::control::fleet::{FleetNode, FleetProduct, FleetRequest, FleetView, GateName, OpenedBy, Standing, State};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::config::NodeRole;
+use crate::control::fleet::{
+    FleetNode, FleetProduct, FleetRequest, FleetView, GateName, MachineState, MachineStatus, OpenedBy,
+};
+use crate::control::messages::ApiRequest;
 
 #[derive(Debug, Args)]
 pub(crate) struct FleetArgs {
@@ -48,19 +50,19 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
         let (node, request, done) = match command {
             FleetCommand::Forget { node } => {
                 let done = "is no longer listed; to keep a machine out, use `updraft revoke`";
-                (node, Request::ForgetNode { node: node.clone() }, done)
+                (node, ApiRequest::ForgetNode { node: node.clone() }, done)
             }
             FleetCommand::EndTurn { node } => {
-                (node, Request::EndTurn { node: node.clone() }, "gave up its turn: the others of its group go on")
+                (node, ApiRequest::EndTurn { node: node.clone() }, "gave up its turn: the others of its group go on")
             }
         };
-        let view: FleetView = ask::ask(&data_dir, &request, output)?;
-        output.answer(&view, |_, _| format!("{} {done}\n", printable(node)))?;
+        let view: FleetView = api::call(&data_dir, &request, output)?;
+        output.print(&view, |_, _| format!("{} {done}\n", printable(node)))?;
         return Ok(ExitCode::Ok);
     }
-    let view = all_pages(&args.request, |page| ask::ask(&data_dir, &Request::Fleet(page), output))?;
-    output.answer(&view, |view, painter| human(view, args.request.outdated, painter))?;
-    if view.role == Role::Peer {
+    let view = all_pages(&args.request, |page| api::call(&data_dir, &ApiRequest::Fleet(page), output))?;
+    output.print(&view, |view, painter| render(view, args.request.outdated, painter))?;
+    if view.role == NodeRole::Peer {
         output.note("this node is a peer and knows only itself; the seed knows the fleet");
     } else if view.nodes_known == 0 {
         output.note("no machine has joined yet; `updraft ticket` prints what machines join with");
@@ -75,12 +77,12 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
 /// All machines that a request asks for. One answer does not hold a large fleet.
 fn all_pages<E>(
     request: &FleetRequest,
-    mut ask: impl FnMut(FleetRequest) -> Result<FleetView, E>,
+    mut query: impl FnMut(FleetRequest) -> Result<FleetView, E>,
 ) -> Result<FleetView, E> {
-    let mut view = ask(request.clone())?;
+    let mut view = query(request.clone())?;
     while (view.nodes.len() as u64) < view.nodes_matching.min(request.limit.into()) {
         let offset = u32::try_from(view.nodes.len()).unwrap_or(u32::MAX);
-        let page = ask(FleetRequest { offset, limit: request.limit - offset, ..request.clone() })?.nodes;
+        let page = query(FleetRequest { offset, limit: request.limit - offset, ..request.clone() })?.nodes;
         if page.is_empty() {
             break;
         }
@@ -92,7 +94,7 @@ fn all_pages<E>(
     Ok(view)
 }
 
-fn human(view: &FleetView, why: bool, painter: Painter) -> String {
+fn render(view: &FleetView, why: bool, painter: Painter) -> String {
     let mut text = String::new();
     for paused in &view.paused {
         let why = paused.reason.as_ref().map(|reason| format!(": {}", printable(reason))).unwrap_or_default();
@@ -106,7 +108,7 @@ fn human(view: &FleetView, why: bool, painter: Painter) -> String {
     // They are of all machines. Before anything is installed there is nothing to count.
     let has_counts = !why && view.nodes_matching == view.nodes_known && !view.channels.is_empty();
     if has_counts {
-        text += &counts(view, painter);
+        text += &render_counts(view, painter);
     }
     if view.nodes.is_empty() {
         return text;
@@ -114,18 +116,18 @@ fn human(view: &FleetView, why: bool, painter: Painter) -> String {
     if has_counts {
         text.push('\n');
     }
-    text += &nodes(view, painter);
+    text += &render_nodes(view, painter);
     let hidden = view.nodes_matching.saturating_sub(view.nodes.len() as u64);
     if hidden > 0 {
         let _ = writeln!(text, "{hidden} more machines; --limit shows more");
     }
-    if view.nodes.iter().any(|node| node.state == Some(State::Gone)) {
+    if view.nodes.iter().any(|node| node.state == Some(MachineState::Gone)) {
         text.push_str("`updraft fleet forget NAME` removes a machine that is gone for good\n");
     }
     text
 }
 
-fn counts(view: &FleetView, painter: Painter) -> String {
+fn render_counts(view: &FleetView, painter: Painter) -> String {
     let mut table = Table::new(&["PRODUCT", "CHANNEL", "RUNS", "STATE", "MACHINES"]);
     for channel in &view.channels {
         for row in &channel.counts {
@@ -133,7 +135,7 @@ fn counts(view: &FleetView, painter: Painter) -> String {
                 Cell::new(channel.product.as_str()),
                 Cell::new(channel.channel.as_str()),
                 Cell::new(row.version.as_ref().map(ToString::to_string).unwrap_or_default()),
-                state(row.state, row.gate),
+                state_cell(row.state, row.gate),
                 Cell::number(row.nodes.to_string()),
             ]);
         }
@@ -141,7 +143,7 @@ fn counts(view: &FleetView, painter: Painter) -> String {
     table.render(painter)
 }
 
-fn nodes(view: &FleetView, painter: Painter) -> String {
+fn render_nodes(view: &FleetView, painter: Painter) -> String {
     let mut table = Table::new(&[
         "MACHINE",
         "ID",
@@ -162,7 +164,7 @@ fn nodes(view: &FleetView, painter: Painter) -> String {
         let ticket = node.ticket.as_ref().map(ToString::to_string).unwrap_or_default();
         let seen = if node.connected { "now".to_owned() } else { node.last_seen.to_string() };
         let machine = || {
-            let labels = Cell::short(labels.join(","), LABELS_WIDTH);
+            let labels = Cell::truncated(labels.join(","), LABELS_WIDTH);
             let [agent, ticket, seen] = [agent, &ticket, &seen].map(Cell::new);
             vec![Cell::new(&name), Cell::new(node.peer_id.short()), labels, agent, ticket, seen]
         };
@@ -170,27 +172,27 @@ fn nodes(view: &FleetView, painter: Painter) -> String {
             table.row([machine(), vec![Cell::new("nothing installed")]].concat());
         }
         for product in &node.products {
-            table.row([machine(), stands(product, node)].concat());
+            table.row([machine(), product_cells(product, node)].concat());
         }
     }
     table.render(painter)
 }
 
-fn state(state: State, gate: Option<GateName>) -> Cell {
+fn state_cell(state: MachineState, gate: Option<GateName>) -> Cell {
     let style = match state {
-        State::Failed => Style::Bad,
-        State::Blocked | State::Gone => Style::Warn,
-        State::Current => Style::Good,
+        MachineState::Failed => Style::Bad,
+        MachineState::Blocked | MachineState::Gone => Style::Warn,
+        MachineState::Current => Style::Good,
         _ => Style::Plain,
     };
     Cell::new(gate.map_or_else(|| state.to_string(), |gate| format!("{state}: {gate}"))).styled(style)
 }
 
-fn stands(product: &FleetProduct, node: &FleetNode) -> Vec<Cell> {
-    let Standing { state: now, gate, reason, opens_at, opened_by } = &product.now;
+fn product_cells(product: &FleetProduct, node: &FleetNode) -> Vec<Cell> {
+    let MachineStatus { state: now, gate, reason, opens_at, opened_by } = &product.now;
     // What a machine did when it was seen last may have ended since.
-    let is_old = !node.connected && matches!(now, State::Installing | State::Offline);
-    let unseen = is_old.then(|| format!("not seen since {}", node.last_seen));
+    let is_stale = !node.connected && matches!(now, MachineState::Installing | MachineState::Offline);
+    let unseen = is_stale.then(|| format!("not seen since {}", node.last_seen));
     let opens = match opened_by {
         Some(OpenedBy::Time) => opens_at.as_ref().map(ToString::to_string).unwrap_or_default(),
         Some(OpenedBy::Machine) => "on the machine".to_owned(),
@@ -200,7 +202,7 @@ fn stands(product: &FleetProduct, node: &FleetNode) -> Vec<Cell> {
     vec![
         Cell::new(format!("{}:{}", product.product, product.channel)),
         Cell::new(product.runs.as_ref().map(ToString::to_string).unwrap_or_default()),
-        state(*now, *gate),
+        state_cell(*now, *gate),
         Cell::new(opens),
         Cell::new(unseen.as_ref().or(reason.as_ref()).map_or("", String::as_str)),
     ]
@@ -215,7 +217,7 @@ mod tests {
 
     #[test]
     fn the_numbers_of_all_machines_are_not_shown_above_some_of_them() {
-        let has_numbers = |view: &FleetView| human(view, false, Painter::new(false)).contains("MACHINES");
+        let has_numbers = |view: &FleetView| render(view, false, Painter::new(false)).contains("MACHINES");
         assert!(has_numbers(&sample_fleet()));
         assert!(!has_numbers(&FleetView { nodes_matching: 1, ..sample_fleet() }));
     }

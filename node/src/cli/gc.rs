@@ -6,9 +6,9 @@ use updraft_protocol::units::bytes;
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::control::garbage::{DiskView, GcArtifact, GcTree, GcView};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::gc::{DiskView, GcArtifact, GcTree, GcView};
+use crate::control::messages::ApiRequest;
 
 #[derive(Debug, Args)]
 pub(crate) struct GcArgs {
@@ -19,15 +19,15 @@ pub(crate) struct GcArgs {
 
 /// Collects, or tells what would be collected.
 pub(crate) fn run(args: &GcArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view: GcView = ask::ask(&global.data_dir()?, &Request::Gc { dry_run: args.dry_run }, output)?;
-    output.answer(&view, human)?;
+    let view: GcView = api::call(&global.data_dir()?, &ApiRequest::Gc { dry_run: args.dry_run }, output)?;
+    output.print(&view, render)?;
     output.warn_all(&view.warnings);
     output.note(summary(&view));
-    output.note(format_args!("the node takes {}", disk(&view.disk)));
+    output.note(format_args!("the node takes {}", disk_usage(&view.disk)));
     Ok(ExitCode::Ok)
 }
 
-fn human(view: &GcView, painter: Painter) -> String {
+fn render(view: &GcView, painter: Painter) -> String {
     if view.artifacts.is_empty() && view.trees.is_empty() {
         return String::new();
     }
@@ -66,7 +66,7 @@ fn human(view: &GcView, painter: Painter) -> String {
 }
 
 /// How much of the disks is the node's own, and for what.
-pub(super) fn disk(view: &DiskView) -> String {
+pub(super) fn disk_usage(view: &DiskView) -> String {
     let DiskView { artifacts_bytes, releases_bytes, kept_bytes, unfinished_bytes, other_bytes } = *view;
     let parts = [artifacts_bytes, releases_bytes, kept_bytes, unfinished_bytes, other_bytes];
     let all = bytes(parts.iter().fold(0_u64, |sum, part| sum.saturating_add(*part)));
@@ -83,13 +83,13 @@ fn summary(view: &GcView) -> String {
         (_, true) => format!("{freed} would be freed"),
         (_, false) => format!("{freed} freed"),
     };
-    let held = bytes(view.cache_bytes);
+    let cached = bytes(view.cache_bytes);
     match view.cache_limit_bytes {
         Some(limit) if view.cache_bytes > limit => {
-            format!("{freed}; {held} of artifacts stay, over the limit of {}: each is needed", bytes(limit))
+            format!("{freed}; {cached} of artifacts stay, over the limit of {}: each is needed", bytes(limit))
         }
-        Some(limit) => format!("{freed}; {held} of artifacts stay, of {} allowed", bytes(limit)),
-        None => format!("{freed}; {held} of artifacts stay"),
+        Some(limit) => format!("{freed}; {cached} of artifacts stay, of {} allowed", bytes(limit)),
+        None => format!("{freed}; {cached} of artifacts stay"),
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_and_what_stays_is_one_table() {
+    fn removed_and_kept_files_share_one_table() {
         let expected = "\
 WHAT      PRODUCT  VERSION            SIZE  VERDICT   WHY
 artifact  app      2.0.0           2.0 KiB  stays     is installed
@@ -144,11 +144,11 @@ artifact  -        abababab        2.0 KiB  would go  nothing needs it
 release   app      1.0.0-abababab  4.0 KiB  would go  nothing needs it
 kept      app      0.9.0-abababab  4.0 KiB  stays     was written there
 ";
-        assert_eq!(human(&view(true), Painter::new(false)), expected);
+        assert_eq!(render(&view(true), Painter::new(false)), expected);
     }
 
     #[test]
-    fn the_summary_tells_what_is_over_the_limit() {
+    fn the_summary_reports_an_exceeded_limit() {
         assert_eq!(
             summary(&view(false)),
             "6.0 KiB freed; 2.0 KiB of artifacts stay, over the limit of 1.0 KiB: each is needed"

@@ -5,8 +5,8 @@ use updraft_protocol::names::Product;
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::messages::ApiRequest;
 use crate::control::views::HistoryView;
 
 #[derive(Debug, Args)]
@@ -19,16 +19,16 @@ pub(crate) struct HistoryArgs {
 }
 
 pub(crate) fn run(args: HistoryArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = Request::History { product: args.product, limit: args.limit };
-    let view: HistoryView = ask::ask(&global.data_dir()?, &request, output)?;
-    output.answer(&view, human)?;
+    let request = ApiRequest::History { product: args.product, limit: args.limit };
+    let view: HistoryView = api::call(&global.data_dir()?, &request, output)?;
+    output.print(&view, render)?;
     if view.entries.is_empty() {
         output.note("nothing happened yet");
     }
     Ok(ExitCode::Ok)
 }
 
-fn human(view: &HistoryView, painter: Painter) -> String {
+fn render(view: &HistoryView, painter: Painter) -> String {
     let mut table = Table::new(&["TIME", "PRODUCT", "VERSION", "WHAT", "DETAIL"]);
     for row in &view.entries {
         let good = matches!(row.kind.as_str(), "installed" | "published" | "fetch_complete" | "member_joined");

@@ -8,12 +8,12 @@ use serde::Serialize;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
 
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::messages::ApiRequest;
 use crate::control::views::Schema;
 use crate::platform::access;
 use crate::runtime::inspect;
-use crate::runtime::open::Opened;
+use crate::runtime::open::NodeStorage;
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
@@ -39,8 +39,8 @@ pub(super) struct InitView {
 /// Creates the repository.
 pub(crate) fn run(args: InitArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let view = create(&global.data_dir()?, args, output)?;
-    output.answer(&view, |view, _| {
-        format!("{}Next: updraft seed, and updraft publish PATH --product P --version V\n", human(view))
+    output.print(&view, |view, _| {
+        format!("{}Next: updraft seed, and updraft publish PATH --product P --version V\n", render(view))
     })?;
     Ok(ExitCode::Ok)
 }
@@ -52,17 +52,17 @@ pub(super) fn create(data_dir: &Path, args: InitArgs, output: &mut Output) -> Re
     if let Some((twice, _)) = products.iter().zip(products.iter().skip(1)).find(|(one, next)| one == next) {
         return Err(CommandError::usage(format!("the product '{twice}' is named twice")));
     }
-    let view = access::as_owner(data_dir, || create_here(data_dir, products))?;
+    let view = access::as_owner(data_dir, || create_repository(data_dir, products))?;
     if guests {
-        let request = Request::Guests { admitted: true };
-        ask::start_and_ask(data_dir, request, Vec::new(), None, output)?;
+        let request = ApiRequest::Guests { admitted: true };
+        api::call_offline(data_dir, request, Vec::new(), None, output)?;
     }
     Ok(view)
 }
 
-fn create_here(data_dir: &Path, products: Vec<Product>) -> Result<InitView, CommandError> {
-    let opened = Opened::create(data_dir, &products).map_err(|error| CommandError::error(error.to_string()))?;
-    let offline = opened.keys.offline_here(&inspect::repository(data_dir)?.view.trusted)?;
+fn create_repository(data_dir: &Path, products: Vec<Product>) -> Result<InitView, CommandError> {
+    let opened = NodeStorage::create(data_dir, &products).map_err(|error| CommandError::error(error.to_string()))?;
+    let offline = opened.keys.local_offline_keys(&inspect::repository(data_dir)?.view.trusted)?;
     Ok(InitView {
         schema: Schema,
         repository: opened.repository,
@@ -73,7 +73,7 @@ fn create_here(data_dir: &Path, products: Vec<Product>) -> Result<InitView, Comm
 }
 
 /// What was made, and which keys matter.
-pub(super) fn human(view: &InitView) -> String {
+pub(super) fn render(view: &InitView) -> String {
     let mut text = format!("repository {} is made in {}\n", view.repository, view.data_dir.display());
     if !view.products.is_empty() {
         let products: Vec<&str> = view.products.iter().map(Product::as_str).collect();

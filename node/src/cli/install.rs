@@ -7,8 +7,8 @@ use semver::Version;
 use updraft_protocol::names::{Product, parse_version};
 
 use super::release_spec::ReleaseSpec;
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::messages::ApiRequest;
 use crate::control::results::{HoldView, InstallView, VerifyRow, VerifyView};
 
 #[derive(Debug, Args)]
@@ -66,8 +66,8 @@ pub(crate) struct VerifyArgs {
 
 /// Installs now, instead of when the node would get to it.
 pub(crate) fn install(args: InstallArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = Request::Install { product: args.release.product, version: args.release.version, now: args.now };
-    change("installed", &request, global, output)
+    let request = ApiRequest::Install { product: args.release.product, version: args.release.version, now: args.now };
+    switch_release("installed", &request, global, output)
 }
 
 /// Goes back to a release that is kept. What is left is held, or it would be back at once.
@@ -77,17 +77,22 @@ pub(crate) fn roll_back(
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
     let to = args.to.as_ref().map_or_else(|| "the previous release".to_owned(), ToString::to_string);
-    if !output.agrees(args.yes, &format!("Roll {} back to {to}?", args.product))? {
+    if !output.confirm(args.yes, &format!("Roll {} back to {to}?", args.product))? {
         output.note("nothing was changed");
         return Ok(ExitCode::NothingToDo);
     }
-    let request = Request::Rollback { product: args.product, to: args.to, hold: !args.no_hold };
-    change("rolled back to", &request, global, output)
+    let request = ApiRequest::Rollback { product: args.product, to: args.to, hold: !args.no_hold };
+    switch_release("rolled back to", &request, global, output)
 }
 
-fn change(done: &str, request: &Request, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view: InstallView = ask::ask(&global.data_dir()?, request, output)?;
-    output.answer(&view, |view, _| {
+fn switch_release(
+    done: &str,
+    request: &ApiRequest,
+    global: &GlobalArgs,
+    output: &mut Output,
+) -> Result<ExitCode, CommandError> {
+    let view: InstallView = api::call(&global.data_dir()?, request, output)?;
+    output.print(&view, |view, _| {
         let before = view.from.as_ref().map_or_else(String::new, |from| format!(" (before: {from})"));
         format!("{done} {} {}{before}\n  {}\n", view.product, view.to, view.directory.join("current").display())
     })?;
@@ -96,21 +101,21 @@ fn change(done: &str, request: &Request, global: &GlobalArgs, output: &mut Outpu
 
 /// Keeps a version, or every update, of a product from being installed.
 pub(crate) fn hold(args: HoldArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = Request::Hold { product: args.product, version: args.version, reason: args.reason };
-    let view: HoldView = ask::ask(&global.data_dir()?, &request, output)?;
-    output.answer(&view, |view, _| held(view))?;
+    let request = ApiRequest::Hold { product: args.product, version: args.version, reason: args.reason };
+    let view: HoldView = api::call(&global.data_dir()?, &request, output)?;
+    output.print(&view, |view, _| render_holds(view))?;
     Ok(ExitCode::Ok)
 }
 
 /// Lets what was held be installed again.
 pub(crate) fn unhold(args: UnholdArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = Request::Unhold { product: args.product, version: args.version };
-    let view: HoldView = ask::ask(&global.data_dir()?, &request, output)?;
-    output.answer(&view, |view, _| lifted(view))?;
+    let request = ApiRequest::Unhold { product: args.product, version: args.version };
+    let view: HoldView = api::call(&global.data_dir()?, &request, output)?;
+    output.print(&view, |view, _| render_unhold(view))?;
     Ok(ExitCode::Ok)
 }
 
-fn held(view: &HoldView) -> String {
+fn render_holds(view: &HoldView) -> String {
     let mut text = String::new();
     for row in &view.held {
         let product = &view.product;
@@ -123,29 +128,29 @@ fn held(view: &HoldView) -> String {
     text
 }
 
-fn lifted(view: &HoldView) -> String {
+fn render_unhold(view: &HoldView) -> String {
     match view.held.as_slice() {
         [] => format!("updates of {} are installed again\n", view.product),
-        _ => format!("lifted; still held:\n{}", held(view)),
+        _ => format!("lifted; still held:\n{}", render_holds(view)),
     }
 }
 
 /// Finds out whether an installed release is on disk as it was published.
 pub(crate) fn verify(args: VerifyArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view: VerifyView = ask::ask(&global.data_dir()?, &Request::Verify { product: args.product }, output)?;
-    output.answer(&view, |view, _| verified(view))?;
-    let is_whole = view.installs.iter().all(is_as_published);
-    Ok(if is_whole { ExitCode::Ok } else { ExitCode::VerificationFailed })
+    let view: VerifyView = api::call(&global.data_dir()?, &ApiRequest::Verify { product: args.product }, output)?;
+    output.print(&view, |view, _| render_verify(view))?;
+    let all_intact = view.installs.iter().all(is_intact);
+    Ok(if all_intact { ExitCode::Ok } else { ExitCode::VerificationFailed })
 }
 
-fn is_as_published(install: &VerifyRow) -> bool {
+fn is_intact(install: &VerifyRow) -> bool {
     install.damage.is_none() && install.changed.is_none()
 }
 
-fn verified(view: &VerifyView) -> String {
+fn render_verify(view: &VerifyView) -> String {
     let mut text = String::new();
     for install in &view.installs {
-        let found = if is_as_published(install) { "every file is" } else { "not every file is" };
+        let found = if is_intact(install) { "every file is" } else { "not every file is" };
         let (product, version, directory) = (&view.product, &install.version, install.directory.display());
         let _ = writeln!(text, "{product} {version} in {directory}: {found} as it was published");
         for (what, files) in [
@@ -168,11 +173,11 @@ mod tests {
     use crate::control::views::Schema;
 
     #[test]
-    fn who_lifts_a_hold_reads_what_follows() {
+    fn unhold_prints_its_effect() {
         let row =
             HoldRow { directory: "/opt/app".into(), version: Some("1.2.0".to_owned()), reason: "slow".to_owned() };
         let view = |held| HoldView { schema: Schema, product: "app".parse().expect("a name"), held };
-        assert_eq!(lifted(&view(Vec::new())), "updates of app are installed again\n");
-        assert_eq!(lifted(&view(vec![row])), "lifted; still held:\napp 1.2.0 is held: slow\n");
+        assert_eq!(render_unhold(&view(Vec::new())), "updates of app are installed again\n");
+        assert_eq!(render_unhold(&view(vec![row])), "lifted; still held:\napp 1.2.0 is held: slow\n");
     }
 }

@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use updraft_protocol::key::KeyId;
-use updraft_protocol::tuf::{RoleName, Trusted};
+use updraft_protocol::tuf::{RoleName, TrustedMetadata};
 
 use super::ceremony::KeysFlags;
-use super::output::{Painter, Style, printable, word};
+use super::output::{Painter, Style, printable, shell_quote};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, passphrase};
 use crate::control::views::Schema;
 use crate::platform::access;
-use crate::publisher::keys::{KeyEntry, KeysError, is_online, short};
+use crate::publisher::keys::{KeyEntry, KeysError, is_online, short_id};
 use crate::runtime::inspect;
 
 mod rotate;
 
-use rotate::{RevokeArgs, RotateArgs};
+use rotate::{RevokeKeyArgs, RotateArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
@@ -33,7 +33,7 @@ pub(crate) enum KeyCommand {
     /// Replace a key of a role
     Rotate(RotateArgs),
     /// Remove a key from all roles
-    Revoke(RevokeArgs),
+    Revoke(RevokeKeyArgs),
     /// Change or remove the passphrase of a key
     Passphrase(PassphraseArgs),
 }
@@ -90,7 +90,7 @@ pub(crate) struct PassphraseArgs {
 
 /// `updraft key list --json`.
 #[derive(Debug, Serialize)]
-struct ListView {
+struct KeyListView {
     schema: Schema,
     directory: PathBuf,
     keys: Vec<KeyRow>,
@@ -131,14 +131,14 @@ pub(crate) fn run(command: KeyCommand, global: &GlobalArgs, output: &mut Output)
         KeyCommand::Import(args) => import(&args, global, output)?,
         KeyCommand::Rotate(args) => rotate::rotate(&args, global, output)?,
         KeyCommand::Revoke(args) => rotate::revoke(&args, global, output)?,
-        KeyCommand::Passphrase(args) => lock(&args, global, output)?,
+        KeyCommand::Passphrase(args) => change_passphrase(&args, global, output)?,
     }
     Ok(ExitCode::Ok)
 }
 
-fn row(entry: &KeyEntry, trusted: Option<&Trusted>) -> KeyRow {
+fn key_row(entry: &KeyEntry, trusted: Option<&TrustedMetadata>) -> KeyRow {
     let keyid = entry.id();
-    let holds = |trusted: &Trusted| {
+    let holds = |trusted: &TrustedMetadata| {
         let roles = trusted.signed_roles().into_iter();
         let lists = |role: &RoleName| {
             let signers = trusted.signers(role);
@@ -159,31 +159,31 @@ fn row(entry: &KeyEntry, trusted: Option<&Trusted>) -> KeyRow {
 fn generate(args: &GenerateArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
     let keys = args.keys.directory(global)?;
     let flags = &args.keys.passphrase;
-    let passphrase = match flags.known()? {
+    let passphrase = match flags.preset()? {
         Some(known) if args.passphrase || flags.passphrase_file.is_some() => Some(known),
-        None if args.passphrase => Some(passphrase::choose(&args.name, passphrase::IN_SCRIPTS, output)?),
+        None if args.passphrase => Some(passphrase::prompt_new(&args.name, passphrase::NON_INTERACTIVE_HINT, output)?),
         _ => None,
     };
-    args.keys.change(global, || keys.generate(&args.name, passphrase.as_ref()).map(drop))?;
-    made(&keys.get(&args.name)?, output)
+    args.keys.modify(global, || keys.generate(&args.name, passphrase.as_ref()).map(drop))?;
+    print_new_key(&keys.get(&args.name)?, output)
 }
 
 /// Shows a key that is new here.
-fn made(entry: &KeyEntry, output: &mut Output) -> Result<(), CommandError> {
+fn print_new_key(entry: &KeyEntry, output: &mut Output) -> Result<(), CommandError> {
     output.note(format_args!("private: {}", entry.path.display()));
     output.note(format_args!("public:  {}  (this one may be passed on)", entry.path.with_extension("pub").display()));
-    show(entry, output)
+    print_key(entry, output)
 }
 
 /// Prints which key it is about.
-fn show(entry: &KeyEntry, output: &mut Output) -> Result<(), CommandError> {
+fn print_key(entry: &KeyEntry, output: &mut Output) -> Result<(), CommandError> {
     #[derive(Serialize)]
-    struct View {
+    struct KeyView {
         schema: Schema,
         #[serde(flatten)]
         key: KeyRow,
     }
-    output.answer(&View { schema: Schema, key: row(entry, None) }, |View { key, .. }, _| {
+    output.print(&KeyView { schema: Schema, key: key_row(entry, None) }, |KeyView { key, .. }, _| {
         format!("{}  {}\n", key.label, printable(key.key_id.as_ref().map_or("", KeyId::as_str)))
     })
 }
@@ -191,8 +191,8 @@ fn show(entry: &KeyEntry, output: &mut Output) -> Result<(), CommandError> {
 fn list(flags: &KeysFlags, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
     let keys = flags.directory(global)?;
     let listed = keys.list()?;
-    let found = inspect::read(&global.data_dir()?)?;
-    let trusted = found.as_ref().map(|found| &found.view.trusted);
+    let repository = inspect::read(&global.data_dir()?)?;
+    let trusted = repository.as_ref().map(|repository| &repository.view.trusted);
     let label = |keyid: &KeyId| {
         let of = |entry: &&KeyEntry| entry.id().as_ref() == Some(keyid);
         listed.iter().find(of).map(|entry| entry.label.clone())
@@ -203,23 +203,23 @@ fn list(flags: &KeysFlags, global: &GlobalArgs, output: &mut Output) -> Result<(
         let keys = signers.keys.iter().map(|(keyid, _)| key(keyid)).collect();
         Some(RoleRow { online: is_online(&role), threshold: signers.threshold, keys, role })
     };
-    let roles = trusted.map(Trusted::signed_roles).unwrap_or_default();
-    let view = ListView {
+    let roles = trusted.map(TrustedMetadata::signed_roles).unwrap_or_default();
+    let view = KeyListView {
         schema: Schema,
         directory: keys.directory().to_owned(),
-        keys: listed.iter().map(|entry| row(entry, trusted)).collect(),
+        keys: listed.iter().map(|entry| key_row(entry, trusted)).collect(),
         roles: roles.into_iter().filter_map(role).collect(),
     };
-    output.answer(&view, human)
+    output.print(&view, render)
 }
 
-fn human(view: &ListView, painter: Painter) -> String {
+fn render(view: &KeyListView, painter: Painter) -> String {
     let mut table = Table::new(&["KEY", "KEY ID", "SCHEME", "PASSPHRASE", "ROLES", "PROBLEM"]);
     for row in &view.keys {
         let roles: Vec<&str> = row.roles.iter().map(RoleName::as_str).collect();
         table.row(vec![
             Cell::new(&row.label),
-            Cell::new(row.key_id.as_ref().map(short).unwrap_or_default()),
+            Cell::new(row.key_id.as_ref().map(short_id).unwrap_or_default()),
             Cell::new(row.scheme.as_deref().unwrap_or_default()),
             Cell::new(if row.encrypted { "yes" } else { "no" }),
             Cell::new(roles.join(",")),
@@ -234,7 +234,7 @@ fn human(view: &ListView, painter: Painter) -> String {
     for row in &view.roles {
         let (here, elsewhere): (Vec<&RoleKey>, Vec<&RoleKey>) = row.keys.iter().partition(|key| key.label.is_some());
         let labels: Vec<&str> = here.iter().filter_map(|key| key.label.as_deref()).collect();
-        let ids: Vec<String> = elsewhere.iter().map(|key| short(&key.key_id)).collect();
+        let ids: Vec<String> = elsewhere.iter().map(|key| short_id(&key.key_id)).collect();
         table.row(vec![
             Cell::new(row.role.as_str()),
             Cell::new(if row.online { "the seed" } else { "people" }),
@@ -250,8 +250,8 @@ fn human(view: &ListView, painter: Painter) -> String {
 
 /// Roles that a running seed signs with this key.
 fn online_roles(entry: &KeyEntry, data_dir: &Path) -> Vec<String> {
-    let Ok(Some(found)) = inspect::read(data_dir) else { return Vec::new() };
-    let roles = row(entry, Some(&found.view.trusted)).roles;
+    let Ok(Some(repository)) = inspect::read(data_dir) else { return Vec::new() };
+    let roles = key_row(entry, Some(&repository.view.trusted)).roles;
     roles.iter().filter(|role| is_online(role)).map(ToString::to_string).collect()
 }
 
@@ -263,22 +263,22 @@ fn export(args: &ExportArgs, global: &GlobalArgs, output: &mut Output) -> Result
             .with_hint("name a place on another medium or machine"));
     }
     entry.export(&args.output)?;
-    let place = args.output.display();
+    let path = args.output.display();
     if !args.moves {
-        output.note(format_args!("it is copied to {place}, and still here"));
-        return show(&entry, output);
+        output.note(format_args!("it is copied to {path}, and still here"));
+        return print_key(&entry, output);
     }
     keys.remove(&entry)?;
-    output.note(format_args!("it is in {place} and no longer here"));
+    output.note(format_args!("it is in {path} and no longer here"));
     let roles = online_roles(&entry, &global.data_dir()?);
     if !roles.is_empty() {
         output.warn(&format!(
             "the seed signs {} with this key: without it the repository goes stale within days; bring it back with `updraft key import {}`",
             roles.join(" and "),
-            word(&args.output)
+            shell_quote(&args.output)
         ));
     }
-    show(&entry, output)
+    print_key(&entry, output)
 }
 
 fn import(args: &ImportArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
@@ -286,26 +286,26 @@ fn import(args: &ImportArgs, global: &GlobalArgs, output: &mut Output) -> Result
     let stem = args.file.file_stem().and_then(|stem| stem.to_str());
     let name = args.name.as_deref().or(stem).ok_or_else(|| CommandError::usage("name the key with --name"))?;
     let file = access::open_named(&args.file).map_err(|source| KeysError::Io { path: args.file.clone(), source })?;
-    let entry = args.keys.change(global, || keys.import(file, &args.file, name))?;
+    let entry = args.keys.modify(global, || keys.import(file, &args.file, name))?;
     output.note(format_args!("{} is still there; remove it where it should not be", args.file.display()));
-    made(&entry, output)
+    print_new_key(&entry, output)
 }
 
 /// Changes the passphrase of a key.
-fn lock(args: &PassphraseArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
+fn change_passphrase(args: &PassphraseArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
     let keys = args.keys.open(global, output)?;
     let entry = keys.get(&args.name)?;
     let key = keys.open(&entry)?;
     let new = match &args.new_passphrase_file {
         _ if args.remove => None,
         Some(file) => Some(passphrase::from_file(file)?),
-        None => Some(passphrase::choose(&entry.label, "--new-passphrase-file FILE", output)?),
+        None => Some(passphrase::prompt_new(&entry.label, "--new-passphrase-file FILE", output)?),
     };
-    args.keys.change(global, || keys.replace(&entry.label, &key, new.as_ref()))?;
+    args.keys.modify(global, || keys.replace(&entry.label, &key, new.as_ref()))?;
     output.note(if new.is_some() {
         "it opens with the new passphrase alone"
     } else {
         "it needs no passphrase any more"
     });
-    show(&keys.get(&args.name)?, output)
+    print_key(&keys.get(&args.name)?, output)
 }

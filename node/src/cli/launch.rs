@@ -27,26 +27,26 @@ use super::run_node::{block_on, cannot_listen, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 use crate::atomic;
 use crate::config::LAUNCHED_FROM;
-use crate::control::client::{Client, ClientError, Conversation};
-use crate::control::messages::{ErrorCode, Request};
+use crate::control::client::{ApiClient, ClientError, ResponseStream};
+use crate::control::messages::{ApiRequest, ErrorCode};
 use crate::installer::InstallDir;
 use crate::installer::launch_record::{LaunchRecord, RECORD_NAME};
-use crate::platform::process::{self, own_program};
+use crate::platform::process::{self, own_executable};
 use crate::platform::{link, service, signals};
 use crate::tasks::blocking;
 
 /// The longest pause between two starts.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(60);
 /// Milliseconds to the next start after the first that failed, doubled with every other.
-const PAUSE_MS: u64 = 500;
+const RESTART_BACKOFF_MS: u64 = 500;
 /// How long a program that is told to stop may take.
-const STOP: Duration = Duration::from_secs(60);
+const STOP_GRACE: Duration = Duration::from_secs(60);
 /// The same for one that does not answer: it will hardly hear the request.
-const STOP_SILENT: Duration = Duration::from_secs(2);
+const HUNG_STOP_GRACE: Duration = Duration::from_secs(2);
 /// Silence and age are counted in these steps, and not by the clock: a machine that slept was not silent.
-const STEP: Duration = Duration::from_millis(100);
+const TICK: Duration = Duration::from_millis(100);
 /// Pause between two questions to a node that runs.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct LaunchArgs {
@@ -76,17 +76,17 @@ pub(crate) struct LaunchArgs {
     pub arguments: Vec<String>,
 }
 
-enum Ended {
+enum NodeExit {
     /// By itself.
-    Alone(io::Result<ExitStatus>),
+    Exited(io::Result<ExitStatus>),
     /// Because this program was told to stop.
-    Told {
+    Stopped {
         status: io::Result<ExitStatus>,
         /// It had answered.
         is_ready: bool,
     },
     /// By force, because it did not answer for this long.
-    Silent(Duration),
+    Hung(Duration),
 }
 
 /// Keeps the program up until it is told to stop.
@@ -96,27 +96,27 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
         return Err(CommandError::usage("--program is a path below `current`, such as bin/updraft"));
     }
     if let Some(launcher) = args.beneath {
-        return Err(become_program(args, &root, launcher));
+        return Err(exec_program(args, &root, launcher));
     }
     let data_dir = global.data_dir.as_deref().map(absolute).transpose()?;
-    let asked = if args.ready_ms > 0 { Some(data_dir_of(&args.arguments, global)?) } else { None };
+    let probe_dir = if args.ready_ms > 0 { Some(data_dir_of(&args.arguments, global)?) } else { None };
     // The record needs a place before the first release does. If there can be none, writing it says so.
     let _ = atomic::make_dirs(&root);
-    remove_cut_short(&root);
+    remove_temp_files(&root);
     block_on(async {
         let mut launcher = Launcher {
             args,
             directory: InstallDir::new(&root),
-            path: root.join(RECORD_NAME),
+            record_path: root.join(RECORD_NAME),
             record: LaunchRecord::read(&root.join(RECORD_NAME)),
             data_dir,
-            asked,
+            probe_dir,
             root,
             signals: listen_for_stop()?,
-            reload: signals::Reload::listen().map_err(|error| cannot_listen(&error))?,
+            reload: signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?,
         };
         loop {
-            if let Some(code) = launcher.once(output).await? {
+            if let Some(code) = launcher.run_once(output).await? {
                 return Ok(code);
             }
         }
@@ -141,12 +141,12 @@ fn data_dir_of(arguments: &[String], global: &GlobalArgs) -> Result<PathBuf, Com
 
 /// Takes the program's place in this process, which ends when its launcher does. Returns only where that
 /// fails.
-fn become_program(args: &LaunchArgs, root: &Path, launcher: u32) -> CommandError {
-    if let Err(error) = process::end_with(launcher) {
+fn exec_program(args: &LaunchArgs, root: &Path, launcher: u32) -> CommandError {
+    if let Err(error) = process::exit_with_parent(launcher) {
         return CommandError::error(format!("this process cannot be tied to its launcher: {error}"));
     }
     let program = program(args, root);
-    let error = process::become_program(&program, &args.arguments);
+    let error = process::exec_program(&program, &args.arguments);
     CommandError::error(format!("{} cannot be started: {error}", program.display()))
 }
 
@@ -154,13 +154,13 @@ fn become_program(args: &LaunchArgs, root: &Path, launcher: u32) -> CommandError
 fn program(args: &LaunchArgs, root: &Path) -> PathBuf {
     match InstallDir::new(root).current() {
         Some(_) => link::follow(&root.join("current")).join(&args.program),
-        None => own_program(),
+        None => own_executable(),
     }
 }
 
 /// Removes what a launcher that was killed while it wrote its record left. The links of that kind are the
 /// node's.
-fn remove_cut_short(root: &Path) {
+fn remove_temp_files(root: &Path) {
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         if atomic::is_temp_name(&entry.file_name()) && entry.file_type().is_ok_and(|kind| kind.is_file()) {
             // It is in nobody's way.
@@ -170,12 +170,12 @@ fn remove_cut_short(root: &Path) {
 }
 
 /// Waits until the node of this data directory answers, asking after each pause.
-async fn answers(data_dir: Option<PathBuf>, pause: Duration) {
+async fn wait_for_response(data_dir: Option<PathBuf>, delay: Duration) {
     let Some(data_dir) = data_dir else { return std::future::pending().await };
     loop {
-        sleep(pause).await;
+        sleep(delay).await;
         let data_dir = data_dir.clone();
-        if blocking(move || is_answered(&data_dir)).await {
+        if blocking(move || is_responsive(&data_dir)).await {
             return;
         }
     }
@@ -183,10 +183,10 @@ async fn answers(data_dir: Option<PathBuf>, pause: Duration) {
 
 /// Whether the main loop of a node answers. Only a short question is asked, and what is answered does not
 /// matter: the node may be of another version.
-fn is_answered(data_dir: &Path) -> bool {
-    let asked = Client::connect(data_dir).and_then(|client| client.send(&Request::Peers {}));
-    match asked.and_then(Conversation::finish::<IgnoredAny>) {
-        Ok(_) | Err(ClientError::Unreadable { .. }) => true,
+fn is_responsive(data_dir: &Path) -> bool {
+    let response = ApiClient::connect(data_dir).and_then(|client| client.send(&ApiRequest::Peers {}));
+    match response.and_then(ResponseStream::finish::<IgnoredAny>) {
+        Ok(_) | Err(ClientError::InvalidResponse { .. }) => true,
         Err(ClientError::Refused(body)) => body.code == ErrorCode::Usage,
         Err(_) => false,
     }
@@ -197,78 +197,81 @@ struct Launcher<'a> {
     root: PathBuf,
     directory: InstallDir,
     /// Where the record is kept. What counts is the one in memory: a disk may be full.
-    path: PathBuf,
+    record_path: PathBuf,
     record: LaunchRecord,
     /// The data directory, where this command was given one: it is the program's.
     data_dir: Option<PathBuf>,
     /// The data directory in which the node answers; none: it is not asked.
-    asked: Option<PathBuf>,
-    signals: signals::Stop,
-    reload: signals::Reload,
+    probe_dir: Option<PathBuf>,
+    signals: signals::StopSignals,
+    reload: signals::ReloadSignal,
 }
 
 impl Launcher<'_> {
     /// One start. An exit code ends the launcher.
-    async fn once(&mut self, output: &mut Output) -> Result<Option<ExitCode>, CommandError> {
-        self.choose(output);
+    async fn run_once(&mut self, output: &mut Output) -> Result<Option<ExitCode>, CommandError> {
+        self.roll_back_if_failing(output);
         self.record.failed = self.record.failed.saturating_add(1);
-        self.record.write(&self.path);
+        self.record.write(&self.record_path);
         let mut settled = false;
-        let ended = match self.command().spawn() {
-            Ok(child) => self.watch(child, &mut settled).await,
-            Err(error) => Ended::Alone(Err(error)),
+        let exit = match self.command().spawn() {
+            Ok(child) => self.supervise(child, &mut settled).await,
+            Err(error) => NodeExit::Exited(Err(error)),
         };
-        let reason = match ended {
-            Ended::Told { status, is_ready } => {
+        let reason = match exit {
+            NodeExit::Stopped { status, is_ready } => {
                 // One that never answered may be why somebody lost patience.
                 if is_ready {
-                    self.record.forgive();
-                    self.record.write(&self.path);
+                    self.record.discount_start();
+                    self.record.write(&self.record_path);
                 }
-                let well = status.is_ok_and(|status| status.success());
-                return Ok(Some(if well { ExitCode::Ok } else { ExitCode::Error }));
+                let is_clean = status.is_ok_and(|status| status.success());
+                return Ok(Some(if is_clean { ExitCode::Ok } else { ExitCode::Error }));
             }
             // It asked to be started again: an update of its own, as a rule.
-            Ended::Alone(Ok(status))
-                if status.code() == Some(ExitCode::StartAgain as i32) && (settled || self.is_replaced()) =>
+            NodeExit::Exited(Ok(status))
+                if status.code() == Some(ExitCode::Restart as i32) && (settled || self.is_replaced()) =>
             {
                 None
             }
-            Ended::Alone(Ok(status)) if self.is_misconfigured(status) => return Ok(Some(ExitCode::Usage)),
-            Ended::Alone(Ok(status)) => Some(format!("the node ended ({status})")),
-            Ended::Alone(Err(error)) => Some(format!("the node cannot be started: {error}")),
-            Ended::Silent(time) => {
+            NodeExit::Exited(Ok(status)) if self.is_misconfigured(status) => return Ok(Some(ExitCode::Usage)),
+            NodeExit::Exited(Ok(status)) => Some(format!("the node ended ({status})")),
+            NodeExit::Exited(Err(error)) => Some(format!("the node cannot be started: {error}")),
+            NodeExit::Hung(time) => {
                 Some(format!("the node did not answer on its control socket for {} s", time.as_secs_f64()))
             }
         };
         match reason {
-            None => self.record.forgive(),
+            None => self.record.discount_start(),
             Some(reason) => {
                 output.note(format_args!("{}: {reason}", program(self.args, &self.root).display()));
-                self.record.failed_with(reason);
+                self.record.record_failure(reason);
             }
         }
-        self.record.write(&self.path);
-        let pause = Duration::from_millis(PAUSE_MS << self.record.failed.saturating_sub(1).min(7)).min(MAX_PAUSE);
+        self.record.write(&self.record_path);
+        let delay = Duration::from_millis(RESTART_BACKOFF_MS << self.record.failed.saturating_sub(1).min(7))
+            .min(MAX_RESTART_BACKOFF);
         tokio::select! {
-            () = sleep(pause) => Ok(None),
-            () = self.signals.arrive() => Ok(Some(ExitCode::Ok)),
+            () = sleep(delay) => Ok(None),
+            () = self.signals.recv() => Ok(Some(ExitCode::Ok)),
         }
     }
 
     /// Puts the release before back if the one that `current` points at failed too often.
-    fn choose(&mut self, output: &mut Output) {
+    fn roll_back_if_failing(&mut self, output: &mut Output) {
         let current = self.directory.current().unwrap_or_default();
-        self.record.see(&current);
-        let Some(back) = self.record.way_back(self.args.tries, |name| self.directory.has(name)) else { return };
-        let (name, moved) = if back.is_empty() {
-            ("the program that installed it", self.directory.leave())
+        self.record.observe_current(&current);
+        let Some(target) = self.record.rollback_target(self.args.tries, |name| self.directory.has_release(name)) else {
+            return;
+        };
+        let (name, switched) = if target.is_empty() {
+            ("the program that installed it", self.directory.remove_current())
         } else {
-            (back.as_str(), self.directory.switch(&back))
+            (target.as_str(), self.directory.switch(&target))
         };
         output.note(format_args!("{current} failed {} times; going back to {name}", self.record.failed));
-        match moved {
-            Ok(()) => self.record.see(&back),
+        match switched {
+            Ok(()) => self.record.observe_current(&target),
             // Room comes back, and so may the release: it goes on being started.
             Err(error) => output.note(format_args!("cannot go back to {name}: {error}")),
         }
@@ -283,11 +286,11 @@ impl Launcher<'_> {
     /// another start would end the same.
     fn is_misconfigured(&self, status: ExitStatus) -> bool {
         let is_refused = status.code() == Some(ExitCode::Usage as i32);
-        is_refused && self.record.way_back(0, |name| self.directory.has(name)).is_none()
+        is_refused && self.record.rollback_target(0, |name| self.directory.has_release(name)).is_none()
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(own_program());
+        let mut command = Command::new(own_executable());
         command.arg("launch").arg("--dir").arg(&self.root).arg("--program").arg(&self.args.program);
         command.arg("--beneath").arg(std::process::id().to_string());
         command.arg("--").args(&self.args.arguments);
@@ -300,53 +303,53 @@ impl Launcher<'_> {
     }
 
     /// Waits for the end of the program; takes note when it has settled.
-    async fn watch(&mut self, mut child: Child, settled: &mut bool) -> Ended {
-        let [settle, patience, hung] =
+    async fn supervise(&mut self, mut child: Child, settled: &mut bool) -> NodeExit {
+        let [settle_time, ready_timeout, hung_timeout] =
             [self.args.settle_ms, self.args.ready_ms, self.args.hung_ms].map(Duration::from_millis);
-        let is_asked = self.asked.is_some();
-        let mut step = interval(STEP);
-        step.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut is_ready, mut age, mut silence) = (!is_asked, Duration::ZERO, Duration::ZERO);
-        let mut answer = Box::pin(answers(self.asked.clone(), STEP));
+        let is_probed = self.probe_dir.is_some();
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut is_ready, mut age, mut silence) = (!is_probed, Duration::ZERO, Duration::ZERO);
+        let mut probe = Box::pin(wait_for_response(self.probe_dir.clone(), TICK));
         loop {
-            let mut is_well = !is_asked;
+            let mut is_healthy = !is_probed;
             tokio::select! {
-                status = child.wait() => return Ended::Alone(status),
-                () = &mut answer => {
-                    (is_well, silence) = (true, Duration::ZERO);
+                status = child.wait() => return NodeExit::Exited(status),
+                () = &mut probe => {
+                    (is_healthy, silence) = (true, Duration::ZERO);
                     if !std::mem::replace(&mut is_ready, true) {
-                        service::ready();
+                        service::notify_ready();
                     }
-                    answer = Box::pin(answers(self.asked.clone(), ASK_AGAIN));
+                    probe = Box::pin(wait_for_response(self.probe_dir.clone(), PROBE_INTERVAL));
                 }
-                _ = step.tick() => {
-                    age += STEP;
-                    silence += STEP;
+                _ = ticks.tick() => {
+                    age += TICK;
+                    silence += TICK;
                 }
-                () = self.reload.arrive() => process::ask_to_reload(&child),
-                () = self.signals.arrive() => {
-                    return Ended::Told { status: stop(&mut child, STOP).await, is_ready };
+                () = self.reload.recv() => process::request_reload(&child),
+                () = self.signals.recv() => {
+                    return NodeExit::Stopped { status: stop(&mut child, STOP_GRACE).await, is_ready };
                 }
             }
-            if is_well && age >= settle && !*settled {
+            if is_healthy && age >= settle_time && !*settled {
                 *settled = true;
                 self.record.start_succeeded();
-                self.record.write(&self.path);
+                self.record.write(&self.record_path);
             }
-            let most = if is_ready { hung } else { patience };
-            if is_asked && silence >= most {
+            let limit = if is_ready { hung_timeout } else { ready_timeout };
+            if is_probed && silence >= limit {
                 // However it ends.
-                drop(stop(&mut child, STOP_SILENT).await);
-                return Ended::Silent(most);
+                drop(stop(&mut child, HUNG_STOP_GRACE).await);
+                return NodeExit::Hung(limit);
             }
         }
     }
 }
 
 /// Tells the program to stop, and sees to it that it does.
-async fn stop(child: &mut Child, limit: Duration) -> io::Result<ExitStatus> {
-    process::ask_to_stop(child);
-    match timeout(limit, child.wait()).await {
+async fn stop(child: &mut Child, grace: Duration) -> io::Result<ExitStatus> {
+    process::request_stop(child);
+    match timeout(grace, child.wait()).await {
         Ok(status) => status,
         Err(_) => child.kill().await.and(Err(io::Error::other("it did not stop"))),
     }
@@ -357,18 +360,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_launcher_left_goes_and_the_links_of_the_node_stay() {
+    fn temporary_files_are_removed_and_the_nodes_links_are_kept() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (file, link) = (scratch.path().join(".updraft-tmp-1-1"), scratch.path().join(".updraft-tmp-2-1"));
         fs::write(&file, b"{").expect("writable");
         fs::write(scratch.path().join(RECORD_NAME), b"{}").expect("writable");
         crate::platform::file::symlink("releases/1", &link).expect("writable");
-        remove_cut_short(scratch.path());
+        remove_temp_files(scratch.path());
         assert!(!file.exists() && fs::symlink_metadata(&link).is_ok() && scratch.path().join(RECORD_NAME).exists());
     }
 
     #[test]
-    fn the_node_is_asked_where_its_own_flags_say_that_it_is() {
+    fn the_node_is_probed_in_the_data_directory_of_its_own_flags() {
         let global = GlobalArgs {
             data_dir: Some("/of/the/launcher".into()),
             json: false,

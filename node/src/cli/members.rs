@@ -4,9 +4,9 @@ use clap::Subcommand;
 
 use super::output::printable;
 use super::publisher::open_key;
-use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, ask};
+use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
 use crate::control::members::{RevokeRequest, TicketRequest, TokenRequest};
-use crate::control::messages::Request;
+use crate::control::messages::ApiRequest;
 use crate::control::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
 
 /// Machines that are listed one by one.
@@ -26,9 +26,9 @@ pub(crate) fn ticket(
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let request = Request::Ticket(request);
-    let view: TicketView = ask::ask_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
-    output.answer(&view, |view, _| format!("{}\n", view.ticket))?;
+    let request = ApiRequest::Ticket(request);
+    let view: TicketView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+    output.print(&view, |view, _| format!("{}\n", view.ticket))?;
     output.note(format_args!("fingerprint: {}  (the new machine prints the same)", view.fingerprint));
     if view.name.is_some() {
         output.note("keep it secret: whoever has it can join");
@@ -48,9 +48,9 @@ pub(crate) fn ticket(
 
 /// Prints a token alone on stdout, as a ticket is.
 pub(crate) fn token(request: TokenRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = Request::Token(request);
-    let view: TokenView = ask::ask_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
-    output.answer(&view, |view, _| format!("{}\n", view.token))?;
+    let request = ApiRequest::Token(request);
+    let view: TokenView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+    output.print(&view, |view, _| format!("{}\n", view.token))?;
     output.note("keep it secret: whoever has it can download, and report as this device");
     output.note("programs send it as `Authorization: Bearer TOKEN`, or have /token/TOKEN before the path of the URL");
     Ok(ExitCode::Ok)
@@ -61,9 +61,9 @@ pub(crate) fn guests(
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let request = Request::Guests { admitted: matches!(command, GuestsCommand::On) };
-    let answer = ask::ask_or_start::<GuestsView>(&global.data_dir()?, request, Vec::new(), output)?;
-    output.answer(&answer.view, |view, _| {
+    let request = ApiRequest::Guests { admitted: matches!(command, GuestsCommand::On) };
+    let response = api::call_or_start::<GuestsView>(&global.data_dir()?, request, Vec::new(), output)?;
+    output.print(&response.view, |view, _| {
         let text = if view.admitted {
             "everybody can join now; `updraft ticket --guest` prints a ticket that is no secret\n"
         } else {
@@ -71,7 +71,7 @@ pub(crate) fn guests(
         };
         text.to_owned()
     })?;
-    answer.note_when_peers_follow(output);
+    response.note_if_offline(output);
     Ok(ExitCode::Ok)
 }
 
@@ -86,17 +86,17 @@ pub(crate) fn revoke(
         files.extend(open_key(key)?);
     }
     let keeps_machines = request.keep_machines;
-    let view: RevokeView = ask::ask_or_start(&global.data_dir()?, Request::Revoke(request), files, output)?.view;
+    let view: RevokeView = api::call_or_start(&global.data_dir()?, ApiRequest::Revoke(request), files, output)?.view;
     if output.is_json() {
         output.json(&view)?;
     } else {
-        show(&view, keeps_machines, output)?;
+        print_revocation(&view, keeps_machines, output)?;
     }
     Ok(ExitCode::Ok)
 }
 
 /// New tickets alone go to stdout, as with `updraft ticket`.
-fn show(view: &RevokeView, keeps_machines: bool, output: &mut Output) -> Result<(), CommandError> {
+fn print_revocation(view: &RevokeView, keeps_machines: bool, output: &mut Output) -> Result<(), CommandError> {
     match view.machines.len() {
         0 if keeps_machines => output.note("machines that have joined with the ticket stay"),
         0 => output.note("no machine that is known here has joined with the ticket"),

@@ -18,31 +18,31 @@ use updraft_protocol::units::bytes;
 
 use super::progress::ProgressDisplay;
 use super::run_node::block_on;
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::config::bucket::BucketAddress;
-use crate::control::client::{Client, ClientError};
+use crate::control::client::{ApiClient, ClientError};
 use crate::control::members::TicketRequest;
-use crate::control::messages::{Phase, Progress, Request};
+use crate::control::messages::{ApiRequest, ProgressPhase, RequestProgress};
 use crate::control::results::TicketView;
 use crate::control::views::Schema;
 use crate::mirror::bucket::Bucket;
-use crate::mirror::directory::Directory;
-use crate::mirror::{self, Content, Copied, Source, Target, Wish};
+use crate::mirror::directory::MirrorDirectory;
+use crate::mirror::{self, ByteStream, MirrorFilter, MirrorReport, MirrorSource, MirrorTarget};
 use crate::tasks::blocking;
 
 /// Where a copy for machines without a network has its ticket.
-pub(super) const TICKET: &str = "ticket";
+pub(super) const TICKET_FILE: &str = "ticket";
 
 /// Bytes of that file.
 const MAX_TICKET_BYTES: u64 = MAX_TICKET_CHARS as u64 + 2;
 
 /// Between two looks whether something is new.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// For how long a cache may answer with a timestamp that was replaced. The files that it names must stay as long: the next
 /// copy removes them.
-const CACHED: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 /// Between two looks how far a copy is.
-const REDRAW: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that are read at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
 
@@ -82,20 +82,20 @@ struct MirrorView {
 }
 
 /// The node that runs in a directory.
-struct Node(PathBuf);
+struct NodeSource(PathBuf);
 
-impl Source for Node {
-    fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<Content>>> {
+impl MirrorSource for NodeSource {
+    fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<ByteStream>>> {
         let (data_dir, path) = (self.0.clone(), path.to_owned());
         Box::pin(async move {
-            let opened = blocking(move || Client::connect(&data_dir)?.read_file(&path)).await;
+            let opened = blocking(move || ApiClient::connect(&data_dir)?.read_file(&path)).await;
             Ok(opened.map_err(io::Error::other)?.map(content))
         })
     }
 }
 
 /// What a reader brings that waits for its data.
-fn content(reader: impl Read + Send + 'static) -> Content {
+fn content(reader: impl Read + Send + 'static) -> ByteStream {
     let parts = stream::try_unfold(reader, |mut reader| async move {
         let read = blocking(move || {
             let mut part = vec![0; CHUNK_BYTES];
@@ -110,14 +110,18 @@ fn content(reader: impl Read + Send + 'static) -> Content {
     parts.boxed()
 }
 
-fn failed(error: io::Error) -> CommandError {
+fn command_error(error: io::Error) -> CommandError {
     match error.downcast::<ClientError>() {
         Ok(error) => error.into(),
         Err(error) => CommandError::error(error.to_string()),
     }
 }
 
-async fn open(args: &MirrorArgs, node: &Node, output: &mut Output) -> Result<Box<dyn Target>, CommandError> {
+async fn open_target(
+    args: &MirrorArgs,
+    node: &NodeSource,
+    output: &mut Output,
+) -> Result<Box<dyn MirrorTarget>, CommandError> {
     let to = &args.to;
     let Some(address) = to.to_str().filter(|text| text.starts_with("s3://")) else {
         // It has files of the same names, which a copy would remove.
@@ -125,11 +129,11 @@ async fn open(args: &MirrorArgs, node: &Node, output: &mut Output) -> Result<Box
             let text = format!("{} is the data directory of a node", to.display());
             return Err(CommandError::usage(text).with_hint("name the directory to which the copy is written"));
         }
-        let directory = Directory::open(to).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => failed(error).with_hint("mount the disk, or make the directory"),
-            _ => failed(error),
+        let directory = MirrorDirectory::open(to).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => command_error(error).with_hint("mount the disk, or make the directory"),
+            _ => command_error(error),
         })?;
-        let ticket = directory.get(TICKET, MAX_TICKET_BYTES).await;
+        let ticket = directory.get(TICKET_FILE, MAX_TICKET_BYTES).await;
         // Machines without a network could not read encrypted releases.
         if !args.plain && matches!(ticket, Ok(Some(text)) if text.starts_with(b"updraft1:")) {
             let text = format!("{} has a copy for machines without a network", to.display());
@@ -138,7 +142,7 @@ async fn open(args: &MirrorArgs, node: &Node, output: &mut Output) -> Result<Box
             );
         }
         if args.verify {
-            let damaged = directory.remove_damaged(node).await.map_err(failed)?;
+            let damaged = directory.remove_damaged(node).await.map_err(command_error)?;
             output.note(format_args!("damaged files: {damaged}"));
         }
         return Ok(Box::new(directory));
@@ -149,30 +153,30 @@ async fn open(args: &MirrorArgs, node: &Node, output: &mut Output) -> Result<Box
     }
     let address = address.parse::<BucketAddress>().map_err(CommandError::usage)?;
     let bucket = Bucket::open(&address, &node.0).map_err(|error| CommandError::usage(error.to_string()))?;
-    if !bucket.list("seed").await.map_err(failed)?.is_empty() {
+    if !bucket.list("seed").await.map_err(command_error)?.is_empty() {
         let text = format!("a seed publishes into {address} by itself");
         return Err(CommandError::usage(text).with_hint("choose another place for the copy: s3://NAME/PLACE"));
     }
     Ok(Box::new(bucket))
 }
 
-struct Mirror {
-    node: Node,
-    to: Box<dyn Target>,
-    wish: Wish,
+struct MirrorUpdater {
+    node: NodeSource,
+    target: Box<dyn MirrorTarget>,
+    filter: MirrorFilter,
     /// The timestamp of the node when the last copy began.
     timestamp: Option<Vec<u8>>,
 }
 
 pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let node = Node(global.data_dir()?);
+    let node = NodeSource(global.data_dir()?);
     block_on(async {
-        let opened = open(&args, &node, output).await?;
+        let target = open_target(&args, &node, output).await?;
         let MirrorArgs { to, products, plain, watch, .. } = args;
-        let wish = Wish { products: products.into_iter().collect(), is_plain: plain };
-        let mut mirror = Mirror { node, to: opened, wish, timestamp: None };
+        let filter = MirrorFilter { products: products.into_iter().collect(), is_plain: plain };
+        let mut mirror = MirrorUpdater { node, target, filter, timestamp: None };
         let copied = mirror.update(output).await?;
-        tell(&to, copied, output)?;
+        print_summary(&to, copied, output)?;
         if plain && !output.is_json() {
             output.note(
                 "whoever has this copy can read its releases, and get all that its ticket permits: keep it like a key",
@@ -183,13 +187,13 @@ pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) ->
         }
         let mut last_error = String::new();
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             match mirror.update(output).await {
                 Ok(None) => last_error.clear(),
                 Ok(copied) => {
                     last_error.clear();
-                    tell(&to, copied.filter(|copied| copied.files + copied.removed > 0), output)?;
-                    tokio::time::sleep(CACHED).await;
+                    print_summary(&to, copied.filter(|copied| copied.files + copied.removed > 0), output)?;
+                    tokio::time::sleep(CACHE_TTL).await;
                 }
                 Err(error) if error.to_string() == last_error => {}
                 Err(error) => {
@@ -201,10 +205,10 @@ pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) ->
     })
 }
 
-impl Mirror {
+impl MirrorUpdater {
     /// Makes a copy, if the node has something new.
-    async fn update(&mut self, output: &mut Output) -> Result<Option<Copied>, CommandError> {
-        let newest = mirror::timestamp(&self.node).await.map_err(failed)?;
+    async fn update(&mut self, output: &mut Output) -> Result<Option<MirrorReport>, CommandError> {
+        let newest = mirror::timestamp(&self.node).await.map_err(command_error)?;
         if newest.is_some() && newest == self.timestamp {
             return Ok(None);
         }
@@ -214,7 +218,7 @@ impl Mirror {
         if let Some(ticket) = ticket {
             let length = ticket.len() as u64;
             let content = stream::iter([Ok(Bytes::from(ticket))]).boxed();
-            self.to.put(TICKET, length, content).await.map_err(failed)?;
+            self.target.put(TICKET_FILE, length, content).await.map_err(command_error)?;
         }
         self.timestamp = newest;
         Ok(Some(copied))
@@ -222,37 +226,40 @@ impl Mirror {
 
     /// A ticket, if the copy needs one and has none.
     async fn missing_ticket(&self, output: &mut Output) -> Result<Option<String>, CommandError> {
-        if !self.wish.is_plain || self.to.get(TICKET, MAX_TICKET_BYTES).await.map_err(failed)?.is_some() {
+        if !self.filter.is_plain
+            || self.target.get(TICKET_FILE, MAX_TICKET_BYTES).await.map_err(command_error)?.is_some()
+        {
             return Ok(None);
         }
-        let request = Request::Ticket(TicketRequest::default());
-        let view: TicketView = ask::ask(&self.node.0, &request, output)?;
+        let request = ApiRequest::Ticket(TicketRequest::default());
+        let view: TicketView = api::call(&self.node.0, &request, output)?;
         Ok(Some(format!("{}\n", view.ticket)))
     }
 
-    async fn copy(&self, output: &mut Output) -> Result<Copied, CommandError> {
-        let progress = Arc::<mirror::Progress>::default();
-        let mut copying = Box::pin(mirror::copy(&self.node, &*self.to, &self.wish, &progress));
-        let (mut display, mut look) = (ProgressDisplay::new(output.is_live()), tokio::time::interval(REDRAW));
+    async fn copy(&self, output: &mut Output) -> Result<MirrorReport, CommandError> {
+        let progress = Arc::<mirror::MirrorProgress>::default();
+        let mut copying = Box::pin(mirror::copy(&self.node, &*self.target, &self.filter, &progress));
+        let (mut display, mut ticks) =
+            (ProgressDisplay::new(output.is_live()), tokio::time::interval(PROGRESS_INTERVAL));
         let copied = loop {
             tokio::select! {
                 copied = &mut copying => break copied,
-                _ = look.tick() => {
+                _ = ticks.tick() => {
                     let [done, total] = [&progress.done, &progress.total].map(|count| count.load(Ordering::Relaxed));
                     if total > 0 {
-                        display.show(output.progress_stream(), &Progress::local(Phase::Writing, done, Some(total)));
+                        display.show(output.progress_stream(), &RequestProgress::local(ProgressPhase::Writing, done, Some(total)));
                     }
                 }
             }
         };
-        display.end(output.progress_stream());
-        copied.map_err(failed)
+        display.clear(output.progress_stream());
+        copied.map_err(command_error)
     }
 }
 
-fn tell(to: &Path, copied: Option<Copied>, output: &mut Output) -> Result<(), CommandError> {
+fn print_summary(to: &Path, copied: Option<MirrorReport>, output: &mut Output) -> Result<(), CommandError> {
     let Some(copied) = copied else { return Ok(()) };
-    let Copied { version, valid_until, is_plain, files, bytes, removed, missing } = copied;
+    let MirrorReport { version, valid_until, is_plain, files, bytes, removed, missing } = copied;
     let view = MirrorView {
         schema: Schema,
         to: to.to_owned(),
@@ -264,14 +271,14 @@ fn tell(to: &Path, copied: Option<Copied>, output: &mut Output) -> Result<(), Co
         files_removed: removed,
         releases_missing: missing,
     };
-    output.answer(&view, |view, _| human(view))?;
+    output.print(&view, |view, _| render(view))?;
     if missing > 0 && !output.is_json() {
         output.note(format_args!("{missing} older releases are not in the copy, because this node does not have them"));
     }
     Ok(())
 }
 
-fn human(view: &MirrorView) -> String {
+fn render(view: &MirrorView) -> String {
     let MirrorView { files_written, bytes_written, files_removed, valid_until, .. } = view;
     let kind = if view.encrypted { "encrypted releases" } else { "releases that everybody can read" };
     format!(

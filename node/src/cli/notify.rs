@@ -3,8 +3,8 @@
 use clap::Subcommand;
 
 use super::output::printable;
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::messages::ApiRequest;
 use crate::control::results::TestAlarmView;
 
 #[derive(Debug, Clone, Copy, Subcommand)]
@@ -16,8 +16,8 @@ pub(crate) enum NotifyCommand {
 /// Has the node send them: it may run as another user, with other permissions.
 pub(crate) fn run(command: NotifyCommand, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let NotifyCommand::Test = command;
-    let view: TestAlarmView = ask::ask(&global.data_dir()?, &Request::TestAlarm {}, output)?;
-    output.answer(&view, |view, _| {
+    let view: TestAlarmView = api::call(&global.data_dir()?, &ApiRequest::TestAlarm {}, output)?;
+    output.print(&view, |view, _| {
         let accepted = view.accepted.iter().map(|target| format!("accepted by {}\n", printable(target)));
         let failed = view.failed.iter().map(|failed| format!("not accepted by {}\n", printable(failed)));
         accepted.chain(failed).collect()

@@ -17,7 +17,7 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// A path as a word of a command that people copy.
-pub(crate) fn word(path: &Path) -> String {
+pub(crate) fn shell_quote(path: &Path) -> String {
     let text = printable(&path.display().to_string());
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+:@%,=".contains(c);
     if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
@@ -109,7 +109,7 @@ impl Output {
     }
 
     /// From now on nothing waits for a reader of these streams, and nothing fails because one is gone.
-    pub(crate) fn never_wait(&mut self, stdout: BackgroundWriter, stderr: BackgroundWriter) {
+    pub(crate) fn make_non_blocking(&mut self, stdout: BackgroundWriter, stderr: BackgroundWriter) {
         (self.stdout, self.stderr) = (Box::new(stdout), Box::new(stderr));
     }
 
@@ -158,12 +158,12 @@ impl Output {
     }
 
     /// Answers with JSON where it was asked for, else with what `human` makes of the value.
-    pub(crate) fn answer<V: Serialize>(
+    pub(crate) fn print<V: Serialize>(
         &mut self,
         view: &V,
-        human: impl FnOnce(&V, Painter) -> String,
+        render: impl FnOnce(&V, Painter) -> String,
     ) -> Result<(), CommandError> {
-        if self.json { self.json(view) } else { self.text(human(view, self.painter)) }
+        if self.json { self.json(view) } else { self.text(render(view, self.painter)) }
     }
 
     /// Says something on stderr. That nobody listens there is no reason to fail.
@@ -204,22 +204,22 @@ impl Output {
     }
 
     /// Whether somebody agrees: with `--yes`, or on the terminal, where only "y" and "yes" are a yes.
-    pub(crate) fn agrees(&mut self, yes: bool, question: &str) -> Result<bool, CommandError> {
+    pub(crate) fn confirm(&mut self, yes: bool, prompt: &str) -> Result<bool, CommandError> {
         if yes {
             return Ok(true);
         }
         if !self.prompts {
-            return Err(CommandError::usage(format!("this needs a yes: {question}"))
+            return Err(CommandError::usage(format!("this needs a yes: {prompt}"))
                 .with_hint("there is no terminal to ask on; add --yes"));
         }
-        let _ = write!(self.stderr, "{} [y/N] ", printable(question));
+        let _ = write!(self.stderr, "{} [y/N] ", printable(prompt));
         let _ = self.stderr.flush();
-        let mut answer = String::new();
+        let mut input = String::new();
         io::stdin()
             .lock()
-            .read_line(&mut answer)
+            .read_line(&mut input)
             .map_err(|error| CommandError::error(format!("cannot read the answer: {error}")))?;
-        Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+        Ok(matches!(input.trim().to_lowercase().as_str(), "y" | "yes"))
     }
 }
 
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn a_path_in_a_command_is_one_word() {
         for (path, word) in [("/mnt/a.pem", "/mnt/a.pem"), ("/mnt/my keys", "'/mnt/my keys'"), ("it's", r"'it'\''s'")] {
-            assert_eq!(super::word(Path::new(path)), word);
+            assert_eq!(super::shell_quote(Path::new(path)), word);
         }
     }
 
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_said_to_a_reader_that_left() {
+    fn a_broken_pipe_prints_no_error() {
         let (mut output, _, err) = capture::output(false);
         output.error(&CommandError::from(io::Error::from(io::ErrorKind::BrokenPipe)));
         assert_eq!(err.text(), "");

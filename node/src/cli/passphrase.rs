@@ -12,14 +12,14 @@ use zeroize::Zeroizing;
 
 use super::{CommandError, Output};
 use crate::lock::lock;
-use crate::platform::terminal::Hidden;
-use crate::publisher::keys::Unlock;
+use crate::platform::terminal::HiddenInput;
+use crate::publisher::keys::PassphraseProvider;
 
 /// The environment variable that holds a passphrase.
-const VARIABLE: &str = "UPDRAFT_PASSPHRASE";
+const PASSPHRASE_VARIABLE: &str = "UPDRAFT_PASSPHRASE";
 
 /// How to name the passphrase of a key where nobody can be asked.
-pub(crate) const IN_SCRIPTS: &str = "--passphrase-file FILE or UPDRAFT_PASSPHRASE";
+pub(crate) const NON_INTERACTIVE_HINT: &str = "--passphrase-file FILE or UPDRAFT_PASSPHRASE";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct PassphraseFlags {
@@ -41,7 +41,7 @@ fn first_line(mut reader: impl io::Read) -> io::Result<Zeroizing<Vec<u8>>> {
     Ok(line)
 }
 
-fn checked(line: &[u8]) -> Result<Passphrase, String> {
+fn parse(line: &[u8]) -> Result<Passphrase, String> {
     let text = std::str::from_utf8(line).map_err(|_| "a passphrase is text in UTF-8".to_owned())?;
     Passphrase::new(Zeroizing::new(text.to_owned())).map_err(|error| error.to_string())
 }
@@ -50,29 +50,29 @@ fn checked(line: &[u8]) -> Result<Passphrase, String> {
 pub(crate) fn from_file(path: &Path) -> Result<Passphrase, CommandError> {
     let failed = |reason: String| CommandError::usage(format!("no passphrase in {}: {reason}", path.display()));
     let line = File::open(path).and_then(first_line).map_err(|error| failed(error.to_string()))?;
-    checked(&line).map_err(failed)
+    parse(&line).map_err(failed)
 }
 
-fn prompt(question: &str) -> Result<Passphrase, String> {
+fn prompt(text: &str) -> Result<Passphrase, String> {
     let failed = |error: io::Error| format!("the passphrase cannot be read: {error}");
     let mut stderr = io::stderr();
-    write!(stderr, "{question}: ").and_then(|()| stderr.flush()).map_err(failed)?;
-    let line = Hidden::begin().and_then(first_line).map_err(failed)?;
-    checked(&line)
+    write!(stderr, "{text}: ").and_then(|()| stderr.flush()).map_err(failed)?;
+    let line = HiddenInput::begin().and_then(first_line).map_err(failed)?;
+    parse(&line)
 }
 
 /// Knows a passphrase, or asks for one.
 #[derive(Debug)]
-struct Asker {
-    known: Option<Passphrase>,
+struct PassphraseSource {
+    preset: Option<Passphrase>,
     prompts: bool,
     /// What was typed for each key: a push signs several times.
     typed: Mutex<BTreeMap<String, Passphrase>>,
 }
 
-impl Unlock for Asker {
+impl PassphraseProvider for PassphraseSource {
     fn passphrase(&self, label: &str) -> Result<Passphrase, String> {
-        match &self.known {
+        match &self.preset {
             Some(known) => Ok(known.clone()),
             None if self.prompts => {
                 let mut typed = lock(&self.typed);
@@ -83,30 +83,30 @@ impl Unlock for Asker {
                 typed.insert(label.to_owned(), passphrase.clone());
                 Ok(passphrase)
             }
-            None => Err(format!("there is no terminal to ask on; use {IN_SCRIPTS}")),
+            None => Err(format!("there is no terminal to ask on; use {NON_INTERACTIVE_HINT}")),
         }
     }
 }
 
 impl PassphraseFlags {
     /// What the flag or the environment says.
-    pub(crate) fn known(&self) -> Result<Option<Passphrase>, CommandError> {
+    pub(crate) fn preset(&self) -> Result<Option<Passphrase>, CommandError> {
         if let Some(path) = &self.passphrase_file {
             return from_file(path).map(Some);
         }
-        let Some(value) = std::env::var_os(VARIABLE) else { return Ok(None) };
+        let Some(value) = std::env::var_os(PASSPHRASE_VARIABLE) else { return Ok(None) };
         let value = Zeroizing::new(value.into_encoded_bytes());
-        checked(&value).map(Some).map_err(|reason| CommandError::usage(format!("{VARIABLE}: {reason}")))
+        parse(&value).map(Some).map_err(|reason| CommandError::usage(format!("{PASSPHRASE_VARIABLE}: {reason}")))
     }
 
     /// Somebody who opens keys.
-    pub(crate) fn unlock(&self, output: &Output) -> Result<Arc<dyn Unlock>, CommandError> {
-        Ok(Arc::new(Asker { known: self.known()?, prompts: output.can_prompt(), typed: Mutex::default() }))
+    pub(crate) fn unlock(&self, output: &Output) -> Result<Arc<dyn PassphraseProvider>, CommandError> {
+        Ok(Arc::new(PassphraseSource { preset: self.preset()?, prompts: output.can_prompt(), typed: Mutex::default() }))
     }
 }
 
 /// Asks twice for the passphrase of a key that is made or locked now. `option`: what names it where nobody can be asked.
-pub(crate) fn choose(label: &str, option: &str, output: &Output) -> Result<Passphrase, CommandError> {
+pub(crate) fn prompt_new(label: &str, option: &str, output: &Output) -> Result<Passphrase, CommandError> {
     if !output.can_prompt() {
         return Err(CommandError::usage(format!("the key {label} needs a passphrase"))
             .with_hint(format!("there is no terminal to ask on; use {option}")));

@@ -7,17 +7,17 @@ use clap::Args;
 use updraft_protocol::limits::{MAX_TICKET_CHARS, MAX_TICKET_WEB_SEEDS};
 use updraft_protocol::ticket::{Ticket, TicketError};
 
-use super::mirror::TICKET;
+use super::mirror::TICKET_FILE;
 use super::release_spec::FetchSpec;
-use super::reload::Reload;
-use super::run_node::{block_on, launch, listen_for_stop, stay_up};
+use super::reload::ConfigReloader;
+use super::run_node::{block_on, launch, listen_for_stop, run_until_stopped};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 use crate::bounded;
 use crate::config::text::TicketText;
 use crate::config::web_seed::WebSeedUrl;
-use crate::config::{self, Role, Settings, Subscription};
+use crate::config::{self, ConfigLayer, NodeRole, SubscriptionConfig};
 use crate::control::members::TicketRequest;
-use crate::control::messages::Request;
+use crate::control::messages::ApiRequest;
 use crate::control::results::TicketView;
 use crate::platform::access;
 
@@ -29,20 +29,20 @@ pub(crate) struct FollowArgs {
     #[arg(long, value_name = "TICKET|FILE|DIR")]
     pub join: Option<String>,
     /// Install a product in DIR and keep it up to date; repeatable
-    #[arg(long, value_name = "PRODUCT[:CHANNEL]=DIR", value_parser = Subscription::parse_install)]
-    pub subscribe: Vec<Subscription>,
+    #[arg(long, value_name = "PRODUCT[:CHANNEL]=DIR", value_parser = SubscriptionConfig::parse_install)]
+    pub subscribe: Vec<SubscriptionConfig>,
     /// Store a product and send it to other peers, without installing it; repeatable
-    #[arg(long, value_name = "PRODUCT[:CHANNEL]", value_parser = Subscription::parse_mirror)]
-    pub mirror: Vec<Subscription>,
+    #[arg(long, value_name = "PRODUCT[:CHANNEL]", value_parser = SubscriptionConfig::parse_mirror)]
+    pub mirror: Vec<SubscriptionConfig>,
 }
 
 impl FollowArgs {
     /// The settings that these flags and those of the node give.
-    pub(super) fn settings(self, node: Settings, global: &GlobalArgs) -> Result<Settings, CommandError> {
+    pub(super) fn settings(self, node: ConfigLayer, global: &GlobalArgs) -> Result<ConfigLayer, CommandError> {
         let subscriptions: Vec<_> = self.subscribe.into_iter().chain(self.mirror).collect();
-        Ok(Settings {
-            role: Some(Role::Peer),
-            ticket: self.join.as_deref().map(ticket).transpose()?.map(|ticket| TicketText(ticket.to_string())),
+        Ok(ConfigLayer {
+            role: Some(NodeRole::Peer),
+            ticket: self.join.as_deref().map(read_ticket).transpose()?.map(|ticket| TicketText(ticket.to_string())),
             subscriptions: (!subscriptions.is_empty()).then_some(subscriptions),
             ..global.settings(node)?
         })
@@ -61,12 +61,12 @@ pub(crate) struct PeerArgs {
     pub done_file: Option<PathBuf>,
     /// The node's own flags.
     #[command(flatten)]
-    pub node: Settings,
+    pub node: ConfigLayer,
 }
 
 /// The ticket itself, or the one in the file of that name. A copy of the repository in a directory has one, too, and the node
 /// goes on looking there.
-pub(super) fn ticket(text: &str) -> Result<Ticket, CommandError> {
+pub(super) fn read_ticket(text: &str) -> Result<Ticket, CommandError> {
     if text.trim_start().starts_with("updraft1:") {
         return text.parse().map_err(|error| CommandError::usage(format!("--join: {error}")));
     }
@@ -74,7 +74,7 @@ pub(super) fn ticket(text: &str) -> Result<Ticket, CommandError> {
         let directory = absolute(Path::new(text))?.display().to_string();
         let invalid = |error: &dyn Display| CommandError::usage(format!("--join: {error}"));
         let copy = directory.parse::<WebSeedUrl>().map_err(|error| invalid(&error))?.to_string();
-        let mut ticket = ticket(&format!("{directory}/{TICKET}"))?;
+        let mut ticket = read_ticket(&format!("{directory}/{TICKET_FILE}"))?;
         ticket.web_seeds.retain(|known| *known != copy);
         ticket.web_seeds.insert(0, copy);
         ticket.web_seeds.truncate(MAX_TICKET_WEB_SEEDS);
@@ -91,27 +91,27 @@ pub(super) fn ticket(text: &str) -> Result<Ticket, CommandError> {
 /// Runs the peer until it is told to stop.
 pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let flags = args.follow.settings(args.node, global)?;
-    let found = config::load(flags.clone())?;
+    let effective = config::load(flags.clone())?;
     let done_file = args.done_file.as_deref().map(absolute).transpose()?;
-    output.warn_all(&found.warnings);
-    let config = &found.config;
+    output.warn_all(&effective.warnings);
+    let config = &effective.config;
     // A directory that no node has used may be a volume of a container, whose root installs for itself.
     if config.data_dir.join("state.db").exists()
         && let Some(user) = access::become_owner(&config.data_dir)
     {
         output.note(format_args!("runs as user '{user}', who owns {}", config.data_dir.display()));
     }
-    let wish = args.fetch.map(|spec| (spec, done_file));
+    let fetch = args.fetch.map(|spec| (spec, done_file));
     let subscriptions = config.subscriptions.clone();
     let fingerprint =
         config.ticket.as_deref().and_then(|text| text.parse::<Ticket>().ok()).map(|ticket| ticket.fingerprint());
     block_on(async {
         let signals = listen_for_stop()?;
-        let reload = Reload::listen(flags, &found)?;
+        let reload = ConfigReloader::listen(flags, &effective)?;
         let node = launch(config.clone()).await?;
         output.note(format_args!("peer {} is up", node.peer_id));
         // Once it has followed new roots, its own ticket says what it trusts, and the first one does not.
-        let ticket = node.ask::<TicketView>(Request::Ticket(TicketRequest::default())).await;
+        let ticket = node.request::<TicketView>(ApiRequest::Ticket(TicketRequest::default())).await;
         if let Some(fingerprint) = ticket.map(|view| view.fingerprint).ok().or(fingerprint) {
             output.note(format_args!("  it trusts the repository with fingerprint {fingerprint}"));
         }
@@ -127,7 +127,7 @@ pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> R
                 output.note(format_args!("  serves it at http://{http}/sites/{product}:{channel}/"));
             }
         }
-        stay_up(node, config.clone(), signals, reload, wish, output).await
+        run_until_stopped(node, config.clone(), signals, reload, fetch, output).await
     })
 }
 
@@ -154,16 +154,16 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("ticket");
         std::fs::write(&file, format!("{}\n", sample())).expect("writes");
-        assert_eq!(ticket(&sample().to_string()).expect("valid"), sample());
-        assert_eq!(ticket(file.to_str().expect("UTF-8")).expect("valid"), sample());
+        assert_eq!(read_ticket(&sample().to_string()).expect("valid"), sample());
+        assert_eq!(read_ticket(file.to_str().expect("UTF-8")).expect("valid"), sample());
         let copy = dir.path().to_str().expect("UTF-8");
-        assert_eq!(ticket(copy).expect("valid"), Ticket { web_seeds: vec![format!("{copy}/")], ..sample() });
+        assert_eq!(read_ticket(copy).expect("valid"), Ticket { web_seeds: vec![format!("{copy}/")], ..sample() });
     }
 
     #[test]
-    fn what_is_neither_is_a_usage_error() {
+    fn neither_ticket_nor_file_is_a_usage_error() {
         for bad in ["updraft1:zz", "/nonexistent/ticket", "/dev/zero", "/"] {
-            assert_eq!(ticket(bad).expect_err(bad).exit_code(), ExitCode::Usage);
+            assert_eq!(read_ticket(bad).expect_err(bad).exit_code(), ExitCode::Usage);
         }
     }
 }

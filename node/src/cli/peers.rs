@@ -5,8 +5,8 @@ use updraft_protocol::units::{bytes, duration, percent, rate};
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::messages::ApiRequest;
 use crate::control::views::{PeerRow, PeersView, Standing};
 
 #[derive(Debug, Args)]
@@ -28,13 +28,13 @@ pub(crate) enum PeersCommand {
 /// Lists the peers, or lifts a ban.
 pub(crate) fn run(args: PeersArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     if let Some(PeersCommand::Unban { peer }) = args.command {
-        let request = Request::Unban { peer: peer.clone() };
-        let view: PeersView = ask::ask(&global.data_dir()?, &request, output)?;
-        output.answer(&view, |_, _| format!("{} may come back\n", printable(&peer)))?;
+        let request = ApiRequest::Unban { peer: peer.clone() };
+        let view: PeersView = api::call(&global.data_dir()?, &request, output)?;
+        output.print(&view, |_, _| format!("{} may come back\n", printable(&peer)))?;
         return Ok(ExitCode::Ok);
     }
-    let view: PeersView = ask::ask(&global.data_dir()?, &Request::Peers {}, output)?;
-    output.answer(&view, human)?;
+    let view: PeersView = api::call(&global.data_dir()?, &ApiRequest::Peers {}, output)?;
+    output.print(&view, render)?;
     if view.peers.is_empty() {
         output.note("no peer is connected; `updraft status` shows what was tried");
     }
@@ -46,7 +46,7 @@ fn wasted(peer: &PeerRow) -> u64 {
     peer.link.bytes_duplicate.saturating_add(peer.link.bytes_rejected).saturating_add(peer.link.bytes_unsolicited)
 }
 
-fn human(view: &PeersView, painter: Painter) -> String {
+fn render(view: &PeersView, painter: Painter) -> String {
     let mut table = Table::new(&[
         "PEER", "ROLE", "ADDRESS", "UP", "HOLDS", "IN", "OUT", "RECEIVED", "WASTED", "SENT", "CONTROL", "LIMITS",
         "SCORE",
@@ -62,7 +62,7 @@ fn human(view: &PeersView, painter: Painter) -> String {
             }),
             Cell::new(address(peer)),
             Cell::number(duration(peer.connected_ms)),
-            Cell::number(holds(peer)),
+            Cell::number(artifact_summary(peer)),
             Cell::number(rate(peer.link.rate_in_bytes_per_second)),
             Cell::number(rate(peer.link.rate_out_bytes_per_second)),
             Cell::number(bytes(peer.link.bytes_in)),
@@ -91,16 +91,16 @@ fn human(view: &PeersView, painter: Painter) -> String {
 }
 
 fn address(peer: &PeerRow) -> String {
-    let arrow = match (peer.introduced, peer.outbound) {
+    let direction = match (peer.introduced, peer.outbound) {
         (true, _) => "introduced at",
         (false, true) => "to",
         (false, false) => "from",
     };
-    peer.addresses.first().map_or_else(String::new, |address| format!("{arrow} {address}"))
+    peer.addresses.first().map_or_else(String::new, |address| format!("{direction} {address}"))
 }
 
 /// `2 whole`, `45 %`, `2 whole, 45 %`: complete artifacts, then the furthest of the others.
-fn holds(peer: &PeerRow) -> String {
+fn artifact_summary(peer: &PeerRow) -> String {
     let whole = peer.link.artifacts.iter().filter(|artifact| artifact.pieces_have == artifact.pieces_total).count();
     let furthest = peer
         .link
@@ -125,7 +125,7 @@ mod tests {
     use updraft_protocol::digest::Digest;
 
     #[test]
-    fn a_row_tells_who_where_what_and_how_fast() {
+    fn a_row_shows_id_address_artifacts_and_rates() {
         let artifact = |pieces_have| PeerArtifact { artifact: Digest::ZERO, pieces_have, pieces_total: 200 };
         let view = PeersView {
             schema: Schema,
@@ -153,7 +153,7 @@ mod tests {
             banned: Vec::new(),
         };
         assert_eq!(
-            human(&view, Painter::new(false)),
+            render(&view, Painter::new(false)),
             "PEER      ROLE    ADDRESS                            UP          HOLDS         IN    OUT  RECEIVED  WASTED  SENT  CONTROL  LIMITS  SCORE\n\
              abcdefgh  member  to /ip4/192.0.2.7/tcp/4880  1 min 1 s  1 whole, 45 %  2.0 KiB/s  0 B/s   1.0 KiB    16 B   0 B     50 B  exempt      0\n"
         );

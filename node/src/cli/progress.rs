@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use updraft_protocol::units::{bytes, percent, rate};
 
 use super::output::printable;
-use crate::control::messages::{Phase, Progress};
+use crate::control::messages::{ProgressPhase, RequestProgress};
 
 /// Time between two drawings of the bar: fast enough to look alive, slow enough to cost nothing.
-const REDRAW: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Characters of the bar.
 const BAR_WIDTH: u64 = 24;
@@ -23,7 +23,7 @@ const STEP_BYTES: u64 = 256 * 1024 * 1024;
 pub(crate) struct ProgressDisplay {
     live: bool,
     drawn: Option<Instant>,
-    phase: Option<Phase>,
+    phase: Option<ProgressPhase>,
     text: Option<String>,
     step: u64,
 }
@@ -34,11 +34,11 @@ impl ProgressDisplay {
         Self { live, drawn: None, phase: None, text: None, step: 0 }
     }
 
-    pub(crate) fn show(&mut self, stream: &mut dyn Write, progress: &Progress) {
+    pub(crate) fn show(&mut self, stream: &mut dyn Write, progress: &RequestProgress) {
         let new_phase = self.phase != Some(progress.phase) || self.text != progress.text;
         if self.live {
             let now = Instant::now();
-            if new_phase || self.drawn.is_none_or(|drawn| now.duration_since(drawn) >= REDRAW) {
+            if new_phase || self.drawn.is_none_or(|drawn| now.duration_since(drawn) >= REDRAW_INTERVAL) {
                 self.drawn = Some(now);
                 let _ = write!(stream, "\r\u{1b}[K{}", bar(progress));
                 let _ = stream.flush();
@@ -60,7 +60,7 @@ impl ProgressDisplay {
     }
 
     /// Clears the bar, so that what follows has the line to itself.
-    pub(crate) fn end(&mut self, stream: &mut dyn Write) {
+    pub(crate) fn clear(&mut self, stream: &mut dyn Write) {
         if self.live && self.drawn.take().is_some() {
             let _ = write!(stream, "\r\u{1b}[K");
             let _ = stream.flush();
@@ -68,7 +68,7 @@ impl ProgressDisplay {
     }
 }
 
-fn bar(progress: &Progress) -> String {
+fn bar(progress: &RequestProgress) -> String {
     let Some(total) = progress.bytes_total else {
         return line(progress);
     };
@@ -79,7 +79,7 @@ fn bar(progress: &Progress) -> String {
 }
 
 /// `fetching 45 %, 12.0 of 26.1 MiB, 3.2 MiB/s, 10 % from seeds`.
-fn line(progress: &Progress) -> String {
+fn line(progress: &RequestProgress) -> String {
     let mut text = progress.phase.to_string();
     match progress.bytes_total {
         Some(0) => {}
@@ -105,7 +105,7 @@ fn line(progress: &Progress) -> String {
 }
 
 /// Where bytes came from, in percent; `None` before the first.
-fn sources(progress: &Progress) -> Option<String> {
+fn sources(progress: &RequestProgress) -> Option<String> {
     let bytes =
         [progress.bytes_from_seed, progress.bytes_from_peers, progress.bytes_from_web_seeds, progress.bytes_reused];
     let all = bytes.iter().fold(0, |sum: u64, part| sum.saturating_add(*part));
@@ -116,7 +116,7 @@ fn sources(progress: &Progress) -> Option<String> {
         .iter()
         .zip(bytes)
         .filter(|(_, part)| *part > 0)
-        .map(|(who, part)| format!("{} % from {who}", percent(part, all)))
+        .map(|(source, part)| format!("{} % from {source}", percent(part, all)))
         .collect();
     Some(parts.join(", "))
 }
@@ -125,8 +125,8 @@ fn sources(progress: &Progress) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn at(bytes_done: u64) -> Progress {
-        Progress::local(Phase::Packing, bytes_done, Some(1000))
+    fn at(bytes_done: u64) -> RequestProgress {
+        RequestProgress::local(ProgressPhase::Packing, bytes_done, Some(1000))
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
         for done in 0..=1000 {
             display.show(&mut stream, &at(done));
         }
-        display.end(&mut stream);
+        display.clear(&mut stream);
         let text = String::from_utf8(stream).expect("UTF-8");
         assert_eq!(text.lines().count(), 11);
         assert_eq!(text.lines().next(), Some("packing 0 %, 0 B of 1000 B"));
@@ -149,9 +149,12 @@ mod tests {
         let mut display = ProgressDisplay::new(false);
         display.show(
             &mut stream,
-            &Progress { text: Some("no peers yet".to_owned()), ..Progress::local(Phase::Waiting, 0, None) },
+            &RequestProgress {
+                text: Some("no peers yet".to_owned()),
+                ..RequestProgress::local(ProgressPhase::Waiting, 0, None)
+            },
         );
-        display.show(&mut stream, &Progress::local(Phase::Signing, 0, None));
+        display.show(&mut stream, &RequestProgress::local(ProgressPhase::Signing, 0, None));
         assert_eq!(String::from_utf8(stream).expect("UTF-8"), "waiting: no peers yet\nsigning\n");
     }
 
@@ -162,7 +165,7 @@ mod tests {
         for done in 0..=500 {
             display.show(&mut stream, &at(done));
         }
-        display.end(&mut stream);
+        display.clear(&mut stream);
         let text = String::from_utf8(stream).expect("UTF-8");
         assert!(text.starts_with("\r\u{1b}[Kpacking [........................] 0 %"), "{text}");
         assert!(!text.contains('\n'));
@@ -171,11 +174,11 @@ mod tests {
 
     #[test]
     fn a_fetch_line_says_how_fast_and_from_whom() {
-        let progress = Progress {
+        let progress = RequestProgress {
             bytes_from_seed: 1024,
             bytes_from_peers: 3072,
             rate_bytes_per_second: 2048,
-            ..Progress::local(Phase::Fetching, 4096, Some(8192))
+            ..RequestProgress::local(ProgressPhase::Fetching, 4096, Some(8192))
         };
         assert_eq!(line(&progress), "fetching 50 %, 4.0 KiB of 8.0 KiB, 2.0 KiB/s, 25 % from seeds, 75 % from peers");
     }

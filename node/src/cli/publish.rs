@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use updraft_protocol::names::{Platform, usual_names};
+use updraft_protocol::names::{Platform, normalise_platform};
 use updraft_protocol::units::{bytes, percent};
 
 use super::publisher::SeedFlags;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, attributes};
-use crate::control::messages::{PublishRequest, Request, RetireRequest};
+use crate::control::messages::{ApiRequest, PublishRequest, RetireRequest};
 use crate::control::results::{PublishView, RetireView};
 use crate::platform::access;
 
@@ -46,17 +46,17 @@ impl PublishArgs {
                 .with_hint("rename it, or name it through a symbolic link"));
         }
         if let Err(error) = std::fs::metadata(path) {
-            let reason = access::reason(path, &error);
+            let reason = access::explain(path, &error);
             return Err(CommandError::usage(format!("cannot publish {}: {reason}", path.display()))
                 .with_hint("name a directory to pack, or a file to publish as it is"));
         }
         if request.min_from.as_ref().is_some_and(|from| *from >= request.version) {
             return Err(CommandError::usage(format!("--min-from must be lower than the version {}", request.version)));
         }
-        if let Some(usual) = usual_name(&request.platform).filter(|_| !request.yes) {
+        if let Some(canonical) = canonical_name(&request.platform).filter(|_| !request.yes) {
             let platform = &request.platform;
             return Err(CommandError::usage(format!(
-                "machines know the platform {platform} as {usual}; say --platform {usual}"
+                "machines know the platform {platform} as {canonical}; say --platform {canonical}"
             ))
             .with_hint(format!("if {platform} is in the settings of your machines, add --yes")));
         }
@@ -70,10 +70,10 @@ impl PublishArgs {
 }
 
 /// The name by which machines know a platform, if this is not it.
-fn usual_name(platform: &Platform) -> Option<String> {
+fn canonical_name(platform: &Platform) -> Option<String> {
     let mut parts = platform.as_str().splitn(3, '-');
     let names = (parts.next()?, parts.next()?);
-    let (system, machine) = usual_names(names.0, names.1);
+    let (system, machine) = normalise_platform(names.0, names.1);
     let format = parts.next().map(|format| format!("-{format}")).unwrap_or_default();
     ((system, machine) != names).then(|| format!("{system}-{machine}{format}"))
 }
@@ -89,16 +89,16 @@ fn source_date_epoch(text: Option<&str>) -> Result<Option<i64>, CommandError> {
 
 pub(crate) fn run(args: PublishArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (request, seed) = args.request()?;
-    let answer = seed.ask::<PublishView>(&global.data_dir()?, Request::Publish(Box::new(request)), output)?;
-    output.answer(&answer.view, |view, _| human(view))?;
-    output.warn_all(&answer.view.warnings);
-    if answer.view.timestamp_version.is_some() {
-        answer.note_when_peers_follow(output);
+    let response = seed.submit::<PublishView>(&global.data_dir()?, ApiRequest::Publish(Box::new(request)), output)?;
+    output.print(&response.view, |view, _| render(view))?;
+    output.warn_all(&response.view.warnings);
+    if response.view.timestamp_version.is_some() {
+        response.note_if_offline(output);
     }
     Ok(ExitCode::Ok)
 }
 
-fn human(view: &PublishView) -> String {
+fn render(view: &PublishView) -> String {
     let done = match view.timestamp_version {
         Some(_) => "published",
         None if view.dry_run => "would publish",
@@ -129,15 +129,15 @@ fn human(view: &PublishView) -> String {
 
 /// Removes old releases from a product's list, and signs that for another year.
 pub(crate) fn retire(args: RetireArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let answer = args.seed.ask::<RetireView>(&global.data_dir()?, Request::Retire(args.request), output)?;
-    output.answer(&answer.view, |view, _| retired(view))?;
-    if answer.view.timestamp_version.is_some() {
-        answer.note_when_peers_follow(output);
+    let response = args.seed.submit::<RetireView>(&global.data_dir()?, ApiRequest::Retire(args.request), output)?;
+    output.print(&response.view, |view, _| render_retired(view))?;
+    if response.view.timestamp_version.is_some() {
+        response.note_if_offline(output);
     }
     Ok(ExitCode::Ok)
 }
 
-fn retired(view: &RetireView) -> String {
+fn render_retired(view: &RetireView) -> String {
     let done = if view.timestamp_version.is_some() { "retired" } else { "would retire" };
     let versions = if view.retired.is_empty() { "nothing".to_owned() } else { view.retired.join(", ") };
     let mut text = format!("{done} of {}: {versions}\n", view.product);
@@ -153,11 +153,11 @@ mod tests {
 
     #[test]
     fn a_platform_that_no_machine_has_is_recognised() {
-        let usual = |name: &str| usual_name(&name.parse().expect("a platform"));
-        assert_eq!(usual("linux-amd64").as_deref(), Some("linux-x86_64"));
-        assert_eq!(usual("darwin-arm64-dmg").as_deref(), Some("macos-aarch64-dmg"));
+        let canonical = |name: &str| canonical_name(&name.parse().expect("a platform"));
+        assert_eq!(canonical("linux-amd64").as_deref(), Some("linux-x86_64"));
+        assert_eq!(canonical("darwin-arm64-dmg").as_deref(), Some("macos-aarch64-dmg"));
         for name in ["any", "linux-x86_64", "linux-x86_64-deb", "macos-universal", "board-7"] {
-            assert_eq!(usual(name), None, "{name}");
+            assert_eq!(canonical(name), None, "{name}");
         }
     }
 }

@@ -11,17 +11,17 @@ use clap::Args;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::ask::{self, Answer};
+use super::api::{self, NodeResponse};
 use super::passphrase::PassphraseFlags;
 use super::progress::ProgressDisplay;
 use super::run_node::{block_on, launch, listen_for_stop};
 use super::{CommandError, Output, absolute, peer};
-use crate::config::{NodeConfig, Role};
-use crate::control::client::{Client, ClientError, read};
-use crate::control::messages::{PublishRequest, Request};
+use crate::config::{NodeConfig, NodeRole};
+use crate::control::client::{ApiClient, ClientError, decode};
+use crate::control::messages::{ApiRequest, PublishRequest};
 use crate::platform::access;
 use crate::publisher;
-use crate::publisher::keys::Keys;
+use crate::publisher::keys::KeyStore;
 use crate::publisher::publisher_keys::PublisherKeys;
 use crate::runtime::{inspect, publish as runtime};
 
@@ -36,84 +36,89 @@ pub(super) struct SeedFlags {
 
 impl SeedFlags {
     /// Has the node in `data_dir` sign and publish. If none runs there, one is started in this process.
-    pub(super) fn ask<R: DeserializeOwned>(
+    pub(super) fn submit<R: DeserializeOwned>(
         self,
         data_dir: &Path,
-        mut request: Request,
+        mut request: ApiRequest,
         output: &mut Output,
-    ) -> Result<Answer<R>, CommandError> {
-        if let Some(key) = key_of(&mut request) {
+    ) -> Result<NodeResponse<R>, CommandError> {
+        if let Some(key) = key_path(&mut request) {
             *key = absolute(key)?;
         }
-        let (answer, is_offline) = match Client::connect(data_dir).map(drop) {
+        let (response, is_offline) = match ApiClient::connect(data_dir).map(drop) {
             Ok(()) => {
                 // Packing may take longer than the node waits for a request.
-                let files = opened(data_dir, &mut request, output)?;
-                (ask::converse(Client::connect(data_dir)?, &request, files, output)?, false)
+                let files = open_files(data_dir, &mut request, output)?;
+                (api::call_with(ApiClient::connect(data_dir)?, &request, files, output)?, false)
             }
-            Err(ClientError::Unreachable { .. }) if inspect::role(data_dir) == Role::Seed => {
-                let files = opened(data_dir, &mut request, output)?;
+            Err(ClientError::Unreachable { .. }) if inspect::role(data_dir) == NodeRole::Seed => {
+                let files = open_files(data_dir, &mut request, output)?;
                 let unlock = self.passphrase.unlock(output)?;
-                (ask::start_and_ask(data_dir, request, files, Some(unlock), output)?, true)
+                (api::call_offline(data_dir, request, files, Some(unlock), output)?, true)
             }
-            Err(ClientError::Unreachable { .. }) => (self.join_and_ask(data_dir, request, output)?, false),
+            Err(ClientError::Unreachable { .. }) => (self.join_and_submit(data_dir, request, output)?, false),
             Err(error) => return Err(error.into()),
         };
-        Ok(Answer { view: read(answer)?, is_offline })
+        Ok(NodeResponse { view: decode(response)?, is_offline })
     }
 
-    fn join_and_ask(self, data_dir: &Path, mut request: Request, output: &mut Output) -> Result<Value, CommandError> {
+    fn join_and_submit(
+        self,
+        data_dir: &Path,
+        mut request: ApiRequest,
+        output: &mut Output,
+    ) -> Result<Value, CommandError> {
         // The user that owns the directory may have no right to read what root publishes.
         let files = match access::other_owner(data_dir) {
-            Some(_) => opened(data_dir, &mut request, output)?,
+            Some(_) => open_files(data_dir, &mut request, output)?,
             None => Vec::new(),
         };
         let unlock = self.passphrase.unlock(output)?;
         let config = NodeConfig {
-            ticket: self.join.as_deref().map(peer::ticket).transpose()?.map(|ticket| ticket.to_string()),
+            ticket: self.join.as_deref().map(peer::read_ticket).transpose()?.map(|ticket| ticket.to_string()),
             listen: Vec::new(),
             launched_from: None,
             adopt_wait_seconds: 0,
-            ..NodeConfig::new(data_dir, Role::Peer)?
+            ..NodeConfig::new(data_dir, NodeRole::Peer)?
         };
         access::as_owner(data_dir, || {
             block_on(async {
                 let mut signals = listen_for_stop()?;
                 let node = launch(config).await?;
                 node.unlock_keys(unlock);
-                let end = {
-                    let mut asked = pin!(ask::ask_here(&node, request, files, output));
+                let result = {
+                    let mut call = pin!(api::call_in_process(&node, request, files, output));
                     tokio::select! {
-                        end = &mut asked => end,
-                        () = signals.arrive() => {
+                        result = &mut call => result,
+                        () = signals.recv() => {
                             node.stop();
-                            asked.await
+                            call.await
                         }
                     }
                 };
                 node.stop();
                 node.stopped().await;
-                end
+                result
             })
         })
     }
 }
 
-fn key_of(request: &mut Request) -> Option<&mut PathBuf> {
+fn key_path(request: &mut ApiRequest) -> Option<&mut PathBuf> {
     match request {
-        Request::Publish(request) => request.key.as_mut(),
-        Request::Retire(request) => request.key.as_mut(),
+        ApiRequest::Publish(request) => request.key.as_mut(),
+        ApiRequest::Retire(request) => request.key.as_mut(),
         _ => None,
     }
 }
 
 /// Opens the files that a request names, for a node that may have no right to read them: the release, then the key.
-fn opened(data_dir: &Path, request: &mut Request, output: &mut Output) -> Result<Vec<File>, CommandError> {
+fn open_files(data_dir: &Path, request: &mut ApiRequest, output: &mut Output) -> Result<Vec<File>, CommandError> {
     let mut files = Vec::new();
-    if let Request::Publish(request) = request {
-        files.push(release(data_dir, request, output)?);
+    if let ApiRequest::Publish(request) = request {
+        files.push(open_release(data_dir, request, output)?);
     }
-    if let Some(key) = key_of(request) {
+    if let Some(key) = key_path(request) {
         files.extend(open_key(key)?);
     }
     Ok(files)
@@ -124,28 +129,28 @@ pub(super) fn open_key(key: &Path) -> Result<Option<File>, CommandError> {
     if key.is_dir() {
         return Ok(None);
     }
-    let failed = |error| CommandError::usage(format!("no key at {}: {}", key.display(), access::reason(key, &error)));
+    let failed = |error| CommandError::usage(format!("no key at {}: {}", key.display(), access::explain(key, &error)));
     access::open_named(key).map(Some).map_err(failed)
 }
 
 /// What is to be published. A directory is packed into a file without a name in the node's directory, and its path in the
 /// request ends with `/` from then on.
-fn release(data_dir: &Path, request: &mut PublishRequest, output: &mut Output) -> Result<File, CommandError> {
+fn open_release(data_dir: &Path, request: &mut PublishRequest, output: &mut Output) -> Result<File, CommandError> {
     if !request.path.is_dir() {
         return publisher::open(&request.path).map_err(|error| CommandError::error(error.to_string()));
     }
     // What would be refused in any case is refused before that. A peer that has just joined does not know it yet.
-    if let (None, Ok(Some(found))) = (&request.key, inspect::read(data_dir))
-        && found.view.trusted.snapshot().is_some()
+    if let (None, Ok(Some(repository))) = (&request.key, inspect::read(data_dir))
+        && repository.view.trusted.snapshot().is_some()
         && let Ok(keys) = PublisherKeys::at(&data_dir.join("keys"), None)
     {
-        runtime::check(request, &found.view, &keys, &Keys::new(data_dir))?;
+        runtime::check(request, &repository.view, &keys, &KeyStore::new(data_dir))?;
     }
     let mut archive = tempfile::tempfile_in(data_dir).map_err(|error| CommandError::cannot_write(data_dir, &error))?;
     let mut display = ProgressDisplay::new(output.is_live());
     let packed =
         runtime::pack(request, &mut archive, &mut |progress| display.show(output.progress_stream(), &progress));
-    display.end(output.progress_stream());
+    display.clear(output.progress_stream());
     if let Some(warning) = packed? {
         output.warn(&warning);
     }

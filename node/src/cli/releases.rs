@@ -6,8 +6,8 @@ use updraft_protocol::units::{bytes, percent};
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::messages::ApiRequest;
 use crate::control::traffic::copies;
 use crate::control::views::{ReleaseRow, ReleasesView};
 
@@ -18,15 +18,15 @@ pub(crate) struct ReleasesArgs {
 }
 
 pub(crate) fn run(args: ReleasesArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view: ReleasesView = ask::ask(&global.data_dir()?, &Request::Releases { product: args.product }, output)?;
-    output.answer(&view, human)?;
+    let view: ReleasesView = api::call(&global.data_dir()?, &ApiRequest::Releases { product: args.product }, output)?;
+    output.print(&view, render)?;
     if view.releases.is_empty() {
         output.note("no releases are known; publish one at the seed, or wait for the first head (`updraft status`)");
     }
     Ok(ExitCode::Ok)
 }
 
-fn human(view: &ReleasesView, painter: Painter) -> String {
+fn render(view: &ReleasesView, painter: Painter) -> String {
     let mut table = Table::new(&["PRODUCT", "VERSION", "PLATFORM", "CHANNELS", "SIZE", "ROLLOUT", "LOCAL", "SENT"]);
     for row in &view.releases {
         let channels: Vec<_> = row.channels.iter().map(ToString::to_string).collect();

@@ -5,38 +5,38 @@
 use super::run_node::cannot_listen;
 use super::{CommandError, Output};
 use crate::config::settings::APPLIED_AT_RUNTIME;
-use crate::config::{self, EffectiveConfig, SettingView, Settings};
+use crate::config::{self, ConfigLayer, EffectiveConfig, SettingView};
 use crate::platform::signals;
 use crate::runtime::RunningNode;
 
 /// The configuration of a running node.
 #[derive(Debug)]
-pub(super) struct Reload {
-    requests: signals::Reload,
-    flags: Settings,
-    in_force: Vec<SettingView>,
+pub(super) struct ConfigReloader {
+    requests: signals::ReloadSignal,
+    flags: ConfigLayer,
+    in_effect: Vec<SettingView>,
 }
 
 /// The keys whose values differ.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Changes {
+struct SettingChanges {
     applied: Vec<&'static str>,
     need_restart: Vec<&'static str>,
 }
 
-impl Reload {
+impl ConfigReloader {
     /// From now on requests arrive here. `config` is what `flags` and the file came to. Must be called inside a
     /// runtime.
-    pub(super) fn listen(flags: Settings, config: &EffectiveConfig) -> Result<Self, CommandError> {
+    pub(super) fn listen(flags: ConfigLayer, config: &EffectiveConfig) -> Result<Self, CommandError> {
         // This process may have become another user, whose own directory is elsewhere.
-        let flags = Settings { data_dir: Some(config.config.data_dir.clone()), ..flags };
-        let requests = signals::Reload::listen().map_err(|error| cannot_listen(&error))?;
-        Ok(Self { requests, flags, in_force: config.values.clone() })
+        let flags = ConfigLayer { data_dir: Some(config.config.data_dir.clone()), ..flags };
+        let requests = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
+        Ok(Self { requests, flags, in_effect: config.values.clone() })
     }
 
     /// Waits for a request.
-    pub(super) async fn asked(&mut self) {
-        self.requests.arrive().await;
+    pub(super) async fn requested(&mut self) {
+        self.requests.recv().await;
     }
 
     /// Reads the configuration and says what came of it.
@@ -49,7 +49,7 @@ impl Reload {
             }
         };
         output.warn_all(&effective.warnings);
-        let changes = self.take_over(effective.values);
+        let changes = self.apply(effective.values);
         node.configure(effective.config).await;
         let list = |keys: &[&str]| if keys.is_empty() { "nothing".to_owned() } else { keys.join(", ") };
         output.note(format_args!("configuration read again; changed: {}", list(&changes.applied)));
@@ -58,10 +58,10 @@ impl Reload {
         }
     }
 
-    fn take_over(&mut self, new: Vec<SettingView>) -> Changes {
-        let mut changes = Changes::default();
+    fn apply(&mut self, new: Vec<SettingView>) -> SettingChanges {
+        let mut changes = SettingChanges::default();
         for SettingView { key, value, .. } in new {
-            let before = self.in_force.iter_mut().find(|setting| setting.key == key);
+            let before = self.in_effect.iter_mut().find(|setting| setting.key == key);
             let Some(before) = before.filter(|before| before.value != value) else { continue };
             if APPLIED_AT_RUNTIME.contains(&key) {
                 changes.applied.push(key);
@@ -80,16 +80,18 @@ mod tests {
     use crate::config::text::RateLimit;
 
     #[tokio::test]
-    async fn what_needs_a_restart_is_said_until_there_is_one() {
-        let load = |flags: Settings| {
-            config::load(Settings { data_dir: Some("/nonexistent/updraft".into()), ..flags }).expect("valid")
+    async fn a_pending_restart_is_reported_on_every_reload() {
+        let load = |flags: ConfigLayer| {
+            config::load(ConfigLayer { data_dir: Some("/nonexistent/updraft".into()), ..flags }).expect("valid")
         };
-        let mut reload = Reload::listen(Settings::default(), &load(Settings::default())).expect("signals arrive");
+        let mut reload =
+            ConfigReloader::listen(ConfigLayer::default(), &load(ConfigLayer::default())).expect("signals arrive");
         assert_eq!(reload.flags.data_dir, Some("/nonexistent/updraft".into()));
-        let other = Settings { mdns: Some(true), upload_limit: Some(RateLimit(Some(1 << 20))), ..Settings::default() };
-        let changes = reload.take_over(load(other.clone()).values);
-        assert_eq!(changes, Changes { applied: vec!["upload_limit"], need_restart: vec!["mdns"] });
-        let changes = reload.take_over(load(other).values);
-        assert_eq!(changes, Changes { applied: vec![], need_restart: vec!["mdns"] });
+        let other =
+            ConfigLayer { mdns: Some(true), upload_limit: Some(RateLimit(Some(1 << 20))), ..ConfigLayer::default() };
+        let changes = reload.apply(load(other.clone()).values);
+        assert_eq!(changes, SettingChanges { applied: vec!["upload_limit"], need_restart: vec!["mdns"] });
+        let changes = reload.apply(load(other).values);
+        assert_eq!(changes, SettingChanges { applied: vec![], need_restart: vec!["mdns"] });
     }
 }

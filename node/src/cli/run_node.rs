@@ -9,35 +9,35 @@ use futures::FutureExt as _;
 use tokio::runtime::Runtime;
 
 use super::release_spec::FetchSpec;
-use super::reload::Reload;
+use super::reload::ConfigReloader;
 use super::{CommandError, ExitCode, Output};
 use crate::atomic;
 use crate::config::NodeConfig;
-use crate::control::messages::{ErrorCode, Request};
+use crate::control::messages::{ApiRequest, ErrorCode};
 use crate::control::results::FetchView;
-use crate::platform::signals::Stop;
+use crate::platform::signals::StopSignals;
 use crate::platform::{descriptors, service};
-use crate::runtime::charge::{ChargeError, stand_by};
+use crate::runtime::failover::{FailoverError, stand_by};
 use crate::runtime::{RunningNode, StartError, start};
 use crate::swarm;
 
 /// Pause before a release that is not known yet is looked for again.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The longest that a node which stopped needs to let go of its directory and ports.
-const LET_GO: Duration = Duration::from_secs(10);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that does not start is not started again.
-pub(super) const NOT_AGAIN: Duration = Duration::ZERO;
+pub(super) const NO_RETRY: Duration = Duration::ZERO;
 
 /// Threads that serve connections: half of the processors. The others hash, read and write; with a thread for every
 /// processor the two kinds drive each other out, and 16 peers on one machine took an eighth more time of it.
-fn workers() -> usize {
+fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
 
 fn runtime() -> Result<Runtime, CommandError> {
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers())
+        .worker_threads(worker_threads())
         .enable_all()
         .build()
         .map_err(|error| CommandError::error(format!("the asynchronous runtime cannot start: {error}")))
@@ -49,7 +49,7 @@ pub(super) fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>)
     runtime()?.block_on(future.boxed_local())
 }
 
-fn raise_limit() {
+fn raise_file_limit() {
     if let Err(error) = descriptors::raise_limit() {
         tracing::warn!(%error, "the limit on open files could not be raised; peers beyond it are refused");
     }
@@ -57,7 +57,7 @@ fn raise_limit() {
 
 /// Starts a node; an error says what to do.
 pub(super) async fn launch(config: NodeConfig) -> Result<RunningNode, CommandError> {
-    raise_limit();
+    raise_file_limit();
     Ok(start(config).await?)
 }
 
@@ -65,24 +65,24 @@ pub(super) async fn launch(config: NodeConfig) -> Result<RunningNode, CommandErr
 ///
 /// If it fails, it is tried again for `patience`: a node that has just stopped in this process lets go of its directory and
 /// ports once its last thread has ended.
-pub(super) async fn launch_in_turn(
+pub(super) async fn launch_or_stand_by(
     config: &NodeConfig,
-    patience: Duration,
-    signals: &mut Stop,
+    retry_for: Duration,
+    signals: &mut StopSignals,
     output: &mut Output,
 ) -> Result<Option<RunningNode>, CommandError> {
-    raise_limit();
-    let deadline = tokio::time::Instant::now() + patience;
+    raise_file_limit();
+    let deadline = tokio::time::Instant::now() + retry_for;
     loop {
         // A peer would take another port, and keep it.
-        while tokio::time::Instant::now() < deadline && !swarm::are_free(&config.listen) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        while tokio::time::Instant::now() < deadline && !swarm::ports_are_free(&config.listen) {
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let other = match start(config.clone()).await {
+        let leader = match start(config.clone()).await {
             Ok(node) => return Ok(Some(node)),
-            Err(StartError::Charge(ChargeError::Other(other))) => other,
+            Err(StartError::Failover(FailoverError::NotLeader(leader))) => leader,
             Err(_) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -90,21 +90,21 @@ pub(super) async fn launch_in_turn(
         // A service is started again by its own command.
         let command = if service::runs_in("updraft-seed.service") { "sudo updraft setup seed" } else { "updraft seed" };
         output.note(format_args!(
-            "{other}; this one signs nothing, and stands by. To have it take over: {command} --take-over '{}'",
-            other.address
+            "{leader}; this one signs nothing, and stands by. To have it take over: {command} --take-over '{}'",
+            leader.address
         ));
-        service::ready();
+        service::notify_ready();
         tokio::select! {
-            taken = stand_by(config, &other) => taken.map_err(StartError::from)?,
-            () = signals.arrive() => return Ok(None),
+            promoted = stand_by(config, &leader) => promoted.map_err(StartError::from)?,
+            () = signals.recv() => return Ok(None),
         }
-        output.note(format_args!("the seed {} was silent for too long: this one takes over", other.holder.name));
+        output.note(format_args!("the seed {} was silent for too long: this one takes over", leader.leader.name));
     }
 }
 
 /// Listens for requests to stop. Before a node starts, so that one that is told to stop while it starts stops in order.
-pub(super) fn listen_for_stop() -> Result<Stop, CommandError> {
-    Stop::listen().map_err(|error| cannot_listen(&error))
+pub(super) fn listen_for_stop() -> Result<StopSignals, CommandError> {
+    StopSignals::listen().map_err(|error| cannot_listen(&error))
 }
 
 pub(super) fn cannot_listen(error: &io::Error) -> CommandError {
@@ -114,13 +114,13 @@ pub(super) fn cannot_listen(error: &io::Error) -> CommandError {
 /// Gets one artifact and says so: by the file, and by the done file. The node goes on running.
 async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -> Result<PathBuf, CommandError> {
     loop {
-        let request = Request::Fetch {
+        let request = ApiRequest::Fetch {
             product: spec.release.product.clone(),
             version: spec.release.version.clone(),
             platform: None,
             output: Some(spec.output.clone()),
         };
-        match node.ask::<FetchView>(request).await {
+        match node.request::<FetchView>(request).await {
             Ok(view) => {
                 if let Some(done_file) = done_file {
                     let written = atomic::write(done_file, b"complete and verified\n", 0o644);
@@ -129,7 +129,9 @@ async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -
                 return Ok(view.path);
             }
             // The release, or the whole repository, is not known here yet.
-            Err(body) if body.code == ErrorCode::Error && body.hint.is_some() => tokio::time::sleep(LOOK_AGAIN).await,
+            Err(body) if body.code == ErrorCode::Error && body.hint.is_some() => {
+                tokio::time::sleep(RETRY_INTERVAL).await
+            }
             Err(body) => return Err(body.into()),
         }
     }
@@ -137,24 +139,24 @@ async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -
 
 /// Runs a node until it is told to stop or makes way for its next version, and gets one artifact meanwhile
 /// if `wish` names one. A node that needs a new identity is started again with it, and a seed that has lost stands by.
-pub(super) async fn stay_up(
+pub(super) async fn run_until_stopped(
     mut node: RunningNode,
     config: NodeConfig,
-    mut signals: Stop,
-    mut reload: Reload,
-    wish: Option<(FetchSpec, Option<PathBuf>)>,
+    mut signals: StopSignals,
+    mut reload: ConfigReloader,
+    to_fetch: Option<(FetchSpec, Option<PathBuf>)>,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    service::ready();
+    service::notify_ready();
     loop {
         let before = node.peer_id.clone();
-        let code = run_once(&node, &mut signals, &mut reload, wish.as_ref(), output).await?;
+        let code = run_once(&node, &mut signals, &mut reload, to_fetch.as_ref(), output).await?;
         node.stop();
         node.stopped().await;
         if let Some(code) = code {
             return Ok(code);
         }
-        let Some(next) = launch_in_turn(&config, LET_GO, &mut signals, output).await? else {
+        let Some(next) = launch_or_stand_by(&config, RESTART_TIMEOUT, &mut signals, output).await? else {
             return Ok(ExitCode::Ok);
         };
         node = next;
@@ -167,13 +169,13 @@ pub(super) async fn stay_up(
 /// Returns how the process is to end; `None` if the node is to be started again in it.
 async fn run_once(
     node: &RunningNode,
-    signals: &mut Stop,
-    reload: &mut Reload,
-    wish: Option<&(FetchSpec, Option<PathBuf>)>,
+    signals: &mut StopSignals,
+    reload: &mut ConfigReloader,
+    to_fetch: Option<&(FetchSpec, Option<PathBuf>)>,
     output: &mut Output,
 ) -> Result<Option<ExitCode>, CommandError> {
     let fetched = async {
-        match wish {
+        match to_fetch {
             Some((spec, done_file)) => fetch(node, spec, done_file.as_deref()).await,
             None => std::future::pending().await,
         }
@@ -186,17 +188,17 @@ async fn run_once(
                 is_fetching = false;
                 output.note(format_args!("complete and verified: {}; serving it until Ctrl-C", path?.display()));
             }
-            () = reload.asked() => reload.run(node, output).await,
-            () = signals.arrive() => {
+            () = reload.requested() => reload.run(node, output).await,
+            () = signals.recv() => {
                 output.note("stopping");
                 return Ok(Some(ExitCode::Ok));
             }
-            () = node.is_replaced() => {
+            () = node.replaced() => {
                 output.note("stopping: the release that was just installed is to be started in place of this one");
-                return Ok(Some(ExitCode::StartAgain));
+                return Ok(Some(ExitCode::Restart));
             }
-            () = node.is_renewed() => return Ok(None),
-            () = node.is_displaced() => {
+            () = node.identity_renewed() => return Ok(None),
+            () = node.lease_lost() => {
                 output.note("another seed has taken over: this one signs nothing any more");
                 return Ok(None);
             }

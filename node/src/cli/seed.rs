@@ -2,44 +2,44 @@
 
 use clap::Args;
 
-use super::reload::Reload;
-use super::run_node::{NOT_AGAIN, block_on, launch_in_turn, listen_for_stop, stay_up};
-use super::take_over::TakeOverArgs;
+use super::failover::FailoverArgs;
+use super::reload::ConfigReloader;
+use super::run_node::{NO_RETRY, block_on, launch_or_stand_by, listen_for_stop, run_until_stopped};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::config::{self, Role, Settings};
-use crate::control::messages::Request;
+use crate::config::{self, ConfigLayer, NodeRole};
+use crate::control::messages::ApiRequest;
 use crate::control::views::StatusView;
 use crate::platform::access;
 
 #[derive(Debug, Args)]
 pub(crate) struct SeedArgs {
     #[command(flatten)]
-    pub take_over: TakeOverArgs,
+    pub take_over: FailoverArgs,
     /// The node's own flags.
     #[command(flatten)]
-    pub node: Settings,
+    pub node: ConfigLayer,
 }
 
 /// Runs the seed until it is told to stop.
 pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let SeedArgs { take_over, node } = args;
-    let flags = take_over.settings(Settings { role: Some(Role::Seed), ..global.settings(node)? });
-    let mut found = config::load(flags.clone())?;
+    let flags = take_over.settings(ConfigLayer { role: Some(NodeRole::Seed), ..global.settings(node)? });
+    let mut effective = config::load(flags.clone())?;
     let key = take_over.key()?;
-    output.warn_all(&found.warnings);
-    let data_dir = found.config.data_dir.clone();
+    output.warn_all(&effective.warnings);
+    let data_dir = effective.config.data_dir.clone();
     if let Some(user) = access::become_owner(&data_dir) {
         output.note(format_args!("runs as user '{user}', who owns {}", data_dir.display()));
     }
     block_on(async {
         let mut signals = listen_for_stop()?;
-        take_over.run(key, &found.config, output).await?;
+        take_over.run(key, &effective.config, output).await?;
         if take_over.take_over.is_some() {
             // This process may have become another user, whose own directory is elsewhere.
-            found = config::load(Settings { data_dir: Some(data_dir), ..flags.clone() })?;
+            effective = config::load(ConfigLayer { data_dir: Some(data_dir), ..flags.clone() })?;
         }
-        let reload = Reload::listen(flags, &found)?;
-        let starting = launch_in_turn(&found.config, NOT_AGAIN, &mut signals, output);
+        let reload = ConfigReloader::listen(flags, &effective)?;
+        let starting = launch_or_stand_by(&effective.config, NO_RETRY, &mut signals, output);
         let Some(mut node) = starting.await? else { return Ok(ExitCode::Ok) };
         let addresses = node.listening().await;
         output.note(format_args!("seed {} is up", node.peer_id));
@@ -50,8 +50,8 @@ pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> R
             output.note(format_args!("  http://{http}/update"));
         }
         // Not the ticket itself: this goes into a log.
-        let status: StatusView = node.ask(Request::Status { explain: false }).await?;
+        let status: StatusView = node.request(ApiRequest::Status { explain: false }).await?;
         output.note(format_args!("fingerprint {}; `updraft ticket` prints a ticket", status.repository.fingerprint));
-        stay_up(node, found.config, signals, reload, None, output).await
+        run_until_stopped(node, effective.config, signals, reload, None, output).await
     })
 }

@@ -9,19 +9,19 @@ use serde_json::json;
 use updraft_protocol::ticket::Ticket;
 
 use super::config::file_text;
+use super::failover::FailoverArgs;
 use super::init::{self, InitArgs, InitView};
-use super::output::word;
+use super::output::shell_quote;
 use super::peer::FollowArgs;
 use super::run_node::block_on;
-use super::take_over::TakeOverArgs;
 use super::{CommandError, ExitCode, GlobalArgs, Output};
 use crate::atomic;
 use crate::config::{
-    self, Assigned, CONFIG_NAME, EffectiveConfig, NodeConfig, Role, SettingView, Settings, Source, Subscription,
-    default_data_dir,
+    self, AssignedTemplate, CONFIG_NAME, ConfigLayer, EffectiveConfig, NodeConfig, NodeRole, SettingSource,
+    SettingView, SubscriptionConfig, default_data_dir,
 };
 use crate::control::views::Schema;
-use crate::platform::owner::others_write;
+use crate::platform::owner::find_unsafe_dir;
 use crate::platform::{access, service};
 use crate::runtime::inspect;
 use crate::runtime::open::OpenError;
@@ -39,10 +39,10 @@ pub(crate) struct SetupSeedArgs {
     #[command(flatten)]
     pub init: InitArgs,
     #[command(flatten)]
-    pub take_over: TakeOverArgs,
+    pub take_over: FailoverArgs,
     /// The node's own flags.
     #[command(flatten)]
-    pub node: Settings,
+    pub node: ConfigLayer,
 }
 
 #[derive(Debug, Args)]
@@ -54,7 +54,7 @@ pub(crate) struct SetupPeerArgs {
     pub assigned: bool,
     /// The node's own flags.
     #[command(flatten)]
-    pub node: Settings,
+    pub node: ConfigLayer,
 }
 
 /// `updraft setup --json`.
@@ -69,70 +69,70 @@ struct SetupView {
 /// Adds the flags to the configuration file, and starts the node.
 pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     if !access::is_root() {
-        return Err(CommandError::error("this user may not set up a service").with_hint(access::BECOME_ROOT));
+        return Err(CommandError::error("this user may not set up a service").with_hint(access::ELEVATION_ADVICE));
     }
     let (view, next) = match command {
         SetupCommand::Seed(args) => {
             let args = *args;
             let unit = "updraft-seed.service";
             let mut created = None;
-            let flags = Settings { role: Some(Role::Seed), ..global.settings(args.node)? };
+            let flags = ConfigLayer { role: Some(NodeRole::Seed), ..global.settings(args.node)? };
             let (flags, key) = (args.take_over.settings(flags), args.take_over.key()?);
             let (mut config, mut text) = check(flags.clone(), unit, output)?;
             if args.take_over.is_set() {
-                let found = &config.config;
-                access::as_owner(&found.data_dir, || block_on(args.take_over.run(key, found, output)))?;
+                let node_config = &config.config;
+                access::as_owner(&node_config.data_dir, || block_on(args.take_over.run(key, node_config, output)))?;
                 (config, text) = check(flags, unit, output)?;
-            } else if inspect::role(&config.config.data_dir) != Role::Seed {
+            } else if inspect::role(&config.config.data_dir) != NodeRole::Seed {
                 let view = init::create(&config.config.data_dir, args.init, output)?;
                 // Not at the end, which may not be reached.
                 if !output.is_json() {
-                    output.text(init::human(&view))?;
+                    output.text(init::render(&view))?;
                 }
                 created = Some(view);
             } else if !args.init.products.is_empty() || args.init.guests {
                 output.warn("there is a repository already, so --product and --guests have no effect");
             }
-            start(&config, &text, unit)?;
+            start_service(&config, &text, unit)?;
             let next = "The seed runs. Next: updraft ticket, and updraft publish PATH --product P --version V\n";
             (SetupView { schema: Schema, unit, created }, next)
         }
         SetupCommand::Peer(args) => {
             let args = *args;
             let unit = "updraft-peer.service";
-            let assigned = args.assigned.then(Assigned::packaged);
-            let flags = Settings { assigned, ..args.follow.settings(args.node, global)? };
+            let assigned = args.assigned.then(AssignedTemplate::packaged);
+            let flags = ConfigLayer { assigned, ..args.follow.settings(args.node, global)? };
             let (config, text) = check(flags, unit, output)?;
             if config.config.ticket.is_none() {
                 return Err(CommandError::usage("a peer needs a ticket: --join TICKET|FILE")
                     .with_hint("print a ticket at the seed with `updraft ticket`"));
             }
-            if inspect::role(&config.config.data_dir) == Role::Seed {
+            if inspect::role(&config.config.data_dir) == NodeRole::Seed {
                 return Err(OpenError::IsASeed(config.config.data_dir).into());
             }
-            start(&config, &text, unit)?;
+            start_service(&config, &text, unit)?;
             let view = SetupView { schema: Schema, unit, created: None };
             (view, "The peer runs. `updraft status` shows what it does.\n")
         }
     };
-    output.answer(&view, |_, _| next.to_owned())?;
+    output.print(&view, |_, _| next.to_owned())?;
     Ok(ExitCode::Ok)
 }
 
 /// The configuration that the file and `flags` give, if this machine can be set up with it, and the file's new text.
-fn check(flags: Settings, unit: &str, output: &mut Output) -> Result<(EffectiveConfig, String), CommandError> {
-    service::find_unit(unit).map_err(|reason| {
+fn check(flags: ConfigLayer, unit: &str, output: &mut Output) -> Result<(EffectiveConfig, String), CommandError> {
+    service::check_unit(unit).map_err(|reason| {
         CommandError::error(reason)
             .with_hint("install the Updraft package, or start the node yourself: `updraft seed` or `updraft peer`")
     })?;
     let config = config::load(flags)?;
-    let place = default_data_dir()?;
-    if config.config.data_dir != place {
-        return Err(CommandError::usage(format!("the service keeps its data in {}", place.display()))
+    let data_dir = default_data_dir()?;
+    if config.config.data_dir != data_dir {
+        return Err(CommandError::usage(format!("the service keeps its data in {}", data_dir.display()))
             .with_hint("leave out --data-dir and UPDRAFT_DATA_DIR"));
     }
-    let text = text(&config)?;
-    output.warn_all(&EffectiveConfig::of_text(&place, &text)?.warnings);
+    let text = merged_text(&config)?;
+    output.warn_all(&EffectiveConfig::from_text(&data_dir, &text)?.warnings);
     Ok((config, text))
 }
 
@@ -140,19 +140,19 @@ fn check(flags: Settings, unit: &str, output: &mut Output) -> Result<(EffectiveC
 /// the file belongs to the node's user, who must not choose what root gives him. One that exists keeps its owner.
 fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
     let data_dir = &config.config.data_dir;
-    let is_named = |key: &str| config.values.iter().any(|row| row.key == key && row.source == Source::Flag);
+    let is_named = |key: &str| config.values.iter().any(|row| row.key == key && row.source == SettingSource::Flag);
     let own = config.config.subscriptions.iter().filter_map(|one| one.directory.as_deref());
     let own = own.map(|directory| (directory, is_named("subscriptions")));
-    let assigned = is_named("assigned").then_some((Path::new(Assigned::PACKAGED_PLACE), true));
+    let assigned = is_named("assigned").then_some((Path::new(AssignedTemplate::PACKAGED_DIR), true));
     for (directory, is_named) in own.chain(assigned) {
         if is_named && !directory.exists() {
             // What keeps it from being made is what the next look finds.
-            let _ = create(directory, data_dir);
+            let _ = create_directory(directory, data_dir);
         }
         access::as_owner(data_dir, || access::may_write(directory)).map_err(|reason| {
             let user = access::other_owner(data_dir).unwrap_or_else(|| "root".to_owned());
             CommandError::error(format!("the node cannot install in {}: {reason}", directory.display()))
-                .with_hint(format!("if that is the right directory: install -d -o {user} {}", word(directory)))
+                .with_hint(format!("if that is the right directory: install -d -o {user} {}", shell_quote(directory)))
         })?;
     }
     Ok(())
@@ -160,15 +160,15 @@ fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
 
 /// Creates a directory for the node's user: with his rights, or with those of root where nobody else can write on the way,
 /// and lead root elsewhere.
-fn create(directory: &Path, data_dir: &Path) -> io::Result<()> {
-    if access::as_owner(data_dir, || atomic::make_dirs(directory)).is_ok() || others_write(directory)?.is_some() {
+fn create_directory(directory: &Path, data_dir: &Path) -> io::Result<()> {
+    if access::as_owner(data_dir, || atomic::make_dirs(directory)).is_ok() || find_unsafe_dir(directory)?.is_some() {
         return Ok(());
     }
     atomic::make_dirs(directory)?;
     access::give_to_owner(directory, data_dir)
 }
 
-fn start(config: &EffectiveConfig, text: &str, unit: &str) -> Result<(), CommandError> {
+fn start_service(config: &EffectiveConfig, text: &str, unit: &str) -> Result<(), CommandError> {
     prepare_directories(config)?;
     let data_dir = &config.config.data_dir;
     let file = data_dir.join(CONFIG_NAME);
@@ -180,9 +180,10 @@ fn start(config: &EffectiveConfig, text: &str, unit: &str) -> Result<(), Command
 
 /// The configuration file with what the flags add to it. They change nothing that it says, but for the ticket: a machine may
 /// need another one.
-fn text(config: &EffectiveConfig) -> Result<String, CommandError> {
+fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
     let data_dir = Some(config.config.data_dir.clone());
-    let file = config::load(Settings { data_dir, default_role: Some(config.config.role), ..Settings::default() })?;
+    let file =
+        config::load(ConfigLayer { data_dir, default_role: Some(config.config.role), ..ConfigLayer::default() })?;
     let mut old = match &file.file {
         // With the rights of its owner, who may have put a link there.
         Some(path) => access::as_owner(&config.config.data_dir, || std::fs::read_to_string(path))
@@ -191,24 +192,24 @@ fn text(config: &EffectiveConfig) -> Result<String, CommandError> {
     };
     let mut added = Vec::new();
     for (flag, own) in config.values.iter().zip(&file.values) {
-        if flag.source != Source::Flag || flag.key == "data_dir" {
+        if flag.source != SettingSource::Flag || flag.key == "data_dir" {
             continue;
         }
         match (flag.key, own.value.as_str(), flag.value.as_str()) {
-            _ if own.source == Source::Default => added.push(flag.clone()),
+            _ if own.source == SettingSource::Default => added.push(flag.clone()),
             _ if own.value == flag.value => {}
             ("subscriptions", ..) => added.extend(new_subscriptions(&config.config, &file.config)),
-            ("ticket", Some(before), Some(new)) if is_for_the_same(before, new) && old.contains(before) => {
+            ("ticket", Some(before), Some(new)) if is_same_repository(before, new) && old.contains(before) => {
                 old = old.replace(before, new);
             }
             _ => {
-                let place = config.config.data_dir.join(CONFIG_NAME);
+                let path = config.config.data_dir.join(CONFIG_NAME);
                 let hint = if flag.key == "ticket" {
                     "docs/how-to/let-machines-in.md says how a machine changes to another repository"
                 } else {
                     "change it there, and leave out the flag"
                 };
-                return Err(CommandError::usage(format!("{} has another value of `{}`", place.display(), flag.key))
+                return Err(CommandError::usage(format!("{} has another value of `{}`", path.display(), flag.key))
                     .with_hint(hint));
             }
         }
@@ -221,13 +222,14 @@ fn text(config: &EffectiveConfig) -> Result<String, CommandError> {
 
 /// The subscriptions of the command line that the file does not have. How it starts and checks the others stays.
 fn new_subscriptions(flags: &NodeConfig, file: &NodeConfig) -> Option<SettingView> {
-    let is_new = |one: &&Subscription| file.subscriptions.iter().all(|known| known.to_string() != one.to_string());
+    let is_new =
+        |one: &&SubscriptionConfig| file.subscriptions.iter().all(|known| known.to_string() != one.to_string());
     let new: Vec<_> = flags.subscriptions.iter().filter(is_new).collect();
-    (!new.is_empty()).then(|| SettingView { key: "subscriptions", value: json!(new), source: Source::Flag })
+    (!new.is_empty()).then(|| SettingView { key: "subscriptions", value: json!(new), source: SettingSource::Flag })
 }
 
 /// Whether two tickets are for one repository. A node cannot change to another.
-fn is_for_the_same(before: &str, new: &str) -> bool {
+fn is_same_repository(before: &str, new: &str) -> bool {
     let repository = |text: &str| text.parse::<Ticket>().map(|ticket| ticket.repository);
     repository(before) == repository(new)
 }
@@ -240,29 +242,29 @@ mod tests {
     use crate::config::text::{ListenAddress, RateLimit, SocketOrOff, TicketText};
 
     /// The file of a peer after `updraft setup` with these flags.
-    fn set_up(data_dir: &Path, flags: Settings) -> Result<String, CommandError> {
+    fn set_up(data_dir: &Path, flags: ConfigLayer) -> Result<String, CommandError> {
         let data_dir = Some(data_dir.to_owned());
-        text(&config::load(Settings { data_dir, role: Some(Role::Peer), ..flags }).expect("valid"))
+        merged_text(&config::load(ConfigLayer { data_dir, role: Some(NodeRole::Peer), ..flags }).expect("valid"))
     }
 
     #[test]
-    fn the_file_says_what_the_flags_said() {
-        let flags = Settings {
+    fn the_flags_are_written_to_the_file() {
+        let flags = ConfigLayer {
             data_dir: Some("/nonexistent/updraft".into()),
-            role: Some(Role::Peer),
+            role: Some(NodeRole::Peer),
             listen: Some(vec![ListenAddress("/ip4/127.0.0.1/tcp/1".to_owned())]),
             upload_limit: Some(RateLimit(Some(5 << 20))),
             labels: Some([("site".parse().expect("a key"), "berlin".parse().expect("a value"))].into()),
-            assigned: Some(Assigned::packaged()),
+            assigned: Some(AssignedTemplate::packaged()),
             subscriptions: Some(vec![
-                Subscription::parse_install("editor=/opt/a \"b\"").expect("valid"),
-                Subscription::parse_mirror("kiosk:beta").expect("valid"),
+                SubscriptionConfig::parse_install("editor=/opt/a \"b\"").expect("valid"),
+                SubscriptionConfig::parse_mirror("kiosk:beta").expect("valid"),
             ]),
-            ..Settings::default()
+            ..ConfigLayer::default()
         };
         let config = config::load(flags.clone()).expect("valid");
-        let file = config::file::parse(&text(&config).expect("there is no file")).expect("valid");
-        assert_eq!(Settings { data_dir: flags.data_dir.clone(), ..file }, flags);
+        let file = config::file::parse(&merged_text(&config).expect("there is no file")).expect("valid");
+        assert_eq!(ConfigLayer { data_dir: flags.data_dir.clone(), ..file }, flags);
     }
 
     #[test]
@@ -270,13 +272,13 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a directory");
         let file = scratch.path().join(CONFIG_NAME);
         let with = |flags| set_up(scratch.path(), flags);
-        let mirror = |name| Subscription::parse_mirror(name).expect("valid");
+        let mirror = |name| SubscriptionConfig::parse_mirror(name).expect("valid");
         let limit = Some(RateLimit(Some(5 << 20)));
 
         let old = "# ours\nhttp = \"off\"\n\n[[notify]]\ncommand = [\"logger\"]\n";
         std::fs::write(&file, old).expect("writable");
         let flags =
-            Settings { upload_limit: limit, subscriptions: Some(vec![mirror("editor")]), ..Settings::default() };
+            ConfigLayer { upload_limit: limit, subscriptions: Some(vec![mirror("editor")]), ..ConfigLayer::default() };
         let new = with(flags.clone()).expect("nothing changes");
         let table = |name: &str| format!("\n[[subscriptions]]\nchannel = \"stable\"\nproduct = \"{name}\"\n");
         assert_eq!(new, format!("role = \"peer\"\nupload_limit = \"5MiB/s\"\n{old}{}", table("editor")));
@@ -284,16 +286,16 @@ mod tests {
         std::fs::write(&file, &edited).expect("writable");
         assert_eq!(with(flags).expect("the same again"), edited);
         let subscriptions = Some(vec![mirror("editor"), mirror("viewer")]);
-        let more = with(Settings { subscriptions, ..Settings::default() }).expect("one is new");
+        let more = with(ConfigLayer { subscriptions, ..ConfigLayer::default() }).expect("one is new");
         assert_eq!(more, edited + &table("viewer"));
 
         let http = Some(SocketOrOff(Some(([127, 0, 0, 1], 8888).into())));
-        let error = with(Settings { http, ..Settings::default() }).expect_err("another value");
+        let error = with(ConfigLayer { http, ..ConfigLayer::default() }).expect_err("another value");
         assert!(error.to_string().ends_with("`http`"), "{error}");
     }
 
     #[test]
-    fn a_new_ticket_takes_the_place_of_the_old_one_if_it_is_for_the_same_repository() {
+    fn a_new_ticket_replaces_the_old_one_if_it_is_for_the_same_repository() {
         let scratch = tempfile::tempdir().expect("a directory");
         let ticket = |repository: &str, min_timestamp_version| {
             let ticket = Ticket {
@@ -309,7 +311,7 @@ mod tests {
             ticket.to_string()
         };
         let with =
-            |ticket| set_up(scratch.path(), Settings { ticket: Some(TicketText(ticket)), ..Settings::default() });
+            |ticket| set_up(scratch.path(), ConfigLayer { ticket: Some(TicketText(ticket)), ..ConfigLayer::default() });
         let text = |ticket: &str| format!("role = \"peer\"\nticket = '{ticket}' # of May\nmdns = true\n");
         std::fs::write(scratch.path().join(CONFIG_NAME), text(&ticket("ours", 1))).expect("writable");
         assert_eq!(with(ticket("ours", 2)).expect("a new one"), text(&ticket("ours", 2)));
@@ -335,11 +337,11 @@ mod tests {
         chown(&data_dir, Some(54_321), Some(54_321)).expect("root may");
         let prepared = |subscriptions| {
             let data_dir = Some(data_dir.clone());
-            let flags = Settings { data_dir, role: Some(Role::Peer), subscriptions, ..Settings::default() };
+            let flags = ConfigLayer { data_dir, role: Some(NodeRole::Peer), subscriptions, ..ConfigLayer::default() };
             prepare_directories(&config::load(flags).expect("valid"))
         };
         let named = |directory: &Path| {
-            Some(vec![Subscription::parse_install(&format!("app={}", directory.display())).expect("valid")])
+            Some(vec![SubscriptionConfig::parse_install(&format!("app={}", directory.display())).expect("valid")])
         };
         prepared(named(&new)).expect("made");
         assert_eq!(std::fs::metadata(&new).expect("made").uid(), 54_321);

@@ -7,15 +7,15 @@ use updraft_protocol::units::{bytes, duration, percent, rate};
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask, gc};
-use crate::control::messages::Request;
-use crate::control::traffic::{ArtifactView, LimitsView, TransferView, copies};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api, gc};
+use crate::control::messages::ApiRequest;
+use crate::control::traffic::{ArtifactView, LimitsView, TrafficView, copies};
 use crate::control::views::{
     GateVerdict, HeadView, InstallState, Reachability, ReachabilityView, RepositoryView, Standing, StatusView,
     SubscriptionView,
 };
 use crate::engine::WebSeedView;
-use crate::engine::transfer::limits::Limit;
+use crate::engine::transfer::limits::EffectiveLimit;
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
@@ -25,8 +25,8 @@ pub(crate) struct StatusArgs {
 }
 
 pub(crate) fn run(args: &StatusArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view: StatusView = ask::ask(&global.data_dir()?, &Request::Status { explain: args.explain }, output)?;
-    output.answer(&view, human)?;
+    let view: StatusView = api::call(&global.data_dir()?, &ApiRequest::Status { explain: args.explain }, output)?;
+    output.print(&view, render)?;
     // A script that asks for the status must not miss that a key of the repository is in wrong hands, or used twice.
     Ok(match (view.repository.equivocations.is_empty(), &view.second_seed) {
         (false, _) => ExitCode::VerificationFailed,
@@ -35,7 +35,7 @@ pub(crate) fn run(args: &StatusArgs, global: &GlobalArgs, output: &mut Output) -
     })
 }
 
-fn human(view: &StatusView, painter: Painter) -> String {
+fn render(view: &StatusView, painter: Painter) -> String {
     let mut text = String::new();
     let mut fact = |name: &str, value: &str| {
         let _ = writeln!(text, "{}  {value}", painter.paint(Style::Bold, &format!("{name:<10}")));
@@ -67,7 +67,7 @@ fn human(view: &StatusView, painter: Painter) -> String {
     fact("transfer", &transfer(&view.transfer));
     fact("limits", &limits(&view.limits, painter));
     if let Some(disk) = &view.disk {
-        fact("disk", &gc::disk(disk));
+        fact("disk", &gc::disk_usage(disk));
     }
     for seed in &view.web_seeds {
         fact("web seed", &web_seed(seed, painter));
@@ -166,7 +166,7 @@ fn web_seed(seed: &WebSeedView, painter: Painter) -> String {
 }
 
 /// What went in and out, and what of it was in vain.
-fn transfer(transfer: &TransferView) -> String {
+fn transfer(transfer: &TrafficView) -> String {
     let mut text = format!("{} in, {} out", bytes(transfer.bytes_in), bytes(transfer.bytes_out));
     for (count, what) in [
         (transfer.bytes_out_http, "out over HTTP"),
@@ -184,7 +184,7 @@ fn transfer(transfer: &TransferView) -> String {
 }
 
 fn limits(limits: &LimitsView, painter: Painter) -> String {
-    let limit = |what: &str, limit: &Limit| {
+    let limit = |what: &str, limit: &EffectiveLimit| {
         let shown = match limit.bytes_per_second {
             None => format!("{what} unlimited"),
             Some(0) => painter.paint(Style::Warn, &format!("{what} paused")),
@@ -248,7 +248,7 @@ fn sent(row: &ArtifactView, budget: Option<u32>) -> String {
 }
 
 /// Addresses that are shown; `--json` has all.
-const SHOWN_ADDRESSES: usize = 3;
+const MAX_SHOWN_ADDRESSES: usize = 3;
 
 /// Where peers can reach this node. Addresses that only this machine can use come last, and the node's id is left out:
 /// it is in the first line.
@@ -257,7 +257,7 @@ fn listening(listen: &[String]) -> String {
     let is_local = |address: &&str| address.starts_with("/ip4/127.") || address.starts_with("/ip6/::1/");
     let (local, mut short): (Vec<&str>, Vec<&str>) = short.partition(is_local);
     short.extend(local);
-    let (shown, hidden) = short.split_at(short.len().min(SHOWN_ADDRESSES));
+    let (shown, hidden) = short.split_at(short.len().min(MAX_SHOWN_ADDRESSES));
     match (shown.is_empty(), hidden.len()) {
         (true, _) => "nowhere".to_owned(),
         (false, 0) => shown.join(", "),
@@ -274,15 +274,15 @@ fn subscriptions(rows: &[SubscriptionView], painter: Painter) -> String {
             Cell::new(row.installed.as_deref().unwrap_or_default()),
             Cell::new(row.offered.as_deref().unwrap_or_default()),
             Cell::new(row.state.to_string()).styled(state_style(row.state)),
-            Cell::number(done(row)),
-            Cell::new(why(row)),
+            Cell::number(download_progress(row)),
+            Cell::new(state_reason(row)),
         ]);
     }
     table.render(painter)
 }
 
 /// How far the transfer of the release is, until it has ended.
-fn done(row: &SubscriptionView) -> String {
+fn download_progress(row: &SubscriptionView) -> String {
     let progress = row.progress.filter(|progress| progress.bytes_done < progress.bytes_total);
     progress.map_or_else(String::new, |progress| {
         let (done, total) = (progress.bytes_done, progress.bytes_total);
@@ -300,14 +300,14 @@ fn state_style(state: InstallState) -> Style {
 }
 
 /// The one sentence that a waiting person wants.
-fn why(row: &SubscriptionView) -> String {
+fn state_reason(row: &SubscriptionView) -> String {
     if let Some(reason) = &row.reason {
         return reason.clone();
     }
-    let have = if row.directory.is_none() { "held whole" } else { "up to date" };
+    let when_current = if row.directory.is_none() { "held whole" } else { "up to date" };
     match (&row.installed, &row.offered) {
         (_, None) => "the channel offers nothing for this platform".to_owned(),
-        (Some(installed), Some(offered)) if installed == offered => have.to_owned(),
+        (Some(installed), Some(offered)) if installed == offered => when_current.to_owned(),
         _ => String::new(),
     }
 }
@@ -342,7 +342,7 @@ mod tests {
     use crate::control::views::GateView;
 
     fn shown(view: &StatusView) -> String {
-        human(view, Painter::new(false))
+        render(view, Painter::new(false))
     }
 
     #[test]
@@ -413,14 +413,14 @@ editor:stable 1.1.0
         let mut row = sample_status().subscriptions.remove(0);
         row.progress = None;
         row.reason = Some("held by the operator".to_owned());
-        assert_eq!(why(&row), "held by the operator");
+        assert_eq!(state_reason(&row), "held by the operator");
         row.reason = None;
         row.installed.clone_from(&row.offered);
-        assert_eq!(why(&row), "up to date");
+        assert_eq!(state_reason(&row), "up to date");
         row.directory = None;
-        assert_eq!(why(&row), "held whole");
+        assert_eq!(state_reason(&row), "held whole");
         row.offered = None;
-        assert_eq!(why(&row), "the channel offers nothing for this platform");
+        assert_eq!(state_reason(&row), "the channel offers nothing for this platform");
     }
 
     #[test]
@@ -453,15 +453,16 @@ editor:stable 1.1.0
         view.limits = LimitsView::default();
         assert!(shown(&view).contains("\nlimits      upload unlimited; download unlimited\n"));
         view.limits.upload =
-            Limit { bytes_per_second: Some(0), why: "window 08:00-18:00 daily".to_owned(), until: None };
-        view.limits.download = Limit { bytes_per_second: Some(5 << 20), why: "always".to_owned(), until: None };
+            EffectiveLimit { bytes_per_second: Some(0), why: "window 08:00-18:00 daily".to_owned(), until: None };
+        view.limits.download =
+            EffectiveLimit { bytes_per_second: Some(5 << 20), why: "always".to_owned(), until: None };
         let text = shown(&view);
         let line = "upload paused (window 08:00-18:00 daily); download 5.0 MiB/s (always)\n";
         assert!(text.contains(line), "{text}");
     }
 
     #[test]
-    fn a_stale_head_is_said_to_stop_installs() {
+    fn a_stale_head_is_shown_as_blocking_installs() {
         let mut view = sample_status();
         if let Some(head) = &mut view.repository.head {
             head.fresh = false;

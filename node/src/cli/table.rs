@@ -7,28 +7,28 @@ use super::output::{Painter, Style, printable};
 pub(crate) struct Cell {
     text: String,
     style: Style,
-    right: bool,
+    right_aligned: bool,
 }
 
 impl Cell {
     /// Text, to the left. An empty one is shown as `-`, so that columns can be counted.
     pub(crate) fn new(text: impl AsRef<str>) -> Self {
         let text = printable(text.as_ref());
-        Self { text: if text.is_empty() { "-".to_owned() } else { text }, style: Style::Plain, right: false }
+        Self { text: if text.is_empty() { "-".to_owned() } else { text }, style: Style::Plain, right_aligned: false }
     }
 
     /// The first `most` letters of a text.
-    pub(crate) fn short(text: impl AsRef<str>, most: usize) -> Self {
+    pub(crate) fn truncated(text: impl AsRef<str>, max_chars: usize) -> Self {
         let text = text.as_ref();
-        match text.char_indices().nth(most) {
-            Some(_) => Self::new(text.chars().take(most - 1).chain(['…']).collect::<String>()),
+        match text.char_indices().nth(max_chars) {
+            Some(_) => Self::new(text.chars().take(max_chars - 1).chain(['…']).collect::<String>()),
             None => Self::new(text),
         }
     }
 
     /// A number, to the right.
     pub(crate) fn number(text: impl AsRef<str>) -> Self {
-        Self { right: true, ..Self::new(text) }
+        Self { right_aligned: true, ..Self::new(text) }
     }
 
     /// The same, standing out.
@@ -67,7 +67,7 @@ impl Table {
             .map(|column| all().filter_map(|row| row.get(column)).map(Cell::width).max().unwrap_or(0))
             .collect();
         let rights: Vec<_> = (0..columns)
-            .map(|column| self.rows.iter().filter_map(|row| row.get(column)).any(|cell| cell.right))
+            .map(|column| self.rows.iter().filter_map(|row| row.get(column)).any(|cell| cell.right_aligned))
             .collect();
         let mut text = String::new();
         for row in all() {
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_they_must_be_and_numbers_stand_to_the_right() {
+    fn columns_fit_their_content_and_numbers_are_right_aligned() {
         let mut table = Table::new(&["NAME", "SIZE", "NOTE"]);
         table.row(vec![Cell::new("a"), Cell::number("1.0 KiB"), Cell::new("x")]);
         table.row(vec![Cell::new("longer"), Cell::number("5 B"), Cell::new("")]);
@@ -108,9 +108,9 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_is_cut() {
-        assert_eq!(Cell::short("äbcd", 4), Cell::new("äbcd"));
-        assert_eq!(Cell::short("äbcde", 4), Cell::new("äbc…"));
+    fn a_long_text_is_truncated() {
+        assert_eq!(Cell::truncated("äbcd", 4), Cell::new("äbcd"));
+        assert_eq!(Cell::truncated("äbcde", 4), Cell::new("äbc…"));
     }
 
     #[test]

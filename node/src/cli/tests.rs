@@ -7,8 +7,10 @@ use updraft_protocol::ticket::Ticket;
 
 use super::output::capture;
 use super::*;
-use crate::control::client::Client;
-use crate::control::messages::{ErrorBody, ErrorCode, Event, Line, Phase, Progress, Request, Response};
+use crate::control::client::ApiClient;
+use crate::control::messages::{
+    ApiRequest, ApiResponse, ErrorBody, ErrorCode, EventView, ProgressPhase, RequestProgress, ResponseLine,
+};
 use crate::control::results::RevokeView;
 use crate::control::routes;
 use crate::control::tests::{sample_equivocation, sample_revocation, sample_status};
@@ -19,7 +21,10 @@ fn parse(line: &str) -> Result<Cli, clap::Error> {
 }
 
 /// Runs a command against a node that answers its one request with `lines`.
-fn against_node(line: &str, lines: Vec<Line<Response>>) -> (Result<ExitCode, CommandError>, Request, String, String) {
+fn against_node(
+    line: &str,
+    lines: Vec<ResponseLine<ApiResponse>>,
+) -> (Result<ExitCode, CommandError>, ApiRequest, String, String) {
     use std::io::{Read as _, Write as _};
 
     let dir = tempfile::tempdir().expect("a directory");
@@ -46,7 +51,7 @@ fn against_node(line: &str, lines: Vec<Line<Response>>) -> (Result<ExitCode, Com
     let (mut output, out, err) = capture::output(cli.global.json);
     let result = dispatch(cli, &mut output);
     // If the command asked nothing, the node must not wait for ever.
-    let _ = (Client::connect(dir.path()), Client::connect(dir.path()));
+    let _ = (ApiClient::connect(dir.path()), ApiClient::connect(dir.path()));
     (result, node.join().expect("no panic"), out.text(), err.text())
 }
 
@@ -62,7 +67,7 @@ fn the_description_of_the_command_line_is_sound() {
 }
 
 #[test]
-fn what_a_command_has_of_its_own_is_listed_first() {
+fn a_commands_own_options_are_listed_first() {
     let mut all = description();
     all.build();
     let help = all.find_subcommand_mut("publish").expect("a command").render_help().to_string();
@@ -73,10 +78,12 @@ fn what_a_command_has_of_its_own_is_listed_first() {
 #[test]
 fn status_as_json_is_the_view_on_one_line() {
     let view = sample_status();
-    let (result, request, out, err) =
-        against_node("status --explain --json", vec![Line::Result(Response::Status(Box::new(view.clone())))]);
+    let (result, request, out, err) = against_node(
+        "status --explain --json",
+        vec![ResponseLine::Result(ApiResponse::Status(Box::new(view.clone())))],
+    );
     assert_eq!(result.expect("answers"), ExitCode::Ok);
-    assert_eq!(request, Request::Status { explain: true });
+    assert_eq!(request, ApiRequest::Status { explain: true });
     assert_eq!(out, format!("{}\n", serde_json::to_string(&view).expect("serializable")));
     assert_eq!(err, "");
 }
@@ -85,18 +92,18 @@ fn status_as_json_is_the_view_on_one_line() {
 fn a_status_with_an_equivocation_says_so_in_its_exit_code() {
     let mut view = sample_status();
     view.repository.equivocations.push(sample_equivocation());
-    let (result, _, out, _) = against_node("status", vec![Line::Result(Response::Status(Box::new(view)))]);
+    let (result, _, out, _) = against_node("status", vec![ResponseLine::Result(ApiResponse::Status(Box::new(view)))]);
     assert_eq!(result.expect("answers"), ExitCode::VerificationFailed);
     assert!(out.contains("two different timestamp files of version 7"), "{out}");
 }
 
 #[test]
-fn what_is_typed_about_a_channel_is_what_the_seed_is_asked() {
+fn channel_arguments_become_the_matching_request() {
     use crate::control::channels::ChannelRequest;
     use crate::control::fleet::FleetRequest;
     use crate::engine::publish::policy::{Change, Setting, Settings};
 
-    let error = || vec![Line::Error(ErrorBody::new(ErrorCode::NothingToDo, "so already"))];
+    let error = || vec![ResponseLine::Error(ErrorBody::new(ErrorCode::NothingToDo, "so already"))];
     let asked = |line: &str| {
         let (result, request, ..) = against_node(line, error());
         assert_eq!(result.expect_err("refused").exit_code(), ExitCode::NothingToDo);
@@ -104,7 +111,7 @@ fn what_is_typed_about_a_channel_is_what_the_seed_is_asked() {
     };
     let request = |channel: &str, change, dry_run| {
         let (product, channel) = ("editor".parse().expect("a name"), channel.parse().expect("a name"));
-        Request::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
+        ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
     };
     let version = semver::Version::new(1, 1, 0);
     let settings = Settings {
@@ -137,12 +144,12 @@ fn what_is_typed_about_a_channel_is_what_the_seed_is_asked() {
     let unassign = Change::Unassign { from: machines("all") };
     assert_eq!(asked("unassign editor:beta --all --dry-run"), request("beta", unassign, true));
     let request = FleetRequest { limit: 5, ..FleetRequest::default() };
-    assert_eq!(asked("fleet --limit 5"), Request::Fleet(request.clone()));
+    assert_eq!(asked("fleet --limit 5"), ApiRequest::Fleet(request.clone()));
     let label = Some("site=berlin".to_owned());
-    let state = Some(crate::control::fleet::State::Failed);
+    let state = Some(crate::control::fleet::MachineState::Failed);
     assert_eq!(
         asked("fleet --why --label site=berlin --state failed --limit 5"),
-        Request::Fleet(FleetRequest { label, state, outdated: true, ..request })
+        ApiRequest::Fleet(FleetRequest { label, state, outdated: true, ..request })
     );
     for bad in [
         "channel set editor --halt-threshold 0",
@@ -158,10 +165,10 @@ fn what_is_typed_about_a_channel_is_what_the_seed_is_asked() {
 }
 
 #[test]
-fn what_is_typed_about_members_is_what_the_node_is_asked() {
+fn membership_arguments_become_the_matching_request() {
     let asked = |line: &str| {
         let error = ErrorBody::new(ErrorCode::Error, "not now");
-        against_node(line, vec![Line::Error(error)]).1
+        against_node(line, vec![ResponseLine::Error(error)]).1
     };
     let label = |text: &str| text.parse().expect("a name");
     let (editor, year) = (vec!["editor".parse().expect("a name")], NonZeroU32::new(31_536_000));
@@ -174,15 +181,15 @@ fn what_is_typed_about_members_is_what_the_node_is_asked() {
         ..TicketRequest::default()
     };
     let typed = "ticket --name acme --only editor --for 1y --members-for 10m --once";
-    assert_eq!(asked(typed), Request::Ticket(ticket));
-    assert_eq!(asked("ticket --guest"), Request::Ticket(TicketRequest { guest: true, ..TicketRequest::default() }));
+    assert_eq!(asked(typed), ApiRequest::Ticket(ticket));
+    assert_eq!(asked("ticket --guest"), ApiRequest::Ticket(TicketRequest { guest: true, ..TicketRequest::default() }));
     let stolen = RevokeRequest { machines: vec!["pc-7".to_owned()], keep_ticket: true, ..RevokeRequest::default() };
-    assert_eq!(asked("revoke pc-7 --keep-ticket"), Request::Revoke(stolen));
+    assert_eq!(asked("revoke pc-7 --keep-ticket"), ApiRequest::Revoke(stolen));
     let posted = RevokeRequest { ticket: Some(label("acme")), keep_machines: true, ..RevokeRequest::default() };
-    assert_eq!(asked("revoke --ticket acme --keep-machines"), Request::Revoke(posted));
+    assert_eq!(asked("revoke --ticket acme --keep-machines"), ApiRequest::Revoke(posted));
     let token = TokenRequest { name: label("till-7"), products: editor, valid_for_s: year };
-    assert_eq!(asked("token till-7 --only editor --for 1y"), Request::Token(token));
-    assert_eq!(asked("guests on"), Request::Guests { admitted: true });
+    assert_eq!(asked("token till-7 --only editor --for 1y"), ApiRequest::Token(token));
+    assert_eq!(asked("guests on"), ApiRequest::Guests { admitted: true });
     for bad in [
         "revoke",
         "revoke pc-7 --ticket acme",
@@ -198,9 +205,9 @@ fn what_is_typed_about_members_is_what_the_node_is_asked() {
 }
 
 #[test]
-fn a_new_ticket_is_alone_on_stdout_and_who_is_shut_out_on_stderr() {
+fn a_new_ticket_goes_to_stdout_and_revoked_machines_to_stderr() {
     let view = sample_revocation();
-    let lines = |view: &RevokeView| vec![Line::Result(Response::Revoke(view.clone()))];
+    let lines = |view: &RevokeView| vec![ResponseLine::Result(ApiResponse::Revoke(view.clone()))];
     let (_, _, out, err) = against_node("revoke kiosk-4", lines(&view));
     assert_eq!(out, "updraft1:def\n");
     let id = view.machines[0].peer_id.short();
@@ -235,7 +242,7 @@ fn a_stopped_seed_makes_tickets_and_closes_them() {
 }
 
 #[test]
-fn commands_without_a_node_answer_with_one_json_object_too() {
+fn commands_without_a_node_print_one_json_object_too() {
     const DOCS: &str = include_str!("../../../docs/commands.md");
     let dir = tempfile::tempdir().expect("a directory");
     let draft = format!("--renew --output {}", dir.path().join("root-2.json").display());
@@ -286,13 +293,14 @@ fn without_a_terminal_the_option_with_the_new_passphrase_is_named() {
 
 #[test]
 fn progress_goes_to_stderr_and_never_to_stdout() {
-    let progress = Line::Progress(Progress::local(Phase::Staging, 1, Some(2)));
+    let progress = ResponseLine::Progress(RequestProgress::local(ProgressPhase::Staging, 1, Some(2)));
     let error = ErrorBody::new(ErrorCode::RolledBack, "editor 1.1.0 failed its health check")
         .with_hint("see `updraft history`");
-    let (result, request, out, err) = against_node("install editor@1.1.0 --now", vec![progress, Line::Error(error)]);
+    let (result, request, out, err) =
+        against_node("install editor@1.1.0 --now", vec![progress, ResponseLine::Error(error)]);
     assert_eq!(result.expect_err("failed").exit_code(), ExitCode::RolledBack);
     let product = "editor".parse().expect("a name");
-    assert_eq!(request, Request::Install { product, version: Some(semver::Version::new(1, 1, 0)), now: true });
+    assert_eq!(request, ApiRequest::Install { product, version: Some(semver::Version::new(1, 1, 0)), now: true });
     assert_eq!(out, "");
     assert_eq!(err, "staging 50 %, 1 B of 2 B\n");
 }
@@ -300,7 +308,7 @@ fn progress_goes_to_stderr_and_never_to_stdout() {
 #[test]
 fn events_are_a_json_object_a_line_and_losses_go_to_stderr() {
     let event = |seq| {
-        Line::Event(Event {
+        ResponseLine::Event(EventView {
             seq,
             at: updraft_protocol::time::UtcTime::from_unix(0),
             kind: "peer_connected".to_owned(),
@@ -311,7 +319,7 @@ fn events_are_a_json_object_a_line_and_losses_go_to_stderr() {
             fields: serde_json::Map::new(),
         })
     };
-    let lines = || vec![event(1), Line::Dropped(3), event(5), Line::Result(Response::Done {})];
+    let lines = || vec![event(1), ResponseLine::Dropped(3), event(5), ResponseLine::Result(ApiResponse::Done {})];
     let (_, _, out, err) = against_node("events --json", lines());
     assert_eq!(out.lines().count(), 2);
     assert!(out.starts_with(r#"{"seq":1,"at":"1970-01-01T00:00:00Z","kind":"peer_connected""#), "{out}");
@@ -340,7 +348,7 @@ fn a_rollback_without_terminal_and_yes_asks_for_yes() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_while_parsing() {
+fn invalid_arguments_are_rejected_while_parsing() {
     for line in [
         "",
         "fly",
@@ -367,7 +375,7 @@ fn what_makes_no_sense_is_refused_while_parsing() {
 #[test]
 fn a_version_of_a_release_is_not_the_version_of_the_program() {
     let cli = parse("publish /tmp --product a --version 1.2.3").expect("parses");
-    let Command::Publish(args) = cli.command else { panic!("another command") };
+    let CliCommand::Publish(args) = cli.command else { panic!("another command") };
     let (request, _) = args.request().expect("valid");
     assert_eq!(request.version, semver::Version::new(1, 2, 3));
     assert_eq!(
@@ -377,7 +385,7 @@ fn a_version_of_a_release_is_not_the_version_of_the_program() {
 }
 
 #[test]
-fn a_publish_is_checked_before_anybody_is_asked() {
+fn a_publish_is_validated_before_any_request() {
     let dir = tempfile::tempdir().expect("a directory");
     let notes = dir.path().join("notes");
     std::fs::write(&notes, "x".repeat(64 * 1024 + 1)).expect("writes");
@@ -389,7 +397,7 @@ fn a_publish_is_checked_before_anybody_is_asked() {
         format!("publish {dir} --product a --version 1.0.0 --min-from 1.0.0"),
     ] {
         let is_usage = match parse(&line).map(|cli| cli.command) {
-            Ok(Command::Publish(args)) => args.request().is_err_and(|error| error.exit_code() == ExitCode::Usage),
+            Ok(CliCommand::Publish(args)) => args.request().is_err_and(|error| error.exit_code() == ExitCode::Usage),
             Ok(_) => false,
             Err(error) => error.exit_code() == 2,
         };
@@ -405,9 +413,9 @@ fn a_publish_goes_through_the_running_seed_with_an_absolute_path() {
     let up = "../".repeat(std::env::current_dir().expect("there is one").components().count() - 1);
     let relative = format!("{up}{}", release.path().strip_prefix("/").expect("absolute").display());
     let typed = format!("publish {relative} --product editor --version 1.0.0");
-    let (result, request, _, _) = against_node(&typed, vec![Line::Error(error)]);
+    let (result, request, _, _) = against_node(&typed, vec![ResponseLine::Error(error)]);
     assert_eq!(result.expect_err("refused").exit_code(), ExitCode::Usage);
-    let Request::Publish(request) = request else { panic!("another request") };
+    let ApiRequest::Publish(request) = request else { panic!("another request") };
     assert!(request.path.is_absolute());
 }
 
@@ -418,7 +426,7 @@ fn a_peers_flags_become_its_configuration() {
          --fetch c@1.0.0=/tmp/c --done-file /tmp/done",
     )
     .expect("parses");
-    let Command::Peer(args) = cli.command else { panic!("another command") };
+    let CliCommand::Peer(args) = cli.command else { panic!("another command") };
     let flags = args.follow.settings(args.node, &cli.global).expect("valid");
     let config = crate::config::load(flags).expect("valid").config;
     let subscriptions: Vec<_> = config.subscriptions.iter().map(ToString::to_string).collect();
@@ -462,7 +470,7 @@ fn completions_and_manual_name_every_command() {
 }
 
 #[test]
-fn a_demo_does_not_play_in_a_directory_that_is_in_use() {
+fn a_demo_does_not_run_in_a_directory_that_is_in_use() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("file"), "x").expect("writes");
     let cli = parse(&format!("demo --dir {}", dir.path().display())).expect("parses");

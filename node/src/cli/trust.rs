@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 
-use super::{CommandError, ExitCode, GlobalArgs, Output, ask};
-use crate::control::messages::Request;
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::messages::ApiRequest;
 use crate::control::views::StatusView;
 
 #[derive(Debug, Clone, Copy, Subcommand)]
@@ -24,8 +24,8 @@ pub(crate) fn clock(
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let view: StatusView = ask::ask(&global.data_dir()?, &Request::TrustClock {}, output)?;
-    output.answer(&view, |view, _| {
+    let view: StatusView = api::call(&global.data_dir()?, &ApiRequest::TrustClock {}, output)?;
+    output.print(&view, |view, _| {
         view.clock.as_ref().map_or_else(String::new, |clock| match &clock.reason {
             None => format!("the clock is trusted: {}\n", clock.now),
             Some(reason) => format!("still not trusted: {reason}\n"),
@@ -42,7 +42,7 @@ pub(crate) fn metadata(
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
-    let answer = ask::ask_or_start::<StatusView>(&data_dir, Request::TrustMetadata {}, Vec::new(), output)?;
-    output.answer(&answer.view, |_, _| "the seed signs again, on top of the metadata that it has\n".to_owned())?;
+    let response = api::call_or_start::<StatusView>(&data_dir, ApiRequest::TrustMetadata {}, Vec::new(), output)?;
+    output.print(&response.view, |_, _| "the seed signs again, on top of the metadata that it has\n".to_owned())?;
     Ok(ExitCode::Ok)
 }

@@ -10,24 +10,24 @@ use updraft_protocol::peer::PeerId;
 
 /// Checks a multiaddress to listen on: an IP address and a port, which may be 0 (any).
 pub fn check_listen(text: &str) -> Result<String, String> {
-    let parts = Parts::parse(text).map_err(|reason| bad(text, reason))?;
+    let parts = MultiaddrParts::parse(text).map_err(|reason| invalid_address(text, reason))?;
     let problem = match parts {
-        Parts { named: true, .. } => Some("a name cannot be listened on; write an IP address"),
-        Parts { with_peer: true, .. } => Some("/p2p/... does not belong to an address to listen on"),
+        MultiaddrParts { named: true, .. } => Some("a name cannot be listened on; write an IP address"),
+        MultiaddrParts { with_peer: true, .. } => Some("/p2p/... does not belong to an address to listen on"),
         _ => None,
     };
-    problem.map_or_else(|| Ok(text.to_owned()), |reason| Err(bad(text, reason)))
+    problem.map_or_else(|| Ok(text.to_owned()), |reason| Err(invalid_address(text, reason)))
 }
 
 /// Checks a multiaddress that others are to dial: a name or an IP address, a port, perhaps a peer.
 pub fn check_dialable(text: &str) -> Result<String, String> {
-    let parts = Parts::parse(text).map_err(|reason| bad(text, reason))?;
+    let parts = MultiaddrParts::parse(text).map_err(|reason| invalid_address(text, reason))?;
     let problem = match parts {
-        Parts { port: 0, .. } => Some("others cannot dial port 0"),
-        Parts { unspecified: true, .. } => Some("others cannot dial an unspecified address"),
+        MultiaddrParts { port: 0, .. } => Some("others cannot dial port 0"),
+        MultiaddrParts { unspecified: true, .. } => Some("others cannot dial an unspecified address"),
         _ => None,
     };
-    problem.map_or_else(|| Ok(text.to_owned()), |reason| Err(bad(text, reason)))
+    problem.map_or_else(|| Ok(text.to_owned()), |reason| Err(invalid_address(text, reason)))
 }
 
 /// Adds an address of QUIC for each of TCP, if the node listens for QUIC on the same port. TCP alone fails where a network
@@ -46,32 +46,32 @@ pub(crate) fn with_quic(mut external: Vec<String>, listen: &[String]) -> Vec<Str
 }
 
 /// Parses `ADDRESS:PORT`, or `off` as `None`.
-pub fn parse_switch(text: &str) -> Result<Option<SocketAddr>, String> {
+pub fn parse_socket_or_off(text: &str) -> Result<Option<SocketAddr>, String> {
     if text == "off" {
         return Ok(None);
     }
     text.parse().map(Some).map_err(|_| {
-        format!("'{}' is neither ADDRESS:PORT (such as 127.0.0.1:8888 or [::1]:8888) nor 'off'", shorten(text))
+        format!("'{}' is neither ADDRESS:PORT (such as 127.0.0.1:8888 or [::1]:8888) nor 'off'", truncate(text))
     })
 }
 
-fn bad(text: &str, reason: &str) -> String {
-    let text = shorten(text);
+fn invalid_address(text: &str, reason: &str) -> String {
+    let text = truncate(text);
     format!("'{text}' is not an address such as /ip4/192.0.2.1/tcp/4880 or /ip6/::/udp/4880/quic-v1: {reason}")
 }
 
-fn shorten(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
-struct Parts {
+struct MultiaddrParts {
     named: bool,
     unspecified: bool,
     port: u16,
     with_peer: bool,
 }
 
-impl Parts {
+impl MultiaddrParts {
     fn parse(text: &str) -> Result<Self, &'static str> {
         if text.len() > MAX_ADDRESS_BYTES {
             return Err("it is too long");
@@ -122,7 +122,7 @@ mod tests {
     const PEER: &str = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN";
 
     #[test]
-    fn whoever_names_a_port_of_tcp_gets_quic_beside_it() {
+    fn a_tcp_address_gets_a_matching_quic_address() {
         let texts = |all: &[&str]| -> Vec<String> { all.iter().map(|text| (*text).to_owned()).collect() };
         let listen = texts(&["/ip4/0.0.0.0/tcp/4880", "/ip4/0.0.0.0/udp/4880/quic-v1"]);
         let name = format!("/dns4/example.org/tcp/4880/p2p/{PEER}");
@@ -186,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_is_an_address_or_off() {
-        assert_eq!(parse_switch("off"), Ok(None));
-        assert_eq!(parse_switch("[::1]:80"), Ok(Some("[::1]:80".parse().expect("an address"))));
+    fn a_socket_setting_is_an_address_or_off() {
+        assert_eq!(parse_socket_or_off("off"), Ok(None));
+        assert_eq!(parse_socket_or_off("[::1]:80"), Ok(Some("[::1]:80".parse().expect("an address"))));
         for bad in ["", "on", "OFF", "8888", ":8888", "localhost:8888"] {
-            assert!(parse_switch(bad).is_err(), "{bad}");
+            assert!(parse_socket_or_off(bad).is_err(), "{bad}");
         }
     }
 }

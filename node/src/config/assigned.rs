@@ -8,44 +8,44 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use updraft_protocol::names::{Channel, Product};
 
-use super::check::check_one_more;
-use super::{NodeConfig, Subscription};
+use super::check::check_additional;
+use super::{NodeConfig, SubscriptionConfig};
 use crate::engine::publish::policy::ITSELF;
 use crate::platform::service;
 
 /// Stands for the name of the product.
-const PRODUCT: &str = "{product}";
+const PLACEHOLDER: &str = "{product}";
 /// How the service of each product is called: one of a kind, so that no product can have the name of another service.
-const SERVICE: &str = "@{product}.service";
+const SERVICE_SUFFIX: &str = "@{product}.service";
 /// Keys of a subscription that make no sense for every product. What `activate` starts, nobody could stop.
-const NOT_HERE: [&str; 4] = ["product", "channel", "serve", "activate"];
+const FORBIDDEN_KEYS: [&str; 4] = ["product", "channel", "serve", "activate"];
 
 /// `[assigned]`, as it is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
-pub struct Assigned(Map<String, Value>);
+pub struct AssignedTemplate(Map<String, Value>);
 
-impl TryFrom<Map<String, Value>> for Assigned {
+impl TryFrom<Map<String, Value>> for AssignedTemplate {
     type Error = String;
 
     fn try_from(keys: Map<String, Value>) -> Result<Self, String> {
-        if let Some(key) = NOT_HERE.iter().find(|key| keys.contains_key(**key)) {
+        if let Some(key) = FORBIDDEN_KEYS.iter().find(|key| keys.contains_key(**key)) {
             return Err(format!(
                 "`{key}` cannot be set in [assigned]; give that product a [[subscriptions]] of its own"
             ));
         }
         let text = |key: &str| keys.get(key).and_then(Value::as_str);
-        if !text("directory").is_some_and(|directory| directory.contains(PRODUCT)) {
+        if !text("directory").is_some_and(|directory| directory.contains(PLACEHOLDER)) {
             return Err(format!(
                 "[assigned] needs a directory for each product: directory = \"{}\"",
                 service::APP_DIRECTORY
             ));
         }
-        let is_one_of_a_kind =
-            |restart: &str| restart.strip_suffix(SERVICE).is_some_and(|kind| !kind.contains(PRODUCT));
-        if text("restart").is_some_and(|restart| !is_one_of_a_kind(restart)) {
+        let is_instance =
+            |restart: &str| restart.strip_suffix(SERVICE_SUFFIX).is_some_and(|kind| !kind.contains(PLACEHOLDER));
+        if text("restart").is_some_and(|restart| !is_instance(restart)) {
             return Err(format!(
-                "`restart` in [assigned] must end in {SERVICE}, so that no product can restart another service: restart = \"app{SERVICE}\""
+                "`restart` in [assigned] must end in {SERVICE_SUFFIX}, so that no product can restart another service: restart = \"app{SERVICE_SUFFIX}\""
             ));
         }
         let assigned = Self(keys);
@@ -55,9 +55,9 @@ impl TryFrom<Map<String, Value>> for Assigned {
     }
 }
 
-impl Assigned {
+impl AssignedTemplate {
     /// Where the package lets products go.
-    pub(crate) const PACKAGED_PLACE: &str = service::APPS;
+    pub(crate) const PACKAGED_DIR: &str = service::APPS;
 
     fn new(directory: &str, restart: Option<&str>) -> Self {
         let mut keys = Map::new();
@@ -74,16 +74,16 @@ impl Assigned {
     }
 
     /// The subscription to one of these products.
-    fn subscription(&self, product: &Product, channel: &Channel) -> Result<Subscription, String> {
-        let name = |value: &mut Value| {
+    fn subscription(&self, product: &Product, channel: &Channel) -> Result<SubscriptionConfig, String> {
+        let substitute = |value: &mut Value| {
             if let Value::String(text) = value {
-                *text = text.replace(PRODUCT, product.as_str());
+                *text = text.replace(PLACEHOLDER, product.as_str());
             }
         };
         let mut keys = self.0.clone();
-        keys.values_mut().for_each(name);
+        keys.values_mut().for_each(substitute);
         if let Some(unit) = keys.get_mut("health").and_then(|health| health.get_mut("unit")) {
-            name(unit);
+            substitute(unit);
         }
         keys.insert("product".to_owned(), json!(product));
         keys.insert("channel".to_owned(), json!(channel));
@@ -93,26 +93,30 @@ impl Assigned {
 
 impl NodeConfig {
     /// How this machine installs a product that is assigned to it. An error says why it does not.
-    pub(crate) fn assigned_subscription(&self, product: &Product, channel: &Channel) -> Result<Subscription, String> {
-        let found = if product.as_str() == ITSELF {
+    pub(crate) fn assigned_subscription(
+        &self,
+        product: &Product,
+        channel: &Channel,
+    ) -> Result<SubscriptionConfig, String> {
+        let subscription = if product.as_str() == ITSELF {
             let directory = self.launched_from.as_ref().and_then(|directory| directory.to_str());
             let directory = directory.ok_or("only a node that `updraft launch` runs can update itself")?;
-            Assigned::new(directory, Some("self")).subscription(product, channel)?
+            AssignedTemplate::new(directory, Some("self")).subscription(product, channel)?
         } else {
             let assigned = self.assigned.as_ref();
             let none = "updraft.toml on this machine has no [assigned], so it installs only what it names itself";
             assigned.ok_or(none)?.subscription(product, channel)?
         };
-        check_one_more(self, &found)?;
-        Ok(found)
+        check_additional(self, &subscription)?;
+        Ok(subscription)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::config::file::parse;
-    use crate::config::{CONFIG_NAME, Settings, load};
-    use crate::engine::io::Starter;
+    use crate::config::{CONFIG_NAME, ConfigLayer, load};
+    use crate::engine::io::StartMethod;
 
     use super::*;
 
@@ -133,18 +137,18 @@ mod tests {
             ("directory = \"/opt/{product}\"\nproduct = \"editor\"", "`product` cannot be set"),
             ("directory = \"/opt/{product}\"\nrestrat = \"a\"", "did you mean 'restart'"),
         ] {
-            let found = refused(keys);
-            assert!(found.contains(part), "{keys}: {found}");
+            let subscription = refused(keys);
+            assert!(subscription.contains(part), "{keys}: {subscription}");
         }
     }
 
     fn config(text: &str) -> NodeConfig {
         let scratch = tempfile::tempdir().expect("a directory");
         std::fs::write(scratch.path().join(CONFIG_NAME), text).expect("writable");
-        load(Settings { data_dir: Some(scratch.path().to_owned()), ..Settings::default() }).expect("valid").config
+        load(ConfigLayer { data_dir: Some(scratch.path().to_owned()), ..ConfigLayer::default() }).expect("valid").config
     }
 
-    fn install(config: &NodeConfig, product: &str) -> Result<Subscription, String> {
+    fn install(config: &NodeConfig, product: &str) -> Result<SubscriptionConfig, String> {
         config.assigned_subscription(&product.parse().expect("a name"), &"beta".parse().expect("a name"))
     }
 
@@ -154,11 +158,11 @@ mod tests {
         let config = config(&format!(
             "assigned = {{ directory = \"/opt/apps/{{product}}\", restart = \"updraft-app@{{product}}.service\" }}\n{own}"
         ));
-        assert_eq!(config.assigned, Some(Assigned::packaged()));
+        assert_eq!(config.assigned, Some(AssignedTemplate::packaged()));
         let editor = install(&config, "editor-2.x").expect("valid");
         assert_eq!(editor.to_string(), "editor-2.x:beta=/opt/apps/editor-2.x");
         let starter = editor.trial.activation.expect("it is started").starter;
-        assert_eq!(starter, Starter::Unit("updraft-app@editor-2.x.service".to_owned()));
+        assert_eq!(starter, StartMethod::Unit("updraft-app@editor-2.x.service".to_owned()));
         assert!(editor.trial.health.is_some(), "and watched");
         let refused = install(&config, "viewer").expect_err("another one's directory");
         assert!(refused.contains("tool:stable=/opt/apps/viewer"), "{refused}");
@@ -172,7 +176,7 @@ mod tests {
         config.launched_from = Some("/opt/updraft".into());
         let itself = install(&config, "updraft").expect("valid");
         assert_eq!(itself.directory, Some("/opt/updraft".into()));
-        assert_eq!(itself.trial.activation.expect("it is started").starter, Starter::Node);
+        assert_eq!(itself.trial.activation.expect("it is started").starter, StartMethod::Node);
         assert!(install(&config, "editor").is_err());
     }
 }

@@ -19,7 +19,7 @@ pub struct BucketAddress {
     text: String,
     pub name: String,
     /// What all names there begin with: nothing, or a path with a slash at its end.
-    pub place: String,
+    pub prefix: String,
     /// `None`: as the environment says.
     pub region: Option<String>,
     /// The server. `None`: as the environment says, or that of AWS.
@@ -46,8 +46,9 @@ impl FromStr for BucketAddress {
         if name.is_empty() || url.port().is_some() || url.fragment().is_some() {
             return Err(bad("after s3:// comes the name of the bucket"));
         }
-        let place = percent_decode_str(url.path().trim_matches('/')).decode_utf8().map_err(|_| bad("it is no text"))?;
-        let place = if place.is_empty() { String::new() } else { format!("{place}/") };
+        let prefix =
+            percent_decode_str(url.path().trim_matches('/')).decode_utf8().map_err(|_| bad("it is no text"))?;
+        let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         let (mut region, mut endpoint) = (None, None);
         for (key, value) in url.query_pairs() {
             match &*key {
@@ -59,7 +60,7 @@ impl FromStr for BucketAddress {
                 _ => return Err(bad("after the '?' there can be `region` and `endpoint`")),
             }
         }
-        Ok(Self { text: text.to_owned(), name, place, region, endpoint })
+        Ok(Self { text: text.to_owned(), name, prefix, region, endpoint })
     }
 }
 
@@ -85,20 +86,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_names_the_bucket_the_place_and_the_server() {
+    fn an_address_names_the_bucket_the_prefix_and_the_server() {
         let text = "s3://updates/acme/stable/?endpoint=http://127.0.0.1:8333&region=eu-central-1";
         let found: BucketAddress = text.parse().expect("valid");
-        assert_eq!((found.name.as_str(), found.place.as_str()), ("updates", "acme/stable/"));
+        assert_eq!((found.name.as_str(), found.prefix.as_str()), ("updates", "acme/stable/"));
         assert_eq!(found.region.as_deref(), Some("eu-central-1"));
         assert_eq!(found.endpoint.as_ref().map(Url::as_str), Some("http://127.0.0.1:8333/"));
         assert_eq!(found.to_string(), text);
         let short: BucketAddress = "s3://updates".parse().expect("valid");
-        assert_eq!((short.name.as_str(), short.place.as_str(), short.region), ("updates", "", None));
+        assert_eq!((short.name.as_str(), short.prefix.as_str(), short.region), ("updates", "", None));
         assert_eq!("off".parse(), Ok(BucketOrOff(None)));
     }
 
     #[test]
-    fn what_is_no_bucket_is_refused_with_the_reason_and_without_secrets() {
+    fn an_invalid_address_is_rejected_with_the_reason_and_without_secrets() {
         for (text, reason) in [
             ("updates", "relative URL"),
             ("https://updates.example.com/", "s3://"),

@@ -6,32 +6,32 @@ use std::time::Duration;
 use updraft_protocol::limits::MAX_LABELS;
 
 use super::limits::{LOCAL, require_local};
-use super::{MIN_KEEP_RELEASES, NodeConfig, Role, Subscription};
-use crate::engine::io::Caps;
-use crate::platform::mounts::Location;
+use super::{MIN_KEEP_RELEASES, NodeConfig, NodeRole, SubscriptionConfig};
+use crate::engine::io::RateCaps;
+use crate::platform::mounts::DiskLocation;
 
 /// Bounds the work of looking at windows once a second.
 const MAX_WINDOWS: usize = 32;
 /// A machine that connects again after an interruption is not gone.
-const MIN_GONE_S: i64 = 60;
+const MIN_GONE_AFTER_S: i64 = 60;
 /// A seed that starts again is back within it.
-const MIN_TAKE_OVER: Duration = Duration::from_secs(60);
+const MIN_FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What must hold between values, wherever they came from.
 pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
     let (keep_releases, adopt_wait_seconds) =
         (config.settings.keep_releases as usize, config.adopt_wait_seconds as usize);
-    for (key, value, least, most) in [
+    for (key, value, min, max) in [
         ("max_peers", config.settings.max_peers, 1, 4_096),
         ("keep_releases", keep_releases, MIN_KEEP_RELEASES as usize, 1_000),
         ("adopt_wait_seconds", adopt_wait_seconds, 0, 600),
     ] {
-        if !(least..=most).contains(&value) {
-            return Err(format!("{key} is {value}; it must be {least} to {most}"));
+        if !(min..=max).contains(&value) {
+            return Err(format!("{key} is {value}; it must be {min} to {max}"));
         }
     }
     let (limits, maintenance) = (&config.settings.limits, &config.settings.maintenance);
-    for (key, count, most) in [
+    for (key, count, max) in [
         ("limit_windows", limits.windows.len(), MAX_WINDOWS),
         ("maintenance_windows", maintenance.windows.len(), MAX_WINDOWS),
         ("web_seeds", config.web_seeds.len(), 8),
@@ -39,14 +39,14 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
         ("labels", config.settings.labels.len(), MAX_LABELS),
         ("notify", config.notify.len(), 8),
     ] {
-        if count > most {
-            return Err(format!("there are {count} {key}; at most {most} are allowed"));
+        if count > max {
+            return Err(format!("there are {count} {key}; at most {max} are allowed"));
         }
     }
-    if config.settings.gone_after_s < MIN_GONE_S {
+    if config.settings.gone_after_s < MIN_GONE_AFTER_S {
         return Err("gone_after is too short; it must be at least 1m".to_owned());
     }
-    if config.take_over_after.is_some_and(|after| after < MIN_TAKE_OVER) {
+    if config.take_over_after.is_some_and(|after| after < MIN_FAILOVER_TIMEOUT) {
         return Err("take_over_after is too short; it must be at least 1m".to_owned());
     }
     if config.http.is_some() && config.http == config.metrics && config.http.is_some_and(|a| a.port() != 0) {
@@ -55,12 +55,12 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
     if limits.zone.name() == LOCAL && !(limits.windows.is_empty() && maintenance.windows.is_empty()) {
         require_local()?;
     }
-    let data_dir = Place::of(&config.data_dir);
-    let mut earlier: Vec<(&Subscription, Option<Place<'_>>)> = Vec::new();
+    let data_dir = ResolvedDir::of(&config.data_dir);
+    let mut earlier: Vec<(&SubscriptionConfig, Option<ResolvedDir<'_>>)> = Vec::new();
     for subscription in &config.subscriptions {
-        let place = subscription.directory.as_deref().map(Place::of);
-        check_subscription(subscription, place.as_ref(), &earlier, &data_dir)?;
-        earlier.push((subscription, place));
+        let dir = subscription.directory.as_deref().map(ResolvedDir::of);
+        check_subscription(subscription, dir.as_ref(), &earlier, &data_dir)?;
+        earlier.push((subscription, dir));
     }
     Ok(())
 }
@@ -68,9 +68,9 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
 /// Settings that have no effect together with the others, each with the reason. `is_set` returns whether a key was
 /// set. The node may remember subscriptions that are not configured, so there is no warning about them.
 pub(super) fn without_effect(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Vec<String> {
-    let is_seed = config.role == Role::Seed;
+    let is_seed = config.role == NodeRole::Seed;
     let (limits, subscriptions) = (&config.settings.limits, &config.subscriptions);
-    let nothing_is_limited = limits.always == Caps::default() && limits.windows.is_empty();
+    let nothing_is_limited = limits.always == RateCaps::default() && limits.windows.is_empty();
     let all = |is_mirror: bool| {
         !subscriptions.is_empty() && subscriptions.iter().all(|one| one.directory.is_none() == is_mirror)
     };
@@ -98,24 +98,24 @@ pub(super) fn without_effect(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool)
         ("maintenance_windows", all(true) && config.assigned.is_none(), "nothing is installed here"),
         ("assigned", is_seed, "a seed installs only what its own settings name"),
     ];
-    let mut found: Vec<String> = Vec::new();
-    for (key, is_idle, why) in cases {
-        if is_idle && is_set(key) && !found.iter().any(|text| text.starts_with(key)) {
-            found.push(format!("{key} has no effect: {why}"));
+    let mut warnings: Vec<String> = Vec::new();
+    for (key, is_unused, why) in cases {
+        if is_unused && is_set(key) && !warnings.iter().any(|text| text.starts_with(key)) {
+            warnings.push(format!("{key} has no effect: {why}"));
         }
     }
-    found
+    warnings
 }
 
 /// A directory, and where it really is. Where nobody may look, the name is all there is.
-struct Place<'a> {
+struct ResolvedDir<'a> {
     path: &'a Path,
-    location: Option<Location>,
+    location: Option<DiskLocation>,
 }
 
-impl<'a> Place<'a> {
+impl<'a> ResolvedDir<'a> {
     fn of(path: &'a Path) -> Self {
-        Self { path, location: Location::of(path).ok() }
+        Self { path, location: DiskLocation::of(path).ok() }
     }
 
     /// Whether both are one directory, or one lies in the other, by whatever path.
@@ -128,28 +128,28 @@ impl<'a> Place<'a> {
 }
 
 /// Where a subscription installs.
-fn place(subscription: &Subscription) -> Option<Place<'_>> {
-    subscription.directory.as_deref().map(Place::of)
+fn install_dir(subscription: &SubscriptionConfig) -> Option<ResolvedDir<'_>> {
+    subscription.directory.as_deref().map(ResolvedDir::of)
 }
 
 /// Whether one more subscription fits the others.
-pub(super) fn check_one_more(config: &NodeConfig, new: &Subscription) -> Result<(), String> {
-    let earlier: Vec<_> = config.subscriptions.iter().map(|earlier| (earlier, place(earlier))).collect();
-    check_subscription(new, place(new).as_ref(), &earlier, &Place::of(&config.data_dir))
+pub(super) fn check_additional(config: &NodeConfig, new: &SubscriptionConfig) -> Result<(), String> {
+    let earlier: Vec<_> = config.subscriptions.iter().map(|earlier| (earlier, install_dir(earlier))).collect();
+    check_subscription(new, install_dir(new).as_ref(), &earlier, &ResolvedDir::of(&config.data_dir))
 }
 
 fn check_subscription(
-    new: &Subscription,
-    place: Option<&Place<'_>>,
-    earlier: &[(&Subscription, Option<Place<'_>>)],
-    data_dir: &Place<'_>,
+    new: &SubscriptionConfig,
+    dir: Option<&ResolvedDir<'_>>,
+    earlier: &[(&SubscriptionConfig, Option<ResolvedDir<'_>>)],
+    data_dir: &ResolvedDir<'_>,
 ) -> Result<(), String> {
-    if let Some(place) = place {
-        let directory = place.path.display();
-        if !place.path.is_absolute() {
+    if let Some(dir) = dir {
+        let directory = dir.path.display();
+        if !dir.path.is_absolute() {
             return Err(format!("the install directory {directory} of {} is not absolute", new.product));
         }
-        if place.overlaps(data_dir) {
+        if dir.overlaps(data_dir) {
             return Err(format!(
                 "the install directory {directory} and the data directory {} lie in each other; keep them apart",
                 data_dir.path.display()
@@ -164,7 +164,7 @@ fn check_subscription(
             let address = format!("/sites/{}:{}/", new.product, new.channel);
             return Err(format!("{old} and {new} have one address, {address}; serve one of them"));
         }
-        if place.zip(other.as_ref()).is_some_and(|(place, other)| place.overlaps(other)) {
+        if dir.zip(other.as_ref()).is_some_and(|(dir, other)| dir.overlaps(other)) {
             return Err(format!(
                 "the install directories of {old} and {new} are the same or lie in each other; each needs its own"
             ));

@@ -3,18 +3,18 @@
 use std::ops::Range;
 use std::path::Path;
 
-use super::{ConfigError, Settings};
+use super::{ConfigError, ConfigLayer};
 use crate::bounded;
 
 /// Bytes of the configuration file. Bounds what a wrong path (a disk image, a device) can cost.
 const MAX_FILE_BYTES: u64 = 256 * 1024;
 
 /// How alike a key and a known one must be before the known one is proposed (Jaro-Winkler, 0 to 1).
-const ALIKE: f64 = 0.75;
+const MIN_SIMILARITY: f64 = 0.75;
 
 /// Something wrong with the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct ConfigProblem {
     /// The line, from 1.
     pub line: usize,
     /// What is wrong and what to do.
@@ -22,7 +22,7 @@ pub struct Problem {
 }
 
 /// Reads the file; `None` where there is none.
-pub(super) fn read(path: &Path) -> Result<Option<Settings>, ConfigError> {
+pub(super) fn read(path: &Path) -> Result<Option<ConfigLayer>, ConfigError> {
     let text = match bounded::read_text(path, MAX_FILE_BYTES) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -32,8 +32,8 @@ pub(super) fn read(path: &Path) -> Result<Option<Settings>, ConfigError> {
 }
 
 /// Parses the file's text.
-pub(crate) fn parse(text: &str) -> Result<Settings, Problem> {
-    toml::from_str(text).map_err(|error: toml::de::Error| Problem {
+pub(crate) fn parse(text: &str) -> Result<ConfigLayer, ConfigProblem> {
+    toml::from_str(text).map_err(|error: toml::de::Error| ConfigProblem {
         line: line_of(text, error.span()),
         text: explain(error.message().trim()),
     })
@@ -56,7 +56,7 @@ fn explain(message: &str) -> String {
 
 /// Whether the node has a setting of this name. If it is asked for one without a name, serde lists all of them.
 fn is_setting(name: &str) -> bool {
-    let refused = toml::from_str::<Settings>("\"\" = 0").expect_err("every setting has a name");
+    let refused = toml::from_str::<ConfigLayer>("\"\" = 0").expect_err("every setting has a name");
     refused.message().split('`').skip(3).step_by(2).any(|known| known == name)
 }
 
@@ -67,7 +67,7 @@ fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     known
         .iter()
         .map(|candidate| (strsim::jaro_winkler(&word, candidate), *candidate))
-        .filter(|(likeness, _)| *likeness >= ALIKE)
+        .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
         .max_by(|(a, _), (b, _)| a.total_cmp(b))
         .map(|(_, candidate)| candidate)
 }
@@ -84,7 +84,7 @@ mod tests {
     use updraft_protocol::node_status::Label;
 
     fn problem(text: &str) -> (usize, String) {
-        let Problem { line, text } = parse(text).expect_err("invalid");
+        let ConfigProblem { line, text } = parse(text).expect_err("invalid");
         (line, text)
     }
 
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_at_the_end_of_the_file_is_told_where_it_belongs() {
+    fn a_setting_below_a_table_gets_a_hint_where_it_belongs() {
         let (line, told) = problem(
             "[[subscriptions]]\nproduct = \"a\"\n[subscriptions.health]\nhttp = \"http://a/\"\n\ntime_zone = \"UTC\"\n",
         );

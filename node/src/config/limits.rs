@@ -19,14 +19,14 @@ use serde::{Deserialize, Serialize};
 use updraft_protocol::text::quote;
 
 use super::text::RateLimit;
-use crate::engine::io::{Caps, Days, InvalidDays, InvalidOffset, Window, Zone};
+use crate::engine::io::{InvalidDays, InvalidOffset, RateCaps, TimeWindow, Weekdays, ZoneOffsets};
 
 /// The time zone that holds where none is named: this machine's.
 pub(crate) const LOCAL: &str = "local";
 /// From when on the settings of a zone's clocks are looked up: 2026-01-01.
-const ZONE_FROM: i64 = 1_767_225_600;
+const TRANSITIONS_FROM_S: i64 = 1_767_225_600;
 /// Settings of clocks that are looked up: a century of summers.
-const ZONE_SETS: usize = 200;
+const MAX_TRANSITIONS: usize = 200;
 /// Characters of a zone's name. Bounds what becomes a path in the system's time zone database.
 const MAX_ZONE_CHARS: usize = 64;
 /// The smallest budget: each piece may leave once.
@@ -37,7 +37,7 @@ const MAX_BUDGET_PERCENT: u32 = 1_000_000;
 /// One `[[limit_windows]]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "LimitTable", into = "LimitTable")]
-pub(crate) struct LimitWindow(pub Window);
+pub(crate) struct LimitWindow(pub TimeWindow);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -53,11 +53,11 @@ impl TryFrom<LimitTable> for LimitWindow {
     type Error = Box<dyn Error>;
 
     fn try_from(table: LimitTable) -> Result<Self, Self::Error> {
-        let caps = Caps {
+        let caps = RateCaps {
             upload_bytes_per_second: table.upload.and_then(|rate| rate.0),
             download_bytes_per_second: table.download.and_then(|rate| rate.0),
         };
-        Ok(Self(Window::new(days(table.days)?, table.from.parse()?, table.to.parse()?, caps)?))
+        Ok(Self(TimeWindow::new(days(table.days)?, table.from.parse()?, table.to.parse()?, caps)?))
     }
 }
 
@@ -77,7 +77,7 @@ impl From<LimitWindow> for LimitTable {
 /// One `[[maintenance_windows]]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "HoursTable", into = "HoursTable")]
-pub(crate) struct MaintenanceWindow(pub Window);
+pub(crate) struct MaintenanceWindow(pub TimeWindow);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -91,7 +91,7 @@ impl TryFrom<HoursTable> for MaintenanceWindow {
     type Error = Box<dyn Error>;
 
     fn try_from(table: HoursTable) -> Result<Self, Self::Error> {
-        Ok(Self(Window::open_hours(days(table.days)?, table.from.parse()?, table.to.parse()?)?))
+        Ok(Self(TimeWindow::open_hours(days(table.days)?, table.from.parse()?, table.to.parse()?)?))
     }
 }
 
@@ -101,8 +101,8 @@ impl From<MaintenanceWindow> for HoursTable {
     }
 }
 
-fn days(text: Option<String>) -> Result<Days, InvalidDays> {
-    text.map_or(Ok(Days::DAILY), |text| text.parse())
+fn days(text: Option<String>) -> Result<Weekdays, InvalidDays> {
+    text.map_or(Ok(Weekdays::DAILY), |text| text.parse())
 }
 
 /// Copies of each artifact that may leave, in percent of one; none for `off`.
@@ -128,7 +128,7 @@ pub(crate) fn parse_budget(text: &str) -> Result<Option<u32>, String> {
 }
 
 /// What the clocks of the place of that name show, now and later.
-pub(super) fn look_up(name: &str) -> Result<Zone, String> {
+pub(super) fn resolve_zone(name: &str) -> Result<ZoneOffsets, String> {
     let unknown = || {
         let name: String = name.chars().take(MAX_ZONE_CHARS).collect();
         format!(
@@ -139,8 +139,8 @@ pub(super) fn look_up(name: &str) -> Result<Zone, String> {
     if name.is_empty() || name.len() > MAX_ZONE_CHARS {
         return Err(unknown());
     }
-    if let Some(offset_s) = fixed(name) {
-        return Zone::new(name, offset_s, []).map_err(damaged);
+    if let Some(offset_s) = parse_offset(name) {
+        return ZoneOffsets::new(name, offset_s, []).map_err(damaged);
     }
     let zone = match name {
         "UTC" => TimeZone::UTC,
@@ -148,10 +148,11 @@ pub(super) fn look_up(name: &str) -> Result<Zone, String> {
         LOCAL => TimeZone::try_system().unwrap_or(TimeZone::UTC),
         name => TimeZone::get(name).map_err(|_| unknown())?,
     };
-    let from = Timestamp::from_second(ZONE_FROM).map_err(|_| unknown())?;
-    let sets = zone.following(from).take(ZONE_SETS);
-    let sets: Vec<(i64, i32)> = sets.map(|set| (set.timestamp().as_second(), set.offset().seconds())).collect();
-    Zone::new(name, zone.to_offset(from).seconds(), sets).map_err(damaged)
+    let from = Timestamp::from_second(TRANSITIONS_FROM_S).map_err(|_| unknown())?;
+    let transitions = zone.following(from).take(MAX_TRANSITIONS);
+    let transitions: Vec<(i64, i32)> =
+        transitions.map(|transition| (transition.timestamp().as_second(), transition.offset().seconds())).collect();
+    ZoneOffsets::new(name, zone.to_offset(from).seconds(), transitions).map_err(damaged)
 }
 
 /// Whether this machine knows its time zone, if windows depend on it.
@@ -165,16 +166,16 @@ pub(super) fn require_local() -> Result<(), String> {
 }
 
 /// `+01:00` or `-03:30` in seconds.
-fn fixed(text: &str) -> Option<i32> {
+fn parse_offset(text: &str) -> Option<i32> {
     let (sign, rest) = match text.split_at_checked(1)? {
         ("+", rest) => (1, rest),
         ("-", rest) => (-1, rest),
         _ => return None,
     };
     let (hours, minutes) = rest.split_once(':')?;
-    let number = |text: &str, most: i32| {
+    let number = |text: &str, max: i32| {
         let digits = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<i32>().ok().filter(|number| digits && *number <= most)
+        text.parse::<i32>().ok().filter(|number| digits && *number <= max)
     };
     Some(sign * (number(hours, 15)? * 3_600 + number(minutes, 59)? * 60))
 }
@@ -187,26 +188,26 @@ mod tests {
 
     #[test]
     fn offsets_and_names_are_zones() {
-        assert_eq!(look_up("UTC"), Ok(Zone::default()));
+        assert_eq!(resolve_zone("UTC"), Ok(ZoneOffsets::default()));
         for (name, offset_s) in [("+01:00", 3_600), ("-03:30", -12_600), ("+00:00", 0)] {
-            let zone = look_up(name).expect(name);
-            assert_eq!((zone.name(), zone.offset_s(ZONE_FROM)), (name, offset_s));
+            let zone = resolve_zone(name).expect(name);
+            assert_eq!((zone.name(), zone.offset_s(TRANSITIONS_FROM_S)), (name, offset_s));
         }
-        assert_eq!(look_up(LOCAL).expect("always known").name(), LOCAL);
+        assert_eq!(resolve_zone(LOCAL).expect("always known").name(), LOCAL);
     }
 
     #[test]
-    fn what_is_no_zone_is_refused_with_what_to_write() {
+    fn an_unknown_zone_is_rejected_with_examples() {
         for bad in ["", "Mars/Olympus", "+1", "+25:00", "+01:60", "../../etc/passwd", "/etc/passwd", "+ 1:00"] {
-            let error = look_up(bad).expect_err(bad);
+            let error = resolve_zone(bad).expect_err(bad);
             assert!(error.contains("Europe/Berlin"), "{bad}: {error}");
         }
     }
 
     /// A machine without a time zone database has nothing to be asked.
     #[test]
-    fn a_place_has_its_summer_time() {
-        let Ok(zone) = look_up("Europe/Berlin") else { return };
+    fn a_named_zone_has_daylight_saving_time() {
+        let Ok(zone) = resolve_zone("Europe/Berlin") else { return };
         let offset_h =
             |time: &str| zone.offset_s(time.parse::<updraft_protocol::time::UtcTime>().expect("a time").unix()) / 3_600;
         assert_eq!(["2026-01-15T00:00:00Z", "2026-07-15T00:00:00Z", "2040-07-15T00:00:00Z"].map(offset_h), [1, 2, 2]);
@@ -228,7 +229,7 @@ mod tests {
         #[test]
         fn no_text_makes_the_parsers_panic(text in ".{0,70}") {
             let _ = parse_budget(&text);
-            let _ = look_up(&text);
+            let _ = resolve_zone(&text);
         }
 
         #[test]

@@ -5,12 +5,12 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
-use super::trial::CommandLine;
+use super::activation::CommandLine;
 
 /// Somebody who is told of alarms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "NotifyTable", into = "NotifyTable")]
-pub enum Notify {
+pub enum NotifyTarget {
     /// A program and its arguments.
     Command(Vec<String>),
     /// Gets JSON by POST.
@@ -26,7 +26,7 @@ struct NotifyTable {
     url: Option<String>,
 }
 
-impl TryFrom<NotifyTable> for Notify {
+impl TryFrom<NotifyTable> for NotifyTarget {
     type Error = String;
 
     fn try_from(table: NotifyTable) -> Result<Self, String> {
@@ -41,17 +41,17 @@ impl TryFrom<NotifyTable> for Notify {
     }
 }
 
-impl From<Notify> for NotifyTable {
-    fn from(notify: Notify) -> Self {
+impl From<NotifyTarget> for NotifyTable {
+    fn from(notify: NotifyTarget) -> Self {
         match notify {
-            Notify::Command(command) => Self { command: Some(CommandLine(command)), url: None },
-            Notify::Url(url) => Self { command: None, url: Some(url.into()) },
+            NotifyTarget::Command(command) => Self { command: Some(CommandLine(command)), url: None },
+            NotifyTarget::Url(url) => Self { command: None, url: Some(url.into()) },
         }
     }
 }
 
 /// Without the path of a URL: whoever knows it can write to the chat.
-impl fmt::Display for Notify {
+impl fmt::Display for NotifyTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Command(command) => write!(f, "'{}'", command.first().map_or("", String::as_str)),

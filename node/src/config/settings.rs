@@ -12,13 +12,13 @@ use updraft_protocol::node_status::{Label, Labels};
 
 use super::bucket::BucketOrOff;
 use super::limits::{LimitWindow, MaintenanceWindow};
-use super::notify::Notify;
+use super::notify::NotifyTarget;
 use super::text::{
     DurationMs, EgressBudget, ExternalAddress, ListenAddress, RateLimit, SiteName, SizeLimit, SocketOrOff, TicketText,
     ZoneName,
 };
 use super::web_seed::WebSeedUrl;
-use super::{Assigned, Role, Subscription, text};
+use super::{AssignedTemplate, NodeRole, SubscriptionConfig, text};
 
 /// Settings that a running node applies when it reads its configuration again (SIGHUP). Others need a restart.
 pub(crate) const APPLIED_AT_RUNTIME: [&str; 10] = [
@@ -37,7 +37,7 @@ pub(crate) const APPLIED_AT_RUNTIME: [&str; 10] = [
 /// What flags, or the configuration file, set; `None` if they do not mention it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Settings {
+pub(crate) struct ConfigLayer {
     /// The data directory, which holds the configuration file.
     #[arg(skip)]
     #[serde(skip)]
@@ -45,10 +45,10 @@ pub(crate) struct Settings {
     /// The role if neither a flag nor the file names one, because of what the directory holds.
     #[arg(skip)]
     #[serde(skip)]
-    pub default_role: Option<Role>,
+    pub default_role: Option<NodeRole>,
     /// What the node is for.
     #[arg(skip)]
-    pub role: Option<Role>,
+    pub role: Option<NodeRole>,
     /// The join ticket.
     #[arg(skip)]
     pub ticket: Option<TicketText>,
@@ -56,7 +56,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "NAME")]
     pub name: Option<Label>,
     /// Labels of this machine, such as site=berlin,ring=lab
-    #[arg(long, value_name = "KEY=VALUE,...", value_parser = text::labels)]
+    #[arg(long, value_name = "KEY=VALUE,...", value_parser = text::parse_labels)]
     pub labels: Option<Labels>,
     /// At a seed: machines that did not connect for this long are not counted.
     #[arg(skip)]
@@ -135,11 +135,11 @@ pub(crate) struct Settings {
     pub maintenance_windows: Option<Vec<MaintenanceWindow>>,
     /// Who is told of alarms.
     #[arg(skip)]
-    pub notify: Option<Vec<Notify>>,
+    pub notify: Option<Vec<NotifyTarget>>,
     /// Products that the node installs or mirrors.
     #[arg(skip)]
-    pub subscriptions: Option<Vec<Subscription>>,
+    pub subscriptions: Option<Vec<SubscriptionConfig>>,
     /// How the node installs products that the seed assigns to it.
     #[arg(skip)]
-    pub assigned: Option<Assigned>,
+    pub assigned: Option<AssignedTemplate>,
 }

@@ -7,54 +7,54 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use updraft_protocol::names::{Channel, InvalidName, Platform, Product};
 
+use super::activation::{self, CommandLine, HealthTable, HookTable, UnitName};
 use super::text::DurationMs;
-use super::trial::{self, CommandLine, FileAsk, FileHealth, UnitName};
 use crate::engine::install::{Builds, Shared, SharedPath};
-use crate::engine::io::Trial;
+use crate::engine::io::ActivationSettings;
 
 /// A product that this node follows.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Row")]
-pub struct Subscription {
+#[serde(try_from = "SubscriptionTable")]
+pub struct SubscriptionConfig {
     pub product: Product,
     pub channel: Channel,
     /// Where it is installed, absolute; `None` mirrors it: hold and serve, install nothing.
     pub directory: Option<PathBuf>,
     /// How a release is started there, and what proves that it works.
-    pub trial: Trial,
+    pub trial: ActivationSettings,
     pub shared: Shared,
     /// The HTTP server offers the files of the installed release.
     pub serve: bool,
     /// The platforms whose builds a mirror holds.
-    pub platforms: Platforms,
+    pub platforms: MirrorPlatforms,
 }
 
 /// `platforms`, as it is written.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "platforms is a list such as [\"windows-x86_64\"], or \"all\"")]
-pub enum Platforms {
+pub enum MirrorPlatforms {
     /// The node's own; nothing is written.
     #[default]
     Own,
     Some(Vec<Platform>),
     /// Every platform that has a build.
-    All(All),
+    All(AllKeyword),
 }
 
 /// The word `all`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum All {
+pub enum AllKeyword {
     All,
 }
 
-impl Platforms {
+impl MirrorPlatforms {
     /// What the engine follows for them, each in a subscription of its own.
     pub(crate) fn builds(&self) -> Vec<Builds> {
         match self {
             Self::Own => vec![Builds::Own],
             Self::Some(platforms) => platforms.iter().cloned().map(Builds::For).collect(),
-            Self::All(All::All) => vec![Builds::All],
+            Self::All(AllKeyword::All) => vec![Builds::All],
         }
     }
 }
@@ -62,7 +62,7 @@ impl Platforms {
 /// One `[[subscriptions]]` as it is written.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Row {
+pub(super) struct SubscriptionTable {
     product: Product,
     #[serde(default = "Channel::stable")]
     channel: Channel,
@@ -70,8 +70,8 @@ pub(super) struct Row {
     pub(super) restart: Option<UnitName>,
     pub(super) activate: Option<CommandLine>,
     pub(super) activate_timeout: Option<DurationMs>,
-    pub(super) health: Option<FileHealth>,
-    pub(super) ask: Option<FileAsk>,
+    pub(super) health: Option<HealthTable>,
+    pub(super) ask: Option<HookTable>,
     pub(super) max_attempts: Option<u32>,
     pub(super) allow_setuid: Option<bool>,
     #[serde(default)]
@@ -79,71 +79,71 @@ pub(super) struct Row {
     #[serde(default)]
     serve: bool,
     #[serde(default)]
-    platforms: Platforms,
+    platforms: MirrorPlatforms,
 }
 
-impl TryFrom<Row> for Subscription {
+impl TryFrom<SubscriptionTable> for SubscriptionConfig {
     type Error = String;
 
-    fn try_from(row: Row) -> Result<Self, String> {
-        let trial = trial::trial(&row)?;
-        if row.directory.is_none() && (trial != Trial::default() || !row.shared.is_empty()) {
+    fn try_from(table: SubscriptionTable) -> Result<Self, String> {
+        let trial = activation::from_table(&table)?;
+        if table.directory.is_none() && (trial != ActivationSettings::default() || !table.shared.is_empty()) {
             return Err(format!(
                 "{} is only mirrored, so nothing is started, checked or shared; give it a directory",
-                row.product
+                table.product
             ));
         }
-        if row.directory.is_none() && row.serve {
+        if table.directory.is_none() && table.serve {
             return Err(format!(
                 "{} is not installed, so there are no files to serve; give it a directory",
-                row.product
+                table.product
             ));
         }
-        if row.directory.is_some() && row.platforms != Platforms::Own {
+        if table.directory.is_some() && table.platforms != MirrorPlatforms::Own {
             return Err(format!(
                 "{} is installed, and only a build for this machine can be; leave out platforms",
-                row.product
+                table.product
             ));
         }
-        if row.platforms == Platforms::Some(Vec::new()) {
+        if table.platforms == MirrorPlatforms::Some(Vec::new()) {
             return Err(format!(
                 "platforms of {} is empty; leave it out to have the builds for this machine",
-                row.product
+                table.product
             ));
         }
-        let shared = Shared::new(row.shared)?;
-        let Row { product, channel, directory, serve, platforms, .. } = row;
+        let shared = Shared::new(table.shared)?;
+        let SubscriptionTable { product, channel, directory, serve, platforms, .. } = table;
         Ok(Self { product, channel, directory, trial, shared, serve, platforms })
     }
 }
 
-impl Serialize for Subscription {
+impl Serialize for SubscriptionConfig {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut row = trial::keys(&self.trial);
-        row.insert("product".to_owned(), json!(self.product));
-        row.insert("channel".to_owned(), json!(self.channel));
-        row.insert(
+        let mut table = activation::to_table(&self.trial);
+        table.insert("product".to_owned(), json!(self.product));
+        table.insert("channel".to_owned(), json!(self.channel));
+        table.insert(
             "directory".to_owned(),
             json!(self.directory.as_ref().map(|directory| directory.display().to_string())),
         );
         if !self.shared.is_empty() {
-            row.insert("shared".to_owned(), json!(self.shared.iter().map(ToString::to_string).collect::<Vec<_>>()));
+            table.insert("shared".to_owned(), json!(self.shared.iter().map(ToString::to_string).collect::<Vec<_>>()));
         }
         if self.serve {
-            row.insert("serve".to_owned(), json!(true));
+            table.insert("serve".to_owned(), json!(true));
         }
-        if self.platforms != Platforms::Own {
-            row.insert("platforms".to_owned(), json!(self.platforms));
+        if self.platforms != MirrorPlatforms::Own {
+            table.insert("platforms".to_owned(), json!(self.platforms));
         }
-        row.serialize(serializer)
+        table.serialize(serializer)
     }
 }
 
-impl Subscription {
+impl SubscriptionConfig {
     /// A product that is held and served to peers, and not installed.
     pub fn mirror(product: Product, channel: Channel) -> Self {
-        let (trial, shared) = (Trial::default(), Shared::default());
-        Self { product, channel, directory: None, trial, shared, serve: false, platforms: Platforms::Own }
+        let (trial, shared) = (ActivationSettings::default(), Shared::default());
+        Self { product, channel, directory: None, trial, shared, serve: false, platforms: MirrorPlatforms::Own }
     }
 
     /// Parses `PRODUCT[:CHANNEL]=DIR`; a relative directory starts at the working directory.
@@ -170,7 +170,7 @@ impl Subscription {
     }
 }
 
-impl fmt::Display for Subscription {
+impl fmt::Display for SubscriptionConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.product, self.channel)?;
         match &self.directory {

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize, Serializer};
-use updraft_protocol::node_status::{Labels, key_and_value};
+use updraft_protocol::node_status::{Labels, parse_label};
 use updraft_protocol::ticket::{Ticket, TicketError};
 use updraft_protocol::units::{duration_ms_text, parse_duration_ms, parse_rate, parse_size, rate_text, size_text};
 
-use super::address::{check_dialable, check_listen, parse_switch};
-use super::limits::{look_up, parse_budget};
+use super::address::{check_dialable, check_listen, parse_socket_or_off};
+use super::limits::{parse_budget, resolve_zone};
 
 /// `Name(value): parse, print` makes a type that clap and serde read with `parse`, and that `config show` prints.
 macro_rules! text_values {
@@ -43,9 +43,9 @@ text_values! {
     /// A multiaddress at which others reach this node.
     pub(crate) ExternalAddress(String): check_dialable, String::from;
     /// `ADDRESS:PORT` or `off`.
-    pub(crate) SocketOrOff(Option<SocketAddr>): parse_switch, text_or_off;
+    pub(crate) SocketOrOff(Option<SocketAddr>): parse_socket_or_off, text_or_off;
     /// A join ticket.
-    pub(crate) TicketText(String): ticket, String::from;
+    pub(crate) TicketText(String): parse_ticket, String::from;
     /// `20GiB` or `off`.
     pub(crate) SizeLimit(Option<u64>): parse_size, size_text;
     /// `5MiB/s` or `off`.
@@ -53,14 +53,14 @@ text_values! {
     /// `500ms` or `5m`.
     pub(crate) DurationMs(u64): parse_duration_ms, duration_ms_text;
     /// The name of a place with several machines.
-    pub(crate) SiteName(String): site, String::from;
+    pub(crate) SiteName(String): parse_site, String::from;
     /// A time zone that this machine knows.
-    pub(crate) ZoneName(String): zone, String::from;
+    pub(crate) ZoneName(String): parse_zone, String::from;
 }
 
 /// Several labels, as a flag has them.
-pub(super) fn labels(text: &str) -> Result<Labels, String> {
-    let labels: Option<Labels> = text.split(',').map(key_and_value).collect();
+pub(super) fn parse_labels(text: &str) -> Result<Labels, String> {
+    let labels: Option<Labels> = text.split(',').map(parse_label).collect();
     labels.ok_or_else(|| "write each label as KEY=VALUE, and a comma between two".to_owned())
 }
 
@@ -68,16 +68,16 @@ pub(super) fn text_or_off(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "off".to_owned(), |value| value.to_string())
 }
 
-fn ticket(text: &str) -> Result<String, TicketError> {
+fn parse_ticket(text: &str) -> Result<String, TicketError> {
     text.parse::<Ticket>().map(|ticket| ticket.to_string())
 }
 
-fn site(text: &str) -> Result<String, &'static str> {
+fn parse_site(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("the name of a site must not be empty") } else { Ok(text.to_owned()) }
 }
 
-fn zone(text: &str) -> Result<String, String> {
-    look_up(text).map(|_| text.to_owned())
+fn parse_zone(text: &str) -> Result<String, String> {
+    resolve_zone(text).map(|_| text.to_owned())
 }
 
 /// Copies of each artifact that may leave, in percent of one: `1.2`, `2` or `off`.

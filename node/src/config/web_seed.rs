@@ -22,13 +22,13 @@ impl FromStr for WebSeedUrl {
             )
         };
         // As it is written in a ticket.
-        let fitting = |url: Url| {
+        let check_length = |url: Url| {
             Some(Self(url))
                 .filter(|url| url.to_string().len() <= MAX_ADDRESS_BYTES)
                 .ok_or_else(|| bad(&format!("it is too long: a ticket has room for {MAX_ADDRESS_BYTES} bytes")))
         };
         if Path::new(text).is_absolute() {
-            return fitting(Url::from_directory_path(text).map_err(|()| bad("it cannot be a path"))?);
+            return check_length(Url::from_directory_path(text).map_err(|()| bad("it cannot be a path"))?);
         }
         let mut url = Url::parse(text).map_err(|error| bad(&error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
@@ -44,7 +44,7 @@ impl FromStr for WebSeedUrl {
         if !url.path().ends_with('/') {
             url.set_path(&format!("{}/", url.path()));
         }
-        fitting(url)
+        check_length(url)
     }
 }
 
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_asked_for_pieces_is_refused_with_the_reason() {
+    fn an_unusable_url_is_rejected_with_the_reason() {
         for (text, reason) in [
             ("cdn.example.com", "relative URL"),
             ("file:///media/stick", "http://"),

@@ -12,36 +12,36 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use super::Place;
+use super::ConnectionSlot;
 
 /// Fails writes with `TimedOut` once one has waited for `limit`. Tells the connection's place of all progress.
 #[derive(Debug)]
 pub(crate) struct StallGuard<S> {
     stream: S,
-    limit: Duration,
-    alarm: Pin<Box<Sleep>>,
+    timeout: Duration,
+    timer: Pin<Box<Sleep>>,
     waiting: bool,
-    place: Arc<Place>,
+    slot: Arc<ConnectionSlot>,
 }
 
 impl<S> StallGuard<S> {
     /// Guards `stream`. Must be called within a tokio runtime.
-    pub(crate) fn new(stream: S, limit: Duration, place: Arc<Place>) -> Self {
-        Self { stream, limit, alarm: Box::pin(tokio::time::sleep(limit)), waiting: false, place }
+    pub(crate) fn new(stream: S, timeout: Duration, slot: Arc<ConnectionSlot>) -> Self {
+        Self { stream, timeout, timer: Box::pin(tokio::time::sleep(timeout)), waiting: false, slot }
     }
 
     /// Turns a write that has to wait into a failure when it has waited long enough.
-    fn watch<T>(&mut self, context: &mut Context<'_>, outcome: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn check_stall<T>(&mut self, context: &mut Context<'_>, outcome: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if outcome.is_ready() {
             self.waiting = false;
-            self.place.used();
+            self.slot.touch();
             return outcome;
         }
         if !self.waiting {
             self.waiting = true;
-            self.alarm.as_mut().reset(Instant::now() + self.limit);
+            self.timer.as_mut().reset(Instant::now() + self.timeout);
         }
-        self.alarm.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        self.timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -50,7 +50,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for StallGuard<S> {
         let this = self.get_mut();
         let outcome = Pin::new(&mut this.stream).poll_read(context, buffer);
         if outcome.is_ready() {
-            this.place.used();
+            this.slot.touch();
         }
         outcome
     }
@@ -60,7 +60,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StallGuard<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let outcome = Pin::new(&mut this.stream).poll_write(context, bytes);
-        this.watch(context, outcome)
+        this.check_stall(context, outcome)
     }
 
     fn poll_write_vectored(
@@ -70,7 +70,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StallGuard<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let outcome = Pin::new(&mut this.stream).poll_write_vectored(context, slices);
-        this.watch(context, outcome)
+        this.check_stall(context, outcome)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -80,28 +80,28 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StallGuard<S> {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let outcome = Pin::new(&mut this.stream).poll_flush(context);
-        this.watch(context, outcome)
+        this.check_stall(context, outcome)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let outcome = Pin::new(&mut this.stream).poll_shutdown(context);
-        this.watch(context, outcome)
+        this.check_stall(context, outcome)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connections::Connections;
+    use crate::connections::ConnectionTable;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    fn guarded<S>(stream: S, limit: Duration) -> StallGuard<S> {
-        StallGuard::new(stream, limit, Arc::new(Connections::new(1).add(None)))
+    fn guarded<S>(stream: S, timeout: Duration) -> StallGuard<S> {
+        StallGuard::new(stream, timeout, Arc::new(ConnectionTable::new(1).add(None)))
     }
 
     #[tokio::test]
-    async fn a_reader_that_stops_reading_is_given_up() {
+    async fn a_reader_that_stops_reading_times_out() {
         let (near, _far) = tokio::io::duplex(16);
         let mut guarded = guarded(near, Duration::from_millis(100));
         let error = guarded.write_all(&[0; 64]).await.expect_err("nobody reads");
@@ -109,15 +109,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_reader_that_goes_on_is_not() {
+    async fn a_slow_but_steady_reader_does_not_time_out() {
         let (near, mut far) = tokio::io::duplex(16);
         // All of it takes longer than the limit; no part of it does, even on a busy machine.
-        let limit = Duration::from_secs(2);
-        let mut guarded = guarded(near, limit);
+        let timeout = Duration::from_secs(2);
+        let mut guarded = guarded(near, timeout);
         let reader = tokio::spawn(async move {
             let mut bytes = [0; 16];
             for _ in 0..25 {
-                tokio::time::sleep(limit / 20).await;
+                tokio::time::sleep(timeout / 20).await;
                 far.read_exact(&mut bytes).await.expect("reads");
             }
         });

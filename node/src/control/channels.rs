@@ -6,7 +6,7 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::ChannelPolicy;
 
 use super::views::Schema;
-use crate::engine::fleet::halt::Tally;
+use crate::engine::fleet::halt::InstallTally;
 use crate::engine::publish::policy::Change;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct ChannelRow {
     /// Nodes install nothing older.
     pub floor: Option<Version>,
     /// Only on a seed.
-    pub outcomes: Option<Tally>,
+    pub outcomes: Option<InstallTally>,
 }
 
 /// `updraft assign`, `unassign`, `channel set`, `promote`, `back`, `pause`, `resume` and `yank`.

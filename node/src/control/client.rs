@@ -12,11 +12,11 @@ use serde_json::Value;
 
 use crate::platform::{access, local};
 
-use super::messages::{ErrorBody, ErrorCode, Line, Request};
+use super::messages::{ApiRequest, ErrorBody, ErrorCode, ResponseLine};
 use super::{MAX_REPLY_BYTES, routes, server};
 
 /// Time without a line after which the node counts as hung: three heartbeats.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(3 * server::HEARTBEAT.as_secs());
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3 * server::HEARTBEAT_INTERVAL.as_secs());
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub enum ClientError {
     #[error("no node answers on {socket} ({source})")]
     Unreachable { socket: PathBuf, source: io::Error },
     /// The socket belongs to another user.
-    #[error("the node's control socket {} cannot be used: {}", socket.display(), access::reason(socket, source))]
+    #[error("the node's control socket {} cannot be used: {}", socket.display(), access::explain(socket, source))]
     Denied { socket: PathBuf, source: io::Error },
     /// The node answered with an error.
     #[error("{0}")]
@@ -33,35 +33,35 @@ pub enum ClientError {
     Interrupted { socket: PathBuf, source: io::Error },
     /// The node sends no heartbeats.
     #[error("the node on {socket} has not answered for {} s", SILENCE_TIMEOUT.as_secs())]
-    Silent { socket: PathBuf },
+    TimedOut { socket: PathBuf },
     #[error("the node answered something that this updraft cannot read: {0}")]
-    Unreadable(String),
+    InvalidResponse(String),
     /// A path in the request is not UTF-8.
     #[error("the request cannot be sent: {0}")]
-    Unsendable(serde_json::Error),
+    InvalidRequest(serde_json::Error),
 }
 
 /// A connection without a request.
 #[derive(Debug)]
-pub struct Client {
+pub struct ApiClient {
     stream: local::Connection,
     socket: PathBuf,
 }
 
 /// A connection with a request. Dropping it cancels the request.
 #[derive(Debug)]
-pub struct Conversation {
+pub struct ResponseStream {
     reader: BufReader<local::Connection>,
     socket: PathBuf,
 }
 
 /// Why the node does not send a file.
 #[derive(Deserialize)]
-struct NoFile {
+struct FileErrorBody {
     error: String,
 }
 
-impl Client {
+impl ApiClient {
     /// Connects to the node that runs in `data_dir`.
     pub fn connect(data_dir: &Path) -> Result<Self, ClientError> {
         let socket = local::socket_path(data_dir);
@@ -77,51 +77,51 @@ impl Client {
     /// A file of the repository, as the node's HTTP server has it. `None`: the node does not have it.
     pub(crate) fn read_file(mut self, path: &str) -> Result<Option<BufReader<local::Connection>>, ClientError> {
         let request = routes::encode_file(path);
-        self.stream.write_all(request.as_bytes()).map_err(|error| broken(&self.socket, error))?;
-        let mut answer = Conversation { reader: BufReader::new(self.stream), socket: self.socket };
-        let status = answer.line()?;
-        while answer.line()? != b"\r\n" {}
+        self.stream.write_all(request.as_bytes()).map_err(|error| connection_error(&self.socket, error))?;
+        let mut response = ResponseStream { reader: BufReader::new(self.stream), socket: self.socket };
+        let status = response.read_line()?;
+        while response.read_line()? != b"\r\n" {}
         match status.split(|byte| *byte == b' ').nth(1) {
-            Some(b"200") => Ok(Some(answer.reader)),
+            Some(b"200") => Ok(Some(response.reader)),
             Some(b"404") => Ok(None),
             _ => {
-                let said = answer.line()?;
-                let NoFile { error } = serde_json::from_slice(&said).map_err(unreadable)?;
+                let body = response.read_line()?;
+                let FileErrorBody { error } = serde_json::from_slice(&body).map_err(invalid_response)?;
                 Err(ClientError::Refused(ErrorBody::new(ErrorCode::Error, format!("{path}: {error}"))))
             }
         }
     }
 
-    pub fn send(self, request: &Request) -> Result<Conversation, ClientError> {
+    pub fn send(self, request: &ApiRequest) -> Result<ResponseStream, ClientError> {
         self.send_with(request, &[])
     }
 
     /// Sends a request together with the open files of the paths in it, in the same order.
-    pub fn send_with(mut self, request: &Request, files: &[File]) -> Result<Conversation, ClientError> {
-        let text = routes::encode(request).map_err(ClientError::Unsendable)?;
+    pub fn send_with(mut self, request: &ApiRequest, files: &[File]) -> Result<ResponseStream, ClientError> {
+        let text = routes::encode(request).map_err(ClientError::InvalidRequest)?;
         let begun = local::send(&self.stream, text.as_bytes(), files);
         match begun.and_then(|sent| self.stream.write_all(&text.as_bytes()[sent..])) {
             Ok(()) => {}
             // A node that refuses at once may close before it has read everything. Its reason can still be read.
             Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {}
-            Err(error) => return Err(broken(&self.socket, error)),
+            Err(error) => return Err(connection_error(&self.socket, error)),
         }
-        Ok(Conversation { reader: BufReader::new(self.stream), socket: self.socket })
+        Ok(ResponseStream { reader: BufReader::new(self.stream), socket: self.socket })
     }
 }
 
-impl Conversation {
+impl ResponseStream {
     /// Waits for the next line of the answer.
-    pub(crate) fn receive(&mut self) -> Result<Line<Value>, ClientError> {
+    pub(crate) fn receive(&mut self) -> Result<ResponseLine<Value>, ClientError> {
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             // The status says nothing that the answer does not say.
             if line.starts_with(b"HTTP/") {
-                while self.line()? != b"\r\n" {}
+                while self.read_line()? != b"\r\n" {}
                 continue;
             }
-            return match serde_json::from_slice(&line).map_err(unreadable)? {
-                Line::Error(body) => Err(ClientError::Refused(body)),
+            return match serde_json::from_slice(&line).map_err(invalid_response)? {
+                ResponseLine::Error(body) => Err(ClientError::Refused(body)),
                 line => Ok(line),
             };
         }
@@ -130,38 +130,38 @@ impl Conversation {
     /// Waits for the end, and skips everything before it.
     pub fn finish<R: DeserializeOwned>(mut self) -> Result<R, ClientError> {
         loop {
-            if let Line::Result(end) = self.receive()? {
-                return read(end);
+            if let ResponseLine::Result(result) = self.receive()? {
+                return decode(result);
             }
         }
     }
 
-    fn line(&mut self) -> Result<Vec<u8>, ClientError> {
+    fn read_line(&mut self) -> Result<Vec<u8>, ClientError> {
         let mut line = Vec::new();
         match self.reader.by_ref().take(MAX_REPLY_BYTES as u64).read_until(b'\n', &mut line) {
             Ok(_) if line.ends_with(b"\n") => Ok(line),
             Ok(_) if line.len() == MAX_REPLY_BYTES => {
-                Err(unreadable(format_args!("a line of more than {MAX_REPLY_BYTES} bytes")))
+                Err(invalid_response(format_args!("a line of more than {MAX_REPLY_BYTES} bytes")))
             }
-            Ok(_) => Err(broken(&self.socket, io::ErrorKind::UnexpectedEof.into())),
-            Err(error) => Err(broken(&self.socket, error)),
+            Ok(_) => Err(connection_error(&self.socket, io::ErrorKind::UnexpectedEof.into())),
+            Err(error) => Err(connection_error(&self.socket, error)),
         }
     }
 }
 
 /// Reads the answer to a request.
-pub(crate) fn read<R: DeserializeOwned>(answer: Value) -> Result<R, ClientError> {
-    serde_json::from_value(answer).map_err(unreadable)
+pub(crate) fn decode<R: DeserializeOwned>(response: Value) -> Result<R, ClientError> {
+    serde_json::from_value(response).map_err(invalid_response)
 }
 
-fn unreadable(reason: impl Display) -> ClientError {
-    ClientError::Unreadable(reason.to_string())
+fn invalid_response(reason: impl Display) -> ClientError {
+    ClientError::InvalidResponse(reason.to_string())
 }
 
-fn broken(socket: &Path, source: io::Error) -> ClientError {
+fn connection_error(socket: &Path, source: io::Error) -> ClientError {
     let socket = socket.to_owned();
     match source.kind() {
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => ClientError::Silent { socket },
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => ClientError::TimedOut { socket },
         _ => ClientError::Interrupted { socket, source },
     }
 }
@@ -174,17 +174,17 @@ mod tests {
     #[test]
     fn without_a_node_the_error_names_the_socket() {
         let dir = tempfile::tempdir().expect("a directory");
-        let error = Client::connect(dir.path()).expect_err("nobody there");
+        let error = ApiClient::connect(dir.path()).expect_err("nobody there");
         assert!(matches!(error, ClientError::Unreachable { .. }));
         assert!(error.to_string().contains("control.sock"), "{error}");
     }
 
-    fn answered_with(text: &'static [u8]) -> Result<IgnoredAny, ClientError> {
+    fn respond_with(text: &'static [u8]) -> Result<IgnoredAny, ClientError> {
         let dir = tempfile::tempdir().expect("a directory");
         let listener = local::bind(dir.path()).expect("binds");
-        let client = Client::connect(dir.path()).expect("connects");
+        let client = ApiClient::connect(dir.path()).expect("connects");
         let (mut server, _) = listener.accept().expect("accepts");
-        let conversation = client.send(&Request::Peers {}).expect("sends");
+        let conversation = client.send(&ApiRequest::Peers {}).expect("sends");
         server.write_all(text).expect("writes");
         drop(server);
         conversation.finish()
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn heartbeats_are_waited_through() {
         assert!(
-            answered_with(
+            respond_with(
                 b"HTTP/1.0 200 OK\r\ndate: today\r\n\r\n{\"heartbeat\":{}}\n{\"heartbeat\":{}}\n{\"result\":{}}\n"
             )
             .is_ok()
@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_dies_in_the_middle_is_told_from_one_that_never_ran() {
-        let error = answered_with(b"{\"heartbeat\":{}}\n{\"resu").expect_err("cut off");
+    fn a_node_that_dies_midway_is_distinguished_from_one_that_never_ran() {
+        let error = respond_with(b"{\"heartbeat\":{}}\n{\"resu").expect_err("cut off");
         assert!(matches!(error, ClientError::Interrupted { .. }), "{error}");
     }
 
     #[test]
-    fn an_unreadable_answer_is_an_error_not_a_panic() {
-        let error = answered_with(b"what?\n").expect_err("no JSON");
-        assert!(matches!(error, ClientError::Unreadable { .. }), "{error}");
+    fn an_invalid_response_is_an_error_not_a_panic() {
+        let error = respond_with(b"what?\n").expect_err("no JSON");
+        assert!(matches!(error, ClientError::InvalidResponse { .. }), "{error}");
     }
 }

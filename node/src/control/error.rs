@@ -4,7 +4,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
-use super::messages::Line;
+use super::messages::ResponseLine;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
@@ -46,19 +46,19 @@ pub enum ErrorCode {
 
 /// An error as an HTTP answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ApiRejection {
     pub status: StatusCode,
     pub error: ErrorBody,
 }
 
-impl Refusal {
+impl ApiRejection {
     pub(super) fn usage(status: StatusCode, message: impl Into<String>) -> Self {
         let hint = "see docs/api.md; a command must have the version of its node";
         Self { status, error: ErrorBody::new(ErrorCode::Usage, message).with_hint(hint) }
     }
 }
 
-impl From<ErrorBody> for Refusal {
+impl From<ErrorBody> for ApiRejection {
     fn from(error: ErrorBody) -> Self {
         let status = match error.code {
             ErrorCode::Usage => StatusCode::BAD_REQUEST,
@@ -73,9 +73,9 @@ impl From<ErrorBody> for Refusal {
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ApiRejection {
     fn into_response(self) -> Response {
-        let body = Line::<()>::Error(self.error).encode();
+        let body = ResponseLine::<()>::Error(self.error).encode();
         (self.status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
     }
 }

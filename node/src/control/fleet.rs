@@ -9,14 +9,14 @@ use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use serde::{Deserialize, Serialize};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{Label, Labels};
-use updraft_protocol::outcome::Attempt;
+use updraft_protocol::outcome::InstallReport;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
 use super::views::Schema;
-use crate::config::Role;
-pub(crate) use crate::engine::fleet::standing::Standing;
-pub use crate::engine::fleet::standing::State;
+use crate::config::NodeRole;
+pub use crate::engine::fleet::machine_status::MachineState;
+pub(crate) use crate::engine::fleet::machine_status::MachineStatus;
 pub(crate) use crate::engine::install::gates::{GateName, OpenedBy};
 
 /// Machines in one answer. There are fewer if they say a lot.
@@ -36,7 +36,7 @@ pub struct FleetRequest {
     /// What comes first
     #[arg(long, value_name = "ORDER", value_enum, default_value_t)]
     #[serde(default)]
-    pub sort: Sort,
+    pub sort: FleetOrder,
     /// Only machines that do not run the release of their channel, with the reason, who can change that, and when they
     /// will update
     #[arg(long = "why")]
@@ -71,18 +71,18 @@ pub struct FleetRequest {
     #[serde(default)]
     pub version: Option<Version>,
     /// Only machines in this state, such as current, failed, blocked, waiting or gone
-    #[arg(long, value_name = "STATE", value_parser = word::<State>)]
+    #[arg(long, value_name = "STATE", value_parser = parse_variant::<MachineState>)]
     #[serde(default)]
-    pub state: Option<State>,
+    pub state: Option<MachineState>,
     /// Only machines that this gate keeps from updating, such as hold, machine or rollout
-    #[arg(long, value_name = "GATE", value_parser = word::<GateName>)]
+    #[arg(long, value_name = "GATE", value_parser = parse_variant::<GateName>)]
     #[serde(default)]
     pub gate: Option<GateName>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Sort {
+pub enum FleetOrder {
     /// Machines that need somebody
     #[default]
     State,
@@ -95,7 +95,7 @@ pub enum Sort {
 }
 
 /// Reads one word of a list. The error names all of them.
-fn word<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     let word: StrDeserializer<'_, Error> = text.into_deserializer();
     T::deserialize(word)
 }
@@ -106,12 +106,12 @@ pub struct FleetView {
     pub schema: Schema,
     pub as_of: UtcTime,
     /// A peer knows only itself.
-    pub role: Role,
+    pub role: NodeRole,
     pub nodes_known: u64,
     /// Those that the request asks for. `nodes` is one page of them.
     pub nodes_matching: u64,
     /// How many nodes are in which state. Each counts once.
-    pub states: BTreeMap<State, u64>,
+    pub states: BTreeMap<MachineState, u64>,
     pub channels: Vec<FleetChannel>,
     pub paused: Vec<PausedRow>,
     pub nodes: Vec<FleetNode>,
@@ -135,7 +135,7 @@ pub struct FleetChannel {
 pub struct CountRow {
     /// None: nothing that the seed knows.
     pub version: Option<Version>,
-    pub state: State,
+    pub state: MachineState,
     pub gate: Option<GateName>,
     pub nodes: u64,
 }
@@ -143,7 +143,7 @@ pub struct CountRow {
 /// Nodes that are kept from updating by the same thing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReasonRow {
-    pub state: State,
+    pub state: MachineState,
     pub gate: Option<GateName>,
     /// If all of them say the same.
     pub reason: Option<String>,
@@ -175,7 +175,7 @@ pub struct FleetNode {
     pub first_seen: UtcTime,
     pub last_seen: UtcTime,
     /// That of its product which needs somebody most. None: nothing is installed.
-    pub state: Option<State>,
+    pub state: Option<MachineState>,
     /// Since when its reports count for an automatic pause. None: they do not count yet.
     pub may_vote_since: Option<UtcTime>,
     pub products: Vec<FleetProduct>,
@@ -188,9 +188,9 @@ pub struct FleetProduct {
     pub runs: Option<Version>,
     /// How the node stands with the release that its channel points to.
     #[serde(flatten)]
-    pub now: Standing,
+    pub now: MachineStatus,
     /// The last install.
-    pub last: Option<Attempt>,
+    pub last: Option<InstallReport>,
 }
 
 #[cfg(test)]
@@ -198,9 +198,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_that_does_not_exist_is_answered_with_those_that_do() {
-        assert_eq!(word("hold"), Ok(GateName::Hold));
-        let error = word::<State>("nonsense").expect_err("unknown").to_string();
+    fn the_error_for_an_unknown_state_lists_the_valid_ones() {
+        assert_eq!(parse_variant("hold"), Ok(GateName::Hold));
+        let error = parse_variant::<MachineState>("nonsense").expect_err("unknown").to_string();
         assert!(["current", "failed", "offline", "waiting"].iter().all(|state| error.contains(state)), "{error}");
     }
 }

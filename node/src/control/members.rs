@@ -24,10 +24,10 @@ pub struct TicketRequest {
     #[arg(long = "only", value_name = "PRODUCT")]
     pub products: Vec<Product>,
     /// After this time, such as 30d or 1y, the ticket ends, and its machines get nothing new
-    #[arg(long = "for", value_name = "TIME", value_parser = seconds)]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     pub valid_for_s: Option<NonZeroU32>,
     /// Each machine is a member for this time after it has joined, such as 1d for build machines
-    #[arg(long = "members-for", value_name = "TIME", value_parser = seconds)]
+    #[arg(long = "members-for", value_name = "TIME", value_parser = parse_lifetime)]
     pub member_for_s: Option<NonZeroU32>,
     /// Only one machine can join with it
     #[arg(long)]
@@ -78,12 +78,12 @@ pub struct TokenRequest {
     #[serde(default)]
     pub products: Vec<Product>,
     /// The token ends after this time, such as 30d or 1y
-    #[arg(long = "for", value_name = "TIME", value_parser = seconds)]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     #[serde(default)]
     pub valid_for_s: Option<NonZeroU32>,
 }
 
-fn seconds(text: &str) -> Result<NonZeroU32, String> {
+fn parse_lifetime(text: &str) -> Result<NonZeroU32, String> {
     let seconds = parse_duration(text).map_err(|error| error.to_string())?;
     u32::try_from(seconds).ok().and_then(NonZeroU32::new).ok_or_else(|| "it must be longer than 0s".to_owned())
 }

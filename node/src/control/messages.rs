@@ -15,7 +15,7 @@ use super::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
 pub use super::error::ErrorBody;
 pub(crate) use super::error::ErrorCode;
 use super::fleet::{FleetRequest, FleetView};
-use super::garbage::GcView;
+use super::gc::GcView;
 use super::members::{RevokeRequest, TicketRequest, TokenRequest};
 use super::results::{
     ApplyView, FetchView, GuestsView, HoldView, InstallView, PublishView, RetireView, RevokeView, TestAlarmView,
@@ -27,20 +27,20 @@ pub use crate::publish_request::PublishRequest;
 /// The requests of the API. The route and the fields of each are described in `docs/api.md`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Request {
-    /// Answered by `Response::Status`.
+pub enum ApiRequest {
+    /// Answered by `ApiResponse::Status`.
     Status {
         #[serde(default)]
         explain: bool,
     },
-    /// Answered by `Response::Peers`.
+    /// Answered by `ApiResponse::Peers`.
     Peers {},
-    /// Answered by `Response::Releases`.
+    /// Answered by `ApiResponse::Releases`.
     Releases {
         #[serde(default)]
         product: Option<Product>,
     },
-    /// Fetches and verifies an artifact without installing it. Answered by `Response::Fetch`.
+    /// Fetches and verifies an artifact without installing it. Answered by `ApiResponse::Fetch`.
     Fetch {
         product: Product,
         /// None: the version that the node would install.
@@ -53,7 +53,7 @@ pub enum Request {
         #[serde(default)]
         output: Option<PathBuf>,
     },
-    /// Answered by `Response::Install`.
+    /// Answered by `ApiResponse::Install`.
     Install {
         product: Product,
         /// None: the version that the channel offers.
@@ -64,7 +64,7 @@ pub enum Request {
         #[serde(default)]
         now: bool,
     },
-    /// Goes back to a release that is still on the disk. Answered by `Response::Install`.
+    /// Goes back to a release that is still on the disk. Answered by `ApiResponse::Install`.
     Rollback {
         product: Product,
         /// None: the previous version.
@@ -74,7 +74,7 @@ pub enum Request {
         #[serde(default = "yes")]
         hold: bool,
     },
-    /// Excludes a version, or every update, from installs. Answered by `Response::Hold`.
+    /// Excludes a version, or every update, from installs. Answered by `ApiResponse::Hold`.
     Hold {
         product: Product,
         /// None: every update.
@@ -83,21 +83,21 @@ pub enum Request {
         /// At most `MAX_REASON_BYTES`.
         reason: String,
     },
-    /// Removes holds. Answered by `Response::Hold`.
+    /// Removes holds. Answered by `ApiResponse::Hold`.
     Unhold {
         product: Product,
         /// None: all holds.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
     },
-    /// Answered by `Response::History`.
+    /// Answered by `ApiResponse::History`.
     History {
         #[serde(default)]
         product: Option<Product>,
         /// The most entries to return. The newest come first.
         limit: u32,
     },
-    /// Answered by events, then `Response::Done`. With `follow`, events do not end.
+    /// Answered by events, then `ApiResponse::Done`. With `follow`, events do not end.
     Events {
         #[serde(default)]
         follow: bool,
@@ -105,59 +105,59 @@ pub enum Request {
         #[serde(default)]
         since: Option<u64>,
     },
-    /// Creates a join ticket. Answered by `Response::Ticket`.
+    /// Creates a join ticket. Answered by `ApiResponse::Ticket`.
     Ticket(TicketRequest),
-    /// Shuts machines and tickets out. On a seed, or with a key. Answered by `Response::Revoke`.
+    /// Shuts machines and tickets out. On a seed, or with a key. Answered by `ApiResponse::Revoke`.
     Revoke(RevokeRequest),
-    /// Creates a token. Only on a seed. Answered by `Response::Token`.
+    /// Creates a token. Only on a seed. Answered by `ApiResponse::Token`.
     Token(TokenRequest),
-    /// Whether everybody may fetch, without a ticket. Only on a seed. Answered by `Response::Guests`.
+    /// Whether everybody may fetch, without a ticket. Only on a seed. Answered by `ApiResponse::Guests`.
     Guests { admitted: bool },
-    /// Ends the ban of a peer. Answered by `Response::Peers`.
+    /// Ends the ban of a peer. Answered by `ApiResponse::Peers`.
     Unban { peer: String },
     /// Tells the node that its clock is right, although signed metadata is from the future. Answered by
-    /// `Response::Status`.
+    /// `ApiResponse::Status`.
     TrustClock {},
-    /// Tells a restored seed that no newer metadata was signed. Answered by `Response::Status`.
+    /// Tells a restored seed that no newer metadata was signed. Answered by `ApiResponse::Status`.
     TrustMetadata {},
-    /// Sends a test alarm to each `[[notify]]`. Answered by `Response::TestAlarm`.
+    /// Sends a test alarm to each `[[notify]]`. Answered by `ApiResponse::TestAlarm`.
     TestAlarm {},
-    /// Removes releases that are not needed. Answered by `Response::Gc`.
+    /// Removes releases that are not needed. Answered by `ApiResponse::Gc`.
     Gc {
         /// Only say what would be removed.
         #[serde(default)]
         dry_run: bool,
     },
-    /// Reads every file of an installed release. Answered by `Response::Verify`.
+    /// Reads every file of an installed release. Answered by `ApiResponse::Verify`.
     Verify { product: Product },
     /// Signs a release with the publisher's key. The seed publishes it, wherever this node is. Answered by
-    /// `Response::Publish`.
+    /// `ApiResponse::Publish`.
     Publish(Box<PublishRequest>),
-    /// Answered by `Response::Channels`.
+    /// Answered by `ApiResponse::Channels`.
     Channels {
         #[serde(default)]
         product: Option<Product>,
         #[serde(default)]
         channel: Option<Channel>,
     },
-    /// Only on a seed. Answered by `Response::ChannelChange`.
+    /// Only on a seed. Answered by `ApiResponse::ChannelChange`.
     ChangeChannel(Box<ChannelRequest>),
-    /// Removes old releases from the list of a product, and signs it for another year. Answered by `Response::Retire`.
+    /// Removes old releases from the list of a product, and signs it for another year. Answered by `ApiResponse::Retire`.
     Retire(RetireRequest),
-    /// What nodes have reported. Only on a seed. Answered by `Response::Fleet`.
+    /// What nodes have reported. Only on a seed. Answered by `ApiResponse::Fleet`.
     Fleet(FleetRequest),
-    /// Removes a node that does not exist any more. Only on a seed. Answered by `Response::Fleet`.
+    /// Removes a node that does not exist any more. Only on a seed. Answered by `ApiResponse::Fleet`.
     ForgetNode {
         /// The peer id, its last characters, or the name.
         node: String,
     },
-    /// Lets other machines install in place of one whose turn it is. Only on a seed. Answered by `Response::Fleet`.
+    /// Lets other machines install in place of one whose turn it is. Only on a seed. Answered by `ApiResponse::Fleet`.
     EndTurn {
         /// The peer id, its last characters, or the name.
         node: String,
     },
     /// Installs metadata that the holders of offline keys have signed. Only on a seed. Answered by
-    /// `Response::Apply`.
+    /// `ApiResponse::Apply`.
     Apply { path: PathBuf },
 }
 
@@ -196,9 +196,9 @@ pub struct RetireRequest {
 /// A line of a streamed answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Line<R> {
-    Progress(Progress),
-    Event(Event),
+pub enum ResponseLine<R> {
+    Progress(RequestProgress),
+    Event(EventView),
     /// The number of events that were lost, because the client reads too slowly.
     Dropped(u64),
     /// The node still works on the request.
@@ -210,8 +210,8 @@ pub enum Line<R> {
 }
 
 /// Writes an answer as one line of JSON. A path that is not UTF-8 is the one value that JSON cannot carry.
-pub(super) fn to_json(answer: &impl Serialize) -> Result<Vec<u8>, ErrorBody> {
-    let mut line = serde_json::to_vec(answer).map_err(|error| {
+pub(super) fn to_json(response: &impl Serialize) -> Result<Vec<u8>, ErrorBody> {
+    let mut line = serde_json::to_vec(response).map_err(|error| {
         ErrorBody::new(ErrorCode::Error, format!("the answer cannot be written as JSON: {error}"))
             .with_hint("use file names in UTF-8")
     })?;
@@ -219,17 +219,17 @@ pub(super) fn to_json(answer: &impl Serialize) -> Result<Vec<u8>, ErrorBody> {
     Ok(line)
 }
 
-impl<R: Serialize> Line<R> {
+impl<R: Serialize> ResponseLine<R> {
     /// The line as JSON, line feed included. If that is impossible, the line is an error that says so.
     pub fn encode(&self) -> Vec<u8> {
-        to_json(self).or_else(|error| to_json(&Line::<()>::Error(error))).unwrap_or_default()
+        to_json(self).or_else(|error| to_json(&ResponseLine::<()>::Error(error))).unwrap_or_default()
     }
 }
 
 /// The answer to a request that succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-pub(crate) enum Response {
+pub(crate) enum ApiResponse {
     Status(Box<StatusView>),
     Peers(PeersView),
     Releases(ReleasesView),
@@ -255,8 +255,8 @@ pub(crate) enum Response {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    pub phase: Phase,
+pub struct RequestProgress {
+    pub phase: ProgressPhase,
     /// What the node waits for or works on.
     pub text: Option<String>,
     /// Bytes of this phase.
@@ -270,9 +270,9 @@ pub struct Progress {
     pub rate_bytes_per_second: u64,
 }
 
-impl Progress {
+impl RequestProgress {
     /// Progress of work without traffic.
-    pub(crate) fn local(phase: Phase, bytes_done: u64, bytes_total: Option<u64>) -> Self {
+    pub(crate) fn local(phase: ProgressPhase, bytes_done: u64, bytes_total: Option<u64>) -> Self {
         Self {
             phase,
             text: None,
@@ -289,7 +289,7 @@ impl Progress {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Phase {
+pub enum ProgressPhase {
     Waiting,
     Packing,
     /// Making a binary patch from an earlier release.
@@ -309,10 +309,10 @@ pub enum Phase {
     Other,
 }
 
-updraft_protocol::display_as_in_json!(Phase);
+updraft_protocol::display_as_in_json!(ProgressPhase);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct EventView {
     /// Grows with each event, also across restarts.
     pub seq: u64,
     pub at: UtcTime,
@@ -333,18 +333,18 @@ mod tests {
     use crate::control::views::{GateVerdict, GateView, InstallState, SubscriptionView};
 
     #[test]
-    fn an_answer_that_json_cannot_carry_becomes_an_error() {
+    fn a_response_that_json_cannot_carry_becomes_an_error() {
         use std::ffi::OsStr;
         use std::os::unix::ffi::OsStrExt as _;
         let path = PathBuf::from(OsStr::from_bytes(b"/\xff"));
-        let line = String::from_utf8(Line::Result(path).encode()).expect("UTF-8");
+        let line = String::from_utf8(ResponseLine::Result(path).encode()).expect("UTF-8");
         assert!(line.starts_with(r#"{"error":{"code":"error""#), "{line}");
     }
 
     #[test]
     fn kinds_that_a_newer_node_invents_do_not_break_an_older_client() {
         assert_eq!(serde_json::from_str::<ErrorCode>("\"on_fire\"").expect("decodes"), ErrorCode::Error);
-        assert_eq!(serde_json::from_str::<Phase>("\"dreaming\"").expect("decodes"), Phase::Other);
+        assert_eq!(serde_json::from_str::<ProgressPhase>("\"dreaming\"").expect("decodes"), ProgressPhase::Other);
         let gate = r#"{"gate":"moon","verdict":"asking","reason":"it is full","opens_at":null}"#;
         assert_eq!(serde_json::from_str::<GateView>(gate).expect("decodes").verdict, GateVerdict::Closed);
         let subscription = r#"{"product":"app","channel":"stable","platform":"any","directory":null,"installed":null,

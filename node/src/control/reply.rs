@@ -10,32 +10,32 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use super::MAX_QUEUED_EVENTS;
-use super::messages::{ErrorBody, ErrorCode, Event, Line, Progress, Response};
+use super::messages::{ApiResponse, ErrorBody, ErrorCode, EventView, RequestProgress, ResponseLine};
 use crate::engine::io::eviction;
 use crate::lock::lock;
 
 #[derive(Debug, Default)]
-struct Outbox {
-    progress: Option<Progress>,
-    events: VecDeque<Event>,
+struct ReplyQueue {
+    progress: Option<RequestProgress>,
+    events: VecDeque<EventView>,
     dropped: u64,
-    end: Option<Result<Response, ErrorBody>>,
-    ended: bool,
+    result: Option<Result<ApiResponse, ErrorBody>>,
+    finished: bool,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    outbox: Mutex<Outbox>,
+struct ReplyChannel {
+    queue: Mutex<ReplyQueue>,
     wake: Notify,
-    gone: AtomicBool,
+    closed: AtomicBool,
 }
 
-impl Shared {
-    fn change(&self, change: impl FnOnce(&mut Outbox)) {
-        let mut outbox = lock(&self.outbox);
-        if !outbox.ended {
-            change(&mut outbox);
-            drop(outbox);
+impl ReplyChannel {
+    fn update(&self, change: impl FnOnce(&mut ReplyQueue)) {
+        let mut queue = lock(&self.queue);
+        if !queue.finished {
+            change(&mut queue);
+            drop(queue);
             self.wake.notify_one();
         }
     }
@@ -44,52 +44,52 @@ impl Shared {
 /// Puts the answer into the queue, for the runtime.
 #[derive(Debug)]
 pub(crate) struct ReplySender {
-    shared: Arc<Shared>,
+    shared: Arc<ReplyChannel>,
 }
 
 /// Takes the answer out of the queue, for the connection.
 #[derive(Debug)]
 pub(crate) struct ReplyReceiver {
-    shared: Arc<Shared>,
+    shared: Arc<ReplyChannel>,
 }
 
 /// Creates a queue.
 pub(crate) fn channel() -> (ReplySender, ReplyReceiver) {
-    let shared = Arc::new(Shared::default());
+    let shared = Arc::new(ReplyChannel::default());
     (ReplySender { shared: Arc::clone(&shared) }, ReplyReceiver { shared })
 }
 
 impl ReplySender {
     /// Replaces progress that was not sent yet.
-    pub(crate) fn progress(&self, progress: Progress) {
-        self.shared.change(|outbox| outbox.progress = Some(progress));
+    pub(crate) fn progress(&self, progress: RequestProgress) {
+        self.shared.update(|queue| queue.progress = Some(progress));
     }
 
     /// Queues an event. If there are too many, the oldest of the most frequent kind is dropped and counted.
-    pub(crate) fn event(&self, event: Event) {
-        self.shared.change(|outbox| {
-            outbox.events.push_back(event);
-            if outbox.events.len() > MAX_QUEUED_EVENTS {
-                let entries = outbox.events.iter().enumerate().map(|(at, event)| (at, [event.kind.as_str()], at));
-                if let Some(at) = eviction::to_drop(entries) {
-                    outbox.events.remove(at);
+    pub(crate) fn event(&self, event: EventView) {
+        self.shared.update(|queue| {
+            queue.events.push_back(event);
+            if queue.events.len() > MAX_QUEUED_EVENTS {
+                let entries = queue.events.iter().enumerate().map(|(at, event)| (at, [event.kind.as_str()], at));
+                if let Some(at) = eviction::to_evict(entries) {
+                    queue.events.remove(at);
                 }
-                outbox.dropped = outbox.dropped.saturating_add(1);
+                queue.dropped = queue.dropped.saturating_add(1);
             }
         });
     }
 
     /// Sends the end of the answer. Everything after it is ignored.
-    pub(crate) fn finish(&self, end: Result<Response, ErrorBody>) {
-        self.shared.change(|outbox| {
-            outbox.end = Some(end);
-            outbox.ended = true;
+    pub(crate) fn finish(&self, result: Result<ApiResponse, ErrorBody>) {
+        self.shared.update(|queue| {
+            queue.result = Some(result);
+            queue.finished = true;
         });
     }
 
     /// Whether the client has closed its connection.
     pub(crate) fn is_closed(&self) -> bool {
-        self.shared.gone.load(Ordering::Relaxed)
+        self.shared.closed.load(Ordering::Relaxed)
     }
 }
 
@@ -102,24 +102,24 @@ impl Drop for ReplySender {
 
 impl ReplyReceiver {
     /// The next line for the client. `None` after the end.
-    pub(crate) async fn next(&mut self) -> Option<Line<Response>> {
+    pub(crate) async fn next(&mut self) -> Option<ResponseLine<ApiResponse>> {
         loop {
             let woken = self.shared.wake.notified();
             {
-                let mut outbox = lock(&self.shared.outbox);
-                if outbox.dropped > 0 {
-                    return Some(Line::Dropped(std::mem::take(&mut outbox.dropped)));
+                let mut queue = lock(&self.shared.queue);
+                if queue.dropped > 0 {
+                    return Some(ResponseLine::Dropped(std::mem::take(&mut queue.dropped)));
                 }
-                if let Some(event) = outbox.events.pop_front() {
-                    return Some(Line::Event(event));
+                if let Some(event) = queue.events.pop_front() {
+                    return Some(ResponseLine::Event(event));
                 }
-                if let Some(progress) = outbox.progress.take() {
-                    return Some(Line::Progress(progress));
+                if let Some(progress) = queue.progress.take() {
+                    return Some(ResponseLine::Progress(progress));
                 }
-                if let Some(end) = outbox.end.take() {
-                    return Some(end.map_or_else(Line::Error, Line::Result));
+                if let Some(result) = queue.result.take() {
+                    return Some(result.map_or_else(ResponseLine::Error, ResponseLine::Result));
                 }
-                if outbox.ended {
+                if queue.finished {
                     return None;
                 }
             }
@@ -130,18 +130,18 @@ impl ReplyReceiver {
 
 impl Drop for ReplyReceiver {
     fn drop(&mut self) {
-        self.shared.gone.store(true, Ordering::Relaxed);
+        self.shared.closed.store(true, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::messages::Phase;
+    use crate::control::messages::ProgressPhase;
     use updraft_protocol::time::UtcTime;
 
-    fn event(seq: u64) -> Event {
-        Event {
+    fn event(seq: u64) -> EventView {
+        EventView {
             seq,
             at: UtcTime::from_unix(0),
             kind: "test".to_owned(),
@@ -156,11 +156,14 @@ mod tests {
     #[tokio::test]
     async fn newer_progress_replaces_older() {
         let (sender, mut receiver) = channel();
-        sender.progress(Progress::local(Phase::Packing, 1, None));
-        sender.progress(Progress::local(Phase::Packing, 2, None));
-        sender.finish(Ok(Response::Done {}));
-        assert_eq!(receiver.next().await, Some(Line::Progress(Progress::local(Phase::Packing, 2, None))));
-        assert_eq!(receiver.next().await, Some(Line::Result(Response::Done {})));
+        sender.progress(RequestProgress::local(ProgressPhase::Packing, 1, None));
+        sender.progress(RequestProgress::local(ProgressPhase::Packing, 2, None));
+        sender.finish(Ok(ApiResponse::Done {}));
+        assert_eq!(
+            receiver.next().await,
+            Some(ResponseLine::Progress(RequestProgress::local(ProgressPhase::Packing, 2, None)))
+        );
+        assert_eq!(receiver.next().await, Some(ResponseLine::Result(ApiResponse::Done {})));
         assert_eq!(receiver.next().await, None);
     }
 
@@ -171,27 +174,27 @@ mod tests {
         for seq in 0..MAX_QUEUED_EVENTS as u64 + surplus {
             sender.event(event(seq));
         }
-        assert_eq!(receiver.next().await, Some(Line::Dropped(surplus)));
-        assert_eq!(receiver.next().await, Some(Line::Event(event(surplus))));
+        assert_eq!(receiver.next().await, Some(ResponseLine::Dropped(surplus)));
+        assert_eq!(receiver.next().await, Some(ResponseLine::Event(event(surplus))));
     }
 
     #[tokio::test]
-    async fn only_the_first_end_counts_and_nothing_follows_it() {
+    async fn only_the_first_result_counts_and_nothing_follows_it() {
         let (sender, mut receiver) = channel();
-        sender.finish(Ok(Response::Done {}));
+        sender.finish(Ok(ApiResponse::Done {}));
         sender.finish(Err(ErrorBody::new(ErrorCode::Error, "late")));
         sender.event(event(1));
         drop(sender);
-        assert_eq!(receiver.next().await, Some(Line::Result(Response::Done {})));
+        assert_eq!(receiver.next().await, Some(ResponseLine::Result(ApiResponse::Done {})));
         assert_eq!(receiver.next().await, None);
     }
 
     #[tokio::test]
-    async fn a_sender_dropped_unanswered_says_so() {
+    async fn a_sender_dropped_without_a_result_sends_an_error() {
         let (sender, mut receiver) = channel();
         drop(sender);
         assert!(
-            matches!(receiver.next().await, Some(Line::Error(body)) if body.message.contains("dropped the request"))
+            matches!(receiver.next().await, Some(ResponseLine::Error(body)) if body.message.contains("dropped the request"))
         );
     }
 

@@ -1,4 +1,4 @@
-//! Where each [`Request`] is in the HTTP API: `GET /v1/status?explain=true`, or `POST /v1/hold` with a JSON body.
+//! Where each [`ApiRequest`] is in the HTTP API: `GET /v1/status?explain=true`, or `POST /v1/hold` with a JSON body.
 //!
 //! The path is the name of the request. Its fields are the query or the body. `docs/api.md` describes them all.
 
@@ -9,10 +9,10 @@ use serde::de::value::{MapAccessDeserializer, MapDeserializer};
 use serde::de::{Deserializer, IntoDeserializer};
 use url::form_urlencoded;
 
-use super::error::Refusal;
-use super::messages::Request;
+use super::error::ApiRejection;
+use super::messages::ApiRequest;
 
-/// Every route: its method and the name of its [`Request`]. Requests that change nothing are `GET`.
+/// Every route: its method and the name of its [`ApiRequest`]. Requests that change nothing are `GET`.
 pub(crate) const ROUTES: [(&str, &str); 28] = [
     ("GET", "status"),
     ("GET", "peers"),
@@ -49,7 +49,7 @@ const PREFIX: &str = "/v1/";
 
 /// Whether a path is that of a file of the repository, which the HTTP server has, too.
 pub(super) fn is_file(path: &str) -> bool {
-    ["/metadata/", "/targets/", "/sealed/"].iter().any(|place| path.starts_with(place))
+    ["/metadata/", "/targets/", "/sealed/"].iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// What a path cannot have as it is, or what would end it.
@@ -59,16 +59,16 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#').add
 pub(super) const NDJSON: &str = "application/x-ndjson";
 
 /// Decodes a request. `target` is a path with its query.
-pub fn decode(method: &str, target: &str, body: &[u8]) -> Result<Request, Refusal> {
+pub fn decode(method: &str, target: &str, body: &[u8]) -> Result<ApiRequest, ApiRejection> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let Some((expected, name)) = ROUTES.iter().find(|route| path.strip_prefix(PREFIX) == Some(route.1)) else {
         let names = ROUTES.map(|(_, name)| name).join(", ");
         let message = format!("the node has no {path}; after {PREFIX} it knows: {names}");
-        return Err(Refusal::usage(StatusCode::NOT_FOUND, message));
+        return Err(ApiRejection::usage(StatusCode::NOT_FOUND, message));
     };
     if method != *expected {
         let message = format!("{path} is for {expected} requests, not for {method}");
-        return Err(Refusal::usage(StatusCode::METHOD_NOT_ALLOWED, message));
+        return Err(ApiRejection::usage(StatusCode::METHOD_NOT_ALLOWED, message));
     }
     let decoded = if method == "GET" {
         let fields = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
@@ -82,12 +82,12 @@ pub fn decode(method: &str, target: &str, body: &[u8]) -> Result<Request, Refusa
         request.and_then(|request| fields.end().map(|()| request)).map_err(|error| error.to_string())
     };
     decoded.map_err(|reason| {
-        Refusal::usage(StatusCode::BAD_REQUEST, format!("the node cannot read this {name}: {reason}"))
+        ApiRejection::usage(StatusCode::BAD_REQUEST, format!("the node cannot read this {name}: {reason}"))
     })
 }
 
 /// Reads `fields` as if they came as `{name: fields}`, which is how serde reads an enum.
-fn decode_fields<'de, D: Deserializer<'de>>(name: &str, fields: D) -> Result<Request, D::Error> {
+fn decode_fields<'de, D: Deserializer<'de>>(name: &str, fields: D) -> Result<ApiRequest, D::Error> {
     struct Fields<D>(D);
     impl<'de, D: Deserializer<'de>> IntoDeserializer<'de, D::Error> for Fields<D> {
         type Deserializer = D;
@@ -97,12 +97,12 @@ fn decode_fields<'de, D: Deserializer<'de>>(name: &str, fields: D) -> Result<Req
         }
     }
     let named = MapDeserializer::new(std::iter::once((name, Fields(fields))));
-    Request::deserialize(MapAccessDeserializer::new(named))
+    ApiRequest::deserialize(MapAccessDeserializer::new(named))
 }
 
 /// Encodes a request, headers included. In HTTP/1.0 the answer is sent as it is and ends with the connection, so that
 /// the client can read it line by line.
-pub fn encode(request: &Request) -> Result<String, serde_json::Error> {
+pub fn encode(request: &ApiRequest) -> Result<String, serde_json::Error> {
     let named = serde_json::to_value(request)?;
     let named = named.as_object().and_then(|named| named.iter().next());
     let (name, fields) = named.expect("an enum is written as an object with one key");
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_request_is_said() {
+    fn an_invalid_request_is_rejected_with_the_reason() {
         for (method, target, body, status, part) in [
             ("GET", "/v1/satus", "", 404, "status, peers"),
             ("GET", "/v2/status", "", 404, "/v2/status"),
@@ -159,13 +159,13 @@ mod tests {
 
     #[test]
     fn fields_may_be_left_out() {
-        assert_eq!(decode("GET", "/v1/status", b""), Ok(Request::Status { explain: false }));
-        assert_eq!(decode("POST", "/v1/gc", b""), Ok(Request::Gc { dry_run: false }));
+        assert_eq!(decode("GET", "/v1/status", b""), Ok(ApiRequest::Status { explain: false }));
+        assert_eq!(decode("POST", "/v1/gc", b""), Ok(ApiRequest::Gc { dry_run: false }));
     }
 
     #[test]
     fn the_longest_notes_in_their_longest_encoding_fit_a_request() {
-        let request = Request::Publish(Box::new(PublishRequest {
+        let request = ApiRequest::Publish(Box::new(PublishRequest {
             notes: Some("\u{1}".repeat(MAX_NOTES_BYTES)),
             ..PublishRequest::new(
                 "/x".repeat(2000).into(),

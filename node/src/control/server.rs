@@ -23,14 +23,14 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::error::Refusal;
-use super::messages::{self, ErrorBody, ErrorCode, Line, Request, to_json};
+use super::error::ApiRejection;
+use super::messages::{self, ApiRequest, ErrorBody, ErrorCode, ResponseLine, to_json};
 use super::reply::{self, ReplyReceiver};
 use super::routes::{self, NDJSON};
-use super::{Call, MAX_CLIENTS, MAX_REQUEST_BYTES};
-use crate::connections::{Connections, Place, StallGuard};
+use super::{ApiCall, MAX_CLIENTS, MAX_REQUEST_BYTES};
+use crate::connections::{ConnectionSlot, ConnectionTable, StallGuard};
 use crate::platform::access;
-use crate::platform::local::{self, FileStream, Listener, ReceivedFiles};
+use crate::platform::local::{self, ControlListener, FileStream, ReceivedFiles};
 use crate::tasks::spawn;
 
 /// Time for a client to send the headers, and again for the body. Bounds how long an idle connection keeps its place.
@@ -40,7 +40,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time without a line after which a heartbeat is sent.
-pub(super) const HEARTBEAT: Duration = Duration::from_secs(10);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time for a client to read anything. Long, because a paused terminal is not an error.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -52,48 +52,48 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Between two looks whether the socket is still there.
-const LOOK: Duration = Duration::from_secs(1);
+const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Until the next try to make a socket that could not be made again.
-const RETRY: Duration = Duration::from_secs(60);
+const REBIND_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Why the control socket could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// The system refused.
-    #[error("cannot open the control socket {socket}: {}", access::reason(socket, source))]
+    #[error("cannot open the control socket {socket}: {}", access::explain(socket, source))]
     Io { socket: PathBuf, source: io::Error },
 }
 
 /// A bound control socket that does not accept connections yet.
 #[derive(Debug)]
-pub(crate) struct Server(Listener);
+pub(crate) struct ApiServer(ControlListener);
 
-impl Server {
+impl ApiServer {
     /// Binds `<data_dir>/control.sock`. The caller holds the data directory's lock.
     ///
     /// Must be called within a tokio runtime.
     pub(crate) fn bind(data_dir: &Path) -> Result<Self, BindError> {
         let failed = |source| BindError::Io { socket: local::socket_path(data_dir), source };
-        Listener::bind(data_dir).map(Self).map_err(failed)
+        ControlListener::bind(data_dir).map(Self).map_err(failed)
     }
 
     /// Serves clients until `shutdown` and sends their requests to `calls`. Then removes the socket. `repository` answers
     /// those that ask for a file of it.
-    pub(crate) async fn run(mut self, calls: mpsc::Sender<Call>, repository: Router, shutdown: CancellationToken) {
-        let places = Connections::new(MAX_CLIENTS);
+    pub(crate) async fn run(mut self, calls: mpsc::Sender<ApiCall>, repository: Router, shutdown: CancellationToken) {
+        let slots = ConnectionTable::new(MAX_CLIENTS);
         let clients = TaskTracker::new();
-        let mut look = tokio::time::interval(LOOK);
+        let mut check = tokio::time::interval(SOCKET_CHECK_INTERVAL);
         loop {
             let stream = tokio::select! {
                 () = shutdown.cancelled() => break,
-                _ = look.tick() => {
+                _ = check.tick() => {
                     match self.0.restore() {
                         Ok(false) => {}
                         Ok(true) => tracing::warn!("somebody removed the control socket; it was made again"),
                         Err(error) => {
                             tracing::warn!(%error, "somebody removed the control socket, and it cannot be made again");
-                            look.reset_after(RETRY);
+                            check.reset_after(REBIND_BACKOFF);
                         }
                     }
                     continue;
@@ -107,11 +107,11 @@ impl Server {
                     }
                 },
             };
-            let connection = Connection {
+            let connection = ApiConnection {
                 calls: calls.clone(),
                 repository: repository.clone(),
                 files: stream.files.clone(),
-                place: Arc::new(places.add(None)),
+                slot: Arc::new(slots.add(None)),
                 shutdown: shutdown.clone(),
             };
             spawn(clients.track_future(connection.serve(stream)));
@@ -123,33 +123,33 @@ impl Server {
 }
 
 #[derive(Clone)]
-struct Connection {
-    calls: mpsc::Sender<Call>,
+struct ApiConnection {
+    calls: mpsc::Sender<ApiCall>,
     repository: Router,
     files: ReceivedFiles,
-    place: Arc<Place>,
+    slot: Arc<ConnectionSlot>,
     shutdown: CancellationToken,
 }
 
-impl Connection {
+impl ApiConnection {
     async fn serve(self, stream: FileStream) {
-        let stream = TokioIo::new(StallGuard::new(stream, STALL_TIMEOUT, Arc::clone(&self.place)));
+        let stream = TokioIo::new(StallGuard::new(stream, STALL_TIMEOUT, Arc::clone(&self.slot)));
         let service = service_fn(|request| {
             let connection = self.clone();
-            async move { Ok::<_, Infallible>(connection.answer(request).await.into_response()) }
+            async move { Ok::<_, Infallible>(connection.handle(request).await.into_response()) }
         });
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).keep_alive(false);
         // A client that closes its connection ends this future, and with it the request.
         let mut serving = std::pin::pin!(server.serve_connection(stream, service));
-        let ended = tokio::select! {
-            ended = &mut serving => ended,
+        let result = tokio::select! {
+            result = &mut serving => result,
             _ = self.closing() => {
                 serving.as_mut().graceful_shutdown();
                 timeout(CLOSE_TIMEOUT, serving).await.unwrap_or(Ok(()))
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(%error, "a control connection ended early");
         }
     }
@@ -158,20 +158,20 @@ impl Connection {
     async fn closing(&self) -> ErrorBody {
         tokio::select! {
             () = self.shutdown.cancelled() => stopping(),
-            () = self.place.dropped() => ErrorBody::new(ErrorCode::Error, format!(
+            () = self.slot.evicted() => ErrorBody::new(ErrorCode::Error, format!(
                 "the node serves {MAX_CLIENTS} commands at once, and a newer one needed the place of this one",
             )).with_hint("end commands that only wait, such as `updraft events -f`"),
         }
     }
 
-    async fn answer(self, request: hyper::Request<Incoming>) -> Result<Response, Refusal> {
+    async fn handle(self, request: hyper::Request<Incoming>) -> Result<Response, ApiRejection> {
         if routes::is_file(request.uri().path()) {
             let Ok(response) = TowerToHyperService::new(self.repository).call(request).await;
             return Ok(response);
         }
         let accepts_lines = request.headers().get(header::ACCEPT).is_some_and(|accepted| accepted == NDJSON);
-        let request = read(request).await?;
-        let is_streamed = accepts_lines || matches!(request, Request::Events { .. });
+        let request = read_request(request).await?;
+        let is_streamed = accepts_lines || matches!(request, ApiRequest::Events { .. });
         let replies = self.call(request).await?;
         let mut lines = Box::pin(self.lines(replies));
         if is_streamed {
@@ -180,11 +180,11 @@ impl Connection {
         }
         loop {
             match lines.next().await {
-                Some(Line::Result(response)) => {
+                Some(ResponseLine::Result(response)) => {
                     let body = to_json(&response)?;
                     return Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response());
                 }
-                Some(Line::Error(error)) => return Err(error.into()),
+                Some(ResponseLine::Error(error)) => return Err(error.into()),
                 Some(_) => {}
                 None => return Err(stopping().into()),
             }
@@ -192,9 +192,9 @@ impl Connection {
     }
 
     /// Sends the request to the runtime.
-    async fn call(&self, request: Request) -> Result<ReplyReceiver, ErrorBody> {
+    async fn call(&self, request: ApiRequest) -> Result<ReplyReceiver, ErrorBody> {
         let (reply, replies) = reply::channel();
-        let call = Call { request, files: self.files.take(), reply };
+        let call = ApiCall { request, files: self.files.take(), reply };
         self.calls.send_timeout(call, QUEUE_TIMEOUT).await.map_err(|error| match error {
             SendTimeoutError::Closed(_) => stopping(),
             SendTimeoutError::Timeout(_) => ErrorBody::new(ErrorCode::Error, "the node is too busy to take a request")
@@ -204,29 +204,29 @@ impl Connection {
     }
 
     /// The lines of an answer, up to its end.
-    fn lines(self, replies: ReplyReceiver) -> impl Stream<Item = Line<messages::Response>> {
+    fn lines(self, replies: ReplyReceiver) -> impl Stream<Item = ResponseLine<messages::ApiResponse>> {
         stream::unfold(Some((self, replies)), |state| async move {
             let (connection, mut replies) = state?;
             let line = tokio::select! {
                 biased;
-                line = timeout(HEARTBEAT, replies.next()) => line.unwrap_or(Some(Line::Heartbeat {}))?,
-                error = connection.closing() => Line::Error(error),
+                line = timeout(HEARTBEAT_INTERVAL, replies.next()) => line.unwrap_or(Some(ResponseLine::Heartbeat {}))?,
+                error = connection.closing() => ResponseLine::Error(error),
             };
-            let is_end = matches!(line, Line::Result(_) | Line::Error(_));
+            let is_end = matches!(line, ResponseLine::Result(_) | ResponseLine::Error(_));
             Some((line, (!is_end).then_some((connection, replies))))
         })
     }
 }
 
-async fn read(request: hyper::Request<Incoming>) -> Result<Request, Refusal> {
+async fn read_request(request: hyper::Request<Incoming>) -> Result<ApiRequest, ApiRejection> {
     let (head, body) = request.into_parts();
     let body = timeout(REQUEST_TIMEOUT, to_bytes(Body::new(body), MAX_REQUEST_BYTES)).await.map_err(|_| {
         let message = format!("the request did not arrive within {} s", REQUEST_TIMEOUT.as_secs());
-        Refusal::usage(StatusCode::REQUEST_TIMEOUT, message)
+        ApiRejection::usage(StatusCode::REQUEST_TIMEOUT, message)
     })?;
     let body = body.map_err(|_| {
         let message = format!("the request is longer than {MAX_REQUEST_BYTES} bytes");
-        Refusal::usage(StatusCode::PAYLOAD_TOO_LARGE, message)
+        ApiRejection::usage(StatusCode::PAYLOAD_TOO_LARGE, message)
     })?;
     routes::decode(head.method.as_str(), head.uri.path_and_query().map_or("", PathAndQuery::as_str), &body)
 }

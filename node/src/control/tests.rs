@@ -8,10 +8,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
-use super::error::{ErrorBody, ErrorCode, Refusal};
+use super::error::{ApiRejection, ErrorBody, ErrorCode};
 use super::fleet::FleetView;
-use super::garbage::GcView;
-use super::messages::{Line, Request};
+use super::gc::GcView;
+use super::messages::{ApiRequest, ResponseLine};
 use super::results::{
     ApplyView, FetchView, GuestsView, HoldView, InstallView, PublishView, RetireView, RevokeView, TestAlarmView,
     TicketView, TokenView, VerifyView,
@@ -68,7 +68,7 @@ pub(crate) fn sample_revocation() -> RevokeView {
 }
 
 #[test]
-fn answers_are_documented_as_they_are() {
+fn responses_are_documented_as_they_are() {
     sample_status();
     shown::<Vec<GateView>>("GET /v1/status", 1);
     sample_equivocation();
@@ -95,7 +95,7 @@ fn answers_are_documented_as_they_are() {
 
 #[test]
 fn every_route_and_field_is_documented() {
-    let unknown = serde_json::from_str::<Request>(r#"{"-":{}}"#).expect_err("unknown").to_string();
+    let unknown = serde_json::from_str::<ApiRequest>(r#"{"-":{}}"#).expect_err("unknown").to_string();
     assert_eq!(expected_names(&unknown), ROUTES.iter().map(|(_, name)| *name).collect());
     for (method, name) in ROUTES {
         let heading = format!("{method} /v1/{name}");
@@ -124,12 +124,12 @@ fn changes_of_a_channel_are_documented_as_they_are() {
 #[test]
 fn lines_are_documented_as_they_are() {
     let heading = "Progress and events";
-    let lines: [Line<Value>; 6] = [
-        Line::Progress(shown(heading, 0)),
-        Line::Event(shown(heading, 1)),
-        Line::Dropped(7),
-        Line::Heartbeat {},
-        Line::Result(Value::Null),
+    let lines: [ResponseLine<Value>; 6] = [
+        ResponseLine::Progress(shown(heading, 0)),
+        ResponseLine::Event(shown(heading, 1)),
+        ResponseLine::Dropped(7),
+        ResponseLine::Heartbeat {},
+        ResponseLine::Result(Value::Null),
         shown("Answers", 0),
     ];
     let section = section(heading);
@@ -146,7 +146,7 @@ fn error_codes_are_documented_with_their_status() {
     for row in section.lines().filter(|line| line.starts_with("| `")) {
         let word = row.split('`').nth(1).expect("a code");
         let code: ErrorCode = serde_json::from_str(&format!("\"{word}\"")).expect("a code");
-        let status = Refusal::from(ErrorBody::new(code, "")).status;
+        let status = ApiRejection::from(ErrorBody::new(code, "")).status;
         assert!(row.contains(status.as_str()), "{row}: {status}");
     }
 }

@@ -5,7 +5,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Platform, Product};
 use updraft_protocol::time::UtcTime;
 
-use crate::engine::transfer::limits::Limit;
+use crate::engine::transfer::limits::EffectiveLimit;
 
 /// How many copies of `size_bytes` these bytes are, for people: `1.05`, rounded down.
 pub(crate) fn copies(bytes: u64, size_bytes: u64) -> String {
@@ -16,8 +16,8 @@ pub(crate) fn copies(bytes: u64, size_bytes: u64) -> String {
 /// The rate limits that apply now.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LimitsView {
-    pub upload: Limit,
-    pub download: Limit,
+    pub upload: EffectiveLimit,
+    pub download: EffectiveLimit,
     /// The limits do not apply to peers in the local network.
     pub lan_exempt: bool,
     /// The most copies of an artifact that this node sends, in percent of one. None: no limit.
@@ -26,7 +26,7 @@ pub struct LimitsView {
 
 /// Traffic since the node started. Bytes are those of blocks, if nothing else is said.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct TransferView {
+pub struct TrafficView {
     /// Without `bytes_unsolicited`. Each byte is also counted as duplicate, rejected or from a source, once its piece
     /// is complete.
     pub bytes_in: u64,
@@ -71,7 +71,7 @@ pub struct LifetimeView {
     /// At most 32, the newest last.
     pub releases: Vec<ReleaseTraffic>,
     /// Older releases, and other files.
-    pub others: Moved,
+    pub others: TrafficTotals,
 }
 
 impl LifetimeView {
@@ -84,7 +84,7 @@ impl LifetimeView {
             bytes_reused: 0,
             bytes_out_overhead: 0,
             releases: Vec::new(),
-            others: Moved::default(),
+            others: TrafficTotals::default(),
         }
     }
 }
@@ -95,11 +95,11 @@ pub struct ReleaseTraffic {
     pub product: Product,
     pub version: String,
     #[serde(flatten)]
-    pub moved: Moved,
+    pub moved: TrafficTotals,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Moved {
+pub struct TrafficTotals {
     /// Machines that began to install it. Only a seed knows.
     pub installs: u64,
     /// What one whole download for each of them has.

@@ -16,12 +16,12 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::LabelStage;
 use updraft_protocol::time::UtcTime;
 
-use super::garbage::DiskView;
-use super::traffic::{ArtifactView, LifetimeView, LimitsView, TransferView};
-use crate::config::Role;
+use super::gc::DiskView;
+use super::traffic::{ArtifactView, LifetimeView, LimitsView, TrafficView};
+use crate::config::NodeRole;
 use crate::engine::WebSeedView;
 pub use crate::engine::io::InstallState;
-use crate::engine::io::{Ban, HistoryRow};
+use crate::engine::io::{HistoryRow, PeerBan};
 pub(crate) use crate::engine::peers::reachability::Reachability;
 use crate::engine::transfer::fetch::LinkView;
 
@@ -56,7 +56,7 @@ fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializ
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusView {
     pub schema: Schema,
-    pub role: Role,
+    pub role: NodeRole,
     #[serde(deserialize_with = "if_known")]
     pub standing: Standing,
     /// Why a seed does not let this node in.
@@ -75,7 +75,7 @@ pub struct StatusView {
     pub reachability: ReachabilityView,
     pub repository: RepositoryView,
     pub subscriptions: Vec<SubscriptionView>,
-    pub transfer: TransferView,
+    pub transfer: TrafficView,
     pub lifetime: LifetimeView,
     /// Problems that an operator should solve, in sentences.
     pub warnings: Vec<String>,
@@ -230,7 +230,7 @@ pub struct PeersView {
     pub schema: Schema,
     pub peers: Vec<PeerRow>,
     /// The ban that ends first comes first.
-    pub banned: Vec<Ban>,
+    pub banned: Vec<PeerBan>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,79 +16,84 @@ use percent_encoding::percent_decode_str;
 use updraft_protocol::members::{Signed, Terms};
 use updraft_protocol::names::Product;
 
-use super::base_url::is_for_this_machine;
-use super::{Client, Repository, Shared, UpdateQuery, files, refusal, registry};
+use super::base_url::has_local_host;
+use super::{ClientAddr, ServedRepository, SharedRepository, UpdateQuery, error_response, files, registry};
 
 /// Headers that proxies add.
-const OF_PROXIES: [&str; 6] =
+const PROXY_HEADERS: [&str; 6] =
     ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
 /// apt, Docker and curl send a password only if they are asked for one.
-const ASK_FOR_PASSWORD: &str = "Basic realm=\"updraft\"";
+const BASIC_CHALLENGE: &str = "Basic realm=\"updraft\"";
 
 const NEEDS_TOKEN: &str = "this needs a valid token: make one at the seed (updraft token NAME), and send it as the password or in the URL (/token/TOKEN/...)";
 
 /// Who sends a request. Nobody: neither of these.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Caller {
+pub(super) struct HttpCaller {
     /// A program of this machine.
-    pub(super) is_here: bool,
+    pub(super) is_local: bool,
     /// The repository admits guests, and so everybody is one.
     is_guest: bool,
     /// What its token permits.
-    pub(super) terms: Option<Terms>,
+    pub(super) claims: Option<Terms>,
     /// The token, if the URL brought it.
-    in_path: Option<Signed>,
+    path_token: Option<Signed>,
 }
 
-impl Caller {
-    fn of(repository: &dyn Repository, client: IpAddr, request: &Request, in_path: Option<Signed>) -> Self {
-        let token = in_path.clone().or_else(|| in_header(request.headers()));
-        let terms = token.and_then(|token| repository.terms(&token));
+impl HttpCaller {
+    fn identify(
+        repository: &dyn ServedRepository,
+        client: IpAddr,
+        request: &Request,
+        path_token: Option<Signed>,
+    ) -> Self {
+        let token = path_token.clone().or_else(|| header_token(request.headers()));
+        let claims = token.and_then(|token| repository.token_claims(&token));
         Self {
             // Everybody behind a proxy seems to be on this machine.
-            is_here: client.is_loopback() && repository.public_url().is_none() && !is_passed_on(request),
+            is_local: client.is_loopback() && repository.public_url().is_none() && !is_proxied(request),
             is_guest: repository.admits_guests(),
-            in_path: in_path.filter(|_| terms.is_some()),
-            terms,
+            path_token: path_token.filter(|_| claims.is_some()),
+            claims,
         }
     }
 
     /// What comes before a path in URLs for this caller: programs that get a token in the URL know no other way.
-    pub(super) fn prefix(&self) -> String {
-        self.in_path.as_ref().map(|token| format!("/token/{token}")).unwrap_or_default()
+    pub(super) fn url_prefix(&self) -> String {
+        self.path_token.as_ref().map(|token| format!("/token/{token}")).unwrap_or_default()
     }
 
     /// Why it gets no answer here.
-    fn refused(&self, uri: &Uri) -> Option<(StatusCode, String)> {
+    fn denial(&self, uri: &Uri) -> Option<(StatusCode, String)> {
         // The numbers of a fleet are nothing for guests.
         let is_for_guests = uri.path() != "/metrics";
-        if self.is_here || (self.is_guest && is_for_guests) || is_open(uri.path()) {
+        if self.is_local || (self.is_guest && is_for_guests) || is_public_path(uri.path()) {
             return None;
         }
-        let Some(terms) = &self.terms else { return Some((StatusCode::UNAUTHORIZED, NEEDS_TOKEN.to_owned())) };
-        let is_covered = || product_of(uri).is_some_and(|product| terms.covers(&product));
-        if terms.products.is_empty() || uri.path() == "/v2/" || is_covered() {
+        let Some(claims) = &self.claims else { return Some((StatusCode::UNAUTHORIZED, NEEDS_TOKEN.to_owned())) };
+        let is_covered = || product_of(uri).is_some_and(|product| claims.covers(&product));
+        if claims.products.is_empty() || uri.path() == "/v2/" || is_covered() {
             return None;
         }
-        let products: Vec<&str> = terms.products.iter().map(Product::as_str).collect();
+        let products: Vec<&str> = claims.products.iter().map(Product::as_str).collect();
         Some((StatusCode::FORBIDDEN, format!("this token is only for {}", products.join(", "))))
     }
 }
 
 /// Whether everybody may read what is there: a mirror has it, too, and it tells names, versions, sizes and notes.
-fn is_open(path: &str) -> bool {
-    let places = ["/metadata/", "/targets/channels/", "/sealed/", "/members/"];
-    path == "/healthz" || places.iter().any(|place| path.starts_with(place))
+fn is_public_path(path: &str) -> bool {
+    let prefixes = ["/metadata/", "/targets/channels/", "/sealed/", "/members/"];
+    path == "/healthz" || prefixes.iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// Whether a proxy sent a request. nginx says nothing of itself unless it is told to. Before 1.29.7 it speaks HTTP/1.0, but
 /// later ones look like a program of this machine: an operator has to configure one of the headers.
-fn is_passed_on(request: &Request) -> bool {
+fn is_proxied(request: &Request) -> bool {
     let headers = request.headers();
     request.version() < Version::HTTP_11
-        || !is_for_this_machine(headers)
-        || OF_PROXIES.iter().any(|name| headers.contains_key(*name))
+        || !has_local_host(headers)
+        || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
 /// The product that a request is for. A token for some products opens nothing else, nor what cannot be told.
@@ -101,18 +106,18 @@ fn product_of(uri: &Uri) -> Option<Product> {
     }
     let path = percent_decode_str(uri.path()).decode_utf8().ok()?;
     let mut parts = path.split('/').skip(1);
-    let (place, next) = (parts.next()?, parts.next()?);
-    let followed = match place {
+    let (route, next) = (parts.next()?, parts.next()?);
+    let product_spec = match route {
         "releases" | "sites" | "v2" => next,
         "targets" | "feeds" => parts.next()?,
         product if next == "controller" => product,
         _ => return None,
     };
-    followed.split(':').next()?.parse().ok()
+    product_spec.split(':').next()?.parse().ok()
 }
 
 /// The token in the header `Authorization`.
-fn in_header(headers: &HeaderMap) -> Option<Signed> {
+fn header_token(headers: &HeaderMap) -> Option<Signed> {
     let (kind, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     match kind.to_ascii_lowercase().as_str() {
         "bearer" | "gatewaytoken" | "targettoken" => value.parse().ok(),
@@ -132,10 +137,10 @@ fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
 
 /// Removes empty and `.` parts of a path. They mean nothing: apt writes `./`, and two slashes stand where a client or a
 /// proxy appended a path to a URL with a slash at the end.
-fn clean(uri: &mut Uri) {
-    let is_nothing = |part: &str| matches!(part, "" | ".");
-    let parts: Vec<&str> = uri.path().split('/').filter(|part| !is_nothing(part)).collect();
-    let is_directory = !parts.is_empty() && uri.path().rsplit('/').next().is_some_and(is_nothing);
+fn normalise_path(uri: &mut Uri) {
+    let is_redundant = |part: &str| matches!(part, "" | ".");
+    let parts: Vec<&str> = uri.path().split('/').filter(|part| !is_redundant(part)).collect();
+    let is_directory = !parts.is_empty() && uri.path().rsplit('/').next().is_some_and(is_redundant);
     let path = format!("/{}{}", parts.join("/"), if is_directory { "/" } else { "" });
     if let Some(cleaned) = with_path(uri, &path) {
         *uri = cleaned;
@@ -151,20 +156,20 @@ fn take_token(uri: &mut Uri) -> Option<Signed> {
 }
 
 /// Lets a request through to its route, or refuses it.
-pub(super) async fn enter(
-    State(repository): State<Shared>,
-    Extension(Client(client)): Extension<Client>,
+pub(super) async fn authorise(
+    State(repository): State<SharedRepository>,
+    Extension(ClientAddr(client)): Extension<ClientAddr>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    clean(request.uri_mut());
-    let in_path = take_token(request.uri_mut());
-    let caller = Caller::of(&*repository, client, &request, in_path);
-    let is_public = caller.is_guest || is_open(request.uri().path());
-    let refused = caller.refused(request.uri());
-    let mut response = match refused {
-        Some((status, reason)) if request.uri().path().starts_with("/v2/") => registry::refused(status, &reason),
-        Some((status, reason)) => refusal(status, reason),
+    normalise_path(request.uri_mut());
+    let path_token = take_token(request.uri_mut());
+    let caller = HttpCaller::identify(&*repository, client, &request, path_token);
+    let is_public = caller.is_guest || is_public_path(request.uri().path());
+    let denial = caller.denial(request.uri());
+    let mut response = match denial {
+        Some((status, reason)) if request.uri().path().starts_with("/v2/") => registry::denied(status, &reason),
+        Some((status, reason)) => error_response(status, reason),
         None => {
             request.extensions_mut().insert(caller);
             next.run(request).await
@@ -172,7 +177,7 @@ pub(super) async fn enter(
     };
     let (status, headers) = (response.status(), response.headers_mut());
     if status == StatusCode::UNAUTHORIZED {
-        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(ASK_FOR_PASSWORD));
+        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(BASIC_CHALLENGE));
     }
     // A cache that others use would give it to them without a token.
     if !is_public && headers.get(header::CACHE_CONTROL).is_some_and(|value| value == files::IMMUTABLE) {
@@ -208,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_path_that_mean_nothing_are_removed() {
+    fn redundant_path_segments_are_removed() {
         for (path, expected) in [
             ("//device/controller/v1/one", "/device/controller/v1/one"),
             ("/sites/flat/.//Packages?a=//b", "/sites/flat/Packages?a=//b"),
@@ -219,7 +224,7 @@ mod tests {
             ("http://node:8888/update", "/update"),
         ] {
             let mut uri = uri(path);
-            clean(&mut uri);
+            normalise_path(&mut uri);
             assert_eq!(uri.to_string(), expected, "{path}");
         }
     }
@@ -229,13 +234,13 @@ mod tests {
         let password = format!("Basic {}", BASE64.encode(b"anybody:e30.AA"));
         for value in ["Bearer e30.AA", "bearer e30.AA", "GatewayToken e30.AA", "TargetToken e30.AA", &password] {
             let headers = [(header::AUTHORIZATION, HeaderValue::from_str(value).expect("valid"))];
-            let token = in_header(&headers.into_iter().collect());
+            let token = header_token(&headers.into_iter().collect());
             assert_eq!(token.map(|token| token.to_string()).as_deref(), Some("e30.AA"), "{value}");
         }
     }
 
     #[test]
-    fn every_route_has_its_product_in_another_place() {
+    fn the_product_is_found_in_every_route() {
         for path in [
             "/update?product=editor&version=1.0.0",
             "/targets/releases/editor/1.0.0/any/hash.name",
@@ -255,12 +260,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_mirror_has_is_open_and_nothing_beside_it() {
+    fn only_mirrored_paths_are_public() {
         for path in ["/metadata/1.root.json", "/sealed/releases/a/b", "/targets/channels/a/b.json", "/healthz"] {
-            assert!(is_open(path), "{path}");
+            assert!(is_public_path(path), "{path}");
         }
         for path in ["/targets/releases/a/b", "/releases/a", "/metrics", "/healthz/", "/update"] {
-            assert!(!is_open(path), "{path}");
+            assert!(!is_public_path(path), "{path}");
         }
     }
 }

@@ -7,7 +7,7 @@ use url::Url;
 const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
 /// Whether a request names this machine as its host. If it does not, a web page may have had its own name point here.
-pub(crate) fn is_for_this_machine(headers: &HeaderMap) -> bool {
+pub(crate) fn has_local_host(headers: &HeaderMap) -> bool {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
     let name = host.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(host, |(name, _)| name);
@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_says_where_it_is_reached() {
+    fn forwarded_headers_give_the_base_url() {
         let direct = ("host", "127.0.0.1:8888");
         assert_eq!(of(&[direct]).as_deref(), Some("http://127.0.0.1:8888"));
         assert_eq!(of(&[("host", "[::1]:8888")]).as_deref(), Some("http://[::1]:8888"));
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_host_becomes_no_url() {
+    fn an_invalid_host_gives_no_url() {
         for host in ["", "a b", "a/b", "a\"b", "me@host", "<x>", "[::1", "::1", "host:port"] {
             assert_eq!(of(&[("host", host)]), None, "{host}");
         }

@@ -19,12 +19,12 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::MAX_TARGET_PATH_BYTES;
 use updraft_protocol::time::UtcTime;
 
-use super::multipart::{Multipart, Segment, Segments};
-use super::range::{self, Wanted};
-use super::{CHUNK_BYTES, Client, Shared, TargetFile, conditional, off_thread, refusal};
+use super::multipart::{BodySegment, BodySegments, MultipartBody};
+use super::range::{self, RangeSelection};
+use super::{CHUNK_BYTES, ClientAddr, SharedRepository, TargetFile, conditional, error_response, run_blocking};
+use crate::cipher;
 use crate::lock::lock;
 use crate::platform::file::FileExt as _;
-use crate::seal;
 
 /// Cached for a year and never asked for again: a name that holds a hash or a version.
 pub(super) const IMMUTABLE: &str = "public, max-age=31536000, immutable";
@@ -37,26 +37,27 @@ pub(super) const REVALIDATE: &str = "no-cache";
 /// Pages of a release run in an origin of their own: their scripts cannot read what this node answers to others.
 const SANDBOX: &str = "sandbox allow-downloads allow-forms allow-popups allow-scripts";
 
-pub(super) async fn metadata(State(repository): State<Shared>, request: Parts) -> Response {
-    let Some(file) = requested(request.uri.path(), "/metadata/").filter(|file| !file.contains('/')) else {
-        return absent("metadata file");
+pub(super) async fn metadata(State(repository): State<SharedRepository>, request: Parts) -> Response {
+    let Some(file) = decode_path(request.uri.path(), "/metadata/").filter(|file| !file.contains('/')) else {
+        return not_found("metadata file");
     };
     let is_timestamp = file == "timestamp.json";
     let find = move || {
         let bytes = repository.metadata(&file)?;
-        Some((Digest::of(&bytes), shared(bytes)))
+        Some((Digest::of(&bytes), intern(bytes)))
     };
     // All others have their version in their name. They may be large, and on the disk.
-    let (found, cache) = if is_timestamp { (find(), REVALIDATE) } else { (off_thread(find).await, IMMUTABLE) };
-    let Some((sha256, bytes)) = found else { return absent("metadata file") };
-    let meta = BodyMeta { length: bytes.len() as u64, sha256, dated: None, kind: "application/json", cache };
+    let (found, cache) = if is_timestamp { (find(), REVALIDATE) } else { (run_blocking(find).await, IMMUTABLE) };
+    let Some((sha256, bytes)) = found else { return not_found("metadata file") };
+    let meta =
+        BodyMeta { length: bytes.len() as u64, sha256, last_modified: None, mime_type: "application/json", cache };
     match meta.plan(&request) {
-        Plan::Answer(response) => *response,
-        Plan::Send(status, segments, builder) => {
+        ResponsePlan::Complete(response) => *response,
+        ResponsePlan::Send(status, segments, builder) => {
             let segment = move |segment| match segment {
-                Segment::Text(text) => Bytes::from(text),
+                BodySegment::Text(text) => Bytes::from(text),
                 // Both ends lie within a Vec's length.
-                Segment::Bytes(Range { start, end }) => bytes
+                BodySegment::Bytes(Range { start, end }) => bytes
                     .slice(usize::try_from(start).unwrap_or(usize::MAX)..usize::try_from(end).unwrap_or(usize::MAX)),
             };
             finish(status, builder, Body::from_stream(stream::iter(segments.map(segment).map(Ok::<_, Infallible>))))
@@ -65,95 +66,108 @@ pub(super) async fn metadata(State(repository): State<Shared>, request: Parts) -
 }
 
 /// Metadata that is being sent. Hundreds of slow readers of one file cost its bytes once.
-static SENDING: Mutex<Vec<Weak<[u8]>>> = Mutex::new(Vec::new());
+static IN_FLIGHT: Mutex<Vec<Weak<[u8]>>> = Mutex::new(Vec::new());
 
-fn shared(bytes: Vec<u8>) -> Bytes {
-    let mut sending = lock(&SENDING);
-    sending.retain(|file| file.strong_count() > 0);
-    let same = sending.iter().filter_map(Weak::upgrade).find(|file| **file == *bytes);
+fn intern(bytes: Vec<u8>) -> Bytes {
+    let mut in_flight = lock(&IN_FLIGHT);
+    in_flight.retain(|file| file.strong_count() > 0);
+    let same = in_flight.iter().filter_map(Weak::upgrade).find(|file| **file == *bytes);
     let file = same.unwrap_or_else(|| {
         let file: Arc<[u8]> = bytes.into();
-        sending.push(Arc::downgrade(&file));
+        in_flight.push(Arc::downgrade(&file));
         file
     });
     Bytes::from_owner(file)
 }
 
 /// `/targets/...` and `/sealed/...` under consistent-snapshot names, and `/releases/...` under those that publishers gave.
-pub(super) async fn artifact(State(repository): State<Shared>, client: Extension<Client>, request: Parts) -> Response {
-    let Some(path) = requested(request.uri.path(), "/") else { return absent("target") };
-    let (kind, source) = (content_type(&path), Shared::clone(&repository));
-    let found = off_thread(move || match path.split_once('/') {
-        Some((place @ ("targets" | "sealed"), path)) => source.target(path, place == "sealed"),
+pub(super) async fn artifact(
+    State(repository): State<SharedRepository>,
+    client: Extension<ClientAddr>,
+    request: Parts,
+) -> Response {
+    let Some(path) = decode_path(request.uri.path(), "/") else { return not_found("target") };
+    let (mime_type, source) = (content_type(&path), SharedRepository::clone(&repository));
+    let found = run_blocking(move || match path.split_once('/') {
+        Some((route @ ("targets" | "sealed"), path)) => source.target(path, route == "sealed"),
         _ => source.release(&path),
     });
     match found.await {
-        Some(target) => send(repository, *client, &request, target, kind, IMMUTABLE).await,
-        None => absent("target"),
+        Some(target) => send(repository, *client, &request, target, mime_type, IMMUTABLE).await,
+        None => not_found("target"),
     }
 }
 
 /// `/sites/PRODUCT/PATH`: a file of an installed release.
-pub(super) async fn site(State(repository): State<Shared>, client: Extension<Client>, request: Parts) -> Response {
+pub(super) async fn site(
+    State(repository): State<SharedRepository>,
+    client: Extension<ClientAddr>,
+    request: Parts,
+) -> Response {
     let uri = &request.uri;
     let Some((product, path)) = site_path(uri.path()) else {
-        return absent("file");
+        return not_found("file");
     };
     // A directory is not listed; but a release may bring a page for it.
     let page = if path.is_empty() { "index.html".to_owned() } else { format!("{path}/index.html") };
     let (path, page) = if uri.path().ends_with('/') { (page, None) } else { (path, Some(page)) };
-    let (kind, source) = (content_type(&path), Shared::clone(&repository));
-    let found = off_thread(move || {
+    let (mime_type, source) = (content_type(&path), SharedRepository::clone(&repository));
+    let found = run_blocking(move || {
         let file = Some(path).filter(|path| !path.is_empty()).and_then(|path| source.site_file(&product, &path));
         let has_page = file.is_none() && page.is_some_and(|page| source.site_file(&product, &page).is_some());
         (file, has_page)
     });
     match found.await {
-        (Some(file), _) => send(repository, *client, &request, file, kind, REVALIDATE).await,
+        (Some(file), _) => send(repository, *client, &request, file, mime_type, REVALIDATE).await,
         (None, true) => {
             // Relative, because a proxy may have this server below a path.
             let name = uri.path().rsplit('/').next().unwrap_or_default();
             let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
             Redirect::temporary(&format!("./{name}/{query}")).into_response()
         }
-        (None, false) => absent("file"),
+        (None, false) => not_found("file"),
     }
 }
 
 /// The product and the path in `/sites/PRODUCT/PATH`.
 fn site_path(path: &str) -> Option<(String, String)> {
-    let path = requested(path.strip_suffix('/').unwrap_or(path), "/sites/")?;
+    let path = decode_path(path.strip_suffix('/').unwrap_or(path), "/sites/")?;
     let (product, path) = path.split_once('/').unwrap_or((&path, ""));
     Some((product.to_owned(), path.to_owned()))
 }
 
 /// Answers with a file, or with what the client asks for of it.
 pub(super) async fn send(
-    repository: Shared,
-    Client(client): Client,
+    repository: SharedRepository,
+    ClientAddr(client): ClientAddr,
     request: &Parts,
     target: TargetFile,
-    kind: &'static str,
+    mime_type: &'static str,
     cache: &'static str,
 ) -> Response {
-    let TargetFile { length, dated, .. } = target;
+    let TargetFile { length, last_modified, .. } = target;
     // Encrypted bytes are of no type.
-    let kind = if target.key.is_some() { "application/octet-stream" } else { kind };
-    let meta = BodyMeta { length, sha256: target.identity(), dated, kind, cache };
+    let mime_type = if target.key.is_some() { "application/octet-stream" } else { mime_type };
+    let meta = BodyMeta { length, sha256: target.identity(), last_modified, mime_type, cache };
     match meta.plan(request) {
-        Plan::Answer(response) => *response,
-        Plan::Send(status, _, builder) if request.method == Method::HEAD => finish(status, builder, Body::empty()),
-        Plan::Send(..) if repository.throttle().is_paused(client) => {
+        ResponsePlan::Complete(response) => *response,
+        ResponsePlan::Send(status, _, builder) if request.method == Method::HEAD => {
+            finish(status, builder, Body::empty())
+        }
+        ResponsePlan::Send(..) if repository.throttle().is_paused(client) => {
             let reason =
                 "uploads are paused by the limits of this node (updraft status says until when); ask again later";
-            refusal(StatusCode::SERVICE_UNAVAILABLE, reason)
+            error_response(StatusCode::SERVICE_UNAVAILABLE, reason)
         }
-        Plan::Send(status, segments, builder) => {
-            match off_thread(move || Reading::open(target, segments, repository, client)).await {
-                Ok(reading) => finish(status, builder, reading.body()),
+        ResponsePlan::Send(status, segments, builder) => {
+            match run_blocking(move || TargetReader::open(target, segments, repository, client)).await {
+                Ok(reader) => finish(status, builder, reader.into_body()),
                 Err(error) => {
                     tracing::error!(%error, "a target cannot be served");
-                    refusal(StatusCode::INTERNAL_SERVER_ERROR, "the target cannot be read here; see the node's log")
+                    error_response(
+                        StatusCode::INTERNAL_SERVER_ERROR,
+                        "the target cannot be read here; see the node's log",
+                    )
                 }
             }
         }
@@ -161,46 +175,51 @@ pub(super) async fn send(
 }
 
 /// A target's file on its way to a client.
-struct Reading {
+struct TargetReader {
     target: TargetFile,
     /// What follows `range`.
-    segments: Segments,
+    segments: BodySegments,
     range: Range<u64>,
-    repository: Shared,
+    repository: SharedRepository,
     client: IpAddr,
 }
 
-impl Reading {
-    fn open(target: TargetFile, segments: Segments, repository: Shared, client: IpAddr) -> io::Result<Self> {
-        let found = target.file.metadata()?.len();
-        if found != target.length {
+impl TargetReader {
+    fn open(
+        target: TargetFile,
+        segments: BodySegments,
+        repository: SharedRepository,
+        client: IpAddr,
+    ) -> io::Result<Self> {
+        let actual = target.file.metadata()?.len();
+        if actual != target.length {
             let TargetFile { sha256, length, .. } = target;
-            return Err(io::Error::other(format!("the file of {sha256} has {found} bytes instead of {length}")));
+            return Err(io::Error::other(format!("the file of {sha256} has {actual} bytes instead of {length}")));
         }
-        let reading = Self { target, segments, range: 0..0, repository, client };
-        reading.require_unchanged()?;
-        Ok(reading)
+        let reader = Self { target, segments, range: 0..0, repository, client };
+        reader.require_unchanged()?;
+        Ok(reader)
     }
 
     /// Waits until more may leave. Returns how many bytes.
-    async fn wait(&mut self) -> io::Result<usize> {
-        let left = self.range.end - self.range.start;
-        let wanted = usize::try_from(left).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
-        self.repository.throttle().room(self.client, wanted).await
+    async fn acquire(&mut self) -> io::Result<usize> {
+        let remaining = self.range.end - self.range.start;
+        let length = usize::try_from(remaining).map_or(CHUNK_BYTES, |remaining| remaining.min(CHUNK_BYTES));
+        self.repository.throttle().acquire(self.client, length).await
     }
 
     /// The next bytes, which were those of the verified file when they were read.
-    fn next(&mut self, wanted: usize) -> io::Result<Bytes> {
+    fn read_chunk(&mut self, length: usize) -> io::Result<Bytes> {
         let (start, sha256) = (self.range.start, &self.target.sha256);
-        let end = start + wanted as u64;
-        self.repository.sends(sha256, start..end)?;
-        let mut chunk = vec![0; wanted];
+        let end = start + length as u64;
+        self.repository.verify_range(sha256, start..end)?;
+        let mut chunk = vec![0; length];
         self.target.file.read_exact_at(&mut chunk, start)?;
         self.require_unchanged()?;
         if let Some(key) = &self.target.key {
-            seal::apply(key, start, &mut chunk);
+            cipher::apply_keystream(key, start, &mut chunk);
         }
-        self.repository.throttle().leave(self.client, sha256, wanted as u64);
+        self.repository.throttle().record_sent(self.client, sha256, length as u64);
         self.range.start = end;
         Ok(chunk.into())
     }
@@ -216,19 +235,19 @@ impl Reading {
 
     /// Streams it in bounded chunks, each read off the threads that serve connections. A body that cannot go
     /// on breaks off: the client sees that it is cut short.
-    fn body(self) -> Body {
-        Body::from_stream(stream::try_unfold(self, |mut reading| async move {
-            while reading.range.is_empty() {
-                match reading.segments.next() {
+    fn into_body(self) -> Body {
+        Body::from_stream(stream::try_unfold(self, |mut reader| async move {
+            while reader.range.is_empty() {
+                match reader.segments.next() {
                     None => return Ok(None),
-                    Some(Segment::Text(text)) => return Ok(Some((Bytes::from(text), reading))),
-                    Some(Segment::Bytes(range)) => reading.range = range,
+                    Some(BodySegment::Text(text)) => return Ok(Some((Bytes::from(text), reader))),
+                    Some(BodySegment::Bytes(range)) => reader.range = range,
                 }
             }
-            let wanted = reading.wait().await.inspect_err(|error| {
+            let length = reader.acquire().await.inspect_err(|error| {
                 tracing::info!(%error, "a target is not served to its end");
             })?;
-            let read = off_thread(move || reading.next(wanted).map(|chunk| (chunk, reading)));
+            let read = run_blocking(move || reader.read_chunk(length).map(|chunk| (chunk, reader)));
             read.await.map(Some).inspect_err(|error| {
                 tracing::error!(%error, "a target could not be served to its end");
             })
@@ -237,24 +256,26 @@ impl Reading {
 }
 
 /// The path behind `prefix`, percent-decoded once; `None` where no repository could have it.
-pub fn requested(path: &str, prefix: &str) -> Option<String> {
+pub fn decode_path(path: &str, prefix: &str) -> Option<String> {
     let path = percent_decode_str(path.strip_prefix(prefix)?).decode_utf8().ok()?;
-    let fits = path.len() <= 2 * MAX_TARGET_PATH_BYTES
+    let is_valid = path.len() <= 2 * MAX_TARGET_PATH_BYTES
         && !path.chars().any(|c| c.is_control() || c == '\\')
         && path.split('/').all(|part| !matches!(part, "" | "." | ".."));
-    fits.then(|| path.into_owned())
+    is_valid.then(|| path.into_owned())
 }
 
 /// What IANA, Debian or the maker of the format call a file: `types.txt` has a line for each ending of a name. Windows and
 /// browsers open an installer only if this is right.
 fn content_type(path: &str) -> &'static str {
-    let ending = path.rsplit_once('.').map_or("", |(_, ending)| ending);
+    let extension = path.rsplit_once('.').map_or("", |(_, extension)| extension);
     let mut known = include_str!("types.txt").lines().filter_map(|line| line.split_once(' '));
-    known.find(|(known, _)| known.eq_ignore_ascii_case(ending)).map_or("application/octet-stream", |(_, kind)| kind)
+    known
+        .find(|(known, _)| known.eq_ignore_ascii_case(extension))
+        .map_or("application/octet-stream", |(_, mime_type)| mime_type)
 }
 
-fn absent(what: &str) -> Response {
-    refusal(StatusCode::NOT_FOUND, format_args!("there is no such {what} here"))
+fn not_found(what: &str) -> Response {
+    error_response(StatusCode::NOT_FOUND, format_args!("there is no such {what} here"))
 }
 
 /// What is known of a body before it is read.
@@ -262,28 +283,28 @@ struct BodyMeta {
     length: u64,
     /// Of these bytes alone.
     sha256: Digest,
-    dated: Option<UtcTime>,
-    kind: &'static str,
+    last_modified: Option<UtcTime>,
+    mime_type: &'static str,
     cache: &'static str,
 }
 
-type Builder = axum::http::response::Builder;
+type ResponseBuilder = axum::http::response::Builder;
 
-enum Plan {
+enum ResponsePlan {
     /// No body of ours: 304, 412 or 416.
-    Answer(Box<Response>),
+    Complete(Box<Response>),
     /// These bytes, under these headers.
-    Send(StatusCode, Segments, Builder),
+    Send(StatusCode, BodySegments, ResponseBuilder),
 }
 
 impl BodyMeta {
     /// Decides what a request gets.
-    fn plan(&self, Parts { method, headers, .. }: &Parts) -> Plan {
-        let Self { length, sha256, dated, kind, cache } = *self;
-        let tag = format!("\"{sha256}\"");
-        let date = dated.and_then(conditional::date);
+    fn plan(&self, Parts { method, headers, .. }: &Parts) -> ResponsePlan {
+        let Self { length, sha256, last_modified, mime_type, cache } = *self;
+        let etag = format!("\"{sha256}\"");
+        let date = last_modified.and_then(conditional::http_date);
         let mut common = HttpResponse::builder()
-            .header(header::ETAG, &tag)
+            .header(header::ETAG, &etag)
             .header(header::CACHE_CONTROL, cache)
             .header(header::ACCEPT_RANGES, "bytes")
             .header(header::CONTENT_SECURITY_POLICY, SANDBOX)
@@ -291,54 +312,55 @@ impl BodyMeta {
         if let Some(date) = &date {
             common = common.header(header::LAST_MODIFIED, date);
         }
-        if conditional::is_replaced(headers, &tag, date.as_deref()) {
+        if conditional::precondition_fails(headers, &etag, date.as_deref()) {
             let reason = "there is another file now; begin again";
-            return Plan::Answer(Box::new(refusal(StatusCode::PRECONDITION_FAILED, reason)));
+            return ResponsePlan::Complete(Box::new(error_response(StatusCode::PRECONDITION_FAILED, reason)));
         }
-        if conditional::is_known(headers, &tag, date.as_deref()) {
-            return Plan::Answer(Box::new(finish(StatusCode::NOT_MODIFIED, common, Body::empty())));
+        if conditional::is_not_modified(headers, &etag, date.as_deref()) {
+            return ResponsePlan::Complete(Box::new(finish(StatusCode::NOT_MODIFIED, common, Body::empty())));
         }
         // Only for GET (14.2).
-        let counts = method == Method::GET && conditional::range_counts(headers, &tag, date.as_deref());
-        let wanted = match headers.get(header::RANGE).and_then(|value| value.to_str().ok()) {
-            Some(value) if counts => range::parse(value, length),
-            _ => Wanted::Whole,
+        let applies = method == Method::GET && conditional::range_applies(headers, &etag, date.as_deref());
+        let requested = match headers.get(header::RANGE).and_then(|value| value.to_str().ok()) {
+            Some(value) if applies => range::parse(value, length),
+            _ => RangeSelection::Whole,
         };
-        let one = |range| Box::new(std::iter::once(Segment::Bytes(range)));
+        let one = |range| Box::new(std::iter::once(BodySegment::Bytes(range)));
         let partial = StatusCode::PARTIAL_CONTENT;
-        match wanted {
-            Wanted::Whole => {
-                let headers = common.header(header::CONTENT_TYPE, kind).header(header::CONTENT_LENGTH, length);
-                Plan::Send(StatusCode::OK, one(0..length), headers)
+        match requested {
+            RangeSelection::Whole => {
+                let headers = common.header(header::CONTENT_TYPE, mime_type).header(header::CONTENT_LENGTH, length);
+                ResponsePlan::Send(StatusCode::OK, one(0..length), headers)
             }
-            Wanted::Parts(ranges) if ranges.len() > 1 => {
-                let body = Multipart { kind, length, sha256 };
+            RangeSelection::Parts(ranges) if ranges.len() > 1 => {
+                let body = MultipartBody { mime_type, length, sha256 };
                 let headers = common.header(header::CONTENT_TYPE, body.content_type());
                 let headers = headers.header(header::CONTENT_LENGTH, body.content_length(&ranges));
-                Plan::Send(partial, body.segments(ranges), headers)
+                ResponsePlan::Send(partial, body.segments(ranges), headers)
             }
-            Wanted::Parts(ranges) => {
+            RangeSelection::Parts(ranges) => {
                 let range = ranges.into_iter().next().unwrap_or(0..0);
-                let shown = format!("bytes {}-{}/{length}", range.start, range.end.saturating_sub(1));
-                let headers = common.header(header::CONTENT_TYPE, kind).header(header::CONTENT_RANGE, shown);
+                let content_range = format!("bytes {}-{}/{length}", range.start, range.end.saturating_sub(1));
+                let headers =
+                    common.header(header::CONTENT_TYPE, mime_type).header(header::CONTENT_RANGE, content_range);
                 let headers = headers.header(header::CONTENT_LENGTH, range.end - range.start);
-                Plan::Send(partial, one(range), headers)
+                ResponsePlan::Send(partial, one(range), headers)
             }
-            Wanted::Unsatisfiable => {
-                let mut response = refusal(StatusCode::RANGE_NOT_SATISFIABLE, "those bytes are beyond the end");
+            RangeSelection::Unsatisfiable => {
+                let mut response = error_response(StatusCode::RANGE_NOT_SATISFIABLE, "those bytes are beyond the end");
                 if let Ok(value) = HeaderValue::try_from(format!("bytes */{length}")) {
                     response.headers_mut().insert(header::CONTENT_RANGE, value);
                 }
-                Plan::Answer(Box::new(response))
+                ResponsePlan::Complete(Box::new(response))
             }
         }
     }
 }
 
-fn finish(status: StatusCode, builder: Builder, body: Body) -> Response {
+fn finish(status: StatusCode, builder: ResponseBuilder, body: Body) -> Response {
     builder.status(status).body(body).unwrap_or_else(|error| {
         tracing::error!(%error, "an HTTP answer cannot be put together");
-        refusal(StatusCode::INTERNAL_SERVER_ERROR, "the node failed to answer; see its log")
+        error_response(StatusCode::INTERNAL_SERVER_ERROR, "the node failed to answer; see its log")
     })
 }
 
@@ -350,15 +372,15 @@ mod tests {
 
     #[test]
     fn a_file_that_many_read_is_in_memory_once() {
-        let one = shared(vec![7; 100]);
-        let other = shared(vec![7; 100]);
+        let one = intern(vec![7; 100]);
+        let other = intern(vec![7; 100]);
         assert_eq!(one.as_ptr(), other.as_ptr());
-        assert_ne!(one.as_ptr(), shared(vec![8; 100]).as_ptr());
+        assert_ne!(one.as_ptr(), intern(vec![8; 100]).as_ptr());
     }
 
     fn cleaned(path: &str) -> Option<String> {
         let uri: Uri = path.parse().expect("a URI");
-        requested(uri.path(), "/targets/")
+        decode_path(uri.path(), "/targets/")
     }
 
     #[test]
@@ -368,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_lead_elsewhere_are_nobodys() {
+    fn path_traversal_is_refused() {
         for bad in [
             "/targets/",
             "/targets//a",
@@ -409,9 +431,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_clean_never_climbs(path in "(%2[eEfF]|%5[cC]|[a-z./]|%00){0,20}") {
+        fn a_decoded_path_never_climbs(path in "(%2[eEfF]|%5[cC]|[a-z./]|%00){0,20}") {
             if let Ok(uri) = format!("/targets/{path}").parse::<Uri>()
-                && let Some(path) = requested(uri.path(), "/targets/")
+                && let Some(path) = decode_path(uri.path(), "/targets/")
             {
                 prop_assert!(!path.starts_with('/'));
                 prop_assert!(path.split('/').all(|part| !part.is_empty() && part != ".." && part != "."));

@@ -6,16 +6,16 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use updraft_protocol::members::Refusal;
 
-use super::{Client, Shared, json, refusal};
+use super::{ClientAddr, SharedRepository, error_response, json};
 
-pub(super) async fn answer(
-    State(repository): State<Shared>,
-    Extension(Client(client)): Extension<Client>,
-    Path(question): Path<String>,
+pub(super) async fn handle(
+    State(repository): State<SharedRepository>,
+    Extension(ClientAddr(client)): Extension<ClientAddr>,
+    Path(request): Path<String>,
 ) -> Response {
-    match repository.let_in(&question, client).await {
-        Ok(answer) => json(StatusCode::OK, &answer),
-        Err(Refusal::NotYet) => refusal(StatusCode::SERVICE_UNAVAILABLE, Refusal::NotYet),
-        Err(refused) => refusal(StatusCode::FORBIDDEN, refused),
+    match repository.admit(&request, client).await {
+        Ok(response) => json(StatusCode::OK, &response),
+        Err(Refusal::NotYet) => error_response(StatusCode::SERVICE_UNAVAILABLE, Refusal::NotYet),
+        Err(refused) => error_response(StatusCode::FORBIDDEN, refused),
     }
 }

@@ -6,16 +6,16 @@ use axum::response::{IntoResponse as _, Response};
 use prometheus_client::encoding::text::encode;
 use serde_json::json;
 
-use super::Shared;
+use super::SharedRepository;
 
-pub(super) async fn health(State(repository): State<Shared>) -> Response {
+pub(super) async fn health(State(repository): State<SharedRepository>) -> Response {
     let problems = repository.health().problems;
     let (status, word) =
         if problems.is_empty() { (StatusCode::OK, "ok") } else { (StatusCode::SERVICE_UNAVAILABLE, "unwell") };
     super::json(status, &json!({ "status": word, "problems": problems }))
 }
 
-pub(super) async fn metrics(State(repository): State<Shared>) -> Response {
+pub(super) async fn metrics(State(repository): State<SharedRepository>) -> Response {
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = encode(&mut text, &repository.metrics());

@@ -10,7 +10,7 @@ const MAX_RANGES: usize = 1_000;
 
 /// What a `Range` header asks of a body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
+pub enum RangeSelection {
     /// All of it: an empty body, another unit, ranges in disorder, too many of them, or nonsense (RFC 9110: ignored).
     Whole,
     /// These bytes: at least one range, ascending; none is empty, overlaps another or goes beyond the end.
@@ -20,31 +20,31 @@ pub enum Wanted {
 }
 
 /// Reads a `Range` header for a body of `length` bytes.
-pub fn parse(header: &str, length: u64) -> Wanted {
+pub fn parse(header: &str, length: u64) -> RangeSelection {
     // Some clients and caches ask for every file in parts. They would take 416 for a failure.
     if length == 0 {
-        return Wanted::Whole;
+        return RangeSelection::Whole;
     }
-    let Some((unit, specs)) = header.split_once('=') else { return Wanted::Whole };
+    let Some((unit, specs)) = header.split_once('=') else { return RangeSelection::Whole };
     if !unit.trim().eq_ignore_ascii_case("bytes") {
-        return Wanted::Whole;
+        return RangeSelection::Whole;
     }
     let mut parts: Vec<Range<u64>> = Vec::new();
     for (index, spec) in specs.split(',').enumerate() {
-        let Some(range) = range(spec, length).filter(|_| index < MAX_RANGES) else { return Wanted::Whole };
+        let Some(range) = parse_spec(spec, length).filter(|_| index < MAX_RANGES) else { return RangeSelection::Whole };
         if range.is_empty() {
             continue;
         }
         if parts.last().is_some_and(|last| range.start < last.end) {
-            return Wanted::Whole;
+            return RangeSelection::Whole;
         }
         parts.push(range);
     }
-    if parts.is_empty() { Wanted::Unsatisfiable } else { Wanted::Parts(parts) }
+    if parts.is_empty() { RangeSelection::Unsatisfiable } else { RangeSelection::Parts(parts) }
 }
 
 /// The bytes that `FIRST-LAST`, `FIRST-` or `-SUFFIX` means; an empty range where they are beyond the end.
-fn range(spec: &str, length: u64) -> Option<Range<u64>> {
+fn parse_spec(spec: &str, length: u64) -> Option<Range<u64>> {
     let (first, last) = spec.trim_matches([' ', '\t']).split_once('-')?;
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     if !digits(first) || !digits(last) {
@@ -70,8 +70,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn part(range: Range<u64>) -> Wanted {
-        Wanted::Parts(vec![range])
+    fn part(range: Range<u64>) -> RangeSelection {
+        RangeSelection::Parts(vec![range])
     }
 
     #[test]
@@ -92,45 +92,45 @@ mod tests {
     #[test]
     fn bytes_that_are_not_there_are_unsatisfiable() {
         for header in ["bytes=10-", "bytes=10-12", "bytes=-0", "bytes=99999999999999999999-"] {
-            assert_eq!(parse(header, 10), Wanted::Unsatisfiable, "{header}");
+            assert_eq!(parse(header, 10), RangeSelection::Unsatisfiable, "{header}");
         }
     }
 
     #[test]
-    fn an_empty_body_is_sent_to_whoever_asks_for_a_part_of_it() {
+    fn a_range_of_an_empty_body_selects_the_whole() {
         for header in ["bytes=0-", "bytes=0-1048575", "bytes=-1"] {
-            assert_eq!(parse(header, 0), Wanted::Whole, "{header}");
+            assert_eq!(parse(header, 0), RangeSelection::Whole, "{header}");
         }
     }
 
     #[test]
-    fn several_ranges_count_in_ascending_order() {
-        assert_eq!(parse("bytes=0-1, 2-2,5-", 10), Wanted::Parts(vec![0..2, 2..3, 5..10]));
+    fn several_ranges_apply_in_ascending_order() {
+        assert_eq!(parse("bytes=0-1, 2-2,5-", 10), RangeSelection::Parts(vec![0..2, 2..3, 5..10]));
         assert_eq!(parse("bytes=0-1,20-30", 10), part(0..2), "what is not there is left out");
-        assert_eq!(parse("bytes=20-30,40-", 10), Wanted::Unsatisfiable);
+        assert_eq!(parse("bytes=20-30,40-", 10), RangeSelection::Unsatisfiable);
         for header in ["bytes=3-4,0-1", "bytes=0-4,4-5", "bytes=0-,-1", "bytes=0-1,", "bytes=0-1,x"] {
-            assert_eq!(parse(header, 10), Wanted::Whole, "{header}");
+            assert_eq!(parse(header, 10), RangeSelection::Whole, "{header}");
         }
         let many = |count: u64| (0..count).map(|at| format!("{at}-{at}")).collect::<Vec<_>>().join(",");
         assert!(
-            matches!(parse(&format!("bytes={}", many(1_000)), 5_000), Wanted::Parts(parts) if parts.len() == 1_000)
+            matches!(parse(&format!("bytes={}", many(1_000)), 5_000), RangeSelection::Parts(parts) if parts.len() == 1_000)
         );
-        assert_eq!(parse(&format!("bytes={}", many(1_001)), 5_000), Wanted::Whole);
+        assert_eq!(parse(&format!("bytes={}", many(1_001)), 5_000), RangeSelection::Whole);
     }
 
     #[test]
-    fn what_is_no_range_means_the_whole() {
+    fn an_invalid_range_selects_the_whole() {
         for header in
             ["", "bytes", "bytes=", "bytes=-", "bytes=5-2", "lines=1-2", "bytes=a-b", "bytes=+1-2", "bytes=1 - 2"]
         {
-            assert_eq!(parse(header, 10), Wanted::Whole, "{header}");
+            assert_eq!(parse(header, 10), RangeSelection::Whole, "{header}");
         }
     }
 
     proptest! {
         #[test]
         fn parts_ascend_and_are_together_no_more_than_the_body(header in "bytes=[0-9,-]{0,24}", length in 0..200_u64) {
-            if let Wanted::Parts(parts) = parse(&header, length) {
+            if let RangeSelection::Parts(parts) = parse(&header, length) {
                 prop_assert!(parts.iter().all(|part| !part.is_empty() && part.end <= length));
                 prop_assert!(parts.is_sorted_by(|one, next| one.end <= next.start));
             }

@@ -1,6 +1,6 @@
 //! `/v2/*`: the read-only part of the OCI distribution specification, over a release that is an OCI image layout.
 //!
-//! The layout holds the very bytes that a registry answers with. A release has the names `PRODUCT` and
+//! The layout holds the very bytes that a registry answers with. A release has the names `PLACEHOLDER` and
 //! `PRODUCT/REPOSITORY`; the second is what containerd asks a mirror for. Everything else is 404, and clients go on to
 //! the registry that they would have asked.
 
@@ -19,9 +19,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use updraft_protocol::digest::Digest;
 
-use super::files::{self, requested, send};
-use super::update::pairs;
-use super::{Client, Repository, Shared, TargetFile, json, off_thread};
+use super::files::{self, decode_path, send};
+use super::update::query_pairs;
+use super::{ClientAddr, ServedRepository, SharedRepository, TargetFile, json, run_blocking};
 use crate::lock::lock;
 use crate::platform::file::FileExt as _;
 
@@ -36,7 +36,7 @@ const MAX_SUBJECTS: usize = 65_536;
 static SUBJECTS: Mutex<BTreeMap<Digest, Option<Digest>>> = Mutex::new(BTreeMap::new());
 
 /// Annotations that name an image: the tag or `REPOSITORY:TAG`, and the full name that containerd and Docker add.
-const NAMES: [&str; 2] = ["org.opencontainers.image.ref.name", "io.containerd.image.name"];
+const NAME_ANNOTATIONS: [&str; 2] = ["org.opencontainers.image.ref.name", "io.containerd.image.name"];
 
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -48,62 +48,62 @@ const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-diges
 const API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
 
 #[derive(Deserialize)]
-struct Index {
-    manifests: Vec<Descriptor>,
+struct OciIndex {
+    manifests: Vec<OciDescriptor>,
 }
 
 #[derive(Deserialize)]
-struct Descriptor {
+struct OciDescriptor {
     digest: String,
     #[serde(default)]
     annotations: BTreeMap<String, String>,
 }
 
-impl Descriptor {
+impl OciDescriptor {
     /// The repositories and tags of an image. Of `registry.example.org/shop:2.0.0`, the tag is `2.0.0`; a name without a
     /// repository is the tag.
     fn names(&self) -> impl Iterator<Item = (&str, &str)> {
-        let names = NAMES.iter().filter_map(|key| self.annotations.get(*key));
+        let names = NAME_ANNOTATIONS.iter().filter_map(|key| self.annotations.get(*key));
         names.map(|name| name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or(("", name)))
     }
 }
 
 /// The name of images in requests: `PRODUCT[/REPOSITORY]`.
 #[derive(Debug, PartialEq, Eq)]
-struct Name {
+struct ImageName {
     product: String,
     /// What follows the product; may be empty.
     repository: String,
 }
 
-impl Name {
+impl ImageName {
     fn parse(name: &str) -> Self {
         let (product, repository) = name.split_once('/').unwrap_or((name, ""));
         Self { product: product.to_owned(), repository: repository.to_owned() }
     }
 
-    fn index(&self, source: &dyn Repository) -> Option<Index> {
-        let mut index: Index = read(&source.site_file(&self.product, "index.json")?)?;
+    fn index(&self, source: &dyn ServedRepository) -> Option<OciIndex> {
+        let mut index: OciIndex = read_json(&source.site_file(&self.product, "index.json")?)?;
         // skopeo and crane write such a layout if they are given no tag. Everywhere, that means the latest.
         if let [image] = index.manifests.as_mut_slice()
             && image.names().next().is_none()
         {
-            image.annotations.insert(NAMES[0].to_owned(), "latest".to_owned());
+            image.annotations.insert(NAME_ANNOTATIONS[0].to_owned(), "latest".to_owned());
         }
         Some(index)
     }
 
     /// Whether an image of this repository is meant, which may have the name of its registry before it.
-    fn has(&self, repository: &str) -> bool {
+    fn matches(&self, repository: &str) -> bool {
         let host = repository.strip_suffix(self.repository.as_str());
         self.repository.is_empty() || host.is_some_and(|host| host.is_empty() || host.ends_with('/'))
     }
 
     /// The images by their tags. A tag is left out if several repositories have different images with it.
-    fn images<'a>(&self, index: &'a Index) -> Vec<(&'a str, Digest)> {
+    fn images<'a>(&self, index: &'a OciIndex) -> Vec<(&'a str, Digest)> {
         let mut found: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
         for image in &index.manifests {
-            for (repository, tag) in image.names().filter(|(repository, _)| self.has(repository)) {
+            for (repository, tag) in image.names().filter(|(repository, _)| self.matches(repository)) {
                 found.entry(tag).or_default().push((repository, image.digest.as_str()));
             }
         }
@@ -116,36 +116,36 @@ impl Name {
     }
 
     /// The image with a tag.
-    fn tagged(&self, index: &Index, tag: &str) -> Option<Digest> {
+    fn tagged(&self, index: &OciIndex, tag: &str) -> Option<Digest> {
         self.images(index).into_iter().find(|(known, _)| *known == tag).map(|(_, image)| image)
     }
 
     /// All tags with an image.
-    fn tags(&self, source: &dyn Repository) -> Option<Vec<String>> {
+    fn tags(&self, source: &dyn ServedRepository) -> Option<Vec<String>> {
         let index = self.index(source)?;
         let tags = self.images(&index).into_iter().map(|(tag, _)| tag).filter(|tag| is_tag(tag));
         let tags: Vec<String> = tags.map(str::to_owned).collect();
         (!tags.is_empty()).then_some(tags)
     }
 
-    fn blob(&self, source: &dyn Repository, digest: &Digest) -> Option<TargetFile> {
+    fn blob(&self, source: &dyn ServedRepository, digest: &Digest) -> Option<TargetFile> {
         source.site_file(&self.product, &format!("blobs/sha256/{digest}"))
     }
 
     /// An index of what is attached to an image: the manifests of the layout that have it as their subject.
-    fn referrers(&self, source: &dyn Repository, image: &str) -> Option<Value> {
-        let asked = digest(image);
-        let is_attached = |subject: Option<Digest>| subject.is_some() && subject == asked;
+    fn referrers(&self, source: &dyn ServedRepository, image: &str) -> Option<Value> {
+        let requested = digest(image);
+        let is_attached = |subject: Option<Digest>| subject.is_some() && subject == requested;
         let entry = |manifest: Digest| {
             if lock(&SUBJECTS).get(&manifest).is_some_and(|subject| !is_attached(*subject)) {
                 return None;
             }
             let file = self.blob(source, &manifest)?;
-            let attached: Value = read(&file)?;
+            let attached: Value = read_json(&file)?;
             let subject = attached["subject"]["digest"].as_str().and_then(digest);
             // Another product may have another file under this name.
             if file.sha256 == manifest {
-                remember(manifest, subject);
+                cache_subject(manifest, subject);
             }
             is_attached(subject).then_some(())?;
             Some(json!({
@@ -159,7 +159,7 @@ impl Name {
         let index = self.index(source)?;
         // Registries without this request keep the list as an index with this tag.
         let list = self.tagged(&index, &image.replace(':', "-"));
-        let list = list.and_then(|list| read::<Index>(&self.blob(source, &list)?));
+        let list = list.and_then(|list| read_json::<OciIndex>(&self.blob(source, &list)?));
         let images = index.manifests.iter().chain(list.iter().flat_map(|list| &list.manifests));
         let digests: BTreeSet<Digest> = images.filter_map(|image| digest(&image.digest)).collect();
         let entries: Vec<_> = digests.into_iter().filter_map(entry).collect();
@@ -169,29 +169,29 @@ impl Name {
 
 /// What a request is for.
 #[derive(Debug, PartialEq, Eq)]
-struct Wanted {
-    name: Name,
+struct RegistryRequest {
+    name: ImageName,
     is_manifest: bool,
     /// A digest or a tag.
     reference: String,
 }
 
-impl Wanted {
+impl RegistryRequest {
     /// Reads `NAME/(manifests|blobs)/REFERENCE`.
     fn parse(path: &str) -> Option<Self> {
         let (rest, reference) = path.rsplit_once('/')?;
         let (name, kind) = rest.rsplit_once('/')?;
         let is_manifest = kind == "manifests";
-        let (name, reference) = (Name::parse(name), reference.to_owned());
+        let (name, reference) = (ImageName::parse(name), reference.to_owned());
         (is_manifest || kind == "blobs").then_some(Self { name, is_manifest, reference })
     }
 
     /// The file that is wanted, and its type.
-    fn find(&self, source: &dyn Repository) -> Option<(TargetFile, &'static str)> {
+    fn find(&self, source: &dyn ServedRepository) -> Option<(TargetFile, &'static str)> {
         let tagged = || self.name.tagged(&self.name.index(source)?, &self.reference);
         let digest = digest(&self.reference).or_else(|| tagged().filter(|_| self.is_manifest))?;
         let file = self.name.blob(source, &digest)?;
-        let kind = if self.is_manifest { manifest_type(&read(&file)?)? } else { BLOB };
+        let kind = if self.is_manifest { manifest_type(&read_json(&file)?)? } else { BLOB };
         Some((file, kind))
     }
 }
@@ -206,7 +206,7 @@ fn digest(text: &str) -> Option<Digest> {
     text.strip_prefix("sha256:")?.parse().ok()
 }
 
-fn remember(manifest: Digest, subject: Option<Digest>) {
+fn cache_subject(manifest: Digest, subject: Option<Digest>) {
     let mut subjects = lock(&SUBJECTS);
     if subjects.len() >= MAX_SUBJECTS {
         subjects.clear();
@@ -214,7 +214,7 @@ fn remember(manifest: Digest, subject: Option<Digest>) {
     subjects.insert(manifest, subject);
 }
 
-fn read<T: for<'de> Deserialize<'de>>(file: &TargetFile) -> Option<T> {
+fn read_json<T: for<'de> Deserialize<'de>>(file: &TargetFile) -> Option<T> {
     let length = usize::try_from(file.length).ok().filter(|_| file.length <= MAX_MANIFEST_BYTES)?;
     let mut bytes = vec![0; length];
     let read = file.file.read_exact_at(&mut bytes, 0).and_then(|()| Ok(serde_json::from_slice(&bytes)?));
@@ -230,11 +230,11 @@ fn manifest_type(manifest: &Value) -> Option<&'static str> {
 
 /// `/v2/`: there is a registry here.
 pub(super) async fn version() -> Response {
-    versioned(json(StatusCode::OK, &json!({})))
+    with_api_version(json(StatusCode::OK, &json!({})))
 }
 
 /// Clients that ask for the version look for it in a refusal, too.
-fn versioned(mut response: Response) -> Response {
+fn with_api_version(mut response: Response) -> Response {
     response.headers_mut().insert(API_VERSION, HeaderValue::from_static("registry/2.0"));
     response
 }
@@ -245,27 +245,31 @@ fn error(status: StatusCode, code: &str, message: &str) -> Response {
     json(status, &json!({ "errors": [error] }))
 }
 
-fn unknown(code: &str) -> Response {
+fn not_found(code: &str) -> Response {
     error(StatusCode::NOT_FOUND, code, "this node does not have it")
 }
 
 /// For who has no token for it.
-pub(super) fn refused(status: StatusCode, reason: &str) -> Response {
-    versioned(error(status, if status == StatusCode::UNAUTHORIZED { "UNAUTHORIZED" } else { "DENIED" }, reason))
+pub(super) fn denied(status: StatusCode, reason: &str) -> Response {
+    with_api_version(error(status, if status == StatusCode::UNAUTHORIZED { "UNAUTHORIZED" } else { "DENIED" }, reason))
 }
 
-pub(super) async fn answer(State(repository): State<Shared>, client: Extension<Client>, request: Parts) -> Response {
-    let Some(path) = requested(request.uri.path(), "/v2/") else { return unknown("NAME_UNKNOWN") };
+pub(super) async fn handle(
+    State(repository): State<SharedRepository>,
+    client: Extension<ClientAddr>,
+    request: Parts,
+) -> Response {
+    let Some(path) = decode_path(request.uri.path(), "/v2/") else { return not_found("NAME_UNKNOWN") };
     if let Some(name) = path.strip_suffix("/tags/list") {
         return tags(repository, name.to_owned(), request.uri.query().unwrap_or_default()).await;
     }
     if let Some((name, image)) = path.rsplit_once("/referrers/").filter(|(_, image)| !image.contains('/')) {
         return referrers(repository, name.to_owned(), image.to_owned()).await;
     }
-    let Some(wanted) = Wanted::parse(&path) else { return unknown("NAME_UNKNOWN") };
-    let code = if wanted.is_manifest { "MANIFEST_UNKNOWN" } else { "BLOB_UNKNOWN" };
-    let source = Shared::clone(&repository);
-    let Some((file, kind)) = off_thread(move || wanted.find(&*source)).await else { return unknown(code) };
+    let Some(pull) = RegistryRequest::parse(&path) else { return not_found("NAME_UNKNOWN") };
+    let code = if pull.is_manifest { "MANIFEST_UNKNOWN" } else { "BLOB_UNKNOWN" };
+    let source = SharedRepository::clone(&repository);
+    let Some((file, kind)) = run_blocking(move || pull.find(&*source)).await else { return not_found(code) };
     let digest = format!("sha256:{}", file.sha256);
     let mut response = send(repository, *client, &request, file, kind, files::REVALIDATE).await;
     if let Ok(digest) = HeaderValue::try_from(digest) {
@@ -275,10 +279,10 @@ pub(super) async fn answer(State(repository): State<Shared>, client: Extension<C
 }
 
 /// `/v2/NAME/tags/list?n=COUNT&last=TAG`
-async fn tags(repository: Shared, name: String, query: &str) -> Response {
-    let asked = name.clone();
-    let found = off_thread(move || Name::parse(&asked).tags(&*repository)).await;
-    let Some((tags, next)) = found.map(|tags| page(tags, query)) else { return unknown("NAME_UNKNOWN") };
+async fn tags(repository: SharedRepository, name: String, query: &str) -> Response {
+    let requested = name.clone();
+    let found = run_blocking(move || ImageName::parse(&requested).tags(&*repository)).await;
+    let Some((tags, next)) = found.map(|tags| page(tags, query)) else { return not_found("NAME_UNKNOWN") };
     let mut response = json(StatusCode::OK, &json!({ "name": name, "tags": tags }));
     // Relative, because a proxy may have this server below a path.
     if let Some(Ok(link)) = next.map(|next| HeaderValue::try_from(format!("<list?{next}>; rel=\"next\""))) {
@@ -289,7 +293,7 @@ async fn tags(repository: Shared, name: String, query: &str) -> Response {
 
 /// The tags after `last`, at most `n` of them, and the query for those that follow.
 fn page(mut tags: Vec<String>, query: &str) -> (Vec<String>, Option<String>) {
-    let parameters = pairs(query).unwrap_or_default();
+    let parameters = query_pairs(query).unwrap_or_default();
     let value = |name: &str| parameters.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
     tags.retain(|tag| value("last").is_none_or(|last| tag.as_str() > last));
     let count = value("n").and_then(|count| count.parse::<usize>().ok());
@@ -300,14 +304,14 @@ fn page(mut tags: Vec<String>, query: &str) -> (Vec<String>, Option<String>) {
 }
 
 /// `/v2/NAME/referrers/DIGEST`
-async fn referrers(repository: Shared, name: String, image: String) -> Response {
-    match off_thread(move || Name::parse(&name).referrers(&*repository, &image)).await {
+async fn referrers(repository: SharedRepository, name: String, image: String) -> Response {
+    match run_blocking(move || ImageName::parse(&name).referrers(&*repository, &image)).await {
         Some(index) => {
             let mut response = json(StatusCode::OK, &index);
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(INDEX));
             response
         }
-        None => unknown("NAME_UNKNOWN"),
+        None => not_found("NAME_UNKNOWN"),
     }
 }
 
@@ -316,18 +320,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_the_product_and_what_a_mirror_is_asked_for() {
-        let wanted = |path| {
-            let Wanted { name: Name { product, repository }, is_manifest, reference } = Wanted::parse(path)?;
+    fn a_name_is_the_product_and_the_mirrored_repository() {
+        let pull = |path| {
+            let RegistryRequest { name: ImageName { product, repository }, is_manifest, reference } =
+                RegistryRequest::parse(path)?;
             Some((product, repository, is_manifest, reference))
         };
         let expected = |product: &str, repository: &str, is_manifest, reference: &str| {
             Some((product.to_owned(), repository.to_owned(), is_manifest, reference.to_owned()))
         };
-        assert_eq!(wanted("shop/manifests/2.0.0"), expected("shop", "", true, "2.0.0"));
-        assert_eq!(wanted("shop/library/nginx/blobs/sha256:ab"), expected("shop", "library/nginx", false, "sha256:ab"));
+        assert_eq!(pull("shop/manifests/2.0.0"), expected("shop", "", true, "2.0.0"));
+        assert_eq!(pull("shop/library/nginx/blobs/sha256:ab"), expected("shop", "library/nginx", false, "sha256:ab"));
         for path in ["shop", "manifests/2.0.0", "shop/tags/list", "shop/manifests"] {
-            assert_eq!(wanted(path), None, "{path}");
+            assert_eq!(pull(path), None, "{path}");
         }
     }
 
@@ -356,15 +361,15 @@ mod tests {
         let images =
             [image("shop:2.0.0", 1), image("host:5000/tools/db:2.0.0", 2), image("1.0.0", 3), image("db:1.0.0", 4)];
         let index = json!({ "manifests": images });
-        let index: Index = serde_json::from_value(index).expect("an index");
-        let tagged = |name: &str, tag| Name::parse(name).tagged(&index, tag);
+        let index: OciIndex = serde_json::from_value(index).expect("an index");
+        let tagged = |name: &str, tag| ImageName::parse(name).tagged(&index, tag);
         let digest = |content: u8| Some(Digest::of(&[content]));
         assert_eq!(tagged("product/shop", "2.0.0"), digest(1));
         assert_eq!(tagged("product/tools/db", "2.0.0"), digest(2));
         assert_eq!(tagged("product", "2.0.0"), None, "two images have this tag");
         assert_eq!(tagged("product", "1.0.0"), digest(3), "it is there without a repository");
         assert_eq!(tagged("product/ools/db", "2.0.0"), None);
-        let index = Index { manifests: index.manifests.into_iter().take(1).collect() };
-        assert_eq!(Name::parse("product").tagged(&index, "2.0.0"), digest(1));
+        let index = OciIndex { manifests: index.manifests.into_iter().take(1).collect() };
+        assert_eq!(ImageName::parse("product").tagged(&index, "2.0.0"), digest(1));
     }
 }

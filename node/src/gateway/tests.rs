@@ -8,20 +8,20 @@ use std::thread::{self, ThreadId};
 use data_encoding::BASE64URL_NOPAD;
 use semver::Version;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use updraft_protocol::release::Format;
+use updraft_protocol::release::ArtifactFormat;
 use updraft_tests::process::DEADLINE;
 
 use super::*;
 
 mod access;
-mod answers;
 mod connections;
 mod files;
 mod other_clients;
+mod responses;
 
 const BODY: &[u8] = b"0123456789";
 
-struct Fake {
+struct FakeRepository {
     dir: tempfile::TempDir,
     problems: Vec<String>,
     /// From where targets are no longer right.
@@ -30,7 +30,7 @@ struct Fake {
     site: BTreeMap<String, Vec<u8>>,
     /// How often one of them was opened.
     opened: Arc<AtomicUsize>,
-    throttle: Throttle,
+    throttle: UploadThrottle,
     admits_guests: bool,
     /// The thread that serves all connections of a test.
     serving: ThreadId,
@@ -40,17 +40,17 @@ fn artifact_name() -> String {
     format!("releases/editor/1.1.0/any/{}.editor.tar.zst", Digest::of(BODY))
 }
 
-impl Fake {
+impl FakeRepository {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("artifact"), BODY).expect("writes");
-        let (problems, site, throttle) = (Vec::new(), BTreeMap::new(), Throttle::default());
+        let (problems, site, throttle) = (Vec::new(), BTreeMap::new(), UploadThrottle::default());
         let serving = thread::current().id();
         Self { dir, problems, rots_at: None, site, opened: Arc::default(), throttle, admits_guests: true, serving }
     }
 
     /// Every call that reads files or takes long begins with this.
-    fn keeps_nobody_waiting(&self) {
+    fn assert_blocking_thread(&self) {
         assert_ne!(thread::current().id(), self.serving, "nobody else is served meanwhile");
     }
 
@@ -59,17 +59,17 @@ impl Fake {
     }
 }
 
-impl Repository for Fake {
+impl ServedRepository for FakeRepository {
     fn metadata(&self, file: &str) -> Option<Vec<u8>> {
         if file == "timestamp.json" {
             return Some(b"{\"a\":1}".to_vec());
         }
-        self.keeps_nobody_waiting();
+        self.assert_blocking_thread();
         (file == "7.odd name.json").then(|| b"{}".to_vec())
     }
 
     fn target(&self, path: &str, is_sealed: bool) -> Option<TargetFile> {
-        self.keeps_nobody_waiting();
+        self.assert_blocking_thread();
         let large = path == "large";
         let length = if large { 64 * 1024 * 1024 } else { BODY.len() as u64 };
         let file = self.dir.path().join(if large { "large" } else { "artifact" });
@@ -84,7 +84,7 @@ impl Repository for Fake {
             file: std::fs::File::open(file).expect("it is there"),
             length: if path == "cut-short" { length + 1 } else { length },
             sha256: Digest::of(BODY),
-            dated: None,
+            last_modified: None,
             key: is_sealed.then_some(ArtifactKey([7; 32])),
         })
     }
@@ -93,7 +93,7 @@ impl Repository for Fake {
         (path == "releases/editor/1.1.0/any/editor.tar.zst").then(|| self.target(&artifact_name(), false))?
     }
 
-    fn named(&self, _: &Product, name: &str) -> Option<String> {
+    fn artifact_url(&self, _: &Product, name: &str) -> Option<String> {
         (name == "editor.tar.zst").then(|| "/releases/editor/1.1.0/any/editor.tar.zst".to_owned())
     }
 
@@ -101,49 +101,49 @@ impl Repository for Fake {
         None
     }
 
-    fn deployment<'a>(&'a self, device: &'a Device) -> BoxFuture<'a, UpdateAnswer> {
+    fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse> {
         let (product, channel) = (device.product.clone(), device.channel.clone());
         let platforms = vec!["any".parse().expect("a name")];
         let query = UpdateQuery::Newer { product, version: None, channel, platforms, caller: None };
         Box::pin(ready(self.update(&query)))
     }
 
-    fn report(&self, feedback: Feedback) -> BoxFuture<'_, bool> {
-        Box::pin(ready(feedback.action == feeds::hawkbit::action("1.1.0", &Digest::of(BODY))))
+    fn report(&self, feedback: DeviceFeedback) -> BoxFuture<'_, bool> {
+        Box::pin(ready(feedback.action == feeds::hawkbit::action_id("1.1.0", &Digest::of(BODY))))
     }
 
     fn admits_guests(&self) -> bool {
         self.admits_guests
     }
 
-    fn terms(&self, token: &Signed) -> Option<Terms> {
+    fn token_claims(&self, token: &Signed) -> Option<Terms> {
         let text = BASE64URL_NOPAD.decode(token.as_str().strip_suffix(".AA")?.as_bytes()).ok()?;
         let (name, product) = str::from_utf8(&text).ok()?.split_once('/')?;
         let products = product.parse().ok().into_iter().collect();
         Some(Terms { products, ..Terms::new(name.parse().ok()?, 0) })
     }
 
-    fn let_in<'a>(&'a self, question: &'a str, _: IpAddr) -> BoxFuture<'a, Result<Answer, Refusal>> {
+    fn admit<'a>(&'a self, question: &'a str, _: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>> {
         Box::pin(ready(match question {
-            "me" => Ok(Answer::default()),
+            "me" => Ok(AdmissionResponse::default()),
             "soon" => Err(Refusal::NotYet),
             _ => Err(Refusal::Revoked),
         }))
     }
 
     fn site_file(&self, product: &str, path: &str) -> Option<TargetFile> {
-        self.keeps_nobody_waiting();
+        self.assert_blocking_thread();
         self.opened.fetch_add(1, Ordering::Relaxed);
         let content = self.site.get(path).filter(|_| product == "editor")?;
         let file = self.dir.path().join("site-file");
         std::fs::write(&file, content).expect("writes");
         let file = std::fs::File::open(&file).expect("it is there");
         let (length, sha256, dated) = (content.len() as u64, Digest::of(content), Some(UtcTime::from_unix(0)));
-        Some(TargetFile { file, length, sha256, modified: None, dated, key: None })
+        Some(TargetFile { file, length, sha256, modified: None, last_modified: dated, key: None })
     }
 
-    fn update(&self, query: &UpdateQuery) -> UpdateAnswer {
-        let offer = Offer {
+    fn update(&self, query: &UpdateQuery) -> UpdateResponse {
+        let offer = UpdateOffer {
             product: "editor".parse().expect("a name"),
             version: "1.1.0".to_owned(),
             platform: updraft_protocol::names::Platform::any(),
@@ -152,36 +152,36 @@ impl Repository for Fake {
             length: BODY.len() as u64,
             notes: None,
             target: "releases/editor/1.1.0/any/editor.tar.zst".to_owned(),
-            format: Format::File,
+            format: ArtifactFormat::File,
             attributes: BTreeMap::from([("tauri.signature".to_owned(), "signed".to_owned())]),
         };
         match query {
             UpdateQuery::Newest => {
-                self.keeps_nobody_waiting();
-                UpdateAnswer::Newest(vec![offer])
+                self.assert_blocking_thread();
+                UpdateResponse::Newest(vec![offer])
             }
-            UpdateQuery::Newer { product, .. } if product.as_str() != "editor" => UpdateAnswer::UnknownProduct,
-            UpdateQuery::Newer { channel, .. } if channel.as_str() != "stable" => UpdateAnswer::UnknownChannel,
+            UpdateQuery::Newer { product, .. } if product.as_str() != "editor" => UpdateResponse::UnknownProduct,
+            UpdateQuery::Newer { channel, .. } if channel.as_str() != "stable" => UpdateResponse::UnknownChannel,
             UpdateQuery::Newer { version, .. } if version.as_ref().is_none_or(|v| *v < Version::new(1, 1, 0)) => {
-                UpdateAnswer::Offer(offer)
+                UpdateResponse::Offer(offer)
             }
-            UpdateQuery::Newer { .. } => UpdateAnswer::Nothing,
+            UpdateQuery::Newer { .. } => UpdateResponse::NoUpdate,
         }
     }
 
-    fn sends(&self, _: &Digest, range: std::ops::Range<u64>) -> std::io::Result<()> {
+    fn verify_range(&self, _: &Digest, range: std::ops::Range<u64>) -> std::io::Result<()> {
         match self.rots_at {
             Some(at) if range.end > at => Err(std::io::Error::other("it rotted")),
             _ => Ok(()),
         }
     }
 
-    fn throttle(&self) -> &Throttle {
+    fn throttle(&self) -> &UploadThrottle {
         &self.throttle
     }
 
-    fn health(&self) -> Health {
-        Health { problems: self.problems.clone() }
+    fn health(&self) -> HealthReport {
+        HealthReport { problems: self.problems.clone() }
     }
 
     fn metrics(&self) -> Arc<Registry> {
@@ -190,33 +190,33 @@ impl Repository for Fake {
 }
 
 /// A repository with the target `large` of 64 MiB, and its file.
-fn with_large_target() -> (Fake, File) {
-    let fake = Fake::new();
+fn with_large_target() -> (FakeRepository, File) {
+    let fake = FakeRepository::new();
     let large = File::create(fake.dir.path().join("large")).expect("creates");
     large.set_len(64 * 1024 * 1024).expect("grows");
     (fake, large)
 }
 
 /// A repository with an installed release that has these files.
-fn site(files: &[(&str, &[u8])]) -> Fake {
+fn site(files: &[(&str, &[u8])]) -> FakeRepository {
     let site = files.iter().map(|(path, content)| ((*path).to_owned(), content.to_vec())).collect();
-    Fake { site, ..Fake::new() }
+    FakeRepository { site, ..FakeRepository::new() }
 }
 
-struct Gateway {
+struct TestGateway {
     address: SocketAddr,
     task: JoinHandle<()>,
 }
 
-async fn start(repository: Fake, face: Face) -> (Gateway, CancellationToken) {
+async fn start(repository: FakeRepository, face: RouteSet) -> (TestGateway, CancellationToken) {
     let shutdown = CancellationToken::new();
     let address = "127.0.0.1:0".parse().expect("an address");
     let (address, task) = serve(address, Arc::new(repository), face, shutdown.clone()).await.expect("binds");
-    (Gateway { address, task }, shutdown)
+    (TestGateway { address, task }, shutdown)
 }
 
 /// Sends one raw request and returns status, headers in lower case, and body.
-async fn ask(address: SocketAddr, head: &str) -> (u16, String, Vec<u8>) {
+async fn send_raw(address: SocketAddr, head: &str) -> (u16, String, Vec<u8>) {
     let mut stream = TcpStream::connect(address).await.expect("connects");
     let host = if head.contains("Host: ") { "" } else { "Host: x\r\n" };
     stream.write_all(format!("{head}\r\n{host}Connection: close\r\n\r\n").as_bytes()).await.expect("sends");
@@ -230,8 +230,8 @@ async fn ask(address: SocketAddr, head: &str) -> (u16, String, Vec<u8>) {
 }
 
 async fn get_once(head: &str) -> (u16, String, String) {
-    let (gateway, shutdown) = start(Fake::new(), Face::Full).await;
-    let (status, headers, body) = ask(gateway.address, head).await;
+    let (gateway, shutdown) = start(FakeRepository::new(), RouteSet::Full).await;
+    let (status, headers, body) = send_raw(gateway.address, head).await;
     shutdown.cancel();
     gateway.task.await.expect("no panic");
     (status, headers, String::from_utf8(body).expect("UTF-8"))

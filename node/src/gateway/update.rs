@@ -16,11 +16,11 @@ use semver::Version;
 use serde::Serialize;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product, parse_version};
-use updraft_protocol::release::Format;
+use updraft_protocol::release::ArtifactFormat;
 use url::form_urlencoded;
 
-use super::access::Caller;
-use super::{Shared, json, off_thread, refusal};
+use super::access::HttpCaller;
+use super::{SharedRepository, error_response, json, run_blocking};
 
 /// Bytes of a query. Bounds what is decoded for a stranger.
 const MAX_QUERY_BYTES: usize = 2048;
@@ -53,13 +53,13 @@ pub enum UpdateQuery {
 
 /// What the repository answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum UpdateAnswer {
+pub(crate) enum UpdateResponse {
     /// There is something newer.
-    Offer(Offer),
+    Offer(UpdateOffer),
     /// To [`UpdateQuery::Newest`].
-    Newest(Vec<Offer>),
+    Newest(Vec<UpdateOffer>),
     /// There is nothing newer that this caller may have.
-    Nothing,
+    NoUpdate,
     /// The product has no build for this platform.
     NoBuild,
     /// No such product.
@@ -74,7 +74,7 @@ pub(crate) enum UpdateAnswer {
 
 /// A release, as apps see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Offer {
+pub(crate) struct UpdateOffer {
     pub product: Product,
     pub version: String,
     pub platform: Platform,
@@ -90,7 +90,7 @@ pub(crate) struct Offer {
     pub target: String,
     /// How the artifact is packed.
     #[serde(skip)]
-    pub format: Format,
+    pub format: ArtifactFormat,
     /// What the publisher says to other update clients.
     #[serde(skip)]
     pub attributes: BTreeMap<String, String>,
@@ -113,10 +113,10 @@ impl UpdateQuery {
             return Err(format!("id is longer than {MAX_CALLER_BYTES} bytes"));
         }
         Ok(Self::Newer {
-            product: product.parse().map_err(bad)?,
-            version: Some(parse_version(&version).map_err(bad)?),
-            channel: channel.map_or_else(|| Ok(Channel::stable()), |text| text.parse().map_err(bad))?,
-            platforms: vec![platform.map_or_else(|| Ok(Platform::any()), |text| text.parse().map_err(bad))?],
+            product: product.parse().map_err(message)?,
+            version: Some(parse_version(&version).map_err(message)?),
+            channel: channel.map_or_else(|| Ok(Channel::stable()), |text| text.parse().map_err(message))?,
+            platforms: vec![platform.map_or_else(|| Ok(Platform::any()), |text| text.parse().map_err(message))?],
             caller,
         })
     }
@@ -126,14 +126,14 @@ fn missing(name: &str) -> String {
     format!("{name} is missing; ask for /update?product=P&version=V, or for /update alone")
 }
 
-fn bad(error: impl std::fmt::Display) -> String {
+fn message(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
 /// The values of `names` in a query, decoded once.
 fn parameters<const N: usize>(query: &str, names: [&str; N]) -> Result<[Option<String>; N], String> {
     let mut values = [const { None }; N];
-    for (name, value) in pairs(query)? {
+    for (name, value) in query_pairs(query)? {
         let Some(index) = names.iter().position(|known| *known == name) else { continue };
         if value.is_empty() {
             return Err(format!("{name} is empty"));
@@ -147,45 +147,45 @@ fn parameters<const N: usize>(query: &str, names: [&str; N]) -> Result<[Option<S
 
 /// The names and values in a query, decoded once. A `+` stays one: it separates a version's build metadata, and no other
 /// value here may hold a space.
-pub(super) fn pairs(query: &str) -> Result<Vec<(String, String)>, String> {
+pub(super) fn query_pairs(query: &str) -> Result<Vec<(String, String)>, String> {
     if query.len() > MAX_QUERY_BYTES {
         return Err(format!("the query is longer than {MAX_QUERY_BYTES} bytes"));
     }
     Ok(form_urlencoded::parse(query.replace('+', "%2B").as_bytes()).into_owned().collect())
 }
 
-pub(super) async fn answer(
-    State(repository): State<Shared>,
-    Extension(caller): Extension<Caller>,
+pub(super) async fn handle(
+    State(repository): State<SharedRepository>,
+    Extension(caller): Extension<HttpCaller>,
     RawQuery(query): RawQuery,
 ) -> Response {
     let query = match UpdateQuery::parse(query.as_deref().unwrap_or_default()) {
         Ok(query) => query,
-        Err(reason) => return refusal(StatusCode::BAD_REQUEST, reason),
+        Err(reason) => return error_response(StatusCode::BAD_REQUEST, reason),
     };
     // A list of all products takes long where there are many.
-    let is_long = query == UpdateQuery::Newest;
-    let answer = move || respond(repository.update(&query), &caller.prefix());
-    if is_long { off_thread(answer).await } else { answer() }
+    let is_slow = query == UpdateQuery::Newest;
+    let lookup = move || respond(repository.update(&query), &caller.url_prefix());
+    if is_slow { run_blocking(lookup).await } else { lookup() }
 }
 
 /// `prefix`: what comes before a path in URLs for this caller.
-fn respond(answer: UpdateAnswer, prefix: &str) -> Response {
+fn respond(response: UpdateResponse, prefix: &str) -> Response {
     #[derive(Serialize)]
-    struct Newest {
-        releases: Vec<Offer>,
+    struct NewestReleases {
+        releases: Vec<UpdateOffer>,
     }
-    let reachable = |offer: Offer| Offer { url: format!("{prefix}{}", offer.url), ..offer };
-    match answer {
-        UpdateAnswer::Offer(offer) => json(StatusCode::OK, &reachable(offer)),
-        UpdateAnswer::Newest(releases) => {
-            json(StatusCode::OK, &Newest { releases: releases.into_iter().map(reachable).collect() })
+    let prefixed = |offer: UpdateOffer| UpdateOffer { url: format!("{prefix}{}", offer.url), ..offer };
+    match response {
+        UpdateResponse::Offer(offer) => json(StatusCode::OK, &prefixed(offer)),
+        UpdateResponse::Newest(releases) => {
+            json(StatusCode::OK, &NewestReleases { releases: releases.into_iter().map(prefixed).collect() })
         }
-        UpdateAnswer::Nothing | UpdateAnswer::NoBuild => StatusCode::NO_CONTENT.into_response(),
-        UpdateAnswer::UnknownProduct => refusal(StatusCode::NOT_FOUND, UNKNOWN_PRODUCT),
-        UpdateAnswer::UnknownChannel => refusal(StatusCode::NOT_FOUND, UNKNOWN_CHANNEL),
-        UpdateAnswer::NotHere => refusal(StatusCode::NOT_FOUND, NOT_HERE),
-        UpdateAnswer::OutOfDate(reason) => refusal(StatusCode::SERVICE_UNAVAILABLE, reason),
+        UpdateResponse::NoUpdate | UpdateResponse::NoBuild => StatusCode::NO_CONTENT.into_response(),
+        UpdateResponse::UnknownProduct => error_response(StatusCode::NOT_FOUND, UNKNOWN_PRODUCT),
+        UpdateResponse::UnknownChannel => error_response(StatusCode::NOT_FOUND, UNKNOWN_CHANNEL),
+        UpdateResponse::NotHere => error_response(StatusCode::NOT_FOUND, NOT_HERE),
+        UpdateResponse::OutOfDate(reason) => error_response(StatusCode::SERVICE_UNAVAILABLE, reason),
     }
 }
 
@@ -220,14 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_may_be_out_of_date_says_so_and_when_to_ask_again() {
-        let response = respond(UpdateAnswer::OutOfDate("it is old".to_owned()), "");
+    fn a_node_that_may_be_out_of_date_responds_with_retry_after() {
+        let response = respond(UpdateResponse::OutOfDate("it is old".to_owned()), "");
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert!(response.headers().contains_key("retry-after"));
     }
 
     #[test]
-    fn nothing_asked_means_everything() {
+    fn an_empty_query_means_all_products() {
         assert_eq!(UpdateQuery::parse(""), Ok(UpdateQuery::Newest));
         assert_eq!(UpdateQuery::parse("cache=123"), Ok(UpdateQuery::Newest));
     }

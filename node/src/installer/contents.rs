@@ -7,32 +7,32 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use super::collect::LEAVING;
-use super::listing::{Differences, Listing};
-use super::{InstallDir, InstallError, carry};
-use crate::archive::Files;
-use crate::archive::entry::shown;
+use super::collect::REMOVAL_PREFIX;
+use super::listing::{TreeDiff, TreeListing};
+use super::{InstallDir, InstallError, tree_ops};
+use crate::archive::FileDigests;
+use crate::archive::entry::printable;
 use crate::atomic;
 use crate::engine::install::Shared;
-use crate::engine::io::{Damage, Inspection};
+use crate::engine::io::{TreeDamage, TreeInspection};
 use crate::platform::dir::{self, Dir};
 
 /// Paths that a message names. Of more it gives the number.
-const MAX_NAMED: usize = 4;
+const MAX_NAMED_PATHS: usize = 4;
 
-fn names(paths: &[Vec<u8>]) -> String {
-    let named: Vec<String> = paths.iter().take(MAX_NAMED).map(|path| shown(path)).collect();
-    match paths.len().saturating_sub(MAX_NAMED) {
+fn summarise_paths(paths: &[Vec<u8>]) -> String {
+    let named: Vec<String> = paths.iter().take(MAX_NAMED_PATHS).map(|path| printable(path)).collect();
+    match paths.len().saturating_sub(MAX_NAMED_PATHS) {
         0 => named.join(", "),
         more => format!("{} and {more} more", named.join(", ")),
     }
 }
 
-fn damage(differences: &Differences) -> Option<Damage> {
-    let said = |paths: &[Vec<u8>], what| (!paths.is_empty()).then(|| format!("{what}: {}", names(paths)));
-    let parts = [said(&differences.missing, "missing"), said(&differences.damaged, "damaged by the disk")];
+fn damage(differences: &TreeDiff) -> Option<TreeDamage> {
+    let describe = |paths: &[Vec<u8>], what| (!paths.is_empty()).then(|| format!("{what}: {}", summarise_paths(paths)));
+    let parts = [describe(&differences.missing, "missing"), describe(&differences.damaged, "damaged by the disk")];
     let text = parts.into_iter().flatten().collect::<Vec<_>>().join("; ");
-    (!text.is_empty()).then_some(Damage { is_gone: false, text })
+    (!text.is_empty()).then_some(TreeDamage { is_gone: false, text })
 }
 
 /// What is there already costs no sync.
@@ -45,8 +45,8 @@ fn version_of(name: &str) -> Option<semver::Version> {
     name.rsplit_once('-')?.0.parse().ok()
 }
 
-fn damaged(is_gone: bool, text: String) -> Inspection {
-    Inspection { damage: Some(Damage { is_gone, text }), ..Inspection::default() }
+fn damaged(is_gone: bool, text: String) -> TreeInspection {
+    TreeInspection { damage: Some(TreeDamage { is_gone, text }), ..TreeInspection::default() }
 }
 
 impl InstallDir {
@@ -55,11 +55,11 @@ impl InstallDir {
     }
 
     /// What a release brought; `None` if its listing cannot be read.
-    pub(super) fn listing(&self, name: &str) -> Option<Listing> {
+    pub(super) fn listing(&self, name: &str) -> Option<TreeListing> {
         serde_json::from_slice(&fs::read(self.listing_path(name)).ok()?).ok()
     }
 
-    pub(super) fn put_listing(&self, name: &str, listing: &Listing) -> Result<(), InstallError> {
+    pub(super) fn write_listing(&self, name: &str, listing: &TreeListing) -> Result<(), InstallError> {
         let path = self.listing_path(name);
         let written = || {
             make_dirs(&self.root.join("listings"))?;
@@ -69,12 +69,12 @@ impl InstallDir {
     }
 
     /// Removes the listings of trees that are not there any more.
-    pub(super) fn tidy_listings(&self) {
+    pub(super) fn prune_listings(&self) {
         for entry in fs::read_dir(self.root.join("listings")).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let tree = name.to_str().and_then(|name| name.strip_suffix(".json").or(name.strip_suffix(".record")));
-            let is_leaving = |tree: &str| self.staging(&format!("{LEAVING}{tree}")).is_dir();
-            if !tree.is_some_and(|tree| self.has(tree) || is_leaving(tree)) {
+            let is_being_removed = |tree: &str| self.staging(&format!("{REMOVAL_PREFIX}{tree}")).is_dir();
+            if !tree.is_some_and(|tree| self.has_release(tree) || is_being_removed(tree)) {
                 // It is tried again with the next tree that goes.
                 let _ = fs::remove_file(entry.path());
             }
@@ -92,32 +92,32 @@ impl InstallDir {
                 return None;
             }
             listing.accept(&differences);
-            self.put_listing(&name, &listing).ok()
+            self.write_listing(&name, &listing).ok()
         };
         // What cannot be noted is put back, or named, once too often.
         let _ = accept();
     }
 
     /// Compares an installed tree with what its release brought. `every_file`: read files that look untouched, too.
-    pub(crate) fn inspect(&self, name: &str, every_file: bool) -> Inspection {
+    pub(crate) fn inspect(&self, name: &str, every_file: bool) -> TreeInspection {
         let started = Instant::now();
         let found = self.inspect_tree(name, every_file).unwrap_or_else(|error| {
             tracing::debug!(%error, name, "an installed release cannot be looked at");
-            Inspection::default()
+            TreeInspection::default()
         });
         let duration_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        Inspection { duration_ms, ..found }
+        TreeInspection { duration_ms, ..found }
     }
 
-    fn inspect_tree(&self, name: &str, every_file: bool) -> io::Result<Inspection> {
+    fn inspect_tree(&self, name: &str, every_file: bool) -> io::Result<TreeInspection> {
         let path = self.releases().join(name);
-        let other = self.current().filter(|current| current != name && self.has(current));
+        let other = self.current().filter(|current| current != name && self.has_release(current));
         match other {
             // Somebody switched to another release by hand.
-            Some(_) if self.has(name) => return Ok(Inspection::default()),
+            Some(_) if self.has_release(name) => return Ok(TreeInspection::default()),
             // The data directory came from a backup. A repair must not be a downgrade.
-            Some(other) if version_of(&other) > version_of(name) => return Ok(Inspection::default()),
-            _ if !self.has(name) => return Ok(damaged(true, format!("{} is missing", path.display()))),
+            Some(other) if version_of(&other) > version_of(name) => return Ok(TreeInspection::default()),
+            _ if !self.has_release(name) => return Ok(damaged(true, format!("{} is missing", path.display()))),
             _ if self.current().as_deref() == Some(name) => {}
             _ => return Ok(damaged(true, format!("{} does not lead to it", self.current_link().display()))),
         }
@@ -127,14 +127,14 @@ impl InstallDir {
         };
         let differences = listing.compare(&Dir::open(&path)?, &self.shared, every_file)?;
         if differences.refreshed
-            && let Err(error) = self.put_listing(name, &listing)
+            && let Err(error) = self.write_listing(name, &listing)
         {
             // The same files are read again with the next look.
             tracing::debug!(%error, "a listing cannot be written");
         }
-        let some = |paths: &[Vec<u8>]| (!paths.is_empty()).then(|| names(paths));
+        let some = |paths: &[Vec<u8>]| (!paths.is_empty()).then(|| summarise_paths(paths));
         let (changed, foreign) = (some(&differences.changed), some(&differences.foreign));
-        Ok(Inspection { damage: damage(&differences), changed, foreign, duration_ms: 0 })
+        Ok(TreeInspection { damage: damage(&differences), changed, foreign, duration_ms: 0 })
     }
 
     /// Fails if a tree that was just unpacked is not as it was then.
@@ -146,23 +146,22 @@ impl InstallDir {
         let path = self.releases().join(name);
         let Some(mut listing) = self.listing(name) else { return Err(InstallError::NotARelease { path }) };
         let found = Dir::open(&path).and_then(|tree| listing.compare(&tree, &self.shared, false));
-        let Differences { missing, damaged, changed, foreign, .. } =
-            found.map_err(InstallError::io("look at", &path))?;
+        let TreeDiff { missing, damaged, changed, foreign, .. } = found.map_err(InstallError::io("look at", &path))?;
         // If the link was removed, a program may have written here before.
         let written = if current.is_some() { [changed, foreign].concat() } else { Vec::new() };
         match &[missing, damaged, written].concat()[..] {
             [] => Ok(()),
-            altered => Err(InstallError::Altered { path, what: names(altered) }),
+            altered => Err(InstallError::Altered { path, what: summarise_paths(altered) }),
         }
     }
 
     /// Whether `name` is what is installed here. Then its tree is repaired and never replaced: programs write there.
-    pub(super) fn stands(&self, name: &str) -> bool {
-        self.has(name) && self.current().is_none_or(|current| current == name)
+    pub(super) fn is_installed(&self, name: &str) -> bool {
+        self.has_release(name) && self.current().is_none_or(|current| current == name)
     }
 
     /// Whether nothing of a tree has to be put back.
-    pub(super) fn is_whole(&self, name: &str) -> Result<bool, InstallError> {
+    pub(super) fn is_intact(&self, name: &str) -> Result<bool, InstallError> {
         let path = self.releases().join(name);
         let Some(mut listing) = self.listing(name) else { return Ok(false) };
         let found = Dir::open(&path).and_then(|tree| listing.compare(&tree, &self.shared, true));
@@ -170,7 +169,7 @@ impl InstallDir {
     }
 
     /// Puts what is missing or damaged in the tree of `name` back from `staging`, and touches nothing else.
-    pub(super) fn repair(&self, staging: &Path, name: &str, mut listing: Listing) -> Result<(), InstallError> {
+    pub(super) fn repair(&self, staging: &Path, name: &str, mut listing: TreeListing) -> Result<(), InstallError> {
         let path = self.releases().join(name);
         let opened = |path: &Path| Dir::open(path).map_err(InstallError::io("open", path));
         let (new, tree) = (opened(staging)?, opened(&path)?);
@@ -179,29 +178,35 @@ impl InstallDir {
         if self.current().is_some() {
             listing.count_restores(&found);
         }
-        self.put_listing(name, &listing)?;
+        self.write_listing(name, &listing)?;
         // Somebody may have made one meanwhile.
-        let missing = found.missing.iter().filter(|at| tree.look(at).is_err());
-        for at in missing.chain(&found.damaged) {
-            carry::put_back(at, &new, &tree).map_err(InstallError::io("repair", &path.join(dir::to_path(at))))?;
+        let missing = found.missing.iter().filter(|entry| tree.stat(entry).is_err());
+        for entry in missing.chain(&found.damaged) {
+            tree_ops::move_entry(entry, &new, &tree)
+                .map_err(InstallError::io("repair", &path.join(dir::to_path(entry))))?;
         }
         Self::remove_tree(staging)
     }
 
     /// Lists what was unpacked to `staging` and becomes `name`. `files`: what was read of it.
-    pub(super) fn list(&self, staging: &Path, name: &str, files: &Files) -> Result<Listing, InstallError> {
+    pub(super) fn create_listing(
+        &self,
+        staging: &Path,
+        name: &str,
+        files: &FileDigests,
+    ) -> Result<TreeListing, InstallError> {
         let files = files.iter().filter(|(path, _)| !self.shared.covers(path));
-        let listed = Dir::open(staging).and_then(|new| Listing::of(&new, files));
+        let listed = Dir::open(staging).and_then(|new| TreeListing::of(&new, files));
         let listing = listed.map_err(InstallError::io("read", staging))?;
-        self.put_listing(name, &listing).map(|()| listing)
+        self.write_listing(name, &listing).map(|()| listing)
     }
 
     /// What the release `name` did not bring into its tree, and what was changed there. If nobody knows what it brought, that
     /// is everything.
-    pub(super) fn written(&self, name: &str, tree: &Dir) -> io::Result<BTreeSet<Vec<u8>>> {
+    pub(super) fn written_paths(&self, name: &str, tree: &Dir) -> io::Result<BTreeSet<Vec<u8>>> {
         let mut listing = self.listing(name).unwrap_or_default();
         // The links at shared paths are listed. A program may have put something in the place of one.
-        let Differences { changed, accepted, foreign, .. } = listing.compare(tree, &Shared::default(), false)?;
+        let TreeDiff { changed, accepted, foreign, .. } = listing.compare(tree, &Shared::default(), false)?;
         Ok(changed.into_iter().chain(accepted).chain(foreign).collect())
     }
 }

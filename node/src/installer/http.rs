@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
-use crate::http_client::{DIRECT, explain};
-use crate::platform::command::Ended;
+use crate::http_client::{DIRECT_CLIENT, describe_error};
+use crate::platform::command::CommandOutcome;
 
 /// Gets `url` within `limit`.
-pub(super) async fn get(url: &str, limit: Duration) -> Ended {
-    let result = match DIRECT.get(url).timeout(limit).send().await {
+pub(super) async fn get(url: &str, timeout: Duration) -> CommandOutcome {
+    let result = match DIRECT_CLIENT.get(url).timeout(timeout).send().await {
         Ok(response) if response.status().is_success() => Ok(()),
         Ok(response) => Err(format!("{url} answered {}", response.status().as_u16())),
-        Err(error) if error.is_timeout() => Err(format!("{url} did not answer within {} s", limit.as_secs_f64())),
-        Err(error) => Err(format!("{url} does not answer: {}", explain(&error))),
+        Err(error) if error.is_timeout() => Err(format!("{url} did not answer within {} s", timeout.as_secs_f64())),
+        Err(error) => Err(format!("{url} does not answer: {}", describe_error(&error))),
     };
-    Ended::new(result, String::new())
+    CommandOutcome::new(result, String::new())
 }
 
 #[cfg(test)]
@@ -26,7 +26,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// Answers one request with these bytes.
-    async fn answer(bytes: &'static [u8]) -> (String, tokio::task::JoinHandle<String>) {
+    async fn respond_once(bytes: &'static [u8]) -> (String, tokio::task::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let server = tokio::spawn(async move {
@@ -40,36 +40,36 @@ mod tests {
         (format!("http://{address}/health?deep=1"), server)
     }
 
-    const LIMIT: Duration = Duration::from_secs(180);
+    const TIMEOUT: Duration = Duration::from_secs(180);
 
     #[tokio::test]
-    async fn an_answer_of_2xx_is_health() {
-        let (url, server) = answer(b"HTTP/1.1 204 No Content\r\n\r\n").await;
-        assert_eq!(get(&url, LIMIT).await.result, Ok(()));
+    async fn a_2xx_response_is_healthy() {
+        let (url, server) = respond_once(b"HTTP/1.1 204 No Content\r\n\r\n").await;
+        assert_eq!(get(&url, TIMEOUT).await.result, Ok(()));
         let request = server.await.expect("it answered");
         assert!(request.starts_with("GET /health?deep=1 HTTP/1.1\r\n"), "{request}");
     }
 
     #[tokio::test]
-    async fn any_other_answer_is_not_and_a_redirect_is_not_followed() {
+    async fn any_other_status_is_unhealthy_and_a_redirect_is_not_followed() {
         for (bytes, code) in [
             (&b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"[..], "503"),
             (b"HTTP/1.1 302 Found\r\nLocation: /ok\r\nContent-Length: 0\r\n\r\n", "302"),
         ] {
-            let (url, _server) = answer(bytes).await;
-            assert!(get(&url, LIMIT).await.result.expect_err("not healthy").ends_with(code));
+            let (url, _server) = respond_once(bytes).await;
+            assert!(get(&url, TIMEOUT).await.result.expect_err("not healthy").ends_with(code));
         }
     }
 
     #[tokio::test]
-    async fn what_is_no_http_and_what_is_silent_are_failures() {
-        let (url, _server) = answer(b"hello\r\n\r\n").await;
-        assert!(get(&url, LIMIT).await.result.is_err());
+    async fn invalid_http_and_silence_are_failures() {
+        let (url, _server) = respond_once(b"hello\r\n\r\n").await;
+        assert!(get(&url, TIMEOUT).await.result.is_err());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}/", listener.local_addr().expect("bound"));
         let ended = get(&url, Duration::from_millis(200)).await;
         assert!(ended.result.expect_err("silent").contains("within 0.2 s"));
         // Not the port of `listener`: once it is closed, it may be another test's.
-        assert!(get("http://127.0.0.1:1/", LIMIT).await.result.is_err(), "no server has this port");
+        assert!(get("http://127.0.0.1:1/", TIMEOUT).await.result.is_err(), "no server has this port");
     }
 }

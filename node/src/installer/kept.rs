@@ -7,9 +7,9 @@ use std::io;
 use std::iter;
 use std::path::PathBuf;
 
-use super::collect::by_age;
+use super::collect::newest_first;
 use super::contents::make_dirs;
-use super::{InstallDir, InstallError, carry};
+use super::{InstallDir, InstallError, tree_ops};
 use crate::platform::access;
 use crate::platform::dir::{self, Dir};
 
@@ -28,20 +28,24 @@ fn release_of(name: &str) -> &str {
 }
 
 /// A name at which nothing is: that of `place`, or one with a number after it.
-pub(super) fn unused(root: &Dir, place: &[u8]) -> Option<Vec<u8>> {
-    let numbered = (2..=MAX_COPIES).map(|number| [place, format!(".{number}").as_bytes()].concat());
-    iter::once(place.to_owned()).chain(numbered).find(|name| root.look(name).is_err())
+pub(super) fn unused_name(root: &Dir, path: &[u8]) -> Option<Vec<u8>> {
+    let numbered = (2..=MAX_COPIES).map(|number| [path, format!(".{number}").as_bytes()].concat());
+    iter::once(path.to_owned()).chain(numbered).find(|name| root.stat(name).is_err())
 }
 
 impl InstallDir {
     /// Has `put` move something to `place` below `kept/`. Nothing there is replaced.
-    pub(super) fn keep(&self, place: &[u8], put: impl FnOnce(&Dir, &[u8]) -> io::Result<()>) -> io::Result<PathBuf> {
+    pub(super) fn move_to_kept(
+        &self,
+        path: &[u8],
+        put: impl FnOnce(&Dir, &[u8]) -> io::Result<()>,
+    ) -> io::Result<PathBuf> {
         let kept = self.root.join("kept");
         make_dirs(&kept)?;
         let to = Dir::open(&kept)?;
-        carry::make_way(&to, place)?;
-        let Some(new) = unused(&to, place) else {
-            let at = kept.join(dir::to_path(place));
+        tree_ops::create_parents(&to, path)?;
+        let Some(new) = unused_name(&to, path) else {
+            let at = kept.join(dir::to_path(path));
             return Err(io::Error::other(format!("{} was kept {MAX_COPIES} times; remove old copies", at.display())));
         };
         put(&to, &new)?;
@@ -50,33 +54,33 @@ impl InstallDir {
 
     /// The names below `kept/`, what came last first, and whether each stays: what the last `most` releases left. One that
     /// fails is tried again and again, and leaves something each time. Of that, the last `most` things stay.
-    pub(crate) fn kept(&self, most: usize) -> Result<Vec<(String, bool)>, InstallError> {
+    pub(crate) fn list_kept(&self, limit: usize) -> Result<Vec<(String, bool)>, InstallError> {
         let mut releases = BTreeMap::<String, usize>::new();
-        let names = by_age(&self.root.join("kept"))?.into_iter().map(|name| {
-            let things = releases.entry(release_of(&name).to_owned()).or_default();
-            *things += 1;
-            let stays = *things <= most && releases.len() <= most;
-            (name, stays)
+        let names = newest_first(&self.root.join("kept"))?.into_iter().map(|name| {
+            let count = releases.entry(release_of(&name).to_owned()).or_default();
+            *count += 1;
+            let is_retained = *count <= limit && releases.len() <= limit;
+            (name, is_retained)
         });
         Ok(names.collect())
     }
 
     /// Removes what is below `kept/`, but for what the last `most` releases left.
-    pub(super) fn trim_kept(&self, most: usize) -> Result<(), InstallError> {
-        let (mut of_others, mut outcome) = (Vec::new(), Ok(()));
-        for (name, _) in self.kept(most)?.into_iter().filter(|(_, stays)| !stays) {
+    pub(super) fn prune_kept(&self, limit: usize) -> Result<(), InstallError> {
+        let (mut foreign, mut outcome) = (Vec::new(), Ok(()));
+        for (name, _) in self.list_kept(limit)?.into_iter().filter(|(_, is_retained)| !is_retained) {
             let path = self.root.join("kept").join(name);
             match Self::remove_tree(&path) {
                 // Root may remove what belongs to others.
                 Err(InstallError::Io { source, .. })
                     if source.kind() == io::ErrorKind::PermissionDenied && !access::is_root() =>
                 {
-                    of_others.push(path.display().to_string());
+                    foreign.push(path.display().to_string());
                 }
                 removed => outcome = outcome.and(removed),
             }
         }
-        if of_others.is_empty() { outcome } else { Err(InstallError::OfOthers(of_others.join(" "))) }
+        if foreign.is_empty() { outcome } else { Err(InstallError::OwnedByOthers(foreign.join(" "))) }
     }
 }
 
@@ -89,23 +93,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_nobody_may_change_keeps_no_other_and_is_told() {
+    fn an_immutable_file_blocks_no_other_and_is_reported() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (directory, kept) = (InstallDir::new(scratch.path()), scratch.path().join("kept"));
         for name in ["1-a", "2-b"] {
             fs::create_dir_all(kept.join(name)).expect("writable");
             fs::write(kept.join(name).join("file"), b"x").expect("writable");
         }
-        let newest = directory.kept(2).expect("readable").swap_remove(0).0;
+        let newest = directory.list_kept(2).expect("readable").swap_remove(0).0;
         let protected = kept.join(&newest).join("file");
         let chattr = |change| Command::new("chattr").arg(change).arg(&protected).output();
         if !chattr("+i").is_ok_and(|output| output.status.success()) {
             let _ = writeln!(io::stderr(), "skipped: this needs root, and a file system with attributes");
             return;
         }
-        let told = directory.trim_kept(0).expect_err("it stays").to_string();
+        let told = directory.prune_kept(0).expect_err("it stays").to_string();
         chattr("-i").expect("as before");
         assert!(told.contains("`chattr +i`"), "{told}");
-        assert_eq!(directory.kept(2).expect("readable"), [(newest, true)]);
+        assert_eq!(directory.list_kept(2).expect("readable"), [(newest, true)]);
     }
 }

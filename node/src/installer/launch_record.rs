@@ -52,7 +52,7 @@ impl LaunchRecord {
     }
 
     /// Takes note of what `current` points at now.
-    pub(crate) fn see(&mut self, current: &str) {
+    pub(crate) fn observe_current(&mut self, current: &str) {
         if self.release == current {
             return;
         }
@@ -66,9 +66,10 @@ impl LaunchRecord {
 
     /// The release to go back to, if the one that `current` points at failed `tries` times. Empty: the launcher's own copy
     /// of the program, if no release ever stayed up.
-    pub(crate) fn way_back(&self, tries: u32, is_there: impl Fn(&str) -> bool) -> Option<String> {
-        let back = self.good.clone().unwrap_or_default();
-        Some(back).filter(|back| self.failed >= tries && *back != self.release && (back.is_empty() || is_there(back)))
+    pub(crate) fn rollback_target(&self, tries: u32, exists: impl Fn(&str) -> bool) -> Option<String> {
+        let target = self.good.clone().unwrap_or_default();
+        Some(target)
+            .filter(|target| self.failed >= tries && *target != self.release && (target.is_empty() || exists(target)))
     }
 
     /// The release that was started last stayed up.
@@ -80,12 +81,12 @@ impl LaunchRecord {
     }
 
     /// A start that does not count as failed.
-    pub(crate) fn forgive(&mut self) {
+    pub(crate) fn discount_start(&mut self) {
         self.failed = self.failed.saturating_sub(1);
     }
 
     /// The release that was started last failed for this reason.
-    pub(crate) fn failed_with(&mut self, reason: String) {
+    pub(crate) fn record_failure(&mut self, reason: String) {
         self.failure = Some(LaunchFailure { release: self.release.clone(), reason });
     }
 }
@@ -96,54 +97,54 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn what_fails_too_often_gives_way_to_what_stayed_up() {
+    fn a_release_that_fails_too_often_rolls_back_to_the_last_known_good() {
         let mut record = LaunchRecord { good: Some("1".to_owned()), ..LaunchRecord::default() };
         for _ in 0..3 {
-            record.see("2");
-            assert_eq!(record.way_back(3, |_| true), None);
+            record.observe_current("2");
+            assert_eq!(record.rollback_target(3, |_| true), None);
             record.failed += 1;
         }
-        assert_eq!(record.way_back(3, |_| false), None, "it is not there any more");
-        assert_eq!(record.way_back(3, |_| true), Some("1".to_owned()));
-        record.see("1");
+        assert_eq!(record.rollback_target(3, |_| false), None, "it is not there any more");
+        assert_eq!(record.rollback_target(3, |_| true), Some("1".to_owned()));
+        record.observe_current("1");
         assert_eq!((record.failed, record.release.as_str()), (0, "1"));
         record.failed = 9;
-        assert_eq!(record.way_back(3, |_| true), None, "there is nothing else");
+        assert_eq!(record.rollback_target(3, |_| true), None, "there is nothing else");
     }
 
     #[test]
     fn another_release_starts_with_a_clean_slate() {
         let good = Some("1".to_owned());
         let mut record = LaunchRecord { release: "2".to_owned(), failed: 9, good, ..LaunchRecord::default() };
-        record.see("3");
-        assert_eq!((record.failed, record.way_back(3, |_| true)), (0, None));
+        record.observe_current("3");
+        assert_eq!((record.failed, record.rollback_target(3, |_| true)), (0, None));
     }
 
     #[test]
-    fn what_the_node_itself_went_back_from_is_not_gone_back_to() {
+    fn a_release_that_the_node_rolled_back_is_no_rollback_target() {
         let mut record = LaunchRecord::default();
         for release in ["1", "2"] {
-            record.see(release);
+            record.observe_current(release);
             record.start_succeeded();
         }
         // Its probation was longer than the time in which a start settles.
-        record.see("1");
-        record.see("3");
+        record.observe_current("1");
+        record.observe_current("3");
         record.failed = 3;
-        assert_eq!(record.way_back(3, |_| true), Some("1".to_owned()));
+        assert_eq!(record.rollback_target(3, |_| true), Some("1".to_owned()));
     }
 
     #[test]
-    fn a_first_release_gives_way_to_the_copy_that_installed_it() {
+    fn a_first_release_rolls_back_to_the_copy_that_installed_it() {
         let mut record = LaunchRecord::default();
         record.start_succeeded();
-        record.see("1");
-        assert_eq!(record.way_back(3, |_| false), None);
+        record.observe_current("1");
+        assert_eq!(record.rollback_target(3, |_| false), None);
         record.failed = 3;
-        assert_eq!(record.way_back(3, |_| false), Some(String::new()));
-        record.see("");
+        assert_eq!(record.rollback_target(3, |_| false), Some(String::new()));
+        record.observe_current("");
         record.failed = 3;
-        assert_eq!(record.way_back(3, |_| false), None, "there is nothing else");
+        assert_eq!(record.rollback_target(3, |_| false), None, "there is nothing else");
     }
 
     #[test]
@@ -154,7 +155,7 @@ mod tests {
         fs::write(&path, b"{\"failed\": \"many\"").expect("written");
         assert_eq!(LaunchRecord::read(&path), LaunchRecord::default());
         let mut record = LaunchRecord { release: "2".to_owned(), failed: 1, ..LaunchRecord::default() };
-        record.failed_with("exit status: 3".to_owned());
+        record.record_failure("exit status: 3".to_owned());
         record.write(&path);
         assert_eq!(LaunchRecord::read(&path), record);
     }

@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::time::UtcTime;
 
-use super::carry;
+use super::tree_ops;
 use crate::archive::digest;
 use crate::engine::install::Shared;
-use crate::platform::dir::{Dir, leads_elsewhere};
-use crate::platform::file::{Kind, Look};
+use crate::platform::dir::{Dir, is_path_escape};
+use crate::platform::file::{FileKind, FileStat};
 
 /// Times that a file is put back. A program that removes it again after that has its way.
 const MAX_RESTORES: u8 = 3;
@@ -33,11 +33,11 @@ const PYTHON_CACHE: &[u8] = b"__pycache__";
 
 /// The files, links and directories of a release, by their path below its tree.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Listing(BTreeMap<String, Entry>);
+pub(super) struct TreeListing(BTreeMap<String, ListingEntry>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Entry {
-    what: What,
+struct ListingEntry {
+    what: ListedObject,
     /// How often it was put back.
     #[serde(default, skip_serializing_if = "is_zero")]
     restored: u8,
@@ -48,21 +48,21 @@ struct Entry {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum What {
+enum ListedObject {
     Directory,
     Link { target: String },
-    File { sha256: Digest, executable: bool, stamp: Stamp },
+    File { sha256: Digest, executable: bool, stamp: ListedStamp },
 }
 
-impl What {
-    fn file((sha256, look): &(Digest, Look)) -> Self {
-        Self::File { sha256: *sha256, executable: look.mode & 0o100 != 0, stamp: Stamp::of(look) }
+impl ListedObject {
+    fn file((sha256, stat): &(Digest, FileStat)) -> Self {
+        Self::File { sha256: *sha256, executable: stat.mode & 0o100 != 0, stamp: ListedStamp::of(stat) }
     }
 }
 
 /// What a file looked like when its bytes were known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stamp {
+pub(super) struct ListedStamp {
     pub(super) size_bytes: u64,
     modified_ns: i64,
     changed_ns: i64,
@@ -70,7 +70,7 @@ pub(super) struct Stamp {
 
 /// How a tree differs from its listing. Paths are relative to the tree; of a directory only its own path is named.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Differences {
+pub(super) struct TreeDiff {
     /// The release brought it, and it is gone.
     pub(super) missing: Vec<Vec<u8>>,
     /// The release brought it, and its content is different though nobody wrote to it.
@@ -87,20 +87,20 @@ pub(super) struct Differences {
 
 /// What a release brought at a path.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Released {
-    Nothing,
+pub(super) enum ListingLookup {
+    Absent,
     /// This file, at this path of the tree.
     File {
         path: Vec<u8>,
         sha256: Digest,
-        stamp: Stamp,
+        stamp: ListedStamp,
     },
     /// A directory, or a link that leads out of the release.
     Other,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum State {
+enum EntryState {
     Same,
     Touched,
     Damaged,
@@ -120,10 +120,10 @@ fn path_of(key: &str) -> Vec<u8> {
     percent_decode_str(key).collect()
 }
 
-impl Stamp {
-    pub(super) fn of(look: &Look) -> Self {
+impl ListedStamp {
+    pub(super) fn of(stat: &FileStat) -> Self {
         let bounded = |time| i64::try_from(time).unwrap_or(i64::MAX);
-        Self { size_bytes: look.size, modified_ns: bounded(look.modified_ns), changed_ns: bounded(look.changed_ns) }
+        Self { size_bytes: stat.size, modified_ns: bounded(stat.modified_ns), changed_ns: bounded(stat.changed_ns) }
     }
 
     /// The file's own date, which its release brought.
@@ -133,16 +133,16 @@ impl Stamp {
 }
 
 /// Something in a tree.
-struct Found<'a> {
+struct WalkEntry<'a> {
     path: &'a [u8],
     parent: &'a Dir,
     name: &'a [u8],
-    look: Look,
+    stat: FileStat,
 }
 
-impl Found<'_> {
+impl WalkEntry<'_> {
     fn is_executable(&self) -> bool {
-        self.look.mode & 0o100 != 0
+        self.stat.mode & 0o100 != 0
     }
 
     fn target(&self) -> io::Result<String> {
@@ -155,33 +155,37 @@ impl Found<'_> {
 
     /// Whether it changed since it was looked at.
     fn is_being_written(&self) -> bool {
-        !self.parent.look(self.name).is_ok_and(|now| now == self.look)
+        !self.parent.stat(self.name).is_ok_and(|now| now == self.stat)
     }
 }
 
 /// An error about a file that is not the release's.
-pub(super) fn changed(path: &str) -> io::Error {
+pub(super) fn changed_error(path: &str) -> io::Error {
     io::Error::other(format!("{path} is not as the release brought it"))
 }
 
 /// Shows `visit` everything below `directory`, which lies at `path` of its tree. `visit` says of a directory whether
 /// to look into it. What is mounted there belongs to nobody's tree and is not looked into.
-fn walk(directory: &Dir, path: &mut Vec<u8>, visit: &mut dyn FnMut(&Found<'_>) -> io::Result<bool>) -> io::Result<()> {
+fn walk(
+    directory: &Dir,
+    path: &mut Vec<u8>,
+    visit: &mut dyn FnMut(&WalkEntry<'_>) -> io::Result<bool>,
+) -> io::Result<()> {
     for entry in directory.entries()? {
         let (name, _) = entry?;
-        let look = match directory.look(&name) {
+        let stat = match directory.stat(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            look => look?,
+            stat => stat?,
         };
         let length = path.len();
         if length > 0 {
             path.push(b'/');
         }
         path.extend_from_slice(&name);
-        if visit(&Found { path, parent: directory, name: &name, look })? {
+        if visit(&WalkEntry { path, parent: directory, name: &name, stat })? {
             match directory.dir(&name) {
                 Ok(below) => walk(&below, path, visit)?,
-                Err(error) if leads_elsewhere(&error) => {}
+                Err(error) if is_path_escape(&error) => {}
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {}
                 Err(error) => return Err(error),
             }
@@ -191,26 +195,26 @@ fn walk(directory: &Dir, path: &mut Vec<u8>, visit: &mut dyn FnMut(&Found<'_>) -
     Ok(())
 }
 
-impl Entry {
-    fn new(what: What) -> Self {
-        Self { what, restored: 0, is_there: false }
+impl ListingEntry {
+    fn new(object: ListedObject) -> Self {
+        Self { what: object, restored: 0, is_there: false }
     }
 
     /// What became of it. `every`: read the file even if it looks untouched.
-    fn state(&mut self, found: &Found<'_>, every: bool) -> io::Result<State> {
-        match (&mut self.what, found.look.kind) {
-            (What::Directory, Kind::Directory) => Ok(State::Same),
-            (What::Link { target }, Kind::Link) => {
-                Ok(if found.target()? == *target { State::Same } else { State::Changed })
+    fn state(&mut self, found: &WalkEntry<'_>, every_file: bool) -> io::Result<EntryState> {
+        match (&mut self.what, found.stat.kind) {
+            (ListedObject::Directory, FileKind::Directory) => Ok(EntryState::Same),
+            (ListedObject::Link { target }, FileKind::Link) => {
+                Ok(if found.target()? == *target { EntryState::Same } else { EntryState::Changed })
             }
-            (What::File { sha256, executable, stamp }, Kind::File) => {
-                let now = Stamp::of(&found.look);
-                if now == *stamp && !every {
-                    return Ok(State::Same);
+            (ListedObject::File { sha256, executable, stamp }, FileKind::File) => {
+                let now = ListedStamp::of(&found.stat);
+                if now == *stamp && !every_file {
+                    return Ok(EntryState::Same);
                 }
                 // Who writes to a file cannot help changing its times.
                 let is_written = (now.modified_ns, now.changed_ns) != (stamp.modified_ns, stamp.changed_ns);
-                let different = if is_written { State::Changed } else { State::Damaged };
+                let different = if is_written { EntryState::Changed } else { EntryState::Damaged };
                 // Other bits say nothing about the release.
                 if now.size_bytes != stamp.size_bytes || (*executable && !found.is_executable()) {
                     return Ok(different);
@@ -219,121 +223,121 @@ impl Entry {
                     Ok(digest) if digest == *sha256 => {
                         let touched = now != *stamp;
                         *stamp = now;
-                        Ok(if touched { State::Touched } else { State::Same })
+                        Ok(if touched { EntryState::Touched } else { EntryState::Same })
                     }
                     // At most its owner and its rights are others. Otherwise it may be what another user saved.
                     Err(error)
                         if error.kind() == io::ErrorKind::PermissionDenied && now.modified_ns == stamp.modified_ns =>
                     {
-                        Ok(State::Same)
+                        Ok(EntryState::Same)
                     }
-                    _ if found.is_being_written() => Ok(State::Changed),
+                    _ if found.is_being_written() => Ok(EntryState::Changed),
                     _ => Ok(different),
                 }
             }
-            _ => Ok(State::Changed),
+            _ => Ok(EntryState::Changed),
         }
     }
 }
 
-impl Listing {
+impl TreeListing {
     /// Lists what is in a tree that was just unpacked: its `files` as they were read then, whatever became of them.
     pub(super) fn of<'a>(
         tree: &Dir,
-        files: impl Iterator<Item = (&'a Vec<u8>, &'a (Digest, Look))>,
+        files: impl Iterator<Item = (&'a Vec<u8>, &'a (Digest, FileStat))>,
     ) -> io::Result<Self> {
         let mut entries = BTreeMap::new();
         walk(tree, &mut Vec::new(), &mut |found| {
-            let what = match found.look.kind {
-                Kind::Directory => What::Directory,
-                Kind::Link => What::Link { target: found.target()? },
+            let object = match found.stat.kind {
+                FileKind::Directory => ListedObject::Directory,
+                FileKind::Link => ListedObject::Link { target: found.target()? },
                 _ => return Ok(false),
             };
-            entries.insert(key(found.path), Entry::new(what));
-            Ok(found.look.kind == Kind::Directory)
+            entries.insert(key(found.path), ListingEntry::new(object));
+            Ok(found.stat.kind == FileKind::Directory)
         })?;
-        entries.extend(files.map(|(path, file)| (key(path), Entry::new(What::file(file)))));
+        entries.extend(files.map(|(path, file)| (key(path), ListingEntry::new(ListedObject::file(file)))));
         Ok(Self(entries))
     }
 
     /// How `tree` differs. What is shared between releases is no part of it. `every`: read all files.
-    pub(super) fn compare(&mut self, tree: &Dir, shared: &Shared, every: bool) -> io::Result<Differences> {
-        let mut differences = Differences::default();
+    pub(super) fn compare(&mut self, tree: &Dir, shared: &Shared, every_file: bool) -> io::Result<TreeDiff> {
+        let mut diff = TreeDiff::default();
         walk(tree, &mut Vec::new(), &mut |found| {
-            let is_directory = found.look.kind == Kind::Directory;
+            let is_directory = found.stat.kind == FileKind::Directory;
             if shared.covers(found.path) {
                 return Ok(false);
             }
             let Some(entry) = self.0.get_mut(&key(found.path)) else {
                 if found.name != PYTHON_CACHE {
-                    differences.foreign.push(found.path.to_owned());
+                    diff.foreign.push(found.path.to_owned());
                 }
                 return Ok(false);
             };
             entry.is_there = true;
-            match entry.state(found, every)? {
-                State::Same => {}
-                State::Touched => differences.refreshed = true,
-                State::Damaged => differences.damaged.push(found.path.to_owned()),
-                State::Changed if entry.restored >= MAX_RESTORES => differences.accepted.push(found.path.to_owned()),
-                State::Changed => differences.changed.push(found.path.to_owned()),
+            match entry.state(found, every_file)? {
+                EntryState::Same => {}
+                EntryState::Touched => diff.refreshed = true,
+                EntryState::Damaged => diff.damaged.push(found.path.to_owned()),
+                EntryState::Changed if entry.restored >= MAX_RESTORES => diff.accepted.push(found.path.to_owned()),
+                EntryState::Changed => diff.changed.push(found.path.to_owned()),
             }
-            Ok(is_directory && entry.what == What::Directory)
+            Ok(is_directory && entry.what == ListedObject::Directory)
         })?;
         // What is below a directory that is gone, or that somebody replaced, goes with it.
-        let mut gone: BTreeSet<String> =
-            differences.changed.iter().chain(&differences.accepted).map(|path| key(path)).collect();
+        let mut gone: BTreeSet<String> = diff.changed.iter().chain(&diff.accepted).map(|path| key(path)).collect();
         for (name, entry) in self.0.iter().filter(|(_, entry)| !entry.is_there) {
-            let is_below = name.rsplit_once('/').is_some_and(|(above, _)| gone.contains(above));
+            let is_below = name.rsplit_once('/').is_some_and(|(parent, _)| gone.contains(parent));
             gone.insert(name.clone());
             let path = path_of(name);
             if !is_below && entry.restored < MAX_RESTORES && !shared.covers(&path) {
-                differences.missing.push(path);
+                diff.missing.push(path);
             }
         }
         self.0.values_mut().for_each(|entry| entry.is_there = false);
-        Ok(differences)
+        Ok(diff)
     }
 
     /// What the release brought at `path`, through links that lead to its own files.
-    pub(super) fn find(&self, path: &str) -> Released {
+    pub(super) fn find(&self, path: &str) -> ListingLookup {
         let mut names: VecDeque<Vec<u8>> = path.split('/').map(|name| name.as_bytes().to_vec()).collect();
-        let (mut at, mut links): (Vec<Vec<u8>>, usize) = (Vec::new(), 0);
+        let (mut resolved, mut links): (Vec<Vec<u8>>, usize) = (Vec::new(), 0);
         while let Some(name) = names.pop_front() {
             match &*name {
                 b"" | b"." => continue,
-                b".." if at.pop().is_some() => continue,
-                b".." => return Released::Other,
-                _ => at.push(name),
+                b".." if resolved.pop().is_some() => continue,
+                b".." => return ListingLookup::Other,
+                _ => resolved.push(name),
             }
-            let path = at.join(&b'/');
+            let path = resolved.join(&b'/');
             match self.0.get(&key(&path)).map(|entry| &entry.what) {
-                None => return Released::Nothing,
-                Some(What::Directory) => {}
-                Some(What::File { sha256, stamp, .. }) if names.is_empty() => {
-                    return Released::File { path, sha256: *sha256, stamp: *stamp };
+                None => return ListingLookup::Absent,
+                Some(ListedObject::Directory) => {}
+                Some(ListedObject::File { sha256, stamp, .. }) if names.is_empty() => {
+                    return ListingLookup::File { path, sha256: *sha256, stamp: *stamp };
                 }
-                Some(What::Link { target }) if links < MAX_LINKS && !target.starts_with('/') => {
+                Some(ListedObject::Link { target }) if links < MAX_LINKS && !target.starts_with('/') => {
                     links += 1;
-                    at.pop();
+                    resolved.pop();
                     path_of(target).split(|byte| *byte == b'/').rev().for_each(|name| names.push_front(name.to_vec()));
                 }
-                Some(_) => return Released::Other,
+                Some(_) => return ListingLookup::Other,
             }
         }
-        Released::Other
+        ListingLookup::Other
     }
 
     /// Opens a file that the release brought. One that was changed is an error.
-    pub(super) fn open(&self, tree: &Dir, path: &str) -> io::Result<(File, Stamp)> {
-        let Some(What::File { sha256, stamp, .. }) = self.0.get(&key(path.as_bytes())).map(|entry| &entry.what) else {
-            return Err(changed(path));
+    pub(super) fn open(&self, tree: &Dir, path: &str) -> io::Result<(File, ListedStamp)> {
+        let Some(ListedObject::File { sha256, stamp, .. }) = self.0.get(&key(path.as_bytes())).map(|entry| &entry.what)
+        else {
+            return Err(changed_error(path));
         };
         let mut file = tree.read(path.as_bytes())?;
-        let now = Stamp::of(&Look::of(&file)?);
+        let now = ListedStamp::of(&FileStat::of(&file)?);
         if now != *stamp {
             if digest(&mut file)? != *sha256 {
-                return Err(changed(path));
+                return Err(changed_error(path));
             }
             file.rewind()?;
         }
@@ -341,8 +345,8 @@ impl Listing {
     }
 
     /// Leaves what differs to the program: it was changed before the release counted as installed.
-    pub(super) fn accept(&mut self, differences: &Differences) {
-        for path in differences.missing.iter().chain(&differences.changed) {
+    pub(super) fn accept(&mut self, diff: &TreeDiff) {
+        for path in diff.missing.iter().chain(&diff.changed) {
             if let Some(entry) = self.0.get_mut(&key(path)) {
                 entry.restored = MAX_RESTORES;
             }
@@ -351,7 +355,9 @@ impl Listing {
 
     pub(super) fn has_link(&self, path: &[u8], text: &[u8]) -> bool {
         let text = key(text);
-        self.0.get(&key(path)).is_some_and(|entry| matches!(&entry.what, What::Link { target } if *target == text))
+        self.0
+            .get(&key(path))
+            .is_some_and(|entry| matches!(&entry.what, ListedObject::Link { target } if *target == text))
     }
 
     /// Whether a link lies below a directory that has the text that `text` gives for its path.
@@ -362,13 +368,13 @@ impl Listing {
     }
 
     /// Notes links that were put into the tree, and the directories above. False where they were known.
-    pub(super) fn put_links<'a>(&mut self, links: impl Iterator<Item = (&'a [u8], Vec<u8>)>) -> bool {
+    pub(super) fn insert_links<'a>(&mut self, links: impl Iterator<Item = (&'a [u8], Vec<u8>)>) -> bool {
         let mut is_changed = false;
         for (path, text) in links {
-            for directory in carry::above(path) {
-                self.0.entry(key(directory)).or_insert(Entry::new(What::Directory));
+            for directory in tree_ops::ancestors(path) {
+                self.0.entry(key(directory)).or_insert(ListingEntry::new(ListedObject::Directory));
             }
-            let entry = Entry::new(What::Link { target: key(&text) });
+            let entry = ListingEntry::new(ListedObject::Link { target: key(&text) });
             if self.0.insert(key(path), entry.clone()).as_ref() != Some(&entry) {
                 is_changed = true;
                 // What was there is elsewhere now.
@@ -380,8 +386,8 @@ impl Listing {
     }
 
     /// Counts what is put back.
-    pub(super) fn count_restores(&mut self, differences: &Differences) {
-        for path in &differences.missing {
+    pub(super) fn count_restores(&mut self, diff: &TreeDiff) {
+        for path in &diff.missing {
             if let Some(entry) = self.0.get_mut(&key(path)) {
                 entry.restored = entry.restored.saturating_add(1);
             }
@@ -402,13 +408,13 @@ mod tests {
         let path = scratch.path().join("app.db");
         fs::write(&path, b"released").expect("writable");
         let tree = Dir::open(scratch.path()).expect("there");
-        let look = tree.look(b"app.db").expect("there");
-        let mut entry = Entry::new(What::file(&(Digest::of(b"released"), look)));
+        let stat = tree.stat(b"app.db").expect("there");
+        let mut entry = ListingEntry::new(ListedObject::file(&(Digest::of(b"released"), stat)));
         // After somebody looked at it, and before he reads it.
         fs::write(&path, b"modified").expect("writable");
         let written = File::open(&path).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
         written.expect("two that are written at once may be as old");
-        let found = Found { path: b"app.db", parent: &tree, name: b"app.db", look };
-        assert_eq!(entry.state(&found, true).expect("readable"), State::Changed);
+        let found = WalkEntry { path: b"app.db", parent: &tree, name: b"app.db", stat };
+        assert_eq!(entry.state(&found, true).expect("readable"), EntryState::Changed);
     }
 }

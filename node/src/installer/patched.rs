@@ -7,22 +7,22 @@ use std::path::{Path, PathBuf};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::Release;
 
-use super::listing::{Listing, Stamp, changed};
+use super::listing::{ListedStamp, TreeListing, changed_error};
 use super::{InstallDir, InstallError};
-use crate::archive::{self, ArchiveError, OldTree, PatchError, Record};
+use crate::archive::{self, ArchiveError, BaseTree, EntryList, PatchError};
 use crate::atomic;
 use crate::engine::install::release_dir;
 use crate::engine::io::PatchStep;
 use crate::platform::dir::Dir;
-use crate::platform::file::Look;
+use crate::platform::file::FileStat;
 
 /// The installed tree. What its program changed is not taken for the release's.
-struct Installed {
+struct PatchBaseTree {
     tree: Dir,
-    listing: Listing,
+    listing: TreeListing,
 }
 
-impl OldTree for Installed {
+impl BaseTree for PatchBaseTree {
     fn open(&self, path: &str) -> io::Result<File> {
         Ok(self.listing.open(&self.tree, path)?.0)
     }
@@ -30,7 +30,7 @@ impl OldTree for Installed {
     fn copy(&self, path: &str, to: &mut File) -> io::Result<()> {
         let (mut file, stamp) = self.listing.open(&self.tree, path)?;
         io::copy(&mut file, to)?;
-        if Stamp::of(&Look::of(&file)?) == stamp { Ok(()) } else { Err(changed(path)) }
+        if ListedStamp::of(&FileStat::of(&file)?) == stamp { Ok(()) } else { Err(changed_error(path)) }
     }
 }
 
@@ -40,9 +40,9 @@ impl InstallDir {
     }
 
     /// Writes down the entries of a release's artifact.
-    pub(super) fn put_record(&self, name: &str, record: &Record) {
+    pub(super) fn write_record(&self, name: &str, record: &EntryList) {
         let written = serde_json::to_vec(record).map_err(io::Error::from);
-        if let Err(error) = written.and_then(|bytes| atomic::write_copy(&self.record_path(name), &bytes, 0o644)) {
+        if let Err(error) = written.and_then(|bytes| atomic::write_unsynced(&self.record_path(name), &bytes, 0o644)) {
             // Then the next release is unpacked from its artifact.
             tracing::debug!(%error, name, "the entries of a release cannot be written down");
         }
@@ -56,14 +56,15 @@ impl InstallDir {
         step: &PatchStep,
         patch: &Path,
         release_dir: &str,
-        go_on: &mut dyn FnMut() -> bool,
+        keep_going: &mut dyn FnMut() -> bool,
     ) -> Result<Option<String>, InstallError> {
         let PatchStep { from, to, .. } = step;
-        self.stage_by(transaction, to, release_dir, |staging| {
+        self.stage_with(transaction, to, release_dir, |staging| {
             let (old, record, name) =
-                self.installed(from).map_err(InstallError::io("use the release in", &self.root))?;
+                self.patch_base(from).map_err(InstallError::io("use the release in", &self.root))?;
             let patch = File::open(patch).map(BufReader::new).map_err(InstallError::io("open", patch))?;
-            let unpacked = archive::unpack_patched(&old, record, patch, &to.content, staging, self.allow_setuid, go_on);
+            let unpacked =
+                archive::unpack_patched(&old, record, patch, &to.content, staging, self.allow_setuid, keep_going);
             unpacked.map_err(|error| InstallError::Patch { name, error })
         })
     }
@@ -71,20 +72,20 @@ impl InstallDir {
     /// Packs the tree of this name as its artifact was packed, at a zstd level. Fails if a file was changed.
     pub(crate) fn pack(&self, name: &str, level: u8, out: &mut impl io::Write) -> Result<Manifest, PatchError> {
         let failed = |cause| ArchiveError::Io { action: "pack", path: self.releases().join(name), cause };
-        let (tree, record) = self.known(name).map_err(failed)?;
-        archive::pack_again(&tree, record, level, out)
+        let (tree, record) = self.open_tree(name).map_err(failed)?;
+        archive::repack(&tree, record, level, out)
     }
 
     /// The tree of `release`, if `current` points at it and everything about it is known.
-    fn installed(&self, release: &Release) -> io::Result<(Installed, Record, String)> {
+    fn patch_base(&self, release: &Release) -> io::Result<(PatchBaseTree, EntryList, String)> {
         let name = self.current().filter(|name| *name == release_dir(release)).ok_or(io::ErrorKind::NotFound)?;
-        let (tree, record) = self.known(&name)?;
+        let (tree, record) = self.open_tree(&name)?;
         Ok((tree, record, name))
     }
 
-    fn known(&self, name: &str) -> io::Result<(Installed, Record)> {
+    fn open_tree(&self, name: &str) -> io::Result<(PatchBaseTree, EntryList)> {
         let record = serde_json::from_slice(&fs::read(self.record_path(name))?)?;
         let listing = self.listing(name).ok_or(io::ErrorKind::NotFound)?;
-        Ok((Installed { tree: Dir::open(&self.releases().join(name))?, listing }, record))
+        Ok((PatchBaseTree { tree: Dir::open(&self.releases().join(name))?, listing }, record))
     }
 }

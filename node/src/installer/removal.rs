@@ -9,12 +9,12 @@ use crate::atomic;
 use crate::platform::link;
 
 /// What holds files that no release brought.
-const WRITTEN: [&str; 2] = ["shared", "kept"];
+const USER_DATA_DIRS: [&str; 2] = ["shared", "kept"];
 
 impl InstallDir {
     /// From now on `current` is not there.
-    pub(crate) fn leave(&self) -> Result<(), InstallError> {
-        self.require_own()?;
+    pub(crate) fn remove_current(&self) -> Result<(), InstallError> {
+        self.require_safe_owner()?;
         let link = self.current_link();
         match link::remove(&link) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -23,20 +23,20 @@ impl InstallDir {
     }
 
     /// Removes every release. Returns where the files are that stay.
-    pub(crate) fn clear(&self) -> Result<Vec<PathBuf>, InstallError> {
+    pub(crate) fn uninstall(&self) -> Result<Vec<PathBuf>, InstallError> {
         // What the program wrote last is with the rest of it.
         self.current().map_or(Ok(()), |current| self.share(&current))?;
-        self.leave()?;
-        self.collect(&[], 0)?;
-        if let Some(name) = self.names()?.first() {
+        self.remove_current()?;
+        self.collect_garbage(&[], 0)?;
+        if let Some(name) = self.release_names()?.first() {
             return Err(InstallError::StillUsed { path: self.releases().join(name) });
         }
-        for name in ["releases", "staging", "listings"].iter().chain(&WRITTEN) {
+        for name in ["releases", "staging", "listings"].iter().chain(&USER_DATA_DIRS) {
             // One that is not empty stays.
             let _ = fs::remove_dir(self.root.join(name));
         }
         let _ = fs::remove_dir(&self.root);
-        Ok(WRITTEN.iter().map(|name| self.root.join(name)).filter(|path| path.exists()).collect())
+        Ok(USER_DATA_DIRS.iter().map(|name| self.root.join(name)).filter(|path| path.exists()).collect())
     }
 }
 
@@ -51,7 +51,7 @@ mod tests {
         let tree = root.join("releases").join(name);
         fs::create_dir_all(&tree).expect("writable");
         fs::write(tree.join("file"), b"released").expect("writable");
-        InstallDir::new(root).list(&tree, name, &files_in(&tree)).expect("writable");
+        InstallDir::new(root).create_listing(&tree, name, &files_in(&tree)).expect("writable");
     }
 
     #[test]
@@ -62,9 +62,9 @@ mod tests {
         release(&root, "2-b");
         let directory = InstallDir::new(&root);
         directory.switch("2-b").expect("it is there");
-        assert_eq!(directory.clear().expect("removable"), Vec::<PathBuf>::new());
+        assert_eq!(directory.uninstall().expect("removable"), Vec::<PathBuf>::new());
         assert!(!root.exists());
-        assert_eq!(directory.clear().expect("a step may be repeated"), Vec::<PathBuf>::new());
+        assert_eq!(directory.uninstall().expect("a step may be repeated"), Vec::<PathBuf>::new());
     }
 
     #[test]
@@ -76,8 +76,8 @@ mod tests {
         directory.switch("1-a").expect("it is there");
         fs::create_dir_all(root.join("shared")).expect("writable");
         fs::write(root.join("shared/settings"), b"mine").expect("writable");
-        assert_eq!(directory.clear().expect("removable"), [root.join("shared")]);
+        assert_eq!(directory.uninstall().expect("removable"), [root.join("shared")]);
         assert_eq!(fs::read(root.join("shared/settings")).expect("it stays"), b"mine");
-        assert!(directory.current().is_none() && !directory.is_there());
+        assert!(directory.current().is_none() && !directory.exists());
     }
 }

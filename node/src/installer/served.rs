@@ -16,18 +16,18 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::time::UtcTime;
 
 use super::InstallDir;
-use super::listing::{Listing, Released, Stamp};
+use super::listing::{ListedStamp, ListingLookup, TreeListing};
 use crate::archive::digest;
 use crate::lock::lock;
 use crate::platform::dir::Dir;
-use crate::platform::file::Look;
+use crate::platform::file::FileStat;
 
 /// An install directory whose releases are served.
 #[derive(Debug)]
 pub(crate) struct ServedDir {
-    place: InstallDir,
+    install_dir: InstallDir,
     /// Listings that were read, by the names of their trees.
-    trees: Mutex<BTreeMap<String, Arc<Tree>>>,
+    trees: Mutex<BTreeMap<String, Arc<ServedTree>>>,
 }
 
 /// A file as its release brought it.
@@ -41,16 +41,16 @@ pub(crate) struct ReleasedFile {
     /// When it was last written to. Another time means that it may be another file.
     pub modified: SystemTime,
     /// For clients that know a file only by its date, and ignore one that is not newer than theirs.
-    pub dated: UtcTime,
+    pub last_modified: UtcTime,
 }
 
 #[derive(Debug)]
-struct Tree {
+struct ServedTree {
     /// Tells the file that the listing was read from.
-    written: Look,
-    listing: Listing,
+    listing_stat: FileStat,
+    listing: TreeListing,
     /// Files that do not look as they did after the install: how they look, and whether they still have their content.
-    checked: Mutex<BTreeMap<Vec<u8>, (Stamp, bool)>>,
+    checked: Mutex<BTreeMap<Vec<u8>, (ListedStamp, bool)>>,
 }
 
 /// The version in the name of a tree, `VERSION-HASH8`.
@@ -61,41 +61,43 @@ fn version(tree: &str) -> Option<Version> {
 impl ServedDir {
     /// What is installed below `root`.
     pub(crate) fn new(root: &Path) -> Self {
-        Self { place: InstallDir::new(root), trees: Mutex::default() }
+        Self { install_dir: InstallDir::new(root), trees: Mutex::default() }
     }
 
     /// Opens the file that the current release has at `path`, or else the newest release before it that has one.
     pub(crate) fn open(&self, path: &str) -> Option<ReleasedFile> {
         // Read before the release: a file of the old release must never have the date of the new one.
-        let switched = Look::at(&self.place.current_link()).ok()?.modified_seconds();
-        let current = self.place.current()?;
+        let switched = FileStat::at(&self.install_dir.current_link()).ok()?.modified_seconds();
+        let current = self.install_dir.current()?;
         let tree = self.tree(&current)?;
         let file = match tree.listing.find(path) {
-            Released::Nothing => self.earlier(&current).into_iter().find_map(|name| {
+            ListingLookup::Absent => self.earlier(&current).into_iter().find_map(|name| {
                 let tree = self.tree(&name)?;
                 self.open_found(&name, &tree, tree.listing.find(path))
             })?,
             found => self.open_found(&current, &tree, found)?,
         };
-        let dated = if self.is_newest(path, &file) { file.dated } else { UtcTime::from_unix(switched) };
-        Some(ReleasedFile { dated, ..file })
+        let last_modified = if self.is_newest(path, &file) { file.last_modified } else { UtcTime::from_unix(switched) };
+        Some(ReleasedFile { last_modified, ..file })
     }
 
     /// Whether everything else that releases here have at `path` is older. If not, as after a rollback, the file's own
     /// date would keep clients from taking it.
     fn is_newest(&self, path: &str, file: &ReleasedFile) -> bool {
         let is_older = |name: &String| match self.tree(name).map(|tree| tree.listing.find(path)) {
-            Some(Released::File { sha256, stamp, .. }) => sha256 == file.sha256 || stamp.date() < file.dated,
+            Some(ListingLookup::File { sha256, stamp, .. }) => {
+                sha256 == file.sha256 || stamp.date() < file.last_modified
+            }
             _ => true,
         };
-        self.place.names().unwrap_or_default().iter().all(is_older)
+        self.install_dir.release_names().unwrap_or_default().iter().all(is_older)
     }
 
     /// The releases that are older than the current one, newest first. Newer ones failed or are not started yet: their
     /// feeds must not be offered.
     fn earlier(&self, current: &str) -> Vec<String> {
         let Some(current) = version(current) else { return Vec::new() };
-        let names = self.place.names().unwrap_or_default().into_iter();
+        let names = self.install_dir.release_names().unwrap_or_default().into_iter();
         let mut earlier: Vec<_> =
             names.filter_map(|name| Some((version(&name).filter(|version| *version < current)?, name))).collect();
         earlier.sort_unstable_by(|one, other| other.cmp(one));
@@ -103,27 +105,28 @@ impl ServedDir {
     }
 
     /// What is known of a tree. A listing is read again when it was written again.
-    fn tree(&self, name: &str) -> Option<Arc<Tree>> {
-        let written = Look::at(&self.place.listing_path(name)).ok()?;
+    fn tree(&self, name: &str) -> Option<Arc<ServedTree>> {
+        let listing_stat = FileStat::at(&self.install_dir.listing_path(name)).ok()?;
         let mut trees = lock(&self.trees);
-        if let Some(tree) = trees.get(name).filter(|tree| tree.written == written) {
+        if let Some(tree) = trees.get(name).filter(|tree| tree.listing_stat == listing_stat) {
             return Some(Arc::clone(tree));
         }
-        let tree = Arc::new(Tree { written, listing: self.place.listing(name)?, checked: Mutex::default() });
-        trees.retain(|name, _| self.place.has(name));
+        let tree =
+            Arc::new(ServedTree { listing_stat, listing: self.install_dir.listing(name)?, checked: Mutex::default() });
+        trees.retain(|name, _| self.install_dir.has_release(name));
         trees.insert(name.to_owned(), Arc::clone(&tree));
         Some(tree)
     }
 
-    fn open_found(&self, name: &str, tree: &Tree, found: Released) -> Option<ReleasedFile> {
-        let Released::File { path, sha256, stamp } = found else { return None };
+    fn open_found(&self, name: &str, tree: &ServedTree, found: ListingLookup) -> Option<ReleasedFile> {
+        let ListingLookup::File { path, sha256, stamp } = found else { return None };
         let open = || -> io::Result<Option<ReleasedFile>> {
-            let mut file = Dir::open(&self.place.releases().join(name))?.read(&path)?;
+            let mut file = Dir::open(&self.install_dir.releases().join(name))?.read(&path)?;
             if !tree.is_unchanged(&path, &mut file, &sha256, stamp)? {
                 return Ok(None);
             }
             let modified = file.metadata()?.modified()?;
-            Ok(Some(ReleasedFile { file, length: stamp.size_bytes, sha256, modified, dated: stamp.date() }))
+            Ok(Some(ReleasedFile { file, length: stamp.size_bytes, sha256, modified, last_modified: stamp.date() }))
         };
         open().unwrap_or_else(|error| {
             tracing::debug!(%error, name, "a file of an installed release cannot be served");
@@ -132,15 +135,15 @@ impl ServedDir {
     }
 }
 
-impl Tree {
+impl ServedTree {
     /// Whether a file has the content that was signed. It is read once if it was touched since the install.
-    fn is_unchanged(&self, path: &[u8], file: &mut File, sha256: &Digest, installed: Stamp) -> io::Result<bool> {
+    fn is_unchanged(&self, path: &[u8], file: &mut File, sha256: &Digest, installed: ListedStamp) -> io::Result<bool> {
         let checked = || lock(&self.checked);
-        let now = Stamp::of(&Look::of(file)?);
+        let now = ListedStamp::of(&FileStat::of(file)?);
         if now == installed || now.size_bytes != installed.size_bytes {
             return Ok(now == installed);
         }
-        if let Some((_, is_same)) = checked().get(path).filter(|(looked, _)| *looked == now) {
+        if let Some((_, is_same)) = checked().get(path).filter(|(stamp, _)| *stamp == now) {
             return Ok(*is_same);
         }
         let is_same = digest(file)? == *sha256;
@@ -182,7 +185,7 @@ mod tests {
     fn list(root: &Path, name: &str) {
         let place = InstallDir::new(root);
         let tree = place.releases().join(name);
-        place.list(&tree, name, &files_in(&tree)).expect("writable");
+        place.create_listing(&tree, name, &files_in(&tree)).expect("writable");
     }
 
     fn read(served: &ServedDir, path: &str) -> Option<String> {
@@ -264,7 +267,7 @@ mod tests {
             }
             list(scratch.path(), tree);
         }
-        let date = |path| served.open(path).expect("it is served").dated.unix();
+        let date = |path| served.open(path).expect("it is served").last_modified.unix();
         assert_eq!((date("same"), date("feed.yml")), (1, 2));
         assert!(date("undated") > 2, "it is not what it was");
         place.switch("1.0.0-aa").expect("it is there");

@@ -8,28 +8,28 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::listing::Listing;
-use super::{InstallDir, InstallError, carry, kept};
+use super::listing::TreeListing;
+use super::{InstallDir, InstallError, kept, tree_ops};
 use crate::atomic;
 use crate::engine::install::{Shared, SharedPath};
 use crate::platform::access;
 use crate::platform::dir::Dir;
-use crate::platform::file::{Kind, Look};
+use crate::platform::file::{FileKind, FileStat};
 
 /// Where the shared content lies, below the install directory.
-const SHARED: &str = "shared";
+const SHARED_DIR: &str = "shared";
 /// What is being copied there.
-const COPY: &[u8] = b".updraft-tmp-copy";
+const TEMP_COPY: &[u8] = b".updraft-tmp-copy";
 
 /// The text of the link at a shared path: from its directory up to the install directory, and down again.
-fn link_text(path: &[u8]) -> Vec<u8> {
+fn link_target(path: &[u8]) -> Vec<u8> {
     let up = "../".repeat(path.split(|byte| *byte == b'/').count() + 1);
-    [up.as_bytes(), SHARED.as_bytes(), b"/", path].concat()
+    [up.as_bytes(), SHARED_DIR.as_bytes(), b"/", path].concat()
 }
 
 /// Whether something is at `path`. What another user hides is his already.
-fn is_there(root: &Dir, path: &[u8]) -> io::Result<bool> {
-    match root.look(path) {
+fn exists(root: &Dir, path: &[u8]) -> io::Result<bool> {
+    match root.stat(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(true),
         found => found.map(|_| true),
@@ -38,54 +38,54 @@ fn is_there(root: &Dir, path: &[u8]) -> io::Result<bool> {
 
 /// Whether the link at a shared path is in `root`.
 fn is_linked(root: &Dir, path: &[u8]) -> bool {
-    root.read_link(path).is_ok_and(|found| found == link_text(path))
+    root.read_link(path).is_ok_and(|found| found == link_target(path))
 }
 
 /// Whether the same is there, or at a directory above, which was shared as a whole before.
-fn is_reached(root: &Dir, path: &[u8]) -> bool {
-    carry::above(path).chain([path]).any(|path| is_linked(root, path))
+fn is_under_link(root: &Dir, path: &[u8]) -> bool {
+    tree_ops::ancestors(path).chain([path]).any(|path| is_linked(root, path))
 }
 
 /// Whether the file of a release was saved after the shared one. `runs`: it is the current release.
-fn is_later(own: Option<Look>, shared: Option<Look>, runs: bool) -> bool {
+fn is_later(own: Option<FileStat>, shared: Option<FileStat>, is_running: bool) -> bool {
     // What a release brings has a date of another clock, which may be still to come.
-    let saved = |found: Look| found.modified_ns.min(found.changed_ns);
+    let saved = |found: FileStat| found.modified_ns.min(found.changed_ns);
     // In the running release, a file counts from the moment when it was put there, even if its content is older.
-    let own = own.map(|own| if runs { own.changed_ns } else { saved(own) });
+    let own = own.map(|own| if is_running { own.changed_ns } else { saved(own) });
     // Of two that are as old, the one of the program that runs is the later.
-    (own, runs) > (shared.map(saved), false)
+    (own, is_running) > (shared.map(saved), false)
 }
 
 impl InstallDir {
     /// The same; its releases share these paths.
     #[must_use]
-    pub(crate) fn sharing(self, shared: Shared) -> Self {
+    pub(crate) fn with_shared(self, shared: Shared) -> Self {
         Self { shared, ..self }
     }
 
     /// Puts links at the shared paths of `releases/<name>`, if it is there. What was there moves to `DIR/shared`, or is
     /// kept.
     pub(super) fn share(&self, name: &str) -> Result<(), InstallError> {
-        if self.shared.is_empty() || !self.has(name) {
+        if self.shared.is_empty() || !self.has_release(name) {
             return Ok(());
         }
-        let (mut listing, tree, store) = (self.listing(name), self.releases().join(name), self.root.join(SHARED));
-        let runs = self.stands(name);
+        let (mut listing, tree, store) = (self.listing(name), self.releases().join(name), self.root.join(SHARED_DIR));
+        let is_running = self.is_installed(name);
         let is_newest = |path: &SharedPath| {
-            let look = |above: &Path| Look::at(&above.join(path.as_str())).ok();
-            let was_linked = |listing: &Listing| {
+            let stat = |root: &Path| FileStat::at(&root.join(path.as_str())).ok();
+            let was_linked = |listing: &TreeListing| {
                 let path = path.as_str().as_bytes();
-                listing.has_link(path, &link_text(path))
+                listing.has_link(path, &link_target(path))
             };
-            listing.as_ref().is_some_and(was_linked) && is_later(look(&tree), look(&store), runs)
+            listing.as_ref().is_some_and(was_linked) && is_later(stat(&tree), stat(&store), is_running)
         };
         let shared = self.link_shared(&tree, name, &is_newest, false);
         // Where one path is refused, a program may put files in the place of the other links for days.
         let tree = Dir::open(&tree).map_err(InstallError::io("open", &tree))?;
         let links = self.shared.iter().map(|path| path.as_str().as_bytes()).filter(|path| is_linked(&tree, path));
         if let Some(listing) = &mut listing
-            && listing.put_links(links.map(|path| (path, link_text(path))))
-            && let Err(error) = self.put_listing(name, listing)
+            && listing.insert_links(links.map(|path| (path, link_target(path))))
+            && let Err(error) = self.write_listing(name, listing)
             // Nobody needs room to go back.
             && error.missing_bytes().is_none()
         {
@@ -107,7 +107,7 @@ impl InstallDir {
         is_newest: &dyn Fn(&SharedPath) -> bool,
         is_new: bool,
     ) -> Result<(), InstallError> {
-        let store = self.root.join(SHARED);
+        let store = self.root.join(SHARED_DIR);
         atomic::make_dirs(&store).map_err(InstallError::io("create", &store))?;
         let opened = |path: &Path| Dir::open(path).map_err(InstallError::io("open", path));
         let (tree_dir, store_dir) = (opened(tree)?, opened(&store)?);
@@ -120,14 +120,16 @@ impl InstallDir {
                     // somewhere is an operator's.
                     store_dir.remove(bytes)?;
                 }
-                if is_new && is_there(&store_dir, bytes)? {
-                    carry::remove(&tree_dir, bytes)?;
+                if is_new && exists(&store_dir, bytes)? {
+                    tree_ops::remove(&tree_dir, bytes)?;
                 }
                 self.link(&tree_dir, &store_dir, path, name, is_newest(path))
             };
-            if let Err(error) = carry::opened(&carry::way(&tree_dir, path.as_str().as_bytes()), link) {
+            if let Err(error) =
+                tree_ops::with_writable(&tree_ops::read_only_dirs(&tree_dir, path.as_str().as_bytes()), link)
+            {
                 let from = tree.join(path.as_str());
-                refused.push(refusal(path, (!is_new).then_some(&*from), &store.join(path.as_str()), &error));
+                refused.push(explain_failure(path, (!is_new).then_some(&*from), &store.join(path.as_str()), &error));
             }
         }
         if refused.is_empty() { Ok(()) } else { Err(InstallError::NotShared(refused.join("; "))) }
@@ -135,31 +137,31 @@ impl InstallDir {
 
     fn link(&self, tree: &Dir, store: &Dir, path: &SharedPath, name: &str, is_newest: bool) -> io::Result<()> {
         let (path, is_directory) = (path.as_str().as_bytes(), path.is_directory);
-        carry::make_way(store, path)?;
-        if is_reached(tree, path) {
+        tree_ops::create_parents(store, path)?;
+        if is_under_link(tree, path) {
             return Ok(());
         }
-        carry::make_way(tree, path)?;
-        let (text, is_shared) = (link_text(path), is_there(store, path)?);
-        if !is_there(tree, path)? {
+        tree_ops::create_parents(tree, path)?;
+        let (target, is_shared) = (link_target(path), exists(store, path)?);
+        if !exists(tree, path)? {
             if !is_shared && is_directory {
                 store.create_dir(path, 0o755)?;
             }
-            tree.symlink(&text, path)?;
-        } else if is_shared && !self.takes_place(tree, store, path, name, is_newest)? {
-            let place = [name.as_bytes(), path].join(&b'/');
-            match self.keep(&place, |kept, new| tree.replace_by_link(path, kept, new, &text)) {
+            tree.symlink(&target, path)?;
+        } else if is_shared && !self.replaces_shared(tree, store, path, name, is_newest)? {
+            let kept_path = [name.as_bytes(), path].join(&b'/');
+            match self.move_to_kept(&kept_path, |kept, new| tree.replace_by_link(path, kept, new, &target)) {
                 // Going back must need no room. So it stays in its release until that goes, and is kept then.
-                Err(error) if access::is_full(&error) => {
-                    let new = kept::unused(tree, &[path, b".kept"].concat()).ok_or(error)?;
-                    tree.replace_by_link(path, tree, &new, &text)?;
+                Err(error) if access::is_disk_full(&error) => {
+                    let new = kept::unused_name(tree, &[path, b".kept"].concat()).ok_or(error)?;
+                    tree.replace_by_link(path, tree, &new, &target)?;
                 }
                 kept => drop(kept?),
             }
         } else {
-            if is_shared && self.stands(name) {
+            if is_shared && self.is_installed(name) {
                 // A `chown` makes a file look as if it was just put there.
-                let written = |root: &Dir| root.look(path).ok().map(|found| found.modified_ns);
+                let written = |root: &Dir| root.stat(path).ok().map(|found| found.modified_ns);
                 if written(store) > written(tree) {
                     // Without room it is lost, as if the program had saved over it.
                     let _ = self.keep_shared(store, path, name);
@@ -167,39 +169,39 @@ impl InstallDir {
                 // So the two can be exchanged. The program that runs has its own file. A directory stays.
                 let _ = store.remove(path);
             }
-            match tree.replace_by_link(path, store, path, &text) {
+            match tree.replace_by_link(path, store, path, &target) {
                 // `DIR/shared` has a disk of its own. Nobody has this open: it is new, or was just saved.
                 Err(error) if is_newest && error.kind() == io::ErrorKind::CrossesDevices => {
-                    carry::remove(store, COPY)?;
-                    carry::copy(tree, path, store, COPY)?;
-                    store.rename(COPY, store, path)?;
+                    tree_ops::remove(store, TEMP_COPY)?;
+                    tree_ops::copy(tree, path, store, TEMP_COPY)?;
+                    store.rename(TEMP_COPY, store, path)?;
                     // Two disks lose power in any order.
-                    store.sync_above(path)?;
-                    carry::remove(tree, path)?;
-                    tree.symlink(&text, path)?;
+                    store.sync_parent(path)?;
+                    tree_ops::remove(tree, path)?;
+                    tree.symlink(&target, path)?;
                 }
                 // A directory and a file do not replace each other: both are still there.
                 Err(error)
                     if error.kind() != io::ErrorKind::PermissionDenied
-                        && [tree, store].iter().all(|root| root.look(path).is_ok()) =>
+                        && [tree, store].iter().all(|root| root.stat(path).is_ok()) =>
                 {
                     self.keep_shared(store, path, name)?;
-                    tree.replace_by_link(path, store, path, &text)?;
+                    tree.replace_by_link(path, store, path, &target)?;
                 }
                 moved => moved?,
             }
         }
-        match store.sync_above(path) {
+        match store.sync_parent(path) {
             // Where the node may not look, it wrote nothing.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             synced => synced?,
         }
-        tree.sync_above(path)
+        tree.sync_parent(path)
     }
 
     /// Whether what a release has at `path` takes the place of what is shared. Of two directories, only an empty one makes
     /// way: the others are united.
-    fn takes_place(&self, tree: &Dir, store: &Dir, path: &[u8], name: &str, is_newest: bool) -> io::Result<bool> {
+    fn replaces_shared(&self, tree: &Dir, store: &Dir, path: &[u8], name: &str, is_newest: bool) -> io::Result<bool> {
         if is_newest && tree.dir(path).is_ok() && store.read_link(path).is_ok() {
             // An operator's link. What it leads to would be out of sight.
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the node moves nothing through a link"));
@@ -208,25 +210,26 @@ impl InstallDir {
             return Ok(is_newest);
         }
         let listing = self.listing(name);
-        if listing.as_ref().is_some_and(|listing| listing.has_link(path, &link_text(path))) {
+        if listing.as_ref().is_some_and(|listing| listing.has_link(path, &link_target(path))) {
             // This directory replaced the link. So a person or a program wrote all files in it.
-            let runs = self.stands(name);
-            let is_newer = |path: &[u8]| is_later(tree.look(path).ok(), store.look(path).ok(), runs);
-            return self.unite(tree, store, path, name, &is_newer).map(|()| false);
+            let is_running = self.is_installed(name);
+            let is_newer = |path: &[u8]| is_later(tree.stat(path).ok(), store.stat(path).ok(), is_running);
+            return self.merge_dirs(tree, store, path, name, &is_newer).map(|()| false);
         }
-        if listing.is_some_and(|listing| listing.has_link_below(path, link_text)) {
+        if listing.is_some_and(|listing| listing.has_link_below(path, link_target)) {
             // Single files of it were shared, so both are the program's.
-            return self.unite(tree, store, path, name, &|_| false).map(|()| false);
+            return self.merge_dirs(tree, store, path, name, &|_| false).map(|()| false);
         }
         // A program may have written into it before it was shared.
         let below = [path, b"/"].concat();
-        let is_written = self.written(name, tree)?.iter().any(|at| at == path || at.starts_with(&below));
+        let is_written =
+            self.written_paths(name, tree)?.iter().any(|written| written == path || written.starts_with(&below));
         Ok(is_written && store.remove_dir(path).is_ok())
     }
 
     /// Moves what a directory of a release has to the shared one, if that lacks it or has an older one. The program that runs
     /// finds all of it at every step, by links.
-    fn unite(
+    fn merge_dirs(
         &self,
         tree: &Dir,
         store: &Dir,
@@ -243,9 +246,9 @@ impl InstallDir {
                 // The node was killed before it had exchanged the two.
                 store.remove(&path)?;
             }
-            if is_there(store, &path)? {
-                if kind == Kind::Directory && store.dir(&path).is_ok() {
-                    self.unite(tree, store, &path, name, is_newer)?;
+            if exists(store, &path)? {
+                if kind == FileKind::Directory && store.dir(&path).is_ok() {
+                    self.merge_dirs(tree, store, &path, name, is_newer)?;
                     continue;
                 }
                 if !is_newer(&path) {
@@ -254,15 +257,15 @@ impl InstallDir {
                 // The program did not see it, and may have begun anew.
                 self.keep_shared(store, &path, name)?;
             }
-            tree.replace_by_link(&path, store, &path, &link_text(&path))?;
+            tree.replace_by_link(&path, store, &path, &link_target(&path))?;
         }
         Ok(())
     }
 
     /// Moves what is shared to `kept/<name>/shared`, because the release `name` has something in its place.
     fn keep_shared(&self, store: &Dir, path: &[u8], name: &str) -> io::Result<()> {
-        let place = [name.as_bytes(), SHARED.as_bytes(), path].join(&b'/');
-        let kept = self.keep(&place, |kept, new| store.rename(path, kept, new))?;
+        let kept_path = [name.as_bytes(), SHARED_DIR.as_bytes(), path].join(&b'/');
+        let kept = self.move_to_kept(&kept_path, |kept, new| store.rename(path, kept, new))?;
         tracing::warn!("a shared file was replaced by one in the release; the old one is {}", kept.display());
         Ok(())
     }
@@ -270,8 +273,8 @@ impl InstallDir {
 
 /// Why `path` cannot be shared at `to`, and what to do. As a rule a directory belongs to the program's user. `from`: where
 /// it lies in a release that is in use.
-fn refusal(path: &SharedPath, from: Option<&Path>, to: &Path, error: &io::Error) -> String {
-    let above = to.parent().unwrap_or(to);
+fn explain_failure(path: &SharedPath, from: Option<&Path>, to: &Path, error: &io::Error) -> String {
+    let parent = to.parent().unwrap_or(to);
     let how = match from.filter(|from| fs::symlink_metadata(from).is_ok()) {
         Some(from) if from.is_dir() && to.is_dir() => {
             format!("move what is in {0} to {1}, and remove {0},", from.display(), to.display())
@@ -279,12 +282,12 @@ fn refusal(path: &SharedPath, from: Option<&Path>, to: &Path, error: &io::Error)
         Some(from) => format!("move {} to {}", from.display(), to.display()),
         None => format!("create {}", to.display()),
     };
-    match access::may_write(above) {
-        Err(reason) => format!("{path}: {how} yourself, or let the node write in {} ({reason})", above.display()),
+    match access::may_write(parent) {
+        Err(reason) => format!("{path}: {how} yourself, or let the node write in {} ({reason})", parent.display()),
         Ok(()) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::CrossesDevices) => {
-            format!("{path}: {how} yourself ({})", access::reason(from.unwrap_or(to), error))
+            format!("{path}: {how} yourself ({})", access::explain(from.unwrap_or(to), error))
         }
-        Ok(()) => format!("{path}: {}", access::reason(from.unwrap_or(to), error)),
+        Ok(()) => format!("{path}: {}", access::explain(from.unwrap_or(to), error)),
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use updraft_protocol::release::Release;
 
 use super::{InstallDir, InstallError};
-use crate::archive::{self, Files, Unpacked};
+use crate::archive::{self, FileDigests, UnpackedTree};
 use crate::atomic;
 use crate::platform::file;
 use crate::platform::in_use::in_use;
@@ -13,24 +13,27 @@ use crate::platform::in_use::in_use;
 /// Free bytes that must remain after unpacking.
 const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 /// Bytes that an entry may cost beside its content.
-const ENTRY_BYTES: u64 = 4096;
+const ENTRY_OVERHEAD_BYTES: u64 = 4096;
 
 impl InstallDir {
-    fn check_room(&self, release: &Release) -> Result<(), InstallError> {
-        let room = file::room(&self.root).map_err(InstallError::io("look at", &self.root))?;
+    fn check_space(&self, release: &Release) -> Result<(), InstallError> {
+        let free = file::free_space(&self.root).map_err(InstallError::io("look at", &self.root))?;
         let (path, entries) = (self.root.clone(), release.content.entries);
-        let needed =
-            release.content.length.saturating_add(entries.saturating_mul(ENTRY_BYTES)).saturating_add(RESERVE_BYTES);
-        match room.files {
+        let needed = release
+            .content
+            .length
+            .saturating_add(entries.saturating_mul(ENTRY_OVERHEAD_BYTES))
+            .saturating_add(RESERVE_BYTES);
+        match free.inodes {
             Some(available) if available < entries => Err(InstallError::NoInodes { path, available, needed: entries }),
-            _ if room.bytes < needed => Err(InstallError::NoRoom { path, available: room.bytes, needed }),
+            _ if free.bytes < needed => Err(InstallError::NoSpace { path, available: free.bytes, needed }),
             _ => Ok(()),
         }
     }
 
     /// Whether nothing runs from the tree of this name, if it is there: what runs is not replaced under itself.
     pub(super) fn check_unused(&self, release_dir: &str) -> Result<(), InstallError> {
-        if !self.has(release_dir) {
+        if !self.has_release(release_dir) {
             return Ok(());
         }
         let path = self.releases().join(release_dir);
@@ -49,25 +52,25 @@ impl InstallDir {
         release: &Release,
         artifact: &Path,
         release_dir: &str,
-        go_on: &mut dyn FnMut() -> bool,
+        keep_going: &mut dyn FnMut() -> bool,
     ) -> Result<Option<String>, InstallError> {
-        self.stage_by(transaction, release, release_dir, |staging| {
-            Ok(archive::unpack(artifact, release, staging, self.allow_setuid, go_on)?)
+        self.stage_with(transaction, release, release_dir, |staging| {
+            Ok(archive::unpack(artifact, release, staging, self.allow_setuid, keep_going)?)
         })
     }
 
     /// The same, where `unpack` puts the release into a directory.
-    pub(super) fn stage_by(
+    pub(super) fn stage_with(
         &self,
         transaction: &str,
         release: &Release,
         release_dir: &str,
-        unpack: impl FnOnce(&Path) -> Result<Unpacked, InstallError>,
+        unpack: impl FnOnce(&Path) -> Result<UnpackedTree, InstallError>,
     ) -> Result<Option<String>, InstallError> {
         self.prepare()?;
-        if !self.stands(release_dir) {
+        if !self.is_installed(release_dir) {
             self.check_unused(release_dir)?;
-        } else if self.is_whole(release_dir)? {
+        } else if self.is_intact(release_dir)? {
             return Ok(None);
         }
         let staging = self.make_staging(transaction, release)?;
@@ -75,24 +78,24 @@ impl InstallDir {
             // What was unpacked so far is of no use to anybody; the error that matters is the first.
             let _ = self.discard(transaction);
         })?;
-        self.place(&staging, release_dir, &unpacked.files)?;
-        self.put_record(release_dir, &unpacked.record);
-        Ok(unpacked.unprivileged.note())
+        self.commit_staged(&staging, release_dir, &unpacked.files)?;
+        self.write_record(release_dir, &unpacked.record);
+        Ok(unpacked.unprivileged.warning())
     }
 
     /// Makes the tree at `staging` `releases/<name>`. If that is installed already, it is only repaired.
-    pub(super) fn place(&self, staging: &Path, name: &str, files: &Files) -> Result<(), InstallError> {
+    pub(super) fn commit_staged(&self, staging: &Path, name: &str, files: &FileDigests) -> Result<(), InstallError> {
         // If somebody removed the link, what it led to was in use all the same.
         self.share(&self.current().unwrap_or_else(|| name.to_owned()))?;
         self.share_new(staging, name)?;
-        if self.stands(name) {
-            let known = self.listing(name).map_or_else(|| self.list(staging, name, files), Ok)?;
-            return self.repair(staging, name, known);
+        if self.is_installed(name) {
+            let listing = self.listing(name).map_or_else(|| self.create_listing(staging, name, files), Ok)?;
+            return self.repair(staging, name, listing);
         }
-        let known = self.list(staging, name, files)?;
-        self.retire(name)?;
-        if self.has(name) {
-            return self.repair(staging, name, known);
+        let listing = self.create_listing(staging, name, files)?;
+        self.remove_release(name)?;
+        if self.has_release(name) {
+            return self.repair(staging, name, listing);
         }
         let target = self.releases().join(name);
         atomic::rename(staging, &target).map_err(InstallError::io("rename to", &target))
@@ -101,9 +104,9 @@ impl InstallDir {
     /// Makes an empty directory in staging, if there is room for `release`.
     fn make_staging(&self, transaction: &str, release: &Release) -> Result<PathBuf, InstallError> {
         self.discard(transaction)?;
-        if self.check_room(release).is_err() {
-            self.make_room();
-            self.check_room(release)?;
+        if self.check_space(release).is_err() {
+            self.free_space();
+            self.check_space(release)?;
         }
         let staging = self.staging(transaction);
         atomic::make_dir(&staging).map_err(InstallError::io("create", &staging))?;

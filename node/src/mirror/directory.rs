@@ -9,12 +9,12 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio_util::io::ReaderStream;
 use updraft_protocol::digest::{Digest, Hasher};
 
-use super::{Content, Source, Target};
-use crate::atomic::{make_dirs, parent_of, put_in_place, remove_leftovers, with_temp_name};
+use super::{ByteStream, MirrorSource, MirrorTarget};
+use crate::atomic::{make_dirs, parent_of, persist, remove_leftovers, with_temp_name};
 use crate::bounded;
 use crate::platform::access;
 use crate::platform::dir::Dir;
-use crate::platform::file::{Look, create_new, set_mode};
+use crate::platform::file::{FileStat, create_new, set_mode};
 
 /// Bytes after which a file that is being written is synced. A stick takes minutes for what the system takes at once, and
 /// nobody would see how far it is.
@@ -24,25 +24,25 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Only one command writes in it at a time. Its calls wait for the disk.
 #[derive(Debug)]
-pub(crate) struct Directory {
+pub(crate) struct MirrorDirectory {
     root: PathBuf,
     /// The open directory, locked where the system can do that.
     lock: Dir,
 }
 
 /// The error with the file, its cause, and what helps.
-fn explain(doing: &str, path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("cannot {doing} {}: {}", path.display(), access::reason(path, error)))
+fn explain(action: &str, path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot {action} {}: {}", path.display(), access::explain(path, error)))
 }
 
 /// Finds all files in a directory. `path`: where it is in the copy.
-fn find(directory: &Path, path: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
+fn walk(directory: &Path, path: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else { continue };
         let (path, kind) = (format!("{path}/{name}"), entry.file_type()?);
         if kind.is_dir() {
-            find(&entry.path(), &path, found)?;
+            walk(&entry.path(), &path, found)?;
         } else if kind.is_file() {
             found.push((path, entry.metadata()?.len()));
         }
@@ -50,7 +50,7 @@ fn find(directory: &Path, path: &str, found: &mut Vec<(String, u64)>) -> io::Res
     Ok(())
 }
 
-async fn digest(mut content: Content) -> io::Result<Digest> {
+async fn digest(mut content: ByteStream) -> io::Result<Digest> {
     let mut hasher = Hasher::new();
     while let Some(part) = content.try_next().await? {
         hasher.update(&part);
@@ -58,7 +58,7 @@ async fn digest(mut content: Content) -> io::Result<Digest> {
     Ok(hasher.finish())
 }
 
-impl Directory {
+impl MirrorDirectory {
     /// Opens a directory that exists. If it were made here, a copy for a stick that is not mounted would fill another disk.
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         let lock = Dir::open(root).map_err(|error| explain("use", root, &error))?;
@@ -70,9 +70,9 @@ impl Directory {
     }
 
     /// Where a file is. Its path holds names from metadata, which must not lead elsewhere.
-    fn place(&self, path: &str) -> io::Result<PathBuf> {
-        let now = Dir::open(&self.root).and_then(|root| Look::of(root.file()));
-        if now.map_err(|error| explain("use", &self.root, &error))?.id != Look::of(self.lock.file())?.id {
+    fn resolve(&self, path: &str) -> io::Result<PathBuf> {
+        let now = Dir::open(&self.root).and_then(|root| FileStat::of(root.file()));
+        if now.map_err(|error| explain("use", &self.root, &error))?.id != FileStat::of(self.lock.file())?.id {
             return Err(io::Error::other(format!("{} is not mounted any more", self.root.display())));
         }
         if Path::new(path).components().all(|part| matches!(part, Component::Normal(_))) {
@@ -82,16 +82,16 @@ impl Directory {
     }
 
     /// Reads all releases, and removes those that are damaged: the next copy writes them again. Returns how many there were.
-    pub(crate) async fn remove_damaged(&self, from: &dyn Source) -> io::Result<u64> {
+    pub(crate) async fn remove_damaged(&self, from: &dyn MirrorSource) -> io::Result<u64> {
         let mut removed = 0;
-        for place in ["targets", "sealed"] {
-            for (path, _) in self.list(place).await? {
+        for prefix in ["targets", "sealed"] {
+            for (path, _) in self.list(prefix).await? {
                 // What a node does not have any more is of no use, or of somebody else.
-                let Some(right) = from.open(&path).await? else { continue };
-                let right = digest(right).await?;
-                let file = tokio::fs::File::open(self.place(&path)?).await?;
-                let here = digest(ReaderStream::with_capacity(file, CHUNK_BYTES).boxed()).await;
-                if here.ok() != Some(right) {
+                let Some(expected) = from.open(&path).await? else { continue };
+                let expected = digest(expected).await?;
+                let file = tokio::fs::File::open(self.resolve(&path)?).await?;
+                let actual = digest(ReaderStream::with_capacity(file, CHUNK_BYTES).boxed()).await;
+                if actual.ok() != Some(expected) {
                     self.remove(&path).await?;
                     removed += 1;
                 }
@@ -100,7 +100,7 @@ impl Directory {
         Ok(removed)
     }
 
-    async fn write(&self, path: &Path, length: u64, mut content: Content) -> io::Result<()> {
+    async fn write(&self, path: &Path, length: u64, mut content: ByteStream) -> io::Result<()> {
         let failed = |error: io::Error| explain("write", path, &error);
         let (mut file, temp) = with_temp_name(&self.root, |name| create_new(name, 0o644)).map_err(failed)?;
         let (mut written, mut synced) = (0, 0);
@@ -119,23 +119,23 @@ impl Directory {
         let _ = set_mode(&file, 0o644);
         file.sync_all().map_err(failed)?;
         // Now: an interrupted copy leaves no empty directories.
-        let above = parent_of(path);
-        if !above.is_dir() {
-            make_dirs(above).or_else(|_| fs::create_dir_all(above)).map_err(failed)?;
+        let parent = parent_of(path);
+        if !parent.is_dir() {
+            make_dirs(parent).or_else(|_| fs::create_dir_all(parent)).map_err(failed)?;
         }
-        put_in_place(temp, path).map_err(failed)
+        persist(temp, path).map_err(failed)
     }
 }
 
-impl Target for Directory {
-    fn put<'a>(&'a self, path: &'a str, length: u64, content: Content) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(async move { self.write(&self.place(path)?, length, content).await })
+impl MirrorTarget for MirrorDirectory {
+    fn put<'a>(&'a self, path: &'a str, length: u64, content: ByteStream) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { self.write(&self.resolve(path)?, length, content).await })
     }
 
-    fn get<'a>(&'a self, path: &'a str, at_most: u64) -> BoxFuture<'a, io::Result<Option<Vec<u8>>>> {
+    fn get<'a>(&'a self, path: &'a str, max_bytes: u64) -> BoxFuture<'a, io::Result<Option<Vec<u8>>>> {
         Box::pin(async move {
-            let path = self.place(path)?;
-            match bounded::read(&path, at_most) {
+            let path = self.resolve(path)?;
+            match bounded::read(&path, max_bytes) {
                 Ok(bytes) => Ok(Some(bytes)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
                 Err(error) => Err(explain("read", &path, &error)),
@@ -143,10 +143,10 @@ impl Target for Directory {
         })
     }
 
-    fn list<'a>(&'a self, below: &'a str) -> BoxFuture<'a, io::Result<Vec<(String, u64)>>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, io::Result<Vec<(String, u64)>>> {
         Box::pin(async move {
-            let (directory, mut found) = (self.place(below)?, Vec::new());
-            match find(&directory, below, &mut found) {
+            let (directory, mut found) = (self.resolve(prefix)?, Vec::new());
+            match walk(&directory, prefix, &mut found) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(explain("read", &directory, &error)),
                 _ => Ok(found),
             }
@@ -155,14 +155,14 @@ impl Target for Directory {
 
     fn remove<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            let path = self.place(path)?;
+            let path = self.resolve(path)?;
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(explain("remove", &path, &error)),
                 _ => {}
             }
-            for above in path.ancestors().skip(1).take_while(|above| *above != self.root) {
+            for parent in path.ancestors().skip(1).take_while(|parent| *parent != self.root) {
                 // It has other files.
-                if fs::remove_dir(above).is_err() {
+                if fs::remove_dir(parent).is_err() {
                     break;
                 }
             }
@@ -178,14 +178,14 @@ mod tests {
 
     use super::*;
 
-    fn content(parts: &[&'static [u8]]) -> Content {
+    fn content(parts: &[&'static [u8]]) -> ByteStream {
         stream::iter(parts.iter().map(|&part| Ok(Bytes::from_static(part))).collect::<Vec<_>>()).boxed()
     }
 
     #[tokio::test]
     async fn a_file_is_there_once_it_is_whole_and_its_directories_go_with_it() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let copy = Directory::open(scratch.path()).expect("opened");
+        let copy = MirrorDirectory::open(scratch.path()).expect("opened");
         let path = "targets/a/b";
         copy.put(path, 5, content(&[b"one"])).await.expect_err("two bytes are missing");
         assert_eq!(copy.get(path, 9).await.expect("readable"), None);
@@ -221,7 +221,7 @@ mod tests {
     #[tokio::test]
     async fn write_here() {
         if let Some(directory) = std::env::var_os(WRITE_IN) {
-            let copy = Directory::open(Path::new(&directory)).expect("opened");
+            let copy = MirrorDirectory::open(Path::new(&directory)).expect("opened");
             copy.put("targets/a/b", 1, content(&[b"1"])).await.expect("written");
         }
     }
@@ -231,7 +231,7 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let stick = scratch.path().join("stick");
         fs::create_dir(&stick).expect("writable");
-        let copy = Directory::open(&stick).expect("opened");
+        let copy = MirrorDirectory::open(&stick).expect("opened");
         for path in ["../a", "/a", "a/../../b"] {
             copy.put(path, 1, content(&[b"1"])).await.expect_err(path);
         }
@@ -240,6 +240,6 @@ mod tests {
         fs::create_dir(&stick).expect("writable");
         let error = copy.put("a", 1, content(&[b"1"])).await.expect_err("another directory");
         assert!(error.to_string().contains("not mounted"), "{error}");
-        Directory::open(&scratch.path().join("pulled out")).expect_err("it is in use");
+        MirrorDirectory::open(&scratch.path().join("pulled out")).expect_err("it is in use");
     }
 }

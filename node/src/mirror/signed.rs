@@ -6,7 +6,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::{MAX_ROOT_BYTES, MAX_TIMESTAMP_BYTES};
 use updraft_protocol::names::Channel;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{Expiry, RoleName, Trusted, TufError, repository_id};
+use updraft_protocol::tuf::{ExpiryCheck, RoleName, TrustedMetadata, TufError, repository_id};
 
 use crate::engine::transfer::web_seeds::target_path;
 
@@ -16,8 +16,8 @@ pub(super) const FIRST_ROOT: &str = "metadata/1.root.json";
 
 /// A whole set of signed metadata.
 #[derive(Debug)]
-pub(crate) struct Signed {
-    pub(crate) trusted: Trusted,
+pub(crate) struct MetadataSet {
+    pub(crate) trusted: TrustedMetadata,
     pub(crate) timestamp: Vec<u8>,
     /// All other files, by path: roles, the snapshot, and roots.
     pub(crate) files: Vec<(String, Vec<u8>)>,
@@ -34,7 +34,7 @@ fn invalid(error: TufError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-impl Signed {
+impl MetadataSet {
     /// Reads the newest set. `get` gets a path and the most bytes that the file may have. `None`: there is no whole set, or it
     /// was replaced meanwhile. What does not verify is [`io::ErrorKind::InvalidData`]; how old it is does not matter.
     pub(crate) async fn read<F>(get: impl Fn(String, u64) -> F) -> io::Result<Option<Self>>
@@ -43,7 +43,7 @@ impl Signed {
     {
         let Some(first) = get(FIRST_ROOT.to_owned(), MAX_ROOT_BYTES).await? else { return Ok(None) };
         let repository = repository_id(&first).map_err(invalid)?;
-        let mut trusted = Trusted::from_first_root(&first, &repository).map_err(invalid)?;
+        let mut trusted = TrustedMetadata::from_first_root(&first, &repository).map_err(invalid)?;
         let mut roots = vec![(FIRST_ROOT.to_owned(), first)];
         loop {
             let path = format!("metadata/{}.root.json", trusted.root().version.saturating_add(1));
@@ -53,18 +53,18 @@ impl Signed {
         }
         let Some(timestamp) = get(TIMESTAMP.to_owned(), MAX_TIMESTAMP_BYTES).await? else { return Ok(None) };
         // In 1970, nothing had expired.
-        let expiry = Expiry::Enforce(UtcTime::from_unix(0));
+        let expiry = ExpiryCheck::Enforce(UtcTime::from_unix(0));
         let _new = trusted.update_timestamp(&timestamp, expiry).map_err(invalid)?;
         let mut files = Vec::new();
         while let Some(next) = trusted.missing_snapshot().or_else(|| trusted.missing_roles().into_iter().next()) {
             let path = format!("metadata/{}.{}.json", next.version, next.role.as_str());
             let Some(bytes) = get(path.clone(), next.max_length).await? else { return Ok(None) };
-            let taken = if next.role == RoleName::snapshot() {
+            let updated = if next.role == RoleName::snapshot() {
                 trusted.update_snapshot(&bytes, expiry)
             } else {
                 trusted.update_targets(&next.role, &bytes, expiry)
             };
-            let _new = taken.map_err(invalid)?;
+            let _new = updated.map_err(invalid)?;
             files.push((path, bytes));
         }
         files.reverse();

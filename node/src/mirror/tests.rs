@@ -7,7 +7,7 @@ use updraft_protocol::meta::MetaFile;
 use updraft_protocol::tuf::RoleName;
 use updraft_tests::repository::{TestRepository, release};
 
-use super::directory::Directory;
+use super::directory::MirrorDirectory;
 use super::*;
 use crate::engine::transfer::web_seeds::path_of_file;
 use crate::lock::lock;
@@ -19,9 +19,9 @@ fn now() -> UtcTime {
 }
 
 /// A node that has the newest set of a repository, and these releases.
-struct Node(Files);
+struct FakeSource(Files);
 
-impl Node {
+impl FakeSource {
     fn new(repository: &TestRepository, releases: &[&[u8]]) -> Self {
         let (view, trusted) = (repository.view(), &repository.signed.trusted);
         let path = |(file, bytes): (&MetaFile, &Vec<u8>)| Some((path_of_file(file, Some(&view))?, bytes.clone()));
@@ -34,30 +34,30 @@ impl Node {
             files.insert(path_of(&download), bytes.to_vec());
         }
         let encrypted = files.iter().filter(|(path, _)| path.starts_with("targets/releases/"));
-        let encrypted: Files = encrypted.map(|(path, bytes)| (sealed(path), vec![0; bytes.len()])).collect();
+        let encrypted: Files = encrypted.map(|(path, bytes)| (encrypted_path(path), vec![0; bytes.len()])).collect();
         files.extend(encrypted);
         Self(files)
     }
 }
 
-fn parts(bytes: &[u8]) -> Content {
+fn parts(bytes: &[u8]) -> ByteStream {
     let parts: Vec<_> = bytes.chunks(1_000).map(|part| Ok(Bytes::copy_from_slice(part))).collect();
     stream::iter(parts).boxed()
 }
 
-impl Source for Node {
-    fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<Content>>> {
+impl MirrorSource for FakeSource {
+    fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<ByteStream>>> {
         Box::pin(ready(Ok(self.0.get(path).map(|bytes| parts(bytes)))))
     }
 }
 
 /// A place that can be changed so many times.
-struct Place {
+struct FakeTarget {
     files: Mutex<Files>,
     changes_left: Mutex<usize>,
 }
 
-impl Place {
+impl FakeTarget {
     fn new() -> Self {
         Self { files: Mutex::default(), changes_left: Mutex::new(usize::MAX) }
     }
@@ -74,20 +74,20 @@ impl Place {
     }
 
     /// Makes a copy in which everybody can read releases, if they can have so many changes.
-    async fn copy(&self, from: &Node, changes: usize) -> io::Result<Copied> {
-        self.copy_of(from, &Wish { is_plain: true, ..Wish::default() }, changes).await
+    async fn copy(&self, from: &FakeSource, changes: usize) -> io::Result<MirrorReport> {
+        self.copy_of(from, &MirrorFilter { is_plain: true, ..MirrorFilter::default() }, changes).await
     }
 
-    async fn copy_of(&self, from: &Node, wish: &Wish, changes: usize) -> io::Result<Copied> {
+    async fn copy_of(&self, from: &FakeSource, filter: &MirrorFilter, changes: usize) -> io::Result<MirrorReport> {
         *lock(&self.changes_left) = changes;
-        copy(from, self, wish, &Arc::default()).await
+        copy(from, self, filter, &Arc::default()).await
     }
 
     /// The version that a reader finds, if there is a copy. All that it leads to must be there.
     async fn version(&self) -> Option<u64> {
         let files = self.files();
         let get = |path: String, _| ready(Ok(files.get(&path).cloned()));
-        let Some(signed) = Signed::read(get).await.expect("it verifies") else {
+        let Some(signed) = MetadataSet::read(get).await.expect("it verifies") else {
             assert!(!files.contains_key(TIMESTAMP), "half a set");
             return None;
         };
@@ -101,8 +101,8 @@ impl Place {
     }
 }
 
-impl Target for Place {
-    fn put<'a>(&'a self, path: &'a str, length: u64, content: Content) -> BoxFuture<'a, io::Result<()>> {
+impl MirrorTarget for FakeTarget {
+    fn put<'a>(&'a self, path: &'a str, length: u64, content: ByteStream) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             let parts: Vec<Bytes> = content.try_collect().await?;
             assert_eq!(parts.concat().len() as u64, length, "{path}");
@@ -125,27 +125,27 @@ impl Target for Place {
 }
 
 /// A repository with a release, and the same when a second one took its place.
-fn two_sets() -> [Node; 2] {
+fn two_sets() -> [FakeSource; 2] {
     let (one, two) = (vec![1; 50_000], vec![2; 60_000]);
     let mut repository = TestRepository::new(now());
     repository.publish("1.0.0", &one, now());
-    let first = Node::new(&repository, &[&one]);
+    let first = FakeSource::new(&repository, &[&one]);
     repository.change(&RoleName::releases(&"app".parse().expect("a name")), now(), |role| role.targets.clear());
     repository.publish("1.1.0", &two, now());
-    [first, Node::new(&repository, &[&two])]
+    [first, FakeSource::new(&repository, &[&two])]
 }
 
 #[tokio::test]
 async fn interrupted_after_any_change_a_copy_is_whole_and_the_next_one_completes_it() {
     let [first, second] = two_sets();
-    let complete = Place::new();
+    let complete = FakeTarget::new();
     complete.copy(&first, usize::MAX).await.expect("copied");
     let before = complete.files();
     let (old, new) = (complete.version().await, complete.copy(&second, usize::MAX).await.expect("copied").version);
     for (before, old) in [(Files::new(), None), (before, old)] {
         let mut interrupted = 0;
         loop {
-            let place = Place::new();
+            let place = FakeTarget::new();
             *lock(&place.files) = before.clone();
             let ended = place.copy(&second, interrupted).await;
             let found = place.version().await;
@@ -164,7 +164,7 @@ async fn interrupted_after_any_change_a_copy_is_whole_and_the_next_one_completes
 #[tokio::test]
 async fn only_what_is_new_is_written_and_what_left_the_lists_is_removed() {
     let [first, second] = two_sets();
-    let place = Place::new();
+    let place = FakeTarget::new();
     let photo = "targets/holiday.jpg".to_owned();
     lock(&place.files).insert(photo.clone(), vec![1]);
     assert!(place.copy(&first, usize::MAX).await.expect("copied").bytes > 50_000);
@@ -181,9 +181,9 @@ async fn only_what_is_new_is_written_and_what_left_the_lists_is_removed() {
 }
 
 #[tokio::test]
-async fn what_an_abandoned_copy_left_makes_room_before_anything_is_written() {
+async fn leftovers_of_an_abandoned_copy_are_removed_before_anything_is_written() {
     let [first, second] = two_sets();
-    let place = Place::new();
+    let place = FakeTarget::new();
     place.copy(&first, usize::MAX).await.expect("copied");
     let left = format!("targets/releases/app/1.0.5/any/{}.app.bin", Digest::of(b"left"));
     lock(&place.files).insert(left.clone(), vec![0; 50_000]);
@@ -197,24 +197,24 @@ async fn what_an_abandoned_copy_left_makes_room_before_anything_is_written() {
 async fn damaged_releases_of_the_right_length_are_found_and_written_again() {
     let [first, _] = two_sets();
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let place = Directory::open(scratch.path()).expect("opened");
-    let copied = copy(&first, &place, &Wish::default(), &Arc::default()).await.expect("copied");
+    let place = MirrorDirectory::open(scratch.path()).expect("opened");
+    let copied = copy(&first, &place, &MirrorFilter::default(), &Arc::default()).await.expect("copied");
     assert_eq!(place.remove_damaged(&first).await.expect("read"), 0);
     let releases = place.list("sealed").await.expect("listed");
     let (path, length) = releases.iter().max_by_key(|(_, length)| *length).expect("there are some");
     std::fs::write(scratch.path().join(path), vec![7; 50_000]).expect("writable");
     assert_eq!((*length, place.remove_damaged(&first).await.expect("read")), (50_000, 1));
-    let again = copy(&first, &place, &Wish::default(), &Arc::default()).await.expect("copied");
+    let again = copy(&first, &place, &MirrorFilter::default(), &Arc::default()).await.expect("copied");
     assert!(again.files == 1 && copied.files > 1, "{again:?}");
     assert_eq!(place.remove_damaged(&first).await.expect("read"), 0);
 }
 
 #[tokio::test]
-async fn members_get_encrypted_releases_and_a_copy_for_everybody_takes_their_place() {
+async fn members_get_encrypted_releases_and_a_plain_copy_replaces_them() {
     let [first, _] = two_sets();
-    let place = Place::new();
+    let place = FakeTarget::new();
     let count = |below: &str| place.files().keys().filter(|path| path.starts_with(below)).count();
-    assert!(!place.copy_of(&first, &Wish::default(), usize::MAX).await.expect("copied").is_plain);
+    assert!(!place.copy_of(&first, &MirrorFilter::default(), usize::MAX).await.expect("copied").is_plain);
     assert_eq!((count("sealed/"), count("targets/releases/")), (2, 0));
     assert!(place.copy(&first, usize::MAX).await.expect("copied").is_plain);
     assert_eq!((count("sealed/"), count("targets/releases/")), (0, 2));
@@ -225,16 +225,17 @@ async fn a_release_that_a_channel_offers_must_be_there_and_others_may_be_missing
     let mut repository = TestRepository::new(now());
     repository.publish("1.0.0", b"old", now());
     repository.publish("1.1.0", b"new", now());
-    let place = Place::new();
-    let error = place.copy(&Node::new(&repository, &[b"old"]), usize::MAX).await.expect_err("the newest is missing");
+    let place = FakeTarget::new();
+    let error =
+        place.copy(&FakeSource::new(&repository, &[b"old"]), usize::MAX).await.expect_err("the newest is missing");
     assert!(error.to_string().contains("updraft fetch app@1.1.0"), "{error}");
     assert_eq!(place.version().await, None);
-    let copied = Place::new().copy(&Node::new(&repository, &[b"new"]), usize::MAX).await.expect("copied");
+    let copied = FakeTarget::new().copy(&FakeSource::new(&repository, &[b"new"]), usize::MAX).await.expect("copied");
     assert_eq!(copied.missing, 1);
 }
 
 #[tokio::test]
-async fn a_copy_has_the_products_that_were_asked_for() {
+async fn a_copy_has_only_the_selected_products() {
     let mut repository = TestRepository::new(now());
     repository.publish("1.0.0", b"app", now());
     repository.add_product(&"kiosk".parse().expect("a name"), now());
@@ -242,23 +243,23 @@ async fn a_copy_has_the_products_that_were_asked_for() {
     repository.add(&kiosk, now());
     repository.sign(now());
     repository.files.insert(MetaFile::Manifest { sha256: kiosk.manifest.sha256 }, manifest.encode());
-    let (node, place) = (Node::new(&repository, &[b"app", b"kiosk"]), Place::new());
-    let wish = |name: &str| Wish { products: [name.parse().expect("a name")].into(), is_plain: true };
-    place.copy_of(&node, &wish("kiosk"), usize::MAX).await.expect("copied");
+    let (node, place) = (FakeSource::new(&repository, &[b"app", b"kiosk"]), FakeTarget::new());
+    let filter = |name: &str| MirrorFilter { products: [name.parse().expect("a name")].into(), is_plain: true };
+    place.copy_of(&node, &filter("kiosk"), usize::MAX).await.expect("copied");
     let releases = |name: &str| place.files().keys().filter(|path| path.contains(&format!("releases/{name}/"))).count();
     assert_eq!((releases("kiosk"), releases("app")), (2, 0));
-    place.copy_of(&node, &wish("other"), usize::MAX).await.expect_err("there is no such product");
+    place.copy_of(&node, &filter("other"), usize::MAX).await.expect_err("there is no such product");
 }
 
 #[tokio::test]
 async fn what_is_newer_or_of_another_repository_is_left_alone() {
     let [first, second] = two_sets();
-    let place = Place::new();
+    let place = FakeTarget::new();
     place.copy(&second, usize::MAX).await.expect("copied");
     let error = place.copy(&first, 0).await.expect_err("it is older");
     assert!(error.to_string().contains("newer"), "{error}");
     let mut other = TestRepository::new(now().plus_days(1));
     other.publish("1.0.0", b"other", now());
-    let error = place.copy(&Node::new(&other, &[b"other"]), 0).await.expect_err("another repository");
+    let error = place.copy(&FakeSource::new(&other, &[b"other"]), 0).await.expect_err("another repository");
     assert!(error.to_string().contains("another repository"), "{error}");
 }

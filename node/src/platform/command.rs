@@ -14,44 +14,44 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::access;
-use super::process::{Group, how_it_ended, program_in, was_told_to_end};
+use super::process::{ProcessGroup, describe_exit, resolve_program, was_terminated};
 use super::service::NOTIFY_VARIABLE;
 
 /// Bytes of output that are kept, the last of them.
 pub(crate) const MAX_OUTPUT_BYTES: usize = 4096;
 /// From TERM to KILL.
-const GRACE: Duration = Duration::from_secs(2);
+const KILL_GRACE: Duration = Duration::from_secs(2);
 /// For output that is still in the pipe when the command has ended.
-const DRAIN: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Begins the names of the variables that are the node's own; its passphrases are among them.
-const OWN_VARIABLES: &str = "UPDRAFT_";
+const OWN_ENV_PREFIX: &str = "UPDRAFT_";
 /// Until a program that is busy is tried again.
-const BUSY_PAUSE: Duration = Duration::from_millis(5);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// What is run.
 #[derive(Debug)]
-pub(crate) struct Order<'a> {
+pub(crate) struct CommandSpec<'a> {
     /// The program and its arguments.
     pub(crate) command: &'a [String],
     pub(crate) directory: &'a Path,
     /// Variables beside those that the node itself was started with.
     pub(crate) variables: &'a [(&'static str, String)],
     /// How long it may take.
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// How something that an operator configured ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ended {
+pub(crate) struct CommandOutcome {
     pub result: Result<(), String>,
     /// The last of what it said.
     pub output: String,
-    pub was_begun: bool,
+    pub was_started: bool,
 }
 
-impl Ended {
+impl CommandOutcome {
     pub(crate) fn new(result: Result<(), String>, output: String) -> Self {
-        Self { result, output, was_begun: true }
+        Self { result, output, was_started: true }
     }
 
     pub(crate) fn failed(reason: impl Into<String>) -> Self {
@@ -61,9 +61,9 @@ impl Ended {
 
 /// The last bytes of a stream.
 #[derive(Debug, Default)]
-struct Tail(Vec<u8>);
+struct OutputTail(Vec<u8>);
 
-impl Tail {
+impl OutputTail {
     fn push(&mut self, bytes: &[u8]) {
         self.0.extend(bytes);
         let surplus = self.0.len().saturating_sub(MAX_OUTPUT_BYTES);
@@ -88,15 +88,15 @@ async fn read_some(pipe: &mut Option<impl AsyncRead + Unpin>, buffer: &mut [u8])
 }
 
 /// What a command says.
-struct Output {
+struct CommandOutput {
     out: Option<ChildStdout>,
     err: Option<ChildStderr>,
-    tail: Tail,
+    tail: OutputTail,
 }
 
-impl Output {
+impl CommandOutput {
     /// Takes what is said next. Loses nothing if it is dropped.
-    async fn listen(&mut self) {
+    async fn read_next(&mut self) {
         let (mut out, mut err) = ([0; 1024], [0; 1024]);
         tokio::select! {
             count = read_some(&mut self.out, &mut out) => self.tail.push(&out[..count]),
@@ -109,24 +109,24 @@ impl Output {
 async fn spawn(
     program: &str,
     arguments: &[String],
-    order: &Order<'_>,
+    spec: &CommandSpec<'_>,
     deadline: Instant,
-) -> io::Result<(Child, Group)> {
-    let mut command = Command::new(program_in(order.directory, program));
-    command.args(arguments).current_dir(order.directory);
+) -> io::Result<(Child, ProcessGroup)> {
+    let mut command = Command::new(resolve_program(spec.directory, program));
+    command.args(arguments).current_dir(spec.directory);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with(OWN_VARIABLES) || name == NOTIFY_VARIABLE {
+        if name.to_string_lossy().starts_with(OWN_ENV_PREFIX) || name == NOTIFY_VARIABLE {
             command.env_remove(name);
         }
     }
-    command.envs(order.variables.iter().map(|(name, value)| (name, value)));
+    command.envs(spec.variables.iter().map(|(name, value)| (name, value)));
     loop {
-        match Group::start(&mut command) {
+        match ProcessGroup::start(&mut command) {
             // A process that another thread starts has a copy of every open file until it runs its program. For a moment
             // a program that was just unpacked looks as if it was still being written.
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy && Instant::now() < deadline => {
-                sleep(BUSY_PAUSE).await;
+                sleep(BUSY_RETRY_DELAY).await;
             }
             started => return started,
         }
@@ -134,65 +134,65 @@ async fn spawn(
 }
 
 /// Runs a command to its end, or to its deadline.
-pub(crate) async fn run(order: &Order<'_>) -> Ended {
-    let Some((program, arguments)) = order.command.split_first() else {
-        return Ended::failed("there is no command");
+pub(crate) async fn run(spec: &CommandSpec<'_>) -> CommandOutcome {
+    let Some((program, arguments)) = spec.command.split_first() else {
+        return CommandOutcome::failed("there is no command");
     };
-    let deadline = Instant::now() + order.limit;
-    let (mut child, group) = match spawn(program, arguments, order, deadline).await {
+    let deadline = Instant::now() + spec.timeout;
+    let (mut child, group) = match spawn(program, arguments, spec, deadline).await {
         Ok(started) => started,
         Err(error) => {
-            let place = order.directory.display();
-            let is_forbidden = access::forbids_programs(&order.directory.join(program));
+            let directory = spec.directory.display();
+            let is_forbidden = access::is_noexec(&spec.directory.join(program));
             let why =
                 if is_forbidden { "; it is mounted noexec: mount it with exec, or install elsewhere" } else { "" };
-            let reason = format!("'{program}' cannot be run in {place}: {error}{why}");
-            return Ended { was_begun: false, ..Ended::failed(reason) };
+            let reason = format!("'{program}' cannot be run in {directory}: {error}{why}");
+            return CommandOutcome { was_started: false, ..CommandOutcome::failed(reason) };
         }
     };
-    let mut output = Output { out: child.stdout.take(), err: child.stderr.take(), tail: Tail::default() };
+    let mut output = CommandOutput { out: child.stdout.take(), err: child.stderr.take(), tail: OutputTail::default() };
     let status = loop {
         tokio::select! {
             // One that never stops talking must not talk its deadline away.
             biased;
             () = sleep_until(deadline) => break None,
             status = child.wait() => break Some(status),
-            () = output.listen() => {}
+            () = output.read_next() => {}
         }
     };
     let Some(status) = status else {
-        end(&mut child, &group).await;
-        let seconds = order.limit.as_secs_f64();
-        return Ended::new(Err(format!("'{program}' did not end within {seconds} s")), output.tail.text());
+        terminate(&mut child, &group).await;
+        let seconds = spec.timeout.as_secs_f64();
+        return CommandOutcome::new(Err(format!("'{program}' did not end within {seconds} s")), output.tail.text());
     };
-    group.release();
+    group.detach();
     let drain = async {
         while output.out.is_some() || output.err.is_some() {
-            output.listen().await;
+            output.read_next().await;
         }
     };
     // What it started may hold the pipe open for ever.
-    let _ = timeout(DRAIN, drain).await;
-    if status.as_ref().is_ok_and(|&status| was_told_to_end(status)) {
+    let _ = timeout(DRAIN_TIMEOUT, drain).await;
+    if status.as_ref().is_ok_and(|&status| was_terminated(status)) {
         // Whoever stops this node signals all that it started, and they may be faster than it is: a node
         // that is told to stop meanwhile drops the answer, and asks again when it is back.
-        sleep(GRACE).await;
+        sleep(KILL_GRACE).await;
     }
     let result = match status {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("'{program}' {}", how_it_ended(status))),
+        Ok(status) => Err(format!("'{program}' {}", describe_exit(status))),
         Err(error) => Err(format!("'{program}' cannot be waited for: {error}")),
     };
-    Ended::new(result, output.tail.text())
+    CommandOutcome::new(result, output.tail.text())
 }
 
-async fn end(child: &mut Child, group: &Group) {
-    group.ask_to_stop();
-    let gone = timeout(GRACE, child.wait()).await;
+async fn terminate(child: &mut Child, group: &ProcessGroup) {
+    group.terminate();
+    let gone = timeout(KILL_GRACE, child.wait()).await;
     group.kill();
     if gone.is_err() {
         // One that the kernel does not let go of is not waited for.
-        let _ = timeout(GRACE, child.wait()).await;
+        let _ = timeout(KILL_GRACE, child.wait()).await;
     }
 }
 
@@ -203,43 +203,44 @@ mod tests {
 
     use super::*;
 
-    async fn shell(script: &str, limit: Duration) -> Ended {
+    async fn shell(script: &str, limit: Duration) -> CommandOutcome {
         let command = ["sh", "-c", script].map(str::to_owned);
         let variables = [("UPDRAFT_PRODUCT", "editor".to_owned())];
-        run(&Order { command: &command, directory: Path::new("/"), variables: &variables, limit }).await
+        run(&CommandSpec { command: &command, directory: Path::new("/"), variables: &variables, timeout: limit }).await
     }
 
-    const LONG: Duration = Duration::from_secs(600);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
     #[tokio::test]
     async fn a_command_sees_its_variables_and_its_directory() {
-        let ended = shell("echo $UPDRAFT_PRODUCT in $(pwd)", LONG).await;
-        assert_eq!(ended, Ended::new(Ok(()), "editor in /\n".to_owned()));
+        let ended = shell("echo $UPDRAFT_PRODUCT in $(pwd)", LONG_TIMEOUT).await;
+        assert_eq!(ended, CommandOutcome::new(Ok(()), "editor in /\n".to_owned()));
     }
 
     #[tokio::test]
-    async fn a_command_that_fails_says_how_and_what_it_said_is_kept() {
-        let ended = shell("echo no room >&2; exit 3", LONG).await;
+    async fn a_failed_command_reports_its_status_and_output() {
+        let ended = shell("echo no room >&2; exit 3", LONG_TIMEOUT).await;
         assert_eq!(ended.result, Err("'sh' ended with status 3".to_owned()));
         assert_eq!(ended.output, "no room\n");
-        assert_eq!(shell("kill -9 $$", LONG).await.result, Err("'sh' was killed by signal 9".to_owned()));
+        assert_eq!(shell("kill -9 $$", LONG_TIMEOUT).await.result, Err("'sh' was killed by signal 9".to_owned()));
     }
 
     #[tokio::test]
-    async fn that_somebody_else_ended_a_command_is_told_once_a_node_that_is_ended_too_had_time_to_know() {
+    async fn external_termination_is_reported_only_after_a_grace_period() {
         for script in ["kill -TERM $$", "sh -c 'kill -TERM $$'; exit $?"] {
             let began = Instant::now();
-            let ended = shell(script, LONG).await;
-            assert!(ended.result.is_err() && began.elapsed() >= GRACE, "{script}: {ended:?}");
+            let ended = shell(script, LONG_TIMEOUT).await;
+            assert!(ended.result.is_err() && began.elapsed() >= KILL_GRACE, "{script}: {ended:?}");
         }
         // On a busy machine a shell takes its time, but not always.
-        let is_told_at_once = async || timeout(GRACE / 2, shell("exit 1", LONG)).await.is_ok().then_some(());
+        let is_told_at_once =
+            async || timeout(KILL_GRACE / 2, shell("exit 1", LONG_TIMEOUT)).await.is_ok().then_some(());
         until_found("the end of a command that failed by itself", is_told_at_once).await;
     }
 
     #[tokio::test]
     async fn of_much_output_the_end_is_kept() {
-        let ended = shell("yes 0123456789 | head -n 100000; echo the end", LONG).await;
+        let ended = shell("yes 0123456789 | head -n 100000; echo the end", LONG_TIMEOUT).await;
         assert_eq!(ended.output.len(), MAX_OUTPUT_BYTES);
         assert!(ended.output.ends_with("0123456789\nthe end\n"));
     }
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_that_never_stops_talking_is_ended_in_time() {
+    async fn a_command_with_endless_output_is_ended_in_time() {
         let ended = timeout(DEADLINE, shell("yes >&2 & exec yes", Duration::from_millis(300))).await;
         let reason = ended.expect("it is ended").result.expect_err("it took too long");
         assert!(reason.contains("did not end within 0.3 s"), "{reason}");
@@ -278,7 +279,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_a_command_leaves_running_is_not_waited_for() {
-        let ended = timeout(DEADLINE, shell("sleep 600 & echo $!", LONG)).await.expect("it is not waited for");
+        let ended = timeout(DEADLINE, shell("sleep 600 & echo $!", LONG_TIMEOUT)).await.expect("it is not waited for");
         assert_eq!(ended.result, Ok(()));
         let pid = ended.output.trim().parse().ok().and_then(Pid::from_raw).expect("a pid");
         rustix::process::kill_process(pid, Signal::KILL).expect("it was left alone");
@@ -287,9 +288,9 @@ mod tests {
     #[tokio::test]
     async fn a_command_that_does_not_exist_is_a_failure_with_its_name() {
         let command = ["/nonexistent/start".to_owned()];
-        let order = Order { command: &command, directory: Path::new("/"), variables: &[], limit: LONG };
-        let ended = run(&order).await;
-        assert!(!ended.was_begun);
+        let spec = CommandSpec { command: &command, directory: Path::new("/"), variables: &[], timeout: LONG_TIMEOUT };
+        let ended = run(&spec).await;
+        assert!(!ended.was_started);
         assert!(ended.result.expect_err("no such file").contains("/nonexistent/start"));
     }
 }

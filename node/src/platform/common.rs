@@ -10,11 +10,11 @@ pub(super) const NS_PER_SECOND: i128 = 1_000_000_000;
 /// Bytes written to a large file at a time. Linux caches what is written at once in one run of memory. Long runs are rare,
 /// and a virtual machine gets them anew from its host: a GiB took it 1.1 s in parts of 1 MiB, and 0.35 s in these. Smaller
 /// ones cost more calls: 0.5 s in parts of 16 KiB.
-pub(crate) const WRITE_BYTES: usize = 64 * 1024;
+pub(crate) const WRITE_CHUNK_BYTES: usize = 64 * 1024;
 
 /// What something on a disk is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FileKind {
     File,
     Directory,
     /// A symbolic link.
@@ -23,15 +23,15 @@ pub(crate) enum Kind {
     Other(&'static str),
 }
 
-impl Kind {
+impl FileKind {
     pub(crate) const FIFO: Self = Self::Other("a fifo");
     pub(crate) const SOCKET: Self = Self::Other("a socket");
 }
 
 /// How something on a disk looks. Whoever writes to it changes that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Look {
-    pub(crate) kind: Kind,
+pub(crate) struct FileStat {
+    pub(crate) kind: FileKind,
     /// Permission bits, with setuid, setgid and sticky.
     pub(crate) mode: u32,
     /// Bytes of a file.
@@ -43,10 +43,10 @@ pub(crate) struct Look {
     /// What all names of one file have in common: the number of its disk, and its own there.
     pub(crate) id: (u64, u64),
     /// A file with several names.
-    pub(crate) is_linked: bool,
+    pub(crate) has_hard_links: bool,
 }
 
-impl Look {
+impl FileStat {
     /// Seconds since 1970 at which the content was last changed, rounded down.
     pub(crate) fn modified_seconds(&self) -> i64 {
         i64::try_from(self.modified_ns.div_euclid(NS_PER_SECOND)).unwrap_or_default()
@@ -55,22 +55,22 @@ impl Look {
 
 /// What a file system still has for this process.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Room {
+pub(crate) struct FreeSpace {
     pub(crate) bytes: u64,
     /// `None` where their number is not limited.
-    pub(crate) files: Option<u64>,
+    pub(crate) inodes: Option<u64>,
 }
 
 /// Bytes of the file at `path`, or of all files below it. What cannot be read counts nothing, and a file with several names
 /// counts once.
 pub(crate) fn bytes_below(path: &Path) -> u64 {
-    let (mut bytes, mut open, mut linked) = (0_u64, vec![path.to_owned()], HashSet::new());
-    while let Some(path) = open.pop() {
-        match Look::at(&path) {
-            Ok(found) if found.kind == Kind::Directory => {
-                open.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
+    let (mut bytes, mut pending, mut linked) = (0_u64, vec![path.to_owned()], HashSet::new());
+    while let Some(path) = pending.pop() {
+        match FileStat::at(&path) {
+            Ok(stat) if stat.kind == FileKind::Directory => {
+                pending.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
             }
-            Ok(found) if !found.is_linked || linked.insert(found.id) => bytes = bytes.saturating_add(found.size),
+            Ok(stat) if !stat.has_hard_links || linked.insert(stat.id) => bytes = bytes.saturating_add(stat.size),
             _ => {}
         }
     }
@@ -78,6 +78,6 @@ pub(crate) fn bytes_below(path: &Path) -> u64 {
 }
 
 /// Whether a disk took no more, or no more of this user.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

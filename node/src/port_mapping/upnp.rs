@@ -13,41 +13,41 @@ use tokio::time::timeout;
 use updraft_protocol::text::quote;
 use url::Url;
 
-use crate::http_client::{DIRECT, explain, read_body};
+use crate::http_client::{DIRECT_CLIENT, describe_error, read_body};
 
 /// Where devices are searched for.
-const SEARCH: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 255, 250), 1900);
+const SSDP_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 255, 250), 1900);
 /// Devices may wait for a second before they answer.
-const SEARCH_TIME: Duration = Duration::from_secs(2);
-const REQUEST_TIME: Duration = Duration::from_secs(3);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A description of a router has some kilobytes.
-const MAX_ANSWER_BYTES: u64 = 64 * 1024;
+const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
 /// Connections that a router is asked about. Bounds what an endless description costs.
 const MAX_CONNECTIONS: usize = 8;
 /// Ports that are tried, if others have taken them.
 const MAX_PORTS: usize = 8;
 
 /// Error codes of the specification of `WANIPConnection`.
-const PORT_IS_TAKEN: &str = "718";
-const ONLY_PERMANENT: &str = "725";
+const MAPPING_CONFLICT: &str = "718";
+const ONLY_PERMANENT_LEASES: &str = "725";
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+enum UpnpError {
     #[error("{0}")]
-    NoAnswer(String),
+    NoResponse(String),
     #[error("the router answered with error {code} ({text})")]
     Code { code: String, text: String },
 }
 
-impl Refusal {
+impl UpnpError {
     fn has_code(&self, expected: &str) -> bool {
         matches!(self, Self::Code { code, .. } if code == expected)
     }
 }
 
 /// The text of the first element of a name. The answers are simple enough, and too often wrong, for a parser of XML.
-fn text_of<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+fn element_text<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let (_, element) = xml.split_once(&format!("<{name}"))?;
     let (_, text) = element.split_once('>')?;
     Some(text.split('<').next()?.trim())
@@ -58,34 +58,36 @@ async fn request(router: Ipv4Addr, url: &Url, action: Option<(&str, String)>) ->
     let mut url = url.clone();
     url.set_ip_host(router.into()).map_err(|()| format!("'{}' is not a URL of the router", quote(url.as_str())))?;
     let request = match action {
-        Some((name, body)) => {
-            DIRECT.post(url).header("SOAPAction", name).header(CONTENT_TYPE, "text/xml; charset=\"utf-8\"").body(body)
-        }
-        None => DIRECT.get(url),
+        Some((name, body)) => DIRECT_CLIENT
+            .post(url)
+            .header("SOAPAction", name)
+            .header(CONTENT_TYPE, "text/xml; charset=\"utf-8\"")
+            .body(body),
+        None => DIRECT_CLIENT.get(url),
     };
-    let response = request.timeout(REQUEST_TIME).send().await.map_err(|error| explain(&error))?;
+    let response = request.timeout(REQUEST_TIMEOUT).send().await.map_err(|error| describe_error(&error))?;
     let is_success = response.status().is_success();
-    let body = read_body(response, "answer", MAX_ANSWER_BYTES).await?;
+    let body = read_body(response, "answer", MAX_RESPONSE_BYTES).await?;
     Ok((is_success, String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Finds the URL of the router's description.
-async fn search(router: Ipv4Addr, own_ip: Ipv4Addr) -> Result<Url, String> {
+async fn search(router: Ipv4Addr, local_ip: Ipv4Addr) -> Result<Url, String> {
     let text = format!(
-        "M-SEARCH * HTTP/1.1\r\nHost: {SEARCH}\r\nMan: \"ssdp:discover\"\r\nMX: 1\r\n\
+        "M-SEARCH * HTTP/1.1\r\nHost: {SSDP_ADDRESS}\r\nMan: \"ssdp:discover\"\r\nMX: 1\r\n\
          ST: urn:schemas-upnp-org:device:InternetGatewayDevice:1\r\n\r\n"
     );
     let search = async {
-        let socket = UdpSocket::bind((own_ip, 0)).await?;
+        let socket = UdpSocket::bind((local_ip, 0)).await?;
         // Some routers answer only one of the two.
-        for address in [SEARCH, SocketAddrV4::new(router, SEARCH.port())] {
+        for address in [SSDP_ADDRESS, SocketAddrV4::new(router, SSDP_ADDRESS.port())] {
             socket.send_to(text.as_bytes(), address).await?;
         }
-        let mut answer = [0; 1_500];
+        let mut response = [0; 1_500];
         loop {
-            let (length, from) = socket.recv_from(&mut answer).await?;
-            let answer = String::from_utf8_lossy(&answer[..length]);
-            let mut headers = answer.lines().filter_map(|line| line.split_once(':'));
+            let (length, from) = socket.recv_from(&mut response).await?;
+            let response = String::from_utf8_lossy(&response[..length]);
+            let mut headers = response.lines().filter_map(|line| line.split_once(':'));
             let location = headers.find(|(name, _)| name.eq_ignore_ascii_case("location"));
             if let Some(url) = location.and_then(|(_, url)| url.trim().parse().ok())
                 && from.ip() == router
@@ -94,7 +96,7 @@ async fn search(router: Ipv4Addr, own_ip: Ipv4Addr) -> Result<Url, String> {
             }
         }
     };
-    match timeout(SEARCH_TIME, search).await {
+    match timeout(SEARCH_TIMEOUT, search).await {
         Ok(found) => found.map_err(|error| error.to_string()),
         Err(_) => Err("no answer".to_owned()),
     }
@@ -102,26 +104,27 @@ async fn search(router: Ipv4Addr, own_ip: Ipv4Addr) -> Result<Url, String> {
 
 /// A connection of the router to other networks.
 #[derive(Debug)]
-struct Service {
+struct WanService {
     router: Ipv4Addr,
     url: Url,
     kind: String,
 }
 
 /// The connections that a description names.
-fn services(router: Ipv4Addr, location: &Url, description: &str) -> Vec<Service> {
-    let base = text_of(description, "URLBase").and_then(|url| url.parse().ok()).unwrap_or_else(|| location.clone());
+fn services(router: Ipv4Addr, location: &Url, description: &str) -> Vec<WanService> {
+    let base =
+        element_text(description, "URLBase").and_then(|url| url.parse().ok()).unwrap_or_else(|| location.clone());
     let service = |text: &str| {
-        let kind = text_of(text, "serviceType")?.to_owned();
+        let kind = element_text(text, "serviceType")?.to_owned();
         let is_connection = kind.contains(":WANIPConnection:") || kind.contains(":WANPPPConnection:");
-        let url = base.join(text_of(text, "controlURL")?).ok()?;
-        is_connection.then_some(Service { router, url, kind })
+        let url = base.join(element_text(text, "controlURL")?).ok()?;
+        is_connection.then_some(WanService { router, url, kind })
     };
     description.split("<service>").skip(1).filter_map(service).take(MAX_CONNECTIONS).collect()
 }
 
-impl Service {
-    async fn call(&self, action: &str, arguments: &[(&str, &str)]) -> Result<String, Refusal> {
+impl WanService {
+    async fn call(&self, action: &str, arguments: &[(&str, &str)]) -> Result<String, UpnpError> {
         let arguments: Vec<String> =
             arguments.iter().map(|(name, value)| format!("<{name}>{value}</{name}>")).collect();
         let arguments = arguments.concat();
@@ -133,29 +136,29 @@ impl Service {
              <u:{action} xmlns:u=\"{kind}\">{arguments}</u:{action}></s:Body></s:Envelope>\r\n"
         );
         let name = format!("\"{kind}#{action}\"");
-        let answer = request(self.router, &self.url, Some((&name, body))).await;
-        let (is_success, answer) = answer.map_err(Refusal::NoAnswer)?;
+        let response = request(self.router, &self.url, Some((&name, body))).await;
+        let (is_success, response) = response.map_err(UpnpError::NoResponse)?;
         if is_success {
-            return Ok(answer);
+            return Ok(response);
         }
-        let text = |name| quote(text_of(&answer, name).unwrap_or("unknown"));
-        Err(Refusal::Code { code: text("errorCode"), text: text("errorDescription") })
+        let text = |name| quote(element_text(&response, name).unwrap_or("unknown"));
+        Err(UpnpError::Code { code: text("errorCode"), text: text("errorDescription") })
     }
 
-    async fn outer_ip(&self) -> Result<Ipv4Addr, Refusal> {
-        let answer = self.call("GetExternalIPAddress", &[]).await?;
-        let ip = text_of(&answer, "NewExternalIPAddress").and_then(|text| text.parse().ok());
+    async fn external_ip(&self) -> Result<Ipv4Addr, UpnpError> {
+        let response = self.call("GetExternalIPAddress", &[]).await?;
+        let ip = element_text(&response, "NewExternalIPAddress").and_then(|text| text.parse().ok());
         // Some routers do not tell an address that is private.
         ip.filter(|ip: &Ipv4Addr| !ip.is_unspecified()).ok_or_else(|| {
             let text = "the router has no public address, so another router is in front of it, probably the provider's";
-            Refusal::NoAnswer(text.to_owned())
+            UpnpError::NoResponse(text.to_owned())
         })
     }
 
-    async fn forward(&self, outer_port: NonZeroU16, to: SocketAddrV4, lease: Duration) -> Result<(), Refusal> {
+    async fn add_mapping(&self, external_port: NonZeroU16, to: SocketAddrV4, lease: Duration) -> Result<(), UpnpError> {
         let arguments = [
             ("NewRemoteHost", ""),
-            ("NewExternalPort", &outer_port.to_string()),
+            ("NewExternalPort", &external_port.to_string()),
             ("NewProtocol", "TCP"),
             ("NewInternalPort", &to.port().to_string()),
             ("NewInternalClient", &to.ip().to_string()),
@@ -164,27 +167,27 @@ impl Service {
             ("NewLeaseDuration", &lease.as_secs().to_string()),
         ];
         match self.call("AddPortMapping", &arguments).await {
-            Err(refusal) if refusal.has_code(ONLY_PERMANENT) && !lease.is_zero() => {
-                Box::pin(self.forward(outer_port, to, Duration::ZERO)).await
+            Err(error) if error.has_code(ONLY_PERMANENT_LEASES) && !lease.is_zero() => {
+                Box::pin(self.add_mapping(external_port, to, Duration::ZERO)).await
             }
-            answer => answer.map(|_| ()),
+            response => response.map(|_| ()),
         }
     }
 }
 
 /// A port that the router forwards.
 #[derive(Debug)]
-pub(super) struct Mapping {
-    service: Service,
-    pub(super) outer_port: NonZeroU16,
+pub(super) struct UpnpMapping {
+    service: WanService,
+    pub(super) external_port: NonZeroU16,
 }
 
-impl Mapping {
+impl UpnpMapping {
     /// Has `outer_port` forwarded to this node, or a random port if that is taken. Returns the address of the router, too.
     pub(super) async fn open(
         router: Ipv4Addr,
         to: SocketAddrV4,
-        outer_port: NonZeroU16,
+        external_port: NonZeroU16,
         lease: Duration,
     ) -> Result<(Ipv4Addr, Self), String> {
         let location = search(router, *to.ip()).await?;
@@ -192,31 +195,31 @@ impl Mapping {
         let mut result = Err("the router's description names no connection".to_owned());
         for service in services(router, &location, &description) {
             // A router may have several connections, and use one of them.
-            match service.outer_ip().await {
-                Err(refusal) => result = Err(refusal.to_string()),
-                Ok(ip) => return service.open(to, outer_port, lease).await.map(|mapping| (ip, mapping)),
+            match service.external_ip().await {
+                Err(error) => result = Err(error.to_string()),
+                Ok(ip) => return service.open(to, external_port, lease).await.map(|mapping| (ip, mapping)),
             }
         }
         result
     }
 
     pub(super) async fn remove(self) -> Result<(), String> {
-        let port = self.outer_port.to_string();
+        let port = self.external_port.to_string();
         let arguments = [("NewRemoteHost", ""), ("NewExternalPort", &port), ("NewProtocol", "TCP")];
-        self.service.call("DeletePortMapping", &arguments).await.map(|_| ()).map_err(|refusal| refusal.to_string())
+        self.service.call("DeletePortMapping", &arguments).await.map(|_| ()).map_err(|error| error.to_string())
     }
 }
 
-impl Service {
-    async fn open(self, to: SocketAddrV4, wish: NonZeroU16, lease: Duration) -> Result<Mapping, String> {
-        let mut outer_port = wish;
+impl WanService {
+    async fn open(self, to: SocketAddrV4, preferred: NonZeroU16, lease: Duration) -> Result<UpnpMapping, String> {
+        let mut external_port = preferred;
         for _ in 0..MAX_PORTS {
-            match self.forward(outer_port, to, lease).await {
-                Ok(()) => return Ok(Mapping { service: self, outer_port }),
-                Err(refusal) if refusal.has_code(PORT_IS_TAKEN) => {
-                    outer_port = NonZeroU16::MIN.saturating_add(rand::random_range(1_024..u16::MAX));
+            match self.add_mapping(external_port, to, lease).await {
+                Ok(()) => return Ok(UpnpMapping { service: self, external_port }),
+                Err(error) if error.has_code(MAPPING_CONFLICT) => {
+                    external_port = NonZeroU16::MIN.saturating_add(rand::random_range(1_024..u16::MAX));
                 }
-                Err(refusal) => return Err(refusal.to_string()),
+                Err(error) => return Err(error.to_string()),
             }
         }
         Err("other machines have taken all ports that were tried".to_owned())
@@ -258,9 +261,9 @@ mod tests {
 
     #[test]
     fn texts_are_found_behind_attributes_and_only_if_they_are_there() {
-        let answer = "<s:Body><NewExternalIPAddress dt=\"string\"> 192.0.2.7 </NewExternalIPAddress></s:Body>";
-        assert_eq!(text_of(answer, "NewExternalIPAddress"), Some("192.0.2.7"));
-        assert_eq!(text_of(answer, "errorCode"), None);
-        assert_eq!(text_of("<errorCode", "errorCode"), None);
+        let response = "<s:Body><NewExternalIPAddress dt=\"string\"> 192.0.2.7 </NewExternalIPAddress></s:Body>";
+        assert_eq!(element_text(response, "NewExternalIPAddress"), Some("192.0.2.7"));
+        assert_eq!(element_text(response, "errorCode"), None);
+        assert_eq!(element_text("<errorCode", "errorCode"), None);
     }
 }

@@ -10,11 +10,11 @@ use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA512};
 use semver::Version;
 use tempfile::NamedTempFile;
 use updraft_protocol::names::{FileName, ReleaseId};
-use updraft_protocol::release::Format;
+use updraft_protocol::release::ArtifactFormat;
 
-use super::foreign::{self, Detected};
+use super::foreign::{self, DetectedFormat};
 use super::{PublishError, pack};
-use crate::archive::{self, ArchiveError, Packed, Progress, Survey};
+use crate::archive::{self, ArchiveError, ArchiveProgress, ArtifactInfo, TreeLints};
 use crate::atomic;
 use crate::engine::metadata::catalog::CatalogView;
 use crate::publish_request::PublishRequest;
@@ -40,24 +40,24 @@ fn hashes(file: &mut NamedTempFile) -> io::Result<BTreeMap<String, String>> {
 
 /// An artifact that is not in the store yet.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct BuiltArtifact {
     pub(super) temp: NamedTempFile,
-    pub(super) packed: Packed,
-    pub(super) format: Format,
+    pub(super) packed: ArtifactInfo,
+    pub(super) format: ArtifactFormat,
     pub(super) name: FileName,
     /// What the publisher should know, in sentences.
     pub(super) warnings: Vec<String>,
     /// Hashes that other update clients need.
     pub(super) hashes: BTreeMap<String, String>,
     /// Why the release will not run, if that is so.
-    doubt: Option<String>,
+    run_problem: Option<String>,
 }
 
-impl Taken {
+impl BuiltArtifact {
     /// A directory that was packed.
-    pub(super) fn tree(temp: NamedTempFile, packed: Packed, id: &ReleaseId) -> Result<Self, PublishError> {
+    pub(super) fn tree(temp: NamedTempFile, packed: ArtifactInfo, id: &ReleaseId) -> Result<Self, PublishError> {
         let name = format!("{}-{}-{}.tar.zst", id.product, id.version, id.platform);
-        Ok(Self::new(temp, packed, Format::TarZst, name.parse().map_err(PublishError::FileName)?, Vec::new()))
+        Ok(Self::new(temp, packed, ArtifactFormat::TarZst, name.parse().map_err(PublishError::FileName)?, Vec::new()))
     }
 
     /// The file that was copied to `temp`.
@@ -65,20 +65,20 @@ impl Taken {
         mut temp: NamedTempFile,
         request: &PublishRequest,
         store: &Store,
-        progress: &mut dyn FnMut(&Progress),
+        progress: &mut dyn FnMut(&ArchiveProgress),
     ) -> Result<Self, PublishError> {
         let path = &request.path;
-        let about = |error: ArchiveError| error.about(path);
+        let about = |error: ArchiveError| error.with_path(path);
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let Detected { archive, packed } = foreign::detect(temp.path(), &name).map_err(about)?;
-        if let Some(archive) = archive.filter(|_| request.strip_top || !is_one_file(request)) {
-            let place = store.temp_dir().map_err(PublishError::Temporary)?;
+        let DetectedFormat { archive, packed } = foreign::detect(temp.path(), &name).map_err(about)?;
+        if let Some(archive) = archive.filter(|_| request.strip_top || !is_published_as_file(request)) {
+            let scratch = store.temp_dir().map_err(PublishError::Temporary)?;
             let mut made = store.temp_file().map_err(PublishError::Temporary)?;
-            let packed = foreign::unpack(temp.path(), archive, place.path(), progress)
+            let packed = foreign::unpack(temp.path(), archive, scratch.path(), progress)
                 .map_err(PublishError::from)
-                .and_then(|()| pack(place.path(), request, made.as_file_mut(), progress));
+                .and_then(|()| pack(scratch.path(), request, made.as_file_mut(), progress));
             // It may have directories that nobody may write in.
-            atomic::remove_tree(place.path()).map_err(PublishError::Temporary)?;
+            atomic::remove_tree(scratch.path()).map_err(PublishError::Temporary)?;
             let packed = packed.map_err(|error| match error {
                 PublishError::Archive(error) => about(error).into(),
                 error => error,
@@ -88,68 +88,76 @@ impl Taken {
         if request.strip_top {
             return Err(ArchiveError::NoTopDirectory(path.clone()).into());
         }
-        let (name, warnings) = plain_name(&name)?;
-        let inspected = archive::inspect(temp.path(), Format::File, progress).map_err(about)?;
+        let (name, warnings) = sanitise_name(&name)?;
+        let inspected = archive::inspect(temp.path(), ArtifactFormat::File, progress).map_err(about)?;
         let hashes = hashes(&mut temp).map_err(PublishError::Temporary)?;
-        let doubt = packed.filter(|_| !request.as_file).map(|what| {
+        let run_problem = packed.filter(|_| !request.as_file).map(|what| {
             format!("`{name}` is {what}: it would be installed as one file that nobody unpacks. Publish the directory itself, or a tar archive of it")
         });
-        let taken = Self::new(temp, inspected, Format::File, name, warnings);
-        Ok(Self { hashes, doubt: doubt.or(taken.doubt), ..taken })
+        let built = Self::new(temp, inspected, ArtifactFormat::File, name, warnings);
+        Ok(Self { hashes, run_problem: run_problem.or(built.run_problem), ..built })
     }
 
-    fn new(temp: NamedTempFile, packed: Packed, format: Format, name: FileName, mut warnings: Vec<String>) -> Self {
-        warnings.extend(packed.survey.warnings());
-        let doubt = packed.survey.doubt();
-        Self { temp, packed, format, name, warnings, hashes: BTreeMap::new(), doubt }
+    fn new(
+        temp: NamedTempFile,
+        packed: ArtifactInfo,
+        format: ArtifactFormat,
+        name: FileName,
+        mut warnings: Vec<String>,
+    ) -> Self {
+        warnings.extend(packed.lints.warnings());
+        let run_problem = packed.lints.missing_executable();
+        Self { temp, packed, format, name, warnings, hashes: BTreeMap::new(), run_problem }
     }
 
     /// Refuses a release that its machines cannot hold, and one that takes working programs away from them. A first
     /// release, or one after another without programs, gets a warning: perhaps something else starts what is in it.
-    pub(super) fn check(
+    pub(super) fn validate(
         mut self,
         request: &PublishRequest,
         view: &CatalogView,
         store: &Store,
     ) -> Result<Self, PublishError> {
-        if let Some(refused) = self.packed.survey.not_on_windows().filter(|_| is_for_windows(request)) {
+        if let Some(refused) = self.packed.lints.not_on_windows().filter(|_| is_for_windows(request)) {
             return Err(ArchiveError::from(refused.clone()).into());
         }
-        let moving = self.packed.survey.moving_top();
-        let is_doubtful = !request.yes && (self.doubt.is_some() || moving.is_some());
-        let before = is_doubtful.then(|| Before::find(request, view, store)).flatten();
-        if let Some(before) = before.filter(|before| before.survey.has_executable()) {
-            let moves = moving.as_ref().filter(|_| before.survey.moving_top().is_none());
-            if let Some(why) = self.doubt.as_ref().or(moves) {
-                return Err(PublishError::Breaks { why: why.clone(), before: before.version.clone() });
+        let moving = self.packed.lints.versioned_top();
+        let is_suspect = !request.yes && (self.run_problem.is_some() || moving.is_some());
+        let previous = is_suspect.then(|| PreviousRelease::find(request, view, store)).flatten();
+        if let Some(previous) = previous.filter(|previous| previous.survey.has_executable()) {
+            let moves = moving.as_ref().filter(|_| previous.survey.versioned_top().is_none());
+            if let Some(why) = self.run_problem.as_ref().or(moves) {
+                return Err(PublishError::LosesPrograms { why: why.clone(), before: previous.version.clone() });
             }
         }
-        self.warnings.extend(self.doubt.take().into_iter().chain(moving));
+        self.warnings.extend(self.run_problem.take().into_iter().chain(moving));
         Ok(self)
     }
 }
 
 /// The release that a channel pointed to until now, unless it is a single file.
-struct Before {
+struct PreviousRelease {
     version: Version,
-    survey: Survey,
+    survey: TreeLints,
 }
 
-impl Before {
+impl PreviousRelease {
     /// Looks at it, if this node holds it.
     fn find(request: &PublishRequest, view: &CatalogView, store: &Store) -> Option<Self> {
         let id = &request.id();
         let policy = view.channels.get(&(id.product.clone(), request.channel.clone()))?;
         let release = view.release(&id.product, policy.version.as_ref()?, &id.platform)?;
-        let held = store.get(&release.artifact).filter(|held| held.is_complete() && release.format != Format::File)?;
-        let packed = archive::inspect(held.path(), release.format, &mut |_| ()).ok()?;
-        Some(Self { version: release.id.version.clone(), survey: packed.survey })
+        let stored = store
+            .get(&release.artifact)
+            .filter(|stored| stored.is_complete() && release.format != ArtifactFormat::File)?;
+        let packed = archive::inspect(stored.path(), release.format, &mut |_| ()).ok()?;
+        Some(Self { version: release.id.version.clone(), survey: packed.lints })
     }
 }
 
 /// Whether an archive is published as it is: an update client other than Updraft takes it. That is so if it has a
 /// signature, or is for a system whose programs mostly bring their own.
-fn is_one_file(request: &PublishRequest) -> bool {
+fn is_published_as_file(request: &PublishRequest) -> bool {
     let is_for_others = request.platform.as_str().starts_with("macos-") || is_for_windows(request);
     request.as_file || !request.attributes.is_empty() || is_for_others
 }
@@ -159,7 +167,7 @@ fn is_for_windows(request: &PublishRequest) -> bool {
 }
 
 /// The name of a single file, which it has where it is installed, with `-` for what a name may not have.
-fn plain_name(name: &str) -> Result<(FileName, Vec<String>), PublishError> {
+fn sanitise_name(name: &str) -> Result<(FileName, Vec<String>), PublishError> {
     let error = match name.parse() {
         Ok(plain) => return Ok((plain, Vec::new())),
         Err(error) => error,

@@ -11,12 +11,12 @@ use updraft_protocol::key::{KeyId, PublicKey};
 use updraft_protocol::names::{Product, ReleaseId};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{
-    Ceremony, CeremonyError, Delegations, Edits, RoleName, Root, Signers, Targets, TopRole, Trusted,
+    Ceremony, CeremonyEdits, CeremonyError, Delegations, RoleName, RoleSigners, Root, Targets, TopRole, TrustedMetadata,
 };
 
-use super::Signed;
-use super::draft::{Draft, DraftError, KeySource, ROOT_DAYS, releases_delegation};
-use super::keys::{is_online, short};
+use super::SignedMetadata;
+use super::draft::{DraftError, KeySource, MetadataDraft, ROOT_DAYS, releases_delegation};
+use super::keys::{is_online, short_id};
 use crate::engine::metadata::catalog::CatalogView;
 
 /// Characters of a key id that are enough to name it, where no other begins with them.
@@ -27,20 +27,20 @@ const MIN_PREFIX_CHARS: usize = 8;
 pub(crate) enum ChangeError {
     #[error("no key of {role} has the id '{}'; its keys are {}", text.escape_debug(), keys.join(", "))]
     NoSuchKey { role: String, text: String, keys: Vec<String> },
-    #[error("{role} lists the key {} already", short(keyid))]
+    #[error("{role} lists the key {} already", short_id(keyid))]
     HasKey { role: RoleName, keyid: KeyId },
     /// Nobody delegates to the role.
     #[error("this repository has no role {0}")]
     NoSuchRole(RoleName),
     /// The role has several keys, and the request does not name the one to remove.
     #[error("{role} has {count} keys; say with --remove which one the new key replaces")]
-    WhichKey {
+    AmbiguousKey {
         role: RoleName,
         /// Its keys.
         count: usize,
     },
     #[error("the seed renews {0} by itself, every 6 hours; there is nothing to do")]
-    SignsItself(RoleName),
+    OnlineRole(RoleName),
     #[error("{0} is a product of this repository already")]
     HasProduct(Product),
     #[error("{0} is not a product of this repository")]
@@ -63,7 +63,7 @@ pub(crate) enum ChangeError {
     #[error("{0} was changed since this ceremony file was made, so that it no longer fits; draft it again")]
     Outdated(RoleName),
     #[error("everything in this ceremony file is in force already")]
-    InForce,
+    AlreadyApplied,
 }
 
 /// What happens to the keys of one role.
@@ -87,7 +87,7 @@ pub(crate) struct ProductKeys {
 
 /// What an operator wants changed.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Change {
+pub(crate) struct TrustChange {
     /// Keys and thresholds, by role.
     pub roles: BTreeMap<RoleName, KeyChange>,
     /// Roles that are to be signed again with a new expiry.
@@ -102,22 +102,26 @@ pub(crate) struct Change {
 }
 
 /// The key of `signers` that `text` names, by its id or the beginning of it.
-fn named<'a>(role: &str, signers: &'a Signers, text: &str) -> Result<&'a KeyId, ChangeError> {
-    let is_meant = |keyid: &&KeyId| text.len() >= MIN_PREFIX_CHARS && keyid.as_str().starts_with(text);
-    let mut found = signers.keys.iter().map(|(keyid, _)| keyid).filter(is_meant);
+fn find_key<'a>(role: &str, signers: &'a RoleSigners, text: &str) -> Result<&'a KeyId, ChangeError> {
+    let is_match = |keyid: &&KeyId| text.len() >= MIN_PREFIX_CHARS && keyid.as_str().starts_with(text);
+    let mut found = signers.keys.iter().map(|(keyid, _)| keyid).filter(is_match);
     if let (Some(keyid), None) = (found.next(), found.next()) {
         return Ok(keyid);
     }
-    let keys = signers.keys.iter().map(|(keyid, _)| short(keyid)).collect();
+    let keys = signers.keys.iter().map(|(keyid, _)| short_id(keyid)).collect();
     Err(ChangeError::NoSuchKey { role: role.to_owned(), text: text.to_owned(), keys })
 }
 
 /// The keys and the threshold of a role after `change`.
-fn changed(role: &RoleName, signers: &Signers, change: &KeyChange) -> Result<(Vec<PublicKey>, u64), ChangeError> {
+fn apply_key_change(
+    role: &RoleName,
+    signers: &RoleSigners,
+    change: &KeyChange,
+) -> Result<(Vec<PublicKey>, u64), ChangeError> {
     let mut keys = signers.keys.clone();
     for text in &change.remove {
-        let gone = named(role.as_str(), signers, text)?;
-        keys.retain(|(keyid, _)| keyid != gone);
+        let removed = find_key(role.as_str(), signers, text)?;
+        keys.retain(|(keyid, _)| keyid != removed);
     }
     for key in &change.add {
         let keyid = key.id();
@@ -130,14 +134,14 @@ fn changed(role: &RoleName, signers: &Signers, change: &KeyChange) -> Result<(Ve
 }
 
 /// The parts of a repository that a change edits, copied when they are first touched.
-struct Workbench<'a> {
-    trusted: &'a Trusted,
+struct MetadataEditor<'a> {
+    trusted: &'a TrustedMetadata,
     root: Option<Root>,
     roles: BTreeMap<RoleName, Targets>,
     expires: UtcTime,
 }
 
-impl Workbench<'_> {
+impl MetadataEditor<'_> {
     fn root(&mut self) -> &mut Root {
         let (expires, current) = (self.expires, self.trusted.root());
         self.root.get_or_insert_with(|| Root { expires, ..Root::clone(current) })
@@ -157,26 +161,26 @@ impl Workbench<'_> {
     fn change_keys(&mut self, role: &RoleName, change: &KeyChange) -> Result<(), ChangeError> {
         if let Some(top) = TopRole::of(role) {
             let root = self.root();
-            let (keys, threshold) = changed(role, &root.signers(top), change)?;
+            let (keys, threshold) = apply_key_change(role, &root.signers(top), change)?;
             *root = root.clone().with_role(top, threshold, &keys);
             return Ok(());
         }
         let delegations = self.delegations()?;
         let known = delegations.role(role).cloned().zip(delegations.signers(role));
         let (delegated, signers) = known.ok_or_else(|| ChangeError::NoSuchRole(role.clone()))?;
-        let (keys, threshold) = changed(role, &signers, change)?;
+        let (keys, threshold) = apply_key_change(role, &signers, change)?;
         *delegations = std::mem::take(delegations).with_role(delegated, threshold, &keys);
         Ok(())
     }
 
     /// Whether the repository has a product.
-    fn has(&mut self, product: &Product) -> Result<bool, ChangeError> {
+    fn has_product(&mut self, product: &Product) -> Result<bool, ChangeError> {
         Ok(self.delegations()?.role(&RoleName::releases(product)).is_some())
     }
 
-    fn products(&mut self, change: &Change) -> Result<(), ChangeError> {
+    fn change_products(&mut self, change: &TrustChange) -> Result<(), ChangeError> {
         for ProductKeys { product, keys } in &change.add_products {
-            if self.has(product)? {
+            if self.has_product(product)? {
                 return Err(ChangeError::HasProduct(product.clone()));
             }
             let delegations = self.delegations()?;
@@ -184,7 +188,7 @@ impl Workbench<'_> {
         }
         let floors = change.floors.iter().map(|(product, _)| product);
         for product in change.remove_products.iter().chain(floors) {
-            if !self.has(product)? {
+            if !self.has_product(product)? {
                 return Err(ChangeError::NoProduct(product.clone()));
             }
         }
@@ -211,53 +215,53 @@ impl Workbench<'_> {
 
 /// A ceremony that changes what is in force as the operator wants. `roots` is the whole chain.
 pub(crate) fn draft(
-    trusted: &Trusted,
+    trusted: &TrustedMetadata,
     roots: Vec<Vec<u8>>,
-    change: &Change,
+    change: &TrustChange,
     now: UtcTime,
 ) -> Result<Ceremony, ChangeError> {
     let expires = now.plus_days(change.expires_days.unwrap_or(ROOT_DAYS));
-    let mut bench = Workbench { trusted, root: None, roles: BTreeMap::new(), expires };
+    let mut editor = MetadataEditor { trusted, root: None, roles: BTreeMap::new(), expires };
     for role in &change.renew {
         match TopRole::of(role) {
             Some(TopRole::Root) => {
-                bench.root();
+                editor.root();
             }
-            _ if is_online(role) => return Err(ChangeError::SignsItself(role.clone())),
+            _ if is_online(role) => return Err(ChangeError::OnlineRole(role.clone())),
             _ => {
-                bench.role(role)?;
+                editor.role(role)?;
             }
         }
     }
-    bench.products(change)?;
+    editor.change_products(change)?;
     for (role, keys) in &change.roles {
-        bench.change_keys(role, keys)?;
+        editor.change_keys(role, keys)?;
     }
-    let edits = Edits { root: bench.root, roles: bench.roles };
+    let edits = CeremonyEdits { root: editor.root, roles: editor.roles };
     Ok(Ceremony::new(trusted, roots, edits, expires, &is_online)?)
 }
 
 /// The change that puts `new` in the place of a role's keys `remove`, or of its only key.
 pub(crate) fn rotation(
-    trusted: &Trusted,
+    trusted: &TrustedMetadata,
     role: &RoleName,
     new: PublicKey,
     remove: &[String],
-) -> Result<Change, ChangeError> {
+) -> Result<TrustChange, ChangeError> {
     let signers = trusted.signers(role).ok_or_else(|| ChangeError::NoSuchRole(role.clone()))?;
     let remove = match (remove, signers.keys.as_slice()) {
         ([], [(only, _)]) => vec![only.as_str().to_owned()],
-        ([], keys) => return Err(ChangeError::WhichKey { role: role.clone(), count: keys.len() }),
-        (said, _) => said.to_vec(),
+        ([], keys) => return Err(ChangeError::AmbiguousKey { role: role.clone(), count: keys.len() }),
+        (named, _) => named.to_vec(),
     };
-    let mut change = Change::default();
+    let mut change = TrustChange::default();
     change.roles.insert(role.clone(), KeyChange { add: vec![new], remove, threshold: None });
     Ok(change)
 }
 
 /// The change that takes a key from every role that lists it.
-pub(crate) fn revocation(trusted: &Trusted, text: &str) -> Result<Change, ChangeError> {
-    let mut all = Signers { threshold: 1, keys: Vec::new() };
+pub(crate) fn revocation(trusted: &TrustedMetadata, text: &str) -> Result<TrustChange, ChangeError> {
+    let mut all = RoleSigners { threshold: 1, keys: Vec::new() };
     let mut by_role = Vec::new();
     for role in trusted.signed_roles() {
         if let Some(signers) = trusted.signers(&role) {
@@ -265,10 +269,10 @@ pub(crate) fn revocation(trusted: &Trusted, text: &str) -> Result<Change, Change
             by_role.push((role, signers));
         }
     }
-    let gone = named("this repository", &all, text)?.clone();
-    let mut change = Change::default();
-    for (role, _) in by_role.into_iter().filter(|(_, signers)| signers.lists(&gone)) {
-        let remove = vec![gone.as_str().to_owned()];
+    let removed = find_key("this repository", &all, text)?.clone();
+    let mut change = TrustChange::default();
+    for (role, _) in by_role.into_iter().filter(|(_, signers)| signers.lists(&removed)) {
+        let remove = vec![removed.as_str().to_owned()];
         change.roles.insert(role, KeyChange { remove, ..KeyChange::default() });
     }
     Ok(change)
@@ -280,18 +284,18 @@ pub(crate) fn apply(
     view: &CatalogView,
     keys: &dyn KeySource,
     now: UtcTime,
-) -> Result<Signed, ChangeError> {
+) -> Result<SignedMetadata, ChangeError> {
     if ceremony.repository().is_some() && ceremony.repository() != view.trusted.repository() {
         return Err(ChangeError::OtherRepository);
     }
-    if ceremony.is_in_force(&view.trusted) {
-        return Err(ChangeError::InForce);
+    if ceremony.is_applied(&view.trusted) {
+        return Err(ChangeError::AlreadyApplied);
     }
     if let Some(role) = ceremony.outdated(&view.trusted) {
         return Err(ChangeError::Outdated(role));
     }
     let finished = ceremony.finish()?;
-    let mut draft = Draft::of(view, now);
+    let mut draft = MetadataDraft::of(view, now);
     draft.adopt(finished)?;
     Ok(draft.sign(keys)?)
 }
@@ -300,39 +304,39 @@ pub(crate) fn apply(
 mod tests {
     use std::path::Path;
 
-    use updraft_protocol::tuf::{Expiry, Timestamp, sign_role};
+    use updraft_protocol::tuf::{ExpiryCheck, Timestamp, sign_role};
 
     use super::*;
-    use crate::publisher::keys::Keys;
+    use crate::publisher::keys::KeyStore;
     use crate::publisher::{self, NewRepository};
 
     fn now() -> UtcTime {
         UtcTime::from_unix(1_790_000_000)
     }
 
-    fn view(signed: &Signed) -> CatalogView {
+    fn view(signed: &SignedMetadata) -> CatalogView {
         CatalogView::new(&signed.trusted, &BTreeMap::new())
     }
 
-    fn repository(data_dir: &Path) -> (Keys, NewRepository) {
-        let keys = Keys::new(data_dir);
+    fn repository(data_dir: &Path) -> (KeyStore, NewRepository) {
+        let keys = KeyStore::new(data_dir);
         let made = publisher::create(&keys, &["app".parse().expect("a name")], now()).expect("made");
         (keys, made)
     }
 
-    fn root(signed: &Signed) -> Vec<u8> {
+    fn root(signed: &SignedMetadata) -> Vec<u8> {
         signed.trusted.root().bytes().to_vec()
     }
 
     /// Changes a repository that has its first root still.
-    fn carry_out(change: &Change, before: &Signed, keys: &Keys) -> Signed {
+    fn apply_change(change: &TrustChange, before: &SignedMetadata, keys: &KeyStore) -> SignedMetadata {
         let mut ceremony = draft(&before.trusted, vec![root(before)], change, now()).expect("drafted");
-        let signing = keys.all(&ceremony.authorised()).expect("all here");
+        let signing = keys.open_all(&ceremony.authorised()).expect("all here");
         ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
         apply(&ceremony, &view(before), keys, now()).expect("applied")
     }
 
-    fn versions(signed: &Signed) -> Vec<u64> {
+    fn versions(signed: &SignedMetadata) -> Vec<u64> {
         let role = |name: &str| signed.trusted.role(&name.parse().expect("a role name")).map_or(0, |role| role.version);
         vec![signed.trusted.root().version, role("targets"), role("releases-app"), role("channels")]
     }
@@ -355,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_expired_is_said_to_have_expired() {
+    fn expired_metadata_is_reported_as_expired() {
         let directory = tempfile::tempdir().expect("a directory");
         let (keys, made) = repository(directory.path());
         keys.remove(&keys.get("root").expect("there")).expect("removed");
@@ -364,67 +368,67 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_ceremony_fits_once() {
+    fn a_finished_ceremony_applies_once() {
         let directory = tempfile::tempdir().expect("a directory");
         let (keys, made) = repository(directory.path());
         let new = keys.generate("new", None).expect("made").public();
         let trusted = &made.signed.trusted;
         let change = rotation(trusted, &RoleName::targets(), new, &[]).expect("one key");
         let mut ceremony = draft(trusted, vec![root(&made.signed)], &change, now()).expect("drafted");
-        let signing = keys.all(&ceremony.authorised()).expect("all here");
+        let signing = keys.open_all(&ceremony.authorised()).expect("all here");
         assert!(matches!(apply(&ceremony, &view(&made.signed), &keys, now()), Err(ChangeError::Ceremony(_))));
         ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
         let signed = apply(&ceremony, &view(&made.signed), &keys, now()).expect("applied");
         assert_eq!(versions(&signed), [2, 2, 1, 1], "what the targets delegate to is as it was");
-        assert!(matches!(apply(&ceremony, &view(&signed), &keys, now()), Err(ChangeError::InForce)));
+        assert!(matches!(apply(&ceremony, &view(&signed), &keys, now()), Err(ChangeError::AlreadyApplied)));
         let next = publisher::renew(&view(&signed), &keys, now()).expect("signed");
-        let version = |signed: &Signed| signed.trusted.timestamp().map_or(0, |timestamp| timestamp.version);
+        let version = |signed: &SignedMetadata| signed.trusted.timestamp().map_or(0, |timestamp| timestamp.version);
         assert_eq!((version(&made.signed), version(&signed), version(&next)), (1, 2, 3));
     }
 
     #[test]
-    fn a_new_key_of_the_members_role_is_in_force_with_what_the_role_says() {
+    fn a_new_key_of_the_members_role_takes_effect_and_keeps_its_content() {
         let directory = tempfile::tempdir().expect("a directory");
         let (keys, made) = repository(directory.path());
         let open = publisher::admit_guests(true, &view(&made.signed), &keys, now()).expect("signed");
         let new = keys.generate("members-2", None).expect("made").public();
         let change = rotation(&open.trusted, &RoleName::members(), new.clone(), &[]).expect("one key");
-        let signed = carry_out(&change, &open, &keys);
+        let signed = apply_change(&change, &open, &keys);
         assert_eq!(signed.trusted.members_keys(), [new]);
         let role = signed.trusted.role(&RoleName::members()).expect("signed again, by the seed");
         assert_eq!((role.version, role.admits_guests), (3, true));
     }
 
     #[test]
-    fn a_version_that_a_thief_pushed_to_the_end_is_undone_by_a_new_key() {
+    fn a_fast_forward_attack_is_undone_by_a_new_key() {
         let directory = tempfile::tempdir().expect("a directory");
         let (keys, made) = repository(directory.path());
         let mut trusted = made.signed.trusted.clone();
         let stolen = keys.open(&keys.get("timestamp").expect("there")).expect("plain");
         let listed = trusted.timestamp().expect("signed").snapshot.clone();
         let last = sign_role(&Timestamp::new(u64::MAX, now().plus_days(14), listed), &[&stolen]);
-        let _new = trusted.update_timestamp(&last, Expiry::Enforce(now())).expect("validly signed");
-        let pushed = Signed { trusted: trusted.clone(), ..made.signed.clone() };
+        let _new = trusted.update_timestamp(&last, ExpiryCheck::Enforce(now())).expect("validly signed");
+        let pushed = SignedMetadata { trusted: trusted.clone(), ..made.signed.clone() };
         assert!(publisher::renew(&view(&pushed), &keys, now()).is_err(), "there is no next version");
 
         let new = keys.generate("new", None).expect("made").public();
         let change = rotation(&trusted, &RoleName::timestamp(), new, &[]).expect("one key");
         let mut ceremony = draft(&trusted, vec![root(&made.signed)], &change, now()).expect("drafted");
-        let signing = keys.all(&ceremony.authorised()).expect("all here");
+        let signing = keys.open_all(&ceremony.authorised()).expect("all here");
         ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
         let signed = apply(&ceremony, &view(&pushed), &keys, now()).expect("applied");
-        let version = |signed: &Signed| signed.trusted.timestamp().map_or(0, |timestamp| timestamp.version);
+        let version = |signed: &SignedMetadata| signed.trusted.timestamp().map_or(0, |timestamp| timestamp.version);
         assert_eq!(version(&signed), 1);
         assert_eq!(version(&publisher::renew(&view(&signed), &keys, now()).expect("signed")), 2);
     }
 
     #[test]
-    fn a_full_repository_has_room_again_without_old_products_and_the_key_that_listed_them() {
+    fn a_full_repository_has_capacity_again_without_old_products_and_their_snapshot_key() {
         let directory = tempfile::tempdir().expect("a directory");
         let (keys, made) = repository(directory.path());
         let key = keys.get("releases-app").expect("there").public.expect("plain");
         let with = |count: u32| {
-            let mut draft = Draft::of(&view(&made.signed), now());
+            let mut draft = MetadataDraft::of(&view(&made.signed), now());
             for number in 0..count {
                 draft.add_product(&format!("p{number:063}").parse().expect("a name"), &key);
             }
@@ -433,36 +437,37 @@ mod tests {
         assert!(with(135).is_ok());
         assert!(matches!(with(153), Err(DraftError::Full)));
 
-        let lists_it =
-            |signed: &Signed| signed.trusted.snapshot().expect("it has one").meta.contains_key("releases-app.json");
-        let removal = Change { remove_products: vec!["app".parse().expect("a name")], ..Change::default() };
-        let without = carry_out(&removal, &made.signed, &keys);
+        let lists_it = |signed: &SignedMetadata| {
+            signed.trusted.snapshot().expect("it has one").meta.contains_key("releases-app.json")
+        };
+        let removal = TrustChange { remove_products: vec!["app".parse().expect("a name")], ..TrustChange::default() };
+        let without = apply_change(&removal, &made.signed, &keys);
         assert!(lists_it(&without));
         let new = keys.generate("new", None).expect("made").public();
         let change = rotation(&without.trusted, &RoleName::snapshot(), new, &[]).expect("one key");
-        assert!(!lists_it(&carry_out(&change, &without, &keys)));
+        assert!(!lists_it(&apply_change(&change, &without, &keys)));
     }
 
     #[test]
-    fn a_product_that_was_given_up_can_come_back() {
+    fn a_removed_product_can_be_added_again() {
         let directory = tempfile::tempdir().expect("a directory");
         let (keys, made) = repository(directory.path());
         let product: Product = "app".parse().expect("a name");
         let renewed = publisher::renew(&view(&made.signed), &keys, now().plus_days(300)).expect("signed");
         assert_eq!(versions(&renewed)[2], 2);
         let roots = vec![root(&made.signed), root(&renewed)];
-        let change = Change { remove_products: vec![product.clone()], ..Change::default() };
+        let change = TrustChange { remove_products: vec![product.clone()], ..TrustChange::default() };
         let later = now().plus_days(300);
         let mut ceremony = draft(&renewed.trusted, roots, &change, later).expect("drafted");
-        let signing = keys.all(&ceremony.authorised()).expect("all here");
+        let signing = keys.open_all(&ceremony.authorised()).expect("all here");
         ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
         let without = apply(&ceremony, &view(&renewed), &keys, later).expect("applied");
         assert_eq!(versions(&without)[2], 0);
         // The seed cannot sign for a publisher whose key is elsewhere.
-        let mut delegated = Draft::of(&view(&without), later);
+        let mut delegated = MetadataDraft::of(&view(&without), later);
         delegated.delegate(&product, &keys.generate("other", None).expect("made").public());
         assert!(matches!(delegated.sign(&keys), Err(DraftError::Removed(_))));
-        let mut again = Draft::of(&view(&without), later);
+        let mut again = MetadataDraft::of(&view(&without), later);
         again.add_product(&product, &keys.generate("again", None).expect("made").public());
         assert_eq!(versions(&again.sign(&keys).expect("signed"))[2], 3, "versions never go back");
     }

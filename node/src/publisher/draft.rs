@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::head::{Head, Inline};
+use updraft_protocol::head::{Head, InlineFile};
 use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::limits::{FULL_HEAD_BYTES, MAX_HEAD_BYTES};
 use updraft_protocol::meta::MetaFile;
@@ -14,13 +14,13 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{
-    DelegatedRole, Delegations, Expiry, FileMeta, Finished, Role, RoleName, Root, Signers, Snapshot, TargetInfo,
-    Targets, Timestamp, TopRole, Trusted, TufError, Verified, sign_role,
+    DelegatedRole, Delegations, ExpiryCheck, FileMeta, FinishedCeremony, Role, RoleName, RoleSigners, Root, Snapshot,
+    TargetInfo, Targets, Timestamp, TopRole, TrustedMetadata, TufError, Verified, sign_role,
 };
 
 use super::keys::{KeysError, is_online};
-use super::signed::Signed;
-use crate::engine::metadata::catalog::{CatalogView, carry_roles};
+use super::signed::SignedMetadata;
+use crate::engine::metadata::catalog::{CatalogView, reuse_roles};
 
 const DAY_S: i64 = 86_400;
 
@@ -73,14 +73,14 @@ pub enum DraftError {
 pub trait KeySource {
     /// Private keys of `role` that `authorised` lists, exactly as many as must sign it: a head may carry
     /// no signature too many.
-    fn signers(&self, role: &RoleName, authorised: &Signers) -> Result<Vec<SigningKey>, KeysError>;
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError>;
 }
 
 /// Signs `metadata` with the keys that may sign `role`.
 fn sign<T: Role>(
     role: &RoleName,
     metadata: &T,
-    authorised: &Signers,
+    authorised: &RoleSigners,
     keys: &dyn KeySource,
 ) -> Result<Vec<u8>, DraftError> {
     let keys = keys.signers(role, authorised)?;
@@ -101,7 +101,7 @@ pub(crate) fn first_root(
 }
 
 /// Why what was just signed, or what it builds on, does not verify.
-fn does_not_verify(error: TufError) -> DraftError {
+fn verification_error(error: TufError) -> DraftError {
     match error {
         TufError::Expired { .. } => DraftError::Expired(error),
         _ => DraftError::WrongKeys(error),
@@ -115,21 +115,21 @@ pub fn releases_delegation(product: &Product) -> DelegatedRole {
 }
 
 /// No repository signs so often: versions beyond this were pushed forward by an attacker who had the key.
-const PUSHED_FORWARD: u64 = 1 << 40;
+const FAST_FORWARD_VERSION: u64 = 1 << 40;
 
 /// The version after `before`, which is `before` where there is none. Versions go on across a change of
 /// keys, unless a thief of the old one pushed them out of reach.
-fn next_version(before: u64, starts_anew: bool) -> u64 {
-    if starts_anew && before >= PUSHED_FORWARD { 1 } else { before.saturating_add(1) }
+fn next_version(before: u64, may_restart: bool) -> u64 {
+    if may_restart && before >= FAST_FORWARD_VERSION { 1 } else { before.saturating_add(1) }
 }
 
 /// Metadata that is being changed.
 #[derive(Debug)]
-pub struct Draft {
+pub struct MetadataDraft {
     /// What is in force. Versions and contents go on from here, whatever a new root drops.
-    before: Trusted,
+    base: TrustedMetadata,
     /// The same under the new root, where there is one.
-    trusted: Trusted,
+    trusted: TrustedMetadata,
     root: Option<(u64, Vec<u8>)>,
     /// Roles that were signed elsewhere.
     adopted: BTreeMap<RoleName, Verified<Targets>>,
@@ -139,7 +139,7 @@ pub struct Draft {
     now: UtcTime,
 }
 
-impl Draft {
+impl MetadataDraft {
     /// A draft of a repository that has a root and nothing else. `make_key` makes the keys of the roles of the seed.
     pub(crate) fn first(
         root: &[u8],
@@ -147,8 +147,8 @@ impl Draft {
         make_key: &dyn Fn(&RoleName) -> Result<PublicKey, KeysError>,
         now: UtcTime,
     ) -> Result<Self, DraftError> {
-        let trusted = Trusted::from_first_root(root, repository).map_err(DraftError::WrongKeys)?;
-        let mut draft = Self::on(&trusted, now);
+        let trusted = TrustedMetadata::from_first_root(root, repository).map_err(DraftError::WrongKeys)?;
+        let mut draft = Self::from_trusted(&trusted, now);
         let mut delegations = Delegations::default();
         for (role, paths) in [(RoleName::channels(), "channels/*/*"), (RoleName::members(), "members/*")] {
             let delegated = DelegatedRole::new(role.clone(), &[paths]).terminating();
@@ -159,9 +159,9 @@ impl Draft {
         Ok(draft)
     }
 
-    fn on(trusted: &Trusted, now: UtcTime) -> Self {
+    fn from_trusted(trusted: &TrustedMetadata, now: UtcTime) -> Self {
         Self {
-            before: trusted.clone(),
+            base: trusted.clone(),
             trusted: trusted.clone(),
             root: None,
             adopted: BTreeMap::new(),
@@ -173,12 +173,12 @@ impl Draft {
 
     /// A draft that starts from the set in force.
     pub fn of(view: &CatalogView, now: UtcTime) -> Self {
-        Self { channel_files: view.channel_files.clone(), ..Self::on(&view.trusted, now) }
+        Self { channel_files: view.channel_files.clone(), ..Self::from_trusted(&view.trusted, now) }
     }
 
     /// Takes what key holders signed elsewhere, and signs again what the seed signs by itself and what
     /// changed hands with it.
-    pub(crate) fn adopt(&mut self, finished: Finished) -> Result<(), DraftError> {
+    pub(crate) fn adopt(&mut self, finished: FinishedCeremony) -> Result<(), DraftError> {
         if let Some((version, bytes)) = finished.root {
             self.trusted.update_root(&bytes).map_err(DraftError::WrongKeys)?;
             self.root = Some((version, bytes));
@@ -189,7 +189,7 @@ impl Draft {
             return Ok(());
         };
         for name in delegations.roles.iter().map(|role| &role.name).filter(|name| is_online(name)) {
-            if self.before.role(name).is_some_and(|metadata| !delegations.vouch_for(metadata)) {
+            if self.base.role(name).is_some_and(|metadata| !delegations.accepts(metadata)) {
                 self.edit(name, ONLINE_DAYS);
             }
         }
@@ -197,25 +197,25 @@ impl Draft {
     }
 
     /// Whether a new root took the timestamp and the snapshot away, so that versions may start anew.
-    fn starts_anew(&self) -> bool {
+    fn may_restart_versions(&self) -> bool {
         self.root.is_some() && self.trusted.timestamp().is_none()
     }
 
     /// The next version of a role, to be changed. It expires after so many days.
     pub(crate) fn edit(&mut self, role: &RoleName, days: i64) -> &mut Targets {
         let expires = self.now.plus_days(days);
-        let starts_anew = self.starts_anew();
-        let current = self.before.role(role);
+        let may_restart = self.may_restart_versions();
+        let current = self.base.role(role);
         // A product that was given up and comes back goes on where the snapshot still lists it.
-        let listed = self.before.snapshot().and_then(|snapshot| snapshot.role(role)).map_or(0, |meta| meta.version);
+        let listed = self.base.snapshot().and_then(|snapshot| snapshot.role(role)).map_or(0, |meta| meta.version);
         self.changed.entry(role.clone()).or_insert_with(|| match current {
             Some(current) => {
                 let mut next = Targets::clone(current);
-                next.version = next_version(next.version, starts_anew);
+                next.version = next_version(next.version, may_restart);
                 next.expires = expires;
                 next
             }
-            None => Targets::new(next_version(listed, starts_anew), expires),
+            None => Targets::new(next_version(listed, may_restart), expires),
         })
     }
 
@@ -243,7 +243,7 @@ impl Draft {
     }
 
     /// Takes the next version of a role that was signed elsewhere, byte for byte.
-    pub(crate) fn take(&mut self, role: &Verified<Targets>) {
+    pub(crate) fn adopt_role(&mut self, role: &Verified<Targets>) {
         self.adopted.insert(role.role_name().clone(), role.clone());
     }
 
@@ -255,8 +255,8 @@ impl Draft {
 
     /// Signs again what grows old, unchanged but for its time, as far as its keys are here.
     fn renew(&mut self, keys: &dyn KeySource) -> Result<(), DraftError> {
-        for role in self.before.signed_roles() {
-            let Some(current) = self.before.role(&role).filter(|_| !self.adopted.contains_key(&role)) else { continue };
+        for role in self.base.signed_roles() {
+            let Some(current) = self.base.role(&role).filter(|_| !self.adopted.contains_key(&role)) else { continue };
             let left_s = current.expires.seconds_since(self.now);
             let (days, renew_days) =
                 if is_online(&role) { (ONLINE_DAYS, ONLINE_RENEW_DAYS) } else { (TARGETS_DAYS, OFFLINE_RENEW_DAYS) };
@@ -265,7 +265,7 @@ impl Draft {
                 self.edit(&role, days);
             }
         }
-        let current = self.before.root();
+        let current = self.base.root();
         if self.root.is_some() || current.expires.seconds_since(self.now) >= OFFLINE_RENEW_DAYS * DAY_S {
             return Ok(());
         }
@@ -280,44 +280,44 @@ impl Draft {
     }
 
     /// Who may sign `role` once this draft is in force.
-    pub(crate) fn signers(&self, role: &RoleName) -> Result<Signers, DraftError> {
+    pub(crate) fn signers(&self, role: &RoleName) -> Result<RoleSigners, DraftError> {
         let top = RoleName::targets();
         let adopted = self.adopted.get(&top).map(|targets| &**targets);
         if let Some(top) = TopRole::of(role) {
             return Ok(self.trusted.root().signers(top));
         }
-        let targets = self.changed.get(&top).or(adopted).or(self.before.role(&top).map(|targets| &**targets));
+        let targets = self.changed.get(&top).or(adopted).or(self.base.role(&top).map(|targets| &**targets));
         let signers = targets.and_then(|targets| targets.delegations.as_ref()?.signers(role));
         signers.ok_or_else(|| DraftError::WrongKeys(TufError::NotDelegated { role: role.clone() }))
     }
 
     /// Takes products that were given up from the list. As long as a key of it stays, nodes take that for an attack.
-    fn forget_products(&self, list: &mut Snapshot) {
-        let keys = |trusted: &Trusted| trusted.root().signers(TopRole::Snapshot).keys;
-        let (old, new) = (keys(&self.before), keys(&self.trusted));
+    fn drop_removed_products(&self, snapshot: &mut Snapshot) {
+        let keys = |trusted: &TrustedMetadata| trusted.root().signers(TopRole::Snapshot).keys;
+        let (old, new) = (keys(&self.base), keys(&self.trusted));
         if old.iter().any(|(_, old)| new.iter().any(|(_, new)| new.is_same_key(old))) {
             return;
         }
-        list.meta.retain(|file, _| {
+        snapshot.meta.retain(|file, _| {
             let role = file.strip_suffix(".json").and_then(|name| name.parse::<RoleName>().ok());
             role.is_some_and(|role| self.signers(&role).is_ok())
         });
     }
 
     /// Signs everything that changed, and what would expire before long. Verifies the result as a stranger would.
-    pub fn sign(mut self, keys: &dyn KeySource) -> Result<Signed, DraftError> {
+    pub fn sign(mut self, keys: &dyn KeySource) -> Result<SignedMetadata, DraftError> {
         self.renew(keys)?;
         let mut files = Vec::new();
         let expires = self.now.plus_days(SNAPSHOT_DAYS);
-        let mut snapshot = match self.before.snapshot() {
+        let mut snapshot = match self.base.snapshot() {
             Some(current) => {
                 let mut next = Snapshot::clone(current);
-                next.version = next_version(next.version, self.starts_anew());
+                next.version = next_version(next.version, self.may_restart_versions());
                 if next.version == current.version {
                     return Err(DraftError::Exhausted(RoleName::snapshot()));
                 }
                 next.expires = expires;
-                self.forget_products(&mut next);
+                self.drop_removed_products(&mut next);
                 next
             }
             None => Snapshot::new(1, expires),
@@ -340,8 +340,8 @@ impl Draft {
         let role = RoleName::snapshot();
         let snapshot_bytes = sign(&role, &snapshot, &self.signers(&role)?, keys)?;
         let listed = FileMeta::of(snapshot.version, &snapshot_bytes);
-        let mut timestamp = match self.before.timestamp() {
-            Some(before) => match next_version(before.version, self.starts_anew()) {
+        let mut timestamp = match self.base.timestamp() {
+            Some(before) => match next_version(before.version, self.may_restart_versions()) {
                 version if version == before.version => return Err(DraftError::Exhausted(RoleName::timestamp())),
                 version if version < before.version => Timestamp::new(version, expires, listed),
                 version => Timestamp::new(version, expires, listed).following(before),
@@ -359,19 +359,19 @@ impl Draft {
         timestamp: &[u8],
         snapshot: &[u8],
         mut files: Vec<(MetaFile, Vec<u8>)>,
-    ) -> Result<Signed, DraftError> {
-        let enforce = Expiry::Enforce(self.now);
-        let before = self.before;
+    ) -> Result<SignedMetadata, DraftError> {
+        let enforce = ExpiryCheck::Enforce(self.now);
+        let before = self.base;
         let mut trusted = self.trusted;
-        let _new = trusted.update_timestamp(timestamp, enforce).map_err(does_not_verify)?;
-        let _new = trusted.update_snapshot(snapshot, enforce).map_err(does_not_verify)?;
-        let listed = |trusted: &Trusted| trusted.snapshot().map_or(0, |list| list.meta.len());
-        let most = if listed(&trusted) > listed(&before) { FULL_HEAD_BYTES } else { MAX_HEAD_BYTES };
-        if timestamp.len() + snapshot.len() > most {
+        let _new = trusted.update_timestamp(timestamp, enforce).map_err(verification_error)?;
+        let _new = trusted.update_snapshot(snapshot, enforce).map_err(verification_error)?;
+        let listed = |trusted: &TrustedMetadata| trusted.snapshot().map_or(0, |list| list.meta.len());
+        let max_bytes = if listed(&trusted) > listed(&before) { FULL_HEAD_BYTES } else { MAX_HEAD_BYTES };
+        if timestamp.len() + snapshot.len() > max_bytes {
             return Err(DraftError::Full);
         }
         // Delegators come before those they delegate to, however deep.
-        carry_roles(&mut trusted, &before);
+        reuse_roles(&mut trusted, &before);
         while let Some(request) = trusted.missing_roles().into_iter().next() {
             let wanted = MetaFile::Role { name: request.role.as_str().to_owned(), version: request.version };
             let bytes = files.iter().find(|(file, _)| *file == wanted).map(|(_, bytes)| bytes).ok_or_else(|| {
@@ -380,8 +380,8 @@ impl Draft {
                     None => DraftError::Removed(request.role.clone()),
                 }
             })?;
-            let _new = trusted.update_targets(&request.role, bytes, enforce).map_err(does_not_verify)?;
-            carry_roles(&mut trusted, &before);
+            let _new = trusted.update_targets(&request.role, bytes, enforce).map_err(verification_error)?;
+            reuse_roles(&mut trusted, &before);
         }
         for (path, bytes) in &self.channel_files {
             let file = MetaFile::Target { path: path.clone(), sha256: Digest::of(bytes) };
@@ -389,20 +389,20 @@ impl Draft {
         }
         let inlines = inlines(&files);
         let head = Head::from_trusted(&trusted, inlines).ok_or(DraftError::Full)?.encode();
-        Ok(Signed { head, files, trusted })
+        Ok(SignedMetadata { head, files, trusted })
     }
 }
 
 /// What the head carries along, most wanted first: policy, then the roles that changed.
-fn inlines(files: &[(MetaFile, Vec<u8>)]) -> Vec<Inline> {
-    let mut inlines: Vec<Inline> = files
+fn inlines(files: &[(MetaFile, Vec<u8>)]) -> Vec<InlineFile> {
+    let mut inlines: Vec<InlineFile> = files
         .iter()
         .filter_map(|(file, bytes)| match file {
             MetaFile::Role { name, version } => {
                 let name = name.parse().ok()?;
-                Some(Inline::Role { name, version: *version, bytes: bytes.clone() })
+                Some(InlineFile::Role { name, version: *version, bytes: bytes.clone() })
             }
-            MetaFile::Target { path, .. } => Some(Inline::Target { path: path.clone(), bytes: bytes.clone() }),
+            MetaFile::Target { path, .. } => Some(InlineFile::Target { path: path.clone(), bytes: bytes.clone() }),
             MetaFile::Head
             | MetaFile::Root { .. }
             | MetaFile::Manifest { .. }
@@ -411,9 +411,9 @@ fn inlines(files: &[(MetaFile, Vec<u8>)]) -> Vec<Inline> {
         })
         .collect();
     inlines.sort_by_key(|inline| match inline {
-        Inline::Role { name, .. } if *name == RoleName::channels() => 0,
-        Inline::Role { .. } => 1,
-        Inline::Target { .. } => 2,
+        InlineFile::Role { name, .. } if *name == RoleName::channels() => 0,
+        InlineFile::Role { .. } => 1,
+        InlineFile::Target { .. } => 2,
     });
     inlines
 }

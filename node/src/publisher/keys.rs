@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use updraft_protocol::key::{KeyId, PublicKey, SigningKey};
-use updraft_protocol::key_file::{self, Form, KeyFileError, MAX_KEY_FILE_BYTES, Passphrase};
-use updraft_protocol::tuf::{RoleName, Signers, Trusted};
+use updraft_protocol::key_file::{self, KeyFileError, KeyFileKind, MAX_KEY_FILE_BYTES, Passphrase};
+use updraft_protocol::tuf::{RoleName, RoleSigners, TrustedMetadata};
 use zeroize::Zeroizing;
 
 use super::draft::KeySource;
@@ -36,8 +36,8 @@ pub enum KeysError {
         "{role} cannot be signed here: it needs {threshold} of {} keys; here: {}; elsewhere: {}. {}",
         here.len() + missing.len(),
         if here.is_empty() { "none".to_owned() } else { here.join(", ") },
-        missing.iter().map(short).collect::<Vec<_>>().join(", "),
-        what_next(role)
+        missing.iter().map(short_id).collect::<Vec<_>>().join(", "),
+        missing_key_advice(role)
     )]
     Missing {
         role: RoleName,
@@ -50,7 +50,7 @@ pub enum KeysError {
     /// The key needs a passphrase, and there is no terminal to ask on.
     #[error(
         "the key {label} ({}) is encrypted, and a seed cannot ask for its passphrase: sign where somebody can type it; a key that the seed itself signs with must have none: `updraft key passphrase {label} --remove`",
-        short(keyid)
+        short_id(keyid)
     )]
     Locked {
         /// The key's file.
@@ -78,14 +78,14 @@ pub enum KeysError {
     #[error("{} holds more than {MAX_KEY_FILES} keys; name a directory of keys alone", .0.display())]
     TooMany(PathBuf),
     /// The file system refused.
-    #[error("{}: {}", path.display(), access::reason(path, source))]
+    #[error("{}: {}", path.display(), access::explain(path, source))]
     Io { path: PathBuf, source: io::Error },
     #[error("the system's random source failed: {0}")]
     Random(getrandom::Error),
 }
 
 /// A key id as people compare it.
-pub(crate) fn short(keyid: &KeyId) -> String {
+pub(crate) fn short_id(keyid: &KeyId) -> String {
     keyid.as_str().chars().take(16).flat_map(char::escape_debug).collect()
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn is_online(role: &RoleName) -> bool {
 }
 
 /// What to do where the keys of `role` are not here.
-fn what_next(role: &RoleName) -> String {
+fn missing_key_advice(role: &RoleName) -> String {
     match role.as_str() {
         name @ ("root" | "targets") => {
             format!("Make a file for the key holders: `updraft {name} draft --help` shows what it may change")
@@ -108,7 +108,7 @@ fn what_next(role: &RoleName) -> String {
 }
 
 /// Where passphrases come from: a file, the environment, a person at a terminal.
-pub(crate) trait Unlock: fmt::Debug + Send + Sync {
+pub(crate) trait PassphraseProvider: fmt::Debug + Send + Sync {
     /// The passphrase of the key `label`, or why there is none.
     fn passphrase(&self, label: &str) -> Result<Passphrase, String>;
 }
@@ -135,16 +135,16 @@ impl KeyEntry {
         self.public.as_ref().map(PublicKey::id)
     }
 
-    fn shown(&self) -> String {
-        self.id().map_or_else(|| self.label.clone(), |keyid| format!("{} ({})", self.label, short(&keyid)))
+    fn display_name(&self) -> String {
+        self.id().map_or_else(|| self.label.clone(), |keyid| format!("{} ({})", self.label, short_id(&keyid)))
     }
 }
 
 /// A directory of private keys.
 #[derive(Debug, Clone)]
-pub(crate) struct Keys {
+pub(crate) struct KeyStore {
     directory: PathBuf,
-    unlock: Option<Arc<dyn Unlock>>,
+    passphrases: Option<Arc<dyn PassphraseProvider>>,
 }
 
 fn is_label(label: &str) -> bool {
@@ -163,8 +163,8 @@ fn read_private(path: &Path) -> Result<Zeroizing<String>, KeysError> {
 pub(super) fn read_private_from(file: fs::File, path: &Path) -> Result<Zeroizing<String>, KeysError> {
     let failed = |source| KeysError::Io { path: path.to_owned(), source };
     // Room for all of it from the start: a buffer that grew would leave copies behind.
-    let most = usize::try_from(MAX_KEY_FILE_BYTES).unwrap_or(usize::MAX).saturating_add(2);
-    let mut text = Zeroizing::new(String::with_capacity(most));
+    let capacity = usize::try_from(MAX_KEY_FILE_BYTES).unwrap_or(usize::MAX).saturating_add(2);
+    let mut text = Zeroizing::new(String::with_capacity(capacity));
     file.take(MAX_KEY_FILE_BYTES + 1).read_to_string(&mut text).map_err(failed)?;
     if text.len() as u64 > MAX_KEY_FILE_BYTES {
         return Err(failed(io::Error::other("it is far too large for a key")));
@@ -173,24 +173,24 @@ pub(super) fn read_private_from(file: fs::File, path: &Path) -> Result<Zeroizing
 }
 
 /// The private half of a key from its file's text; asks for its passphrase if it has one.
-pub(super) fn unlocked(
+pub(super) fn decode_private(
     pem: &str,
     path: &Path,
     (label, keyid): (&str, Option<KeyId>),
-    unlock: Option<&Arc<dyn Unlock>>,
+    passphrases: Option<&Arc<dyn PassphraseProvider>>,
 ) -> Result<SigningKey, KeysError> {
     let malformed = |source| KeysError::Malformed { path: path.to_owned(), source };
-    if key_file::form(pem).map_err(malformed)? == Form::Plain {
+    if key_file::detect_kind(pem).map_err(malformed)? == KeyFileKind::Plain {
         return key_file::read(pem).map_err(malformed);
     }
     let label = label.to_owned();
-    let Some(unlock) = unlock else {
+    let Some(passphrases) = passphrases else {
         return Err(match keyid {
             Some(keyid) => KeysError::Locked { label, keyid },
             None => KeysError::Passphrase { label, reason: "nobody can be asked".to_owned() },
         });
     };
-    let passphrase = unlock.passphrase(&label).map_err(|reason| KeysError::Passphrase { label, reason })?;
+    let passphrase = passphrases.passphrase(&label).map_err(|reason| KeysError::Passphrase { label, reason })?;
     key_file::decrypt(pem, &passphrase).map_err(malformed)
 }
 
@@ -210,7 +210,7 @@ fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, KeysError> {
     Ok(bytes)
 }
 
-impl Keys {
+impl KeyStore {
     /// The keys of the repository in `data_dir`.
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self::at(data_dir.join("keys"))
@@ -218,13 +218,13 @@ impl Keys {
 
     /// The keys in `directory` itself.
     pub(crate) fn at(directory: PathBuf) -> Self {
-        Self { directory, unlock: None }
+        Self { directory, passphrases: None }
     }
 
     /// The same, with a source of passphrases.
     #[must_use]
-    pub(crate) fn with_unlock(self, unlock: Arc<dyn Unlock>) -> Self {
-        Self { unlock: Some(unlock), ..self }
+    pub(crate) fn with_passphrases(self, passphrases: Arc<dyn PassphraseProvider>) -> Self {
+        Self { passphrases: Some(passphrases), ..self }
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -266,9 +266,9 @@ impl Keys {
         let mut entry = KeyEntry { label, path, public: None, encrypted: false, exposed, problem: None };
         let found = read_private(&entry.path).and_then(|pem| {
             let malformed = |source| KeysError::Malformed { path: entry.path.clone(), source };
-            match key_file::form(&pem).map_err(malformed)? {
-                Form::Plain => Ok((false, key_file::read(&pem).map_err(malformed)?.public())),
-                Form::Encrypted => {
+            match key_file::detect_kind(&pem).map_err(malformed)? {
+                KeyFileKind::Plain => Ok((false, key_file::read(&pem).map_err(malformed)?.public())),
+                KeyFileKind::Encrypted => {
                     entry.encrypted = true;
                     Ok((true, read_public(&self.public_path(&entry.label))?))
                 }
@@ -294,7 +294,7 @@ impl Keys {
     /// The private half of a key; asks for its passphrase if it has one.
     pub(crate) fn open(&self, entry: &KeyEntry) -> Result<SigningKey, KeysError> {
         let pem = read_private(&entry.path)?;
-        let key = unlocked(&pem, &entry.path, (&entry.label, entry.id()), self.unlock.as_ref())?;
+        let key = decode_private(&pem, &entry.path, (&entry.label, entry.id()), self.passphrases.as_ref())?;
         match &entry.public {
             Some(public) if !public.is_same_key(&key.public()) => Err(KeysError::Mismatch(entry.path.clone())),
             _ => Ok(key),
@@ -361,7 +361,7 @@ impl Keys {
     }
 
     /// The keys here that `signers` lists, those without a passphrase first.
-    fn of(&self, signers: &Signers) -> Result<Vec<(KeyId, KeyEntry)>, KeysError> {
+    fn matching(&self, signers: &RoleSigners) -> Result<Vec<(KeyId, KeyEntry)>, KeysError> {
         let mut found: Vec<(KeyId, KeyEntry)> = Vec::new();
         for entry in self.list()?.into_iter().filter(|entry| entry.problem.is_none()) {
             let Some(keyid) = entry.id().filter(|keyid| signers.lists(keyid)) else { continue };
@@ -377,24 +377,28 @@ impl Keys {
     }
 
     /// Whether enough of the keys that `signers` lists are here, and can be opened.
-    pub(crate) fn can_sign(&self, signers: &Signers) -> bool {
-        let usable = |(_, entry): &(KeyId, KeyEntry)| !entry.encrypted || self.unlock.is_some();
-        let count = self.of(signers).map_or(0, |found| found.iter().filter(|found| usable(found)).count());
+    pub(crate) fn can_sign(&self, signers: &RoleSigners) -> bool {
+        let usable = |(_, entry): &(KeyId, KeyEntry)| !entry.encrypted || self.passphrases.is_some();
+        let count = self.matching(signers).map_or(0, |found| found.iter().filter(|found| usable(found)).count());
         u64::try_from(count).is_ok_and(|count| count >= signers.threshold)
     }
 
     /// Every key here that `signers` lists and that can be opened; asks for passphrases.
-    pub(crate) fn all(&self, signers: &Signers) -> Result<Vec<SigningKey>, KeysError> {
-        self.of(signers)?.iter().map(|(_, entry)| self.open(entry)).collect()
+    pub(crate) fn open_all(&self, signers: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
+        self.matching(signers)?.iter().map(|(_, entry)| self.open(entry)).collect()
     }
 
     /// The same without those that need a passphrase.
-    pub(crate) fn plain(&self, signers: &Signers) -> Result<Vec<SigningKey>, KeysError> {
-        self.of(signers)?.iter().filter(|(_, entry)| !entry.encrypted).map(|(_, entry)| self.open(entry)).collect()
+    pub(crate) fn open_unencrypted(&self, signers: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
+        self.matching(signers)?
+            .iter()
+            .filter(|(_, entry)| !entry.encrypted)
+            .map(|(_, entry)| self.open(entry))
+            .collect()
     }
 
     /// Keys of offline roles that are still on this machine: the role and the key's label.
-    pub(crate) fn offline_here(&self, trusted: &Trusted) -> Result<Vec<(RoleName, String)>, KeysError> {
+    pub(crate) fn local_offline_keys(&self, trusted: &TrustedMetadata) -> Result<Vec<(RoleName, String)>, KeysError> {
         let here = self.list()?;
         let mut found = Vec::new();
         for role in trusted.signed_roles().into_iter().filter(|role| !is_online(role)) {
@@ -407,10 +411,10 @@ impl Keys {
 
     /// Why a seed that nobody sits at could not sign its online roles: a key that has a passphrase. A
     /// key that is missing altogether is reported when it is needed.
-    pub(crate) fn check_online(&self, trusted: &Trusted) -> Result<(), KeysError> {
+    pub(crate) fn check_online(&self, trusted: &TrustedMetadata) -> Result<(), KeysError> {
         for role in trusted.signed_roles().into_iter().filter(is_online) {
             let Some(signers) = trusted.signers(&role) else { continue };
-            let found = self.of(&signers)?;
+            let found = self.matching(&signers)?;
             let plain = found.iter().filter(|(_, entry)| !entry.encrypted).count();
             if u64::try_from(plain).is_ok_and(|plain| plain >= signers.threshold) {
                 continue;
@@ -432,14 +436,14 @@ fn encode(key: &SigningKey, passphrase: Option<&Passphrase>, path: &Path) -> Res
     }
 }
 
-impl Keys {
+impl KeyStore {
     /// The error that says which keys of `role` are missing here; asks for no passphrase.
-    pub(crate) fn require(&self, role: &RoleName, authorised: &Signers) -> Result<(), KeysError> {
-        self.chosen(role, authorised).map(|_| ())
+    pub(crate) fn require(&self, role: &RoleName, authorised: &RoleSigners) -> Result<(), KeysError> {
+        self.choose(role, authorised).map(|_| ())
     }
 
-    fn chosen(&self, role: &RoleName, authorised: &Signers) -> Result<Vec<KeyEntry>, KeysError> {
-        let found = self.of(authorised)?;
+    fn choose(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<KeyEntry>, KeysError> {
+        let found = self.matching(authorised)?;
         if let Some(needed) = usize::try_from(authorised.threshold).ok().filter(|needed| *needed <= found.len()) {
             return Ok(found.into_iter().take(needed).map(|(_, entry)| entry).collect());
         }
@@ -449,14 +453,14 @@ impl Keys {
             role: role.clone(),
             threshold: authorised.threshold,
             missing: missing.cloned().collect(),
-            here: found.iter().map(|(_, entry)| entry.shown()).collect(),
+            here: found.iter().map(|(_, entry)| entry.display_name()).collect(),
         })
     }
 }
 
-impl KeySource for Keys {
-    fn signers(&self, role: &RoleName, authorised: &Signers) -> Result<Vec<SigningKey>, KeysError> {
-        self.chosen(role, authorised)?.iter().map(|entry| self.open(entry)).collect()
+impl KeySource for KeyStore {
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
+        self.choose(role, authorised)?.iter().map(|entry| self.open(entry)).collect()
     }
 }
 

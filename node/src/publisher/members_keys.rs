@@ -6,36 +6,36 @@
 use std::sync::{Arc, Mutex};
 
 use updraft_protocol::key::{PublicKey, SigningKey};
-use updraft_protocol::tuf::{RoleName, Signers};
+use updraft_protocol::tuf::{RoleName, RoleSigners};
 
 use super::draft::KeySource as _;
-use super::keys::{Keys, KeysError};
+use super::keys::{KeyStore, KeysError};
 use crate::lock::lock;
 
 /// Clones share what was read.
 #[derive(Debug, Clone)]
 pub(crate) struct MembersKeys {
-    keys: Keys,
+    keys: KeyStore,
     /// The keys of the role, and those of them whose private half is here.
-    read: Arc<Mutex<(Vec<PublicKey>, Vec<SigningKey>)>>,
+    cache: Arc<Mutex<(Vec<PublicKey>, Vec<SigningKey>)>>,
 }
 
 impl MembersKeys {
-    pub(crate) fn new(keys: Keys) -> Self {
-        Self { keys, read: Arc::default() }
+    pub(crate) fn new(keys: KeyStore) -> Self {
+        Self { keys, cache: Arc::default() }
     }
 
     /// The private halves of the role's keys that are here: at least one, or an error that says what is missing.
-    pub(crate) fn of(&self, role: &[PublicKey]) -> Result<Vec<SigningKey>, KeysError> {
-        let mut read = lock(&self.read);
+    pub(crate) fn signing_keys(&self, role: &[PublicKey]) -> Result<Vec<SigningKey>, KeysError> {
+        let mut cache = lock(&self.cache);
         // Somebody may bring a key that was missing.
-        if read.0 != role || read.1.is_empty() {
-            let signers = Signers { threshold: 1, keys: role.iter().map(|key| (key.id(), key.clone())).collect() };
-            let plain = self.keys.plain(&signers)?;
+        if cache.0 != role || cache.1.is_empty() {
+            let signers = RoleSigners { threshold: 1, keys: role.iter().map(|key| (key.id(), key.clone())).collect() };
+            let plain = self.keys.open_unencrypted(&signers)?;
             let found = if plain.is_empty() { self.keys.signers(&RoleName::members(), &signers)? } else { plain };
-            *read = (role.to_owned(), found);
+            *cache = (role.to_owned(), found);
         }
-        Ok(read.1.clone())
+        Ok(cache.1.clone())
     }
 }
 
@@ -46,11 +46,11 @@ mod tests {
     #[test]
     fn keys_are_read_again_only_if_the_role_has_others_or_none_was_found() {
         let directory = tempfile::tempdir().expect("a directory");
-        let keys = Keys::at(directory.path().to_owned());
+        let keys = KeyStore::at(directory.path().to_owned());
         let members = MembersKeys::new(keys.clone());
         let (old, new) = (SigningKey::from_seed([1; 32]), SigningKey::from_seed([2; 32]));
         let found = |role: &[PublicKey]| {
-            let found = members.of(role).map_err(|error| error.to_string())?;
+            let found = members.signing_keys(role).map_err(|error| error.to_string())?;
             Ok::<_, String>(found.iter().map(SigningKey::public).collect::<Vec<_>>())
         };
         let missing = found(&[old.public()]).expect_err("nothing is here");

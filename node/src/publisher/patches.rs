@@ -12,8 +12,8 @@ use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ManifestRef, Release};
 use updraft_protocol::units::bytes;
 
-use super::{Prepared, PublishError};
-use crate::archive::{ArchiveError, Contents, PatchError, apply_patch, make_patch, memory_for_patch};
+use super::{PreparedRelease, PublishError};
+use crate::archive::{ArchiveError, ArtifactFiles, PatchError, apply_patch, make_patch, memory_for_patch};
 use crate::platform::machine;
 use crate::store::Store;
 
@@ -35,7 +35,7 @@ pub struct PreparedPatch {
 
 /// Why there is no patch from a version.
 #[derive(Debug, thiserror::Error)]
-enum NoPatch {
+enum PatchFailure {
     #[error(transparent)]
     Patch(#[from] PatchError),
     #[error(transparent)]
@@ -43,16 +43,16 @@ enum NoPatch {
     #[error("it takes about {} of memory, and {} are free", bytes(*.needed), bytes(*.free))]
     Memory { needed: u64, free: u64 },
     #[error("this machine packs the release to other bytes than before")]
-    Differs,
+    NotReproducible,
 }
 
-impl From<ArchiveError> for NoPatch {
+impl From<ArchiveError> for PatchFailure {
     fn from(error: ArchiveError) -> Self {
         Self::Patch(error.into())
     }
 }
 
-impl Prepared {
+impl PreparedRelease {
     /// Whether there can be patches to this release, and whether they would save much.
     pub(crate) fn may_have_patches(&self) -> bool {
         self.release.length >= MIN_SAVED_BYTES
@@ -63,16 +63,16 @@ impl Prepared {
     pub(crate) fn make_patches(
         &mut self,
         bases: &[Arc<Release>],
-        named: &[Version],
+        requested: &[Version],
         store: &Store,
         begin: &mut dyn FnMut(&Version),
     ) {
-        let is_held = |base: &Release| store.get(&base.artifact).is_some_and(|held| held.is_complete());
-        let bases: Vec<&Arc<Release>> = bases.iter().filter(|base| is_held(base)).collect();
-        for asked in named {
-            if bases.iter().all(|base| base.id.version != *asked) {
+        let is_stored = |base: &Release| store.get(&base.artifact).is_some_and(|stored| stored.is_complete());
+        let bases: Vec<&Arc<Release>> = bases.iter().filter(|base| is_stored(base)).collect();
+        for version in requested {
+            if bases.iter().all(|base| base.id.version != *version) {
                 self.warnings
-                    .push(format!("no patch from {asked}: no such release that can update to this one is here"));
+                    .push(format!("no patch from {version}: no such release that can update to this one is here"));
             }
         }
         if bases.is_empty() || !self.may_have_patches() {
@@ -88,11 +88,11 @@ impl Prepared {
         bases: &[&Arc<Release>],
         store: &Store,
         begin: &mut dyn FnMut(&Version),
-    ) -> Result<(), NoPatch> {
-        let new = unpacked(&self.release, store)?;
+    ) -> Result<(), PatchFailure> {
+        let new = read_contents(&self.release, store)?;
         let (is_tree, file_name) = (self.level.is_some(), self.release.file_name.as_str());
         let name = |path| if is_tree { path } else { file_name };
-        for path in new.partly_understood().map_err(PublishError::Temporary)? {
+        for path in new.partly_parsed().map_err(PublishError::Temporary)? {
             let name = name(path);
             self.warnings.push(format!(
                 "{name} is a program of Go, and was understood only in part: its patches work, and are larger than they could be; please report its version of Go"
@@ -100,16 +100,16 @@ impl Prepared {
         }
         for base in bases.iter().filter(|base| base.artifact != self.release.artifact) {
             begin(&base.id.version);
-            let old = unpacked(base, store)?;
+            let old = read_contents(base, store)?;
             let needed = memory_for_patch(&old, &new).map_err(PublishError::Temporary)?;
             if let Some(free) = machine::free_memory().filter(|free| *free < needed) {
-                return Err(NoPatch::Memory { needed, free });
+                return Err(PatchFailure::Memory { needed, free });
             }
             let made = make_patch(&old, &new)?;
             let (length, whole) = (made.len() as u64, self.release.length);
             if length * 100 >= whole * MAX_PERCENT || whole - length < MIN_SAVED_BYTES {
                 // Those that matter: a small one among many other files is not why.
-                let compressed = new.compressed_anew(&old, length / 10).map_err(PublishError::Temporary)?;
+                let compressed = new.changed_compressed(&old, length / 10).map_err(PublishError::Temporary)?;
                 let compressed: Vec<&str> = compressed.into_iter().map(name).collect();
                 let (from, length, whole) = (&base.id.version, bytes(length), bytes(whole));
                 let why = match compressed.as_slice() {
@@ -123,12 +123,12 @@ impl Prepared {
                     .push(format!("no patch from {from}: {length} instead of {whole} would save too little{why}"));
                 continue;
             }
-            let most_bytes = self.release.content.length;
-            let manifest = apply_patch(&old, Cursor::new(&made), self.level, most_bytes, &mut io::sink())?;
+            let max_bytes = self.release.content.length;
+            let manifest = apply_patch(&old, Cursor::new(&made), self.level, max_bytes, &mut io::sink())?;
             if manifest != *self.manifest {
-                return Err(NoPatch::Differs);
+                return Err(PatchFailure::NotReproducible);
             }
-            let manifest = keep(&made, store)?;
+            let manifest = store_patch(&made, store)?;
             self.patches.push(PreparedPatch {
                 patch: Patch {
                     product: self.release.id.product.clone(),
@@ -136,7 +136,7 @@ impl Prepared {
                     to: self.release.artifact,
                     sha256: *manifest.artifact(),
                     length: manifest.length(),
-                    manifest: reference(&manifest),
+                    manifest: manifest_ref(&manifest),
                     level: self.level,
                 },
                 manifest: Arc::new(manifest),
@@ -148,13 +148,13 @@ impl Prepared {
 }
 
 /// The files of a release that the store holds.
-fn unpacked(release: &Release, store: &Store) -> Result<Contents, NoPatch> {
+fn read_contents(release: &Release, store: &Store) -> Result<ArtifactFiles, PatchFailure> {
     let content = store.temp_file().map_err(PublishError::Temporary)?.into_file();
-    let held = store.get(&release.artifact).ok_or(ArchiveError::NotAFile(release.path.clone().into()))?;
-    Ok(Contents::read(held.path(), release.format, &release.content, content)?)
+    let stored = store.get(&release.artifact).ok_or(ArchiveError::NotAFile(release.path.clone().into()))?;
+    Ok(ArtifactFiles::read(stored.path(), release.format, &release.content, content)?)
 }
 
-fn keep(bytes: &[u8], store: &Store) -> Result<Manifest, PublishError> {
+fn store_patch(bytes: &[u8], store: &Store) -> Result<Manifest, PublishError> {
     let mut file = store.temp_file().map_err(PublishError::Temporary)?;
     file.write_all(bytes).map_err(PublishError::Temporary)?;
     let mut manifest = ManifestBuilder::new();
@@ -164,7 +164,7 @@ fn keep(bytes: &[u8], store: &Store) -> Result<Manifest, PublishError> {
     Ok(manifest)
 }
 
-pub(super) fn reference(manifest: &Manifest) -> ManifestRef {
+pub(super) fn manifest_ref(manifest: &Manifest) -> ManifestRef {
     let bytes = manifest.encode();
     ManifestRef { sha256: Digest::of(&bytes), length: bytes.len() as u64 }
 }

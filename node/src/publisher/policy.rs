@@ -4,15 +4,15 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::RoleName;
 
-use super::draft::Draft;
-use super::keys::Keys;
-use super::{PublishError, Signed};
+use super::draft::MetadataDraft;
+use super::keys::KeyStore;
+use super::{PublishError, SignedMetadata};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::policy::Changed;
 
 /// Whether the targets keys are here, which a security floor is signed with.
-pub(crate) fn can_raise_floors(view: &CatalogView, keys: &Keys, now: UtcTime) -> bool {
-    Draft::of(view, now).signers(&RoleName::targets()).is_ok_and(|signers| keys.can_sign(&signers))
+pub(crate) fn can_raise_floors(view: &CatalogView, keys: &KeyStore, now: UtcTime) -> bool {
+    MetadataDraft::of(view, now).signers(&RoleName::targets()).is_ok_and(|signers| keys.can_sign(&signers))
 }
 
 /// Signs the set in which a channel has its next policy.
@@ -21,10 +21,10 @@ pub(crate) fn sign(
     product: &Product,
     channel: &Channel,
     view: &CatalogView,
-    keys: &Keys,
+    keys: &KeyStore,
     now: UtcTime,
-) -> Result<Signed, PublishError> {
-    let mut draft = Draft::of(view, now);
+) -> Result<SignedMetadata, PublishError> {
+    let mut draft = MetadataDraft::of(view, now);
     draft.set_channel(product, channel, &changed.policy);
     if let Some(floor) = &changed.floor {
         draft.raise_floor(product, floor);

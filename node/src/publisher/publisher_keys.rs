@@ -8,20 +8,20 @@ use std::sync::Arc;
 use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::key_file;
 use updraft_protocol::names::Product;
-use updraft_protocol::tuf::{RoleName, Signers};
+use updraft_protocol::tuf::{RoleName, RoleSigners};
 use zeroize::Zeroizing;
 
 use super::draft::KeySource;
-use super::keys::{Keys, KeysError, Unlock, read_private_from, unlocked};
+use super::keys::{KeyStore, KeysError, PassphraseProvider, decode_private, read_private_from};
 use crate::platform::access;
 
 /// The publisher's keys, as named on the command line.
 #[derive(Debug, Clone)]
 pub(crate) enum PublisherKeys {
     /// Every key of a directory.
-    Directory(Keys),
+    Directory(KeyStore),
     /// One key and no other.
-    One(KeyFile),
+    Single(KeyFile),
 }
 
 /// A private key that was read from a file, once: the file may be a pipe.
@@ -29,7 +29,7 @@ pub(crate) enum PublisherKeys {
 pub(crate) struct KeyFile {
     path: PathBuf,
     pem: Arc<Zeroizing<String>>,
-    unlock: Option<Arc<dyn Unlock>>,
+    passphrases: Option<Arc<dyn PassphraseProvider>>,
 }
 
 impl fmt::Debug for KeyFile {
@@ -44,60 +44,60 @@ impl PublisherKeys {
     pub(crate) fn at(path: &Path, opened: Option<File>) -> Result<Self, KeysError> {
         let file = match opened {
             Some(file) => file,
-            None if path.is_dir() || !path.exists() => return Ok(Self::Directory(Keys::at(path.to_owned()))),
+            None if path.is_dir() || !path.exists() => return Ok(Self::Directory(KeyStore::at(path.to_owned()))),
             None => access::open_named(path).map_err(|source| KeysError::Io { path: path.to_owned(), source })?,
         };
         let pem = read_private_from(file, path)?;
-        key_file::form(&pem).map_err(|source| KeysError::Malformed { path: path.to_owned(), source })?;
-        Ok(Self::One(KeyFile { path: path.to_owned(), pem: Arc::new(pem), unlock: None }))
+        key_file::detect_kind(&pem).map_err(|source| KeysError::Malformed { path: path.to_owned(), source })?;
+        Ok(Self::Single(KeyFile { path: path.to_owned(), pem: Arc::new(pem), passphrases: None }))
     }
 
     /// The same, with a source of passphrases.
     #[must_use]
-    pub(crate) fn with_unlock(self, unlock: Arc<dyn Unlock>) -> Self {
+    pub(crate) fn with_passphrases(self, passphrases: Arc<dyn PassphraseProvider>) -> Self {
         match self {
-            Self::Directory(keys) => Self::Directory(keys.with_unlock(unlock)),
-            Self::One(key) => Self::One(KeyFile { unlock: Some(unlock), ..key }),
+            Self::Directory(keys) => Self::Directory(keys.with_passphrases(passphrases)),
+            Self::Single(key) => Self::Single(KeyFile { passphrases: Some(passphrases), ..key }),
         }
     }
 
     /// The public half of the key for a product that is new: the one that was named, or else one that is made.
-    pub(crate) fn of_new_product(&self, product: &Product) -> Result<PublicKey, KeysError> {
+    pub(crate) fn new_product_key(&self, product: &Product) -> Result<PublicKey, KeysError> {
         let keys = match self {
             Self::Directory(keys) => keys,
-            Self::One(key) => return Ok(key.open()?.public()),
+            Self::Single(key) => return Ok(key.open()?.public()),
         };
         Ok(keys.get_or_generate(&RoleName::releases(product).file_stem())?.public())
     }
 
     /// The error that says which keys of `role` are missing here, if that can be told without a passphrase.
-    pub(crate) fn require(&self, role: &RoleName, authorised: &Signers) -> Result<(), KeysError> {
+    pub(crate) fn require(&self, role: &RoleName, authorised: &RoleSigners) -> Result<(), KeysError> {
         match self {
             Self::Directory(keys) => keys.require(role, authorised),
-            Self::One(_) => Ok(()),
+            Self::Single(_) => Ok(()),
         }
     }
 
     /// Where they are, for people.
-    pub(crate) fn place(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         match self {
             Self::Directory(keys) => keys.directory(),
-            Self::One(key) => &key.path,
+            Self::Single(key) => &key.path,
         }
     }
 }
 
 impl KeyFile {
     fn open(&self) -> Result<SigningKey, KeysError> {
-        unlocked(&self.pem, &self.path, (&self.path.display().to_string(), None), self.unlock.as_ref())
+        decode_private(&self.pem, &self.path, (&self.path.display().to_string(), None), self.passphrases.as_ref())
     }
 }
 
 impl KeySource for PublisherKeys {
-    fn signers(&self, role: &RoleName, authorised: &Signers) -> Result<Vec<SigningKey>, KeysError> {
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
         let file = match self {
             Self::Directory(keys) => return keys.signers(role, authorised),
-            Self::One(file) => file,
+            Self::Single(file) => file,
         };
         let name = file.path.display().to_string();
         let key = file.open()?;
@@ -119,14 +119,14 @@ impl KeySource for PublisherKeys {
 mod tests {
     use super::*;
 
-    fn authorised(keys: &[&SigningKey]) -> Signers {
-        Signers { threshold: 1, keys: keys.iter().map(|key| (key.public().id(), key.public())).collect() }
+    fn authorised(keys: &[&SigningKey]) -> RoleSigners {
+        RoleSigners { threshold: 1, keys: keys.iter().map(|key| (key.public().id(), key.public())).collect() }
     }
 
     #[test]
     fn one_file_is_one_key_and_no_other_of_its_directory() {
         let directory = tempfile::tempdir().expect("a directory");
-        let keys = Keys::at(directory.path().to_owned());
+        let keys = KeyStore::at(directory.path().to_owned());
         let mine = keys.generate("mine", None).expect("made");
         let other = keys.generate("other", None).expect("made");
         let role = "releases-app".parse().expect("a role name");
@@ -135,13 +135,13 @@ mod tests {
         assert_eq!(found[0].public(), mine.public());
         let error = source.signers(&role, &authorised(&[&other])).expect_err("it may not");
         assert!(matches!(&error, KeysError::Missing { here, .. } if here.is_empty()), "{error}");
-        assert!(error.to_string().contains(&super::super::keys::short(&other.public().id())), "{error}");
+        assert!(error.to_string().contains(&super::super::keys::short_id(&other.public().id())), "{error}");
     }
 
     #[test]
     fn a_key_may_come_through_a_pipe_and_a_file_that_holds_none_is_refused() {
         let directory = tempfile::tempdir().expect("a directory");
-        let keys = Keys::at(directory.path().to_owned());
+        let keys = KeyStore::at(directory.path().to_owned());
         let mine = keys.generate("mine", None).expect("made");
         let pem = std::fs::read(keys.path("mine")).expect("readable");
         let (reader, mut writer) = std::io::pipe().expect("a pipe");

@@ -9,20 +9,20 @@ use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::patch::Patch;
-use updraft_protocol::push::{Push, PushedRelease};
+use updraft_protocol::push::{PushRequest, PushedRelease};
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{ChannelPolicy, InvalidSchedule, Schedule};
+use updraft_protocol::rollout::{ChannelPolicy, InvalidSchedule, RolloutSchedule};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, Targets, sign_role};
 
-use super::draft::{Draft, DraftError, KeySource, TARGETS_DAYS};
+use super::draft::{DraftError, KeySource, MetadataDraft, TARGETS_DAYS};
 use super::keys::KeysError;
-use super::{PreparedPatch, Signed};
+use super::{PreparedPatch, SignedMetadata};
 use crate::engine::io::PushedRole;
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::patch_bases::needed_patches;
 use crate::engine::publish::policy::{new_channel, point_to, rollout_of};
-use crate::engine::publish::push_rule::{self, Judged, RuleError};
+use crate::engine::publish::push_rule::{self, RuleError, ValidatedPush};
 
 const DAY_S: i64 = 86_400;
 
@@ -50,7 +50,7 @@ pub struct NewRelease<'a> {
     pub patches: &'a [PreparedPatch],
     pub channel: &'a Channel,
     /// Who may have it when; where absent, by the plan of the channel.
-    pub rollout: Option<&'a Schedule>,
+    pub rollout: Option<&'a RolloutSchedule>,
 }
 
 /// The end of the day on which a role expires that is signed at `now`. Who repeats an interrupted push on the same day
@@ -79,7 +79,7 @@ pub fn sign(
     if let Some(new) = new {
         next.targets.insert(new.release.path.clone(), new.release.to_target());
         next.targets.extend(new.patches.iter().map(|made| (made.patch.path(), made.patch.to_target())));
-        let needed = needed_with(&new, view);
+        let needed = retained_patches(&new, view);
         next.targets.retain(|path, _| Patch::parse_path(path).is_none_or(|(_, from, to)| needed.contains(&(from, to))));
     }
     retire(&mut next, retired);
@@ -90,13 +90,13 @@ pub fn sign(
         rollout: new.rollout.cloned(),
     });
     let (sha256, length) = (Digest::of(&file), file.len() as u64);
-    let push = Push { role, version, sha256, length, release, asks_bases: false };
-    let judged = push_rule::judge(&push, &file, view, now)?;
-    Ok(PushedRole { push, file, release: judged.release, patches: judged.patches })
+    let push = PushRequest { role, version, sha256, length, release, asks_bases: false };
+    let validated = push_rule::validate(&push, &file, view, now)?;
+    Ok(PushedRole { push, file, release: validated.release, patches: validated.patches })
 }
 
 /// The patches that stay listed with a new release, by the artifacts that each connects.
-fn needed_with(new: &NewRelease<'_>, view: &CatalogView) -> BTreeSet<(Digest, Digest)> {
+fn retained_patches(new: &NewRelease<'_>, view: &CatalogView) -> BTreeSet<(Digest, Digest)> {
     let product = &new.release.id.product;
     let others = view.channels.iter().filter(|((of, name), _)| of == product && name != new.channel);
     let versions = others.filter_map(|(_, policy)| policy.version.as_ref()).chain([&new.release.id.version]).collect();
@@ -116,25 +116,26 @@ fn retire(role: &mut Targets, paths: &[String]) {
 
 /// Signs the set that takes a pushed role as it is, and points the channel to the release that is
 /// new in it. Needs the online keys alone.
-pub fn take(
-    push: &Push,
+pub fn accept(
+    push: &PushRequest,
     file: &[u8],
     view: &CatalogView,
     keys: &dyn KeySource,
     now: UtcTime,
-) -> Result<(Signed, Judged), PushError> {
+) -> Result<(SignedMetadata, ValidatedPush), PushError> {
     // Judged once more: the set may have changed since the artifact was asked for.
-    let judged = push_rule::judge(push, file, view, now)?;
-    let mut draft = Draft::of(view, now);
-    draft.take(&judged.file);
-    if let (Some(release), Some(wish)) = (&judged.release, &push.release) {
+    let validated = push_rule::validate(push, file, view, now)?;
+    let mut draft = MetadataDraft::of(view, now);
+    draft.adopt_role(&validated.file);
+    if let (Some(release), Some(pushed)) = (&validated.release, &push.release) {
         let product = &release.id.product;
-        let before = view.channels.get(&(product.clone(), wish.channel.clone()));
-        let before = before.map_or_else(|| new_channel(product, &wish.channel), |policy| ChannelPolicy::clone(policy));
-        let policy = pointing_to(&release.id.version, wish.rollout.as_ref(), before, now)?;
-        draft.set_channel(product, &wish.channel, &policy);
+        let before = view.channels.get(&(product.clone(), pushed.channel.clone()));
+        let before =
+            before.map_or_else(|| new_channel(product, &pushed.channel), |policy| ChannelPolicy::clone(policy));
+        let policy = pointing_to(&release.id.version, pushed.rollout.as_ref(), before, now)?;
+        draft.set_channel(product, &pushed.channel, &policy);
     }
-    Ok((draft.sign(keys)?, judged))
+    Ok((draft.sign(keys)?, validated))
 }
 
 /// The policy of a channel once it points to `version`. Where it points there already, another build joins the rollout that
@@ -142,7 +143,7 @@ pub fn take(
 /// operator may have paused the rollout, widened it, or sent all machines back to this version.
 fn pointing_to(
     version: &Version,
-    rollout: Option<&Schedule>,
+    rollout: Option<&RolloutSchedule>,
     mut policy: ChannelPolicy,
     now: UtcTime,
 ) -> Result<ChannelPolicy, InvalidSchedule> {
@@ -159,17 +160,17 @@ mod tests {
     use std::sync::Arc;
 
     use updraft_protocol::names::{Platform, ReleaseId};
-    use updraft_protocol::rollout::{Rollout, Stage};
+    use updraft_protocol::rollout::{PercentStage, Rollout};
 
     use super::*;
-    use crate::publisher::{self, keys::Keys};
+    use crate::publisher::{self, keys::KeyStore};
 
     fn at(seconds: i64) -> UtcTime {
         UtcTime::from_unix(1_800_000_000 + seconds)
     }
 
     fn in_stages() -> ChannelPolicy {
-        let stages = vec![Stage { percent: 1, at: at(0) }, Stage { percent: 100, at: at(604_800) }];
+        let stages = vec![PercentStage { percent: 1, at: at(0) }, PercentStage { percent: 100, at: at(604_800) }];
         ChannelPolicy {
             rollout: Rollout { start: at(0), stages, ..Rollout::full() },
             since: Some(at(0)),
@@ -182,7 +183,7 @@ mod tests {
     #[test]
     fn a_late_build_of_a_version_leaves_its_rollout_as_it_is() {
         let version = Version::new(2, 0, 0);
-        let stages: Schedule = "1@now,100@+7d".parse().expect("stages");
+        let stages: RolloutSchedule = "1@now,100@+7d".parse().expect("stages");
         let began = pointing_to(&version, Some(&stages), ChannelPolicy::default(), at(0)).expect("a policy");
         let mut resumed = began.clone();
         resumed.rollout.shift(at(DAY_S), 2 * DAY_S);
@@ -198,7 +199,7 @@ mod tests {
     #[test]
     fn a_push_that_is_repeated_on_the_same_day_has_the_same_bytes() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (keys, product) = (Keys::new(directory.path()), "app".parse().expect("a name"));
+        let (keys, product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
         let made = publisher::create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
         let view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
         let signed = |at| sign(&product, None, &[], &view, &keys, at).expect("signed");
@@ -210,14 +211,14 @@ mod tests {
     #[test]
     fn publishing_renews_what_expires_or_has_expired() {
         let directory = tempfile::tempdir().expect("a directory");
-        let keys = Keys::new(directory.path());
+        let keys = KeyStore::new(directory.path());
         let products: [Product; 2] = ["app", "other"].map(|name| name.parse().expect("a name"));
         let made = publisher::create(&keys, &products, at(0)).expect("made");
         let view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
         for (days, renewed) in [(200, 1), (300, 2), (400, 2)] {
             let now = at(days * DAY_S);
             let pushed = sign(&products[0], None, &[], &view, &keys, now).expect("signed");
-            let trusted = take(&pushed.push, &pushed.file, &view, &keys, now).expect("taken").0.trusted;
+            let trusted = accept(&pushed.push, &pushed.file, &view, &keys, now).expect("taken").0.trusted;
             let version = |role: &str| trusted.role(&role.parse().expect("a role name")).map_or(0, |role| role.version);
             let versions = ["targets", "releases-other", "releases-app"].map(version);
             assert_eq!((trusted.root().version, versions), (renewed, [renewed, renewed, 2]), "after {days} days");
@@ -227,7 +228,7 @@ mod tests {
     #[test]
     fn a_build_that_comes_late_does_not_bring_back_what_was_yanked() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (keys, product): (_, Product) = (Keys::new(directory.path()), "app".parse().expect("a name"));
+        let (keys, product): (_, Product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
         let made = publisher::create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
         let mut view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
         let policy = ChannelPolicy {
@@ -240,7 +241,7 @@ mod tests {
             let (product, version) = (product.clone(), Version::new(1, minor, 0));
             ReleaseId { product, version, platform: Platform::any() }
         };
-        let may_come = |minor| push_rule::check_place(&view, &id(minor), &Channel::stable()).is_ok();
+        let may_come = |minor| push_rule::check_version(&view, &id(minor), &Channel::stable()).is_ok();
         assert_eq!([0, 1, 2, 3].map(may_come), [false, true, false, true]);
         // Whoever repeats a publication is told where the channel does not offer the release.
         let is_offered = |minor| push_rule::check_offered(&view, &id(minor), &Channel::stable()).is_ok();
@@ -257,6 +258,9 @@ mod tests {
         assert!(next(None).rollout.is_full_at(at(10)));
         assert_eq!((next(None).since, next(None).resumed_at), (Some(at(10)), None));
         let staged = next(Some("10@now,100@+1d")).rollout;
-        assert_eq!(staged.stages, [Stage { percent: 10, at: at(10) }, Stage { percent: 100, at: at(10 + DAY_S) }]);
+        assert_eq!(
+            staged.stages,
+            [PercentStage { percent: 10, at: at(10) }, PercentStage { percent: 100, at: at(10 + DAY_S) }]
+        );
     }
 }

@@ -1,29 +1,29 @@
 //! A signed set, as it is kept and announced.
 
 use updraft_protocol::meta::MetaFile;
-use updraft_protocol::tuf::Trusted;
+use updraft_protocol::tuf::TrustedMetadata;
 
 use crate::store::SignedSet;
 
 /// A signed, consistent set: every file that is new.
 #[derive(Debug, Clone)]
-pub struct Signed {
+pub struct SignedMetadata {
     /// The head to hand on.
     pub head: Vec<u8>,
     /// New files, as a peer would ask for them.
     pub files: Vec<(MetaFile, Vec<u8>)>,
     /// The set, verified as peers verify it.
-    pub trusted: Trusted,
+    pub trusted: TrustedMetadata,
 }
 
-impl Signed {
+impl SignedMetadata {
     /// The version of its timestamp, by which people know it.
     pub(crate) fn version(&self) -> Option<u64> {
         self.trusted.timestamp().map(|timestamp| timestamp.version)
     }
 
     /// All of its files, the old ones among them.
-    pub(crate) fn set(&self) -> SignedSet {
+    pub(crate) fn full_set(&self) -> SignedSet {
         let trusted = &self.trusted;
         let roles = trusted.loaded_roles().filter_map(|name| Some((name, trusted.role(name)?)));
         let mut files: Vec<(String, &[u8])> =

@@ -10,41 +10,42 @@ use updraft_protocol::peer::PeerId;
 use super::Runtime;
 use super::http_backend::HttpBackend;
 use super::open::wall_clock;
-use crate::admission::{Answer, Question};
+use crate::admission::{AdmissionRequest, AdmissionResponse};
 use crate::engine::io::{Effect, Input};
-use crate::gateway::off_thread;
+use crate::gateway::run_blocking;
 
 impl HttpBackend {
     /// Answers a question, or says why this machine is not let in.
-    pub(super) async fn admit(&self, question: &str, address: IpAddr) -> Result<Answer, Refusal> {
-        let question = Question::read(question, &self.opened.repository).ok_or(Refusal::Unknown)?;
-        let door = self.door().ok_or(Refusal::NotYet)?;
-        let is_seed = door.register.is_some();
-        let members_keys = self.opened.members_keys.clone();
-        let judging = off_thread(move || {
-            let private_keys = |role: &[PublicKey]| members_keys.of(role).unwrap_or_default();
-            let verdict = door.judge(&question.peer, &question.credential, wall_clock(), &private_keys);
-            verdict.map(|member| (question, member))
+    pub(super) async fn admit(&self, request: &str, address: IpAddr) -> Result<AdmissionResponse, Refusal> {
+        let request = AdmissionRequest::decode(request, &self.storage.repository).ok_or(Refusal::Unknown)?;
+        let policy = self.admission().ok_or(Refusal::NotYet)?;
+        let is_seed = policy.register.is_some();
+        let members_keys = self.storage.members_keys.clone();
+        let evaluating = run_blocking(move || {
+            let private_keys = |role: &[PublicKey]| members_keys.signing_keys(role).unwrap_or_default();
+            let verdict = policy.judge(&request.peer, &request.credential, wall_clock(), &private_keys);
+            verdict.map(|member| (request, member))
         });
-        let (question, member) = judging.await?;
-        let key = self.key_for(&member, &question.artifact);
-        let is_noted = is_seed && member.standing == Standing::Member;
-        let grant = if is_noted { self.register(&question.peer, address, member).await? } else { None };
-        Ok(question.answer(grant, key))
+        let (request, member) = evaluating.await?;
+        let key = self.key_for(&member, &request.artifact);
+        let must_register = is_seed && member.standing == Standing::Member;
+        let grant = if must_register { self.register(&request.peer, address, member).await? } else { None };
+        Ok(request.respond(grant, key))
     }
 
     /// The key of an artifact, if the member gets its product.
     fn key_for(&self, member: &Member, artifact: &Digest) -> Option<ArtifactKey> {
         let view = self.view()?;
         let is_covered = |product| member.grant.as_ref().is_none_or(|grant| grant.terms.covers(product));
-        let gets_it = member.standing != Standing::Guest && view.products_of(artifact).any(is_covered);
-        self.opened.artifact_keys.of(artifact).filter(|_| gets_it)
+        let is_entitled = member.standing != Standing::Guest && view.products_of(artifact).any(is_covered);
+        self.storage.artifact_keys.get(artifact).filter(|_| is_entitled)
     }
 
     /// Has this seed note a member. Returns its new grant, if one is due.
     async fn register(&self, peer: &PeerId, address: IpAddr, member: Member) -> Result<Option<Signed>, Refusal> {
         let (peer, is_new) = (peer.clone(), member.is_new);
-        let joining = self.event_loop.run(move |runtime| Box::pin(runtime.joined(peer, address.to_string(), member)));
+        let joining =
+            self.event_loop.run(move |runtime| Box::pin(runtime.handle_join(peer, address.to_string(), member)));
         match joining.await {
             Err(_) => Err(Refusal::NotYet),
             // Another machine was faster, or the ticket was closed.
@@ -55,7 +56,7 @@ impl HttpBackend {
 }
 
 impl Runtime {
-    async fn joined(&mut self, peer: PeerId, address: String, member: Member) -> Option<Signed> {
+    async fn handle_join(&mut self, peer: PeerId, address: String, member: Member) -> Option<Signed> {
         let now = self.now();
         let (mut due, mut others) = (None, Vec::new());
         for effect in self.engine.handle(Input::Joined { peer: peer.clone(), address, member }, now) {
@@ -65,7 +66,7 @@ impl Runtime {
                 other => others.push(other),
             }
         }
-        self.carry_out(others).await;
+        self.apply_effects(others).await;
         self.sign_grant(&peer, &due?)
     }
 }

@@ -5,59 +5,59 @@ use std::time::Duration;
 use serde_json::json;
 use updraft_protocol::node_status::Label;
 
-use super::calls::{Answer, Client, failure};
+use super::calls::{CallHandler, CallResult, failure};
 use super::open::wall_clock;
 use super::{Runtime, ceremony};
-use crate::config::Role;
-use crate::control::messages::{self, Response};
+use crate::config::NodeRole;
+use crate::control::messages::{self, ApiResponse};
 use crate::control::results::TestAlarmView;
 use crate::control::views::Schema;
-use crate::engine::io::{Event, EventKind};
+use crate::engine::io::{EventKind, NodeEvent};
 use crate::http_client::LazyClient;
-use crate::notifier::{Alarm, send};
+use crate::notifier::{AlarmMessage, send};
 use crate::tasks::spawn;
 
 /// Until the operator is reminded of metadata that expires.
-const REMIND: Duration = Duration::from_secs(7 * 86_400);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
 /// Between two looks while nothing expires soon.
-const LOOK: Duration = Duration::from_secs(86_400);
+const CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
 /// Until the first look: a seed that was off for long signs some metadata again by itself.
-const SETTLE: Duration = Duration::from_secs(300);
+const INITIAL_DELAY: Duration = Duration::from_secs(300);
 
 /// When to look next for metadata that expires, counted from the start of the node.
 #[derive(Debug)]
-pub(super) struct Expiry(Duration);
+pub(super) struct NextExpiryCheck(Duration);
 
-impl Default for Expiry {
+impl Default for NextExpiryCheck {
     fn default() -> Self {
-        Self(SETTLE)
+        Self(INITIAL_DELAY)
     }
 }
 
 /// Text for a chat. There, `<` begins a link or calls everybody, and machines choose their names.
-fn for_chat(text: &str) -> String {
+fn escape_for_chat(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 /// An event as people get it. It is one line, so that it can be a subject or a header.
-pub(super) fn alarm(name: Option<&Label>, event: &messages::Event) -> Alarm {
+pub(super) fn alarm(name: Option<&Label>, event: &messages::EventView) -> AlarmMessage {
     let line: String = event.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let text = name.map_or_else(|| line.clone(), |name| format!("{name}: {line}"));
-    let json = json!({ "text": for_chat(&text), "node": name, "event": event }).to_string();
-    Alarm { kind: event.kind.clone(), text, json }
+    let json = json!({ "text": escape_for_chat(&text), "node": name, "event": event }).to_string();
+    AlarmMessage { kind: event.kind.clone(), text, json }
 }
 
-impl Client {
+impl CallHandler {
     /// Sends a test alarm to each target once.
-    pub(super) async fn test_alarm(&self) -> Answer {
-        let making = self.event_loop.ask(|runtime| {
+    pub(super) async fn test_alarm(&self) -> CallResult {
+        let making = self.event_loop.query(|runtime| {
             let config = &runtime.config;
             if config.notify.is_empty() {
                 let body = failure("this node sends alarms to nobody");
                 return Err(body.with_hint("add a [[notify]] to its updraft.toml, and restart it"));
             }
             let text = "this is a test: alarms of this node arrive here".to_owned();
-            let event = Event { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
+            let event = NodeEvent { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
             let alarm = alarm(config.settings.name.as_ref(), &runtime.events.add(&event, wall_clock()));
             Ok((config.notify.clone(), config.data_dir.clone(), alarm))
         });
@@ -69,7 +69,7 @@ impl Client {
                 Err(reason) => view.failed.push(format!("{target}: {reason}")),
             }
         }
-        Ok(Response::TestAlarm(view))
+        Ok(ApiResponse::TestAlarm(view))
     }
 }
 
@@ -77,22 +77,22 @@ impl Runtime {
     /// Tells the operator of a seed which metadata expires soon.
     pub(super) fn warn_of_expiry(&mut self) {
         let uptime = self.started.elapsed();
-        let Some(view) = self.engine.catalog().filter(|_| self.config.role == Role::Seed) else { return };
+        let Some(view) = self.engine.catalog().filter(|_| self.config.role == NodeRole::Seed) else { return };
         if uptime < self.expiry.0 {
             return;
         }
         let view = view.clone();
-        self.expiry.0 = uptime + LOOK;
+        self.expiry.0 = uptime + CHECK_INTERVAL;
         self.read_then(
-            move |opened| ceremony::expiry_warnings(&opened.keys, &view.trusted),
+            move |storage| ceremony::expiry_warnings(&storage.keys, &view.trusted),
             move |runtime, warnings| {
                 Box::pin(async move {
                     if !warnings.is_empty() {
-                        runtime.expiry.0 = uptime + REMIND;
+                        runtime.expiry.0 = uptime + REMINDER_INTERVAL;
                     }
                     for text in warnings {
                         let kind = EventKind::ExpiresSoon;
-                        runtime.tell(Event { kind, product: None, version: None, peer: None, text }).await;
+                        runtime.emit(NodeEvent { kind, product: None, version: None, peer: None, text }).await;
                     }
                 })
             },
@@ -102,14 +102,14 @@ impl Runtime {
 
 impl Runtime {
     /// Another seed seems to have the keys of this one. `head`: it signed this.
-    pub(super) async fn suspect_second_seed(&mut self, alarm: Event, head: Option<u64>) {
-        let Some(charge) = self.event_loop.charge.clone() else { return self.tell(alarm).await };
+    pub(super) async fn suspect_second_seed(&mut self, alarm: NodeEvent, head: Option<u64>) {
+        let Some(lease) = self.event_loop.lease.clone() else { return self.emit(alarm).await };
         // It may have taken over. Or a peer has read in the bucket what this seed is about to put into force.
         let event_loop = self.event_loop.clone();
         spawn(async move {
-            if !charge.explains(head).await {
+            if !lease.explains_second_seed(head).await {
                 // One that stops has told its log.
-                let _ = event_loop.run(move |runtime| Box::pin(runtime.tell(alarm))).await;
+                let _ = event_loop.run(move |runtime| Box::pin(runtime.emit(alarm))).await;
             }
         });
     }
@@ -121,6 +121,6 @@ mod tests {
 
     #[test]
     fn a_name_cannot_call_everybody_in_a_chat() {
-        assert_eq!(for_chat("<!channel> & co"), "&lt;!channel&gt; &amp; co");
+        assert_eq!(escape_for_chat("<!channel> & co"), "&lt;!channel&gt; &amp; co");
     }
 }

@@ -12,12 +12,12 @@ use ring::hmac;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::ArtifactKey;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 use super::Runtime;
-use super::open::{OpenError, note};
+use super::open::{OpenError, warn_on_error};
 use crate::engine::io::SwarmEffect;
-use crate::gateway::Repository as _;
+use crate::gateway::ServedRepository as _;
 use crate::lock::lock;
 use crate::publisher::PublishError;
 use crate::publisher::keys::KeysError;
@@ -32,7 +32,7 @@ pub(super) struct ArtifactKeys {
     /// At a seed.
     secret: Option<hmac::Key>,
     /// Who sent which key for an artifact, the first one first.
-    heard: Mutex<BTreeMap<Digest, Vec<(PeerId, ArtifactKey)>>>,
+    received: Mutex<BTreeMap<Digest, Vec<(PeerId, ArtifactKey)>>>,
 }
 
 /// The secret of a seed, which is made when it is needed first.
@@ -51,15 +51,15 @@ fn secret(state: &StateDb) -> Result<hmac::Key, OpenError> {
 impl ArtifactKeys {
     pub(super) fn open(state: &StateDb, is_seed: bool) -> Result<Self, OpenError> {
         let secret = if is_seed { Some(secret(state)?) } else { None };
-        let heard = state
+        let received = state
             .artifact_keys()?
             .into_iter()
             .map(|(artifact, keys)| (artifact, keys.into_iter().map(|(from, key)| (from, ArtifactKey(key))).collect()));
-        Ok(Self { state: state.clone(), secret, heard: Mutex::new(heard.collect()) })
+        Ok(Self { state: state.clone(), secret, received: Mutex::new(received.collect()) })
     }
 
     /// The key of an artifact. None: nobody has sent one yet.
-    pub(super) fn of(&self, artifact: &Digest) -> Option<ArtifactKey> {
+    pub(super) fn get(&self, artifact: &Digest) -> Option<ArtifactKey> {
         self.all(artifact).into_iter().next()
     }
 
@@ -69,18 +69,18 @@ impl ArtifactKeys {
             let key = hmac::sign(secret, artifact.as_bytes());
             return vec![ArtifactKey(key.as_ref().try_into().expect("SHA-256 has 32 bytes"))];
         }
-        lock(&self.heard).get(artifact).into_iter().flatten().map(|(_, key)| *key).collect()
+        lock(&self.received).get(artifact).into_iter().flatten().map(|(_, key)| *key).collect()
     }
 
     /// Keeps what a neighbour sent in place of what it sent before. Only its first word for an artifact is written to the
     /// disk: it says the next one again after a start, and must not wear the disk out. Waits for the disk.
-    pub(super) fn hear(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey) {
+    pub(super) fn record(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey) {
         if self.secret.is_some() {
             return;
         }
         let keys: Vec<(PeerId, [u8; 32])> = {
-            let mut heard = lock(&self.heard);
-            let keys = heard.entry(*artifact).or_default();
+            let mut received = lock(&self.received);
+            let keys = received.entry(*artifact).or_default();
             match keys.iter().position(|(peer, _)| peer == from) {
                 None if keys.len() < MAX_KEYS => keys.push((from.clone(), key)),
                 known => {
@@ -91,14 +91,14 @@ impl ArtifactKeys {
             }
             keys.iter().map(|(peer, key)| (peer.clone(), key.0)).collect()
         };
-        note(self.state.put_artifact_keys(artifact, &keys));
+        warn_on_error(self.state.put_artifact_keys(artifact, &keys));
     }
 
     /// An artifact was removed. Waits for the disk.
     pub(super) fn forget(&self, artifact: &Digest) {
-        let keys = lock(&self.heard).remove(artifact);
+        let keys = lock(&self.received).remove(artifact);
         if keys.is_some() {
-            note(self.state.remove_artifact_keys(artifact));
+            warn_on_error(self.state.remove_artifact_keys(artifact));
         }
     }
 }
@@ -106,10 +106,15 @@ impl ArtifactKeys {
 impl Runtime {
     /// What a neighbour gets before an effect: the key of the artifact that it is told of.
     pub(super) fn key_before(&self, effect: &SwarmEffect) -> Option<SwarmEffect> {
-        let SwarmEffect::Control { peer, message: Control::Announce { artifact, .. } } = effect else { return None };
+        let SwarmEffect::Control { peer, message: ControlMessage::Announce { artifact, .. } } = effect else {
+            return None;
+        };
         // Web servers may read everything that guests may.
-        let key = self.opened.artifact_keys.of(artifact).filter(|_| !self.http_backend.admits_guests())?;
-        Some(SwarmEffect::Control { peer: peer.clone(), message: Control::ArtifactKey { artifact: *artifact, key } })
+        let key = self.storage.artifact_keys.get(artifact).filter(|_| !self.http_backend.admits_guests())?;
+        Some(SwarmEffect::Control {
+            peer: peer.clone(),
+            message: ControlMessage::ArtifactKey { artifact: *artifact, key },
+        })
     }
 }
 
@@ -123,22 +128,22 @@ mod tests {
         let open = || StateDb::open(&scratch.path().join("state.db")).expect("opened");
         let (one, two) = (Digest::of(b"one"), Digest::of(b"two"));
         let keys = ArtifactKeys::open(&open(), true).expect("opened");
-        let key = keys.of(&one);
-        assert!(key.is_some() && key != keys.of(&two));
-        keys.hear(&PeerId::from_bytes(&[1; 8]).expect("in bounds"), &one, ArtifactKey([7; 32]));
+        let key = keys.get(&one);
+        assert!(key.is_some() && key != keys.get(&two));
+        keys.record(&PeerId::from_bytes(&[1; 8]).expect("in bounds"), &one, ArtifactKey([7; 32]));
         drop(keys);
-        assert_eq!(ArtifactKeys::open(&open(), true).expect("opened").of(&one), key, "and nobody can change it");
+        assert_eq!(ArtifactKeys::open(&open(), true).expect("opened").get(&one), key, "and nobody can change it");
     }
 
     #[test]
-    fn a_neighbour_has_one_word_of_which_the_first_is_kept_as_long_as_the_artifact() {
+    fn a_neighbour_has_one_key_and_its_first_is_kept_as_long_as_the_artifact() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let open = || ArtifactKeys::open(&StateDb::open(&scratch.path().join("state.db")).expect("opened"), false);
         let artifact = Digest::of(b"artifact");
         let keys = open().expect("opened");
-        assert_eq!(keys.of(&artifact), None);
+        assert_eq!(keys.get(&artifact), None);
         let hear = |keys: &ArtifactKeys, from: u8, key: u8| {
-            keys.hear(&PeerId::from_bytes(&[from; 8]).expect("in bounds"), &artifact, ArtifactKey([key; 32]));
+            keys.record(&PeerId::from_bytes(&[from; 8]).expect("in bounds"), &artifact, ArtifactKey([key; 32]));
         };
         for (from, key) in [(1, 1), (2, 2), (1, 3)] {
             hear(&keys, from, key);
@@ -155,6 +160,6 @@ mod tests {
         assert_eq!((all.len(), all.last()), (MAX_KEYS, Some(&ArtifactKey([9; 32]))));
         keys.forget(&artifact);
         drop(keys);
-        assert_eq!(open().expect("opened again").of(&artifact), None);
+        assert_eq!(open().expect("opened again").get(&artifact), None);
     }
 }

@@ -6,37 +6,42 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::Assignee;
 
 use super::Runtime;
-use super::open::{Opened, note};
-use super::restore::{Directories, faulty, recover, spec_of};
-use crate::config::{NodeConfig, Subscription};
+use super::open::{NodeStorage, warn_on_error};
+use super::restore::{KnownDirectories, faulty, recover, spec_of};
+use crate::config::{NodeConfig, SubscriptionConfig};
 use crate::control::views::SubscriptionView;
 use crate::engine::install::{Builds, Recovered, SubscriptionSpec};
 use crate::engine::publish::policy::Change;
 use crate::store::state::{StateDb, StateError};
 
 /// How a product is installed here, and how far that is.
-type Found = (Subscription, Recovered);
+type AssignedInstall = (SubscriptionConfig, Recovered);
 
 /// An error says why this machine does not install the product.
-fn look(config: &NodeConfig, state: &StateDb, product: &Product, channel: &Channel) -> Result<Found, String> {
+fn resolve(
+    config: &NodeConfig,
+    state: &StateDb,
+    product: &Product,
+    channel: &Channel,
+) -> Result<AssignedInstall, String> {
     let subscription = config.assigned_subscription(product, channel)?;
-    let (directory, trial) = (subscription.directory.clone().unwrap_or_default(), subscription.trial.clone());
-    let recovered =
-        Directories::of(state).and_then(|directories| recover(state, &directories, &directory, product, trial));
+    let (directory, activation) = (subscription.directory.clone().unwrap_or_default(), subscription.trial.clone());
+    let recovered = KnownDirectories::of(state)
+        .and_then(|directories| recover(state, &directories, &directory, product, activation));
     let recovered = recovered.map_err(|error| error.to_string())??;
     Ok((subscription, Recovered { is_assigned: true, ..recovered }))
 }
 
 /// What was assigned to this machine when the node ran last. `own`: the directories that its own settings name.
-pub(super) fn known(config: &NodeConfig, state: &StateDb, own: &[PathBuf]) -> Result<Vec<Found>, StateError> {
+pub(super) fn known(config: &NodeConfig, state: &StateDb, own: &[PathBuf]) -> Result<Vec<AssignedInstall>, StateError> {
     let mut known = Vec::new();
     for (directory, product) in state.assigned()? {
         if own.contains(&directory) {
-            note(state.forget_assigned(&directory));
+            warn_on_error(state.forget_assigned(&directory));
             continue;
         }
         // The engine finds out from which channel it comes.
-        match look(config, state, &product, &Channel::stable()) {
+        match resolve(config, state, &product, &Channel::stable()) {
             Ok(found) if found.0.directory.as_ref() == Some(&directory) => known.push(found),
             Ok(_) => {
                 tracing::warn!(%product, directory = %directory.display(), "what was installed here stays as it is");
@@ -50,29 +55,30 @@ pub(super) fn known(config: &NodeConfig, state: &StateDb, own: &[PathBuf]) -> Re
 impl Runtime {
     /// Looks how this machine installs a product that is assigned to it, and has the engine begin with it.
     pub(super) fn follow(&self, product: Product, channel: Channel) {
-        let (config, asked) = (self.config.clone(), product.clone());
-        let read = move |opened: &Opened| -> Result<Found, String> {
-            let found = look(&config, &opened.state, &asked, &channel)?;
-            let noted = found.0.directory.iter().try_for_each(|place| opened.state.put_assigned(place, &asked));
-            noted.map_err(|error| error.to_string())?;
+        let (config, assigned) = (self.config.clone(), product.clone());
+        let read = move |storage: &NodeStorage| -> Result<AssignedInstall, String> {
+            let found = resolve(&config, &storage.state, &assigned, &channel)?;
+            let saved =
+                found.0.directory.iter().try_for_each(|directory| storage.state.put_assigned(directory, &assigned));
+            saved.map_err(|error| error.to_string())?;
             Ok(found)
         };
-        self.read_then(read, move |runtime, found: Result<Found, String>| {
+        self.read_then(read, move |runtime, found: Result<AssignedInstall, String>| {
             Box::pin(async move {
                 let found = found.map(|(subscription, recovered)| {
                     runtime.installs.share(&subscription);
                     (spec_of(&subscription), recovered)
                 });
                 let now = runtime.now();
-                let effects = runtime.engine.followed(&product, found, now);
-                runtime.carry_out(effects).await;
+                let effects = runtime.engine.on_subscribed(&product, found, now);
+                runtime.apply_effects(effects).await;
             })
         });
     }
 
     /// Products that are assigned and that this machine does not take, or cannot let go, as `status` shows them.
     pub(super) fn unsettled(&self) -> impl Iterator<Item = SubscriptionView> {
-        self.engine.unsettled().map(move |(product, channel, reason)| {
+        self.engine.assignment_errors().map(move |(product, channel, reason)| {
             let (product, channel) = (product.clone(), channel.clone());
             let spec = SubscriptionSpec { product, channel, directory: None, builds: Builds::Own };
             faulty(&spec, reason.to_owned(), &self.config)

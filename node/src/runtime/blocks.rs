@@ -7,30 +7,30 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::transfer::BlockRange;
 
 use crate::engine::io::BlockOutcome;
-use crate::store::{Artifact, Store};
-use crate::swarm::{BlockIo, Received, Written};
+use crate::store::{ArtifactHandle, Store};
+use crate::swarm::{BlockIo, BlockWriteResult, ReceivedBlock};
 
 /// Reads and writes blocks in a store.
 #[derive(Debug)]
 pub(super) struct StoreBlocks(pub(super) Store);
 
 impl StoreBlocks {
-    fn artifact(&self, artifact: &Digest) -> Result<Arc<Artifact>, String> {
+    fn artifact(&self, artifact: &Digest) -> Result<Arc<ArtifactHandle>, String> {
         self.0.get(artifact).ok_or_else(|| "it is not in the store".to_owned())
     }
 
-    fn stored(&self, received: &Received<'_>) -> Result<Written, String> {
+    fn try_write(&self, received: &ReceivedBlock<'_>) -> Result<BlockWriteResult, String> {
         let artifact = self.artifact(&received.artifact)?;
-        let written = artifact.write_block_of(received.from, received.block, received.bytes);
-        let (outcome, liars) = written.map_err(|error| error.to_string())?;
+        let written = artifact.write_block_from(received.from, received.block, received.bytes);
+        let (outcome, misbehaving) = written.map_err(|error| error.to_string())?;
         let outcome = match outcome {
             BlockOutcome::Duplicate => {
-                artifact.held_at(received.block.offset).map_or(BlockOutcome::Duplicate, BlockOutcome::Held)
+                artifact.held_at(received.block.offset).map_or(BlockOutcome::Duplicate, BlockOutcome::AlreadyVerified)
             }
             outcome => outcome,
         };
         let is_save_due = matches!(outcome, BlockOutcome::PieceVerified(_)) && artifact.is_checkpoint_due();
-        Ok(Written { outcome, liars, is_save_due })
+        Ok(BlockWriteResult { outcome, culprits: misbehaving, is_save_due })
     }
 }
 
@@ -43,8 +43,8 @@ impl BlockIo for StoreBlocks {
         self.artifact(artifact).is_ok_and(|artifact| artifact.read_cached(block, buffer))
     }
 
-    fn write(&self, received: &Received<'_>) -> Written {
-        self.stored(received).unwrap_or_else(|reason| BlockOutcome::Failed(reason).into())
+    fn write(&self, received: &ReceivedBlock<'_>) -> BlockWriteResult {
+        self.try_write(received).unwrap_or_else(|reason| BlockOutcome::Failed(reason).into())
     }
 
     fn save(&self, artifact: &Digest) -> Result<(), String> {

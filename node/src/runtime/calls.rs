@@ -14,36 +14,38 @@ use tokio::sync::{mpsc, oneshot};
 use updraft_protocol::names::{Platform, Product};
 use updraft_protocol::release::Release;
 
-use super::delivery::Output;
-use super::event_loop::{EventLoop, Look};
-use super::installs::Step;
-use super::journal::Written;
+use super::delivery::OutputFile;
+use super::event_loop::{EventLoop, PollResult};
+use super::installs::InstallJob;
+use super::journal::PersistResult;
 use super::{Runtime, ceremony, journal, members, traffic, trust, views};
-use crate::config::Role;
-use crate::control::Call;
-use crate::control::messages::{ErrorBody, ErrorCode, MAX_REASON_BYTES, Phase, Progress, Request, Response};
+use crate::config::NodeRole;
+use crate::control::ApiCall;
+use crate::control::messages::{
+    ApiRequest, ApiResponse, ErrorBody, ErrorCode, MAX_REASON_BYTES, ProgressPhase, RequestProgress,
+};
 use crate::control::reply::ReplySender;
 use crate::control::results::{GuestsView, HoldRow, HoldView, InstallView};
 use crate::control::views::{HistoryView, Schema, StatusView};
 use crate::engine::install::{Subscription, WishEnd};
-use crate::engine::io::{Command, Effect, InstallState, Refusal};
-use crate::gateway::Repository as _;
+use crate::engine::io::{CommandRefusal, Effect, InstallState, OperatorCommand};
+use crate::gateway::ServedRepository as _;
 use crate::store::state::StateError;
 use crate::tasks::{blocking, spawn};
 
 /// What a request comes to.
-pub(super) type Answer = Result<Response, ErrorBody>;
+pub(super) type CallResult = Result<ApiResponse, ErrorBody>;
 
 /// Whoever waits for the answer to a request.
 #[derive(Debug, Clone)]
-pub(super) struct Client {
+pub(super) struct CallHandler {
     pub(super) event_loop: EventLoop,
     pub(super) reply: Arc<ReplySender>,
 }
 
 /// An install or a rollback that a client waits for.
 #[derive(Debug, Clone)]
-struct Change {
+struct PendingInstall {
     product: Product,
     /// What was installed before.
     from: Option<String>,
@@ -53,11 +55,11 @@ struct Change {
 }
 
 /// An operator's request that makes no sense now.
-pub(super) fn refused(refusal: &Refusal) -> ErrorBody {
+pub(super) fn refused(refusal: &CommandRefusal) -> ErrorBody {
     let code = match refusal {
-        Refusal::NothingToDo(_) => ErrorCode::NothingToDo,
-        Refusal::ClockIsWrong(_) => ErrorCode::BlockedByPolicy,
-        Refusal::Other(_) => ErrorCode::Error,
+        CommandRefusal::NothingToDo(_) => ErrorCode::NothingToDo,
+        CommandRefusal::ClockIsWrong(_) => ErrorCode::BlockedByPolicy,
+        CommandRefusal::Other(_) => ErrorCode::Error,
     };
     ErrorBody::new(code, refusal.to_string())
 }
@@ -73,165 +75,171 @@ pub(super) fn unverified() -> ErrorBody {
 }
 
 /// Answers requests until the node stops.
-pub(super) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<Call>) {
-    while let Some(Call { request, files, reply }) = calls.recv().await {
-        let client = Client { event_loop: event_loop.clone(), reply: Arc::new(reply) };
+pub(super) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<ApiCall>) {
+    while let Some(ApiCall { request, files, reply }) = calls.recv().await {
+        let handler = CallHandler { event_loop: event_loop.clone(), reply: Arc::new(reply) };
         spawn(async move {
-            if let Request::Events { follow, since } = request {
-                let reply = client.reply;
+            if let ApiRequest::Events { follow, since } = request {
+                let reply = handler.reply;
                 // A node that stops drops the reply, which tells the client.
-                let _ = client.event_loop.ask(move |runtime| runtime.events.replay(reply, follow, since)).await;
+                let _ = handler.event_loop.query(move |runtime| runtime.events.replay(reply, follow, since)).await;
                 return;
             }
-            let answer = client.answer(request, files).await;
-            client.reply.finish(answer);
+            let result = handler.dispatch(request, files).await;
+            handler.reply.finish(result);
         });
     }
 }
 
-impl Client {
-    async fn answer(&self, request: Request, files: Vec<File>) -> Answer {
+impl CallHandler {
+    async fn dispatch(&self, request: ApiRequest, files: Vec<File>) -> CallResult {
         let mut files = files.into_iter();
         match request {
-            Request::Status { explain } => self.status(explain).await,
-            Request::Peers {} => self.look(|runtime| Ok(runtime.peers())).await,
-            Request::Releases { product } => {
+            ApiRequest::Status { explain } => self.status(explain).await,
+            ApiRequest::Peers {} => self.query(|runtime| Ok(runtime.peers())).await,
+            ApiRequest::Releases { product } => {
                 let releases = move |runtime: &mut Runtime| {
-                    Ok(Response::Releases(views::releases(&runtime.engine, product.as_ref(), runtime.now())))
+                    Ok(ApiResponse::Releases(views::releases(&runtime.engine, product.as_ref(), runtime.now())))
                 };
-                self.look(releases).await
+                self.query(releases).await
             }
-            Request::Channels { product, channel } => {
-                self.look(move |runtime| runtime.channels(product.as_ref(), channel.as_ref())).await
+            ApiRequest::Channels { product, channel } => {
+                self.query(move |runtime| runtime.channels(product.as_ref(), channel.as_ref())).await
             }
-            Request::Fleet(request) => {
-                self.look(move |runtime| Ok(Response::Fleet(runtime.search_fleet(&request)))).await
+            ApiRequest::Fleet(request) => {
+                self.query(move |runtime| Ok(ApiResponse::Fleet(runtime.search_fleet(&request)))).await
             }
-            Request::History { product, limit } => {
-                let state = self.event_loop.opened.state.clone();
+            ApiRequest::History { product, limit } => {
+                let state = self.event_loop.storage.state.clone();
                 let entries = blocking(move || state.history(limit, product.as_ref())).await.map_err(failure)?;
-                Ok(Response::History(HistoryView { schema: Schema, entries }))
+                Ok(ApiResponse::History(HistoryView { schema: Schema, entries }))
             }
             // See `serve`.
-            Request::Events { .. } => Ok(Response::Done {}),
-            Request::Fetch { product, version, platform, output } => {
-                let output = output.map(|path| Output { path, file: files.next().map(Arc::new) });
+            ApiRequest::Events { .. } => Ok(ApiResponse::Done {}),
+            ApiRequest::Fetch { product, version, platform, output } => {
+                let output = output.map(|path| OutputFile { path, file: files.next().map(Arc::new) });
                 self.fetch(product, version, platform, output).await
             }
-            Request::Install { product, version, now } => {
+            ApiRequest::Install { product, version, now } => {
                 let installing = self.event_loop.run(move |runtime| Box::pin(runtime.install(product, version, now)));
-                self.end_of(installing.await??).await
+                self.wait_for_install(installing.await??).await
             }
-            Request::Rollback { product, to, hold } => self.roll_back(product, to, hold).await,
-            Request::Hold { product, version, reason } => self.hold(product, version, Some(reason)).await,
-            Request::Unhold { product, version } => self.hold(product, version, None).await,
-            Request::Verify { product } => self.verify(product).await,
-            Request::Gc { dry_run } => self.collect_garbage(dry_run).await,
-            Request::TestAlarm {} => self.test_alarm().await,
-            Request::Unban { peer } => {
-                self.obey(move |runtime| runtime.banned(&peer).map(Command::Unban)).await?;
-                self.look(|runtime| Ok(runtime.peers())).await
+            ApiRequest::Rollback { product, to, hold } => self.roll_back(product, to, hold).await,
+            ApiRequest::Hold { product, version, reason } => self.hold(product, version, Some(reason)).await,
+            ApiRequest::Unhold { product, version } => self.hold(product, version, None).await,
+            ApiRequest::Verify { product } => self.verify(product).await,
+            ApiRequest::Gc { dry_run } => self.collect_garbage(dry_run).await,
+            ApiRequest::TestAlarm {} => self.test_alarm().await,
+            ApiRequest::Unban { peer } => {
+                self.run_command(move |runtime| runtime.find_banned(&peer).map(OperatorCommand::Unban)).await?;
+                self.query(|runtime| Ok(runtime.peers())).await
             }
-            Request::TrustClock {} => {
+            ApiRequest::TrustClock {} => {
                 self.event_loop.run(|runtime| Box::pin(runtime.trust_clock())).await??;
                 self.status(false).await
             }
-            Request::TrustMetadata {} => {
-                self.obey(|runtime| runtime.own_catalog().map(|_| Command::TrustMetadata).map_err(Into::into)).await?;
+            ApiRequest::TrustMetadata {} => {
+                self.run_command(|runtime| {
+                    runtime.own_catalog().map(|_| OperatorCommand::TrustMetadata).map_err(Into::into)
+                })
+                .await?;
                 self.status(false).await
             }
-            Request::ForgetNode { node } => {
-                self.obey(move |runtime| runtime.machine_to_forget(&node).map(Command::ForgetNode)).await?;
-                self.look(|runtime| Ok(Response::Fleet(runtime.fleet()))).await
+            ApiRequest::ForgetNode { node } => {
+                self.run_command(move |runtime| runtime.machine_to_forget(&node).map(OperatorCommand::ForgetNode))
+                    .await?;
+                self.query(|runtime| Ok(ApiResponse::Fleet(runtime.fleet()))).await
             }
-            Request::EndTurn { node } => {
-                self.obey(move |runtime| runtime.machine_called(&node).map(Command::EndTurn)).await?;
-                self.look(|runtime| Ok(Response::Fleet(runtime.fleet()))).await
+            ApiRequest::EndTurn { node } => {
+                self.run_command(move |runtime| runtime.find_machine(&node).map(OperatorCommand::EndTurn)).await?;
+                self.query(|runtime| Ok(ApiResponse::Fleet(runtime.fleet()))).await
             }
-            Request::Ticket(request) => self.look(move |runtime| runtime.answer_ticket(&request)).await,
-            Request::Token(request) => self.look(move |runtime| runtime.answer_token(request)).await,
-            Request::Revoke(request) => self.revoke(request, files.next()).await,
-            Request::Guests { admitted } => {
+            ApiRequest::Ticket(request) => self.query(move |runtime| runtime.issue_ticket(&request)).await,
+            ApiRequest::Token(request) => self.query(move |runtime| runtime.issue_token(request)).await,
+            ApiRequest::Revoke(request) => self.revoke(request, files.next()).await,
+            ApiRequest::Guests { admitted } => {
                 let sign = move |view: &_, keys: &_, now| members::admit_guests(admitted, view, keys, now);
                 self.event_loop.sign(Some(&self.reply), sign).await?;
-                Ok(Response::Guests(GuestsView { schema: Schema, admitted }))
+                Ok(ApiResponse::Guests(GuestsView { schema: Schema, admitted }))
             }
-            Request::Apply { path } => {
+            ApiRequest::Apply { path } => {
                 let sign = move |view: &_, keys: &_, now| ceremony::sign(&path, view, keys, now);
-                self.event_loop.sign(Some(&self.reply), sign).await.map(Response::Apply)
+                self.event_loop.sign(Some(&self.reply), sign).await.map(ApiResponse::Apply)
             }
-            Request::ChangeChannel(request) => self.change_channel(*request).await,
-            Request::Publish(request) => self.publish(*request, files.next(), files.next()).await,
-            Request::Retire(request) => self.retire(request, files.next()).await,
+            ApiRequest::ChangeChannel(request) => self.change_channel(*request).await,
+            ApiRequest::Publish(request) => self.publish(*request, files.next(), files.next()).await,
+            ApiRequest::Retire(request) => self.retire(request, files.next()).await,
         }
     }
 
     /// Asks the event loop.
-    pub(super) async fn look(&self, question: impl FnOnce(&mut Runtime) -> Answer + Send + 'static) -> Answer {
-        self.event_loop.ask(question).await?
+    pub(super) async fn query(&self, query: impl FnOnce(&mut Runtime) -> CallResult + Send + 'static) -> CallResult {
+        self.event_loop.query(query).await?
     }
 
     /// Has the engine obey the command that follows from what is known.
-    async fn obey(
+    async fn run_command(
         &self,
-        command: impl FnOnce(&Runtime) -> Result<Command, ErrorBody> + Send + 'static,
+        command: impl FnOnce(&Runtime) -> Result<OperatorCommand, ErrorBody> + Send + 'static,
     ) -> Result<(), ErrorBody> {
-        let obeying = self.event_loop.run(move |runtime| {
+        let handling = self.event_loop.run(move |runtime| {
             Box::pin(async move {
                 let command = command(runtime)?;
-                runtime.obey(command).await
+                runtime.handle_command(command).await
             })
         });
-        obeying.await?
+        handling.await?
     }
 
     /// At a seed, the status has warnings about keys that are on disk.
-    async fn status(&self, explain: bool) -> Answer {
-        let looking = self
+    async fn status(&self, explain: bool) -> CallResult {
+        let querying = self
             .event_loop
-            .ask(move |runtime| (Box::new(runtime.status(explain)), runtime.own_catalog().ok().cloned()));
-        let (mut status, of_seed) = looking.await?;
-        if let Some(view) = of_seed {
-            let keys = self.event_loop.opened.keys.clone();
+            .query(move |runtime| (Box::new(runtime.status(explain)), runtime.own_catalog().ok().cloned()));
+        let (mut status, catalog) = querying.await?;
+        if let Some(view) = catalog {
+            let keys = self.event_loop.storage.keys.clone();
             status.warnings.extend(blocking(move || ceremony::key_warnings(&keys, &view.trusted)).await);
         }
-        Ok(Response::Status(status))
+        Ok(ApiResponse::Status(status))
     }
 
     /// Waits until an install or a rollback has ended.
-    async fn end_of(&self, change: Change) -> Answer {
-        self.event_loop.wait(&self.reply, move |runtime| runtime.state_of(&change)).await
+    async fn wait_for_install(&self, pending: PendingInstall) -> CallResult {
+        self.event_loop.poll_until_done(&self.reply, move |runtime| runtime.poll_install(&pending)).await
     }
 
-    async fn roll_back(&self, product: Product, to: Option<Version>, hold: bool) -> Answer {
+    async fn roll_back(&self, product: Product, to: Option<Version>, hold: bool) -> CallResult {
         let wanted = product.clone();
-        let directories = self.event_loop.ask(move |runtime| runtime.directories_of(&wanted)).await?;
-        let opened = self.event_loop.opened.clone();
+        let directories = self.event_loop.query(move |runtime| runtime.directories_of(&wanted)).await?;
+        let storage = self.event_loop.storage.clone();
         let kept = blocking(move || {
             let kept =
-                |directory: String| journal::kept(&opened.state, Path::new(&directory)).map(|kept| (directory, kept));
+                |directory: String| journal::kept(&storage.state, Path::new(&directory)).map(|kept| (directory, kept));
             directories.into_iter().map(kept).collect::<Result<BTreeMap<_, _>, StateError>>()
         });
         let kept = kept.await.map_err(failure)?;
         let beginning = self.event_loop.run(move |runtime| {
             Box::pin(async move {
-                let change = runtime.change_of(&product, true);
-                runtime.obey(Command::RollBack { product, to, hold, kept, wish: change.number }).await?;
-                Ok::<_, ErrorBody>(change)
+                let pending = runtime.begin_request(&product, true);
+                runtime
+                    .handle_command(OperatorCommand::RollBack { product, to, hold, kept, request_id: pending.number })
+                    .await?;
+                Ok::<_, ErrorBody>(pending)
             })
         });
-        self.end_of(beginning.await??).await
+        self.wait_for_install(beginning.await??).await
     }
 
     /// Holds a version or everything, for a reason; lifts holds without one.
-    async fn hold(&self, product: Product, version: Option<Version>, reason: Option<String>) -> Answer {
+    async fn hold(&self, product: Product, version: Option<Version>, reason: Option<String>) -> CallResult {
         if reason.as_ref().is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
             let body = ErrorBody::new(ErrorCode::Usage, format!("the reason is longer than {MAX_REASON_BYTES} bytes"));
             return Err(body.with_hint("say it shorter"));
         }
         let command = match reason {
-            Some(reason) => Command::Hold { product: product.clone(), version, reason },
-            None => Command::Unhold { product: product.clone(), version },
+            Some(reason) => OperatorCommand::Hold { product: product.clone(), version, reason },
+            None => OperatorCommand::Unhold { product: product.clone(), version },
         };
         let holding = self.event_loop.run(move |runtime| Box::pin(runtime.hold(product, command)));
         let (view, writes) = holding.await??;
@@ -244,7 +252,7 @@ impl Client {
                 )
             })?;
         }
-        Ok(Response::Hold(view))
+        Ok(ApiResponse::Hold(view))
     }
 }
 
@@ -256,7 +264,7 @@ impl Runtime {
             role: self.config.role,
             standing: self.engine.standing(),
             refused: self.engine.refused(),
-            second_seed: self.engine.second_seed(now),
+            second_seed: self.engine.duplicate_seed(now),
             peer_id: self.peer_id.to_string(),
             name: self.config.settings.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -291,16 +299,16 @@ impl Runtime {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let mut warnings: Vec<String> = self.opened.store.warnings().to_vec();
+        let mut warnings: Vec<String> = self.storage.store.warnings().to_vec();
         warnings.extend(self.engine.refused().map(views::refused));
         warnings.extend(trust::warnings(&self.engine, self.now()));
         warnings.extend(self.write_error.get().or_else(|| self.installs.write_error()));
-        warnings.extend(self.installs.left());
+        warnings.extend(self.installs.gc_errors());
         warnings.extend(self.notifier.errors());
-        warnings.extend(self.event_loop.charge.as_ref().and_then(|charge| charge.trouble()));
+        warnings.extend(self.event_loop.lease.as_ref().and_then(|lease| lease.last_error()));
         warnings.extend(self.engine.subscriptions().iter().filter_map(Subscription::left_behind));
-        if self.config.role == Role::Seed {
-            warnings.extend(self.pauses());
+        if self.config.role == NodeRole::Seed {
+            warnings.extend(self.pause_warnings());
         }
         warnings
     }
@@ -341,12 +349,12 @@ impl Runtime {
     }
 
     /// A wish of an operator, with a number of its own.
-    fn change_of(&mut self, product: &Product, is_rollback: bool) -> Change {
-        self.wishes += 1;
+    fn begin_request(&mut self, product: &Product, is_rollback: bool) -> PendingInstall {
+        self.request_count += 1;
         let found = self.install_of(product);
         let left = found.and_then(|found| found.on_trial().filter(|_| is_rollback).or(found.installed.as_ref()));
         let from = left.map(|left| left.version.to_string());
-        Change { product: product.clone(), from, number: self.wishes, is_rollback }
+        PendingInstall { product: product.clone(), from, number: self.request_count, is_rollback }
     }
 
     async fn install(
@@ -354,15 +362,19 @@ impl Runtime {
         product: Product,
         version: Option<Version>,
         skip_rollout: bool,
-    ) -> Result<Change, ErrorBody> {
-        let change = self.change_of(&product, false);
-        let effects =
-            self.command(Command::Install { product: product.clone(), version, skip_rollout, wish: change.number })?;
+    ) -> Result<PendingInstall, ErrorBody> {
+        let pending = self.begin_request(&product, false);
+        let effects = self.command_effects(OperatorCommand::Install {
+            product: product.clone(),
+            version,
+            skip_rollout,
+            request_id: pending.number,
+        })?;
         for directory in self.directories_of(&product) {
-            self.install_step(&directory, Step::LiftQuarantine).await;
+            self.install_step(&directory, InstallJob::LiftQuarantine).await;
         }
-        self.carry_out(effects).await;
-        Ok(change)
+        self.apply_effects(effects).await;
+        Ok(pending)
     }
 
     fn directories_of(&self, product: &Product) -> Vec<String> {
@@ -374,13 +386,13 @@ impl Runtime {
     async fn hold(
         &mut self,
         product: Product,
-        command: Command,
-    ) -> Result<(HoldView, Vec<oneshot::Receiver<Written>>), ErrorBody> {
+        command: OperatorCommand,
+    ) -> Result<(HoldView, Vec<oneshot::Receiver<PersistResult>>), ErrorBody> {
         let mut writes = Vec::new();
-        for effect in self.command(command)? {
+        for effect in self.command_effects(command)? {
             match effect {
                 Effect::Hold(hold) => writes.push(self.write_hold(hold).await),
-                other => self.carry_out(vec![other]).await,
+                other => self.apply_effects(vec![other]).await,
             }
         }
         Ok((self.hold_view(product), writes))
@@ -404,23 +416,23 @@ impl Runtime {
     }
 
     /// How far an install or a rollback is.
-    fn state_of(&self, change: &Change) -> Look<Response> {
-        let Change { product, from, number, is_rollback } = change;
+    fn poll_install(&self, pending: &PendingInstall) -> PollResult<ApiResponse> {
+        let PendingInstall { product, from, number, is_rollback } = pending;
         let subscriptions = self.engine.subscriptions().iter().filter(|s| s.spec.product == *product);
-        let asked = subscriptions.filter_map(|subscription| {
-            let wish = subscription.wish.as_ref().filter(|wish| wish.number >= *number)?;
-            Some((wish.end.as_ref(), subscription))
+        let requested = subscriptions.filter_map(|subscription| {
+            let request = subscription.wish.as_ref().filter(|request| request.number >= *number)?;
+            Some((request.end.as_ref(), subscription))
         });
-        if let Some((_, waits)) = asked.clone().find(|(end, _)| end.is_none()) {
-            return ControlFlow::Continue(self.progress_of(waits));
+        if let Some((_, waiting)) = requested.clone().find(|(end, _)| end.is_none()) {
+            return ControlFlow::Continue(self.progress_of(waiting));
         }
-        ControlFlow::Break(match asked.max_by_key(|(end, _)| *end) {
-            Some((Some(end), subscription)) => self.answer_to(subscription, end, from.as_deref(), *is_rollback),
+        ControlFlow::Break(match requested.max_by_key(|(end, _)| *end) {
+            Some((Some(end), subscription)) => self.install_result(subscription, end, from.as_deref(), *is_rollback),
             _ => Err(failure(format!("this node does not install {product}"))),
         })
     }
 
-    fn progress_of(&self, subscription: &Subscription) -> Progress {
+    fn progress_of(&self, subscription: &Subscription) -> RequestProgress {
         let local = |phase| {
             let text = if subscription.is_to_be_inspected() {
                 // The reason is still that of the last install.
@@ -428,37 +440,38 @@ impl Runtime {
             } else {
                 views::reason(&self.engine, subscription)
             };
-            Progress { text, ..Progress::local(phase, 0, None) }
+            RequestProgress { text, ..RequestProgress::local(phase, 0, None) }
         };
         match (subscription.state, subscription.wanted()) {
             (InstallState::Fetching, Some(release)) => views::fetching(&self.engine, &release.artifact),
             (InstallState::Verified, Some(release)) => {
-                Progress { phase: Phase::Staging, ..views::fetching(&self.engine, &release.artifact) }
+                RequestProgress { phase: ProgressPhase::Staging, ..views::fetching(&self.engine, &release.artifact) }
             }
-            (InstallState::Idle | InstallState::Committed, _) => local(Phase::Waiting),
+            (InstallState::Idle | InstallState::Committed, _) => local(ProgressPhase::Waiting),
             // If the directory cannot be written this may take long: the client sees the reason.
-            _ => local(Phase::Switching),
+            _ => local(ProgressPhase::Switching),
         }
     }
 
-    fn answer_to(
+    fn install_result(
         &self,
         subscription: &Subscription,
         end: &WishEnd,
         from: Option<&str>,
         is_rollback: bool,
-    ) -> Result<Response, ErrorBody> {
+    ) -> Result<ApiResponse, ErrorBody> {
         let product = &subscription.spec.product;
         let installed = subscription.installed.as_ref().map(|installed| installed.version.to_string());
         let (code, text) = match end {
             WishEnd::UpToDate => {
                 let at = installed.map_or_else(String::new, |version| format!(" ({version})"));
                 let body = ErrorBody::new(ErrorCode::NothingToDo, format!("{product} is up to date{at}"));
-                let asks = self.engine.connected_peers() == 0 && !self.engine.web_seeds(self.now()).is_empty();
+                let polls_web_seeds =
+                    self.engine.connected_peers() == 0 && !self.engine.web_seeds(self.now()).is_empty();
                 return Err(match self.engine.refused() {
                     // It may be up to date only as far as it knows.
                     Some(refusal) => body.with_hint(views::refused(refusal)),
-                    None if asks => body.with_hint("web seeds are asked now; what is newer follows"),
+                    None if polls_web_seeds => body.with_hint("web seeds are asked now; what is newer follows"),
                     None => body,
                 });
             }
@@ -470,7 +483,7 @@ impl Runtime {
             WishEnd::RolledBack(text) if !is_rollback => (ErrorCode::RolledBack, text.clone()),
             WishEnd::Failed(text) => (ErrorCode::Error, text.clone()),
             WishEnd::Installed | WishEnd::RolledBack(_) => {
-                return Ok(Response::Install(InstallView {
+                return Ok(ApiResponse::Install(InstallView {
                     schema: Schema,
                     product: product.clone(),
                     directory: subscription.spec.directory.as_ref().map(Into::into).unwrap_or_default(),

@@ -4,47 +4,47 @@ use std::path::Path;
 
 use updraft_protocol::limits::MAX_CEREMONY_BYTES;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{Ceremony, CeremonyError, RoleName, Trusted};
+use updraft_protocol::tuf::{Ceremony, CeremonyError, RoleName, TrustedMetadata};
 
-use super::doctor::{self, Findings, Level};
+use super::doctor::{self, FindingList, Severity};
 use super::open::wall_clock;
-use super::signing::Next;
+use super::signing::SignedChange;
 use crate::bounded;
 use crate::control::messages::{ErrorBody, ErrorCode};
 use crate::control::results::{AppliedRole, ApplyView};
 use crate::control::views::Schema;
-use crate::engine::io::{Event, EventKind};
+use crate::engine::io::{EventKind, NodeEvent};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::platform::access;
 use crate::publisher::ceremony::{self, ChangeError};
 use crate::publisher::draft::DraftError;
-use crate::publisher::keys::{Keys, is_online};
+use crate::publisher::keys::{KeyStore, is_online};
 
 /// What the keys and the metadata of a seed give reason to warn of, for `status`.
-pub(super) fn key_warnings(keys: &Keys, trusted: &Trusted) -> Vec<String> {
-    let mut findings = Findings::default();
+pub(super) fn key_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
+    let mut findings = FindingList::default();
     doctor::offline_keys(keys, trusted, &mut findings);
     doctor::expiry(keys, trusted, wall_clock(), &mut findings);
-    [missing_keys(keys, trusted), sentences(findings)].concat()
+    [missing_keys(keys, trusted), warning_texts(findings)].concat()
 }
 
 /// Keys that a seed needs to sign by itself and that are not here, each with what to do.
-pub(super) fn missing_keys(keys: &Keys, trusted: &Trusted) -> Vec<String> {
+pub(super) fn missing_keys(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
     let online = trusted.signed_roles().into_iter().filter(is_online);
     let missing = |role: RoleName| keys.require(&role, &trusted.signers(&role)?).err();
     online.filter_map(missing).map(|error| error.to_string()).collect()
 }
 
 /// What expires soon.
-pub(super) fn expiry_warnings(keys: &Keys, trusted: &Trusted) -> Vec<String> {
-    let mut findings = Findings::default();
+pub(super) fn expiry_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
+    let mut findings = FindingList::default();
     doctor::expiry(keys, trusted, wall_clock(), &mut findings);
-    sentences(findings)
+    warning_texts(findings)
 }
 
-fn sentences(findings: Findings) -> Vec<String> {
-    let worth_it = findings.all.into_iter().filter(|finding| finding.level != Level::Ok);
-    worth_it.map(|finding| format!("{}; {}", finding.text, finding.hint.unwrap_or_default())).collect()
+fn warning_texts(findings: FindingList) -> Vec<String> {
+    let warnings = findings.all.into_iter().filter(|finding| finding.level != Severity::Ok);
+    warnings.map(|finding| format!("{}; {}", finding.text, finding.hint.unwrap_or_default())).collect()
 }
 
 /// The command whose `show`, `sign` and `apply` people expect for a ceremony file. Both take any.
@@ -56,7 +56,7 @@ pub(crate) fn command_for(ceremony: &Ceremony) -> &'static str {
 /// Reads a ceremony file, bounded, and checks it.
 pub(crate) fn read(path: &Path) -> Result<Ceremony, ErrorBody> {
     let failed = |error: std::io::Error| {
-        let reason = access::reason(path, &error);
+        let reason = access::explain(path, &error);
         ErrorBody::new(ErrorCode::Error, format!("{} cannot be read: {reason}", path.display()))
     };
     let file = access::open_named(path).map_err(failed)?;
@@ -70,7 +70,7 @@ pub(crate) fn read(path: &Path) -> Result<Ceremony, ErrorBody> {
 fn refused(error: &ChangeError, ceremony: &Ceremony) -> ErrorBody {
     let sign = || format!("pass the file to the holders of those keys: `{} sign FILE`", command_for(ceremony));
     let (code, hint) = match error {
-        ChangeError::InForce => (ErrorCode::NothingToDo, None),
+        ChangeError::AlreadyApplied => (ErrorCode::NothingToDo, None),
         ChangeError::Ceremony(CeremonyError::Incomplete(_)) => (ErrorCode::Error, Some(sign())),
         ChangeError::Ceremony(_) | ChangeError::OtherRepository | ChangeError::Draft(DraftError::WrongKeys(_)) => {
             (ErrorCode::VerificationFailed, None)
@@ -85,20 +85,25 @@ fn refused(error: &ChangeError, ceremony: &Ceremony) -> ErrorBody {
 }
 
 /// Signs the set in which the ceremony file at `path` is in force.
-pub(super) fn sign(path: &Path, view: &CatalogView, keys: &Keys, now: UtcTime) -> Result<Next<ApplyView>, ErrorBody> {
+pub(super) fn sign(
+    path: &Path,
+    view: &CatalogView,
+    keys: &KeyStore,
+    now: UtcTime,
+) -> Result<SignedChange<ApplyView>, ErrorBody> {
     let ceremony = read(path)?;
     let signed = ceremony::apply(&ceremony, view, keys, now).map_err(|cause| refused(&cause, &ceremony))?;
     let role = |(role, version)| AppliedRole { role, version };
-    let answer = ApplyView {
+    let response = ApplyView {
         schema: Schema,
         roles: ceremony.roles().into_iter().map(role).collect(),
         root_version: signed.trusted.root().version,
         timestamp_version: signed.version().unwrap_or(0),
     };
-    let roles: Vec<String> = answer.roles.iter().map(|role| format!("{} {}", role.role, role.version)).collect();
+    let roles: Vec<String> = response.roles.iter().map(|role| format!("{} {}", role.role, role.version)).collect();
     let text = format!("in force from now on: {}", roles.join(", "));
-    let event = Event { kind: EventKind::KeysChanged, product: None, version: None, peer: None, text };
-    Ok(Next { signed, event: Some(event), answer })
+    let event = NodeEvent { kind: EventKind::KeysChanged, product: None, version: None, peer: None, text };
+    Ok(SignedChange { signed, event: Some(event), response })
 }
 
 #[cfg(test)]
@@ -106,13 +111,13 @@ mod tests {
     use updraft_tests::repository::TestRepository;
 
     use super::*;
-    use crate::publisher::ceremony::Change;
+    use crate::publisher::ceremony::TrustChange;
 
     #[test]
     fn a_ceremony_names_the_command_for_what_it_changes() {
         let repository = TestRepository::new(wall_clock());
         for (role, command) in [(RoleName::root(), "updraft root"), (RoleName::targets(), "updraft targets")] {
-            let change = Change { renew: [role].into(), ..Change::default() };
+            let change = TrustChange { renew: [role].into(), ..TrustChange::default() };
             let (trusted, roots) = (&repository.signed.trusted, vec![repository.root.clone()]);
             let ceremony = ceremony::draft(trusted, roots, &change, wall_clock()).expect("drafted");
             assert_eq!(command_for(&ceremony), command);

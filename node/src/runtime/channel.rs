@@ -6,34 +6,34 @@ use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 
 use super::Runtime;
-use super::calls::{Answer, Client, failure, refused, unverified};
+use super::calls::{CallHandler, CallResult, failure, refused, unverified};
 use super::open::wall_clock;
-use super::signing::Next;
-use crate::config::Role;
+use super::signing::SignedChange;
+use crate::config::NodeRole;
 use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
-use crate::control::messages::{ErrorBody, Response};
+use crate::control::messages::{ApiResponse, ErrorBody};
 use crate::control::views::Schema;
-use crate::engine::fleet::halt::Tally;
-use crate::engine::io::{Event, EventKind};
+use crate::engine::fleet::halt::InstallTally;
+use crate::engine::io::{EventKind, NodeEvent};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::policy::{self, Change, Changed};
 use crate::publisher;
-use crate::publisher::keys::Keys;
+use crate::publisher::keys::KeyStore;
 use crate::tasks::blocking;
 
 fn row(
     (product, channel): (&Product, &Channel),
     policy: ChannelPolicy,
     floor: Option<Version>,
-    outcomes: Option<Tally>,
+    outcomes: Option<InstallTally>,
     now: UtcTime,
 ) -> ChannelRow {
-    let rollout_percent = policy.rollout.percent_at(policy.clock(now));
+    let rollout_percent = policy.rollout.percent_at(policy.rollout_time(now));
     ChannelRow { product: product.clone(), channel: channel.clone(), policy, rollout_percent, floor, outcomes }
 }
 
 /// What a request comes to.
-fn plan(request: &ChannelRequest, view: &CatalogView, keys: &Keys, now: UtcTime) -> Result<Changed, ErrorBody> {
+fn plan(request: &ChannelRequest, view: &CatalogView, keys: &KeyStore, now: UtcTime) -> Result<Changed, ErrorBody> {
     let (product, channel) = (&request.product, &request.channel);
     let changed = policy::apply(view, product, channel, &request.change, now).map_err(|cause| refused(&cause))?;
     match &changed.floor {
@@ -68,35 +68,35 @@ fn changed_view(
 pub(super) fn sign(
     request: &ChannelRequest,
     view: &CatalogView,
-    keys: &Keys,
+    keys: &KeyStore,
     now: UtcTime,
-) -> Result<Next<ChannelChangeView>, ErrorBody> {
+) -> Result<SignedChange<ChannelChangeView>, ErrorBody> {
     let (product, channel) = (&request.product, &request.channel);
     let changed = plan(request, view, keys, now)?;
     let signed = publisher::policy::sign(&changed, product, channel, view, keys, now).map_err(failure)?;
     let is_halt = matches!(request.change, Change::Halt { .. });
-    let event = Event {
+    let event = NodeEvent {
         kind: if is_halt { EventKind::ChannelHalted } else { EventKind::ChannelChanged },
         product: Some(product.clone()),
         version: changed.policy.version.clone(),
         peer: None,
         text: format!("{product}:{channel}: {}", changed.changes.join("; ")),
     };
-    let answer = changed_view(request, changed, view, signed.version());
-    Ok(Next { signed, event: Some(event), answer })
+    let response = changed_view(request, changed, view, signed.version());
+    Ok(SignedChange { signed, event: Some(event), response })
 }
 
-impl Client {
+impl CallHandler {
     /// Changes the policy of a channel, or only says what that would do.
-    pub(super) async fn change_channel(&self, request: ChannelRequest) -> Answer {
+    pub(super) async fn change_channel(&self, request: ChannelRequest) -> CallResult {
         let change = request.change.clone();
-        let looking = self.event_loop.ask(move |runtime| {
-            let warnings = runtime.unknown_labels(&change).into_iter().chain(runtime.unasked_peers());
+        let querying = self.event_loop.query(move |runtime| {
+            let warnings = runtime.unknown_labels(&change).into_iter().chain(runtime.offline_warning());
             Ok::<_, ErrorBody>((runtime.own_catalog()?.clone(), warnings.collect::<Vec<_>>()))
         });
-        let (view, warnings) = looking.await??;
+        let (view, warnings) = querying.await??;
         let mut changed = if request.dry_run {
-            let keys = self.event_loop.opened.keys.clone();
+            let keys = self.event_loop.storage.keys.clone();
             let planning = blocking(move || {
                 plan(&request, &view, &keys, wall_clock()).map(|changed| changed_view(&request, changed, &view, None))
             });
@@ -105,7 +105,7 @@ impl Client {
             self.event_loop.sign(Some(&self.reply), move |view, keys, now| sign(&request, view, keys, now)).await?
         };
         changed.warnings.extend(warnings);
-        Ok(Response::ChannelChange(Box::new(changed)))
+        Ok(ApiResponse::ChannelChange(Box::new(changed)))
     }
 }
 
@@ -115,7 +115,7 @@ impl Runtime {
         &mut self,
         product: Option<&Product>,
         channel: Option<&Channel>,
-    ) -> Result<Response, ErrorBody> {
+    ) -> Result<ApiResponse, ErrorBody> {
         let now = self.now();
         self.engine.count_machines(now);
         let view = self.engine.catalog().ok_or_else(unverified)?;
@@ -123,7 +123,7 @@ impl Runtime {
             product.is_none_or(|product| of == product) && channel.is_none_or(|channel| name == channel)
         };
         // Only a seed receives reports.
-        let outcomes = |key: &_| (self.config.role == Role::Seed).then(|| self.engine.tally(key));
+        let outcomes = |key: &_| (self.config.role == NodeRole::Seed).then(|| self.engine.tally(key));
         let wanted = view.channels.iter().filter(|(key, _)| is_wanted(key));
         let channels = wanted.map(|(key, policy)| {
             let floor = view.floors.get(&key.0).cloned();
@@ -135,6 +135,6 @@ impl Runtime {
             let body = failure(format!("no channel {product}{name} is known here"));
             return Err(body.with_hint("`updraft channel show` lists every channel"));
         }
-        Ok(Response::Channels(ChannelsView { schema: Schema, channels }))
+        Ok(ApiResponse::Channels(ChannelsView { schema: Schema, channels }))
     }
 }

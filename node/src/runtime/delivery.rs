@@ -12,17 +12,17 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Platform, Product};
 use updraft_protocol::release::Release;
 
-use super::calls::{Answer, Client, failure};
+use super::calls::{CallHandler, CallResult, failure};
 use super::{Runtime, views};
-use crate::atomic::{parent_of, put_in_place, with_temp_name};
-use crate::control::messages::{ErrorBody, ErrorCode, Phase, Progress, Response};
+use crate::atomic::{parent_of, persist, with_temp_name};
+use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase, RequestProgress};
 use crate::control::reply::ReplySender;
 use crate::control::results::FetchView;
 use crate::control::views::Schema;
-use crate::engine::io::{Command, Event, EventKind, Input};
+use crate::engine::io::{EventKind, Input, NodeEvent, OperatorCommand};
 use crate::platform::access;
 use crate::platform::file::{create_new, set_mode};
-use crate::store::{Artifact, Store};
+use crate::store::{ArtifactHandle, Store};
 use crate::tasks::blocking;
 
 /// Times that one delivery repairs an artifact that another process changes.
@@ -33,7 +33,7 @@ const PART_BYTES: u64 = 8 << 20;
 
 /// Where an artifact is to be put.
 #[derive(Debug, Clone)]
-pub(super) struct Output {
+pub(super) struct OutputFile {
     pub(super) path: PathBuf,
     /// The empty file there, if the client made it: this node may have no right to write to `path`, or see another file
     /// system there.
@@ -41,24 +41,24 @@ pub(super) struct Output {
 }
 
 /// How a delivery ended.
-enum Delivered {
-    To(PathBuf),
+enum DeliveryOutcome {
+    Written(PathBuf),
     /// These pieces were damaged on the disk.
     Damaged(Vec<u32>),
 }
 
-impl Client {
+impl CallHandler {
     pub(super) async fn fetch(
         &self,
         product: Product,
         version: Option<Version>,
         platform: Option<Platform>,
-        output: Option<Output>,
-    ) -> Answer {
+        output: Option<OutputFile>,
+    ) -> CallResult {
         let find = move |runtime: &mut Runtime| runtime.find_release(&product, version.as_ref(), platform.as_ref());
-        let release = self.event_loop.ask(find).await??;
+        let release = self.event_loop.query(find).await??;
         let path = self.deliver(&release, output).await?;
-        Ok(Response::Fetch(FetchView {
+        Ok(ApiResponse::Fetch(FetchView {
             schema: Schema,
             product: release.id.product.clone(),
             version: release.id.version.to_string(),
@@ -70,24 +70,24 @@ impl Client {
     }
 
     /// Fetches an artifact and puts it where it was asked for. Returns where it is.
-    async fn deliver(&self, release: &Arc<Release>, output: Option<Output>) -> Result<PathBuf, ErrorBody> {
+    async fn deliver(&self, release: &Arc<Release>, output: Option<OutputFile>) -> Result<PathBuf, ErrorBody> {
         let (event_loop, artifact) = (&self.event_loop, release.artifact);
-        event_loop.input(Input::Operator(Command::Fetch(release.clone()))).await?;
+        event_loop.input(Input::Operator(OperatorCommand::Fetch(release.clone()))).await?;
         for _ in 0..MAX_TRIES {
-            let look = move |runtime: &mut Runtime| {
-                if runtime.engine.holds(&artifact) {
+            let poll = move |runtime: &mut Runtime| {
+                if runtime.engine.has_artifact(&artifact) {
                     ControlFlow::Break(Ok(()))
                 } else {
                     ControlFlow::Continue(views::fetching(&runtime.engine, &artifact))
                 }
             };
-            event_loop.wait(&self.reply, look).await?;
-            let (store, output, reply) = (event_loop.opened.store.clone(), output.clone(), self.reply.clone());
+            event_loop.poll_until_done(&self.reply, poll).await?;
+            let (store, output, reply) = (event_loop.storage.store.clone(), output.clone(), self.reply.clone());
             match blocking(move || put(&store, &artifact, output, &reply)).await? {
-                Delivered::To(path) => return Ok(path),
+                DeliveryOutcome::Written(path) => return Ok(path),
                 // It was changed only for a moment.
-                Delivered::Damaged(lost) if lost.is_empty() => {}
-                Delivered::Damaged(lost) => {
+                DeliveryOutcome::Damaged(lost) if lost.is_empty() => {}
+                DeliveryOutcome::Damaged(lost) => {
                     let release = release.clone();
                     event_loop.run(move |runtime| Box::pin(runtime.repair(release, lost))).await?;
                     if event_loop.is_seed() {
@@ -115,30 +115,35 @@ impl Runtime {
     async fn repair(&mut self, release: Arc<Release>, lost: Vec<u32>) {
         let text = format!("{} pieces were damaged or changed on disk: they are fetched again", lost.len());
         let (product, version) = (Some(release.id.product.clone()), Some(release.id.version.clone()));
-        self.tell(Event { kind: EventKind::Alarm, product, version, peer: None, text }).await;
+        self.emit(NodeEvent { kind: EventKind::Alarm, product, version, peer: None, text }).await;
         self.input(Input::ArtifactChecked { artifact: release.artifact, lost }).await;
-        self.input(Input::Operator(Command::Fetch(release))).await;
+        self.input(Input::Operator(OperatorCommand::Fetch(release))).await;
     }
 }
 
 /// Puts an artifact where it was asked for. Waits for the disk.
-fn put(store: &Store, artifact: &Digest, output: Option<Output>, reply: &ReplySender) -> Result<Delivered, ErrorBody> {
+fn put(
+    store: &Store,
+    artifact: &Digest,
+    output: Option<OutputFile>,
+    reply: &ReplySender,
+) -> Result<DeliveryOutcome, ErrorBody> {
     let artifact = store.get(artifact).ok_or_else(|| failure("the artifact is not in the store any more"))?;
-    let Some(output) = output else { return Ok(Delivered::To(artifact.path().to_owned())) };
+    let Some(output) = output else { return Ok(DeliveryOutcome::Written(artifact.path().to_owned())) };
     if write_out(&artifact, &output, reply)? {
-        return Ok(Delivered::To(output.path));
+        return Ok(DeliveryOutcome::Written(output.path));
     }
     if let Err(error) = artifact.verify() {
         tracing::error!(%error, "an artifact could not be checked");
     }
-    Ok(Delivered::Damaged(artifact.have().iter_missing().collect()))
+    Ok(DeliveryOutcome::Damaged(artifact.have().iter_missing().collect()))
 }
 
 /// Copies a complete artifact to `output`. False: the bytes in the store are not those of the artifact.
-fn write_out(artifact: &Artifact, output: &Output, reply: &ReplySender) -> Result<bool, ErrorBody> {
+fn write_out(artifact: &ArtifactHandle, output: &OutputFile, reply: &ReplySender) -> Result<bool, ErrorBody> {
     let path = &output.path;
     let failed =
-        |cause: io::Error| failure(format!("cannot write {}: {}", path.display(), access::reason(path, &cause)));
+        |cause: io::Error| failure(format!("cannot write {}: {}", path.display(), access::explain(path, &cause)));
     if let Some(file) = &output.file {
         file.set_len(0).and_then(|()| (&**file).rewind()).map_err(failed)?;
         let is_whole = copy(artifact, file, reply).and_then(|whole| file.sync_all().map(|()| whole));
@@ -151,13 +156,13 @@ fn write_out(artifact: &Artifact, output: &Output, reply: &ReplySender) -> Resul
     file.sync_all().map_err(failed)?;
     set_mode(&file, 0o644).map_err(failed)?;
     drop(file);
-    put_in_place(temp, path).map_err(failed)?;
+    persist(temp, path).map_err(failed)?;
     Ok(true)
 }
 
 /// Copies an artifact; false if its bytes are not the signed ones, or somebody writes to them meanwhile. The system copies
 /// from file to file, where it can.
-fn copy(artifact: &Artifact, mut to: &File, reply: &ReplySender) -> io::Result<bool> {
+fn copy(artifact: &ArtifactHandle, mut to: &File, reply: &ReplySender) -> io::Result<bool> {
     let (source, total) = (File::open(artifact.path())?, artifact.manifest().length());
     let before = source.metadata()?.modified()?;
     let mut done = 0;
@@ -167,7 +172,7 @@ fn copy(artifact: &Artifact, mut to: &File, reply: &ReplySender) -> io::Result<b
             return Ok(false);
         }
         done += part;
-        reply.progress(Progress::local(Phase::Writing, done, Some(total)));
+        reply.progress(RequestProgress::local(ProgressPhase::Writing, done, Some(total)));
     }
     Ok(source.metadata()?.modified()? == before)
 }

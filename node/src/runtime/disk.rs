@@ -4,19 +4,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::Runtime;
-use crate::control::garbage::DiskView;
+use crate::control::gc::DiskView;
 use crate::engine::install::Subscription;
 use crate::installer::InstallDir;
 use crate::platform::file::bytes_below;
 
 /// Least time between two measurements.
-const PAUSE: Duration = Duration::from_secs(60);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// After a measurement, the pause is this many times its duration. So large trees cost no more than small ones.
-const PAUSE_FACTOR: u32 = 500;
+const INTERVAL_FACTOR: u32 = 500;
 
 /// What was found last, and when to look next, counted from the start of the node.
 #[derive(Debug, Default)]
-pub(super) struct Disk {
+pub(super) struct DiskUsage {
     pub(super) view: Option<DiskView>,
     due: Duration,
 }
@@ -34,15 +34,15 @@ impl Runtime {
             return;
         }
         self.disk.due = Duration::MAX;
-        let (data_dir, places) = (self.config.data_dir.clone(), self.install_directories());
+        let (data_dir, directories) = (self.config.data_dir.clone(), self.install_directories());
         self.read_then(
             move |_| {
                 let began = Instant::now();
-                (measure(&data_dir, &places), began.elapsed())
+                (measure(&data_dir, &directories), began.elapsed())
             },
             |runtime, (view, took)| {
-                let due = runtime.started.elapsed().saturating_add((took * PAUSE_FACTOR).max(PAUSE));
-                runtime.disk = Disk { view: Some(view), due };
+                let due = runtime.started.elapsed().saturating_add((took * INTERVAL_FACTOR).max(MIN_SCAN_INTERVAL));
+                runtime.disk = DiskUsage { view: Some(view), due };
                 Box::pin(std::future::ready(()))
             },
         );
@@ -51,7 +51,7 @@ impl Runtime {
 
 /// Measures the files of a node and those in its install directories. What programs share belongs to them.
 pub(super) fn measure(data_dir: &Path, directories: &[PathBuf]) -> DiskView {
-    let in_all = |name: &str| -> u64 { directories.iter().map(|at| InstallDir::new(at).bytes(name)).sum() };
+    let in_all = |name: &str| -> u64 { directories.iter().map(|at| InstallDir::new(at).disk_usage(name)).sum() };
     let [all, artifacts] = ["", "artifacts"].map(|name| bytes_below(&data_dir.join(name)));
     DiskView {
         artifacts_bytes: artifacts,

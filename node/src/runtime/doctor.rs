@@ -1,6 +1,6 @@
 //! What is wrong with a node, or will be: read from its directory, running or stopped.
 //!
-//! Each check is a function that looks at `Facts` and adds what it finds; a new one is a line in `CHECKS`. Nothing here
+//! Each check is a function that looks at `NodeFacts` and adds what it finds; a new one is a line in `CHECKS`. Nothing here
 //! changes anything.
 
 use std::fs;
@@ -10,21 +10,21 @@ use std::sync::Arc;
 use serde::Serialize;
 use updraft_protocol::limits::{MAX_ROOT_BYTES, MAX_SNAPSHOT_BYTES, MAX_TARGETS_BYTES, MAX_TIMESTAMP_BYTES};
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{RoleName, TopRole, Trusted};
+use updraft_protocol::tuf::{RoleName, TopRole, TrustedMetadata};
 use updraft_protocol::units;
 
 use super::ceremony::missing_keys;
 use super::open::wall_clock;
 use super::{inspect, trust, views};
-use crate::config::{self, ConfigError, EffectiveConfig, Role, Settings};
-use crate::control::client::{Client, ClientError};
-use crate::control::messages::Request;
+use crate::config::{self, ConfigError, ConfigLayer, EffectiveConfig, NodeRole};
+use crate::control::client::{ApiClient, ClientError};
+use crate::control::messages::ApiRequest;
 use crate::control::views::{Schema, SigningState, SigningView, StatusView};
 use crate::engine::metadata::catalog::CatalogView;
-use crate::engine::metadata::clock::after_expiry;
+use crate::engine::metadata::clock::expiry_advice;
 use crate::engine::metadata::evidence::alarm;
 use crate::platform::{self, local};
-use crate::publisher::keys::{KeyEntry, Keys, is_online};
+use crate::publisher::keys::{KeyEntry, KeyStore, is_online};
 
 mod machine;
 
@@ -39,7 +39,7 @@ const SIZE_WARNING_PERCENT: u64 = 80;
 /// How bad a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Level {
+pub(crate) enum Severity {
     Ok,
     /// Somebody should see to it in time.
     Warning,
@@ -49,9 +49,9 @@ pub(crate) enum Level {
 
 /// One thing that was looked at.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Finding {
+pub(crate) struct DoctorFinding {
     pub check: &'static str,
-    pub level: Level,
+    pub level: Severity,
     pub text: String,
     pub hint: Option<String>,
 }
@@ -61,12 +61,12 @@ pub(crate) struct Finding {
 pub(crate) struct DoctorView {
     pub schema: Schema,
     /// Everything that was looked at.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<DoctorFinding>,
 }
 
 /// Whether the node runs.
 #[derive(Debug)]
-enum Reach {
+enum NodeLiveness {
     Running(Box<StatusView>),
     Stopped,
     Unreachable(String),
@@ -74,11 +74,11 @@ enum Reach {
 
 /// What the checks look at.
 #[derive(Debug)]
-struct Facts<'a> {
+struct NodeFacts<'a> {
     data_dir: &'a Path,
     now: UtcTime,
-    reach: Reach,
-    keys: Keys,
+    liveness: NodeLiveness,
+    keys: KeyStore,
     listed: Vec<KeyEntry>,
     view: Option<Arc<CatalogView>>,
     /// Why the repository cannot be read.
@@ -89,34 +89,34 @@ struct Facts<'a> {
 
 /// What the checks have found.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub(super) struct FindingList {
     /// The check that is under way.
     check: &'static str,
-    pub(super) all: Vec<Finding>,
+    pub(super) all: Vec<DoctorFinding>,
 }
 
-impl Findings {
-    fn add(&mut self, level: Level, text: impl Into<String>, hint: impl Into<String>) {
+impl FindingList {
+    fn add(&mut self, level: Severity, text: impl Into<String>, hint: impl Into<String>) {
         let hint = Some(hint.into()).filter(|hint| !hint.is_empty());
-        self.all.push(Finding { check: self.check, level, text: text.into(), hint });
+        self.all.push(DoctorFinding { check: self.check, level, text: text.into(), hint });
     }
 
     fn ok(&mut self, text: impl Into<String>) {
-        self.add(Level::Ok, text, "");
+        self.add(Severity::Ok, text, "");
     }
 
     fn warn(&mut self, text: impl Into<String>, hint: impl Into<String>) {
-        self.add(Level::Warning, text, hint);
+        self.add(Severity::Warning, text, hint);
     }
 
     fn problem(&mut self, text: impl Into<String>, hint: impl Into<String>) {
-        self.add(Level::Problem, text, hint);
+        self.add(Severity::Problem, text, hint);
     }
 }
 
-type Check = fn(&Facts<'_>, &mut Findings);
+type CheckFn = fn(&NodeFacts<'_>, &mut FindingList);
 
-const CHECKS: [(&str, Check); 25] = [
+const CHECKS: [(&str, CheckFn); 25] = [
     ("config", configuration),
     ("limits", machine::limits),
     ("units", machine::units),
@@ -146,7 +146,7 @@ const CHECKS: [(&str, Check); 25] = [
 
 /// Looks at everything.
 pub(crate) fn examine(data_dir: &Path) -> DoctorView {
-    let keys = Keys::new(data_dir);
+    let keys = KeyStore::new(data_dir);
     let (found, unreadable) = match inspect::read(data_dir) {
         Ok(found) => (found, None),
         Err(error) => (None, Some(error.to_string())),
@@ -154,8 +154,17 @@ pub(crate) fn examine(data_dir: &Path) -> DoctorView {
     let is_copy = found.as_ref().is_some_and(|found| found.is_copy);
     let view = found.map(|found| found.view);
     let listed = keys.list().unwrap_or_default();
-    let facts = Facts { data_dir, now: wall_clock(), reach: reach(data_dir), keys, listed, view, unreadable, is_copy };
-    let mut findings = Findings::default();
+    let facts = NodeFacts {
+        data_dir,
+        now: wall_clock(),
+        liveness: liveness(data_dir),
+        keys,
+        listed,
+        view,
+        unreadable,
+        is_copy,
+    };
+    let mut findings = FindingList::default();
     for (name, check) in CHECKS {
         findings.check = name;
         check(&facts, &mut findings);
@@ -163,43 +172,43 @@ pub(crate) fn examine(data_dir: &Path) -> DoctorView {
     DoctorView { schema: Schema, findings: findings.all }
 }
 
-fn reach(data_dir: &Path) -> Reach {
-    let asked = Client::connect(data_dir)
-        .and_then(|client| client.send(&Request::Status { explain: true })?.finish::<StatusView>());
-    match asked {
-        Ok(status) => Reach::Running(Box::new(status)),
-        Err(ClientError::Unreachable { .. }) if !local::is_locked(data_dir) => Reach::Stopped,
-        Err(error) => Reach::Unreachable(error.to_string()),
+fn liveness(data_dir: &Path) -> NodeLiveness {
+    let response = ApiClient::connect(data_dir)
+        .and_then(|client| client.send(&ApiRequest::Status { explain: true })?.finish::<StatusView>());
+    match response {
+        Ok(status) => NodeLiveness::Running(Box::new(status)),
+        Err(ClientError::Unreachable { .. }) if !local::is_locked(data_dir) => NodeLiveness::Stopped,
+        Err(error) => NodeLiveness::Unreachable(error.to_string()),
     }
 }
 
-impl Facts<'_> {
+impl NodeFacts<'_> {
     fn configuration(&self) -> Result<EffectiveConfig, ConfigError> {
-        config::load(Settings {
+        config::load(ConfigLayer {
             data_dir: Some(self.data_dir.to_owned()),
-            default_role: Some(if self.is_seed() { Role::Seed } else { Role::Peer }),
-            ..Settings::default()
+            default_role: Some(if self.is_seed() { NodeRole::Seed } else { NodeRole::Peer }),
+            ..ConfigLayer::default()
         })
     }
 
     /// That of a running node.
     fn status(&self) -> Option<&StatusView> {
-        if let Reach::Running(status) = &self.reach { Some(status) } else { None }
+        if let NodeLiveness::Running(status) = &self.liveness { Some(status) } else { None }
     }
 
     fn is_seed(&self) -> bool {
         let role = self.status().map(|status| status.role);
-        role.unwrap_or_else(|| inspect::role_of(self.view.as_deref(), &self.keys)) == Role::Seed
+        role.unwrap_or_else(|| inspect::role_of(self.view.as_deref(), &self.keys)) == NodeRole::Seed
     }
 
-    fn with_repository(&self, check: impl FnOnce(&Trusted)) {
+    fn with_repository(&self, check: impl FnOnce(&TrustedMetadata)) {
         if let Some(view) = &self.view {
             check(&view.trusted);
         }
     }
 }
 
-fn configuration(facts: &Facts<'_>, found: &mut Findings) {
+fn configuration(facts: &NodeFacts<'_>, found: &mut FindingList) {
     match facts.configuration() {
         Ok(effective) => {
             for warning in &effective.warnings {
@@ -211,31 +220,31 @@ fn configuration(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-fn control_socket(facts: &Facts<'_>, found: &mut Findings) {
-    match &facts.reach {
-        Reach::Running(_) => found.ok("the node runs and answers"),
-        Reach::Stopped => found.ok("the node does not run"),
-        Reach::Unreachable(reason) => found.problem(
+fn control_socket(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    match &facts.liveness {
+        NodeLiveness::Running(_) => found.ok("the node runs and answers"),
+        NodeLiveness::Stopped => found.ok("the node does not run"),
+        NodeLiveness::Unreachable(reason) => found.problem(
             format!("the node runs and cannot be asked: {reason}"),
             "run this as the node's user; where it hangs, restart it",
         ),
     }
 }
 
-fn second_seed(facts: &Facts<'_>, found: &mut Findings) {
+fn second_seed(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(text) = facts.status().and_then(|status| status.second_seed.as_ref()) {
         found.problem(text, "docs/how-to/restore-a-seed.md says which one to stop");
     }
 }
 
 /// Whether a seed lets a running node in.
-fn membership(facts: &Facts<'_>, found: &mut Findings) {
+fn membership(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(refusal) = facts.status().and_then(|status| status.refused) {
         found.problem(views::refused(refusal), "");
     }
 }
 
-fn repository(facts: &Facts<'_>, found: &mut Findings) {
+fn repository(facts: &NodeFacts<'_>, found: &mut FindingList) {
     match (&facts.view, &facts.unreadable) {
         (Some(view), _) if view.trusted.timestamp().is_none() => found.problem(
             "the newest root is here, and no signed set that goes with it",
@@ -249,7 +258,7 @@ fn repository(facts: &Facts<'_>, found: &mut Findings) {
         ),
         (None, None) => {
             let make = || "updraft init makes one, updraft peer --join TICKET joins one".to_owned();
-            let hint = platform::machine::use_sudo(facts.data_dir).unwrap_or_else(make);
+            let hint = platform::machine::sudo_hint(facts.data_dir).unwrap_or_else(make);
             found.problem(format!("{} holds no repository", facts.data_dir.display()), hint);
         }
     }
@@ -261,7 +270,7 @@ fn has_joined(data_dir: &Path) -> bool {
 }
 
 /// When each role expires.
-pub(super) fn expiries(trusted: &Trusted) -> impl Iterator<Item = (RoleName, UtcTime)> {
+pub(super) fn expiries(trusted: &TrustedMetadata) -> impl Iterator<Item = (RoleName, UtcTime)> {
     trusted.signed_roles().into_iter().filter_map(move |role| {
         let expires = match TopRole::of(&role) {
             Some(TopRole::Root) => Some(trusted.root().expires),
@@ -274,7 +283,7 @@ pub(super) fn expiries(trusted: &Trusted) -> impl Iterator<Item = (RoleName, Utc
 }
 
 /// How long every role is valid.
-pub(super) fn expiry(keys: &Keys, trusted: &Trusted, now: UtcTime, found: &mut Findings) {
+pub(super) fn expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, found: &mut FindingList) {
     for (role, expires) in expiries(trusted) {
         let left_s = expires.seconds_since(now);
         let warning_days = match role.as_str() {
@@ -295,7 +304,7 @@ pub(super) fn expiry(keys: &Keys, trusted: &Trusted, now: UtcTime, found: &mut F
         };
         let days = left_s / DAY_S;
         if left_s <= 0 {
-            found.problem(format!("{role} metadata expired at {expires}; {}", after_expiry(now)), hint());
+            found.problem(format!("{role} metadata expired at {expires}; {}", expiry_advice(now)), hint());
         } else if days < warning_days {
             found.warn(format!("{role} metadata expires in {days} days, at {expires}"), hint());
         } else {
@@ -305,8 +314,8 @@ pub(super) fn expiry(keys: &Keys, trusted: &Trusted, now: UtcTime, found: &mut F
 }
 
 /// Offline keys that are still where the online ones are.
-pub(super) fn offline_keys(keys: &Keys, trusted: &Trusted, found: &mut Findings) {
-    match keys.offline_here(trusted) {
+pub(super) fn offline_keys(keys: &KeyStore, trusted: &TrustedMetadata, found: &mut FindingList) {
+    match keys.local_offline_keys(trusted) {
         Err(error) => {
             found.problem(format!("the keys cannot be listed: {error}"), "see to the directory's owner and mode");
         }
@@ -323,7 +332,7 @@ pub(super) fn offline_keys(keys: &Keys, trusted: &Trusted, found: &mut Findings)
     }
 }
 
-fn root_threshold(facts: &Facts<'_>, found: &mut Findings) {
+fn root_threshold(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some(view) = facts.view.as_ref().filter(|_| facts.is_seed()) else { return };
     let signers = view.trusted.root().signers(TopRole::Root);
     if signers.threshold > 1 {
@@ -335,7 +344,7 @@ fn root_threshold(facts: &Facts<'_>, found: &mut Findings) {
     );
 }
 
-fn unlisted_keys(facts: &Facts<'_>, found: &mut Findings) {
+fn unlisted_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some(view) = &facts.view else { return };
     let signers: Vec<_> = view.trusted.signed_roles().iter().filter_map(|role| view.trusted.signers(role)).collect();
     for entry in &facts.listed {
@@ -352,7 +361,7 @@ fn unlisted_keys(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-fn online_keys(facts: &Facts<'_>, found: &mut Findings) {
+fn online_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some(view) = facts.view.as_ref().filter(|_| facts.is_seed()) else { return };
     let mut wrong = missing_keys(&facts.keys, &view.trusted);
     wrong.extend(facts.keys.check_online(&view.trusted).err().map(|error| error.to_string()));
@@ -365,7 +374,7 @@ fn online_keys(facts: &Facts<'_>, found: &mut Findings) {
 }
 
 /// Whether a seed signs, and what it waits for.
-fn signing(facts: &Facts<'_>, found: &mut Findings) {
+fn signing(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(status) = facts.status() {
         let Some(SigningView { state, reason }) = &status.signing else { return };
         let reason = reason.clone().unwrap_or_default();
@@ -382,7 +391,7 @@ fn signing(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-fn sizes(facts: &Facts<'_>, found: &mut Findings) {
+fn sizes(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some(view) = &facts.view else { return };
     let trusted = &view.trusted;
     let mut files: Vec<(String, usize, u64)> = vec![("root".to_owned(), trusted.root().bytes().len(), MAX_ROOT_BYTES)];
@@ -403,7 +412,7 @@ fn sizes(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-fn clock(facts: &Facts<'_>, found: &mut Findings) {
+fn clock(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some(timestamp) = facts.view.as_ref().and_then(|view| view.trusted.timestamp()) else { return };
     match timestamp.signed_at.filter(|signed_at| *signed_at > facts.now) {
         Some(signed_at) => found.problem(
@@ -414,14 +423,14 @@ fn clock(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-fn equivocations(facts: &Facts<'_>, found: &mut Findings) {
+fn equivocations(facts: &NodeFacts<'_>, found: &mut FindingList) {
     for contradiction in facts.view.iter().flat_map(|view| &view.contradictions) {
         let hint = "replace that key: updraft key rotate ROLE --new NAME; docs/how-to/rotate-a-key.md says more";
         found.problem(alarm(contradiction), hint);
     }
 }
 
-fn refused_targets(facts: &Facts<'_>, found: &mut Findings) {
+fn refused_targets(facts: &NodeFacts<'_>, found: &mut FindingList) {
     for text in facts.view.iter().flat_map(|view| trust::refused_targets(view)) {
         found.warn(text, "publish a corrected release, or update this node");
     }
@@ -431,18 +440,18 @@ fn refused_targets(facts: &Facts<'_>, found: &mut Findings) {
 mod tests {
     use super::*;
 
-    fn expiry_of(days: i64) -> Vec<(Level, String)> {
+    fn expiry_of(days: i64) -> Vec<(Severity, String)> {
         let directory = tempfile::tempdir().expect("a directory");
         let product = "app".parse().expect("a name");
-        super::super::open::Opened::create(directory.path(), &[product]).expect("made");
+        super::super::open::NodeStorage::create(directory.path(), &[product]).expect("made");
         let view = inspect::read(directory.path()).expect("verifies").expect("made").view;
-        let mut found = Findings::default();
-        let nobody = Keys::at(directory.path().join("nowhere"));
+        let mut found = FindingList::default();
+        let nobody = KeyStore::at(directory.path().join("nowhere"));
         expiry(&nobody, &view.trusted, wall_clock().plus_days(days), &mut found);
         found.all.into_iter().map(|finding| (finding.level, finding.text)).collect()
     }
 
-    fn level(findings: &[(Level, String)], role: &str) -> Level {
+    fn level(findings: &[(Severity, String)], role: &str) -> Severity {
         findings.iter().find(|(_, text)| text.starts_with(&format!("{role} "))).expect("every role is told").0
     }
 
@@ -450,11 +459,11 @@ mod tests {
     fn every_role_is_warned_of_well_before_it_expires() {
         let (fresh, soon, late) = (expiry_of(0), expiry_of(306), expiry_of(400));
         for role in ["root", "targets", "snapshot", "timestamp", "channels", "members", "releases-app"] {
-            assert_eq!(level(&fresh, role), Level::Ok, "{role}");
-            assert_eq!(level(&late, role), Level::Problem, "{role}");
+            assert_eq!(level(&fresh, role), Severity::Ok, "{role}");
+            assert_eq!(level(&late, role), Severity::Problem, "{role}");
         }
-        assert_eq!(level(&soon, "root"), Level::Warning);
-        assert_eq!(level(&expiry_of(8), "timestamp"), Level::Warning);
-        assert_eq!(level(&expiry_of(21), "channels"), Level::Warning);
+        assert_eq!(level(&soon, "root"), Severity::Warning);
+        assert_eq!(level(&expiry_of(8), "timestamp"), Severity::Warning);
+        assert_eq!(level(&expiry_of(21), "channels"), Severity::Warning);
     }
 }

@@ -10,27 +10,27 @@ use futures::future::BoxFuture;
 use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::time::timeout;
 
-use super::charge::Charge;
-use super::open::Opened;
+use super::failover::LeaderLease;
+use super::open::NodeStorage;
 use super::{Runtime, TICK};
-use crate::control::messages::{ErrorBody, ErrorCode, Progress};
+use crate::control::messages::{ErrorBody, ErrorCode, RequestProgress};
 use crate::control::reply::ReplySender;
 use crate::engine::io::Input;
-use crate::publisher::keys::Unlock;
-use crate::tasks::one_value;
+use crate::publisher::keys::PassphraseProvider;
+use crate::tasks::boxed_oneshot;
 
 /// What a task has the loop do.
-pub(super) type Step = Box<dyn for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<'a, ()> + Send>;
+pub(super) type LoopStep = Box<dyn for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<'a, ()> + Send>;
 
 /// What comes of a look at the node: the end, or what is waited for.
-pub(super) type Look<T> = ControlFlow<Result<T, ErrorBody>, Progress>;
+pub(super) type PollResult<T> = ControlFlow<Result<T, ErrorBody>, RequestProgress>;
 
 /// The loop has ended, or is about to.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stopping;
+pub(super) struct NodeStopping;
 
-impl From<Stopping> for ErrorBody {
-    fn from(Stopping: Stopping) -> Self {
+impl From<NodeStopping> for ErrorBody {
+    fn from(NodeStopping: NodeStopping) -> Self {
         Self::new(ErrorCode::Error, "the node is stopping")
             .with_hint("run the same command again: it goes on where this one stopped")
     }
@@ -38,10 +38,10 @@ impl From<Stopping> for ErrorBody {
 
 #[derive(Debug, Clone)]
 pub(super) struct EventLoop {
-    steps: mpsc::Sender<Step>,
-    pub(super) opened: Opened,
+    steps: mpsc::Sender<LoopStep>,
+    pub(super) storage: NodeStorage,
     /// Of a seed that shares a bucket.
-    pub(super) charge: Option<Arc<Charge>>,
+    pub(super) lease: Option<Arc<LeaderLease>>,
     /// Held by the change of the signed metadata whose turn it is.
     pub(super) signing: Arc<Mutex<()>>,
     /// Held by the release that is being pushed: the engine pushes one at a time.
@@ -49,15 +49,15 @@ pub(super) struct EventLoop {
     /// Wakes clients that wait: a download is complete.
     pub(super) fetched: Arc<Notify>,
     /// Who is asked for the passphrases of publishers' keys.
-    pub(super) unlock: Arc<OnceLock<Arc<dyn Unlock>>>,
+    pub(super) unlock: Arc<OnceLock<Arc<dyn PassphraseProvider>>>,
 }
 
 impl EventLoop {
-    pub(super) fn new(steps: mpsc::Sender<Step>, opened: Opened, charge: Option<Arc<Charge>>) -> Self {
+    pub(super) fn new(steps: mpsc::Sender<LoopStep>, storage: NodeStorage, lease: Option<Arc<LeaderLease>>) -> Self {
         Self {
             steps,
-            opened,
-            charge,
+            storage,
+            lease,
             signing: Arc::default(),
             pushing: Arc::default(),
             fetched: Arc::default(),
@@ -66,52 +66,52 @@ impl EventLoop {
     }
 
     pub(super) fn is_seed(&self) -> bool {
-        self.opened.ticket.is_none()
+        self.storage.ticket.is_none()
     }
 
     /// Has the loop take a step, and waits for its result.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         step: impl for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<'a, T> + Send + 'static,
-    ) -> Result<T, Stopping> {
-        let (tell, result) = one_value::<T>();
-        let step: Step = Box::new(move |runtime| Box::pin(async move { tell(step(runtime).await) }));
-        self.steps.send(step).await.map_err(|_| Stopping)?;
-        result.await.ok_or(Stopping)
+    ) -> Result<T, NodeStopping> {
+        let (send, result) = boxed_oneshot::<T>();
+        let step: LoopStep = Box::new(move |runtime| Box::pin(async move { send(step(runtime).await) }));
+        self.steps.send(step).await.map_err(|_| NodeStopping)?;
+        result.await.ok_or(NodeStopping)
     }
 
     /// The same for a step that waits for nothing.
-    pub(super) async fn ask<T: Send + 'static>(
+    pub(super) async fn query<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Runtime) -> T + Send + 'static,
-    ) -> Result<T, Stopping> {
-        self.run(move |runtime| Box::pin(std::future::ready(question(runtime)))).await
+        query: impl FnOnce(&mut Runtime) -> T + Send + 'static,
+    ) -> Result<T, NodeStopping> {
+        self.run(move |runtime| Box::pin(std::future::ready(query(runtime)))).await
     }
 
     /// Has the loop take an input.
-    pub(super) async fn input(&self, input: Input) -> Result<(), Stopping> {
+    pub(super) async fn input(&self, input: Input) -> Result<(), NodeStopping> {
         self.run(move |runtime| Box::pin(runtime.input(input))).await
     }
 
     /// Does work that takes minutes on a thread of its own. Once the loop has ended, nobody waits for that any more.
-    pub(super) async fn lengthy<T: Send + 'static>(
+    pub(super) async fn long_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Stopping> {
+    ) -> Result<T, NodeStopping> {
         tokio::select! {
-            done = lengthy(work) => Ok(done),
-            () = self.steps.closed() => Err(Stopping),
+            done = long_blocking(work) => Ok(done),
+            () = self.steps.closed() => Err(NodeStopping),
         }
     }
 
     /// Looks again and again until something has ended, or the client has left. The client sees how far it is.
-    pub(super) async fn wait<T: Send + 'static>(
+    pub(super) async fn poll_until_done<T: Send + 'static>(
         &self,
         client: &ReplySender,
-        look: impl Fn(&mut Runtime) -> Look<T> + Clone + Send + 'static,
+        poll: impl Fn(&mut Runtime) -> PollResult<T> + Clone + Send + 'static,
     ) -> Result<T, ErrorBody> {
         while !client.is_closed() {
-            match self.ask(look.clone()).await? {
+            match self.query(poll.clone()).await? {
                 ControlFlow::Break(end) => return end,
                 ControlFlow::Continue(progress) => client.progress(progress),
             }
@@ -123,9 +123,9 @@ impl EventLoop {
 }
 
 /// As [`blocking`](crate::tasks::blocking), for work that takes minutes. A node that stops does not wait for its end.
-async fn lengthy<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let (tell, done) = one_value::<T>();
-    let thread = std::thread::spawn(move || tell(work()));
+async fn long_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let (send, done) = boxed_oneshot::<T>();
+    let thread = std::thread::spawn(move || send(work()));
     match done.await {
         Some(done) => done,
         None => std::panic::resume_unwind(thread.join().expect_err("it panicked before it could tell")),
@@ -139,16 +139,16 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::config::{NodeConfig, Role};
+    use crate::config::{NodeConfig, NodeRole};
     use crate::runtime::start_offline;
 
     #[test]
-    fn a_node_that_stops_does_not_wait_for_lengthy_work() {
+    fn a_node_that_stops_does_not_wait_for_long_blocking_work() {
         let (begins, begun) = oneshot::channel();
         let (goes_on, may_go_on) = mpsc::sync_channel(0);
         let tasks = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         tasks.block_on(async {
-            tokio::spawn(lengthy(move || {
+            tokio::spawn(long_blocking(move || {
                 begins.send(()).expect("the test waits");
                 may_go_on.recv()
             }));
@@ -161,12 +161,13 @@ mod tests {
     #[tokio::test]
     async fn a_request_ends_with_the_node_though_its_work_goes_on() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        drop(Opened::create(scratch.path(), &[]).expect("a new repository"));
-        let node = start_offline(NodeConfig::new(scratch.path(), Role::Seed).expect("valid")).await.expect("started");
+        drop(NodeStorage::create(scratch.path(), &[]).expect("a new repository"));
+        let node =
+            start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
         let (event_loop, (begins, begun)) = (node.event_loop.clone(), oneshot::channel());
         let (goes_on, may_go_on) = mpsc::sync_channel(0);
         let working = tokio::spawn(async move {
-            let work = event_loop.lengthy(move || {
+            let work = event_loop.long_blocking(move || {
                 begins.send(()).expect("the test waits");
                 may_go_on.recv()
             });

@@ -6,18 +6,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use updraft_protocol::time::UtcTime;
 
-use crate::control::messages::{self, Response};
+use crate::control::messages::{self, ApiResponse};
 use crate::control::reply::ReplySender;
-use crate::engine::io::{Event, EventKind, eviction};
+use crate::engine::io::{EventKind, NodeEvent, eviction};
 
 /// Events that are remembered for those who ask later. Once there are so many, the oldest of the most frequent kind
 /// is forgotten: peers that connect again and again must not push an alarm out of `updraft events`.
-const REMEMBERED: usize = 1_000;
+const MAX_EVENTS: usize = 1_000;
 
 /// The last events and the followers.
 #[derive(Debug)]
-pub(super) struct Events {
-    recent: VecDeque<messages::Event>,
+pub(super) struct EventLog {
+    recent: VecDeque<messages::EventView>,
     followers: Vec<Arc<ReplySender>>,
     next: u64,
     pub(super) installs_committed: u64,
@@ -26,7 +26,7 @@ pub(super) struct Events {
     pub(super) releases_altered: u64,
 }
 
-impl Events {
+impl EventLog {
     /// Events are numbered from the microseconds since 1970 at which the node started, so that a node that was
     /// started again counts on above its earlier events, however soon that was.
     pub(super) fn new(started: SystemTime) -> Self {
@@ -42,7 +42,7 @@ impl Events {
         }
     }
 
-    pub(super) fn add(&mut self, event: &Event, now: UtcTime) -> messages::Event {
+    pub(super) fn add(&mut self, event: &NodeEvent, now: UtcTime) -> messages::EventView {
         match event.kind {
             EventKind::Installed => self.installs_committed += 1,
             EventKind::RolledBack => self.installs_rolled_back += 1,
@@ -51,7 +51,7 @@ impl Events {
             _ => {}
         }
         self.next += 1;
-        let shown = messages::Event {
+        let message = messages::EventView {
             seq: self.next,
             at: now,
             kind: event.kind.to_string(),
@@ -63,16 +63,16 @@ impl Events {
         };
         self.followers.retain(|follower| !follower.is_closed());
         for follower in &self.followers {
-            follower.event(shown.clone());
+            follower.event(message.clone());
         }
-        self.recent.push_back(shown.clone());
-        if self.recent.len() > REMEMBERED {
+        self.recent.push_back(message.clone());
+        if self.recent.len() > MAX_EVENTS {
             let entries = self.recent.iter().enumerate().map(|(at, event)| (at, [event.kind.as_str()], event.seq));
-            if let Some(at) = eviction::to_drop(entries) {
+            if let Some(at) = eviction::to_evict(entries) {
                 self.recent.remove(at);
             }
         }
-        shown
+        message
     }
 
     /// Sends what is remembered after `since`, and goes on with what comes where `follow` says so. A number that was not
@@ -85,7 +85,7 @@ impl Events {
         if follow {
             self.followers.push(reply);
         } else {
-            reply.finish(Ok(Response::Done {}));
+            reply.finish(Ok(ApiResponse::Done {}));
         }
     }
 }
@@ -97,22 +97,22 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::control::messages::Line;
+    use crate::control::messages::ResponseLine;
     use crate::control::reply;
 
     #[test]
     fn peers_that_come_and_go_push_no_alarm_out() {
         let now = UtcTime::from_unix(1_800_000_000);
-        let mut events = Events::new(SystemTime::now());
-        let add = |events: &mut Events, kind, text: String| {
-            events.add(&Event { kind, product: None, version: None, peer: None, text }, now);
+        let mut events = EventLog::new(SystemTime::now());
+        let add = |events: &mut EventLog, kind, text: String| {
+            events.add(&NodeEvent { kind, product: None, version: None, peer: None, text }, now);
         };
         add(&mut events, EventKind::Alarm, "look here".to_owned());
         for number in 0..5_000 {
             add(&mut events, EventKind::PeerConnected, number.to_string());
             add(&mut events, EventKind::PeerDisconnected, number.to_string());
         }
-        assert_eq!(events.recent.len(), REMEMBERED);
+        assert_eq!(events.recent.len(), MAX_EVENTS);
         assert_eq!(events.recent.front().map(|event| event.text.as_str()), Some("look here"));
         assert_eq!(events.recent.back().map(|event| event.text.as_str()), Some("4999"), "the newest are kept");
         assert!(events.recent.iter().is_sorted_by_key(|event| event.seq));
@@ -122,23 +122,23 @@ mod tests {
     async fn a_follower_misses_nothing_of_a_node_that_was_started_again() {
         let started = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
         let now = UtcTime::from_unix(1_800_000_000);
-        let event = |text: &str| Event {
+        let event = |text: &str| NodeEvent {
             kind: EventKind::Published,
             product: None,
             version: None,
             peer: None,
             text: text.to_owned(),
         };
-        let mut first = Events::new(started);
+        let mut first = EventLog::new(started);
         let last = (0..50).map(|number| first.add(&event(&number.to_string()), now).seq).last();
         let clocks = [("within the same second", started + Duration::from_millis(300)), ("set back", UNIX_EPOCH)];
         for (clock, started) in clocks {
-            let mut second = Events::new(started);
+            let mut second = EventLog::new(started);
             second.add(&event("news"), now);
             let (reply, mut received) = reply::channel();
             second.replay(Arc::new(reply), true, last);
             let line = received.next().now_or_never().flatten();
-            assert!(matches!(line, Some(Line::Event(event)) if event.text == "news"), "{clock}");
+            assert!(matches!(line, Some(ResponseLine::Event(event)) if event.text == "news"), "{clock}");
         }
     }
 }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
 
-use self::search::Fleet;
+use self::search::FleetSnapshot;
 use super::pauses::paused;
 use super::{Runtime, trust};
-use crate::config::Role;
+use crate::config::NodeRole;
 use crate::control::fleet::{FleetRequest, FleetView};
 use crate::control::messages::{ErrorBody, ErrorCode};
 use crate::control::views::Schema;
@@ -19,15 +19,15 @@ mod search;
 mod summary;
 
 /// Whether a person means this machine.
-fn is_called(peer: &PeerId, name: Option<&Label>, wanted: &str) -> bool {
-    name.is_some_and(|name| name.as_str() == wanted) || trust::is_named(peer, wanted)
+fn matches_name(peer: &PeerId, name: Option<&Label>, wanted: &str) -> bool {
+    name.is_some_and(|name| name.as_str() == wanted) || trust::matches_id(peer, wanted)
 }
 
 /// The one machine that a name means. `found`: those that are called so. An id counts before a name: a machine chooses its
 /// name, and could hide another machine by taking the id of that one.
-fn only_one(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody> {
-    if found.iter().any(|peer| trust::is_named(peer, name)) {
-        found.retain(|peer| trust::is_named(peer, name));
+fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody> {
+    if found.iter().any(|peer| trust::matches_id(peer, name)) {
+        found.retain(|peer| trust::matches_id(peer, name));
     }
     match found.pop() {
         Some(peer) if found.is_empty() => Ok(peer),
@@ -44,15 +44,15 @@ impl Runtime {
     pub(super) fn fleet(&mut self) -> FleetView {
         let now = self.now();
         self.engine.count_machines(now);
-        let census = self.engine.census();
+        let counters = self.engine.fleet_counters();
         FleetView {
             schema: Schema,
             as_of: now.wall,
             role: self.config.role,
-            nodes_known: if self.config.role == Role::Seed { self.engine.fleet().len() as u64 } else { 1 },
+            nodes_known: if self.config.role == NodeRole::Seed { self.engine.fleet().len() as u64 } else { 1 },
             nodes_matching: 0,
-            states: census.states.clone(),
-            channels: summary::channels(census),
+            states: counters.states.clone(),
+            channels: summary::channels(counters),
             paused: paused(&self.engine),
             nodes: Vec::new(),
         }
@@ -62,29 +62,29 @@ impl Runtime {
     pub(super) fn search_fleet(&mut self, request: &FleetRequest) -> FleetView {
         let (summary, now) = (self.fleet(), self.now());
         let mut own = BTreeMap::new();
-        if self.config.role != Role::Seed {
+        if self.config.role != NodeRole::Seed {
             own.insert(self.peer_id.clone(), self.engine.own_record(now));
         }
         let none = BTreeMap::new();
-        let fleet = Fleet {
+        let fleet = FleetSnapshot {
             known: if own.is_empty() { self.engine.fleet() } else { &own },
             channels: self.engine.catalog().map_or(&none, |view| &view.channels),
-            contact: &|peer, node| self.engine.contact(peer, node, now.wall),
+            contact: &|peer, node| self.engine.presence(peer, node, now.wall),
             now: now.wall,
         };
         let (nodes_matching, nodes) = fleet.search(request);
         FleetView { nodes_matching, nodes, ..summary }
     }
 
-    pub(super) fn machine_called(&self, name: &str) -> Result<PeerId, ErrorBody> {
+    pub(super) fn find_machine(&self, name: &str) -> Result<PeerId, ErrorBody> {
         let known = self.engine.fleet().iter();
-        let meant = known.filter(|(peer, node)| is_called(peer, node.status.name.as_ref(), name));
-        only_one(meant.map(|(peer, _)| peer.clone()).collect(), name)
+        let matching = known.filter(|(peer, node)| matches_name(peer, node.status.name.as_ref(), name));
+        unique_match(matching.map(|(peer, _)| peer.clone()).collect(), name)
     }
 
     /// The machine that a name means, if it is gone.
     pub(super) fn machine_to_forget(&self, name: &str) -> Result<PeerId, ErrorBody> {
-        let peer = self.machine_called(name)?;
+        let peer = self.find_machine(name)?;
         if self.engine.ready_peers().contains(&peer) {
             let text = format!("{name} is connected, and would be listed again");
             return Err(ErrorBody::new(ErrorCode::Error, text)

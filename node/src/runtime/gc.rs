@@ -9,18 +9,18 @@ use tokio::sync::oneshot;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
 
-use super::calls::{Answer, Client};
-use super::event_loop::Stopping;
-use super::installs::Step;
-use super::journal::Written;
+use super::calls::{CallHandler, CallResult};
+use super::event_loop::NodeStopping;
+use super::installs::InstallJob;
+use super::journal::PersistResult;
 use super::{Runtime, disk};
-use crate::control::garbage::{GcArtifact, GcTree, GcView};
-use crate::control::messages::Response;
+use crate::control::gc::{GcArtifact, GcTree, GcView};
+use crate::control::messages::ApiResponse;
 use crate::control::views::Schema;
-use crate::engine::Held;
+use crate::engine::InventoryEntry;
 use crate::engine::install::Subscription;
-use crate::engine::io::{Command, Input};
-use crate::installer::collect::{Stays, Tree};
+use crate::engine::io::{Input, OperatorCommand};
+use crate::installer::collect::{ReleaseTree, RetainReason};
 use crate::installer::kept::KEPT_RELEASES;
 use crate::installer::{InstallDir, InstallError};
 use crate::lock::lock;
@@ -33,69 +33,69 @@ const NOT_REMOVED: &str = "nothing needs it, but it could not be removed: the no
 
 /// An install directory to look at, for its thread.
 #[derive(Debug)]
-pub(super) struct TreeJob {
-    directory: Directory,
+pub(super) struct GcJob {
+    directory: GcDirectory,
     dry_run: bool,
-    answer: oneshot::Sender<Trees>,
+    reply: oneshot::Sender<GcReport>,
 }
 
 #[derive(Debug)]
-struct Directory {
+struct GcDirectory {
     /// Its path, as the engine has it.
     name: String,
     product: Product,
     /// Names that stay.
     keep: Vec<String>,
     /// What is being installed or gone back to; its tree stays.
-    pursued: Option<Digest>,
+    target: Option<Digest>,
 }
 
-impl Directory {
+impl GcDirectory {
     fn of(subscription: &Subscription) -> Option<Self> {
         let kept = subscription.installed.iter().chain(&subscription.previous);
         Some(Self {
             name: subscription.spec.directory.clone()?,
             product: subscription.spec.product.clone(),
             keep: kept.map(|installed| installed.release_dir.clone()).collect(),
-            pursued: subscription.pursued(),
+            target: subscription.pursued(),
         })
     }
 }
 
 /// What the worker found, and did.
 #[derive(Debug, Default)]
-pub(super) struct Trees {
+pub(super) struct GcReport {
     rows: Vec<GcTree>,
     warnings: Vec<String>,
 }
 
 /// What the engine knows, and what is being looked at.
-struct Collecting {
+struct GcRun {
     artifacts: Vec<GcArtifact>,
-    trees: Vec<oneshot::Receiver<Trees>>,
+    trees: Vec<oneshot::Receiver<GcReport>>,
     /// Has its answer once the artifacts are gone.
-    removed: oneshot::Receiver<Written>,
+    removed: oneshot::Receiver<PersistResult>,
     data_dir: PathBuf,
-    places: Vec<PathBuf>,
+    directories: Vec<PathBuf>,
     cache_limit_bytes: Option<u64>,
 }
 
-impl Client {
+impl CallHandler {
     /// Looks at everything, and removes what nothing needs unless it is only to be told.
-    pub(super) async fn collect_garbage(&self, dry_run: bool) -> Answer {
+    pub(super) async fn collect_garbage(&self, dry_run: bool) -> CallResult {
         let collecting = self.event_loop.run(move |runtime| Box::pin(runtime.collect_garbage(dry_run)));
-        let Collecting { mut artifacts, trees, removed, data_dir, places, cache_limit_bytes } = collecting.await?;
-        let mut found = Trees::default();
+        let GcRun { mut artifacts, trees, removed, data_dir, directories, cache_limit_bytes } = collecting.await?;
+        let mut found = GcReport::default();
         for trees in trees {
-            let trees = trees.await.map_err(|_| Stopping)?;
+            let trees = trees.await.map_err(|_| NodeStopping)?;
             found.rows.extend(trees.rows);
             found.warnings.extend(trees.warnings);
         }
         // Files are removed though rows wait for the disk.
-        let _ = removed.await.map_err(|_| Stopping)?;
-        let opened = &self.event_loop.opened;
+        let _ = removed.await.map_err(|_| NodeStopping)?;
+        let storage = &self.event_loop.storage;
         for artifact in artifacts.iter_mut().filter(|artifact| artifact.goes && !dry_run) {
-            if opened.store.get(&artifact.sha256).is_some() {
+            if storage.store.get(&artifact.sha256).is_some() {
                 artifact.goes = false;
                 NOT_REMOVED.clone_into(&mut artifact.reason);
             }
@@ -104,8 +104,8 @@ impl Client {
         let sizes = artifacts.iter().filter(|artifact| artifact.goes).map(|artifact| artifact.size_bytes);
         let from_cache: u64 = sizes.sum();
         let from_trees: u64 = found.rows.iter().filter(|tree| tree.goes).map(|tree| tree.size_bytes).sum();
-        let disk = blocking(move || disk::measure(&data_dir, &places)).await;
-        Ok(Response::Gc(GcView {
+        let disk = blocking(move || disk::measure(&data_dir, &directories)).await;
+        Ok(ApiResponse::Gc(GcView {
             schema: Schema,
             dry_run,
             bytes_freed: from_cache.saturating_add(from_trees),
@@ -120,31 +120,31 @@ impl Client {
 }
 
 impl Runtime {
-    async fn collect_garbage(&mut self, dry_run: bool) -> Collecting {
+    async fn collect_garbage(&mut self, dry_run: bool) -> GcRun {
         let held = self.engine.inventory();
         if !dry_run {
-            self.input(Input::Operator(Command::CollectGarbage)).await;
+            self.input(Input::Operator(OperatorCommand::CollectGarbage)).await;
         }
         let artifacts = held.into_iter().map(|held| self.describe(&held)).collect();
-        let directories: Vec<Directory> = self.engine.subscriptions().iter().filter_map(Directory::of).collect();
+        let directories: Vec<GcDirectory> = self.engine.subscriptions().iter().filter_map(GcDirectory::of).collect();
         let mut trees = Vec::new();
         for directory in directories {
-            let (answer, found) = oneshot::channel();
+            let (reply, found) = oneshot::channel();
             trees.push(found);
             let of = directory.name.clone();
-            self.install_step(&of, Step::Collect(TreeJob { directory, dry_run, answer })).await;
+            self.install_step(&of, InstallJob::Collect(GcJob { directory, dry_run, reply })).await;
         }
-        Collecting {
+        GcRun {
             artifacts,
             trees,
             removed: self.barrier().await,
             data_dir: self.config.data_dir.clone(),
-            places: self.install_directories(),
+            directories: self.install_directories(),
             cache_limit_bytes: self.engine.settings().cache_limit_bytes,
         }
     }
 
-    fn describe(&self, held: &Held) -> GcArtifact {
+    fn describe(&self, held: &InventoryEntry) -> GcArtifact {
         let release = self.engine.catalog().and_then(|view| view.release_of(&held.artifact));
         GcArtifact {
             sha256: held.artifact,
@@ -159,17 +159,17 @@ impl Runtime {
 }
 
 /// Looks at a directory, and collects it unless it is only to be told. `left`: why something is still there.
-pub(super) fn work(job: TreeJob, install_dir: &InstallDir, keep_releases: u32, left: &Mutex<Option<String>>) {
-    let (directory, mut found) = (job.directory, Trees::default());
+pub(super) fn run_job(job: GcJob, install_dir: &InstallDir, keep_releases: u32, gc_error: &Mutex<Option<String>>) {
+    let (directory, mut found) = (job.directory, GcReport::default());
     // Measured before it goes.
     match directory.rows(install_dir, keep_releases) {
         Ok(rows) => found.rows = rows,
         Err(error) => found.warnings.push(error.to_string()),
     }
     if !job.dry_run && found.warnings.is_empty() {
-        let error = install_dir.collect(&directory.keep_all(install_dir), keep_releases).err();
+        let error = install_dir.collect_garbage(&directory.keep_all(install_dir), keep_releases).err();
         found.warnings.extend(error.map(|error| error.to_string()));
-        *lock(left) = found.warnings.first().cloned();
+        *lock(gc_error) = found.warnings.first().cloned();
         let is_there = |row: &GcTree| row.directory.join(&row.place).join(&row.name).exists();
         for row in found.rows.iter_mut().filter(|row| row.goes && is_there(row)) {
             row.goes = false;
@@ -177,17 +177,17 @@ pub(super) fn work(job: TreeJob, install_dir: &InstallDir, keep_releases: u32, l
         }
     }
     // The client may have disconnected.
-    let _ = job.answer.send(found);
+    let _ = job.reply.send(found);
 }
 
-impl Directory {
+impl GcDirectory {
     /// Everything in the directory that is the node's own: releases, what people wrote into others, and what interrupted
     /// steps left.
     fn rows(&self, install_dir: &InstallDir, keep_releases: u32) -> Result<Vec<GcTree>, InstallError> {
         let row = |place: &str, name: String, goes: bool, reason: String, pid: Option<u32>| GcTree {
             directory: PathBuf::from(&self.name),
             product: self.product.clone(),
-            size_bytes: install_dir.bytes(&format!("{place}/{name}")),
+            size_bytes: install_dir.disk_usage(&format!("{place}/{name}")),
             place: place.to_owned(),
             name,
             goes,
@@ -195,11 +195,13 @@ impl Directory {
             pid,
         };
         let mut rows = Vec::new();
-        for Tree { name, stays } in install_dir.survey(&self.keep_all(install_dir), keep_releases)? {
-            let pid = if let Some(Stays::Running(pid)) = stays { Some(pid) } else { None };
+        for ReleaseTree { name, retained: stays } in
+            install_dir.plan_retention(&self.keep_all(install_dir), keep_releases)?
+        {
+            let pid = if let Some(RetainReason::Running(pid)) = stays { Some(pid) } else { None };
             rows.push(row("releases", name, stays.is_none(), reason(stays.as_ref()), pid));
         }
-        for (name, stays) in install_dir.kept(KEPT_RELEASES)? {
+        for (name, stays) in install_dir.list_kept(KEPT_RELEASES)? {
             let why =
                 format!("was written into a release that went; what the last {KEPT_RELEASES} of these left stays");
             rows.push(row("kept", name, !stays, why, None));
@@ -212,24 +214,24 @@ impl Directory {
 
     /// What is kept, the tree of what is pursued included: it may stand there before anything points at it.
     fn keep_all(&self, directory: &InstallDir) -> Vec<String> {
-        let pursued = self.pursued.as_ref().map(|artifact| format!("-{}", artifact.short()));
-        let names = directory.names().unwrap_or_default().into_iter();
-        let pursued = names.filter(|name| pursued.as_ref().is_some_and(|hash| name.contains(hash)));
-        self.keep.iter().cloned().chain(pursued).collect()
+        let target = self.target.as_ref().map(|artifact| format!("-{}", artifact.short()));
+        let names = directory.release_names().unwrap_or_default().into_iter();
+        let target = names.filter(|name| target.as_ref().is_some_and(|hash| name.contains(hash)));
+        self.keep.iter().cloned().chain(target).collect()
     }
 }
 
 /// Why a release stays or goes.
-fn reason(stays: Option<&Stays>) -> String {
+fn reason(stays: Option<&RetainReason>) -> String {
     match stays {
         None => NOTHING_NEEDS_IT.to_owned(),
-        Some(Stays::Current) => "is what `current` points at".to_owned(),
-        Some(Stays::Kept) => "is installed, being installed, or the release to go back to".to_owned(),
-        Some(Stays::Spare) => "is one of the newest that `keep_releases` keeps".to_owned(),
-        Some(Stays::Running(pid)) => format!("process {pid} uses it"),
-        Some(Stays::Mounted(place)) => {
-            format!("holds what is mounted at {}; it goes once that is unmounted", place.display())
+        Some(RetainReason::Current) => "is what `current` points at".to_owned(),
+        Some(RetainReason::Kept) => "is installed, being installed, or the release to go back to".to_owned(),
+        Some(RetainReason::Spare) => "is one of the newest that `keep_releases` keeps".to_owned(),
+        Some(RetainReason::Running(pid)) => format!("process {pid} uses it"),
+        Some(RetainReason::Mounted(path)) => {
+            format!("holds what is mounted at {}; it goes once that is unmounted", path.display())
         }
-        Some(Stays::Unknown(reason)) => format!("may be in use, which cannot be told: {reason}"),
+        Some(RetainReason::Unknown(reason)) => format!("may be in use, which cannot be told: {reason}"),
     }
 }

@@ -15,58 +15,61 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{Door, Refusal, Signed, Terms};
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::release::{ManifestRef, Notes, Release};
-use updraft_protocol::tuf::{Freshness, Resolution, RoleName};
+use updraft_protocol::release::{ManifestRef, Release, ReleaseNotes};
+use updraft_protocol::tuf::{Freshness, RoleName, TargetResolution};
 
-use super::event_loop::{EventLoop, Stopping};
-use super::open::{Opened, wall_clock};
-use crate::admission::Answer;
-use crate::config::{NodeConfig, Role, Subscription};
-use crate::engine::fleet::devices::{has_room, is_seen_again};
-use crate::engine::io::{Device, DeviceInput, DeviceRecord, DeviceReport};
+use super::event_loop::{EventLoop, NodeStopping};
+use super::open::{NodeStorage, wall_clock};
+use crate::admission::AdmissionResponse;
+use crate::config::{NodeConfig, NodeRole, SubscriptionConfig};
+use crate::engine::fleet::devices::{has_capacity, needs_refresh};
+use crate::engine::io::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::transfer::web_seeds::MANIFEST_SUFFIX;
-use crate::engine::{Caller, Engine};
+use crate::engine::{Engine, UpdateClient};
 use crate::gateway::feeds::hawkbit;
-use crate::gateway::{Feedback, Health, Offer, Repository, TargetFile, Throttle, UpdateAnswer, UpdateQuery};
+use crate::gateway::{
+    DeviceFeedback, HealthReport, ServedRepository, TargetFile, UpdateOffer, UpdateQuery, UpdateResponse,
+    UploadThrottle,
+};
 use crate::installer::served::{ReleasedFile, ServedDir};
 use crate::lock::lock;
-use crate::store::Artifact;
+use crate::store::ArtifactHandle;
 
 /// What changes while the node runs.
 #[derive(Debug, Default)]
-pub(super) struct Snapshot {
+pub(super) struct HttpSnapshot {
     pub(super) view: Option<Arc<CatalogView>>,
     /// Who is let in.
-    pub(super) door: Option<Arc<Door>>,
-    pub(super) devices: BTreeMap<Device, DeviceRecord>,
+    pub(super) admission: Option<Arc<Door>>,
+    pub(super) devices: BTreeMap<DeviceKey, DeviceRecord>,
     pub(super) metrics: Arc<Registry>,
 }
 
 /// The node as the HTTP server sees it.
 #[derive(Debug)]
 pub(super) struct HttpBackend {
-    pub(super) opened: Opened,
+    pub(super) storage: NodeStorage,
     pub(super) event_loop: EventLoop,
     targets: PathBuf,
     public_url: Option<String>,
     platform: Platform,
     /// The place in rollouts of callers that do not say who they are: that of this node. A seed has none.
-    place: Option<Vec<u8>>,
-    /// The install directories that are served, by `PRODUCT:CHANNEL`, and the first of each product by its name.
+    rollout_id: Option<Vec<u8>>,
+    /// The install directories that are served, by `PLACEHOLDER:CHANNEL`, and the first of each product by its name.
     sites: BTreeMap<String, Arc<ServedDir>>,
-    snapshot: Mutex<Snapshot>,
+    snapshot: Mutex<HttpSnapshot>,
     /// Artifacts that were changed by a name outside the store, or rotted, to be checked. At most those that are held.
     suspects: Mutex<BTreeSet<Digest>>,
-    throttle: Throttle,
+    throttle: UploadThrottle,
 }
 
-fn sites(subscriptions: &[Subscription]) -> BTreeMap<String, Arc<ServedDir>> {
+fn sites(subscriptions: &[SubscriptionConfig]) -> BTreeMap<String, Arc<ServedDir>> {
     let mut sites = BTreeMap::new();
-    for one in subscriptions.iter().filter(|subscription| subscription.serve) {
-        let Some(directory) = one.directory.as_deref().map(|path| Arc::new(ServedDir::new(path))) else { continue };
-        sites.entry(one.product.to_string()).or_insert_with(|| Arc::clone(&directory));
-        sites.insert(format!("{}:{}", one.product, one.channel), directory);
+    for entry in subscriptions.iter().filter(|subscription| subscription.serve) {
+        let Some(directory) = entry.directory.as_deref().map(|path| Arc::new(ServedDir::new(path))) else { continue };
+        sites.entry(entry.product.to_string()).or_insert_with(|| Arc::clone(&directory));
+        sites.insert(format!("{}:{}", entry.product, entry.channel), directory);
     }
     sites
 }
@@ -74,20 +77,20 @@ fn sites(subscriptions: &[Subscription]) -> BTreeMap<String, Arc<ServedDir>> {
 impl HttpBackend {
     pub(super) fn new(event_loop: EventLoop, config: &NodeConfig, me: &PeerId) -> Self {
         Self {
-            opened: event_loop.opened.clone(),
+            storage: event_loop.storage.clone(),
             event_loop,
             targets: config.data_dir.join("targets"),
             public_url: config.public_url.as_ref().map(|url| url.to_string().trim_end_matches('/').to_owned()),
-            place: (config.role == Role::Peer).then(|| me.as_bytes().to_vec()),
+            rollout_id: (config.role == NodeRole::Peer).then(|| me.as_bytes().to_vec()),
             sites: sites(&config.subscriptions),
             snapshot: Mutex::default(),
             suspects: Mutex::default(),
-            throttle: Throttle::default(),
+            throttle: UploadThrottle::default(),
             platform: config.platform.clone(),
         }
     }
 
-    pub(super) fn set(&self, change: impl FnOnce(&mut Snapshot)) {
+    pub(super) fn set(&self, change: impl FnOnce(&mut HttpSnapshot)) {
         change(&mut lock(&self.snapshot));
     }
 
@@ -97,12 +100,12 @@ impl HttpBackend {
     }
 
     /// When the bytes of a stored artifact were written; `None` where they are no longer those.
-    fn written(&self, artifact: &Artifact) -> Option<SystemTime> {
+    fn modified(&self, artifact: &ArtifactHandle) -> Option<SystemTime> {
         match artifact.modified() {
             Ok(modified) => Some(modified),
             Err(error) => {
                 tracing::warn!(%error, "a target is not served");
-                self.doubt(*artifact.manifest().artifact());
+                self.mark_suspect(*artifact.manifest().artifact());
                 None
             }
         }
@@ -110,26 +113,39 @@ impl HttpBackend {
 
     /// An artifact that is complete here.
     fn stored(&self, sha256: &Digest, length: u64) -> Option<TargetFile> {
-        let artifact = self.opened.store.get(sha256).filter(|artifact| artifact.is_complete())?;
-        let modified = Some(self.written(&artifact)?);
-        Some(TargetFile { file: open(artifact.path())?, length, sha256: *sha256, modified, dated: None, key: None })
+        let artifact = self.storage.store.get(sha256).filter(|artifact| artifact.is_complete())?;
+        let modified = Some(self.modified(&artifact)?);
+        Some(TargetFile {
+            file: open(artifact.path())?,
+            length,
+            sha256: *sha256,
+            modified,
+            last_modified: None,
+            key: None,
+        })
     }
 
     /// Whether all of a release can be sent now.
-    fn is_here(&self, release: &Release) -> bool {
-        self.opened.store.get(&release.artifact).is_some_and(|artifact| artifact.is_complete())
+    fn is_complete(&self, release: &Release) -> bool {
+        self.storage.store.get(&release.artifact).is_some_and(|artifact| artifact.is_complete())
     }
 
     /// The newest stable release of every product for each platform.
-    fn newest(&self, view: &CatalogView) -> Vec<Offer> {
+    fn newest(&self, view: &CatalogView) -> Vec<UpdateOffer> {
         let (channel, now) = (Channel::stable(), wall_clock());
         let newest = view.products().into_iter().flat_map(|product| {
             let releases = view.releases_of(product).iter();
             let platforms: BTreeSet<_> = releases.map(|release| &release.id.platform).collect();
             let offers = platforms.into_iter().filter_map(|platform| {
-                let caller = Caller { product, channel: &channel, platform, version: None, id: self.place.as_deref() };
+                let caller = UpdateClient {
+                    product,
+                    channel: &channel,
+                    platform,
+                    version: None,
+                    id: self.rollout_id.as_deref(),
+                };
                 let release = Engine::offer(view, &caller, now).ok()??;
-                (release.id.platform == *platform && self.is_here(&release)).then(|| offer(&release))
+                (release.id.platform == *platform && self.is_complete(&release)).then(|| offer(&release))
             });
             offers.collect::<Vec<_>>()
         });
@@ -137,27 +153,27 @@ impl HttpBackend {
     }
 
     /// Tells the event loop what a device did, and waits until that is on disk. False: the node stops, or the disk is full.
-    async fn tell(&self, input: DeviceInput) -> bool {
+    async fn record_device(&self, input: DeviceInput) -> bool {
         match self.event_loop.run(move |runtime| Box::pin(runtime.device_input(input))).await {
             Ok(kept) => matches!(kept.await, Ok(Ok(()))),
-            Err(Stopping) => false,
+            Err(NodeStopping) => false,
         }
     }
 
     /// Has an artifact checked.
-    fn doubt(&self, artifact: Digest) {
+    fn mark_suspect(&self, artifact: Digest) {
         lock(&self.suspects).insert(artifact);
     }
 
     /// The piece list of an artifact, which nodes without peers need. It is no target: its hash is in the description of
     /// the release.
-    fn piece_list(&self, view: &CatalogView, directory: &str, hash: &str, name: &str) -> Option<TargetFile> {
+    fn manifest(&self, view: &CatalogView, directory: &str, hash: &str, name: &str) -> Option<TargetFile> {
         let path = format!("{directory}/{}", name.strip_suffix(MANIFEST_SUFFIX)?);
         let download = view.downloads().find(|download| download.path == path)?;
         let ManifestRef { sha256, length } = download.manifest;
-        let artifact = self.opened.store.get(&download.sha256).filter(|_| sha256.to_string() == hash)?;
+        let artifact = self.storage.store.get(&download.sha256).filter(|_| sha256.to_string() == hash)?;
         let file = open(&artifact.path().with_file_name("manifest"))?;
-        Some(TargetFile { file, length, sha256, modified: None, dated: None, key: None })
+        Some(TargetFile { file, length, sha256, modified: None, last_modified: None, key: None })
     }
 
     pub(super) fn view(&self) -> Option<Arc<CatalogView>> {
@@ -165,14 +181,14 @@ impl HttpBackend {
     }
 
     /// Who is let in; `None` before the engine has said it.
-    pub(super) fn door(&self) -> Option<Arc<Door>> {
-        lock(&self.snapshot).door.clone()
+    pub(super) fn admission(&self) -> Option<Arc<Door>> {
+        lock(&self.snapshot).admission.clone()
     }
 }
 
 /// The releases of a product that run on one of these platforms.
 fn builds<'a>(view: &'a CatalogView, product: &Product, platforms: &[Platform]) -> Vec<&'a Arc<Release>> {
-    let serves = |release: &&Arc<Release>| platforms.iter().any(|platform| release.id.platform.serves(platform));
+    let serves = |release: &&Arc<Release>| platforms.iter().any(|platform| release.id.platform.runs_on(platform));
     view.releases_of(product).iter().filter(serves).collect()
 }
 
@@ -193,8 +209,8 @@ fn open(path: &Path) -> Option<File> {
         .ok()
 }
 
-fn offer(release: &Release) -> Offer {
-    Offer {
+fn offer(release: &Release) -> UpdateOffer {
+    UpdateOffer {
         product: release.id.product.clone(),
         version: release.id.version.to_string(),
         platform: release.id.platform.clone(),
@@ -202,8 +218,8 @@ fn offer(release: &Release) -> Offer {
         sha256: release.artifact,
         length: release.length,
         notes: match &release.notes {
-            Notes::Text(text) => Some(text.clone()),
-            Notes::File { .. } | Notes::None => None,
+            ReleaseNotes::Text(text) => Some(text.clone()),
+            ReleaseNotes::File { .. } | ReleaseNotes::None => None,
         },
         target: release.path.clone(),
         format: release.format,
@@ -211,23 +227,23 @@ fn offer(release: &Release) -> Offer {
     }
 }
 
-impl Repository for HttpBackend {
+impl ServedRepository for HttpBackend {
     fn metadata(&self, file: &str) -> Option<Vec<u8>> {
         let view = self.view()?;
         if file == "timestamp.json" {
             return view.trusted.timestamp().map(|timestamp| timestamp.bytes().to_vec());
         }
         let (version, role) = versioned(file)?;
-        let in_force = if role == RoleName::snapshot() {
+        let current = if role == RoleName::snapshot() {
             view.trusted.snapshot().filter(|s| s.version == version).map(|s| s.bytes().to_vec())
         } else {
             view.trusted.role(&role).filter(|role| role.version == version).map(|role| role.bytes().to_vec())
         };
         // Roots, and what was replaced a moment ago.
-        in_force.or_else(|| self.opened.read_metadata(&format!("{version}.{}.json", role.file_stem())))
+        current.or_else(|| self.storage.read_metadata(&format!("{version}.{}.json", role.file_stem())))
     }
 
-    fn target(&self, path: &str, is_sealed: bool) -> Option<TargetFile> {
+    fn target(&self, path: &str, is_encrypted: bool) -> Option<TargetFile> {
         let view = self.view()?;
         let (directory, file) = path.rsplit_once('/')?;
         let (hash, name) = file.split_once('.')?;
@@ -235,8 +251,8 @@ impl Repository for HttpBackend {
         if view.altered.contains(&format!("{directory}/{name}")) {
             return None;
         }
-        let Resolution::Found { target, .. } = view.trusted.resolve(&format!("{directory}/{name}")) else {
-            return self.piece_list(&view, directory, hash, name);
+        let TargetResolution::Found { target, .. } = view.trusted.resolve(&format!("{directory}/{name}")) else {
+            return self.manifest(&view, directory, hash, name);
         };
         // TUF 6.2.1: where N hashes of a file are stated, it has N names.
         if !target.hashes.iter().any(|(_, stated)| stated == hash) {
@@ -244,12 +260,12 @@ impl Repository for HttpBackend {
         }
         let sha256 = target.sha256()?;
         if let Some(stored) = self.stored(&sha256, target.length) {
-            let key = if is_sealed { Some(self.opened.artifact_keys.of(&sha256)?) } else { None };
+            let key = if is_encrypted { Some(self.storage.artifact_keys.get(&sha256)?) } else { None };
             return Some(TargetFile { key, ..stored });
         }
         let path = Some(self.targets.join(sha256.to_string())).filter(|path| path.is_file())?;
         let (file, length) = (open(&path)?, target.length);
-        Some(TargetFile { file, length, sha256, modified: None, dated: None, key: None })
+        Some(TargetFile { file, length, sha256, modified: None, last_modified: None, key: None })
     }
 
     fn release(&self, path: &str) -> Option<TargetFile> {
@@ -258,33 +274,34 @@ impl Repository for HttpBackend {
         self.stored(&release.artifact, release.length)
     }
 
-    fn named(&self, product: &Product, name: &str) -> Option<String> {
+    fn artifact_url(&self, product: &Product, name: &str) -> Option<String> {
         let view = self.view()?;
         let mut newest_first = view.releases_of(product).iter().rev();
-        let found = newest_first.find(|release| release.file_name.as_str() == name && self.is_here(release));
+        let found = newest_first.find(|release| release.file_name.as_str() == name && self.is_complete(release));
         found.map(|release| url(release))
     }
 
     fn site_file(&self, product: &str, path: &str) -> Option<TargetFile> {
-        let ReleasedFile { file, length, sha256, modified, dated } = self.sites.get(product)?.open(path)?;
-        Some(TargetFile { file, length, sha256, modified: Some(modified), dated: Some(dated), key: None })
+        let ReleasedFile { file, length, sha256, modified, last_modified: dated } =
+            self.sites.get(product)?.open(path)?;
+        Some(TargetFile { file, length, sha256, modified: Some(modified), last_modified: Some(dated), key: None })
     }
 
-    fn update(&self, query: &UpdateQuery) -> UpdateAnswer {
+    fn update(&self, query: &UpdateQuery) -> UpdateResponse {
         let view = self.view();
         match query {
-            UpdateQuery::Newest => UpdateAnswer::Newest(view.map(|view| self.newest(&view)).unwrap_or_default()),
+            UpdateQuery::Newest => UpdateResponse::Newest(view.map(|view| self.newest(&view)).unwrap_or_default()),
             UpdateQuery::Newer { product, version, channel, platforms, caller } => {
-                let Some(view) = view else { return UpdateAnswer::UnknownProduct };
+                let Some(view) = view else { return UpdateResponse::UnknownProduct };
                 if !view.channels.contains_key(&(product.clone(), channel.clone())) {
                     let is_known = view.has_product(product);
-                    return if is_known { UpdateAnswer::UnknownChannel } else { UpdateAnswer::UnknownProduct };
+                    return if is_known { UpdateResponse::UnknownChannel } else { UpdateResponse::UnknownProduct };
                 }
-                let id = caller.as_ref().map(String::as_bytes).or(self.place.as_deref());
+                let id = caller.as_ref().map(String::as_bytes).or(self.rollout_id.as_deref());
                 let now = wall_clock();
                 let (mut offered, mut out_of_date) = (Vec::new(), None);
                 for platform in platforms {
-                    let caller = Caller { product, channel, platform, version: version.as_ref(), id };
+                    let caller = UpdateClient { product, channel, platform, version: version.as_ref(), id };
                     match Engine::offer(&view, &caller, now) {
                         Ok(release) => {
                             offered.extend(release.filter(|new| version.is_some() || new.min_from.is_none()));
@@ -293,43 +310,45 @@ impl Repository for HttpBackend {
                     }
                 }
                 // The build for all platforms comes last.
-                let here = |release: &&Arc<Release>| self.is_here(release);
+                let here = |release: &&Arc<Release>| self.is_complete(release);
                 let own = offered.iter().filter(here).find(|release| platforms.contains(&release.id.platform));
                 if let Some(release) = own.or_else(|| offered.iter().find(here)) {
-                    return UpdateAnswer::Offer(offer(release));
+                    return UpdateResponse::Offer(offer(release));
                 }
                 let builds = builds(&view, product, platforms);
                 match (out_of_date, offered.first()) {
-                    (Some(reason), _) => UpdateAnswer::OutOfDate(reason),
-                    (None, None) if builds.is_empty() => UpdateAnswer::NoBuild,
-                    (None, None) => UpdateAnswer::Nothing,
-                    (None, Some(_)) if !builds.iter().any(|release| self.is_here(release)) => UpdateAnswer::NotHere,
+                    (Some(reason), _) => UpdateResponse::OutOfDate(reason),
+                    (None, None) if builds.is_empty() => UpdateResponse::NoBuild,
+                    (None, None) => UpdateResponse::NoUpdate,
+                    (None, Some(_)) if !builds.iter().any(|release| self.is_complete(release)) => {
+                        UpdateResponse::NotHere
+                    }
                     (None, Some(newer)) => {
-                        UpdateAnswer::OutOfDate(format!("this node does not have all of {} yet", newer.id.version))
+                        UpdateResponse::OutOfDate(format!("this node does not have all of {} yet", newer.id.version))
                     }
                 }
             }
         }
     }
 
-    fn deployment<'a>(&'a self, device: &'a Device) -> BoxFuture<'a, UpdateAnswer> {
+    fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse> {
         Box::pin(async move {
             let now = wall_clock();
             let record = {
                 let snapshot = lock(&self.snapshot);
                 match snapshot.devices.get(device) {
                     // The end of its install could not be remembered.
-                    None if !has_room(&snapshot.devices, now) => {
+                    None if !has_capacity(&snapshot.devices, now) => {
                         tracing::warn!(device = device.name, "gets no update: this node has too many devices");
-                        return UpdateAnswer::Nothing;
+                        return UpdateResponse::NoUpdate;
                     }
                     record => record.cloned().unwrap_or_default(),
                 }
             };
-            if !record.ended.is_empty() && is_seen_again(&record, now) {
-                self.tell(DeviceInput::Asked(device.clone())).await;
+            if !record.ended.is_empty() && needs_refresh(&record, now) {
+                self.record_device(DeviceInput::Polled(device.clone())).await;
             }
-            let answer = self.update(&UpdateQuery::Newer {
+            let response = self.update(&UpdateQuery::Newer {
                 product: device.product.clone(),
                 version: record.runs.clone(),
                 channel: device.channel.clone(),
@@ -337,41 +356,41 @@ impl Repository for HttpBackend {
                 caller: None,
             });
             let has_ended = |version: &str| record.ended.iter().any(|ended| ended.to_string() == version);
-            match answer {
-                UpdateAnswer::Offer(offer) if has_ended(&offer.version) => UpdateAnswer::Nothing,
-                answer => answer,
+            match response {
+                UpdateResponse::Offer(offer) if has_ended(&offer.version) => UpdateResponse::NoUpdate,
+                response => response,
             }
         })
     }
 
-    fn report(&self, feedback: Feedback) -> BoxFuture<'_, bool> {
+    fn report(&self, feedback: DeviceFeedback) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let Feedback { device, action, outcome, text } = feedback;
+            let DeviceFeedback { device, action, outcome, text } = feedback;
             let Some(view) = self.view() else { return false };
             // Otherwise one token could fill the table of devices.
             let has_channel = view.channels.contains_key(&(device.product.clone(), device.channel.clone()));
             let mut releases = view.releases_of(&device.product).iter().filter(|_| has_channel);
-            let found = releases.find(|one| hawkbit::action(&one.id.version.to_string(), &one.artifact) == action);
+            let found = releases.find(|one| hawkbit::action_id(&one.id.version.to_string(), &one.artifact) == action);
             // A release that was retired meanwhile is not offered again.
             let Some(release) = found else { return true };
             let (version, artifact) = (release.id.version.clone(), release.artifact);
-            self.tell(DeviceInput::Reported(DeviceReport { device, version, artifact, outcome, text })).await
+            self.record_device(DeviceInput::Reported(DeviceReport { device, version, artifact, outcome, text })).await
         })
     }
 
     fn admits_guests(&self) -> bool {
-        self.door().is_some_and(|door| door.admits_guests)
+        self.admission().is_some_and(|policy| policy.admits_guests)
     }
 
-    fn terms(&self, token: &Signed) -> Option<Terms> {
-        self.door()?.terms(token, wall_clock())
+    fn token_claims(&self, token: &Signed) -> Option<Terms> {
+        self.admission()?.terms(token, wall_clock())
     }
 
-    fn let_in<'a>(&'a self, question: &'a str, address: IpAddr) -> BoxFuture<'a, Result<Answer, Refusal>> {
-        Box::pin(self.admit(question, address))
+    fn admit<'a>(&'a self, request: &'a str, address: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>> {
+        Box::pin(self.admit(request, address))
     }
 
-    fn health(&self) -> Health {
+    fn health(&self) -> HealthReport {
         let mut problems = Vec::new();
         match self.view().map(|view| view.trusted.freshness(wall_clock())) {
             Some(Freshness::Fresh { .. }) => {}
@@ -379,13 +398,13 @@ impl Repository for HttpBackend {
             Some(Freshness::Incomplete { missing }) => problems.push(format!("{missing} metadata is missing")),
             None => problems.push("no repository metadata was verified yet".to_owned()),
         }
-        Health { problems }
+        HealthReport { problems }
     }
 
-    fn sends(&self, target: &Digest, range: Range<u64>) -> io::Result<()> {
-        if let Some(artifact) = self.opened.store.get(target) {
+    fn verify_range(&self, target: &Digest, range: Range<u64>) -> io::Result<()> {
+        if let Some(artifact) = self.storage.store.get(target) {
             artifact.check(&range).map_err(|error| {
-                self.doubt(*target);
+                self.mark_suspect(*target);
                 io::Error::other(error)
             })?;
         }
@@ -396,7 +415,7 @@ impl Repository for HttpBackend {
         self.public_url.as_deref()
     }
 
-    fn throttle(&self) -> &Throttle {
+    fn throttle(&self) -> &UploadThrottle {
         &self.throttle
     }
 
@@ -411,7 +430,8 @@ mod tests {
 
     #[test]
     fn every_served_channel_has_an_address_and_the_first_also_has_that_of_the_product() {
-        let served = |text| Subscription { serve: true, ..Subscription::parse_install(text).expect("valid") };
+        let served =
+            |text| SubscriptionConfig { serve: true, ..SubscriptionConfig::parse_install(text).expect("valid") };
         let sites = sites(&[served("editor:beta=/srv/beta"), served("editor=/srv/stable")]);
         assert_eq!(sites.keys().collect::<Vec<_>>(), ["editor", "editor:beta", "editor:stable"]);
         assert!(Arc::ptr_eq(&sites["editor"], &sites["editor:beta"]));

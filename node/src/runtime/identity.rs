@@ -14,13 +14,13 @@ use updraft_protocol::key::SigningKey;
 use super::Runtime;
 use crate::atomic;
 use crate::platform::{access, machine};
-use crate::swarm::Identity;
+use crate::swarm::SwarmIdentity;
 use crate::tasks::spawn_blocking;
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file system refused.
-    #[error("{}: {}", path.display(), access::reason(path, source))]
+    #[error("{}: {}", path.display(), access::explain(path, source))]
     Io { path: PathBuf, source: io::Error },
     #[error("the system's random source failed: {0}")]
     Random(getrandom::Error),
@@ -28,9 +28,9 @@ pub enum IdentityError {
 
 /// An identity and how it came about.
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedIdentity {
     /// The key.
-    pub identity: Identity,
+    pub identity: SwarmIdentity,
     /// The same key, to sign what it asks web servers for.
     pub signer: SigningKey,
     /// Why a new key was made in place of another.
@@ -42,7 +42,7 @@ const IS_DAMAGED: &str = "node.key was damaged";
 const IS_MISSING: &str = "node.key was missing";
 
 /// This machine, as it is noted beside a key.
-fn here() -> String {
+fn machine_hash() -> String {
     let Some(id) = machine::id() else { return "-".to_owned() };
     let mut hasher = Hasher::new();
     hasher.update(b"updraft node key\n");
@@ -51,22 +51,22 @@ fn here() -> String {
 }
 
 /// Loads the key of the node in `data_dir`, or makes one. `is_known`: the node had one when it ran before.
-pub(crate) fn load(data_dir: &Path, is_seed: bool, is_known: bool) -> Result<Loaded, IdentityError> {
+pub(crate) fn load(data_dir: &Path, is_seed: bool, is_known: bool) -> Result<LoadedIdentity, IdentityError> {
     let path = data_dir.join("node.key");
-    let here = here();
+    let machine = machine_hash();
     let text = match fs::read(&path) {
         Ok(text) => String::from_utf8_lossy(&text).into_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return make(&path, &here, is_known.then_some(IS_MISSING));
+            return create(&path, &machine, is_known.then_some(IS_MISSING));
         }
         Err(source) => return Err(IdentityError::Io { path, source }),
     };
     match parse(&text) {
-        None => make(&path, &here, Some(IS_DAMAGED)),
-        Some((_, made_on)) if !is_seed && made_on != "-" && here != "-" && made_on != here => {
-            make(&path, &here, Some(IS_COPY))
+        None => create(&path, &machine, Some(IS_DAMAGED)),
+        Some((_, made_on)) if !is_seed && made_on != "-" && machine != "-" && made_on != machine => {
+            create(&path, &machine, Some(IS_COPY))
         }
-        Some((seed, _)) => Ok(Loaded::new(seed, None)),
+        Some((seed, _)) => Ok(LoadedIdentity::new(seed, None)),
     }
 }
 
@@ -77,35 +77,35 @@ fn parse(text: &str) -> Option<([u8; 32], &str)> {
 }
 
 /// Replaces the key of a node, which another running machine has as well.
-pub(crate) fn renew(data_dir: &Path) -> Result<Loaded, IdentityError> {
-    let (text, made) = new(&here(), Some(IS_COPY))?;
-    keep(&data_dir.join("node.key"), &text).map(|()| made)
+pub(crate) fn renew(data_dir: &Path) -> Result<LoadedIdentity, IdentityError> {
+    let (text, made) = generate(&machine_hash(), Some(IS_COPY))?;
+    save(&data_dir.join("node.key"), &text).map(|()| made)
 }
 
-impl Loaded {
+impl LoadedIdentity {
     fn new(seed: [u8; 32], replaced: Option<&'static str>) -> Self {
-        Self { identity: Identity::from_ed25519_seed(seed), signer: SigningKey::from_seed(seed), replaced }
+        Self { identity: SwarmIdentity::from_ed25519_seed(seed), signer: SigningKey::from_seed(seed), replaced }
     }
 }
 
 /// A new key, and what is to be its file.
-fn new(machine: &str, replaced: Option<&'static str>) -> Result<(String, Loaded), IdentityError> {
+fn generate(machine: &str, replaced: Option<&'static str>) -> Result<(String, LoadedIdentity), IdentityError> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(IdentityError::Random)?;
-    Ok((format!("{} {machine}\n", HEXLOWER.encode(&seed)), Loaded::new(seed, replaced)))
+    Ok((format!("{} {machine}\n", HEXLOWER.encode(&seed)), LoadedIdentity::new(seed, replaced)))
 }
 
-fn keep(path: &Path, text: &str) -> Result<(), IdentityError> {
+fn save(path: &Path, text: &str) -> Result<(), IdentityError> {
     atomic::write(path, text.as_bytes(), 0o600).map_err(|source| IdentityError::Io { path: path.to_owned(), source })
 }
 
 /// Makes the key of a node that starts. A full disk does not keep it from that.
-fn make(path: &Path, machine: &str, replaced: Option<&'static str>) -> Result<Loaded, IdentityError> {
-    let (text, made) = new(machine, replaced)?;
-    match keep(path, &text) {
-        Err(IdentityError::Io { source, .. }) if access::is_full(&source) => {
+fn create(path: &Path, machine: &str, replaced: Option<&'static str>) -> Result<LoadedIdentity, IdentityError> {
+    let (text, made) = generate(machine, replaced)?;
+    match save(path, &text) {
+        Err(IdentityError::Io { source, .. }) if access::is_disk_full(&source) => {
             tracing::warn!(
-                error = access::reason(path, &source),
+                error = access::explain(path, &source),
                 "the node has a new identity until its next start, which makes another one"
             );
         }
@@ -139,7 +139,7 @@ mod tests {
     use updraft_protocol::digest::Digest;
 
     use super::*;
-    use crate::platform::access::tests::FewFiles;
+    use crate::platform::access::tests::FewInodes;
 
     #[test]
     fn a_copy_on_another_machine_gets_its_own_key_and_a_restored_seed_keeps_its_own() {
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_key_is_damaged_starts_on_a_full_disk() {
-        let Some(disk) = FewFiles::mount(16) else { return };
+        let Some(disk) = FewInodes::mount(16) else { return };
         fs::write(disk.path().join("node.key"), "").expect("writable");
         disk.use_up();
         assert_eq!(load(disk.path(), false, true).expect("made anew").replaced, Some(IS_DAMAGED));

@@ -17,18 +17,18 @@ use updraft_protocol::tuf::RoleName;
 use super::open::{OpenError, wall_clock};
 use super::restore;
 use crate::bounded;
-use crate::config::{NodeConfig, Role};
+use crate::config::{NodeConfig, NodeRole};
 use crate::engine::metadata::catalog::{CatalogView, load_view};
-use crate::engine::metadata::memory::Memory;
+use crate::engine::metadata::memory::MetadataMemory;
 use crate::engine::publish::push_rule;
 use crate::platform::access;
-use crate::publisher::keys::{KeyEntry, Keys};
+use crate::publisher::keys::{KeyEntry, KeyStore};
 use crate::store::state::StateDb;
 use crate::store::{StoreError, is_copy};
 
 /// A repository as a node's directory holds it.
 #[derive(Debug, Clone)]
-pub(crate) struct Inspected {
+pub(crate) struct StoredRepository {
     /// The exact files of the root chain, oldest first.
     pub roots: Vec<Vec<u8>>,
     /// The signed set.
@@ -38,7 +38,7 @@ pub(crate) struct Inspected {
 }
 
 /// The repository that the directory of a node holds; `None` where it belongs to none.
-pub(crate) fn read(data_dir: &Path) -> Result<Option<Inspected>, OpenError> {
+pub(crate) fn read(data_dir: &Path) -> Result<Option<StoredRepository>, OpenError> {
     let metadata = data_dir.join("metadata");
     let entries = match fs::read_dir(&metadata) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -48,33 +48,33 @@ pub(crate) fn read(data_dir: &Path) -> Result<Option<Inspected>, OpenError> {
     let Some(repository) = names.min() else { return Ok(None) };
     let directory = metadata.join(repository.to_string());
     let read = |name: &str| {
-        let most = if name.ends_with(".root.json") { MAX_ROOT_BYTES } else { MAX_TARGETS_BYTES };
-        bounded::read(&directory.join(name), most).ok()
+        let max_bytes = if name.ends_with(".root.json") { MAX_ROOT_BYTES } else { MAX_TARGETS_BYTES };
+        bounded::read(&directory.join(name), max_bytes).ok()
     };
     let targets = data_dir.join("targets");
     let target = |sha256: &Digest| bounded::read(&targets.join(sha256.to_string()), MAX_CHANNEL_FILE_BYTES).ok();
-    let view = load_view(repository, None, &read, &target, Memory::default(), wall_clock())?;
+    let view = load_view(repository, None, &read, &target, MetadataMemory::default(), wall_clock())?;
     let Some(view) = view else { return Ok(None) };
     let roots = (1..=view.trusted.root().version).map_while(|version| read(&format!("{version}.root.json"))).collect();
-    Ok(Some(Inspected { roots, view, is_copy: is_copy(&directory) }))
+    Ok(Some(StoredRepository { roots, view, is_copy: is_copy(&directory) }))
 }
 
 /// What the node of a directory is.
-pub(crate) fn role(data_dir: &Path) -> Role {
+pub(crate) fn role(data_dir: &Path) -> NodeRole {
     let view = read(data_dir).ok().flatten().map(|found| found.view);
-    role_of(view.as_deref(), &Keys::new(data_dir))
+    role_of(view.as_deref(), &KeyStore::new(data_dir))
 }
 
 /// What a node with this set and these keys is: a seed, if it has a key of the repository itself. A machine that pushes
 /// releases has the key of a product alone.
-pub(crate) fn role_of(view: Option<&CatalogView>, keys: &Keys) -> Role {
-    let Some(view) = view else { return Role::Peer };
+pub(crate) fn role_of(view: Option<&CatalogView>, keys: &KeyStore) -> NodeRole {
+    let Some(view) = view else { return NodeRole::Peer };
     let here: Vec<KeyId> = keys.list().unwrap_or_default().iter().filter_map(KeyEntry::id).collect();
     // Whoever shuts machines out while the seed is down has a copy of the members' key.
     let is_of_seed = |role: &RoleName| push_rule::product_of(role).is_none() && *role != RoleName::members();
     let roles = view.trusted.signed_roles().into_iter().filter(is_of_seed);
     let mut signers = roles.filter_map(|role| view.trusted.signers(&role));
-    if signers.any(|signers| here.iter().any(|id| signers.lists(id))) { Role::Seed } else { Role::Peer }
+    if signers.any(|signers| here.iter().any(|id| signers.lists(id))) { NodeRole::Seed } else { NodeRole::Peer }
 }
 
 /// Why a node with this configuration would not follow some of its subscriptions.
@@ -88,6 +88,6 @@ pub(crate) fn faulty_subscriptions(config: &NodeConfig) -> Vec<String> {
 }
 
 /// As [`read`]; it is an error if there is none.
-pub(crate) fn repository(data_dir: &Path) -> Result<Inspected, OpenError> {
+pub(crate) fn repository(data_dir: &Path) -> Result<StoredRepository, OpenError> {
     read(data_dir)?.ok_or_else(|| OpenError::NoRepository(data_dir.to_owned()))
 }

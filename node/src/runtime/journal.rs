@@ -4,19 +4,19 @@ use std::path::Path;
 
 use updraft_protocol::names::Product;
 
-use super::open::Opened;
+use super::open::NodeStorage;
 use crate::engine::install::{Holds, Recovered};
-use crate::engine::io::{Hold, Installed, Trial};
+use crate::engine::io::{ActivationSettings, HoldChange, InstalledRelease};
 use crate::installer::launch_record::{LaunchRecord, RECORD_NAME};
 use crate::installer::{self, InstallDir};
-use crate::store::state::{Releases, StateDb, StateError};
+use crate::store::state::{DirectoryReleases, StateDb, StateError};
 
 /// How writing went; else why it did not, for people.
-pub(super) type Written = Result<(), String>;
+pub(super) type PersistResult = Result<(), String>;
 
 /// Sets or lifts a hold in the state database.
-pub(super) fn write_hold(opened: &Opened, hold: &Hold) -> Result<(), StateError> {
-    let (state, version) = (&opened.state, hold.version.as_ref());
+pub(super) fn write_hold(storage: &NodeStorage, hold: &HoldChange) -> Result<(), StateError> {
+    let (state, version) = (&storage.state, hold.version.as_ref());
     match &hold.reason {
         Some(reason) => state.put_hold(&hold.product, version, reason),
         None => state.lift_hold(&hold.product, version),
@@ -29,44 +29,45 @@ pub(super) fn recover(
     state: &StateDb,
     directory: &Path,
     product: &Product,
-    trial: Trial,
+    settings: ActivationSettings,
 ) -> Result<Recovered, StateError> {
-    let Releases { installed, previous, kept, quarantine } = state.releases(directory)?;
+    let DirectoryReleases { installed, previous, kept, quarantine } = state.releases(directory)?;
     let mut holds = Holds::default();
     for (version, reason) in state.holds(product)? {
         holds.add(version.as_ref(), &reason);
     }
     let on_disk = InstallDir::new(directory);
     let current = on_disk.current();
-    let is_current = |release: &Installed| current.as_ref() == Some(&release.release_dir);
-    let mut stands = there(&on_disk, kept).find(is_current);
-    if installed.as_ref().is_some_and(|installed| !on_disk.has(&installed.release_dir)) {
+    let is_current = |release: &InstalledRelease| current.as_ref() == Some(&release.release_dir);
+    let mut link_target = present(&on_disk, kept).find(is_current);
+    if installed.as_ref().is_some_and(|installed| !on_disk.has_release(&installed.release_dir)) {
         // Nobody put `current` back: the disk is older than the journal, and what is installed is restored.
-        stands = None;
+        link_target = None;
     }
-    let runs = trial.activation.as_ref().is_some_and(|activation| installer::is_started(directory, activation));
+    let is_running =
+        settings.activation.as_ref().is_some_and(|activation| installer::is_started(directory, activation));
     let launch_failure = LaunchRecord::read(&directory.join(RECORD_NAME)).failure;
     Ok(Recovered {
         // An attempt of another product ended with its subscription.
-        journal: state.last_line(directory)?.filter(|line| line.product == *product),
+        journal: state.last_entry(directory)?.filter(|line| line.product == *product),
         installed,
         previous,
         current,
-        stands,
+        stands: link_target,
         quarantine,
         holds,
-        runs,
+        runs: is_running,
         launch_failure: launch_failure.map(|failure| (failure.release, failure.reason)),
         is_assigned: false,
-        trial,
+        trial: settings,
     })
 }
 
 /// The releases in a directory that proved themselves there once, and are there still.
-pub(super) fn kept(state: &StateDb, directory: &Path) -> Result<Vec<Installed>, StateError> {
-    Ok(there(&InstallDir::new(directory), state.releases(directory)?.kept).collect())
+pub(super) fn kept(state: &StateDb, directory: &Path) -> Result<Vec<InstalledRelease>, StateError> {
+    Ok(present(&InstallDir::new(directory), state.releases(directory)?.kept).collect())
 }
 
-fn there(on_disk: &InstallDir, kept: Vec<Installed>) -> impl Iterator<Item = Installed> {
-    kept.into_iter().filter(move |release| on_disk.has(&release.release_dir))
+fn present(on_disk: &InstallDir, kept: Vec<InstalledRelease>) -> impl Iterator<Item = InstalledRelease> {
+    kept.into_iter().filter(move |release| on_disk.has_release(&release.release_dir))
 }

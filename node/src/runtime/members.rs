@@ -5,19 +5,19 @@ use updraft_protocol::key::SigningKey;
 use updraft_protocol::members::{Grant, Holder, Pass, Revocation, ShutOut, Signed, Standing, Terms};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 use super::Runtime;
 use super::calls::{failure, unverified};
 use super::open::wall_clock;
 use super::publish::publish_error;
-use super::signing::Next;
-use crate::config::Role;
+use super::signing::SignedChange;
+use crate::config::NodeRole;
 use crate::control::messages::{ErrorBody, ErrorCode};
-use crate::engine::io::{Event, EventKind, Input, SwarmEffect};
+use crate::engine::io::{EventKind, Input, NodeEvent, SwarmEffect};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::publisher;
-use crate::publisher::keys::Keys;
+use crate::publisher::keys::KeyStore;
 
 /// Signs a grant, unless it is so long that no node would read it.
 fn sign(grant: &Grant, holder: Holder<'_>, repository: &Digest, key: &SigningKey) -> Result<Signed, ErrorBody> {
@@ -28,7 +28,12 @@ fn sign(grant: &Grant, holder: Holder<'_>, repository: &Digest, key: &SigningKey
 }
 
 /// Signs the set in which everybody may fetch without a ticket, or only members.
-pub(super) fn admit_guests(admits: bool, view: &CatalogView, keys: &Keys, now: UtcTime) -> Result<Next<()>, ErrorBody> {
+pub(super) fn admit_guests(
+    admits: bool,
+    view: &CatalogView,
+    keys: &KeyStore,
+    now: UtcTime,
+) -> Result<SignedChange<()>, ErrorBody> {
     let (unchanged, text) = if admits {
         ("guests are admitted already", "guests are admitted from now on")
     } else {
@@ -39,15 +44,15 @@ pub(super) fn admit_guests(admits: bool, view: &CatalogView, keys: &Keys, now: U
     }
     let signed = publisher::admit_guests(admits, view, keys, now).map_err(|cause| publish_error(&cause))?;
     let event =
-        Event { kind: EventKind::GuestsChanged, product: None, version: None, peer: None, text: text.to_owned() };
-    Ok(Next { signed, event: Some(event), answer: () })
+        NodeEvent { kind: EventKind::GuestsChanged, product: None, version: None, peer: None, text: text.to_owned() };
+    Ok(SignedChange { signed, event: Some(event), response: () })
 }
 
 impl Runtime {
     /// The key that signs here.
     fn members_key(&self) -> Result<SigningKey, ErrorBody> {
         let view = self.engine.catalog().ok_or_else(unverified)?;
-        let found = self.opened.members_keys.of(&view.trusted.members_keys()).map_err(failure)?;
+        let found = self.storage.members_keys.signing_keys(&view.trusted.members_keys()).map_err(failure)?;
         Ok(found.into_iter().next().expect("there is one, or an error"))
     }
 
@@ -56,15 +61,15 @@ impl Runtime {
         self.own_catalog()?;
         let key = self.members_key()?;
         let example = Grant::new(Standing::Member, terms.clone(), wall_clock());
-        sign(&example, Holder::Machine(&self.peer_id), &self.opened.repository, &key)?;
-        Ok(Pass::new(terms, &self.opened.repository, &key))
+        sign(&example, Holder::Machine(&self.peer_id), &self.storage.repository, &key)?;
+        Ok(Pass::new(terms, &self.storage.repository, &key))
     }
 
     /// A token for a program that asks a node over HTTP. Without an end in its terms, it is valid until it is revoked.
     pub(super) fn token(&self, terms: &Terms) -> Result<Signed, ErrorBody> {
         self.own_catalog()?;
         let grant = Grant { standing: Standing::Member, terms: terms.clone(), expires: terms.until };
-        sign(&grant, Holder::Bearer, &self.opened.repository, &self.members_key()?)
+        sign(&grant, Holder::Bearer, &self.storage.repository, &self.members_key()?)
     }
 
     /// Shuts machines and tickets out, everywhere. It is signed with `key`, or with one that is on this machine.
@@ -82,7 +87,7 @@ impl Runtime {
         };
         let at = wall_clock();
         let signed =
-            entries.into_iter().map(|shut_out| Revocation { shut_out, at }.sign(&self.opened.repository, &key));
+            entries.into_iter().map(|shut_out| Revocation { shut_out, at }.sign(&self.storage.repository, &key));
         let signed = signed.collect();
         self.input(Input::Revoked(signed)).await;
         Ok(())
@@ -92,12 +97,12 @@ impl Runtime {
     /// out before, too, and so must this seed after a restart.
     pub(super) fn sign_revocations_again(&mut self, before: Option<&CatalogView>) {
         let role = |view: &CatalogView| view.trusted.members_keys();
-        let (Some(old), Some(new)) = (before.map(role), self.shown.as_deref().map(role)) else { return };
-        if old == new || self.config.role != Role::Seed {
+        let (Some(old), Some(new)) = (before.map(role), self.served_catalog.as_deref().map(role)) else { return };
+        if old == new || self.config.role != NodeRole::Seed {
             return;
         }
         let Ok(key) = self.members_key() else { return };
-        let repository = &self.opened.repository;
+        let repository = &self.storage.repository;
         let entries = self.engine.void_revocations().filter_map(|signed| Revocation::open(signed, repository, &old));
         // A thief of the old key may have shut out this seed.
         let entries = entries.filter(|entry| entry.shut_out != ShutOut::Machine(self.peer_id.clone()));
@@ -109,7 +114,7 @@ impl Runtime {
     pub(super) fn sign_grant(&self, peer: &PeerId, grant: &Grant) -> Option<Signed> {
         let key = self.members_key();
         let key = key.inspect_err(|body| tracing::warn!(%peer, "no grant could be signed: {}", body.message));
-        Some(grant.sign(Holder::Machine(peer), &self.opened.repository, &key.ok()?))
+        Some(grant.sign(Holder::Machine(peer), &self.storage.repository, &key.ok()?))
     }
 
     /// The same, and tells the machine.
@@ -118,7 +123,7 @@ impl Runtime {
         if peer == self.peer_id {
             self.backlog.push_back(Input::Granted(signed));
         } else {
-            self.swarm_effect(SwarmEffect::Control { peer, message: Control::Grant(signed) }).await;
+            self.swarm_effect(SwarmEffect::Control { peer, message: ControlMessage::Grant(signed) }).await;
         }
     }
 }
@@ -129,12 +134,12 @@ mod tests {
 
     use super::*;
     use crate::runtime::inspect;
-    use crate::runtime::open::Opened;
+    use crate::runtime::open::NodeStorage;
 
     #[test]
     fn guests_are_admitted_by_a_signed_word_once() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let opened = Opened::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
+        let opened = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
         let view = inspect::repository(scratch.path()).expect("just made").view;
         let admit = |admits, view: &CatalogView| admit_guests(admits, view, &opened.keys, wall_clock());
         assert_eq!(admit(false, &view).expect_err("it is so").code, ErrorCode::NothingToDo);

@@ -15,21 +15,21 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::ChannelPolicy;
 
 use super::{Runtime, doctor, traffic};
-use crate::config::Role;
-use crate::control::fleet::{CountRow, FleetChannel, FleetView, State};
+use crate::config::NodeRole;
+use crate::control::fleet::{CountRow, FleetChannel, FleetView, MachineState};
 use crate::engine::transfer::fetch::ByteCounts;
-use crate::gateway::Repository as _;
+use crate::gateway::ServedRepository as _;
 
 /// Releases with metrics of their own. Bounds the series that a node gives to a monitoring system.
 const MAX_RELEASES: usize = 64;
 
-type Labels = Vec<(&'static str, String)>;
+type MetricLabels = Vec<(&'static str, String)>;
 
 /// One value for each set of labels.
 #[derive(Debug)]
-struct Series<M>(Vec<(Labels, M)>);
+struct LabelledSeries<M>(Vec<(MetricLabels, M)>);
 
-impl<M: EncodeMetric + TypedMetric> EncodeMetric for Series<M> {
+impl<M: EncodeMetric + TypedMetric> EncodeMetric for LabelledSeries<M> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))
     }
@@ -40,14 +40,14 @@ impl<M: EncodeMetric + TypedMetric> EncodeMetric for Series<M> {
 }
 
 /// A value for each value of one label.
-fn by(label: &'static str, values: &[(impl ToString, u64)]) -> Vec<(Labels, u64)> {
+fn by(label: &'static str, values: &[(impl ToString, u64)]) -> Vec<(MetricLabels, u64)> {
     values.iter().map(|(value, number)| (vec![(label, value.to_string())], *number)).collect()
 }
 
 /// Adds `updraft_` to each name, and `_total` to that of a counter.
-struct Metrics(Registry);
+struct MetricsBuilder(Registry);
 
-impl Metrics {
+impl MetricsBuilder {
     fn add(&mut self, name: &str, help: &str, metric: impl Metric) {
         for unit in [Unit::Bytes, Unit::Seconds] {
             // The registry adds the unit to the name again.
@@ -62,18 +62,18 @@ impl Metrics {
         self.add(name, help, ConstGauge::new(value.try_into().unwrap_or(i64::MAX)));
     }
 
-    fn gauges(&mut self, name: &str, help: &str, series: Vec<(Labels, u64)>) {
+    fn gauges(&mut self, name: &str, help: &str, series: Vec<(MetricLabels, u64)>) {
         let series = series.into_iter().map(|(labels, value)| (labels, ConstGauge::new(value)));
-        self.add(name, help, Series(series.collect()));
+        self.add(name, help, LabelledSeries(series.collect()));
     }
 
     fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.add(name, help, ConstCounter::new(value));
     }
 
-    fn counters(&mut self, name: &str, help: &str, series: Vec<(Labels, u64)>) {
+    fn counters(&mut self, name: &str, help: &str, series: Vec<(MetricLabels, u64)>) {
         let series = series.into_iter().map(|(labels, value)| (labels, ConstCounter::new(value)));
-        self.add(name, help, Series(series.collect()));
+        self.add(name, help, LabelledSeries(series.collect()));
     }
 }
 
@@ -82,8 +82,8 @@ impl Runtime {
         if self.config.http.is_none() && self.config.metrics.is_none() {
             return;
         }
-        let fleet = (self.config.role == Role::Seed).then(|| self.fleet());
-        let mut metrics = Metrics(Registry::with_prefix("updraft"));
+        let fleet = (self.config.role == NodeRole::Seed).then(|| self.fleet());
+        let mut metrics = MetricsBuilder(Registry::with_prefix("updraft"));
         self.node_metrics(&mut metrics);
         self.transfer_metrics(&mut metrics);
         self.release_metrics(&mut metrics);
@@ -94,13 +94,13 @@ impl Runtime {
         self.http_backend.set(|snapshot| snapshot.metrics = Arc::new(metrics.0));
     }
 
-    fn node_metrics(&self, metrics: &mut Metrics) {
+    fn node_metrics(&self, metrics: &mut MetricsBuilder) {
         let (engine, events) = (&self.engine, &self.events);
         metrics.gauges("build", "The node's version; always 1", by("version", &[(env!("CARGO_PKG_VERSION"), 1)]));
         metrics.gauge("uptime_seconds", "Time since the node started", self.now().mono_ms / 1_000);
         metrics.gauge("connected_peers", "Peers with a session", engine.connected_peers());
         metrics.gauge("banned_peers", "Peers that are banned because they sent false data", engine.bans().count());
-        let introductions = engine.introductions();
+        let introductions = engine.hole_punches();
         let introductions = by(
             "outcome",
             &[
@@ -120,7 +120,7 @@ impl Runtime {
         metrics.counters("installs", "Installs that ended, by outcome", installs);
     }
 
-    fn transfer_metrics(&self, metrics: &mut Metrics) {
+    fn transfer_metrics(&self, metrics: &mut MetricsBuilder) {
         let http = self.http_backend.throttle();
         let totals = traffic::totals(&self.engine, &self.counters, http);
         let received = [
@@ -141,7 +141,7 @@ impl Runtime {
         ];
         metrics.counters("wasted_bytes", "Block bytes received that were of no use", by("reason", &wasted));
         metrics.gauge("reused_bytes", "Bytes of new releases that were on disk already", totals.bytes_reused);
-        let stored: u64 = self.opened.store.list().iter().map(|artifact| artifact.bytes_done()).sum();
+        let stored: u64 = self.storage.store.list().iter().map(|artifact| artifact.bytes_done()).sum();
         metrics.gauge("stored_bytes", "Bytes of artifacts in the store", stored);
         for (name, help, received, sent) in [
             ("control_bytes", "Bytes of control messages", totals.bytes_control_in, totals.bytes_control_out),
@@ -155,21 +155,21 @@ impl Runtime {
         ] {
             metrics.counters(name, help, by("direction", &[("in", received), ("out", sent)]));
         }
-        let limits = self.engine.limits_in_force();
+        let limits = self.engine.current_limits();
         let limits = [("download", &limits.download), ("upload", &limits.upload)];
         let limits: Vec<_> =
-            limits.into_iter().filter_map(|(way, limit)| Some((way, limit.bytes_per_second?))).collect();
+            limits.into_iter().filter_map(|(direction, limit)| Some((direction, limit.bytes_per_second?))).collect();
         let help = "The rate limit in force; absent if there is none";
         metrics.gauges("limit_bytes_per_second", help, by("direction", &limits));
     }
 
-    fn release_metrics(&self, metrics: &mut Metrics) {
+    fn release_metrics(&self, metrics: &mut MetricsBuilder) {
         type Parts = [(&'static str, fn(&ByteCounts) -> u64)];
         let releases = self.current_releases();
-        let labels = |(product, version): &(String, String)| -> Labels {
+        let labels = |(product, version): &(String, String)| -> MetricLabels {
             vec![("product", product.clone()), ("version", version.clone())]
         };
-        let by_release = |label: &'static str, parts: &Parts| -> Vec<(Labels, u64)> {
+        let by_release = |label: &'static str, parts: &Parts| -> Vec<(MetricLabels, u64)> {
             let rows = releases.iter().flat_map(|(release, (_, counts))| {
                 parts.iter().map(move |(value, part)| {
                     let mut labels = labels(release);
@@ -219,8 +219,8 @@ impl Runtime {
             let traffic = files.filter_map(|file| Some(self.engine.fetch().view(file)?.counts));
             let Some(traffic) = traffic.reduce(ByteCounts::plus) else { continue };
             let key = (release.id.product.to_string(), release.id.version.to_string());
-            let has_room = found.len() < MAX_RELEASES || found.contains_key(&key);
-            if has_room && counted.insert((key.clone(), release.artifact)) {
+            let has_capacity = found.len() < MAX_RELEASES || found.contains_key(&key);
+            if has_capacity && counted.insert((key.clone(), release.artifact)) {
                 let (size, counts) = found.entry(key).or_default();
                 *size += release.length;
                 *counts = counts.plus(traffic);
@@ -230,7 +230,7 @@ impl Runtime {
     }
 
     /// What only a seed knows.
-    fn fleet_metrics(&self, metrics: &mut Metrics, fleet: &FleetView) {
+    fn fleet_metrics(&self, metrics: &mut MetricsBuilder, fleet: &FleetView) {
         let rows = fleet.channels.iter().flat_map(|channel| channel.counts.iter().map(move |row| (channel, row)));
         let series = |(channel, row): (&FleetChannel, &CountRow)| {
             let labels = vec![
@@ -242,9 +242,9 @@ impl Runtime {
             ];
             (labels, row.nodes)
         };
-        let here = rows.filter(|(_, row)| row.state != State::Gone).map(series).collect();
+        let here = rows.filter(|(_, row)| row.state != MachineState::Gone).map(series).collect();
         metrics.gauges("fleet_nodes", "Machines by what they run and how they stand", here);
-        let gone = fleet.states.get(&State::Gone).copied().unwrap_or(0);
+        let gone = fleet.states.get(&MachineState::Gone).copied().unwrap_or(0);
         metrics.gauge("fleet_gone", "Machines that do not connect any more", gone);
         let Some(view) = self.engine.catalog() else { return };
         let channel = |((product, channel), policy): (&(Product, Channel), &Arc<ChannelPolicy>)| {
@@ -255,10 +255,10 @@ impl Runtime {
         let expiry = doctor::expiries(&view.trusted)
             .map(|(role, expires)| (vec![("role", role.to_string())], ConstGauge::new(expires.seconds_since(now))));
         let help = "Time until the metadata of a role expires; negative afterwards";
-        metrics.add("role_expires_in_seconds", help, Series(expiry.collect()));
+        metrics.add("role_expires_in_seconds", help, LabelledSeries(expiry.collect()));
     }
 
-    fn metadata_metrics(&self, metrics: &mut Metrics) {
+    fn metadata_metrics(&self, metrics: &mut MetricsBuilder) {
         let (engine, events, now) = (&self.engine, &self.events, self.now());
         let catalog = engine.catalog();
         if let Some(timestamp) = catalog.and_then(|view| view.trusted.timestamp()) {

@@ -17,13 +17,13 @@ use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::RoleName;
 
 use super::artifact_keys::ArtifactKeys;
-use super::{charge, inspect};
-use crate::config::Role;
+use super::{failover, inspect};
+use crate::config::NodeRole;
 use crate::config::web_seed::WebSeedUrl;
-use crate::engine::io::Save;
+use crate::engine::io::SaveItem;
 use crate::engine::metadata::catalog::{CatalogError, CatalogView};
 use crate::platform::access;
-use crate::publisher::keys::Keys;
+use crate::publisher::keys::KeyStore;
 use crate::publisher::members_keys::MembersKeys;
 use crate::publisher::{self, PublishError};
 use crate::store::state::{StateDb, StateError};
@@ -57,7 +57,7 @@ pub enum OpenError {
     /// A seed that went on without its newest set would undo what was signed.
     #[error(
         "{}: {}; make the node's user the owner of all files there, as root: chown -R USER {}",
-        path.display(), access::reason(path, source), data_dir.display()
+        path.display(), access::explain(path, source), data_dir.display()
     )]
     Unreadable { path: PathBuf, source: io::Error, data_dir: PathBuf },
     /// The owner of a repository runs as its seed.
@@ -80,7 +80,7 @@ impl OpenError {
 
 /// An open data directory. The lock is held as long as this lives.
 #[derive(Debug, Clone)]
-pub struct Opened {
+pub struct NodeStorage {
     /// What must survive restarts and is not a file. Dropped before the store, which has the lock: the next process
     /// with the lock must not find a database that is still being closed.
     pub state: StateDb,
@@ -89,7 +89,7 @@ pub struct Opened {
     /// Artifacts, small targets, metadata files.
     pub(crate) store: Store,
     /// Private keys, on a seed.
-    pub(crate) keys: Keys,
+    pub(crate) keys: KeyStore,
     /// Those of them that decide who belongs to the repository.
     pub(crate) members_keys: MembersKeys,
     pub(crate) repository: Digest,
@@ -100,7 +100,7 @@ pub struct Opened {
 }
 
 /// A node goes on although its database does not take this, as on a full disk: others say the same again later.
-pub(super) fn note(written: Result<(), StateError>) {
+pub(super) fn warn_on_error(written: Result<(), StateError>) {
     if let Err(error) = written {
         tracing::warn!(%error, "the state database cannot be written; the node goes on all the same");
     }
@@ -109,16 +109,16 @@ pub(super) fn note(written: Result<(), StateError>) {
 /// Whether a seed whose database was lost goes on with its keys and files. If it shared a bucket, another one may be in
 /// charge, and it takes over from there.
 fn needs_no_database(data_dir: &Path) -> bool {
-    inspect::role(data_dir) == Role::Seed && !charge::has_key(data_dir)
+    inspect::role(data_dir) == NodeRole::Seed && !failover::has_key(data_dir)
 }
 
 /// The repository of a seed whose database was lost. Like a restored copy, it asks its peers what has happened before it signs
 /// anything.
-fn take_up(data_dir: &Path, store: &Store, state: &StateDb) -> Result<Digest, OpenError> {
+fn recover_repository(data_dir: &Path, store: &Store, state: &StateDb) -> Result<Digest, OpenError> {
     let found = inspect::read(data_dir).ok().flatten().filter(|_| needs_no_database(data_dir));
     let repository = found.and_then(|found| found.view.trusted.repository());
     let repository = repository.ok_or_else(|| OpenError::NoRepository(data_dir.to_owned()))?;
-    store.metadata(&repository)?.note_copy()?;
+    store.metadata(&repository)?.mark_copy()?;
     state.put_repository(&repository, None)?;
     tracing::warn!("the state database is new: this seed has forgotten its machines, until they connect again");
     Ok(repository)
@@ -129,7 +129,7 @@ pub fn wall_clock() -> UtcTime {
     std::time::SystemTime::now().into()
 }
 
-impl Opened {
+impl NodeStorage {
     /// Opens the directory of a node; `ticket` joins it where it belongs to no repository yet.
     pub fn open(data_dir: &Path, ticket: Option<&str>) -> Result<Self, OpenError> {
         let ticket: Option<Ticket> = ticket.map(str::parse).transpose()?;
@@ -138,7 +138,7 @@ impl Opened {
             tracing::warn!("{warning}");
         }
         // A peer can fetch everything again, once it knows its repository.
-        let is_peer = ticket.is_some() && !Keys::new(data_dir).directory().exists();
+        let is_peer = ticket.is_some() && !KeyStore::new(data_dir).directory().exists();
         let open = if is_peer { StateDb::open_or_replace } else { StateDb::open };
         let state = open(&store.state_path())?;
         let (repository, ticket) = match (state.repository()?, ticket) {
@@ -149,10 +149,10 @@ impl Opened {
             (Some((id, None)), _) => (id, None),
             (Some((id, Some(ticket))), None) => (id, Some(ticket.parse()?)),
             (_, Some(ticket)) => {
-                note(state.put_repository(&ticket.repository, Some(&ticket.to_string())));
+                warn_on_error(state.put_repository(&ticket.repository, Some(&ticket.to_string())));
                 (ticket.repository, Some(ticket))
             }
-            (None, None) => (take_up(data_dir, &store, &state)?, None),
+            (None, None) => (recover_repository(data_dir, &store, &state)?, None),
         };
         let metadata = store.metadata(&repository)?;
         let path = metadata.path().join("timestamp.json");
@@ -163,7 +163,7 @@ impl Opened {
             return Err(OpenError::Unreadable { path, source, data_dir: data_dir.to_owned() });
         }
         store.restore_signed(&metadata)?;
-        let (keys, artifact_keys) = (Keys::new(data_dir), Arc::new(ArtifactKeys::open(&state, ticket.is_none())?));
+        let (keys, artifact_keys) = (KeyStore::new(data_dir), Arc::new(ArtifactKeys::open(&state, ticket.is_none())?));
         let members_keys = MembersKeys::new(keys.clone());
         Ok(Self { state, artifact_keys, store, keys, members_keys, repository, ticket, metadata })
     }
@@ -187,29 +187,29 @@ impl Opened {
                 Some(id)
             }
             // Its database may be lost.
-            None => store.clear_unseen()?,
+            None => store.clear_unpublished()?,
         };
         if let Some(id) = known {
             return Err(OpenError::HasRepository { path: data_dir.to_owned(), repository: id.to_string() });
         }
-        let keys = Keys::new(data_dir);
+        let keys = KeyStore::new(data_dir);
         let made = publisher::create(&keys, products, wall_clock())?;
         let metadata = store.metadata(&made.id)?;
-        metadata.note_signed(&made.signed.set())?;
+        metadata.record_signed(&made.signed.full_set())?;
         let (members_keys, artifact_keys) =
             (MembersKeys::new(keys.clone()), Arc::new(ArtifactKeys::open(&state, true)?));
         let repository = made.id;
-        let opened = Self { state, artifact_keys, store, keys, members_keys, repository, ticket: None, metadata };
+        let storage = Self { state, artifact_keys, store, keys, members_keys, repository, ticket: None, metadata };
         // Until then nothing was made, and this can be repeated. After it, each start makes the files that are missing.
-        opened.state.put_repository(&made.id, None)?;
-        opened.store.restore_signed(&opened.metadata)?;
-        Ok(opened)
+        storage.state.put_repository(&made.id, None)?;
+        storage.store.restore_signed(&storage.metadata)?;
+        Ok(storage)
     }
 
     /// A metadata file, bounded.
     pub(crate) fn read_metadata(&self, name: &str) -> Option<Vec<u8>> {
-        let most = if name.ends_with(".root.json") { MAX_ROOT_BYTES } else { MAX_TARGETS_BYTES };
-        self.metadata.get(name, most).unwrap_or_else(|error| {
+        let max_bytes = if name.ends_with(".root.json") { MAX_ROOT_BYTES } else { MAX_TARGETS_BYTES };
+        self.metadata.get(name, max_bytes).unwrap_or_else(|error| {
             tracing::warn!(%error, name, "a metadata file cannot be read; it is fetched again");
             None
         })
@@ -235,19 +235,19 @@ impl Opened {
     }
 
     /// Keeps files and what they teach, in order.
-    pub(crate) fn save(&self, saves: &[Save]) -> Result<(), OpenError> {
+    pub(crate) fn save(&self, saves: &[SaveItem]) -> Result<(), OpenError> {
         for save in saves {
             match save {
-                Save::Metadata { name, bytes } => {
+                SaveItem::Metadata { name, bytes } => {
                     self.metadata.put(name, bytes)?;
                     if name == "timestamp.json" && self.ticket.is_none() {
                         // It came from elsewhere, and counts from now on.
-                        self.metadata.note_foreign()?;
+                        self.metadata.mark_foreign()?;
                     }
                 }
-                Save::Target { sha256, bytes } => self.store.targets().put(sha256, bytes)?,
-                Save::Original => self.metadata.note_original()?,
-                Save::Memory(learned) => self.state.learn(learned)?,
+                SaveItem::Target { sha256, bytes } => self.store.targets().put(sha256, bytes)?,
+                SaveItem::Original => self.metadata.mark_original()?,
+                SaveItem::Memory(learned) => self.state.learn(learned)?,
             }
         }
         Ok(())
@@ -265,11 +265,11 @@ impl Opened {
         view: &CatalogView,
         addresses: Vec<String>,
         web_seeds: &[WebSeedUrl],
-        pass: Option<Pass>,
+        secret: Option<Pass>,
     ) -> Ticket {
         let role = view.trusted.members_keys();
         // The joiner gets a grant by the key that is here.
-        let here = self.members_keys.of(&role).ok().and_then(|here| here.first().map(SigningKey::public));
+        let here = self.members_keys.signing_keys(&role).ok().and_then(|here| here.first().map(SigningKey::public));
         let members_key = here.or(role.into_iter().next()).and_then(|key| key.ed25519_bytes());
         Ticket {
             repository: self.repository,
@@ -280,7 +280,7 @@ impl Opened {
             web_seeds: web_seeds.iter().take(MAX_TICKET_WEB_SEEDS).map(ToString::to_string).collect(),
             // Zeros are no key of anybody.
             members_key: members_key.unwrap_or_default(),
-            pass,
+            pass: secret,
         }
     }
 }
@@ -292,7 +292,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::atomic::steps::{self, Step};
+    use crate::atomic::steps::{self, DiskStep};
 
     fn ticket(repository: Digest, min_timestamp_version: u64) -> Ticket {
         Ticket {
@@ -313,7 +313,7 @@ mod tests {
         let (place, runs) = (scratch.path().to_owned(), Arc::new(AtomicBool::new(false)));
         let is_first = runs.clone();
         steps::listen(move |step| {
-            let Step::Rename { to, .. } = step else { return };
+            let DiskStep::Rename { to, .. } = step else { return };
             // A directory is named like the last file that is written to it.
             let is_last = to.strip_prefix(&place).is_ok_and(|path| path.iter().next() == path.file_name());
             if is_last && is_first.swap(false, Ordering::Relaxed) {
@@ -325,13 +325,13 @@ mod tests {
             [("root.pem", false), ("signed", false), ("1.channels.json", true), ("1.root.json", true)]
         {
             let data_dir = scratch.path().join(last);
-            let create = || Opened::create(&data_dir, &products).map(drop);
+            let create = || NodeStorage::create(&data_dir, &products).map(drop);
             runs.store(true, Ordering::Relaxed);
             catch_unwind(create).expect_err("killed");
-            assert_eq!(inspect::role(&data_dir) == Role::Seed, last == "1.root.json", "{last}");
+            assert_eq!(inspect::role(&data_dir) == NodeRole::Seed, last == "1.root.json", "{last}");
             assert_eq!(create().is_err(), is_made, "{last}");
-            assert_eq!(inspect::role(&data_dir), Role::Seed, "{last}");
-            Opened::open(&data_dir, None).expect("it is whole");
+            assert_eq!(inspect::role(&data_dir), NodeRole::Seed, "{last}");
+            NodeStorage::open(&data_dir, None).expect("it is whole");
             fs::remove_file(data_dir.join("state.db")).expect("it is there");
             assert!(matches!(create(), Err(OpenError::HasRepository { .. })), "its database is lost, and nothing else");
         }
@@ -340,15 +340,15 @@ mod tests {
     #[test]
     fn a_seed_goes_on_without_its_database_and_nobody_else_does() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (database, open) = (scratch.path().join("state.db"), || Opened::open_existing(scratch.path()));
-        let made = Opened::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
+        let (database, open) = (scratch.path().join("state.db"), || NodeStorage::open_existing(scratch.path()));
+        let made = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
         let repository = made.repository;
         assert!(!made.is_copy());
         drop(made);
         fs::remove_file(&database).expect("it is there");
         for _ in 0..2 {
-            let opened = open().expect("its keys and files are there");
-            assert_eq!((opened.repository, opened.ticket.is_none(), opened.is_copy()), (repository, true, true));
+            let storage = open().expect("its keys and files are there");
+            assert_eq!((storage.repository, storage.ticket.is_none(), storage.is_copy()), (repository, true, true));
         }
         fs::remove_file(&database).expect("it is there");
         let bucket_key = scratch.path().join("bucket.key");
@@ -365,12 +365,12 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let join = |version: u64| {
             let ticket = ticket(Digest::ZERO, version);
-            let opened = Opened::open(scratch.path(), Some(&ticket.to_string())).expect("joined");
-            assert_eq!(opened.ticket, Some(ticket));
-            opened.state
+            let storage = NodeStorage::open(scratch.path(), Some(&ticket.to_string())).expect("joined");
+            assert_eq!(storage.ticket, Some(ticket));
+            storage.state
         };
         let refuse = "CREATE TRIGGER refuse BEFORE INSERT ON facts BEGIN SELECT RAISE(ABORT, 'no room'); END";
-        join(1).hold().execute_batch(refuse).expect("a trigger");
+        join(1).lock_connection().execute_batch(refuse).expect("a trigger");
         join(2);
     }
 
@@ -378,7 +378,7 @@ mod tests {
     fn a_peer_whose_database_is_damaged_joins_again_and_a_seed_is_left_alone() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (seed, peer) = (scratch.path().join("seed"), scratch.path().join("peer"));
-        let seeds = Opened::create(&seed, &["app".parse().expect("a name")]).expect("a new repository");
+        let seeds = NodeStorage::create(&seed, &["app".parse().expect("a name")]).expect("a new repository");
         let ticket = ticket(seeds.repository, 1);
         drop(seeds);
         // All of it, and its second half.
@@ -389,7 +389,7 @@ mod tests {
             bytes[length * keep / 2..].fill(0);
             fs::write(&path, bytes).expect("writable");
         };
-        let join = || Opened::open(&peer, Some(&ticket.to_string())).map(|opened| opened.repository);
+        let join = || NodeStorage::open(&peer, Some(&ticket.to_string())).map(|storage| storage.repository);
         join().expect("joined");
         for keep in [0, 1] {
             damage(&peer, keep);
@@ -398,20 +398,21 @@ mod tests {
             fs::remove_file(peer.join("state.db.damaged")).expect("there");
         }
         damage(&seed, 0);
-        let refused = Opened::open(&seed, Some(&ticket.to_string())).expect_err("it holds what was published");
+        let refused = NodeStorage::open(&seed, Some(&ticket.to_string())).expect_err("it holds what was published");
         assert!(matches!(refused, OpenError::State(StateError::Damaged { .. })), "{refused}");
     }
 
     #[test]
-    fn whoever_gets_the_directory_next_finds_its_database_closed() {
+    fn the_next_process_with_the_lock_finds_the_database_closed() {
         for _ in 0..20 {
             let scratch = tempfile::tempdir().expect("a temporary directory");
-            let opened = Opened::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
+            let storage =
+                NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
             // It is there until the last connection has closed.
             let log = scratch.path().join("state.db-wal");
             assert!(log.exists());
             let lock = std::fs::File::open(scratch.path().join("lock")).expect("readable");
-            let stops = std::thread::spawn(move || drop(opened));
+            let stops = std::thread::spawn(move || drop(storage));
             lock.lock().expect("it is free in the end");
             assert!(!log.exists(), "the lock was let go of too early");
             stops.join().expect("no panic");

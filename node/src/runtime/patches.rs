@@ -11,15 +11,15 @@ use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::Release;
 use updraft_protocol::units::bytes;
 
-use crate::archive::{Contents, PatchError, apply_patch};
-use crate::engine::io::{Fault, PatchStep, StepFailure};
+use crate::archive::{ArtifactFiles, PatchError, apply_patch};
+use crate::engine::io::{FailureCause, PatchStep, StepFailure};
 use crate::installer::InstallDir;
-use crate::platform::file::WRITE_BYTES;
-use crate::store::{Artifact, Store, StoreError};
+use crate::platform::file::WRITE_CHUNK_BYTES;
+use crate::store::{ArtifactHandle, Store, StoreError};
 
 /// Why a patch did not help.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ApplyError {
+pub(super) enum RebuildError {
     #[error(transparent)]
     Patch(#[from] PatchError),
     #[error(transparent)]
@@ -34,17 +34,17 @@ pub(super) enum ApplyError {
     #[error("the store does not have {0} any more")]
     Gone(Digest),
     #[error("it makes {0}, which is not the signed artifact")]
-    OtherResult(Digest),
+    DigestMismatch(Digest),
 }
 
 /// Fails beyond the signed length, and once the node stops, which would wait for the end of the work otherwise.
-struct Bounded<'a, W> {
+struct BoundedWriter<'a, W> {
     out: W,
     bytes_left: u64,
     is_stopping: &'a dyn Fn() -> bool,
 }
 
-impl<W: Write> Write for Bounded<'_, W> {
+impl<W: Write> Write for BoundedWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if (self.is_stopping)() {
             return Err(io::Error::other("the node stops"));
@@ -62,31 +62,32 @@ impl<W: Write> Write for Bounded<'_, W> {
     }
 }
 
-impl From<ApplyError> for StepFailure {
-    fn from(error: ApplyError) -> Self {
-        let fault = if matches!(error, ApplyError::Space { .. }) { Fault::Environment } else { Fault::Release };
-        Self { reason: error.to_string(), fault }
+impl From<RebuildError> for StepFailure {
+    fn from(error: RebuildError) -> Self {
+        let fault =
+            if matches!(error, RebuildError::Space { .. }) { FailureCause::Environment } else { FailureCause::Release };
+        Self { reason: error.to_string(), cause: fault }
     }
 }
 
 /// Puts the new artifact into the store. Takes seconds to minutes, and some 100 MiB of memory. After an error, the store is
 /// as before. `tree`: the directory in which the new release is installed, and the name of its tree. `leave_free`: bytes
 /// of disk space.
-pub(super) fn make(
+pub(super) fn rebuild(
     step: &PatchStep,
     tree: Option<&(String, String)>,
     store: &Store,
     leave_free: u64,
     is_stopping: &dyn Fn() -> bool,
-) -> Result<Manifest, ApplyError> {
+) -> Result<Manifest, RebuildError> {
     let PatchStep { patch, from, to, .. } = step;
     let free = store.available_bytes()?;
     if to.length > free {
-        return Err(ApplyError::Space { needed: to.length, free });
+        return Err(RebuildError::Space { needed: to.length, free });
     }
     if let Some(((directory, name), level)) = tree.zip(patch.level) {
-        let place = InstallDir::new(Path::new(directory));
-        match put(to, store, is_stopping, |mut out| place.pack(name, level, &mut out)) {
+        let dir = InstallDir::new(Path::new(directory));
+        match put(to, store, is_stopping, |mut out| dir.pack(name, level, &mut out)) {
             // It is not there yet, or a program changed it.
             Err(error) if !is_stopping() => tracing::debug!(%error, name, "the installed tree cannot be packed again"),
             done => return done,
@@ -94,13 +95,13 @@ pub(super) fn make(
     }
     let needed = from.content.length.saturating_add(to.length).saturating_add(leave_free);
     if needed > free {
-        return Err(ApplyError::PatchSpace { needed, free });
+        return Err(RebuildError::PatchSpace { needed, free });
     }
-    let held = |artifact: &Digest| -> Result<Arc<Artifact>, ApplyError> {
-        store.get(artifact).filter(|held| held.is_complete()).ok_or(ApplyError::Gone(*artifact))
+    let held = |artifact: &Digest| -> Result<Arc<ArtifactHandle>, RebuildError> {
+        store.get(artifact).filter(|held| held.is_complete()).ok_or(RebuildError::Gone(*artifact))
     };
     let (old, content) = (held(&from.artifact)?, store.temp_file()?.into_file());
-    let old = Contents::read(old.path(), from.format, &from.content, content).map_err(PatchError::from)?;
+    let old = ArtifactFiles::read(old.path(), from.format, &from.content, content).map_err(PatchError::from)?;
     let patch_file = BufReader::new(File::open(held(&patch.sha256)?.path())?);
     put(to, store, is_stopping, |mut out| apply_patch(&old, patch_file, patch.level, to.content.length, &mut out))
 }
@@ -111,15 +112,15 @@ fn put(
     store: &Store,
     is_stopping: &dyn Fn() -> bool,
     write: impl FnOnce(&mut dyn Write) -> Result<Manifest, PatchError>,
-) -> Result<Manifest, ApplyError> {
+) -> Result<Manifest, RebuildError> {
     let mut new = store.temp_file()?;
-    let out = Bounded { out: new.as_file_mut(), bytes_left: release.length, is_stopping };
-    let mut out = BufWriter::with_capacity(WRITE_BYTES, out);
+    let out = BoundedWriter { out: new.as_file_mut(), bytes_left: release.length, is_stopping };
+    let mut out = BufWriter::with_capacity(WRITE_CHUNK_BYTES, out);
     let manifest = write(&mut out)?;
     out.flush()?;
     drop(out);
     if *manifest.artifact() != release.artifact || Digest::of(&manifest.encode()) != release.manifest.sha256 {
-        return Err(ApplyError::OtherResult(*manifest.artifact()));
+        return Err(RebuildError::DigestMismatch(*manifest.artifact()));
     }
     store.import(new, &manifest)?;
     Ok(manifest)

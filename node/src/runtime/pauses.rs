@@ -29,7 +29,7 @@ impl Runtime {
     }
 
     /// Channels that are paused, as warnings.
-    pub(super) fn pauses(&self) -> Vec<String> {
+    pub(super) fn pause_warnings(&self) -> Vec<String> {
         let text = |row: PausedRow| {
             let why = row.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
             format!(

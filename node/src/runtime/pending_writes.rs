@@ -13,18 +13,18 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::open::Opened;
+use super::open::NodeStorage;
 use crate::lock::lock;
 use crate::store::state::StateError;
 
 /// Between two tries while nothing else is to be done.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rows that wait at most. Steps wait for their rows, so these come from requests of operators and messages
 /// of peers.
 const MAX_ROWS: usize = 1024;
 
-type Row = Box<dyn Fn(&Opened) -> Result<(), StateError> + Send>;
+type RowWrite = Box<dyn Fn(&NodeStorage) -> Result<(), StateError> + Send>;
 
 /// Why rows wait, for `status`.
 #[derive(Debug, Clone, Default)]
@@ -44,7 +44,7 @@ impl WriteError {
 /// The rows that wait.
 #[derive(Default)]
 pub(super) struct PendingWrites {
-    rows: RefCell<VecDeque<Row>>,
+    rows: RefCell<VecDeque<RowWrite>>,
     write_error: WriteError,
     /// Whether a row that no disk will ever take still waits: steps follow it that need it.
     is_strict: bool,
@@ -52,21 +52,21 @@ pub(super) struct PendingWrites {
 
 impl PendingWrites {
     /// Rows of which one that no disk will ever take is reported and dropped.
-    pub(super) fn of_files(write_error: WriteError) -> Self {
+    pub(super) fn lenient(write_error: WriteError) -> Self {
         Self { rows: RefCell::default(), write_error, is_strict: false }
     }
 
     /// Lines of a journal: no step is taken without its line, whatever the reason.
-    pub(super) fn of_steps(write_error: WriteError) -> Self {
+    pub(super) fn strict(write_error: WriteError) -> Self {
         Self { rows: RefCell::default(), write_error, is_strict: true }
     }
 
     /// The next job; waiting rows are tried again while there is none.
-    pub(super) fn next<T>(&self, opened: &Opened, tasks: &Handle, queue: &mut mpsc::Receiver<T>) -> Option<T> {
+    pub(super) fn next<T>(&self, storage: &NodeStorage, tasks: &Handle, queue: &mut mpsc::Receiver<T>) -> Option<T> {
         while !self.is_empty() {
-            match tasks.block_on(async { tokio::time::timeout(AGAIN, queue.recv()).await }) {
+            match tasks.block_on(async { tokio::time::timeout(RETRY_INTERVAL, queue.recv()).await }) {
                 Ok(job) => return job,
-                Err(_elapsed) => self.write_waiting(opened),
+                Err(_elapsed) => self.flush(storage),
             }
         }
         queue.blocking_recv()
@@ -82,7 +82,11 @@ impl PendingWrites {
     }
 
     /// Writes a row, now or as soon as the disk takes it.
-    pub(super) fn write(&self, opened: &Opened, row: impl Fn(&Opened) -> Result<(), StateError> + Send + 'static) {
+    pub(super) fn write(
+        &self,
+        storage: &NodeStorage,
+        row: impl Fn(&NodeStorage) -> Result<(), StateError> + Send + 'static,
+    ) {
         let mut rows = self.rows.borrow_mut();
         if rows.len() >= MAX_ROWS {
             tracing::error!("more rows wait for the disk than are kept; the latest is lost");
@@ -90,16 +94,16 @@ impl PendingWrites {
         }
         rows.push_back(Box::new(row));
         drop(rows);
-        self.write_waiting(opened);
+        self.flush(storage);
     }
 
     /// Writes what waits, as far as the disk takes it.
-    pub(super) fn write_waiting(&self, opened: &Opened) {
+    pub(super) fn flush(&self, storage: &NodeStorage) {
         let mut rows = self.rows.borrow_mut();
         while let Some(row) = rows.front() {
-            match row(opened) {
-                Err(error) if self.is_strict || error.may_pass() => {
-                    let reason = sentence(&error, &opened.store.state_path());
+            match row(storage) {
+                Err(error) if self.is_strict || error.is_transient() => {
+                    let reason = describe(&error, &storage.store.state_path());
                     if self.write_error.get().is_none() {
                         tracing::error!(%error, "the state database cannot be written; its rows wait");
                     }
@@ -119,7 +123,7 @@ impl PendingWrites {
 }
 
 /// What happened, to what, and what to do.
-fn sentence(error: &StateError, state: &Path) -> String {
+fn describe(error: &StateError, state: &Path) -> String {
     let advice = error.advice(state.parent().unwrap_or(state));
     format!("the journal cannot be written: {error}; {advice}, and the node goes on by itself")
 }
@@ -129,21 +133,21 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    fn opened() -> (tempfile::TempDir, Opened) {
+    fn opened() -> (tempfile::TempDir, NodeStorage) {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let opened = Opened::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
-        (scratch, opened)
+        let storage = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
+        (scratch, storage)
     }
 
     /// A disk that has room or has not, and what was written to it.
     #[derive(Debug, Clone, Default)]
-    struct Disk {
+    struct FakeDisk {
         room: Arc<AtomicBool>,
         written: Arc<Mutex<Vec<u32>>>,
     }
 
-    impl Disk {
-        fn row(&self, number: u32) -> impl Fn(&Opened) -> Result<(), StateError> + Send + 'static {
+    impl FakeDisk {
+        fn row(&self, number: u32) -> impl Fn(&NodeStorage) -> Result<(), StateError> + Send + 'static {
             let disk = self.clone();
             move |_| {
                 if !disk.room.load(Ordering::Relaxed) {
@@ -161,38 +165,38 @@ mod tests {
 
     #[test]
     fn what_a_full_disk_did_not_take_is_written_later_in_its_order() {
-        let (_scratch, opened) = opened();
-        let disk = Disk::default();
+        let (_scratch, storage) = opened();
+        let disk = FakeDisk::default();
         let write_error = WriteError::default();
-        let pending = PendingWrites::of_files(write_error.clone());
-        pending.write(&opened, disk.row(1));
-        pending.write(&opened, disk.row(2));
+        let pending = PendingWrites::lenient(write_error.clone());
+        pending.write(&storage, disk.row(1));
+        pending.write(&storage, disk.row(2));
         let reason = pending.reason().expect("it says so");
         assert!(reason.contains("make room on the disk of"), "{reason}");
         disk.room.store(true, Ordering::Relaxed);
-        pending.write(&opened, disk.row(3));
+        pending.write(&storage, disk.row(3));
         assert_eq!(disk.written(), [1, 2, 3]);
         assert_eq!((pending.reason(), write_error.get()), (None, None));
     }
 
     #[test]
-    fn what_no_disk_will_ever_take_does_not_hold_up_the_rest() {
-        let (_scratch, opened) = opened();
-        let disk = Disk::default();
+    fn a_row_that_fails_permanently_does_not_block_the_rest() {
+        let (_scratch, storage) = opened();
+        let disk = FakeDisk::default();
         disk.room.store(true, Ordering::Relaxed);
         let pending = PendingWrites::default();
-        pending.write(&opened, |_| Err(StateError::Path { path: "nowhere".into() }));
-        pending.write(&opened, disk.row(1));
+        pending.write(&storage, |_| Err(StateError::InvalidPath { path: "nowhere".into() }));
+        pending.write(&storage, disk.row(1));
         assert!(pending.is_empty());
         assert_eq!(disk.written(), [1]);
     }
 
     #[test]
     fn the_rows_that_wait_are_bounded() {
-        let (_scratch, opened) = opened();
+        let (_scratch, storage) = opened();
         let pending = PendingWrites::default();
         for _ in 0..MAX_ROWS + 10 {
-            pending.write(&opened, |_| Err(StateError::full_disk()));
+            pending.write(&storage, |_| Err(StateError::full_disk()));
         }
         assert_eq!(pending.rows.borrow().len(), MAX_ROWS);
     }

@@ -26,45 +26,45 @@ use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::RoleName;
 
-use super::calls::{Answer, Client, failure};
+use super::calls::{CallHandler, CallResult, failure};
 use super::event_loop::EventLoop;
-use super::hand_over::{HandedOver, push_error};
-use super::journal::Written;
+use super::journal::PersistResult;
 use super::open::wall_clock;
-use super::signing::Next;
+use super::signing::SignedChange;
+use super::submit::{SubmitOutcome, push_error};
 use super::views::fetching as fetching_progress;
 use super::{Runtime, ceremony, retire};
 use crate::archive;
-use crate::config::Role;
-use crate::control::messages::{ErrorBody, ErrorCode, Phase, Progress, Response, RetireRequest};
+use crate::config::NodeRole;
+use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase, RequestProgress, RetireRequest};
 use crate::control::reply::ReplySender;
 use crate::control::results::{PatchRow, PublishView};
 use crate::control::views::Schema;
-use crate::engine::io::{Command, Input, PushedRole};
+use crate::engine::io::{Input, OperatorCommand, PushedRole};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::patch_bases::patch_bases;
 use crate::engine::publish::policy::rollout_text;
 use crate::engine::publish::push_rule::RuleError;
 use crate::engine::publish::retire::retirable;
 use crate::publish_request::PublishRequest;
-use crate::publisher::keys::Keys;
+use crate::publisher::keys::KeyStore;
 use crate::publisher::publisher_keys::PublisherKeys;
 use crate::publisher::pushed::{self, NewRelease};
-use crate::publisher::{self, Prepared, PreparedPatch, PublishError};
+use crate::publisher::{self, PreparedPatch, PreparedRelease, PublishError};
 use crate::tasks::blocking;
 
 #[cfg(test)]
 mod tests;
 
 /// How long to wait for the releases that patches start from. Without them, there are no patches.
-const BASES: Duration = Duration::from_secs(600);
+const BASES_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) fn publish_error(cause: &PublishError) -> ErrorBody {
-    if let PublishError::Rule(rule) = cause { broken(rule) } else { failure(cause) }
+    if let PublishError::Rule(rule) = cause { rule_error(rule) } else { failure(cause) }
 }
 
 /// An error that tells what to do about a release that breaks a rule.
-pub(super) fn broken(rule: &RuleError) -> ErrorBody {
+pub(super) fn rule_error(rule: &RuleError) -> ErrorBody {
     let body = failure(rule);
     match rule {
         RuleError::Exists { .. } => body.with_hint(
@@ -82,14 +82,14 @@ pub(crate) fn check(
     request: &PublishRequest,
     view: &CatalogView,
     keys: &PublisherKeys,
-    of_node: &Keys,
+    node_keys: &KeyStore,
 ) -> Result<(), ErrorBody> {
-    publisher::check(request, view).map_err(|cause| publish_error(&cause))?;
+    publisher::validate_request(request, view).map_err(|cause| publish_error(&cause))?;
     let role = RoleName::releases(&request.product);
     match view.trusted.signers(&role) {
         _ if request.dry_run => Ok(()),
         Some(signers) => keys.require(&role, &signers).map_err(|cause| push_error(&cause.into(), keys)),
-        None => publisher::check_new_product(&request.product, view, of_node).map_err(|cause| publish_error(&cause)),
+        None => publisher::check_new_product(&request.product, view, node_keys).map_err(|cause| publish_error(&cause)),
     }
 }
 
@@ -97,50 +97,51 @@ pub(crate) fn check(
 pub(crate) fn pack(
     request: &PublishRequest,
     archive: &mut File,
-    progress: &mut dyn FnMut(Progress),
+    progress: &mut dyn FnMut(RequestProgress),
 ) -> Result<Option<String>, ErrorBody> {
     let packed = publisher::pack(&request.path, request, archive, &mut |done| progress(packing(done)));
-    Ok(packed.map_err(|cause| publish_error(&cause))?.survey.left_out())
+    Ok(packed.map_err(|cause| publish_error(&cause))?.lints.skipped_warning())
 }
 
-fn packing(done: &archive::Progress) -> Progress {
-    Progress::local(Phase::Packing, done.bytes_done, Some(done.bytes_total))
+fn packing(done: &archive::ArchiveProgress) -> RequestProgress {
+    RequestProgress::local(ProgressPhase::Packing, done.bytes_done, Some(done.bytes_total))
 }
 
 /// Somebody who signs releases through this node.
-pub(super) struct Publisher {
+pub(super) struct PublishSession {
     pub(super) event_loop: EventLoop,
     pub(super) reply: Arc<ReplySender>,
     pub(super) keys: PublisherKeys,
 }
 
-impl Client {
+impl CallHandler {
     /// The keys in a directory, or the one in a file. `opened` is that file, if the client opened it.
-    pub(super) async fn publisher_keys(
-        &self,
-        place: PathBuf,
-        opened: Option<File>,
-    ) -> Result<PublisherKeys, ErrorBody> {
-        let keys = blocking(move || PublisherKeys::at(&place, opened)).await.map_err(|cause| {
+    pub(super) async fn publisher_keys(&self, path: PathBuf, file: Option<File>) -> Result<PublisherKeys, ErrorBody> {
+        let keys = blocking(move || PublisherKeys::at(&path, file)).await.map_err(|cause| {
             failure(cause).with_hint("name a private key file in PEM form, or a directory of such files")
         })?;
-        Ok(if let Some(unlock) = self.event_loop.unlock.get() { keys.with_unlock(unlock.clone()) } else { keys })
+        Ok(if let Some(unlock) = self.event_loop.unlock.get() { keys.with_passphrases(unlock.clone()) } else { keys })
     }
 
-    async fn publisher(&self, key: Option<PathBuf>, opened: Option<File>) -> Result<Publisher, ErrorBody> {
-        let place = key.unwrap_or_else(|| self.event_loop.opened.keys.directory().to_owned());
-        let keys = self.publisher_keys(place, opened).await?;
-        Ok(Publisher { event_loop: self.event_loop.clone(), reply: self.reply.clone(), keys })
+    async fn publisher(&self, key: Option<PathBuf>, file: Option<File>) -> Result<PublishSession, ErrorBody> {
+        let path = key.unwrap_or_else(|| self.event_loop.storage.keys.directory().to_owned());
+        let keys = self.publisher_keys(path, file).await?;
+        Ok(PublishSession { event_loop: self.event_loop.clone(), reply: self.reply.clone(), keys })
     }
 
     /// Publishes a release. The files are those that the request names, if the client opened them.
-    pub(super) async fn publish(&self, request: PublishRequest, release: Option<File>, key: Option<File>) -> Answer {
+    pub(super) async fn publish(
+        &self,
+        request: PublishRequest,
+        release: Option<File>,
+        key: Option<File>,
+    ) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.publish(request, release)).await
     }
 
     /// Takes old releases off the list of a product, and signs that to expire later.
-    pub(super) async fn retire(&self, request: RetireRequest, key: Option<File>) -> Answer {
+    pub(super) async fn retire(&self, request: RetireRequest, key: Option<File>) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.retire(request)).await
     }
@@ -149,14 +150,14 @@ impl Client {
 impl Runtime {
     /// Keeps an artifact that was packed here: it may have been here before, and was about to be removed. Removals that are
     /// under way have ended once the receiver has its answer.
-    async fn keep_packed(&mut self, artifact: Digest) -> oneshot::Receiver<Written> {
+    async fn keep_packed(&mut self, artifact: Digest) -> oneshot::Receiver<PersistResult> {
         self.input(Input::ArtifactPacked(artifact)).await;
         self.barrier().await
     }
 
     /// Serves it. It is removed after a while if no release names it by then.
     async fn serve_packed(&mut self, manifest: &Arc<Manifest>) -> Result<(), ErrorBody> {
-        if !self.opened.store.get(manifest.artifact()).is_some_and(|held| held.is_complete()) {
+        if !self.storage.store.get(manifest.artifact()).is_some_and(|held| held.is_complete()) {
             let body = failure("what was packed is not in the store any more");
             return Err(body.with_hint("nothing was published; run the same command again"));
         }
@@ -172,9 +173,9 @@ impl Runtime {
     async fn fetch_bases(&mut self, bases: Vec<Arc<Release>>) -> Vec<Digest> {
         let mut fetched = Vec::new();
         for base in bases {
-            if !self.engine.holds(&base.artifact) {
+            if !self.engine.has_artifact(&base.artifact) {
                 fetched.push(base.artifact);
-                self.input(Input::Operator(Command::Fetch(base))).await;
+                self.input(Input::Operator(OperatorCommand::Fetch(base))).await;
             }
         }
         fetched
@@ -182,34 +183,34 @@ impl Runtime {
 
     /// The seed has everything now, and a node that does not follow the product has no more use for these `files`. Returns
     /// who gets the release when, and what else the publisher should know.
-    async fn published(&mut self, request: &PublishRequest, files: Vec<Digest>) -> (Option<String>, Vec<String>) {
+    async fn finish_publish(&mut self, request: &PublishRequest, files: Vec<Digest>) -> (Option<String>, Vec<String>) {
         let is_followed = self.engine.subscriptions().iter().any(|s| s.spec.product == request.product);
-        if self.config.role == Role::Peer && !is_followed {
+        if self.config.role == NodeRole::Peer && !is_followed {
             for file in files {
-                self.input(Input::Operator(Command::DropPushed(file))).await;
+                self.input(Input::Operator(OperatorCommand::DropPushed(file))).await;
             }
         }
         let view = self.engine.catalog();
         let rollout = view.and_then(|view| stages(request, view, self.now().wall));
         let paused = view.and_then(|view| paused(request, view));
-        (rollout, paused.into_iter().chain(self.unasked_peers()).collect())
+        (rollout, paused.into_iter().chain(self.offline_warning()).collect())
     }
 }
 
 /// A release to be signed.
-type New = (Arc<Prepared>, Arc<PublishRequest>);
+type ReleaseToSign = (Arc<PreparedRelease>, Arc<PublishRequest>);
 
-impl Publisher {
-    async fn publish(self, request: PublishRequest, release: Option<File>) -> Answer {
+impl PublishSession {
+    async fn publish(self, request: PublishRequest, release: Option<File>) -> CallResult {
         let request = Arc::new(request);
         let view = self.ready(request.dry_run).await?;
         let prepared = self.pack(&request, release, view.clone()).await?;
         if request.dry_run || prepared.is_published {
-            let mut answer = published(&request, &prepared, None);
+            let mut response = publish_view(&request, &prepared, None);
             if prepared.is_published {
-                answer.warnings.push("it was published before, the very same; nothing was done".to_owned());
+                response.warnings.push("it was published before, the very same; nothing was done".to_owned());
             }
-            return Ok(Response::Publish(answer));
+            return Ok(ApiResponse::Publish(response));
         }
         self.serve(&prepared.manifest).await?;
         let prepared = Arc::new(prepared);
@@ -222,43 +223,43 @@ impl Publisher {
             self.serve(&made.manifest).await?;
         }
         let (timestamp_version, retired) = self
-            .sign_and_hand_over(&request.product, Some((prepared.clone(), request.clone())), |view| {
+            .sign_and_submit(&request.product, Some((prepared.clone(), request.clone())), |view| {
                 let new = Some((&prepared.release, &request.channel));
                 Ok(retirable(view, &request.product, new, request.keep, wall_clock()))
             })
             .await?;
-        let mut answer = published(&request, &prepared, Some(timestamp_version));
+        let mut response = publish_view(&request, &prepared, Some(timestamp_version));
         if !retired.is_empty() {
-            answer.warnings.push(format!(
+            response.warnings.push(format!(
                 "retired {}: no channel needs it, and newer versions are listed (--keep N keeps more)",
                 retire::versions(&retired).join(", ")
             ));
         }
-        files.extend((!prepared.was_held).then_some(prepared.release.artifact));
+        files.extend((!prepared.was_stored).then_some(prepared.release.artifact));
         files.extend(prepared.patches.iter().map(|made| made.patch.sha256));
         let ending =
-            self.event_loop.run(move |runtime| Box::pin(async move { runtime.published(&request, files).await }));
+            self.event_loop.run(move |runtime| Box::pin(async move { runtime.finish_publish(&request, files).await }));
         let (rollout, warnings) = ending.await.unwrap_or_default();
-        answer.rollout = rollout;
-        answer.warnings.extend(warnings);
+        response.rollout = rollout;
+        response.warnings.extend(warnings);
         if self.event_loop.is_seed()
             && let Ok(view) = self.ready(true).await
         {
-            let opened = self.event_loop.opened.clone();
-            answer.warnings.extend(blocking(move || ceremony::expiry_warnings(&opened.keys, &view.trusted)).await);
+            let storage = self.event_loop.storage.clone();
+            response.warnings.extend(blocking(move || ceremony::expiry_warnings(&storage.keys, &view.trusted)).await);
         }
-        Ok(Response::Publish(answer))
+        Ok(ApiResponse::Publish(response))
     }
 
-    async fn retire(self, request: RetireRequest) -> Answer {
+    async fn retire(self, request: RetireRequest) -> CallResult {
         let product = &request.product;
         if request.dry_run {
             let view = self.ready(true).await?;
-            return Ok(Response::Retire(retire::retired(product, &retire::paths(&request, &view)?, &view, None)));
+            return Ok(ApiResponse::Retire(retire::retired(product, &retire::paths(&request, &view)?, &view, None)));
         }
-        let done = self.sign_and_hand_over(product, None, |view| retire::paths(&request, view)).await?;
+        let done = self.sign_and_submit(product, None, |view| retire::paths(&request, view)).await?;
         let view = self.ready(false).await?;
-        Ok(Response::Retire(retire::retired(product, &done.1, &view, Some(done.0))))
+        Ok(ApiResponse::Retire(retire::retired(product, &done.1, &view, Some(done.0))))
     }
 
     /// Gives a product that is new here to this publisher, where the targets key is.
@@ -269,7 +270,11 @@ impl Publisher {
                 return Err(ErrorBody::new(ErrorCode::NothingToDo, format!("{product} is a product already")));
             }
             let signed = publisher::add_product(&product, &publisher, view, keys, now);
-            Ok::<_, ErrorBody>(Next { signed: signed.map_err(|cause| publish_error(&cause))?, event: None, answer: () })
+            Ok::<_, ErrorBody>(SignedChange {
+                signed: signed.map_err(|cause| publish_error(&cause))?,
+                event: None,
+                response: (),
+            })
         });
         match adding.await {
             // Another publication was faster. Whether these keys may sign for the product shows next.
@@ -283,13 +288,13 @@ impl Publisher {
         request: &Arc<PublishRequest>,
         release: Option<File>,
         view: Arc<CatalogView>,
-    ) -> Result<Prepared, ErrorBody> {
+    ) -> Result<PreparedRelease, ErrorBody> {
         let (request, keys) = (request.clone(), self.keys.clone());
-        let (opened, reply) = (self.event_loop.opened.clone(), self.reply.clone());
-        let packing = self.event_loop.lengthy(move || {
-            check(&request, &view, &keys, &opened.keys)?;
-            let mut report = |done: &archive::Progress| reply.progress(packing(done));
-            publisher::prepare(&request, release.as_ref(), &view, &opened.store, &mut report)
+        let (storage, reply) = (self.event_loop.storage.clone(), self.reply.clone());
+        let packing = self.event_loop.long_blocking(move || {
+            check(&request, &view, &keys, &storage.keys)?;
+            let mut report = |done: &archive::ArchiveProgress| reply.progress(packing(done));
+            publisher::prepare(&request, release.as_ref(), &view, &storage.store, &mut report)
                 .map_err(|cause| publish_error(&cause))
         });
         packing.await?
@@ -307,7 +312,7 @@ impl Publisher {
     async fn bases(
         &self,
         request: &Arc<PublishRequest>,
-        prepared: &Arc<Prepared>,
+        prepared: &Arc<PreparedRelease>,
     ) -> Result<(Vec<Arc<Release>>, Vec<Digest>), ErrorBody> {
         if request.no_patches || !prepared.may_have_patches() {
             return Ok((Vec::new(), Vec::new()));
@@ -316,9 +321,9 @@ impl Publisher {
         if is_listed(&prepared.release, &view) {
             return Ok((Vec::new(), Vec::new()));
         }
-        let (asked, known) = (request.clone(), view.clone());
-        let choosing = self.event_loop.ask(move |runtime| {
-            patch_bases(&asked.id(), asked.min_from.as_ref(), &asked.patch_from, &known, runtime.engine.fleet())
+        let (wanted, known) = (request.clone(), view.clone());
+        let choosing = self.event_loop.query(move |runtime| {
+            patch_bases(&wanted.id(), wanted.min_from.as_ref(), &wanted.patch_from, &known, runtime.engine.fleet())
         });
         let mut bases = choosing.await?;
         if self.event_loop.is_seed() || bases.is_empty() {
@@ -327,9 +332,9 @@ impl Publisher {
         if request.patch_from.is_empty() {
             // Only the seed knows what the fleet runs.
             let new = Some((prepared.clone(), request.clone()));
-            let mut question = self.sign_role(&request.product, new, Vec::new(), view.clone()).await?;
-            question.push.asks_bases = true;
-            if let HandedOver::Bases(artifacts) = self.hand_over(question).await? {
+            let mut query = self.sign_role(&request.product, new, Vec::new(), view.clone()).await?;
+            query.push.asks_bases = true;
+            if let SubmitOutcome::Bases(artifacts) = self.submit(query).await? {
                 bases = artifacts.iter().filter_map(|artifact| view.release_of(artifact)).cloned().collect();
             }
         }
@@ -337,26 +342,28 @@ impl Publisher {
         let fetching = self.event_loop.run(move |runtime| Box::pin(runtime.fetch_bases(wanted)));
         let fetched = fetching.await?;
         let (since, missing) = (Instant::now(), fetched.clone());
-        let look = move |runtime: &mut Runtime| match missing.iter().find(|base| !runtime.engine.holds(base)) {
-            Some(base) if since.elapsed() < BASES => ControlFlow::Continue(fetching_progress(&runtime.engine, base)),
+        let poll = move |runtime: &mut Runtime| match missing.iter().find(|base| !runtime.engine.has_artifact(base)) {
+            Some(base) if since.elapsed() < BASES_TIMEOUT => {
+                ControlFlow::Continue(fetching_progress(&runtime.engine, base))
+            }
             _ => ControlFlow::Break(Ok(())),
         };
-        self.event_loop.wait(&self.reply, look).await?;
+        self.event_loop.poll_until_done(&self.reply, poll).await?;
         Ok((bases, fetched))
     }
 
     async fn make_patches(
         &self,
         request: &Arc<PublishRequest>,
-        prepared: &Prepared,
+        prepared: &PreparedRelease,
         bases: Vec<Arc<Release>>,
-    ) -> Result<Prepared, ErrorBody> {
+    ) -> Result<PreparedRelease, ErrorBody> {
         let (request, mut prepared) = (request.clone(), prepared.clone());
-        let (store, reply) = (self.event_loop.opened.store.clone(), self.reply.clone());
-        let making = self.event_loop.lengthy(move || {
+        let (store, reply) = (self.event_loop.storage.store.clone(), self.reply.clone());
+        let making = self.event_loop.long_blocking(move || {
             prepared.make_patches(&bases, &request.patch_from, &store, &mut |from| {
                 let text = Some(format!("from {from}"));
-                reply.progress(Progress { text, ..Progress::local(Phase::Patching, 0, None) });
+                reply.progress(RequestProgress { text, ..RequestProgress::local(ProgressPhase::Patching, 0, None) });
             });
             prepared
         });
@@ -365,10 +372,10 @@ impl Publisher {
 
     /// Signs the next version of a product's role until the seed takes it. `retired` says which releases leave the list.
     /// Returns the version of the timestamp, and those.
-    async fn sign_and_hand_over(
+    async fn sign_and_submit(
         &self,
         product: &Product,
-        new: Option<New>,
+        new: Option<ReleaseToSign>,
         retired: impl Fn(&CatalogView) -> Result<Vec<String>, ErrorBody>,
     ) -> Result<(u64, Vec<String>), ErrorBody> {
         // Each attempt that is not the last means that another publication came out. So this ends, however many there are.
@@ -379,7 +386,7 @@ impl Publisher {
             }
             let retired = retired(&view)?;
             let role = self.sign_role(product, new.clone(), retired.clone(), view).await?;
-            if let HandedOver::Published(timestamp_version) = self.hand_over(role).await? {
+            if let SubmitOutcome::Published(timestamp_version) = self.submit(role).await? {
                 return Ok((timestamp_version, retired));
             }
             tracing::info!(%product, "another publication came first; signing again on top of it");
@@ -389,11 +396,11 @@ impl Publisher {
     async fn sign_role(
         &self,
         product: &Product,
-        new: Option<New>,
+        new: Option<ReleaseToSign>,
         retired: Vec<String>,
         view: Arc<CatalogView>,
     ) -> Result<PushedRole, ErrorBody> {
-        self.reply.progress(Progress::local(Phase::Signing, 0, None));
+        self.reply.progress(RequestProgress::local(ProgressPhase::Signing, 0, None));
         let (product, keys) = (product.clone(), self.keys.clone());
         let signing = blocking(move || {
             let new = new.as_ref().map(|(prepared, request)| NewRelease {
@@ -413,13 +420,13 @@ fn is_listed(release: &Release, view: &CatalogView) -> bool {
     view.releases.iter().any(|listed| listed.path == release.path && listed.artifact == release.artifact)
 }
 
-fn patch_rows(prepared: &Prepared) -> Vec<PatchRow> {
+fn patch_rows(prepared: &PreparedRelease) -> Vec<PatchRow> {
     let row = |made: &PreparedPatch| PatchRow { from: made.from.to_string(), size_bytes: made.patch.length };
     prepared.patches.iter().map(row).collect()
 }
 
 /// What was published, for the publisher.
-fn published(request: &PublishRequest, prepared: &Prepared, timestamp_version: Option<u64>) -> PublishView {
+fn publish_view(request: &PublishRequest, prepared: &PreparedRelease, timestamp_version: Option<u64>) -> PublishView {
     let release = &prepared.release;
     let mut warnings = prepared.warnings.clone();
     if release.id.platform == Platform::any() && release.content.entries > 1 {
@@ -452,8 +459,8 @@ fn published(request: &PublishRequest, prepared: &Prepared, timestamp_version: O
 /// Who gets what was published when, unless all machines may install it now.
 fn stages(request: &PublishRequest, view: &CatalogView, now: UtcTime) -> Option<String> {
     let policy = view.channels.get(&(request.product.clone(), request.channel.clone()))?;
-    let is_it = policy.version.as_ref() == Some(&request.version) && !policy.paused;
-    (is_it && !policy.rollout.is_full_at(now)).then(|| rollout_text(&policy.rollout, now))
+    let is_offered = policy.version.as_ref() == Some(&request.version) && !policy.paused;
+    (is_offered && !policy.rollout.is_full_at(now)).then(|| rollout_text(&policy.rollout, now))
 }
 
 /// A warning that nobody installs what was published, if its channel is paused.

@@ -6,7 +6,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::{MetaFile, MetaResponse};
 
 use super::Runtime;
-use super::open::Opened;
+use super::open::NodeStorage;
 use crate::engine::io::SwarmEffect;
 use crate::tasks::{blocking, spawn};
 
@@ -14,28 +14,28 @@ impl Runtime {
     /// Reads, and then has the event loop do something with what was found.
     pub(super) fn read_then<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Opened) -> T + Send + 'static,
+        read: impl FnOnce(&NodeStorage) -> T + Send + 'static,
         then: impl for<'a> FnOnce(&'a mut Self, T) -> BoxFuture<'a, ()> + Send + 'static,
     ) {
         let event_loop = self.event_loop.clone();
         spawn(async move {
-            let opened = event_loop.opened.clone();
-            let found = blocking(move || read(&opened)).await;
+            let storage = event_loop.storage.clone();
+            let found = blocking(move || read(&storage)).await;
             // A node that stops does nothing more.
             let _ = event_loop.run(move |runtime| then(runtime, found)).await;
         });
     }
 
     /// Sends a peer a metadata file.
-    pub(super) async fn answer_from_store(&mut self, channel: u64, file: MetaFile) {
+    pub(super) async fn respond_from_store(&mut self, channel: u64, file: MetaFile) {
         let response = |found: Option<Vec<u8>>| found.map_or(MetaResponse::NotFound, MetaResponse::File);
         if let Some(bytes) = self.in_memory(&file) {
-            return self.swarm_effect(SwarmEffect::MetaAnswer { channel, response: response(Some(bytes)) }).await;
+            return self.swarm_effect(SwarmEffect::RespondMeta { channel, response: response(Some(bytes)) }).await;
         }
         self.read_then(
-            move |opened| opened.read_file(&file),
+            move |storage| storage.read_file(&file),
             move |runtime, found| {
-                Box::pin(runtime.swarm_effect(SwarmEffect::MetaAnswer { channel, response: response(found) }))
+                Box::pin(runtime.swarm_effect(SwarmEffect::RespondMeta { channel, response: response(found) }))
             },
         );
     }
@@ -66,25 +66,25 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::config::{NodeConfig, Role};
-    use crate::control::messages::Request;
+    use crate::config::{NodeConfig, NodeRole};
+    use crate::control::messages::ApiRequest;
     use crate::runtime::start_offline;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_node_answers_while_the_database_waits_for_the_disk() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        drop(Opened::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository"));
-        let config = NodeConfig::new(scratch.path(), Role::Seed).expect("defaults are valid");
+        drop(NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository"));
+        let config = NodeConfig::new(scratch.path(), NodeRole::Seed).expect("defaults are valid");
         let node = start_offline(config).await.expect("it starts");
-        let writes = node.event_loop.opened.state.hold();
+        let writes = node.event_loop.storage.state.lock_connection();
         let asked = async {
-            let mut history = pin!(node.ask::<IgnoredAny>(Request::History { product: None, limit: 10 }));
+            let mut history = pin!(node.request::<IgnoredAny>(ApiRequest::History { product: None, limit: 10 }));
             tokio::select! {
                 biased;
                 _ = &mut history => panic!("it was read while somebody wrote"),
                 () = tokio::task::yield_now() => {}
             }
-            node.ask::<IgnoredAny>(Request::Status { explain: false }).await.expect("it answers");
+            node.request::<IgnoredAny>(ApiRequest::Status { explain: false }).await.expect("it answers");
             drop(writes);
             history.await.expect("it is read in the end");
         };

@@ -2,21 +2,21 @@
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::push::Push;
+use updraft_protocol::push::PushRequest;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::bytes;
 
 use super::calls::failure;
-use super::open::Opened;
-use super::publish::broken;
-use super::signing::{Next, SignError};
-use super::worker::Job;
+use super::open::NodeStorage;
+use super::publish::rule_error;
+use super::signing::{SignError, SignedChange};
+use super::worker::DiskJob;
 use super::{Runtime, retire};
 use crate::control::messages::ErrorBody;
-use crate::engine::io::{Event, EventKind, Input, PushEffect, PushInput, SignOutcome};
+use crate::engine::io::{EventKind, Input, NodeEvent, PushEffect, PushInput, SignOutcome};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::push_rule::{RuleError, product_of};
-use crate::publisher::keys::{Keys, is_online};
+use crate::publisher::keys::{KeyStore, is_online};
 use crate::publisher::pushed::{self, PushError};
 use crate::tasks::spawn;
 
@@ -24,17 +24,22 @@ use crate::tasks::spawn;
 pub(super) const LEAVE_FREE_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Whether this seed can sign and has room for a push.
-pub(super) fn admit(opened: &Opened, artifact: Option<&Digest>, length: u64, view: &CatalogView) -> Result<(), String> {
+pub(super) fn admit(
+    storage: &NodeStorage,
+    artifact: Option<&Digest>,
+    length: u64,
+    view: &CatalogView,
+) -> Result<(), String> {
     for role in view.trusted.signed_roles().into_iter().filter(is_online) {
         if let Some(signers) = view.trusted.signers(&role)
-            && !opened.keys.can_sign(&signers)
+            && !storage.keys.can_sign(&signers)
         {
             return Err(format!("the seed does not have the {role} key and cannot sign; see `updraft doctor` there"));
         }
     }
     // An artifact that is here, whole or in part, has its space already.
-    if length > 0 && artifact.is_none_or(|artifact| opened.store.get(artifact).is_none()) {
-        let free = opened.store.available_bytes().map_err(|error| error.to_string())?;
+    if length > 0 && artifact.is_none_or(|artifact| storage.store.get(artifact).is_none()) {
+        let free = storage.store.available_bytes().map_err(|error| error.to_string())?;
         if length.saturating_add(LEAVE_FREE_BYTES) > free {
             return Err(format!(
                 "the seed has {} of free disk space; the artifact needs {}, and {} must stay free",
@@ -49,13 +54,13 @@ pub(super) fn admit(opened: &Opened, artifact: Option<&Digest>, length: u64, vie
 
 /// Why a role is not taken.
 #[derive(Debug)]
-pub(super) enum NotTaken {
+pub(super) enum SubmitError {
     /// Another version of it is in force.
     Overtaken,
     Failed(ErrorBody),
 }
 
-impl From<SignError> for NotTaken {
+impl From<SignError> for SubmitError {
     fn from(error: SignError) -> Self {
         Self::Failed(error.into())
     }
@@ -66,20 +71,21 @@ impl Runtime {
         match effect {
             PushEffect::Admit { number, artifact, length } => {
                 let Some(view) = self.engine.catalog().cloned() else { return };
-                self.file_job(Job::AdmitPush { number, artifact, length, view }).await;
+                self.disk_job(DiskJob::AdmitPush { number, artifact, length, view }).await;
             }
             PushEffect::Sign { number, peer, push, file } => self.sign_push(number, peer, push, file),
         }
     }
 
-    fn sign_push(&self, number: u64, peer: PeerId, push: Push, file: Vec<u8>) {
+    fn sign_push(&self, number: u64, peer: PeerId, push: PushRequest, file: Vec<u8>) {
         let event_loop = self.event_loop.clone();
         spawn(async move {
-            let taking = event_loop.sign(None, move |view, keys, now| sign(Some(&peer), &push, &file, view, keys, now));
-            let outcome = match taking.await {
+            let signing =
+                event_loop.sign(None, move |view, keys, now| sign(Some(&peer), &push, &file, view, keys, now));
+            let outcome = match signing.await {
                 Ok(_) => SignOutcome::Done,
-                Err(NotTaken::Overtaken) => SignOutcome::Overtaken,
-                Err(NotTaken::Failed(body)) => {
+                Err(SubmitError::Overtaken) => SignOutcome::Overtaken,
+                Err(SubmitError::Failed(body)) => {
                     SignOutcome::Failed(format!("the seed could not sign it: {}", body.message))
                 }
             };
@@ -93,32 +99,32 @@ impl Runtime {
 /// timestamp.
 pub(super) fn sign(
     peer: Option<&PeerId>,
-    push: &Push,
+    push: &PushRequest,
     file: &[u8],
     view: &CatalogView,
-    keys: &Keys,
+    keys: &KeyStore,
     now: UtcTime,
-) -> Result<Next<u64>, NotTaken> {
-    let (signed, judged) = pushed::take(push, file, view, keys, now).map_err(|cause| match &cause {
-        PushError::Rule(RuleError::NotNext { .. }) => NotTaken::Overtaken,
-        PushError::Rule(rule) => NotTaken::Failed(broken(rule)),
-        _ => NotTaken::Failed(failure(cause)),
+) -> Result<SignedChange<u64>, SubmitError> {
+    let (signed, verified) = pushed::accept(push, file, view, keys, now).map_err(|cause| match &cause {
+        PushError::Rule(RuleError::NotNext { .. }) => SubmitError::Overtaken,
+        PushError::Rule(rule) => SubmitError::Failed(rule_error(rule)),
+        _ => SubmitError::Failed(failure(cause)),
     })?;
     let product = product_of(&push.role);
-    let (kind, version, text) = match (&judged.release, &push.release) {
-        (Some(release), Some(wish)) => {
-            let text = format!("published {} on {}", release.id, wish.channel);
+    let (kind, version, text) = match (&verified.release, &push.release) {
+        (Some(release), Some(pushed)) => {
+            let text = format!("published {} on {}", release.id, pushed.channel);
             (EventKind::Published, Some(release.id.version.clone()), text)
         }
-        _ if judged.retired.is_empty() => (EventKind::Published, None, format!("{} was renewed", push.role)),
+        _ if verified.retired.is_empty() => (EventKind::Published, None, format!("{} was renewed", push.role)),
         _ => {
-            let versions = retire::versions(&judged.retired).join(", ");
+            let versions = retire::versions(&verified.retired).join(", ");
             let name = product.as_ref().map_or("", |product| product.as_str());
             (EventKind::ReleasesRetired, None, format!("retired {name} {versions}"))
         }
     };
     let text = peer.map_or(text.clone(), |peer| format!("{text}, signed and pushed by {peer}"));
-    let event = Event { kind, product, version, peer: peer.cloned(), text };
-    let answer = signed.version().unwrap_or(0);
-    Ok(Next { signed, event: Some(event), answer })
+    let event = NodeEvent { kind, product, version, peer: peer.cloned(), text };
+    let response = signed.version().unwrap_or(0);
+    Ok(SignedChange { signed, event: Some(event), response })
 }

@@ -5,30 +5,30 @@ use std::path::{Path, PathBuf};
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 
-use super::open::{OpenError, Opened, note};
+use super::open::{NodeStorage, OpenError, warn_on_error};
 use super::{AGENT, assigned, journal, worker};
 use crate::config::web_seed::WebSeedUrl;
-use crate::config::{NodeConfig, Role, Subscription};
+use crate::config::{NodeConfig, NodeRole, SubscriptionConfig};
 use crate::control::views::SubscriptionView;
 use crate::engine::install::{Builds, Recovered, SubscriptionSpec};
-use crate::engine::io::{Effect, Input, InstallState, Now, Remembered, Trial};
-use crate::engine::{Engine, EngineConfig, Restored};
-use crate::platform::mounts::Location;
+use crate::engine::io::{ActivationSettings, Effect, Input, InstallState, Now, SavedState};
+use crate::engine::{Engine, EngineConfig, RestoredState};
+use crate::platform::mounts::DiskLocation;
 use crate::store::state::{StateDb, StateError};
 
 /// What a node follows.
 #[derive(Debug, Default)]
-pub(super) struct Followed {
+pub(super) struct RestoredSubscriptions {
     /// With it, how far each install is.
     pub(super) subscriptions: Vec<(SubscriptionSpec, Recovered)>,
     /// Those of them that are assigned to this machine.
-    pub(super) assigned: Vec<Subscription>,
+    pub(super) assigned: Vec<SubscriptionConfig>,
     /// What it cannot follow, as `status` shows it.
     pub(super) faulty: Vec<SubscriptionView>,
 }
 
 /// What the engine follows for a subscription.
-pub(super) fn spec_of(subscription: &Subscription) -> SubscriptionSpec {
+pub(super) fn spec_of(subscription: &SubscriptionConfig) -> SubscriptionSpec {
     SubscriptionSpec {
         product: subscription.product.clone(),
         channel: subscription.channel.clone(),
@@ -38,34 +38,37 @@ pub(super) fn spec_of(subscription: &Subscription) -> SubscriptionSpec {
 }
 
 /// What this node follows. One that it cannot follow leaves the configuration, and does not stop the others.
-pub(super) fn subscriptions(config: &mut NodeConfig, opened: &Opened) -> Result<Followed, OpenError> {
-    let state = &opened.state;
+pub(super) fn subscriptions(
+    config: &mut NodeConfig,
+    storage: &NodeStorage,
+) -> Result<RestoredSubscriptions, OpenError> {
+    let state = &storage.state;
     let specs = if config.subscriptions.is_empty() && config.assigned.is_none() {
         state.subscriptions()?
     } else {
         // What is configured is the whole list: what is not on it any more has ended. Its directory stays.
         let specs: Vec<_> = config.subscriptions.iter().map(spec_of).collect();
-        note(state.put_subscriptions(&specs));
+        warn_on_error(state.put_subscriptions(&specs));
         specs
     };
-    let directories = Directories::of(state)?;
-    let mut found = Followed::default();
+    let directories = KnownDirectories::of(state)?;
+    let mut found = RestoredSubscriptions::default();
     for spec in specs {
         let Some(directory) = spec.directory.as_deref().map(Path::new) else {
-            let is_meant = |s: &&Subscription| s.product == spec.product && s.directory.is_none();
-            let builds = config.subscriptions.iter().find(is_meant).map_or(vec![Builds::Own], |s| s.platforms.builds());
+            let is_match = |s: &&SubscriptionConfig| s.product == spec.product && s.directory.is_none();
+            let builds = config.subscriptions.iter().find(is_match).map_or(vec![Builds::Own], |s| s.platforms.builds());
             let mirrors = builds.into_iter().map(|builds| SubscriptionSpec { builds, ..spec.clone() });
             found.subscriptions.extend(mirrors.map(|spec| (spec, Recovered::default())));
             continue;
         };
-        let is_meant = |s: &&Subscription| s.product == spec.product && s.directory.as_deref() == Some(directory);
-        let trial = config.subscriptions.iter().find(is_meant).map(|s| s.trial.clone()).unwrap_or_default();
-        match recover(state, &directories, directory, &spec.product, trial)? {
+        let is_match = |s: &&SubscriptionConfig| s.product == spec.product && s.directory.as_deref() == Some(directory);
+        let settings = config.subscriptions.iter().find(is_match).map(|s| s.trial.clone()).unwrap_or_default();
+        match recover(state, &directories, directory, &spec.product, settings)? {
             Ok(recovered) => found.subscriptions.push((spec, recovered)),
             Err(reason) => found.faulty.push(faulty(&spec, reason, config)),
         }
     }
-    let is_faulty = |one: &Subscription| {
+    let is_faulty = |one: &SubscriptionConfig| {
         one.directory.is_some() && found.faulty.iter().any(|faulty| faulty.directory == one.directory)
     };
     config.subscriptions.retain(|one| !is_faulty(one));
@@ -80,16 +83,16 @@ pub(super) fn subscriptions(config: &mut NodeConfig, opened: &Opened) -> Result<
 /// How far the install of a product in a directory is. The inner error says why it cannot be there.
 pub(super) fn recover(
     state: &StateDb,
-    directories: &Directories,
+    directories: &KnownDirectories,
     directory: &Path,
     product: &Product,
-    trial: Trial,
+    settings: ActivationSettings,
 ) -> Result<Result<Recovered, String>, StateError> {
     let others = directories.of_others(directory, product);
     if let Some(reason) = occupied(state, &others, directory, product)? {
         return Ok(Err(reason));
     }
-    journal::recover(state, directory, product, trial).map(Ok)
+    journal::recover(state, directory, product, settings).map(Ok)
 }
 
 /// A product that this node does not follow, as `status` shows it.
@@ -110,7 +113,7 @@ pub(super) fn faulty(spec: &SubscriptionSpec, reason: String, config: &NodeConfi
 
 /// Why a node with this configuration would not follow some of its subscriptions.
 pub(super) fn faults(config: &NodeConfig, state: &StateDb) -> Result<Vec<String>, StateError> {
-    let directories = Directories::of(state)?;
+    let directories = KnownDirectories::of(state)?;
     let installs = config.subscriptions.iter().filter_map(|one| Some((one.directory.as_deref()?, &one.product)));
     let fault = |(directory, product): (&Path, &Product)| {
         occupied(state, &directories.of_others(directory, product), directory, product).transpose()
@@ -119,19 +122,19 @@ pub(super) fn faults(config: &NodeConfig, state: &StateDb) -> Result<Vec<String>
 }
 
 /// Where something was ever installed, and which product.
-pub(super) struct Directories(Vec<(Option<Location>, PathBuf, Product)>);
+pub(super) struct KnownDirectories(Vec<(Option<DiskLocation>, PathBuf, Product)>);
 
-impl Directories {
+impl KnownDirectories {
     pub(super) fn of(state: &StateDb) -> Result<Self, StateError> {
         let found = state.install_directories()?.into_iter();
-        Ok(Self(found.map(|(path, product)| (Location::of(&path).ok(), path, product)).collect()))
+        Ok(Self(found.map(|(path, product)| (DiskLocation::of(&path).ok(), path, product)).collect()))
     }
 
     /// The entries of other products for one directory, by whatever path.
     fn of_others(&self, directory: &Path, product: &Product) -> Vec<(&Path, &Product)> {
-        let place = Location::of(directory).ok();
-        let others = self.0.iter().filter(|(other_place, other, held)| {
-            held != product && (other == directory || (place.is_some() && *other_place == place))
+        let location = DiskLocation::of(directory).ok();
+        let others = self.0.iter().filter(|(other_location, other, held)| {
+            held != product && (other == directory || (location.is_some() && *other_location == location))
         });
         others.map(|(_, other, held)| (other.as_path(), held)).collect()
     }
@@ -160,19 +163,19 @@ fn occupied(
 /// The engine with the state from the disk, and its first effects.
 pub(super) fn restore(
     config: &NodeConfig,
-    opened: &Opened,
+    storage: &NodeStorage,
     has_bucket: bool,
     subscriptions: Vec<(SubscriptionSpec, Recovered)>,
     web_seeds: &[WebSeedUrl],
     me: PeerId,
     now: Now,
 ) -> Result<(Engine, Vec<Effect>), OpenError> {
-    let repository = opened.repository;
-    let is_seed = config.role == Role::Seed;
+    let repository = storage.repository;
+    let is_seed = config.role == NodeRole::Seed;
     let config = EngineConfig {
         me,
         repository,
-        ticket: opened.ticket.clone(),
+        ticket: storage.ticket.clone(),
         is_seed,
         has_bucket,
         platform: config.platform.clone(),
@@ -181,29 +184,29 @@ pub(super) fn restore(
         random_seed: getrandom::u64().unwrap_or_default(),
         adopt_wait_ms: u64::from(config.adopt_wait_seconds) * 1_000,
         web_seeds: web_seeds.iter().map(ToString::to_string).collect(),
-        takes_assigned: config.assigned.is_some() || config.launched_from.is_some(),
+        installs_assigned: config.assigned.is_some() || config.launched_from.is_some(),
         settings: config.settings.clone(),
     };
-    let found = Restored {
-        metadata: &|name| opened.read_metadata(name),
-        target: &|sha256| opened.read_target(sha256),
-        artifacts: worker::held(opened),
+    let found = RestoredState {
+        metadata: &|name| storage.read_metadata(name),
+        target: &|sha256| storage.read_target(sha256),
+        artifacts: worker::stored_artifacts(storage),
         subscriptions,
-        peers: opened.state.known_peers()?,
-        memory: opened.state.memory()?,
-        bans: opened.state.bans()?,
-        membership: opened.state.membership()?,
+        peers: storage.state.known_peers()?,
+        memory: storage.state.memory()?,
+        bans: storage.state.bans()?,
+        membership: storage.state.membership()?,
     };
     let (mut engine, mut effects) = Engine::restore(config, found, now)?;
-    let before = Remembered {
-        nodes: if is_seed { opened.state.nodes()? } else { Vec::new() },
-        turns: opened.state.turns()?,
-        devices: opened.state.devices()?,
-        pins: opened.state.pins()?,
-        damaged: opened.store.damaged(),
-        is_copy: opened.is_copy(),
+    let before = SavedState {
+        nodes: if is_seed { storage.state.nodes()? } else { Vec::new() },
+        turns: storage.state.turns()?,
+        devices: storage.state.devices()?,
+        pins: storage.state.pins()?,
+        damaged: storage.store.damaged(),
+        is_copy: storage.is_copy(),
     };
-    effects.extend(engine.handle(Input::Remembered(Box::new(before)), now));
+    effects.extend(engine.handle(Input::Restore(Box::new(before)), now));
     Ok((engine, effects))
 }
 
@@ -213,12 +216,12 @@ mod tests {
     use updraft_protocol::digest::Digest;
 
     use super::*;
-    use crate::engine::io::{AttemptOutcome, Direction, EventKind, Installed, JournalEntry};
+    use crate::engine::io::{AttemptOutcome, EventKind, InstallDirection, InstalledRelease, JournalEntry};
     use crate::runtime::inspect;
     use crate::runtime::open::wall_clock;
 
     /// An attempt to install a release.
-    fn attempt(directory: &Path, product: &Product, to: Installed) -> JournalEntry {
+    fn attempt(directory: &Path, product: &Product, to: InstalledRelease) -> JournalEntry {
         JournalEntry {
             directory: directory.display().to_string(),
             product: product.clone(),
@@ -227,7 +230,7 @@ mod tests {
             from: None,
             to: Some(to),
             attempts: 1,
-            direction: Direction::Forward,
+            direction: InstallDirection::Forward,
             remaining_ms: None,
             reason: None,
             last: None,
@@ -235,21 +238,22 @@ mod tests {
         }
     }
 
-    fn release() -> Installed {
-        Installed { version: Version::new(1, 7, 0), artifact: Digest::ZERO, release_dir: "1.7.0-0".to_owned() }
+    fn release() -> InstalledRelease {
+        InstalledRelease { version: Version::new(1, 7, 0), artifact: Digest::ZERO, release_dir: "1.7.0-0".to_owned() }
     }
 
     #[test]
     fn an_attempt_of_a_product_that_is_not_followed_any_more_is_not_taken_up_by_the_next() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let [editor, writer] = ["editor", "writer"].map(|name| name.parse::<Product>().expect("a name"));
-        let opened =
-            Opened::create(&scratch.path().join("data"), std::slice::from_ref(&editor)).expect("a new repository");
-        let (state, directory) = (&opened.state, scratch.path().join("editor"));
+        let storage =
+            NodeStorage::create(&scratch.path().join("data"), std::slice::from_ref(&editor)).expect("a new repository");
+        let (state, directory) = (&storage.state, scratch.path().join("editor"));
         state.journal(&attempt(&directory, &editor, release()), wall_clock()).expect("journalled");
-        let directories = Directories::of(state).expect("readable");
+        let directories = KnownDirectories::of(state).expect("readable");
         for (product, is_its) in [(editor, true), (writer, false)] {
-            let found = recover(state, &directories, &directory, &product, Trial::default()).expect("readable");
+            let found =
+                recover(state, &directories, &directory, &product, ActivationSettings::default()).expect("readable");
             assert_eq!(found.expect("nothing is installed there").journal.is_some(), is_its, "{product}");
         }
     }
@@ -257,11 +261,11 @@ mod tests {
     #[test]
     fn what_is_configured_is_followed_though_the_database_takes_nothing() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let opened = Opened::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
-        let mut config = NodeConfig::new(scratch.path(), Role::Seed).expect("valid");
-        config.subscriptions = vec![Subscription::parse_mirror("tool").expect("valid")];
-        opened.state.hold().pragma_update(None, "query_only", true).expect("set");
-        let found = subscriptions(&mut config, &opened).expect("readable");
+        let storage = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
+        let mut config = NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid");
+        config.subscriptions = vec![SubscriptionConfig::parse_mirror("tool").expect("valid")];
+        storage.state.lock_connection().pragma_update(None, "query_only", true).expect("set");
+        let found = subscriptions(&mut config, &storage).expect("readable");
         assert_eq!(found.subscriptions.len(), 1);
     }
 
@@ -270,7 +274,7 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let data_dir = scratch.path().join("data");
         let (editor, product) = (scratch.path().join("editor"), "editor".parse::<Product>().expect("a name"));
-        let opened = Opened::create(&data_dir, std::slice::from_ref(&product)).expect("a new repository");
+        let storage = NodeStorage::create(&data_dir, std::slice::from_ref(&product)).expect("a new repository");
         let installed = release();
         let outcome = AttemptOutcome {
             kind: EventKind::Installed,
@@ -281,17 +285,17 @@ mod tests {
         };
         let committed = attempt(&editor, &product, installed);
         let line = JournalEntry { state: InstallState::Committed, outcome: Some(outcome), ..committed };
-        opened.state.journal(&line, wall_clock()).expect("journalled");
+        storage.state.journal(&line, wall_clock()).expect("journalled");
 
-        let mut config = NodeConfig::new(&data_dir, Role::Seed).expect("valid");
+        let mut config = NodeConfig::new(&data_dir, NodeRole::Seed).expect("valid");
         let install = |product: &str, directory: &Path| {
-            Subscription::parse_install(&format!("{product}={}", directory.display())).expect("valid")
+            SubscriptionConfig::parse_install(&format!("{product}={}", directory.display())).expect("valid")
         };
         config.subscriptions = vec![install("writer", &editor), install("tool", &scratch.path().join("tool"))];
         let told = inspect::faulty_subscriptions(&config);
         let [reason] = &told[..] else { panic!("{told:?}") };
         assert!(reason.starts_with("writer cannot be installed") && reason.contains(": editor 1.7.0 is"), "{reason}");
-        let found = subscriptions(&mut config, &opened).expect("readable");
+        let found = subscriptions(&mut config, &storage).expect("readable");
         let followed: Vec<&str> = found.subscriptions.iter().map(|(spec, _)| spec.product.as_str()).collect();
         assert_eq!(followed, ["tool"]);
         assert_eq!(found.faulty.iter().map(|faulty| faulty.reason.as_ref()).collect::<Vec<_>>(), [Some(reason)]);

@@ -14,9 +14,9 @@ use updraft_protocol::peer::PeerId;
 use super::calls;
 use super::event_loop::EventLoop;
 use crate::config::NodeConfig;
-use crate::control::messages::{ErrorBody, ErrorCode, Line, Progress, Request};
-use crate::control::{Call, reply};
-use crate::publisher::keys::Unlock;
+use crate::control::messages::{ApiRequest, ErrorBody, ErrorCode, RequestProgress, ResponseLine};
+use crate::control::{ApiCall, reply};
+use crate::publisher::keys::PassphraseProvider;
 
 /// A node that runs in this process.
 #[derive(Debug)]
@@ -26,46 +26,46 @@ pub struct RunningNode {
     pub http: Option<SocketAddr>,
     /// The addresses that it listens on, as they become known.
     pub listening: watch::Receiver<Vec<String>>,
-    pub(super) calls: mpsc::Sender<Call>,
+    pub(super) calls: mpsc::Sender<ApiCall>,
     pub(super) event_loop: EventLoop,
     pub(super) stop: CancellationToken,
     pub(super) replaced: CancellationToken,
     pub(super) renewed: CancellationToken,
-    pub(super) displaced: CancellationToken,
+    pub(super) deposed: CancellationToken,
     pub(super) task: JoinHandle<()>,
 }
 
 impl RunningNode {
     /// Asks the node as a client of its local API does, and waits for the answer.
-    pub async fn ask<R: DeserializeOwned>(&self, request: Request) -> Result<R, ErrorBody> {
-        serde_json::from_value(self.ask_with(request, Vec::new(), |_| {}).await?).map_err(calls::failure)
+    pub async fn request<R: DeserializeOwned>(&self, request: ApiRequest) -> Result<R, ErrorBody> {
+        serde_json::from_value(self.request_with(request, Vec::new(), |_| {}).await?).map_err(calls::failure)
     }
 
     /// The same, with the open files of the paths in the request. Reports the progress.
-    pub(crate) async fn ask_with(
+    pub(crate) async fn request_with(
         &self,
-        request: Request,
+        request: ApiRequest,
         files: Vec<File>,
-        mut report: impl FnMut(&Progress),
+        mut report: impl FnMut(&RequestProgress),
     ) -> Result<Value, ErrorBody> {
         let stopped = || ErrorBody::new(ErrorCode::NodeUnreachable, "the node has stopped");
         let (reply, mut lines) = reply::channel();
-        self.calls.send(Call { request, files, reply }).await.map_err(|_| stopped())?;
+        self.calls.send(ApiCall { request, files, reply }).await.map_err(|_| stopped())?;
         loop {
             match lines.next().await.ok_or_else(stopped)? {
-                Line::Result(answer) => {
-                    let text = serde_json::to_vec(&answer).unwrap_or_default();
+                ResponseLine::Result(response) => {
+                    let text = serde_json::to_vec(&response).unwrap_or_default();
                     return serde_json::from_slice(&text).map_err(calls::failure);
                 }
-                Line::Error(error) => return Err(error),
-                Line::Progress(progress) => report(&progress),
-                Line::Event(_) | Line::Dropped(_) | Line::Heartbeat {} => {}
+                ResponseLine::Error(error) => return Err(error),
+                ResponseLine::Progress(progress) => report(&progress),
+                ResponseLine::Event(_) | ResponseLine::Dropped(_) | ResponseLine::Heartbeat {} => {}
             }
         }
     }
 
     /// Who is asked for the passphrases of publishers' keys. Only the first counts.
-    pub(crate) fn unlock_keys(&self, unlock: Arc<dyn Unlock>) {
+    pub(crate) fn unlock_keys(&self, unlock: Arc<dyn PassphraseProvider>) {
         let _ = self.event_loop.unlock.set(unlock);
     }
 
@@ -76,7 +76,7 @@ impl RunningNode {
     }
 
     /// Waits until the node has installed another version of itself, which is to be started in its place.
-    pub(crate) async fn is_replaced(&self) {
+    pub(crate) async fn replaced(&self) {
         self.replaced.cancelled().await;
     }
 
@@ -86,13 +86,13 @@ impl RunningNode {
     }
 
     /// Waits until the node has made itself a new identity. It must be stopped, and started again with that.
-    pub(crate) async fn is_renewed(&self) {
+    pub(crate) async fn identity_renewed(&self) {
         self.renewed.cancelled().await;
     }
 
     /// Waits until another seed has taken over. This one must be stopped, and can be started again to stand by.
-    pub(crate) async fn is_displaced(&self) {
-        self.displaced.cancelled().await;
+    pub(crate) async fn lease_lost(&self) {
+        self.deposed.cancelled().await;
     }
 
     /// Waits until the node has stopped.

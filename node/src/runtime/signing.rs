@@ -16,35 +16,35 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use updraft_protocol::names::{Product, ReleaseId};
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{RoleName, Trusted, Verified};
+use updraft_protocol::tuf::{RoleName, TrustedMetadata, Verified};
 
-use super::charge::ChargeError;
-use super::event_loop::{EventLoop, Stopping};
+use super::event_loop::{EventLoop, NodeStopping};
+use super::failover::FailoverError;
 use super::open::wall_clock;
 use super::publish::publish_error;
-use super::worker::Job;
+use super::worker::DiskJob;
 use super::{Runtime, TICK};
-use crate::config::Role;
-use crate::control::messages::{ErrorBody, ErrorCode, Phase, Progress};
+use crate::config::NodeRole;
+use crate::control::messages::{ErrorBody, ErrorCode, ProgressPhase, RequestProgress};
 use crate::control::reply::ReplySender;
-use crate::engine::Signing;
-use crate::engine::io::{Effect, Event, EventKind, Input, Save, StoreEffect};
+use crate::engine::SigningReadiness;
+use crate::engine::io::{Effect, EventKind, Input, NodeEvent, SaveItem, StoreEffect};
 use crate::engine::metadata::catalog::CatalogView;
-use crate::engine::metadata::memory::Memory;
+use crate::engine::metadata::memory::MetadataMemory;
 use crate::engine::publish::push_rule::product_of;
-use crate::publisher::keys::Keys;
-use crate::publisher::{self, Signed};
+use crate::publisher::keys::KeyStore;
+use crate::publisher::{self, SignedMetadata};
 use crate::store::SignedSet;
 use crate::tasks::{blocking, spawn};
 
 /// The next signed set, in memory only.
 #[derive(Debug)]
-pub(super) struct Next<T> {
-    pub(super) signed: Signed,
+pub(super) struct SignedChange<T> {
+    pub(super) signed: SignedMetadata,
     /// What the history says about the change; nothing if only expiry dates changed.
-    pub(super) event: Option<Event>,
+    pub(super) event: Option<NodeEvent>,
     /// The answer to the request, sent once the set is in force.
-    pub(super) answer: T,
+    pub(super) response: T,
 }
 
 /// Why the signed metadata does not change.
@@ -62,7 +62,7 @@ pub(super) enum SignError {
     #[error("this seed signs nothing: it has root {0}, and lacks a root that leads to it")]
     LacksRoot(u64),
     #[error(transparent)]
-    Charge(#[from] ChargeError),
+    Failover(#[from] FailoverError),
     #[error("the signed metadata could not be saved: {0}")]
     NotSaved(String),
     #[error("this seed itself did not accept the new metadata")]
@@ -73,8 +73,8 @@ pub(super) enum SignError {
     Cancelled,
 }
 
-impl From<Stopping> for SignError {
-    fn from(Stopping: Stopping) -> Self {
+impl From<NodeStopping> for SignError {
+    fn from(NodeStopping: NodeStopping) -> Self {
         Self::Stopping
     }
 }
@@ -93,10 +93,10 @@ impl From<SignError> for ErrorBody {
             SignError::LacksRoot(_) => {
                 "restart the seed while a peer is connected, which has the missing root; or restore the metadata directory from a backup"
             }
-            SignError::Charge(ChargeError::Other(_)) => {
+            SignError::Failover(FailoverError::NotLeader(_)) => {
                 "run this at that seed; the log of this one says how to have it take over"
             }
-            SignError::Charge(_) => "nothing was changed; run the same command again when that is mended",
+            SignError::Failover(_) => "nothing was changed; run the same command again when that is mended",
             SignError::NotSaved(_) => "peers were not notified; free some space, restart the seed and try again",
             SignError::NotAccepted => "updraft events shows why",
             SignError::Stopping => "nothing was changed; try again when it runs",
@@ -107,7 +107,7 @@ impl From<SignError> for ErrorBody {
 }
 
 /// A release that is new in `next` and was signed before with other contents.
-fn altered(before: &Trusted, next: &Trusted, memory: &Memory) -> Option<String> {
+fn altered(before: &TrustedMetadata, next: &TrustedMetadata, memory: &MetadataMemory) -> Option<String> {
     let is_altered = |role: &RoleName| {
         let listed = before.role(role);
         let mut targets = next.role(role)?.targets.iter();
@@ -123,7 +123,7 @@ fn altered(before: &Trusted, next: &Trusted, memory: &Memory) -> Option<String> 
 impl Runtime {
     /// The set in force, if this node signs the next one.
     pub(super) fn own_catalog(&self) -> Result<&Arc<CatalogView>, SignError> {
-        if self.config.role != Role::Seed {
+        if self.config.role != NodeRole::Seed {
             return Err(SignError::NotASeed);
         }
         self.engine.catalog().ok_or(SignError::NoRepository)
@@ -133,18 +133,18 @@ impl Runtime {
     pub(super) fn catalog_to_sign(&self) -> Result<&Arc<CatalogView>, SignError> {
         let view = self.own_catalog()?;
         match self.engine.signing(self.now()) {
-            Signing::Refused { reason, hint } => Err(SignError::Refused { reason, hint }),
-            Signing::Ready | Signing::Waiting(_) => Ok(view),
+            SigningReadiness::Refused { reason, hint } => Err(SignError::Refused { reason, hint }),
+            SigningReadiness::Ready | SigningReadiness::Waiting(_) => Ok(view),
         }
     }
 
     /// Whether a set still follows the one in force.
-    fn check_signed(&self, before: &Trusted, signed: &Trusted) -> Result<(), SignError> {
+    fn check_signed(&self, before: &TrustedMetadata, signed: &TrustedMetadata) -> Result<(), SignError> {
         let view = self.engine.catalog();
-        let digest = |trusted: &Trusted| trusted.timestamp().map(Verified::signed_digest);
+        let digest = |trusted: &TrustedMetadata| trusted.timestamp().map(Verified::signed_digest);
         // A member may have read it in the bucket, and brought it here.
-        let is_in_force = view.is_some_and(|view| digest(&view.trusted) == digest(signed));
-        if !is_in_force && view.map(|view| view.trusted.versions()) != Some(before.versions()) {
+        let is_current = view.is_some_and(|view| digest(&view.trusted) == digest(signed));
+        if !is_current && view.map(|view| view.trusted.versions()) != Some(before.versions()) {
             return Err(SignError::NotAccepted);
         }
         altered(before, signed, self.engine.memory()).map_or(Ok(()), |release| Err(SignError::Altered(release)))
@@ -153,38 +153,43 @@ impl Runtime {
     /// Queues a set to be saved, unless it does not follow the one in force any more.
     async fn save_signed(
         &mut self,
-        before: &Trusted,
-        signed: &Trusted,
+        before: &TrustedMetadata,
+        signed: &TrustedMetadata,
         set: Arc<SignedSet>,
     ) -> Result<oneshot::Receiver<Result<(), String>>, SignError> {
         self.check_signed(before, signed)?;
-        let (told, saved) = oneshot::channel();
+        let (sender, saved) = oneshot::channel();
         // After an older set that still waits to be saved.
-        self.file_job(Job::Signed(set, told)).await;
+        self.disk_job(DiskJob::Signed(set, sender)).await;
         Ok(saved)
     }
 
-    async fn put_into_force(&mut self, signed: Signed, set: &SignedSet, event: Option<Event>) -> Result<(), SignError> {
+    async fn commit_signed(
+        &mut self,
+        signed: SignedMetadata,
+        set: &SignedSet,
+        event: Option<NodeEvent>,
+    ) -> Result<(), SignError> {
         let next = signed.trusted.versions();
         let now = self.now();
         let mut effects = self.engine.handle(Input::Published { head: signed.head, files: signed.files }, now);
         for effect in &mut effects {
             if let Effect::Store(StoreEffect::Save(saves)) = effect {
                 saves.retain(|save| match save {
-                    Save::Metadata { name, .. } => !set.contains_key(name),
-                    Save::Target { sha256, .. } => !set.contains_key(&sha256.to_string()),
-                    Save::Memory(_) | Save::Original => true,
+                    SaveItem::Metadata { name, .. } => !set.contains_key(name),
+                    SaveItem::Target { sha256, .. } => !set.contains_key(&sha256.to_string()),
+                    SaveItem::Memory(_) | SaveItem::Original => true,
                 });
             }
         }
-        self.carry_out(effects).await;
+        self.apply_effects(effects).await;
         if self.engine.catalog().map(|view| view.trusted.versions()) != Some(next) {
             return Err(SignError::NotAccepted);
         }
         // Whoever asks over HTTP after the answer sees what was signed.
         self.refresh_view();
         if let Some(event) = event {
-            self.tell(event).await;
+            self.emit(event).await;
         }
         Ok(())
     }
@@ -195,7 +200,7 @@ impl Runtime {
         spawn(async move {
             let end = event_loop.sign(None, |view, keys, now| {
                 let signed = publisher::renew(view, keys, now).map_err(|cause| publish_error(&cause))?;
-                Ok::<_, ErrorBody>(Next { signed, event: None, answer: () })
+                Ok::<_, ErrorBody>(SignedChange { signed, event: None, response: () })
             });
             if let Err(body) = end.await {
                 event_loop.alarm(None, format!("the head could not be signed again: {}", body.message)).await;
@@ -204,11 +209,11 @@ impl Runtime {
     }
 
     /// A warning if this seed signed without a network, and knows peers that may hold newer metadata.
-    pub(super) fn unasked_peers(&self) -> Option<String> {
+    pub(super) fn offline_warning(&self) -> Option<String> {
         if self.is_online {
             return None;
         }
-        let known = self.opened.state.known_peers().unwrap_or_default().len();
+        let known = self.storage.state.known_peers().unwrap_or_default().len();
         (known > 0).then(|| {
             format!("{known} known peers were not asked for newer metadata; if this machine was restored from a backup, start the seed first and change things through it")
         })
@@ -221,32 +226,33 @@ impl EventLoop {
     pub(super) async fn sign<T, E>(
         &self,
         client: Option<&ReplySender>,
-        sign: impl FnOnce(&CatalogView, &Keys, UtcTime) -> Result<Next<T>, E> + Send + 'static,
+        sign: impl FnOnce(&CatalogView, &KeyStore, UtcTime) -> Result<SignedChange<T>, E> + Send + 'static,
     ) -> Result<T, E>
     where
         T: Send + 'static,
         E: From<SignError> + Send + 'static,
     {
-        let _turn = self.signing.lock().await;
-        let before = self.may_sign(client).await?;
+        let _guard = self.signing.lock().await;
+        let before = self.wait_to_sign(client).await?;
         if let Some(client) = client {
-            client.progress(Progress::local(Phase::Signing, 0, None));
+            client.progress(RequestProgress::local(ProgressPhase::Signing, 0, None));
         }
-        let (view, opened) = (before.clone(), self.opened.clone());
+        let (view, storage) = (before.clone(), self.storage.clone());
         let (next, set) = blocking(move || {
-            if let Some(newest) = opened.metadata.newest_root().filter(|newest| *newest > view.trusted.root().version) {
+            if let Some(newest) = storage.metadata.newest_root().filter(|newest| *newest > view.trusted.root().version)
+            {
                 return Err(E::from(SignError::LacksRoot(newest)));
             }
-            let next = sign(&view, &opened.keys, wall_clock())?;
+            let next = sign(&view, &storage.keys, wall_clock())?;
             // Read now: the event loop needs them as soon as the set is in force, and does not wait for a disk.
-            let _ = opened.members_keys.of(&next.signed.trusted.members_keys());
-            let set = Arc::new(next.signed.set());
+            let _ = storage.members_keys.signing_keys(&next.signed.trusted.members_keys());
+            let set = Arc::new(next.signed.full_set());
             Ok::<_, E>((next, set))
         })
         .await?;
-        let Next { signed, event, answer } = next;
+        let SignedChange { signed, event, response } = next;
         self.publish(client, before, signed, set, event).await?;
-        Ok(answer)
+        Ok(response)
     }
 
     /// Saves the next set, puts it into force and notifies the peers.
@@ -254,21 +260,21 @@ impl EventLoop {
         &self,
         client: Option<&ReplySender>,
         before: Arc<CatalogView>,
-        signed: Signed,
+        signed: SignedMetadata,
         set: Arc<SignedSet>,
-        event: Option<Event>,
+        event: Option<NodeEvent>,
     ) -> Result<(), SignError> {
-        if let Some(charge) = &self.charge {
+        if let Some(lease) = &self.lease {
             let (view, trusted) = (before.clone(), signed.trusted.clone());
-            self.ask(move |runtime| runtime.check_signed(&view.trusted, &trusted)).await??;
-            charge.publish(&set, client).await?;
+            self.query(move |runtime| runtime.check_signed(&view.trusted, &trusted)).await??;
+            lease.publish(&set, client).await?;
         }
         let (trusted, kept) = (signed.trusted.clone(), set.clone());
         let saving = self
             .run(move |runtime| Box::pin(async move { runtime.save_signed(&before.trusted, &trusted, kept).await }));
         let saved = saving.await??.await;
         if let Err(reason) = saved.unwrap_or_else(|_| Err("the disk worker has ended".to_owned())) {
-            if self.charge.is_none() {
+            if self.lease.is_none() {
                 return Err(SignError::NotSaved(reason));
             }
             // Members may have it from the bucket: another set of the same version would contradict it.
@@ -276,23 +282,23 @@ impl EventLoop {
             self.alarm(None, text).await;
         }
         let publishing =
-            self.run(move |runtime| Box::pin(async move { runtime.put_into_force(signed, &set, event).await }));
+            self.run(move |runtime| Box::pin(async move { runtime.commit_signed(signed, &set, event).await }));
         publishing.await?
     }
 
     /// Waits until this seed may sign. Returns the set in force. A client that leaves before that wants no change any more:
     /// it may have seen that it publishes the wrong files.
-    async fn may_sign(&self, client: Option<&ReplySender>) -> Result<Arc<CatalogView>, SignError> {
+    async fn wait_to_sign(&self, client: Option<&ReplySender>) -> Result<Arc<CatalogView>, SignError> {
         loop {
             if client.is_some_and(ReplySender::is_closed) {
                 return Err(SignError::Cancelled);
             }
-            let state = self.ask(|runtime| {
+            let state = self.query(|runtime| {
                 if runtime.stop.is_cancelled() {
                     return Err(SignError::Stopping);
                 }
                 let view = runtime.catalog_to_sign()?.clone();
-                Ok(if let Signing::Waiting(reason) = runtime.engine.signing(runtime.now()) {
+                Ok(if let SigningReadiness::Waiting(reason) = runtime.engine.signing(runtime.now()) {
                     Err(reason)
                 } else {
                     Ok(view)
@@ -303,7 +309,10 @@ impl EventLoop {
                 Err(reason) => reason,
             };
             if let Some(client) = client {
-                client.progress(Progress { text: Some(reason), ..Progress::local(Phase::Waiting, 0, None) });
+                client.progress(RequestProgress {
+                    text: Some(reason),
+                    ..RequestProgress::local(ProgressPhase::Waiting, 0, None)
+                });
             }
             tokio::time::sleep(TICK).await;
         }
@@ -311,9 +320,9 @@ impl EventLoop {
 
     /// Tells the operator of something that nobody waits for.
     pub(super) async fn alarm(&self, product: Option<Product>, text: String) {
-        let event = Event { kind: EventKind::Alarm, product, version: None, peer: None, text };
+        let event = NodeEvent { kind: EventKind::Alarm, product, version: None, peer: None, text };
         // One that stops has told its log.
-        let _ = self.run(move |runtime| Box::pin(runtime.tell(event))).await;
+        let _ = self.run(move |runtime| Box::pin(runtime.emit(event))).await;
     }
 }
 

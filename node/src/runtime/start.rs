@@ -11,40 +11,40 @@ use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 
-use super::alarms::Expiry;
-use super::charge::{self, Charge, ChargeError};
-use super::disk::Disk;
+use super::alarms::NextExpiryCheck;
+use super::disk::DiskUsage;
 use super::event_loop::EventLoop;
-use super::events::Events;
+use super::events::EventLog;
+use super::failover::{self, FailoverError, LeaderLease};
 use super::http_backend::HttpBackend;
-use super::installs::Installs;
-use super::open::{OpenError, Opened, wall_clock};
+use super::installs::InstallWorkers;
+use super::open::{NodeStorage, OpenError, wall_clock};
 use super::pending_writes::WriteError;
-use super::programs::Programs;
-use super::restore::Followed;
-use super::traffic::Lifetime;
+use super::programs::ProgramMonitor;
+use super::restore::RestoredSubscriptions;
+use super::traffic::LifetimeTraffic;
 use super::{RunningNode, Runtime, blocks, calls, ceremony, identity, restore, web_seeds, worker};
 use crate::config::web_seed::WebSeedUrl;
-use crate::config::{NodeConfig, Role, Subscription};
-use crate::control::Call;
-use crate::control::server::{BindError, Server};
+use crate::config::{NodeConfig, NodeRole, SubscriptionConfig};
+use crate::control::ApiCall;
+use crate::control::server::{ApiServer, BindError};
 use crate::control::views::SubscriptionView;
 use crate::engine::Engine;
-use crate::engine::io::{Effect, Event, EventKind, Now, SwarmInput};
+use crate::engine::io::{Effect, EventKind, NodeEvent, Now, SwarmInput};
 use crate::engine::peers::peer_of;
-use crate::gateway::{self, Face, GatewayError, Repository as _};
+use crate::gateway::{self, GatewayError, RouteSet, ServedRepository as _};
 use crate::notifier::Notifier;
 use crate::port_mapping;
 use crate::publisher::keys::KeysError;
-use crate::swarm::{self, Identity, SwarmConfig, SwarmError, SwarmHandle};
+use crate::swarm::{self, SwarmConfig, SwarmError, SwarmHandle, SwarmIdentity};
 use crate::tasks::{blocking, spawn};
 
 /// Inputs from the network that may wait.
-const INPUTS: usize = 1_024;
+const INPUT_CAPACITY: usize = 1_024;
 /// Results from disk that may wait.
-const RESULTS: usize = 1_024;
+const RESULT_CAPACITY: usize = 1_024;
 /// Calls from the control socket that may wait.
-const CALLS: usize = 64;
+const CALL_CAPACITY: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -68,14 +68,14 @@ pub enum StartError {
     Keys(#[from] KeysError),
     /// The seed shares a bucket, and is not in charge.
     #[error(transparent)]
-    Charge(ChargeError),
+    Failover(FailoverError),
 }
 
-impl From<ChargeError> for StartError {
-    fn from(error: ChargeError) -> Self {
+impl From<FailoverError> for StartError {
+    fn from(error: FailoverError) -> Self {
         match error {
-            ChargeError::Open(error) => Self::Open(error),
-            error => Self::Charge(error),
+            FailoverError::Open(error) => Self::Open(error),
+            error => Self::Failover(error),
         }
     }
 }
@@ -85,7 +85,7 @@ impl StartError {
     pub(crate) fn is_configuration(&self) -> bool {
         match self {
             Self::Open(error) => error.is_configuration(),
-            Self::Charge(error) => error.is_configuration(),
+            Self::Failover(error) => error.is_configuration(),
             Self::Keys(_) => true,
             _ => false,
         }
@@ -106,9 +106,9 @@ pub(crate) async fn start_offline(config: NodeConfig) -> Result<RunningNode, Sta
 }
 
 /// A node as its directory has it, and its network.
-struct Loaded {
-    opened: Opened,
-    charge: Option<Arc<Charge>>,
+struct LoadedNode {
+    storage: NodeStorage,
+    lease: Option<Arc<LeaderLease>>,
     peer_id: PeerId,
     signer: SigningKey,
     swarm: SwarmHandle,
@@ -117,51 +117,51 @@ struct Loaded {
     engine: Engine,
     effects: Vec<Effect>,
     /// What is assigned to this machine and installed here.
-    assigned: Vec<Subscription>,
+    assigned: Vec<SubscriptionConfig>,
     faulty: Vec<SubscriptionView>,
 }
 
 /// What an operator must look at now that the node has started.
 fn alarm(product: Option<Product>, text: String) -> Effect {
-    Effect::Event(Event { kind: EventKind::Alarm, product, version: None, peer: None, text })
+    Effect::Event(NodeEvent { kind: EventKind::Alarm, product, version: None, peer: None, text })
 }
 
-async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken) -> Result<Loaded, StartError> {
-    let (opened, charge) = charge::open(config, stop).await?;
-    if charge.is_some() {
+async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken) -> Result<LoadedNode, StartError> {
+    let (storage, lease) = failover::open(config, stop).await?;
+    if lease.is_some() {
         // The bucket knows better than peers what was signed last.
         config.adopt_wait_seconds = 0;
     }
-    let identity::Loaded { identity, signer, replaced } = identify(config, &opened).await?;
+    let identity::LoadedIdentity { identity, signer, replaced } = load_identity(config, &storage).await?;
     if let Some(why) = replaced {
         tracing::warn!("{why}: the node has a new identity, and `updraft fleet` lists it as a new machine");
     }
-    config.role = role(config, &opened, is_online)?;
+    config.role = role(config, &storage, is_online)?;
     let (peer_id, now) = (identity.peer_id(), Now { wall: wall_clock(), mono_ms: 0 });
-    let (swarm_inputs, inputs) = mpsc::channel(INPUTS);
+    let (swarm_inputs, inputs) = mpsc::channel(INPUT_CAPACITY);
     let (swarm, followed, web_seeds) = if is_online {
-        let blocks = Arc::new(blocks::StoreBlocks(opened.store.clone()));
-        let swarm = swarm::spawn(&network(config, &opened, identity), blocks, swarm_inputs)?;
-        let web_seeds = web_seeds::all(&config.web_seeds, opened.ticket.as_ref());
-        (swarm, restore::subscriptions(config, &opened)?, web_seeds)
+        let blocks = Arc::new(blocks::StoreBlocks(storage.store.clone()));
+        let swarm = swarm::spawn(&network(config, &storage, identity), blocks, swarm_inputs)?;
+        let web_seeds = web_seeds::all(&config.web_seeds, storage.ticket.as_ref());
+        (swarm, restore::subscriptions(config, &storage)?, web_seeds)
     } else {
-        (SwarmHandle::none(), Followed::default(), Vec::new())
+        (SwarmHandle::offline(), RestoredSubscriptions::default(), Vec::new())
     };
-    let Followed { subscriptions, assigned, faulty } = followed;
-    let has_bucket = charge.is_some();
+    let RestoredSubscriptions { subscriptions, assigned, faulty } = followed;
+    let has_bucket = lease.is_some();
     let (mut engine, mut effects) =
-        restore::restore(config, &opened, has_bucket, subscriptions, &web_seeds, peer_id.clone(), now)?;
+        restore::restore(config, &storage, has_bucket, subscriptions, &web_seeds, peer_id.clone(), now)?;
     for one in &faulty {
-        engine.refuse(one.product.clone(), one.channel.clone(), one.reason.clone().unwrap_or_default());
+        engine.refuse_product(one.product.clone(), one.channel.clone(), one.reason.clone().unwrap_or_default());
     }
     effects.extend(faulty.iter().filter_map(|one| Some(alarm(Some(one.product.clone()), one.reason.clone()?))));
-    if let Some(view) = engine.catalog().filter(|_| is_online && config.role == Role::Seed) {
-        opened.keys.check_online(&view.trusted)?;
-        effects.extend(ceremony::missing_keys(&opened.keys, &view.trusted).into_iter().map(|text| alarm(None, text)));
+    if let Some(view) = engine.catalog().filter(|_| is_online && config.role == NodeRole::Seed) {
+        storage.keys.check_online(&view.trusted)?;
+        effects.extend(ceremony::missing_keys(&storage.keys, &view.trusted).into_iter().map(|text| alarm(None, text)));
     }
-    effects.extend(charge.as_ref().and_then(Charge::news).map(|text| alarm(None, text)));
-    let charge = charge.map(Arc::new);
-    Ok(Loaded { opened, charge, peer_id, signer, swarm, inputs, web_seeds, engine, effects, assigned, faulty })
+    effects.extend(lease.as_ref().and_then(LeaderLease::failover_notice).map(|text| alarm(None, text)));
+    let lease = lease.map(Arc::new);
+    Ok(LoadedNode { storage, lease, peer_id, signer, swarm, inputs, web_seeds, engine, effects, assigned, faulty })
 }
 
 async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, StartError> {
@@ -170,23 +170,35 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     // If it cannot start, whatever runs already ends.
     let running = stop.clone().drop_guard();
     let loaded = load(&mut config, is_online, &stop).await?;
-    let Loaded { opened, charge, peer_id, signer, swarm, inputs, web_seeds: urls, engine, effects, assigned, faulty } =
-        loaded;
-    let (step_sender, steps) = mpsc::channel(CALLS);
-    let event_loop = EventLoop::new(step_sender, opened.clone(), charge.clone());
-    let displaced = charge.as_ref().map_or_else(CancellationToken::new, |charge| charge.lost());
+    let LoadedNode {
+        storage,
+        lease,
+        peer_id,
+        signer,
+        swarm,
+        inputs,
+        web_seeds: urls,
+        engine,
+        effects,
+        assigned,
+        faulty,
+    } = loaded;
+    let (step_sender, steps) = mpsc::channel(CALL_CAPACITY);
+    let event_loop = EventLoop::new(step_sender, storage.clone(), lease.clone());
+    let deposed = lease.as_ref().map_or_else(CancellationToken::new, |lease| lease.lost());
     let http_backend = Arc::new(HttpBackend::new(event_loop.clone(), &config, &peer_id));
     http_backend.set(|snapshot| snapshot.devices = engine.devices().clone());
     http_backend.throttle().set_limit(engine.http_limit());
     let http = serve_http(&config, &http_backend, &stop).await?;
     let (calls, called) = serve_commands(&config, is_online, &http_backend, &stop)?;
-    let (result_sender, results) = mpsc::channel(RESULTS);
+    let (result_sender, results) = mpsc::channel(RESULT_CAPACITY);
     let write_error = WriteError::default();
     let (replaced, renewed) = (CancellationToken::new(), CancellationToken::new());
     let followed = [&config.subscriptions[..], &assigned].concat();
-    let installs = Installs::new(&opened, &result_sender, config.settings.keep_releases, &followed, &stop, &replaced);
+    let installs =
+        InstallWorkers::new(&storage, &result_sender, config.settings.keep_releases, &followed, &stop, &replaced);
     let (listening_sender, listening) = watch::channel(Vec::new());
-    let fetcher = web_seeds::Fetcher { http: http_backend.clone(), me: peer_id.clone(), signer };
+    let fetcher = web_seeds::NodeBackend { http: http_backend.clone(), me: peer_id.clone(), signer };
     let runtime = Runtime {
         is_online,
         peer_id: peer_id.clone(),
@@ -197,34 +209,34 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         port_mapping: config
             .map_port
             .then(|| port_mapping::start(&peer_id, listening.clone(), result_sender.clone(), stop.clone())),
-        files: worker::start(&opened, event_loop.charge.clone(), &result_sender, write_error.clone()),
+        disk_jobs: worker::start(&storage, event_loop.lease.clone(), &result_sender, write_error.clone()),
         write_error,
         notifier: Notifier::start(&config.notify, &config.data_dir, &stop),
         installs,
-        programs: Programs::default(),
+        programs: ProgramMonitor::default(),
         results,
         backlog: VecDeque::new(),
         event_loop: event_loop.clone(),
-        wishes: 0,
-        expiry: Expiry::default(),
-        disk: Disk::default(),
-        lifetime: Lifetime::restore(&opened.state),
-        events: Events::new(SystemTime::now()),
+        request_count: 0,
+        expiry: NextExpiryCheck::default(),
+        disk: DiskUsage::default(),
+        lifetime: LifetimeTraffic::restore(&storage.state),
+        events: EventLog::new(SystemTime::now()),
         http_backend,
-        shown: None,
+        served_catalog: None,
         listening: listening_sender,
         http,
         started,
         renewed: renewed.clone(),
         faulty,
         stop: stop.clone(),
-        opened,
+        storage,
         config,
     };
     let task = spawn(runtime.run(swarm, inputs, steps, effects));
     spawn(stop.run_until_cancelled_owned(calls::serve(event_loop.clone(), called)));
-    if let Some(charge) = charge.filter(|_| is_online) {
-        spawn(charge.run(event_loop.clone()));
+    if let Some(lease) = lease.filter(|_| is_online) {
+        spawn(lease.run(event_loop.clone()));
     }
     Ok(RunningNode {
         peer_id,
@@ -235,44 +247,44 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         stop: running.disarm(),
         replaced,
         renewed,
-        displaced,
+        deposed,
         task,
     })
 }
 
 /// The role that the data directory has. A node that runs must be configured for it.
-fn role(config: &NodeConfig, opened: &Opened, is_online: bool) -> Result<Role, OpenError> {
-    let role = if opened.ticket.is_none() { Role::Seed } else { Role::Peer };
+fn role(config: &NodeConfig, storage: &NodeStorage, is_online: bool) -> Result<NodeRole, OpenError> {
+    let role = if storage.ticket.is_none() { NodeRole::Seed } else { NodeRole::Peer };
     match (config.role, role) {
-        (Role::Seed, Role::Peer) if is_online => Err(OpenError::NotASeed(config.data_dir.clone())),
-        (Role::Peer, Role::Seed) if is_online => Err(OpenError::IsASeed(config.data_dir.clone())),
+        (NodeRole::Seed, NodeRole::Peer) if is_online => Err(OpenError::NotASeed(config.data_dir.clone())),
+        (NodeRole::Peer, NodeRole::Seed) if is_online => Err(OpenError::IsASeed(config.data_dir.clone())),
         _ => Ok(role),
     }
 }
 
 /// Who the node is that has this directory.
-async fn identify(config: &NodeConfig, opened: &Opened) -> Result<identity::Loaded, StartError> {
-    let (data_dir, opened) = (config.data_dir.clone(), opened.clone());
+async fn load_identity(config: &NodeConfig, storage: &NodeStorage) -> Result<identity::LoadedIdentity, StartError> {
+    let (data_dir, storage) = (config.data_dir.clone(), storage.clone());
     let loading = blocking(move || {
-        let is_known = !opened.state.known_peers().map_err(OpenError::from)?.is_empty();
-        Ok(identity::load(&data_dir, opened.ticket.is_none(), is_known)?)
+        let is_known = !storage.state.known_peers().map_err(OpenError::from)?.is_empty();
+        Ok(identity::load(&data_dir, storage.ticket.is_none(), is_known)?)
     });
     loading.await
 }
 
 /// The part of the configuration that the network needs.
-fn network(config: &NodeConfig, opened: &Opened, identity: Identity) -> SwarmConfig {
-    let members_keys = opened.members_keys.clone();
+fn network(config: &NodeConfig, storage: &NodeStorage, identity: SwarmIdentity) -> SwarmConfig {
+    let members_keys = storage.members_keys.clone();
     SwarmConfig {
         identity,
         listen: config.listen.clone(),
         // Tickets name the port of a seed.
-        takes_any_port: config.role == Role::Peer,
+        port_fallback: config.role == NodeRole::Peer,
         external: config.external.clone(),
         mdns: config.mdns,
-        favoured: opened.ticket.iter().flat_map(|ticket| &ticket.addresses).filter_map(|a| peer_of(a)).collect(),
+        bootstrap: storage.ticket.iter().flat_map(|ticket| &ticket.addresses).filter_map(|a| peer_of(a)).collect(),
         max_peers: config.settings.max_peers,
-        private_keys: Arc::new(move |role: &[PublicKey]| members_keys.of(role).unwrap_or_default()),
+        private_keys: Arc::new(move |role: &[PublicKey]| members_keys.signing_keys(role).unwrap_or_default()),
     }
 }
 
@@ -282,11 +294,11 @@ fn serve_commands(
     is_online: bool,
     http_backend: &Arc<HttpBackend>,
     stop: &CancellationToken,
-) -> Result<(mpsc::Sender<Call>, mpsc::Receiver<Call>), BindError> {
-    let (calls, called) = mpsc::channel(CALLS);
+) -> Result<(mpsc::Sender<ApiCall>, mpsc::Receiver<ApiCall>), BindError> {
+    let (calls, called) = mpsc::channel(CALL_CAPACITY);
     if is_online {
-        let repository = gateway::repository(http_backend.clone());
-        spawn(Server::bind(&config.data_dir)?.run(calls.clone(), repository, stop.clone()));
+        let repository = gateway::local_router(http_backend.clone());
+        spawn(ApiServer::bind(&config.data_dir)?.run(calls.clone(), repository, stop.clone()));
     }
     Ok((calls, called))
 }
@@ -297,10 +309,10 @@ async fn serve_http(
     stop: &CancellationToken,
 ) -> Result<Option<SocketAddr>, GatewayError> {
     if let Some(address) = config.metrics {
-        gateway::serve(address, http_backend.clone(), Face::MetricsOnly, stop.clone()).await?;
+        gateway::serve(address, http_backend.clone(), RouteSet::MetricsOnly, stop.clone()).await?;
     }
     let Some(address) = config.http else { return Ok(None) };
-    let which = if config.metrics.is_some() { Face::WithoutMetrics } else { Face::Full };
+    let which = if config.metrics.is_some() { RouteSet::WithoutMetrics } else { RouteSet::Full };
     let (address, _) = gateway::serve(address, http_backend.clone(), which, stop.clone()).await?;
     Ok(Some(address))
 }

@@ -15,24 +15,24 @@ use super::open::wall_clock;
 use crate::config::address::with_quic;
 use crate::config::web_seed::WebSeedUrl;
 use crate::control::members::{TicketRequest, TokenRequest};
-use crate::control::messages::{ErrorBody, Response};
+use crate::control::messages::{ApiResponse, ErrorBody};
 use crate::control::results::{TicketView, TokenView};
 use crate::control::views::Schema;
-use crate::engine::io::addresses::{ip_of, is_of_network};
-use crate::engine::io::reach::{Reach, reach};
+use crate::engine::io::addresses::{identifies_network, ip_of};
+use crate::engine::io::scope::{AddressScope, scope_of};
 use crate::platform::network::is_internal;
 
 /// The addresses that mean this machine to others; all if there are none.
-fn known_to_others(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -> Vec<String> {
-    let is_wide = |address: &&String| ip_of(address).is_some_and(|ip| is_of_network(ip) && !is_internal(ip));
+fn reachable_addresses(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -> Vec<String> {
+    let is_wide = |address: &&String| ip_of(address).is_some_and(|ip| identifies_network(ip) && !is_internal(ip));
     let wide: Vec<String> = all.iter().filter(is_wide).cloned().collect();
     if wide.is_empty() { all } else { wide }
 }
 
 impl Runtime {
     /// The ticket that a request asks for. Only a seed lets machines in; a peer has the ticket by which it joined.
-    pub(super) fn answer_ticket(&self, request: &TicketRequest) -> Result<Response, ErrorBody> {
-        let pass = match &self.opened.ticket {
+    pub(super) fn issue_ticket(&self, request: &TicketRequest) -> Result<ApiResponse, ErrorBody> {
+        let secret = match &self.storage.ticket {
             Some(_) if *request != TicketRequest::default() => {
                 let body = failure("this node is a peer, and can only print the ticket by which it joined");
                 return Err(body.with_hint("run this at the seed, or without options"));
@@ -41,32 +41,32 @@ impl Runtime {
                 let body = failure("this repository admits no guests");
                 return Err(body.with_hint("admit them with `updraft guests on`, or make a ticket without --guest"));
             }
-            None if !request.guest => Some(self.pass(&self.ticket_terms(request)?)?),
+            None if !request.guest => Some(self.pass(&self.ticket_claims(request)?)?),
             _ => None,
         };
-        let ticket = self.ticket(&request.addresses, &request.web_seeds, pass).ok_or_else(unverified)?;
-        let widest = ticket.addresses.iter().map(|address| reach(address)).max();
-        Ok(Response::Ticket(TicketView {
+        let ticket = self.ticket(&request.addresses, &request.web_seeds, secret).ok_or_else(unverified)?;
+        let widest = ticket.addresses.iter().map(|address| scope_of(address)).max();
+        Ok(ApiResponse::Ticket(TicketView {
             schema: Schema,
-            name: ticket.pass.as_ref().and_then(Pass::terms).map(|terms| terms.ticket),
+            name: ticket.pass.as_ref().and_then(Pass::terms).map(|claims| claims.ticket),
             fingerprint: ticket.fingerprint(),
             repository: ticket.repository,
             addresses: ticket.addresses.clone(),
-            private: widest.is_some_and(|widest| widest < Reach::Wide),
+            private: widest.is_some_and(|widest| widest < AddressScope::Global),
             ticket: ticket.to_string(),
         }))
     }
 
-    fn ticket_terms(&self, request: &TicketRequest) -> Result<Terms, ErrorBody> {
+    fn ticket_claims(&self, request: &TicketRequest) -> Result<Terms, ErrorBody> {
         let name = request.name.clone().unwrap_or_else(|| DEFAULT_TICKET.parse().expect("a valid name"));
-        let mut terms = self.terms_from_now(name, &request.products, request.valid_for_s)?;
-        terms.member_for_s = request.member_for_s.map(NonZeroU32::get);
-        terms.once = request.once.then(getrandom::u64).transpose().map_err(failure)?;
-        Ok(terms)
+        let mut claims = self.new_claims(name, &request.products, request.valid_for_s)?;
+        claims.member_for_s = request.member_for_s.map(NonZeroU32::get);
+        claims.once = request.once.then(getrandom::u64).transpose().map_err(failure)?;
+        Ok(claims)
     }
 
     /// Terms that hold until the ticket or token of this name is closed, or its time is over.
-    fn terms_from_now(
+    fn new_claims(
         &self,
         name: Label,
         products: &[Product],
@@ -84,10 +84,10 @@ impl Runtime {
     }
 
     /// A token for a program or a device on another machine.
-    pub(super) fn answer_token(&self, request: TokenRequest) -> Result<Response, ErrorBody> {
-        let terms = self.terms_from_now(request.name.clone(), &request.products, request.valid_for_s)?;
-        let token = self.token(&terms)?.to_string();
-        Ok(Response::Token(TokenView { schema: Schema, name: request.name, token }))
+    pub(super) fn issue_token(&self, request: TokenRequest) -> Result<ApiResponse, ErrorBody> {
+        let claims = self.new_claims(request.name.clone(), &request.products, request.valid_for_s)?;
+        let token = self.token(&claims)?.to_string();
+        Ok(ApiResponse::Token(TokenView { schema: Schema, name: request.name, token }))
     }
 
     fn with_peer(&self, address: &str) -> String {
@@ -100,16 +100,21 @@ impl Runtime {
         if !self.config.external.is_empty() {
             return self.config.external.iter().map(|address| self.with_peer(address)).collect();
         }
-        let own = known_to_others(self.listening.borrow().clone(), is_internal);
-        let forwarded = self.engine.forwarded().and_then(Result::ok).map(|address| self.with_peer(address));
+        let own = reachable_addresses(self.listening.borrow().clone(), is_internal);
+        let forwarded = self.engine.port_mapping().and_then(Result::ok).map(|address| self.with_peer(address));
         forwarded.into_iter().chain(own).collect()
     }
 
     /// At a seed: a ticket with `addresses` and `web_seeds`, or with its own where there are none. At a peer: the ticket by
     /// which it joined, with the root that it trusts now.
-    pub(super) fn ticket(&self, addresses: &[String], web_seeds: &[WebSeedUrl], pass: Option<Pass>) -> Option<Ticket> {
+    pub(super) fn ticket(
+        &self,
+        addresses: &[String],
+        web_seeds: &[WebSeedUrl],
+        secret: Option<Pass>,
+    ) -> Option<Ticket> {
         let view = self.engine.catalog()?;
-        if let Some(joined) = &self.opened.ticket {
+        if let Some(joined) = &self.storage.ticket {
             let (root_version, root_sha256) = (view.trusted.root().version, view.trusted.root().signed_digest());
             let min_timestamp_version = view.timestamp_version();
             return Some(Ticket { root_version, root_sha256, min_timestamp_version, ..joined.clone() });
@@ -122,7 +127,7 @@ impl Runtime {
         };
         addresses.truncate(updraft_protocol::limits::MAX_PEER_ADDRESSES);
         let web_seeds = if web_seeds.is_empty() { &self.config.web_seeds } else { web_seeds };
-        Some(self.opened.ticket_for(view, addresses, web_seeds, pass))
+        Some(self.storage.ticket_for(view, addresses, web_seeds, secret))
     }
 }
 
@@ -131,12 +136,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bridges_for_containers_take_no_place_in_a_ticket() {
+    fn container_bridges_are_left_out_of_a_ticket() {
         let bridges = (17..33).map(|net| format!("/ip4/172.{net}.0.1/tcp/4880"));
         let lan = "/ip4/192.0.2.7/tcp/4880".to_owned();
         let all: Vec<String> = bridges.chain(["/ip4/127.0.0.1/tcp/4880".to_owned(), lan.clone()]).collect();
         let is_bridge = |ip: IpAddr| ip.to_string().starts_with("172.");
-        assert_eq!(known_to_others(all.clone(), is_bridge), [lan]);
-        assert_eq!(known_to_others(all[..17].to_vec(), is_bridge), all[..17], "better than none");
+        assert_eq!(reachable_addresses(all.clone(), is_bridge), [lan]);
+        assert_eq!(reachable_addresses(all[..17].to_vec(), is_bridge), all[..17], "better than none");
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
 
-use crate::control::traffic::{ArtifactView, LimitsView, SourceRow, TransferView};
+use crate::control::traffic::{ArtifactView, LimitsView, SourceRow, TrafficView};
 use crate::engine::Engine;
 use crate::engine::transfer::fetch::TransferView as Transfer;
-use crate::gateway::Throttle;
-use crate::swarm::Counters;
+use crate::gateway::UploadThrottle;
+use crate::swarm::SwarmCounters;
 
-pub(super) use self::lifetime::Lifetime;
+pub(super) use self::lifetime::LifetimeTraffic;
 
 mod lifetime;
 
@@ -21,10 +21,10 @@ const MAX_ARTIFACTS: usize = 32;
 const MAX_SOURCES: usize = 16;
 
 pub(super) fn limits(engine: &Engine) -> LimitsView {
-    let (settings, in_force) = (engine.settings(), engine.limits_in_force());
+    let (settings, current) = (engine.settings(), engine.current_limits());
     LimitsView {
-        upload: in_force.upload.clone(),
-        download: in_force.download.clone(),
+        upload: current.upload.clone(),
+        download: current.download.clone(),
         lan_exempt: settings.limits.lan_exempt,
         egress_budget_percent: settings.egress_budget_percent,
     }
@@ -40,10 +40,10 @@ fn reused(engine: &Engine, transfer: &Transfer) -> u64 {
 }
 
 /// Bytes since the start, of all artifacts.
-pub(super) fn totals(engine: &Engine, counters: &Counters, http: &Throttle) -> TransferView {
+pub(super) fn totals(engine: &Engine, counters: &SwarmCounters, http: &UploadThrottle) -> TrafficView {
     let totals = engine.fetch().totals();
     let (control_in, control_out) = (counters.control_in_bytes(), counters.control_out_bytes());
-    TransferView {
+    TrafficView {
         bytes_in: totals.received(),
         bytes_out: totals.sent,
         bytes_out_http: http.sent(),
@@ -73,7 +73,7 @@ fn sources(engine: &Engine, all: BTreeMap<PeerId, u64>) -> Vec<SourceRow> {
     rows.into_iter().map(|(peer, bytes)| SourceRow { peer_id: name(&peer), bytes }).collect()
 }
 
-fn artifact(engine: &Engine, transfer: &Transfer, http: &Throttle) -> ArtifactView {
+fn artifact(engine: &Engine, transfer: &Transfer, http: &UploadThrottle) -> ArtifactView {
     let counts = transfer.counts;
     let digest = &transfer.artifact;
     let patch = engine.catalog().and_then(|view| view.patches.iter().find(|patch| patch.sha256 == *digest));
@@ -103,7 +103,7 @@ fn artifact(engine: &Engine, transfer: &Transfer, http: &Throttle) -> ArtifactVi
 }
 
 /// Every artifact of which something was moved: those on their way first, then by how much.
-pub(super) fn artifacts(engine: &Engine, http: &Throttle) -> Vec<ArtifactView> {
+pub(super) fn artifacts(engine: &Engine, http: &UploadThrottle) -> Vec<ArtifactView> {
     let bytes =
         |transfer: &Transfer| transfer.counts.received() + transfer.counts.sent + http.sent_of(&transfer.artifact);
     let mut moved: Vec<(bool, u64, Transfer)> =

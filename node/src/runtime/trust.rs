@@ -3,15 +3,15 @@
 use updraft_protocol::peer::PeerId;
 
 use super::calls::failure;
-use super::worker::Job;
+use super::worker::DiskJob;
 use super::{Runtime, views};
-use crate::config::Role;
-use crate::control::messages::{ErrorBody, ErrorCode, Response};
+use crate::config::NodeRole;
+use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode};
 use crate::control::views::{ClockView, SigningState, SigningView};
-use crate::engine::io::{Ban, Command, Now};
+use crate::engine::io::{Now, OperatorCommand, PeerBan};
 use crate::engine::metadata::catalog::CatalogView;
-use crate::engine::metadata::clock::after_expiry;
-use crate::engine::{Engine, Signing};
+use crate::engine::metadata::clock::expiry_advice;
+use crate::engine::{Engine, SigningReadiness};
 
 /// Refused targets that are warned of one by one.
 const MAX_WARNED: usize = 20;
@@ -20,7 +20,7 @@ const MAX_WARNED: usize = 20;
 const MIN_PEER_CHARS: usize = 8;
 
 /// Whether a person means this peer: by its identity, or by the end of it.
-pub(super) fn is_named(peer: &PeerId, name: &str) -> bool {
+pub(super) fn matches_id(peer: &PeerId, name: &str) -> bool {
     // To make the text takes a while, and there may be many peers.
     let is_id = name.len() >= MIN_PEER_CHARS && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
     is_id && peer.to_string().ends_with(name)
@@ -38,8 +38,8 @@ pub(super) fn clock(engine: &Engine, now: Now) -> ClockView {
 }
 
 /// Everyone who is refused, the ban that ends first first.
-pub(super) fn banned(engine: &Engine) -> Vec<Ban> {
-    let mut bans: Vec<Ban> = engine.bans().cloned().collect();
+pub(super) fn banned(engine: &Engine) -> Vec<PeerBan> {
+    let mut bans: Vec<PeerBan> = engine.bans().cloned().collect();
     bans.sort_by(|one, other| (one.ends_at, &one.peer).cmp(&(other.ends_at, &other.peer)));
     bans
 }
@@ -47,20 +47,20 @@ pub(super) fn banned(engine: &Engine) -> Vec<Ban> {
 /// What someone should look at.
 pub(super) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
     let mut warnings = Vec::new();
-    warnings.extend(engine.unreached().map(|unreached| format!("no peer is connected: {unreached}")));
+    warnings.extend(engine.dial_error().map(|unreached| format!("no peer is connected: {unreached}")));
     let clock = engine.clock(now);
     if !clock.is_trusted() {
         warnings.push(format!("{}; nothing is installed, and a seed signs nothing, meanwhile", clock.reason(now.wall)));
     }
     match engine.signing(now) {
-        Signing::Refused { reason, hint } if clock.is_trusted() => warnings.push(format!("{reason}; {hint}")),
-        Signing::Waiting(reason) => warnings.push(format!("this seed signs nothing yet: {reason}")),
-        Signing::Refused { .. } | Signing::Ready => {}
+        SigningReadiness::Refused { reason, hint } if clock.is_trusted() => warnings.push(format!("{reason}; {hint}")),
+        SigningReadiness::Waiting(reason) => warnings.push(format!("this seed signs nothing yet: {reason}")),
+        SigningReadiness::Refused { .. } | SigningReadiness::Ready => {}
     }
     if let Some((role, since)) = engine.expired(now) {
         warnings.push(format!(
             "{role} metadata expired at {since}: this node runs and serves what it has, and installs nothing new; {}",
-            after_expiry(now.wall)
+            expiry_advice(now.wall)
         ));
     }
     if engine.memory().is_full() {
@@ -82,25 +82,25 @@ pub(super) fn refused_targets(view: &CatalogView) -> impl Iterator<Item = String
 impl Runtime {
     /// Whether this seed may sign; none at a peer.
     pub(super) fn signing_view(&self) -> Option<SigningView> {
-        if self.config.role != Role::Seed {
+        if self.config.role != NodeRole::Seed {
             return None;
         }
         let (state, reason) = match self.engine.signing(self.now()) {
-            Signing::Ready => (SigningState::Ready, None),
-            Signing::Waiting(reason) => (SigningState::Waiting, Some(reason)),
-            Signing::Refused { reason, hint } => (SigningState::Refused, Some(format!("{reason}; {hint}"))),
+            SigningReadiness::Ready => (SigningState::Ready, None),
+            SigningReadiness::Waiting(reason) => (SigningState::Waiting, Some(reason)),
+            SigningReadiness::Refused { reason, hint } => (SigningState::Refused, Some(format!("{reason}; {hint}"))),
         };
         Some(SigningView { state, reason })
     }
 
-    pub(super) fn peers(&self) -> Response {
-        Response::Peers(views::peers(&self.engine, &self.counters, self.now()))
+    pub(super) fn peers(&self) -> ApiResponse {
+        ApiResponse::Peers(views::peers(&self.engine, &self.counters, self.now()))
     }
 
     /// The banned peer that a person means.
-    pub(super) fn banned(&self, name: &str) -> Result<PeerId, ErrorBody> {
+    pub(super) fn find_banned(&self, name: &str) -> Result<PeerId, ErrorBody> {
         let bans = self.engine.bans().map(|ban| &ban.peer);
-        match &bans.filter(|peer| is_named(peer, name)).collect::<Vec<_>>()[..] {
+        match &bans.filter(|peer| matches_id(peer, name)).collect::<Vec<_>>()[..] {
             [peer] => Ok(PeerId::clone(peer)),
             [] => {
                 let body = ErrorBody::new(ErrorCode::NothingToDo, format!("{name} is not banned"));
@@ -111,9 +111,9 @@ impl Runtime {
     }
 
     pub(super) async fn trust_clock(&mut self) -> Result<(), ErrorBody> {
-        let effects = self.command(Command::TrustClock)?;
-        self.file_job(Job::ForgetSignedAt).await;
-        self.carry_out(effects).await;
+        let effects = self.command_effects(OperatorCommand::TrustClock)?;
+        self.disk_job(DiskJob::ForgetSignedAt).await;
+        self.apply_effects(effects).await;
         Ok(())
     }
 }

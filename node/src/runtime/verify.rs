@@ -3,30 +3,30 @@
 use tokio::sync::oneshot;
 use updraft_protocol::names::Product;
 
-use super::calls::{Answer, Client, failure};
-use super::event_loop::Stopping;
-use super::installs::Step;
+use super::calls::{CallHandler, CallResult, failure};
+use super::event_loop::NodeStopping;
+use super::installs::InstallJob;
 use super::{Runtime, views};
-use crate::control::messages::{ErrorBody, Response};
+use crate::control::messages::{ApiResponse, ErrorBody};
 use crate::control::results::{VerifyRow, VerifyView};
 use crate::control::views::Schema;
-use crate::engine::io::Inspection;
+use crate::engine::io::TreeInspection;
 
 /// An install that is being read.
-struct Reading {
+struct PendingVerify {
     directory: String,
     version: String,
-    found: oneshot::Receiver<Inspection>,
+    found: oneshot::Receiver<TreeInspection>,
 }
 
-impl Client {
+impl CallHandler {
     /// Has every file of what is installed of a product read. What is damaged is repaired after that.
-    pub(super) async fn verify(&self, product: Product) -> Answer {
+    pub(super) async fn verify(&self, product: Product) -> CallResult {
         let wanted = product.clone();
         let beginning = self.event_loop.run(move |runtime| Box::pin(async move { runtime.verify(&wanted).await }));
         let mut installs = Vec::new();
-        for Reading { directory, version, found } in beginning.await?? {
-            let found = found.await.map_err(|_| Stopping)?;
+        for PendingVerify { directory, version, found } in beginning.await?? {
+            let found = found.await.map_err(|_| NodeStopping)?;
             installs.push(VerifyRow {
                 directory: directory.into(),
                 version,
@@ -35,12 +35,12 @@ impl Client {
                 foreign: found.foreign,
             });
         }
-        Ok(Response::Verify(VerifyView { schema: Schema, product, installs }))
+        Ok(ApiResponse::Verify(VerifyView { schema: Schema, product, installs }))
     }
 }
 
 impl Runtime {
-    async fn verify(&mut self, product: &Product) -> Result<Vec<Reading>, ErrorBody> {
+    async fn verify(&mut self, product: &Product) -> Result<Vec<PendingVerify>, ErrorBody> {
         let mut of_product = self.engine.subscriptions().iter().filter(|followed| followed.spec.product == *product);
         let installs: Vec<_> = of_product
             .clone()
@@ -52,12 +52,12 @@ impl Runtime {
             let body = failure(format!("{product} is not installed here{why}"));
             return Err(body.with_hint("updraft status lists what is"));
         }
-        let mut readings = Vec::new();
+        let mut pending = Vec::new();
         for (directory, installed) in installs {
-            let (answer, found) = oneshot::channel();
-            self.install_step(&directory, Step::Verify(installed.release_dir, answer)).await;
-            readings.push(Reading { directory, version: installed.version.to_string(), found });
+            let (reply, found) = oneshot::channel();
+            self.install_step(&directory, InstallJob::Verify(installed.release_dir, reply)).await;
+            pending.push(PendingVerify { directory, version: installed.version.to_string(), found });
         }
-        Ok(readings)
+        Ok(pending)
     }
 }

@@ -1,16 +1,16 @@
 //! The engine's state in the types of the local API.
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::head::Contradiction;
+use updraft_protocol::head::EvidenceSummary;
 use updraft_protocol::members::Refusal;
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::release::Notes;
+use updraft_protocol::release::ReleaseNotes;
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::ticket::fingerprint;
 use updraft_protocol::tuf::Freshness;
 
 use super::trust;
-use crate::control::messages::{Phase, Progress};
+use crate::control::messages::{ProgressPhase, RequestProgress};
 use crate::control::views::{
     EquivocationView, GateVerdict, GateView, HeadView, PeerRow, PeersView, ReachabilityView, ReleaseRow, ReleasesView,
     RepositoryView, Schema, SubscriptionView, TransferProgress,
@@ -21,7 +21,7 @@ use crate::engine::install::gates::{Gate, OpenedBy, Verdict};
 use crate::engine::io::{InstallState, Now};
 use crate::engine::metadata::evidence::alarm;
 use crate::engine::transfer::fetch::TransferView;
-use crate::swarm::Counters;
+use crate::swarm::SwarmCounters;
 
 fn gate(gate: &Gate) -> GateView {
     GateView {
@@ -55,14 +55,14 @@ fn transfer(engine: &Engine, artifact: &Digest) -> Option<TransferView> {
 }
 
 /// Progress of an artifact for a client that waits for it.
-pub(super) fn fetching(engine: &Engine, artifact: &Digest) -> Progress {
+pub(super) fn fetching(engine: &Engine, artifact: &Digest) -> RequestProgress {
     let waiting = engine.waiting_for(artifact);
     let Some(view) = transfer(engine, artifact) else {
-        return Progress { text: waiting, ..Progress::local(Phase::Waiting, 0, None) };
+        return RequestProgress { text: waiting, ..RequestProgress::local(ProgressPhase::Waiting, 0, None) };
     };
     let shown = progress(&view);
-    Progress {
-        phase: if waiting.is_some() { Phase::Waiting } else { Phase::Fetching },
+    RequestProgress {
+        phase: if waiting.is_some() { ProgressPhase::Waiting } else { ProgressPhase::Fetching },
         text: waiting,
         bytes_done: shown.bytes_done,
         bytes_total: Some(shown.bytes_total),
@@ -76,12 +76,12 @@ pub(super) fn fetching(engine: &Engine, artifact: &Digest) -> Progress {
 
 /// Why a seed does not let this node in, and what to do.
 pub(super) fn refused(refusal: Refusal) -> String {
-    let todo = match refusal {
+    let advice = match refusal {
         Refusal::Revoked => "; to let it in again, delete `node.key` in its data directory, and join with a new ticket",
         Refusal::Unknown => "; join with a new ticket: `updraft ticket` at the seed prints one",
         _ => "",
     };
-    format!("the seed does not let this node in: {refusal}{todo}")
+    format!("the seed does not let this node in: {refusal}{advice}")
 }
 
 /// Why a subscription stands where it does, in a sentence.
@@ -92,7 +92,7 @@ pub(super) fn reason(engine: &Engine, subscription: &Subscription) -> Option<Str
     }
     if engine.catalog().is_none() {
         let peers = engine.connected_peers();
-        return Some(match engine.unreached() {
+        return Some(match engine.dial_error() {
             Some(unreached) => format!("no peer is connected: {unreached}"),
             None if peers == 0 => "no peer is connected yet".to_owned(),
             None => "fetching the repository's metadata".to_owned(),
@@ -115,7 +115,7 @@ pub(super) fn reason(engine: &Engine, subscription: &Subscription) -> Option<Str
         });
     }
     let installed = subscription.installed.as_ref().filter(|_| subscription.state == InstallState::Committed);
-    let how = installed.and_then(|installed| engine.how_fetched(&installed.artifact));
+    let how = installed.and_then(|installed| engine.describe_fetch(&installed.artifact));
     let how = how.map(|how| format!("; {how}")).unwrap_or_default();
     Some(format!("{}{how}", subscription.reason)).filter(|reason| !reason.is_empty())
 }
@@ -128,7 +128,9 @@ pub(super) fn subscription(engine: &Engine, subscription: &Subscription, explain
     let transfer = wanted.and_then(|release| self::transfer(engine, &release.artifact));
     let installed = match &spec.directory {
         Some(_) => subscription.installed.as_ref().map(|installed| installed.version.to_string()),
-        None => offered.filter(|release| engine.holds(&release.artifact)).map(|release| release.id.version.to_string()),
+        None => offered
+            .filter(|release| engine.has_artifact(&release.artifact))
+            .map(|release| release.id.version.to_string()),
     };
     SubscriptionView {
         product: spec.product.clone(),
@@ -172,7 +174,7 @@ pub(super) fn repository(engine: &Engine, now: Now) -> RepositoryView {
     }
 }
 
-fn equivocation(found: &Contradiction) -> EquivocationView {
+fn equivocation(found: &EvidenceSummary) -> EquivocationView {
     EquivocationView {
         role: found.role.to_string(),
         versions: found.versions.into(),
@@ -184,8 +186,8 @@ fn equivocation(found: &Contradiction) -> EquivocationView {
 /// How other peers reach this node.
 pub(super) fn reachability(engine: &Engine) -> ReachabilityView {
     let (state, outer_address) = engine.reachability();
-    let introductions = engine.introductions();
-    let forwarded = engine.forwarded();
+    let introductions = engine.hole_punches();
+    let forwarded = engine.port_mapping();
     ReachabilityView {
         state,
         outer_address: outer_address.map(ToOwned::to_owned),
@@ -196,7 +198,7 @@ pub(super) fn reachability(engine: &Engine) -> ReachabilityView {
     }
 }
 
-pub(super) fn peers(engine: &Engine, counters: &Counters, now: Now) -> PeersView {
+pub(super) fn peers(engine: &Engine, counters: &SwarmCounters, now: Now) -> PeersView {
     let rows = engine.peer_views().into_iter().map(|view| {
         let mut addresses = vec![view.session.address.clone()];
         addresses.extend(view.addresses.into_iter().filter(|address| *address != view.session.address));
@@ -206,7 +208,7 @@ pub(super) fn peers(engine: &Engine, counters: &Counters, now: Now) -> PeersView
             peer_id: view.peer,
             addresses,
             outbound: view.session.outbound,
-            introduced: view.session.is_introduced,
+            introduced: view.session.is_punched,
             standing: view.session.member.standing,
             agent: hello.map(|hello| hello.agent.clone()).unwrap_or_default(),
             connected_ms: now.mono_ms.saturating_sub(view.session.since_ms),
@@ -247,20 +249,20 @@ pub(super) fn releases(engine: &Engine, product: Option<&Product>, now: Now) -> 
                 sha256: release.artifact,
                 rollout_percent: pointing
                     .iter()
-                    .map(|(_, policy)| policy.rollout.percent_at(policy.clock(now.wall)))
+                    .map(|(_, policy)| policy.rollout.percent_at(policy.rollout_time(now.wall)))
                     .max()
                     .unwrap_or(0),
                 rollout_labels: pointing
                     .iter()
-                    .flat_map(|(_, policy)| policy.rollout.labels_at(policy.clock(now.wall)))
+                    .flat_map(|(_, policy)| policy.rollout.labels_at(policy.rollout_time(now.wall)))
                     .cloned()
                     .collect(),
                 critical: release.critical,
                 bytes_local: transfer.as_ref().map_or(0, |transfer| transfer.bytes_done),
                 bytes_sent: transfer.as_ref().map_or(0, |transfer| transfer.counts.sent),
                 notes: match &release.notes {
-                    Notes::Text(text) => Some(text.clone()),
-                    Notes::File { .. } | Notes::None => None,
+                    ReleaseNotes::Text(text) => Some(text.clone()),
+                    ReleaseNotes::File { .. } | ReleaseNotes::None => None,
                 },
             }
         })
@@ -276,12 +278,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_not_let_in_is_told_what_to_do() {
+    fn a_refused_node_gets_advice() {
         for refusal in
             [Refusal::Revoked, Refusal::Expired, Refusal::TicketClosed, Refusal::TicketUsed, Refusal::Unknown]
         {
             let text = refused(refusal);
-            assert!(["new ticket", "a new one"].iter().any(|todo| text.contains(todo)), "{text}");
+            assert!(["new ticket", "a new one"].iter().any(|advice| text.contains(advice)), "{text}");
         }
     }
 }

@@ -15,61 +15,61 @@ use updraft_protocol::transfer::BlockRange;
 use super::Runtime;
 use super::blocks::StoreBlocks;
 use super::http_backend::HttpBackend;
-use crate::admission::Asked;
+use crate::admission::PendingAdmission;
+use crate::cipher;
 use crate::config::web_seed::WebSeedUrl;
 use crate::engine::io::{Input, SwarmInput};
 use crate::engine::metadata::catalog::CatalogView;
-use crate::engine::transfer::web_seeds::{id_of, path_of, path_of_file, sealed};
-use crate::gateway::Repository as _;
-use crate::seal;
-use crate::swarm::{BlockIo as _, Received};
-use crate::web_seeds::{Backend, Wanted, WantedFile, WebSeeds};
+use crate::engine::transfer::web_seeds::{encrypted_path, id_of, path_of, path_of_file};
+use crate::gateway::ServedRepository as _;
+use crate::swarm::{BlockIo as _, ReceivedBlock};
+use crate::web_seeds::{WebBlockRequest, WebFileRequest, WebSeedBackend, WebSeedClients};
 
 /// This node, as web seeds need it.
-pub(super) struct Fetcher {
+pub(super) struct NodeBackend {
     pub(super) http: Arc<HttpBackend>,
     pub(super) me: PeerId,
     pub(super) signer: SigningKey,
 }
 
-impl Backend for Fetcher {
-    fn keep(&self, from: &PeerId, artifact: &Digest, block: BlockRange, bytes: &[u8]) -> Vec<SwarmInput> {
-        let blocks = StoreBlocks(self.http.opened.store.clone());
-        let written = blocks.write(&Received { from, artifact: *artifact, block, bytes });
-        written.saved(&blocks, artifact).news(from, *artifact, block)
+impl WebSeedBackend for NodeBackend {
+    fn store_block(&self, from: &PeerId, artifact: &Digest, block: BlockRange, bytes: &[u8]) -> Vec<SwarmInput> {
+        let blocks = StoreBlocks(self.http.storage.store.clone());
+        let written = blocks.write(&ReceivedBlock { from, artifact: *artifact, block, bytes });
+        written.save_if_due(&blocks, artifact).into_inputs(from, *artifact, block)
     }
 
-    fn key_of(&self, artifact: &Digest, first_piece: &[u8]) -> Option<ArtifactKey> {
-        let stored = self.http.opened.store.get(artifact)?;
+    fn matching_key(&self, artifact: &Digest, first_piece: &[u8]) -> Option<ArtifactKey> {
+        let stored = self.http.storage.store.get(artifact)?;
         let (manifest, mut plain) = (stored.manifest(), Vec::new());
         let first = manifest.index(0)?;
-        self.http.opened.artifact_keys.all(artifact).into_iter().find(|key| {
+        self.http.storage.artifact_keys.all(artifact).into_iter().find(|key| {
             first_piece.clone_into(&mut plain);
-            seal::apply(key, 0, &mut plain);
+            cipher::apply_keystream(key, 0, &mut plain);
             manifest.verify_piece(first, &plain)
         })
     }
 
-    fn ask_for_key(&self, artifact: &Digest) -> Option<Asked> {
-        let door = self.http.door()?;
-        Asked::new(&self.me, &door.credential, *artifact, &door.repository, &self.signer)
+    fn key_request(&self, artifact: &Digest) -> Option<PendingAdmission> {
+        let policy = self.http.admission()?;
+        PendingAdmission::new(&self.me, &policy.credential, *artifact, &policy.repository, &self.signer)
     }
 
-    fn hear_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey) {
-        self.http.opened.artifact_keys.hear(from, artifact, key);
+    fn receive_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey) {
+        self.http.storage.artifact_keys.record(from, artifact, key);
     }
 }
 
 /// The web seeds at these URLs.
 pub(super) fn start(
     urls: &[WebSeedUrl],
-    fetcher: Fetcher,
+    node: NodeBackend,
     inputs: &mpsc::Sender<Input>,
     stop: &CancellationToken,
-) -> WebSeeds {
+) -> WebSeedClients {
     let seeds = urls.iter().map(|seed| (id_of(&seed.to_string()), seed.url().clone()));
-    let backend: Arc<dyn Backend> = Arc::new(fetcher);
-    WebSeeds::new(seeds, &backend, inputs, stop)
+    let backend: Arc<dyn WebSeedBackend> = Arc::new(node);
+    WebSeedClients::new(seeds, &backend, inputs, stop)
 }
 
 /// The web seeds of the configuration and those that the ticket names, each once.
@@ -87,7 +87,7 @@ pub(super) fn all(configured: &[WebSeedUrl], ticket: Option<&Ticket>) -> Vec<Web
 
 impl Runtime {
     /// Asks a web seed for a block, where there is a name by which it knows the artifact.
-    pub(super) fn ask_web_seed(&mut self, seed: PeerId, handle: u32, artifact: Digest, block: BlockRange) {
+    pub(super) fn request_web_block(&mut self, seed: PeerId, handle: u32, artifact: Digest, block: BlockRange) {
         if let Some(wanted) = self.wanted(&seed, handle, artifact, block) {
             self.web_seeds.request(&seed, wanted);
         } else {
@@ -101,34 +101,35 @@ impl Runtime {
         self.http_backend.admits_guests() || self.web_seeds.is_directory(seed)
     }
 
-    fn wanted(&self, seed: &PeerId, handle: u32, artifact: Digest, block: BlockRange) -> Option<Wanted> {
+    fn wanted(&self, seed: &PeerId, handle: u32, artifact: Digest, block: BlockRange) -> Option<WebBlockRequest> {
         let download = self.engine.catalog()?.download(&artifact)?;
         let (length, path) = (download.length, path_of(&download));
         if self.has_plain(seed) {
-            return Some(Wanted { handle, artifact, length, path, first_piece: None, block });
+            return Some(WebBlockRequest { handle, artifact, length, path, first_piece: None, block });
         }
-        let stored = self.opened.store.get(&artifact)?;
+        let stored = self.storage.store.get(&artifact)?;
         let first_piece = Some(stored.manifest().length_of(stored.manifest().index(0)?));
-        Some(Wanted { handle, artifact, length, path: sealed(&path), first_piece, block })
+        Some(WebBlockRequest { handle, artifact, length, path: encrypted_path(&path), first_piece, block })
     }
 
     /// Asks a web seed for a metadata file.
-    pub(super) fn ask_web_seed_for_file(&mut self, seed: PeerId, request_id: u64, request: &MetaRequest) {
+    pub(super) fn request_web_file(&mut self, seed: PeerId, request_id: u64, request: &MetaRequest) {
         let view = self.engine.catalog().map(AsRef::as_ref);
         let wanted = if request.file == MetaFile::Head {
             let timestamp_version = view.map_or(0, CatalogView::timestamp_version);
-            Some(WantedFile::Head { root_version: self.engine.root_version(), timestamp_version })
+            Some(WebFileRequest::Head { root_version: self.engine.root_version(), timestamp_version })
         } else {
-            let most_bytes = request.max_response_bytes();
-            let is_sealed = matches!(request.file, MetaFile::Manifest { .. }) && !self.has_plain(&seed);
-            let path = path_of_file(&request.file, view).map(|path| if is_sealed { sealed(&path) } else { path });
-            path.map(|path| WantedFile::Path { path, most_bytes })
+            let max_bytes = request.max_response_bytes();
+            let is_encrypted = matches!(request.file, MetaFile::Manifest { .. }) && !self.has_plain(&seed);
+            let path =
+                path_of_file(&request.file, view).map(|path| if is_encrypted { encrypted_path(&path) } else { path });
+            path.map(|path| WebFileRequest::Path { path, max_bytes })
         };
         if let Some(wanted) = wanted {
             self.web_seeds.request_file(&seed, request_id, wanted);
         } else {
-            let answer = SwarmInput::MetaAnswered { request_id, peer: seed, result: Ok(MetaResponse::NotFound) };
-            self.backlog.push_back(Input::Swarm(answer));
+            let response = SwarmInput::MetaResponded { request_id, peer: seed, result: Ok(MetaResponse::NotFound) };
+            self.backlog.push_back(Input::Swarm(response));
         }
     }
 }

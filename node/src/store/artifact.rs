@@ -24,11 +24,11 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
 use self::verify::RecentlyVerified;
-use super::Shared;
+use super::StoreResources;
 use super::error::StoreError;
 use super::files;
-use super::have::Have;
-use super::pieces::{Claim, Leaves, Pieces, WriteResult};
+use super::have::HaveFile;
+use super::pieces::{ClaimResult, LeafRange, PieceOutcome, PieceTracker};
 use crate::atomic;
 use crate::engine::io::BlockOutcome;
 use crate::lock::lock;
@@ -42,8 +42,8 @@ mod verify;
 const CHECKPOINT_BYTES: Range<u64> = (4 << 20)..(64 << 20);
 
 #[derive(Debug)]
-struct State {
-    pieces: Pieces,
+struct ArtifactState {
+    pieces: PieceTracker,
     recently_verified: RecentlyVerified,
     /// Verified bytes since the last checkpoint began.
     unsaved_bytes: u64,
@@ -55,7 +55,7 @@ struct State {
 
 /// What survives a crash.
 #[derive(Debug)]
-struct Saved {
+struct SavedPieces {
     /// Pieces whose data was synced.
     pieces: Bitmap,
     /// The `have` file claims a piece that is not among them.
@@ -63,7 +63,7 @@ struct Saved {
 }
 
 #[derive(Debug)]
-pub(crate) struct Artifact {
+pub(crate) struct ArtifactHandle {
     manifest: Manifest,
     manifest_digest: Digest,
     directory: PathBuf,
@@ -71,29 +71,29 @@ pub(crate) struct Artifact {
     /// Number of this handle among the open files.
     id: u64,
     recoverable: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<ArtifactState>,
     /// A write has ended.
     write_ended: Condvar,
     /// Locked while all pieces are looked at, which happens once at a time.
-    looking: Mutex<()>,
+    scanning: Mutex<()>,
     /// Locked for the length of a checkpoint.
-    saved: Mutex<Saved>,
+    saved: Mutex<SavedPieces>,
     /// Whether the artifact was removed. Held for reading by every operation that touches the disk,
     /// so that a handle to a removed artifact never writes to its successor.
     removed: RwLock<bool>,
-    shared: Arc<Shared>,
+    shared: Arc<StoreResources>,
 }
 
 /// Leaves that this thread may write. Given back when dropped before they were settled.
-struct Writing<'a> {
-    artifact: &'a Artifact,
+struct WriteGuard<'a> {
+    artifact: &'a ArtifactHandle,
     piece: PieceIndex,
     runs: Vec<Range<usize>>,
     losses: u64,
     open: bool,
 }
 
-impl Drop for Writing<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         if self.open {
             lock(&self.artifact.state).pieces.release(self.piece, &self.runs);
@@ -102,11 +102,11 @@ impl Drop for Writing<'_> {
     }
 }
 
-fn byte(leaf: usize) -> usize {
+fn leaf_offset(leaf: usize) -> usize {
     leaf * LEAF_BYTES as usize
 }
 
-impl Artifact {
+impl ArtifactHandle {
     /// The artifact in `directory`, of which `have` is on disk. `recoverable`: the data file may
     /// hold more than that.
     pub(super) fn new(
@@ -114,7 +114,7 @@ impl Artifact {
         directory: PathBuf,
         have: Bitmap,
         recoverable: bool,
-        shared: Arc<Shared>,
+        shared: Arc<StoreResources>,
     ) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let recently_verified = RecentlyVerified::open(&directory, &have);
@@ -124,17 +124,17 @@ impl Artifact {
             directory,
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             recoverable: AtomicBool::new(recoverable),
-            state: Mutex::new(State {
-                pieces: Pieces::new(have.clone()),
+            state: Mutex::new(ArtifactState {
+                pieces: PieceTracker::new(have.clone()),
                 recently_verified,
                 unsaved_bytes: 0,
                 writer: None,
                 losses: 0,
             }),
             write_ended: Condvar::new(),
-            looking: Mutex::new(()),
+            scanning: Mutex::new(()),
             // What is not believed of the `have` file must go from it.
-            saved: Mutex::new(Saved { pieces: have, claims_more: recoverable }),
+            saved: Mutex::new(SavedPieces { pieces: have, claims_more: recoverable }),
             removed: RwLock::new(false),
             manifest,
             shared,
@@ -181,7 +181,7 @@ impl Artifact {
     }
 
     /// Whether the store lost track of this artifact's pieces (a rotten bitmap or manifest) while
-    /// its data file may still hold them: [`Artifact::recover`] finds out.
+    /// its data file may still hold them: [`ArtifactHandle::recover`] finds out.
     pub(crate) fn is_recoverable(&self) -> bool {
         self.recoverable.load(Ordering::Relaxed) && !self.is_complete()
     }
@@ -189,7 +189,7 @@ impl Artifact {
     /// Fills `buffer` with `block`. The block may span pieces; each must be verified, and is hashed once more
     /// where that was long ago: [`StoreError::Rotten`] where it is no longer right.
     pub(crate) fn read_block(&self, block: BlockRange, buffer: &mut [u8]) -> Result<(), StoreError> {
-        let _alive = self.alive()?;
+        let _present = self.ensure_present()?;
         let range = block.offset..block.offset.saturating_add(u64::from(block.length));
         self.ensure_verified(self.held_in(&range)?)?;
         self.read_at(buffer, block.offset).map_err(StoreError::io("read", &self.data))
@@ -208,35 +208,35 @@ impl Artifact {
     /// The digests of its leaves are kept until the piece is whole: a few KiB for each piece in progress,
     /// at most [`MAX_OPEN_PIECES`](super::pieces::MAX_OPEN_PIECES) pieces. Waits while another thread writes some of the same leaves.
     ///
-    /// Makes no checkpoint, which waits for the disk ([`Artifact::checkpoint_if_due`]). Also returns who is proven by
+    /// Makes no checkpoint, which waits for the disk ([`ArtifactHandle::checkpoint_if_due`]). Also returns who is proven by
     /// it to have sent wrong bytes.
-    pub(crate) fn write_block_of(
+    pub(crate) fn write_block_from(
         &self,
         from: &PeerId,
         block: BlockRange,
         bytes: &[u8],
     ) -> Result<(BlockOutcome, Vec<PeerId>), StoreError> {
         let leaves = self.leaves_of(block, bytes.len())?;
-        let _alive = self.alive()?;
-        let Some(writing) = self.claim(&leaves)? else {
+        let _present = self.ensure_present()?;
+        let Some(guard) = self.claim(&leaves)? else {
             return Ok((BlockOutcome::Duplicate, Vec::new()));
         };
         let first = leaves.range.start;
         let mut digests = Vec::with_capacity(leaves.range.len());
-        for run in &writing.runs {
-            let part = &bytes[byte(run.start - first)..byte(run.end - first).min(bytes.len())];
-            let offset = block.offset + byte(run.start - first) as u64;
+        for run in &guard.runs {
+            let part = &bytes[leaf_offset(run.start - first)..leaf_offset(run.end - first).min(bytes.len())];
+            let offset = block.offset + leaf_offset(run.start - first) as u64;
             let written = self.writer().and_then(|file| files::write_all_at(&file, part, offset));
             written.map_err(StoreError::io("write", &self.data))?;
             digests.extend(leaf_digests(part));
         }
-        let (result, liars) = self.finish_write(writing, &digests, Some(from))?;
+        let (result, culprits) = self.finish_write(guard, &digests, Some(from))?;
         let outcome = match result {
-            WriteResult::Stored { attempt } => BlockOutcome::Stored { attempt },
-            WriteResult::Rejected => BlockOutcome::PieceRejected(leaves.piece.get()),
-            WriteResult::Verified => BlockOutcome::PieceVerified(leaves.piece.get()),
+            PieceOutcome::Stored { attempt } => BlockOutcome::Stored { attempt },
+            PieceOutcome::Rejected => BlockOutcome::PieceRejected(leaves.piece.get()),
+            PieceOutcome::Verified => BlockOutcome::PieceVerified(leaves.piece.get()),
         };
-        Ok((outcome, liars))
+        Ok((outcome, culprits))
     }
 
     /// Makes every verified piece survive a crash: syncs the data, then replaces the bitmap.
@@ -244,13 +244,13 @@ impl Artifact {
     /// Where syncing fails, the system may have dropped written data: all pieces since the last
     /// checkpoint are forgotten ([`StoreError::LostWrites`]).
     pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
-        let _alive = self.alive()?;
+        let _present = self.ensure_present()?;
         self.save(&mut lock(&self.saved), &[])
     }
 
     /// Runs `remove` while no operation touches the disk; the artifact counts as removed once it
     /// succeeded. Waits for operations under way.
-    pub(super) fn retire(&self, remove: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn remove_with(&self, remove: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut removed = self.removed.write().unwrap_or_else(PoisonError::into_inner);
         self.shared.readers.close(self.id);
         lock(&self.state).writer = None;
@@ -259,13 +259,13 @@ impl Artifact {
         Ok(())
     }
 
-    fn alive(&self) -> Result<RwLockReadGuard<'_, bool>, StoreError> {
+    fn ensure_present(&self) -> Result<RwLockReadGuard<'_, bool>, StoreError> {
         let removed = self.removed.read().unwrap_or_else(PoisonError::into_inner);
         if *removed { Err(StoreError::Removed { artifact: *self.manifest.artifact() }) } else { Ok(removed) }
     }
 
-    fn no_block(&self, offset: u64, length: u64) -> StoreError {
-        StoreError::Block { artifact: *self.manifest.artifact(), offset, length }
+    fn invalid_block(&self, offset: u64, length: u64) -> StoreError {
+        StoreError::InvalidBlock { artifact: *self.manifest.artifact(), offset, length }
     }
 
     fn leaves_in(&self, piece: PieceIndex) -> usize {
@@ -273,7 +273,7 @@ impl Artifact {
     }
 
     /// The leaves of a block of `length` bytes: whole ones, of one piece.
-    fn leaves_of(&self, block: BlockRange, length: usize) -> Result<Leaves, StoreError> {
+    fn leaves_of(&self, block: BlockRange, length: usize) -> Result<LeafRange, StoreError> {
         let leaf = u64::from(LEAF_BYTES);
         let leaves = || {
             let piece = self.manifest.piece_at(block.offset)?;
@@ -283,25 +283,25 @@ impl Artifact {
             let fits = length == block.length as usize && end <= u64::from(self.manifest.length_of(piece));
             let range = usize::try_from(start / leaf).ok()?..usize::try_from(end.div_ceil(leaf)).ok()?;
             let is_whole = length > 0 && start.is_multiple_of(leaf) && ends && fits;
-            is_whole.then(|| Leaves { piece, in_piece: self.leaves_in(piece), range })
+            is_whole.then(|| LeafRange { piece, in_piece: self.leaves_in(piece), range })
         };
-        leaves().ok_or_else(|| self.no_block(block.offset, length as u64))
+        leaves().ok_or_else(|| self.invalid_block(block.offset, length as u64))
     }
 
     /// The right to write `leaves`, `None` when they are all there.
-    fn claim(&self, leaves: &Leaves) -> Result<Option<Writing<'_>>, StoreError> {
+    fn claim(&self, leaves: &LeafRange) -> Result<Option<WriteGuard<'_>>, StoreError> {
         let mut state = lock(&self.state);
         loop {
             match state.pieces.claim(leaves) {
-                Claim::Granted(runs) => {
+                ClaimResult::Granted(runs) => {
                     let losses = state.losses;
-                    return Ok(Some(Writing { artifact: self, piece: leaves.piece, runs, losses, open: true }));
+                    return Ok(Some(WriteGuard { artifact: self, piece: leaves.piece, runs, losses, open: true }));
                 }
-                Claim::Duplicate => return Ok(None),
-                Claim::Full => {
+                ClaimResult::Duplicate => return Ok(None),
+                ClaimResult::Full => {
                     return Err(StoreError::TooManyOpenPieces { artifact: *self.manifest.artifact() });
                 }
-                Claim::Wait => {
+                ClaimResult::Wait => {
                     state = self.write_ended.wait(state).unwrap_or_else(PoisonError::into_inner);
                 }
             }
@@ -310,28 +310,28 @@ impl Artifact {
 
     fn finish_write(
         &self,
-        mut writing: Writing<'_>,
+        mut guard: WriteGuard<'_>,
         digests: &[Digest],
         from: Option<&PeerId>,
-    ) -> Result<(WriteResult, Vec<PeerId>), StoreError> {
+    ) -> Result<(PieceOutcome, Vec<PeerId>), StoreError> {
         let mut state = lock(&self.state);
-        if state.losses != writing.losses {
+        if state.losses != guard.losses {
             drop(state);
             let source = io::Error::other("the disk failed while this block was written");
             return Err(StoreError::LostWrites { path: self.data.clone(), source });
         }
-        let (result, liars) = state.pieces.finish_write(&self.manifest, writing.piece, &writing.runs, digests, from);
-        if result == WriteResult::Verified {
-            state.unsaved_bytes += u64::from(self.manifest.length_of(writing.piece));
-            state.recently_verified.add(writing.piece.get());
+        let (result, culprits) = state.pieces.finish_write(&self.manifest, guard.piece, &guard.runs, digests, from);
+        if result == PieceOutcome::Verified {
+            state.unsaved_bytes += u64::from(self.manifest.length_of(guard.piece));
+            state.recently_verified.add(guard.piece.get());
         }
-        writing.open = false;
+        guard.open = false;
         drop(state);
         self.write_ended.notify_all();
-        Ok((result, liars))
+        Ok((result, culprits))
     }
 
-    /// Whether [`Artifact::checkpoint_if_due`] has anything to do, or to wait for.
+    /// Whether [`ArtifactHandle::checkpoint_if_due`] has anything to do, or to wait for.
     pub(crate) fn is_checkpoint_due(&self) -> bool {
         // While a checkpoint is under way on a slow disk, whoever writes waits for it: else a crash would cost as much as
         // the network is faster than the disk.
@@ -339,9 +339,9 @@ impl Artifact {
         self.is_complete_or_unsaved(1) || (self.is_complete_or_unsaved(2) && is_under_way())
     }
 
-    /// A [`Artifact::checkpoint`], if the artifact is complete or much was written since the last one.
+    /// A [`ArtifactHandle::checkpoint`], if the artifact is complete or much was written since the last one.
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
-        let _alive = self.alive()?;
+        let _present = self.ensure_present()?;
         if !self.is_checkpoint_due() {
             return Ok(());
         }
@@ -350,20 +350,20 @@ impl Artifact {
     }
 
     /// Whether every piece is verified, or at least one `part`-th of what a crash may cost is not saved.
-    fn is_complete_or_unsaved(&self, part: u64) -> bool {
-        let most = (self.manifest.length() / 32).clamp(CHECKPOINT_BYTES.start, CHECKPOINT_BYTES.end);
+    fn is_complete_or_unsaved(&self, divisor: u64) -> bool {
+        let threshold = (self.manifest.length() / 32).clamp(CHECKPOINT_BYTES.start, CHECKPOINT_BYTES.end);
         let state = lock(&self.state);
-        state.pieces.have.is_full() || state.unsaved_bytes >= most / part
+        state.pieces.have.is_full() || state.unsaved_bytes >= threshold / divisor
     }
 
     /// Saves all verified pieces but `lies`.
-    fn save(&self, saved: &mut Saved, lies: &[PieceIndex]) -> Result<(), StoreError> {
+    fn save(&self, saved: &mut SavedPieces, corrupt: &[PieceIndex]) -> Result<(), StoreError> {
         // Taken before the sync: a piece verified during it may not be covered by it.
         let (mut pieces, unsaved_bytes) = {
             let mut state = lock(&self.state);
             (state.pieces.have.clone(), std::mem::take(&mut state.unsaved_bytes))
         };
-        for piece in lies {
+        for piece in corrupt {
             pieces.clear(piece.get());
         }
         if pieces == saved.pieces && !saved.claims_more {
@@ -373,7 +373,7 @@ impl Artifact {
             let mut state = lock(&self.state);
             state.losses += 1;
             state.writer = None;
-            state.pieces.fall_back(&saved.pieces);
+            state.pieces.revert_to(&saved.pieces);
             drop(state);
             self.write_ended.notify_all();
             return Err(StoreError::LostWrites { path: self.data.clone(), source });
@@ -387,13 +387,13 @@ impl Artifact {
             state.writer = None;
             state.recently_verified.complete(&self.data);
         }
-        *saved = Saved { pieces, claims_more: false };
+        *saved = SavedPieces { pieces, claims_more: false };
         Ok(())
     }
 
     fn write_have(&self, pieces: &Bitmap) -> Result<(), StoreError> {
         let file = self.directory.join("have");
-        let bytes = Have { manifest: self.manifest_digest, pieces: pieces.clone() }.encode();
+        let bytes = HaveFile { manifest: self.manifest_digest, pieces: pieces.clone() }.encode();
         let write = || {
             atomic::write(&file, &bytes, 0o600)?;
             if !lock(&self.state).recently_verified.covers(pieces) {

@@ -30,7 +30,7 @@ pub enum StoreError {
         available: u64,
     },
     /// The file system refused.
-    #[error("cannot {action} '{}': {}", .path.display(), access::reason(path, source))]
+    #[error("cannot {action} '{}': {}", .path.display(), access::explain(path, source))]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     /// The disk lost writes: pieces since the last checkpoint were forgotten and must be fetched again.
     #[error("the disk failed while '{}' was saved ({source}); its latest pieces are fetched again; check the disk", .path.display())]
@@ -45,13 +45,13 @@ pub enum StoreError {
     ManifestConflict { artifact: Digest },
     /// A block is a part of one piece: whole leaves of it, where it is written.
     #[error("artifact {artifact} has no block of {length} bytes at {offset}")]
-    Block { artifact: Digest, offset: u64, length: u64 },
+    InvalidBlock { artifact: Digest, offset: u64, length: u64 },
     /// A read of bytes that were not verified.
     #[error("piece {piece} of artifact {artifact} is not held")]
     NotHeld { artifact: Digest, piece: u32 },
     /// A verified piece is no longer what it was: the disk lost bits, or somebody wrote to the file.
     #[error("piece {piece} of '{}' is not what was stored there; look at the disk", .path.display())]
-    Rotten {
+    CorruptPiece {
         /// The data file.
         path: PathBuf,
         piece: u32,
@@ -63,9 +63,9 @@ pub enum StoreError {
     #[error("artifact {artifact} has {MAX_OPEN_PIECES} unfinished pieces; finish some before starting others")]
     TooManyOpenPieces { artifact: Digest },
     #[error("these bytes have the digest {found}, not {expected}")]
-    Digest { expected: Digest, found: Digest },
+    DigestMismatch { expected: Digest, found: Digest },
     #[error("'{name}' is not a metadata file name ([A-Za-z0-9._%+-], at most 255 bytes, not starting with a dot)")]
-    Name {
+    InvalidName {
         /// The name, shortened.
         name: String,
     },
@@ -85,7 +85,7 @@ impl StoreError {
     pub(crate) fn missing_bytes(&self) -> Option<u64> {
         match self {
             Self::DiskFull { needed, available, .. } => Some(needed.saturating_sub(*available).max(1)),
-            Self::Io { source, .. } => access::is_full(source).then_some(1),
+            Self::Io { source, .. } => access::is_disk_full(source).then_some(1),
             _ => None,
         }
     }

@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex};
 use super::error::StoreError;
 use crate::bounded;
 use crate::lock::lock;
-use crate::platform::file::{self, FileExt as _, WRITE_BYTES};
+use crate::platform::file::{self, FileExt as _, WRITE_CHUNK_BYTES};
 
 /// Open files kept for reading: what is served at one time are the newest few releases, and opening another
 /// costs microseconds. Bounds descriptors on a mirror that holds thousands of artifacts.
 const MAX_OPEN_FILES: usize = 8;
 
 pub(super) fn write_all_at(file: &File, bytes: &[u8], mut offset: u64) -> io::Result<()> {
-    for part in bytes.chunks(WRITE_BYTES) {
+    for part in bytes.chunks(WRITE_CHUNK_BYTES) {
         file.write_all_at(part, offset)?;
         offset += part.len() as u64;
     }
@@ -25,7 +25,7 @@ pub(super) fn write_all_at(file: &File, bytes: &[u8], mut offset: u64) -> io::Re
 /// Makes a new private file at `path`, and reserves its disk space: a full disk shows at the start, not at the last piece.
 pub(super) fn create_data(path: &Path, length: u64) -> Result<(), StoreError> {
     let directory = path.parent().unwrap_or(path);
-    let available = file::room(directory).map_or(u64::MAX, |room| room.bytes);
+    let available = file::free_space(directory).map_or(u64::MAX, |space| space.bytes);
     // Asked first, because some file systems fill the disk before they notice.
     if available < length {
         return Err(StoreError::DiskFull { path: directory.to_owned(), needed: length, available });
@@ -51,9 +51,9 @@ pub(super) fn read_bounded(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>
 
 /// Files open for reading, by a number of their owner: those that were used last, the least recently used first.
 #[derive(Debug, Default)]
-pub(super) struct ReadFiles(Mutex<Vec<(u64, Arc<File>)>>);
+pub(super) struct OpenFileCache(Mutex<Vec<(u64, Arc<File>)>>);
 
-impl ReadFiles {
+impl OpenFileCache {
     /// The file of `owner`, opened at `path` unless it still is.
     pub(super) fn get(&self, owner: u64, path: &Path) -> io::Result<Arc<File>> {
         let mut open = lock(&self.0);
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn open_files_are_bounded_and_still_all_readable() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let files = ReadFiles::default();
+        let files = OpenFileCache::default();
         for round in 0..2 {
             for owner in 0..200u64 {
                 let path = directory.path().join(owner.to_string());

@@ -18,13 +18,13 @@ pub(super) const MAX_HAVE_BYTES: u64 = (HEADER_BYTES + DIGEST_BYTES) as u64 + (M
 
 /// A decoded `have` file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Have {
+pub(super) struct HaveFile {
     /// Digest of the manifest whose pieces these are.
     pub(super) manifest: Digest,
     pub(super) pieces: Bitmap,
 }
 
-impl Have {
+impl HaveFile {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + DIGEST_BYTES + self.pieces.as_bytes().len());
         bytes.extend_from_slice(MAGIC);
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn sealed(mut body: Vec<u8>) -> Vec<u8> {
+    fn with_digest(mut body: Vec<u8>) -> Vec<u8> {
         let digest = Digest::of(&body);
         body.extend_from_slice(digest.as_bytes());
         body
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn the_longest_file_is_within_the_limit() {
-        let have = Have { manifest: Digest::ZERO, pieces: Bitmap::full(MAX_PIECES) };
+        let have = HaveFile { manifest: Digest::ZERO, pieces: Bitmap::full(MAX_PIECES) };
         assert_eq!(have.encode().len() as u64, MAX_HAVE_BYTES);
     }
 
@@ -71,23 +71,23 @@ mod tests {
             for index in set {
                 pieces.set(index);
             }
-            let have = Have { manifest: Digest::of(b"manifest"), pieces };
-            prop_assert_eq!(Have::decode(&have.encode()), Some(have));
+            let have = HaveFile { manifest: Digest::of(b"manifest"), pieces };
+            prop_assert_eq!(HaveFile::decode(&have.encode()), Some(have));
         }
 
         #[test]
-        fn one_wrong_bit_and_the_file_says_nothing(position in 0usize..1000, bit in 0u8..8) {
-            let mut bytes = Have { manifest: Digest::of(b"manifest"), pieces: Bitmap::full(100) }.encode();
+        fn a_file_with_one_wrong_bit_is_ignored(position in 0usize..1000, bit in 0u8..8) {
+            let mut bytes = HaveFile { manifest: Digest::of(b"manifest"), pieces: Bitmap::full(100) }.encode();
             let at = position % bytes.len();
             bytes[at] ^= 1 << bit;
-            prop_assert!(Have::decode(&bytes).is_none());
+            prop_assert!(HaveFile::decode(&bytes).is_none());
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = Have::decode(&bytes);
-            let _ = Have::decode(&sealed(bytes.clone()));
-            let _ = Have::decode(&sealed([MAGIC.as_slice(), &bytes].concat()));
+            let _ = HaveFile::decode(&bytes);
+            let _ = HaveFile::decode(&with_digest(bytes.clone()));
+            let _ = HaveFile::decode(&with_digest([MAGIC.as_slice(), &bytes].concat()));
         }
     }
 }

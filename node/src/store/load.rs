@@ -12,15 +12,15 @@ use updraft_protocol::limits::MAX_MANIFEST_BYTES;
 use updraft_protocol::manifest::Manifest;
 
 use super::error::StoreError;
-use super::have::{Have, MAX_HAVE_BYTES};
-use super::{Artifact, Shared, files};
+use super::have::{HaveFile, MAX_HAVE_BYTES};
+use super::{ArtifactHandle, StoreResources, files};
 use crate::atomic;
 use crate::platform::access;
 
 /// What is on disk.
 #[derive(Debug, Default)]
-pub(super) struct Found {
-    pub(super) artifacts: BTreeMap<Digest, Arc<Artifact>>,
+pub(super) struct LoadedArtifacts {
+    pub(super) artifacts: BTreeMap<Digest, Arc<ArtifactHandle>>,
     /// Artifacts whose manifests cannot be used, and the bytes of their data.
     pub(super) damaged: Vec<(Digest, u64)>,
     /// What is wrong, for people.
@@ -42,52 +42,52 @@ pub(super) fn remove_leftovers(data_dir: &Path) {
 
 /// Loads every artifact in `directory`, and removes what was not finished. What has another name was put there by somebody
 /// else, as `lost+found` by the file system.
-pub(super) fn artifacts(directory: &Path, shared: &Arc<Shared>) -> Result<Found, StoreError> {
+pub(super) fn artifacts(directory: &Path, shared: &Arc<StoreResources>) -> Result<LoadedArtifacts, StoreError> {
     let failed = StoreError::io("list", directory);
-    let mut found = Found::default();
+    let mut loaded = LoadedArtifacts::default();
     for entry in fs::read_dir(directory).map_err(&failed)? {
         let entry = entry.map_err(&failed)?;
         let (name, path) = (entry.file_name(), entry.path());
         match name.to_string_lossy().parse::<Digest>() {
-            Ok(artifact) => found.load(path, &artifact, shared),
-            Err(_) if atomic::is_temp_name(&name) => found.remove(&path),
+            Ok(artifact) => loaded.load(path, &artifact, shared),
+            Err(_) if atomic::is_temp_name(&name) => loaded.remove(&path),
             Err(_) => {}
         }
     }
-    Ok(found)
+    Ok(loaded)
 }
 
-impl Found {
+impl LoadedArtifacts {
     fn remove(&mut self, path: &Path) {
         let removed = if path.is_dir() { atomic::remove_tree(path) } else { fs::remove_file(path) };
         if let Err(error) = removed {
-            let (path, reason) = (path.display(), access::reason(path, &error));
+            let (path, reason) = (path.display(), access::explain(path, &error));
             self.warnings.push(format!("'{path}' takes space until somebody removes it: {reason}"));
         }
     }
 
-    fn load(&mut self, directory: PathBuf, artifact: &Digest, shared: &Arc<Shared>) {
+    fn load(&mut self, directory: PathBuf, artifact: &Digest, shared: &Arc<StoreResources>) {
         let bytes = match files::read_bounded(&directory.join("manifest"), MAX_MANIFEST_BYTES) {
             Ok(Some(bytes)) => bytes,
             // It was being removed.
             Ok(None) => return self.remove(&directory),
-            Err(error) => return self.damaged(&directory, artifact, &error.to_string()),
+            Err(error) => return self.add_damaged(&directory, artifact, &error.to_string()),
         };
         let digest = Digest::of(&bytes);
         let have = files::read_bounded(&directory.join("have"), MAX_HAVE_BYTES).ok().flatten();
-        let have = have.and_then(|bytes| Have::decode(&bytes));
+        let have = have.and_then(|bytes| HaveFile::decode(&bytes));
         // The bitmap has a digest of its own: where the two disagree, the manifest rotted.
-        let is_other = have.as_ref().is_some_and(|have| have.manifest != digest);
+        let is_mismatch = have.as_ref().is_some_and(|have| have.manifest != digest);
         match Manifest::decode(&bytes, &digest) {
-            Ok(manifest) if is_other || manifest.artifact() != artifact => {
-                self.damaged(&directory, artifact, "its manifest has changed");
+            Ok(manifest) if is_mismatch || manifest.artifact() != artifact => {
+                self.add_damaged(&directory, artifact, "its manifest has changed");
             }
             Ok(manifest) => self.add(manifest, directory, have, shared),
-            Err(error) => self.damaged(&directory, artifact, &error.to_string()),
+            Err(error) => self.add_damaged(&directory, artifact, &error.to_string()),
         }
     }
 
-    fn damaged(&mut self, directory: &Path, artifact: &Digest, reason: &str) {
+    fn add_damaged(&mut self, directory: &Path, artifact: &Digest, reason: &str) {
         let bytes = fs::symlink_metadata(directory.join("data")).map_or(0, |data| data.len());
         self.damaged.push((*artifact, bytes));
         self.warnings.push(format!(
@@ -97,7 +97,7 @@ impl Found {
     }
 
     /// Adds an artifact with a good manifest. If its other files contradict that, nothing is claimed.
-    fn add(&mut self, manifest: Manifest, directory: PathBuf, have: Option<Have>, shared: &Arc<Shared>) {
+    fn add(&mut self, manifest: Manifest, directory: PathBuf, have: Option<HaveFile>, shared: &Arc<StoreResources>) {
         let (count, length) = (manifest.piece_count(), manifest.length());
         let found = fs::metadata(directory.join("data")).map_or(0, |data| data.len());
         let have = have.map(|have| have.pieces).filter(|pieces| pieces.count() == count && found == length);
@@ -105,7 +105,7 @@ impl Found {
         if recoverable {
             // Before anything is written to the data: a crash must not bring back a claim without its bytes.
             if let Err(error) = atomic::remove(&directory.join("have")) {
-                return self.damaged(&directory, manifest.artifact(), &error.to_string());
+                return self.add_damaged(&directory, manifest.artifact(), &error.to_string());
             }
             self.warnings.push(format!(
                 "'{}' is damaged or has {found} bytes instead of {length}; what it has is checked or fetched again",
@@ -114,7 +114,7 @@ impl Found {
         }
         let have = have.unwrap_or_else(|| Bitmap::empty(count));
         let digest = *manifest.artifact();
-        let artifact = Artifact::new(manifest, directory, have, recoverable, Arc::clone(shared));
+        let artifact = ArtifactHandle::new(manifest, directory, have, recoverable, Arc::clone(shared));
         self.artifacts.insert(digest, Arc::new(artifact));
     }
 }

@@ -16,9 +16,9 @@ use crate::platform::file::open_private;
 /// Bytes of the lock file that are read for a process id.
 const MAX_PID_BYTES: u64 = 16;
 /// A node that was killed holds the lock until the last of its threads has ended.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two tries.
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Holds the lock until dropped.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl DirectoryLock {
         loop {
             match file.try_lock() {
                 Ok(()) => break,
-                Err(TryLockError::WouldBlock) if began.elapsed() < PATIENCE => std::thread::sleep(PAUSE),
+                Err(TryLockError::WouldBlock) if began.elapsed() < LOCK_TIMEOUT => std::thread::sleep(RETRY_INTERVAL),
                 Err(TryLockError::WouldBlock) => {
                     let pid = bounded::read_text(&path, MAX_PID_BYTES).ok().and_then(|text| text.trim().parse().ok());
                     return Err(StoreError::Locked { path: directory.to_owned(), pid });
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_node_is_refused_and_told_the_pid_of_the_first() {
+    fn a_second_node_is_refused_with_the_pid_of_the_first() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let first = DirectoryLock::acquire(directory.path()).expect("nobody holds it");
         let error = DirectoryLock::acquire(directory.path()).expect_err("held");
@@ -84,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_keeps_nobody_from_the_lock() {
+    fn a_full_disk_does_not_prevent_locking() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         crate::platform::file::symlink("/dev/full", directory.path().join("lock")).expect("writable");
         DirectoryLock::acquire(directory.path()).expect("nobody holds it");
     }
 
     #[test]
-    fn a_lock_file_left_by_a_killed_node_holds_nobody_up() {
+    fn a_lock_file_left_by_a_killed_node_does_not_block() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("lock"), "4294967295 and more than a pid\n").expect("written");
         let _held = DirectoryLock::acquire(directory.path()).expect("no process holds it");

@@ -22,7 +22,7 @@ pub(crate) struct MetadataDir {
     directory: PathBuf,
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     (1..=MAX_FILE_NAME_BYTES).contains(&name.len())
         && !name.starts_with('.')
         && !name.ends_with('.')
@@ -48,10 +48,10 @@ impl MetadataDir {
 
     /// The path of the file `name`: `3.root.json`, `timestamp.json`, `role%2Fname.json`.
     pub(super) fn file(&self, name: &str) -> Result<PathBuf, StoreError> {
-        if is_name(name) {
+        if is_valid_name(name) {
             Ok(self.directory.join(name))
         } else {
-            Err(StoreError::Name { name: name.chars().take(80).collect() })
+            Err(StoreError::InvalidName { name: name.chars().take(80).collect() })
         }
     }
 
@@ -60,9 +60,9 @@ impl MetadataDir {
         let path = self.file(name)?;
         self.create()?;
         // Its bytes were synced before it got its name; its name may not be durable yet.
-        let is_there =
+        let is_identical =
             files::read_bounded(&path, bytes.len() as u64).is_ok_and(|found| found.as_deref() == Some(bytes));
-        let written = if is_there { atomic::sync_dir(&self.directory) } else { atomic::write(&path, bytes, 0o600) };
+        let written = if is_identical { atomic::sync_dir(&self.directory) } else { atomic::write(&path, bytes, 0o600) };
         written.map_err(StoreError::io("write", &path))
     }
 
@@ -75,7 +75,7 @@ impl MetadataDir {
     /// Removes the file `name`, of which there is a newer version. `false` when there was none.
     pub(crate) fn remove(&self, name: &str) -> Result<bool, StoreError> {
         let path = self.file(name)?;
-        atomic::remove_old(&path).map_err(StoreError::io("remove", &path))
+        atomic::remove_unsynced(&path).map_err(StoreError::io("remove", &path))
     }
 
     /// Names of all files, sorted.
@@ -84,7 +84,7 @@ impl MetadataDir {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.directory).map_err(&failed)? {
             let name = entry.map_err(&failed)?.file_name();
-            names.extend(name.to_str().filter(|name| is_name(name)).map(str::to_owned));
+            names.extend(name.to_str().filter(|name| is_valid_name(name)).map(str::to_owned));
         }
         names.sort_unstable();
         Ok(names)
@@ -136,7 +136,7 @@ mod tests {
         for name in
             ["", ".", "..", "../x", "a/b", "a\\b", "/etc/passwd", ".updraft-tmp-1", "a\0", "nul.json", "ü", &long]
         {
-            assert!(matches!(metadata.put(name, b"x"), Err(StoreError::Name { .. })), "{name}");
+            assert!(matches!(metadata.put(name, b"x"), Err(StoreError::InvalidName { .. })), "{name}");
             assert!(metadata.get(name, 1).is_err(), "{name}");
             assert!(metadata.remove(name).is_err(), "{name}");
         }

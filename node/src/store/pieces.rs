@@ -5,7 +5,7 @@
 //! those of the bytes on disk. Without it, a late wrong copy of a block could overwrite a right one
 //! between its hashing and the verification of its piece: a false "have".
 //!
-//! Who sent a leaf is noted with its digest: see [`Liars`].
+//! Who sent a leaf is noted with its digest: see [`CorruptPieces`].
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -15,23 +15,23 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::{Manifest, PieceIndex};
 use updraft_protocol::peer::PeerId;
 
-use super::liars::{Liars, Sent};
+use super::attribution::{CorruptPieces, ReceivedLeaf};
 
 /// Pieces of one artifact that may be unfinished at a time. Bounds leaf digests in memory: at most
 /// 256 leaves of 56 bytes each for every one of them, 59 MB in all.
 pub(crate) const MAX_OPEN_PIECES: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Leaf {
+enum LeafState {
     Absent,
     Writing,
     /// On disk, unless its piece turns out to be wrong.
-    Written(Sent),
+    Written(ReceivedLeaf),
 }
 
 /// Some leaves of one piece.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Leaves {
+pub(super) struct LeafRange {
     pub(super) piece: PieceIndex,
     /// Leaves in the whole piece.
     pub(super) in_piece: usize,
@@ -40,7 +40,7 @@ pub(super) struct Leaves {
 
 /// Whether a writer may write.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Claim {
+pub(super) enum ClaimResult {
     /// Yes: these runs of leaves, and nobody else will until they are settled.
     Granted(Vec<Range<usize>>),
     /// Another writer is at some of these leaves: ask again when one has settled.
@@ -53,7 +53,7 @@ pub(super) enum Claim {
 
 /// What a finished write led to.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum WriteResult {
+pub(super) enum PieceOutcome {
     /// The piece still lacks leaves. This is the attempt at it that they are a part of.
     Stored { attempt: u32 },
     /// The piece is whole and right.
@@ -64,57 +64,57 @@ pub(super) enum WriteResult {
 
 /// The state of an artifact's pieces.
 #[derive(Debug)]
-pub(super) struct Pieces {
+pub(super) struct PieceTracker {
     /// The verified ones.
     pub(super) have: Bitmap,
-    open: HashMap<PieceIndex, Vec<Leaf>>,
-    most_open: usize,
+    open: HashMap<PieceIndex, Vec<LeafState>>,
+    max_open: usize,
     /// How often each piece was wrong, where it was: the number of the attempt at it.
-    wrong: HashMap<PieceIndex, u32>,
-    liars: Liars,
+    rejections: HashMap<PieceIndex, u32>,
+    corrupt: CorruptPieces,
 }
 
-impl Pieces {
+impl PieceTracker {
     /// Starts with the verified pieces `have`.
     pub(super) fn new(have: Bitmap) -> Self {
-        let (open, wrong, liars) = (HashMap::new(), HashMap::new(), Liars::default());
-        Self { have, open, most_open: MAX_OPEN_PIECES, wrong, liars }
+        let (open, rejections, corrupt) = (HashMap::new(), HashMap::new(), CorruptPieces::default());
+        Self { have, open, max_open: MAX_OPEN_PIECES, rejections, corrupt }
     }
 
     /// Asks to write `leaves`.
-    pub(super) fn claim(&mut self, leaves: &Leaves) -> Claim {
+    pub(super) fn claim(&mut self, leaves: &LeafRange) -> ClaimResult {
         if self.have.get(leaves.piece.get()) {
-            return Claim::Duplicate;
+            return ClaimResult::Duplicate;
         }
-        if !self.open.contains_key(&leaves.piece) && self.open.len() >= self.most_open {
-            return Claim::Full;
+        if !self.open.contains_key(&leaves.piece) && self.open.len() >= self.max_open {
+            return ClaimResult::Full;
         }
-        let slots = self.open.entry(leaves.piece).or_insert_with(|| vec![Leaf::Absent; leaves.in_piece]);
+        let slots = self.open.entry(leaves.piece).or_insert_with(|| vec![LeafState::Absent; leaves.in_piece]);
         let wanted = &mut slots[leaves.range.clone()];
-        if wanted.contains(&Leaf::Writing) {
-            return Claim::Wait;
+        if wanted.contains(&LeafState::Writing) {
+            return ClaimResult::Wait;
         }
         let mut runs: Vec<Range<usize>> = Vec::new();
         for (at, slot) in leaves.range.clone().zip(wanted) {
-            if *slot != Leaf::Absent {
+            if *slot != LeafState::Absent {
                 continue;
             }
-            *slot = Leaf::Writing;
+            *slot = LeafState::Writing;
             match runs.last_mut() {
                 Some(run) if run.end == at => run.end = at + 1,
                 _ => runs.push(at..at + 1),
             }
         }
-        if runs.is_empty() { Claim::Duplicate } else { Claim::Granted(runs) }
+        if runs.is_empty() { ClaimResult::Duplicate } else { ClaimResult::Granted(runs) }
     }
 
     /// Gives up claimed leaves that were not written.
     pub(super) fn release(&mut self, piece: PieceIndex, runs: &[Range<usize>]) {
         if let Some(slots) = self.open.get_mut(&piece) {
             for run in runs {
-                slots[run.clone()].fill(Leaf::Absent);
+                slots[run.clone()].fill(LeafState::Absent);
             }
-            if slots.iter().all(|slot| *slot == Leaf::Absent) {
+            if slots.iter().all(|slot| *slot == LeafState::Absent) {
                 self.open.remove(&piece);
             }
         }
@@ -128,34 +128,34 @@ impl Pieces {
         runs: &[Range<usize>],
         digests: &[Digest],
         from: Option<&PeerId>,
-    ) -> (WriteResult, Vec<PeerId>) {
-        let attempt = self.wrong.get(&piece).copied().unwrap_or_default();
-        let stored = (WriteResult::Stored { attempt }, Vec::new());
+    ) -> (PieceOutcome, Vec<PeerId>) {
+        let attempt = self.rejections.get(&piece).copied().unwrap_or_default();
+        let stored = (PieceOutcome::Stored { attempt }, Vec::new());
         let Some(slots) = self.open.get_mut(&piece) else { return stored };
         for (at, digest) in runs.iter().cloned().flatten().zip(digests) {
-            slots[at] = Leaf::Written((*digest, from.cloned()));
+            slots[at] = LeafState::Written((*digest, from.cloned()));
         }
-        if !slots.iter().all(|slot| matches!(slot, Leaf::Written(_))) {
+        if !slots.iter().all(|slot| matches!(slot, LeafState::Written(_))) {
             return stored;
         }
-        let sent = |slot| if let Leaf::Written(sent) = slot { Some(sent) } else { None };
-        let leaves: Vec<Sent> = self.open.remove(&piece).into_iter().flatten().filter_map(sent).collect();
+        let sent = |slot| if let LeafState::Written(sent) = slot { Some(sent) } else { None };
+        let leaves: Vec<ReceivedLeaf> = self.open.remove(&piece).into_iter().flatten().filter_map(sent).collect();
         let digests: Vec<Digest> = leaves.iter().map(|(digest, _)| *digest).collect();
         if !manifest.verify_leaves(piece, &digests) {
-            self.wrong.insert(piece, attempt.saturating_add(1));
-            return (WriteResult::Rejected, self.liars.piece_is_wrong(piece, leaves));
+            self.rejections.insert(piece, attempt.saturating_add(1));
+            return (PieceOutcome::Rejected, self.corrupt.on_rejected(piece, leaves));
         }
         self.have.set(piece.get());
-        (WriteResult::Verified, self.liars.piece_is_right(piece, &leaves))
+        (PieceOutcome::Verified, self.corrupt.on_verified(piece, &leaves))
     }
 
     /// Forgets everything but `saved`: the disk lost what was written since.
-    pub(super) fn fall_back(&mut self, saved: &Bitmap) {
+    pub(super) fn revert_to(&mut self, saved: &Bitmap) {
         self.open.retain(|_, slots| {
-            for slot in slots.iter_mut().filter(|slot| **slot != Leaf::Writing) {
-                *slot = Leaf::Absent;
+            for slot in slots.iter_mut().filter(|slot| **slot != LeafState::Writing) {
+                *slot = LeafState::Absent;
             }
-            slots.contains(&Leaf::Writing)
+            slots.contains(&LeafState::Writing)
         });
         self.have = saved.clone();
     }
@@ -176,17 +176,17 @@ mod tests {
         (builder.finish().expect("not empty"), bytes)
     }
 
-    fn leaves(piece: PieceIndex, range: Range<usize>) -> Leaves {
-        Leaves { piece, in_piece: 2, range }
+    fn leaves(piece: PieceIndex, range: Range<usize>) -> LeafRange {
+        LeafRange { piece, in_piece: 2, range }
     }
 
     fn write(
-        pieces: &mut Pieces,
+        pieces: &mut PieceTracker,
         manifest: &Manifest,
         piece: PieceIndex,
         leaves: Range<usize>,
         digests: &[Digest],
-    ) -> WriteResult {
+    ) -> PieceOutcome {
         pieces.finish_write(manifest, piece, &[leaves], digests, None).0
     }
 
@@ -195,71 +195,71 @@ mod tests {
         let (manifest, bytes) = manifest();
         let piece = manifest.index(3).expect("a piece");
         let digest = |leaf: usize| Digest::of(&bytes[(3 * 2 + leaf) << 14..][..1 << 14]);
-        let mut pieces = Pieces::new(Bitmap::empty(manifest.piece_count()));
+        let mut pieces = PieceTracker::new(Bitmap::empty(manifest.piece_count()));
 
-        assert_eq!(pieces.claim(&leaves(piece, 0..1)), Claim::Granted(vec![0..1]));
-        assert_eq!(pieces.claim(&leaves(piece, 0..2)), Claim::Wait);
-        assert_eq!(write(&mut pieces, &manifest, piece, 0..1, &[digest(0)]), WriteResult::Stored { attempt: 0 });
-        assert_eq!(pieces.claim(&leaves(piece, 0..1)), Claim::Duplicate);
-        assert_eq!(pieces.claim(&leaves(piece, 0..2)), Claim::Granted(vec![1..2]));
-        assert_eq!(write(&mut pieces, &manifest, piece, 1..2, &[digest(1)]), WriteResult::Verified);
-        assert_eq!(pieces.claim(&leaves(piece, 0..2)), Claim::Duplicate);
+        assert_eq!(pieces.claim(&leaves(piece, 0..1)), ClaimResult::Granted(vec![0..1]));
+        assert_eq!(pieces.claim(&leaves(piece, 0..2)), ClaimResult::Wait);
+        assert_eq!(write(&mut pieces, &manifest, piece, 0..1, &[digest(0)]), PieceOutcome::Stored { attempt: 0 });
+        assert_eq!(pieces.claim(&leaves(piece, 0..1)), ClaimResult::Duplicate);
+        assert_eq!(pieces.claim(&leaves(piece, 0..2)), ClaimResult::Granted(vec![1..2]));
+        assert_eq!(write(&mut pieces, &manifest, piece, 1..2, &[digest(1)]), PieceOutcome::Verified);
+        assert_eq!(pieces.claim(&leaves(piece, 0..2)), ClaimResult::Duplicate);
     }
 
     #[test]
-    fn a_wrong_piece_is_forgotten_whole() {
+    fn a_corrupt_piece_is_forgotten_whole() {
         let (manifest, _) = manifest();
         let piece = manifest.index(0).expect("a piece");
-        let mut pieces = Pieces::new(Bitmap::empty(manifest.piece_count()));
-        assert_eq!(pieces.claim(&leaves(piece, 0..2)), Claim::Granted(vec![0..2]));
-        assert_eq!(write(&mut pieces, &manifest, piece, 0..2, &[Digest::ZERO; 2]), WriteResult::Rejected);
-        assert_eq!(pieces.claim(&leaves(piece, 0..1)), Claim::Granted(vec![0..1]));
+        let mut pieces = PieceTracker::new(Bitmap::empty(manifest.piece_count()));
+        assert_eq!(pieces.claim(&leaves(piece, 0..2)), ClaimResult::Granted(vec![0..2]));
+        assert_eq!(write(&mut pieces, &manifest, piece, 0..2, &[Digest::ZERO; 2]), PieceOutcome::Rejected);
+        assert_eq!(pieces.claim(&leaves(piece, 0..1)), ClaimResult::Granted(vec![0..1]));
         assert_eq!(pieces.have.ones(), 0);
         let result = write(&mut pieces, &manifest, piece, 0..1, &[Digest::ZERO]);
-        assert_eq!(result, WriteResult::Stored { attempt: 1 }, "news of it is told from news of what is gone");
+        assert_eq!(result, PieceOutcome::Stored { attempt: 1 }, "news of it is told from news of what is gone");
     }
 
     #[test]
-    fn a_failed_write_leaves_room_for_the_next() {
+    fn a_failed_write_releases_its_leaves() {
         let (manifest, _) = manifest();
         let piece = manifest.index(0).expect("a piece");
-        let mut pieces = Pieces::new(Bitmap::empty(manifest.piece_count()));
-        assert_eq!(pieces.claim(&leaves(piece, 1..2)), Claim::Granted(vec![1..2]));
+        let mut pieces = PieceTracker::new(Bitmap::empty(manifest.piece_count()));
+        assert_eq!(pieces.claim(&leaves(piece, 1..2)), ClaimResult::Granted(vec![1..2]));
         pieces.release(piece, &[1..2]);
         assert!(pieces.open.is_empty());
-        assert_eq!(pieces.claim(&leaves(piece, 0..2)), Claim::Granted(vec![0..2]));
+        assert_eq!(pieces.claim(&leaves(piece, 0..2)), ClaimResult::Granted(vec![0..2]));
     }
 
     #[test]
-    fn falling_back_keeps_a_writer_alone_at_its_leaves() {
+    fn reverting_keeps_the_claim_of_a_writer() {
         let (manifest, _) = manifest();
         let (one, two) = (manifest.index(1).expect("a piece"), manifest.index(2).expect("a piece"));
         let mut saved = Bitmap::empty(manifest.piece_count());
         saved.set(9);
-        let mut pieces = Pieces::new(Bitmap::full(manifest.piece_count()));
+        let mut pieces = PieceTracker::new(Bitmap::full(manifest.piece_count()));
         pieces.have.clear(one.get());
         pieces.have.clear(two.get());
         pieces.claim(&leaves(one, 0..1));
         write(&mut pieces, &manifest, one, 0..1, &[Digest::ZERO]);
         pieces.claim(&leaves(two, 0..1));
-        pieces.fall_back(&saved);
+        pieces.revert_to(&saved);
         assert_eq!(pieces.have, saved);
-        assert_eq!(pieces.claim(&leaves(one, 0..2)), Claim::Granted(vec![0..2]));
-        assert_eq!(pieces.claim(&leaves(two, 0..1)), Claim::Wait);
+        assert_eq!(pieces.claim(&leaves(one, 0..2)), ClaimResult::Granted(vec![0..2]));
+        assert_eq!(pieces.claim(&leaves(two, 0..1)), ClaimResult::Wait);
     }
 
     #[test]
     fn unfinished_pieces_are_bounded() {
         let (manifest, _) = manifest();
-        let mut pieces = Pieces::new(Bitmap::empty(manifest.piece_count()));
-        pieces.most_open = 3;
+        let mut pieces = PieceTracker::new(Bitmap::empty(manifest.piece_count()));
+        pieces.max_open = 3;
         let indices: Vec<PieceIndex> = manifest.indices().take(4).collect();
         for index in &indices[..3] {
             pieces.claim(&leaves(*index, 0..1));
             write(&mut pieces, &manifest, *index, 0..1, &[Digest::ZERO]);
         }
-        assert_eq!(pieces.claim(&leaves(indices[3], 0..1)), Claim::Full);
-        pieces.fall_back(&Bitmap::empty(manifest.piece_count()));
-        assert_eq!(pieces.claim(&leaves(indices[3], 0..1)), Claim::Granted(vec![0..1]));
+        assert_eq!(pieces.claim(&leaves(indices[3], 0..1)), ClaimResult::Full);
+        pieces.revert_to(&Bitmap::empty(manifest.piece_count()));
+        assert_eq!(pieces.claim(&leaves(indices[3], 0..1)), ClaimResult::Granted(vec![0..1]));
     }
 }

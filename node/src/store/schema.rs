@@ -11,10 +11,10 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 /// If a later version ever has to break this rule, it sets `user_version` to this number or a higher one. Then this version
 /// refuses the file, and does not damage it.
-pub(super) const NOT_FOR_THIS_VERSION: i64 = 1_000;
+pub(super) const INCOMPATIBLE_VERSION: i64 = 1_000;
 
 /// Step `n` takes a database from `user_version` `n` to `n + 1`.
-pub(super) const STEPS: &[&str] = &["
+pub(super) const MIGRATIONS: &[&str] = &["
 CREATE TABLE facts (
     key TEXT NOT NULL PRIMARY KEY,
     value TEXT NOT NULL
@@ -37,13 +37,13 @@ pub(super) fn version(connection: &Connection) -> rusqlite::Result<i64> {
 
 /// Takes the database through the steps that it has not had, each in a transaction of its own. A
 /// database of a later version is left as it is.
-pub(super) fn migrate(connection: &mut Connection, steps: &[&str]) -> rusqlite::Result<()> {
-    for (number, step) in steps.iter().enumerate() {
+pub(super) fn migrate(connection: &mut Connection, migrations: &[&str]) -> rusqlite::Result<()> {
+    for (number, migration) in migrations.iter().enumerate() {
         let version = i64::try_from(number).unwrap_or(i64::MAX);
         let transaction = Transaction::new(connection, TransactionBehavior::Immediate)?;
         // Read inside the transaction: another process may have been faster.
         if self::version(&transaction)? <= version {
-            transaction.execute_batch(step)?;
+            transaction.execute_batch(migration)?;
             transaction.pragma_update(None, "user_version", version + 1)?;
             transaction.commit()?;
         }

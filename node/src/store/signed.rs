@@ -30,17 +30,17 @@ pub(crate) fn is_copy(directory: &Path) -> bool {
 
 impl MetadataDir {
     /// Notes what was signed here last.
-    pub(crate) fn note_signed(&self, set: &SignedSet) -> Result<(), StoreError> {
-        self.note(set, atomic::write_with_birth)
+    pub(crate) fn record_signed(&self, set: &SignedSet) -> Result<(), StoreError> {
+        self.write_signed(set, atomic::write_with_birth)
     }
 
     /// Notes that the set in force came from elsewhere. A copy stays one: there may be a newer set.
-    pub(crate) fn note_foreign(&self) -> Result<(), StoreError> {
+    pub(crate) fn mark_foreign(&self) -> Result<(), StoreError> {
         let write = if is_copy(self.path()) { atomic::write } else { atomic::write_with_birth };
-        self.note(&SignedSet::new(), write)
+        self.write_signed(&SignedSet::new(), write)
     }
 
-    fn note(&self, set: &SignedSet, write: fn(&Path, &[u8], u32) -> io::Result<()>) -> Result<(), StoreError> {
+    fn write_signed(&self, set: &SignedSet, write: fn(&Path, &[u8], u32) -> io::Result<()>) -> Result<(), StoreError> {
         self.create()?;
         let path = self.path().join(SIGNED);
         let failed = StoreError::io("write", &path);
@@ -49,17 +49,17 @@ impl MetadataDir {
     }
 
     /// Notes that what was signed after the set that is here is unknown, as in a copy.
-    pub(crate) fn note_copy(&self) -> Result<(), StoreError> {
-        self.note(&self.signed(), atomic::write)
+    pub(crate) fn mark_copy(&self) -> Result<(), StoreError> {
+        self.write_signed(&self.read_signed(), atomic::write)
     }
 
     /// Notes that this directory is the original, whatever was copied.
-    pub(crate) fn note_original(&self) -> Result<(), StoreError> {
-        self.note_signed(&self.signed())
+    pub(crate) fn mark_original(&self) -> Result<(), StoreError> {
+        self.record_signed(&self.read_signed())
     }
 
     /// What was signed here last. If the disk damaged it, the files of the set are all that is known.
-    fn signed(&self) -> SignedSet {
+    fn read_signed(&self) -> SignedSet {
         let bytes = fs::read(self.path().join(SIGNED)).unwrap_or_default();
         let (_birth, set) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap_or(0));
         serde_json::from_slice(set).unwrap_or_default()
@@ -68,19 +68,19 @@ impl MetadataDir {
 
 impl Store {
     /// Keeps a set that was signed here. After `Ok` it survives a power cut.
-    pub(crate) fn keep_signed(&self, metadata: &MetadataDir, set: &SignedSet) -> Result<(), StoreError> {
-        metadata.note_signed(set)?;
+    pub(crate) fn save_signed(&self, metadata: &MetadataDir, set: &SignedSet) -> Result<(), StoreError> {
+        metadata.record_signed(set)?;
         self.copy_signed(metadata, set)
     }
 
     /// Makes the files of the set that was signed here last, where a crash lost some.
     pub(crate) fn restore_signed(&self, metadata: &MetadataDir) -> Result<(), StoreError> {
-        self.copy_signed(metadata, &metadata.signed())
+        self.copy_signed(metadata, &metadata.read_signed())
     }
 
     /// A repository whose files are here. Removes sets without files: whoever signed them was killed before anybody had seen
     /// them.
-    pub(crate) fn clear_unseen(&self) -> Result<Option<Digest>, StoreError> {
+    pub(crate) fn clear_unpublished(&self) -> Result<Option<Digest>, StoreError> {
         let metadata = self.inner.root.join("metadata");
         let failed = StoreError::io("clear", &metadata);
         for entry in fs::read_dir(&metadata).map_err(&failed)? {
@@ -104,7 +104,7 @@ impl Store {
                 continue;
             }
             // The next set has another root, and newcomers need all of them.
-            let write = if name.ends_with(".root.json") { atomic::write } else { atomic::write_copy };
+            let write = if name.ends_with(".root.json") { atomic::write } else { atomic::write_unsynced };
             write(&path, text.as_bytes(), 0o600).map_err(StoreError::io("write", &path))?;
         }
         Ok(())
@@ -133,9 +133,9 @@ mod tests {
     #[test]
     fn files_that_a_crash_lost_are_made_again() {
         let (_directory, store, metadata) = opened();
-        store.keep_signed(&metadata, &set(1)).expect("kept");
+        store.save_signed(&metadata, &set(1)).expect("kept");
         // The next set was noted, and a power cut left of its files what it liked.
-        metadata.note_signed(&set(2)).expect("noted");
+        metadata.record_signed(&set(2)).expect("noted");
         fs::write(metadata.path().join("timestamp.json"), [0; 30]).expect("written");
         fs::write(store.targets().0.path().join(Digest::of(b"a policy").to_string()), "").expect("written");
         store.restore_signed(&metadata).expect("restored");
@@ -147,24 +147,24 @@ mod tests {
     #[test]
     fn a_seed_goes_on_where_the_directory_vanished() {
         let (_directory, store, metadata) = opened();
-        store.keep_signed(&metadata, &set(1)).expect("kept");
+        store.save_signed(&metadata, &set(1)).expect("kept");
         fs::remove_dir_all(metadata.path()).expect("removed");
-        store.keep_signed(&metadata, &set(2)).expect("kept");
+        store.save_signed(&metadata, &set(2)).expect("kept");
         assert_eq!(metadata.list().expect("listed"), ["2.root.json", SIGNED, "timestamp.json"]);
     }
 
     #[test]
-    fn a_restored_backup_is_told_from_the_original() {
+    fn a_restored_backup_is_distinguished_from_the_original() {
         let (directory, _store, metadata) = opened();
         let is_copy = || is_copy(metadata.path());
         assert!(!is_copy(), "nothing was signed here");
-        metadata.note_signed(&set(1)).expect("noted");
+        metadata.record_signed(&set(1)).expect("noted");
         assert!(!is_copy());
         let (name, backup) = (metadata.path().join(SIGNED), directory.path().join("backup"));
         fs::copy(&name, &backup).expect("copied");
         // Time passes, and the seed signs again.
         std::thread::sleep(Duration::from_millis(20));
-        metadata.note_signed(&set(1)).expect("noted");
+        metadata.record_signed(&set(1)).expect("noted");
         assert!(!is_copy());
         // Written over the file that is there, and in place of it.
         fs::copy(&backup, &name).expect("restored");
@@ -172,19 +172,19 @@ mod tests {
         fs::remove_file(&name).expect("removed");
         fs::copy(&backup, &name).expect("restored");
         assert!(is_copy());
-        metadata.note_original().expect("noted");
+        metadata.mark_original().expect("noted");
         assert!(!is_copy());
-        assert_eq!(metadata.signed(), set(1));
-        metadata.note_foreign().expect("noted");
+        assert_eq!(metadata.read_signed(), set(1));
+        metadata.mark_foreign().expect("noted");
         assert!(!is_copy());
         fs::copy(&backup, &name).expect("restored");
-        metadata.note_foreign().expect("noted");
+        metadata.mark_foreign().expect("noted");
         assert!(is_copy(), "the seed may be killed before its peers have told it everything");
-        assert_eq!(metadata.signed(), SignedSet::new());
+        assert_eq!(metadata.read_signed(), SignedSet::new());
         for damaged in [&[0_u8; 900][..], &[0xff; 900], b"born 1\n{"] {
             fs::write(&name, damaged).expect("writable");
             assert!(is_copy(), "nobody knows what was signed here");
-            assert_eq!(metadata.signed(), SignedSet::new());
+            assert_eq!(metadata.read_signed(), SignedSet::new());
         }
     }
 }

@@ -14,7 +14,7 @@ mod installs;
 mod memory;
 mod peers;
 mod repository;
-mod trouble;
+mod transient;
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -28,22 +28,22 @@ use rusqlite::{Connection, ErrorCode, Params, Row, Transaction, TransactionBehav
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::installs::Releases;
+pub(crate) use self::installs::DirectoryReleases;
 
 use super::schema;
 use crate::atomic::parent_of;
-use crate::atomic::steps::{self, Step};
+use crate::atomic::steps::{self, DiskStep};
 use crate::lock::lock;
-use crate::platform::file::{open_private, reserve, room};
+use crate::platform::file::{free_space, open_private, reserve};
 
 /// How long a statement waits for another process (`updraft doctor`, a backup) to let go.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pages after which `SQLite` begins its log anew.
-const LOG_PAGES: u32 = 100;
+const WAL_CHECKPOINT_PAGES: u32 = 100;
 /// Bytes that the log has on the disk from the start, which is enough for them. So a node can write down that it leaves a
 /// release that has filled the disk.
-const LOG_BYTES: u64 = 512 * 1024;
+const WAL_RESERVED_BYTES: u64 = 512 * 1024;
 
 /// Why the state database did not do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum StateError {
     #[error("the state database '{}' is damaged: restore it from a backup, or move it away to start without history", .path.display())]
     Damaged { path: PathBuf },
     #[error("the state database '{}' was written by a later version of Updraft, and this one would damage it; install the later version again: nothing is lost", .path.display())]
-    Later { path: PathBuf },
+    NewerVersion { path: PathBuf },
     /// Locks fail, or somebody else has the file open.
     #[error("the state database '{}' is locked: another program has it open, or the file system has no working locks, as NFS without its lock service; use a data directory on a local disk", .path.display())]
     Locked { path: PathBuf },
@@ -67,7 +67,7 @@ pub enum StateError {
     Database(#[from] rusqlite::Error),
     /// A path that the database cannot hold.
     #[error("'{}' cannot be stored: a directory must be absolute and valid UTF-8", .path.display())]
-    Path { path: PathBuf },
+    InvalidPath { path: PathBuf },
 }
 
 /// The state database. Clones share one connection.
@@ -80,29 +80,29 @@ impl StateDb {
     /// Opens the database at `path`, making it if needed. A file that a later version of the node
     /// has migrated opens too, unless that version says that older ones would damage it.
     pub fn open(path: &Path) -> Result<Self, StateError> {
-        Self::open_with(path, schema::STEPS)
+        Self::open_with(path, schema::MIGRATIONS)
     }
 
-    fn open_with(path: &Path, steps: &[&str]) -> Result<Self, StateError> {
+    fn open_with(path: &Path, migrations: &[&str]) -> Result<Self, StateError> {
         let failed = |source: Box<dyn Error + Send + Sync>| StateError::Open { path: path.to_owned(), source };
         // `SQLite` gives the files beside the database the mode of the database.
         open_private(path).map_err(|error| failed(error.into()))?;
-        let connection = connect(path, steps, false).or_else(|error| match error.sqlite_error_code() {
+        let connection = connect(path, migrations, false).or_else(|error| match error.sqlite_error_code() {
             // Some network shares have no memory that processes share. One process alone needs none.
             Some(ErrorCode::SystemIoFailure | ErrorCode::CannotOpen | ErrorCode::FileLockingProtocolFailed) => {
-                connect(path, steps, true)
+                connect(path, migrations, true)
             }
             _ => Err(error),
         });
         let connection = connection.map_err(|error| match error.sqlite_error_code() {
             Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => StateError::Locked { path: path.to_owned() },
-            _ if is_damage(&error) => StateError::Damaged { path: path.to_owned() },
+            _ if is_corruption(&error) => StateError::Damaged { path: path.to_owned() },
             _ => failed(error.into()),
         })?;
-        if schema::version(&connection)? >= schema::NOT_FOR_THIS_VERSION {
-            return Err(StateError::Later { path: path.to_owned() });
+        if schema::version(&connection)? >= schema::INCOMPATIBLE_VERSION {
+            return Err(StateError::NewerVersion { path: path.to_owned() });
         }
-        if let Err(error) = reserve_log(path) {
+        if let Err(error) = reserve_wal(path) {
             tracing::debug!(%error, "the log of the state database has no place of its own");
         }
         Ok(Self { connection: Arc::new(Mutex::new(connection)) })
@@ -133,13 +133,13 @@ impl StateDb {
         let check = |found: &Connection| found.pragma_query_value(None, "quick_check", |row| row.get::<_, String>(0));
         match check(&lock(&self.connection)) {
             Ok(found) => found != "ok",
-            Err(error) => is_damage(&error),
+            Err(error) => is_corruption(&error),
         }
     }
 
     /// Keeps everybody else waiting, as a slow disk does.
     #[cfg(test)]
-    pub(crate) fn hold(&self) -> std::sync::MutexGuard<'_, Connection> {
+    pub(crate) fn lock_connection(&self) -> std::sync::MutexGuard<'_, Connection> {
         lock(&self.connection)
     }
 
@@ -165,35 +165,35 @@ impl StateDb {
         let done = change(&transaction)?;
         transaction.commit()?;
         // Told under the lock: the files hold this transaction and none after it.
-        steps::tell(|| Step::Committed);
+        steps::emit_step(|| DiskStep::Committed);
         Ok(done)
     }
 }
 
-fn is_damage(error: &rusqlite::Error) -> bool {
+fn is_corruption(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_error_code(), Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt))
 }
 
 /// `SQLite` writes over what follows the last entry of its log.
-fn reserve_log(path: &Path) -> io::Result<()> {
+fn reserve_wal(path: &Path) -> io::Result<()> {
     // The last bytes of a disk are for those who need them now.
-    if room(parent_of(path))?.bytes < 8 * LOG_BYTES {
+    if free_space(parent_of(path))?.bytes < 8 * WAL_RESERVED_BYTES {
         return Ok(());
     }
-    reserve(&File::options().write(true).open(path.with_extension("db-wal"))?, LOG_BYTES)
+    reserve(&File::options().write(true).open(path.with_extension("db-wal"))?, WAL_RESERVED_BYTES)
 }
 
-fn connect(path: &Path, steps: &[&str], is_alone: bool) -> rusqlite::Result<Connection> {
+fn connect(path: &Path, migrations: &[&str], is_exclusive: bool) -> rusqlite::Result<Connection> {
     let mut connection = Connection::open(path)?;
     connection.busy_timeout(BUSY_TIMEOUT)?;
-    if is_alone {
+    if is_exclusive {
         connection.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
     }
     connection.pragma_update(None, "journal_mode", "WAL")?;
     connection.pragma_update(None, "synchronous", "FULL")?;
-    connection.pragma_update(None, "wal_autocheckpoint", LOG_PAGES)?;
+    connection.pragma_update(None, "wal_autocheckpoint", WAL_CHECKPOINT_PAGES)?;
     connection.pragma_update(None, "trusted_schema", false)?;
-    schema::migrate(&mut connection, steps)?;
+    schema::migrate(&mut connection, migrations)?;
     Ok(connection)
 }
 

@@ -17,14 +17,14 @@ pub(crate) const MAX_TARGET_BYTES: u64 = 1024 * 1024;
 
 /// The directory of small targets, each named by its digest.
 #[derive(Debug)]
-pub(crate) struct Targets(pub(super) MetadataDir);
+pub(crate) struct TargetStore(pub(super) MetadataDir);
 
-impl Targets {
+impl TargetStore {
     /// Keeps a small verified file: its digest must be `sha256`, its bytes at most [`MAX_TARGET_BYTES`].
     pub(crate) fn put(&self, sha256: &Digest, bytes: &[u8]) -> Result<(), StoreError> {
         let found = Digest::of(bytes);
         if found != *sha256 {
-            return Err(StoreError::Digest { expected: *sha256, found });
+            return Err(StoreError::DigestMismatch { expected: *sha256, found });
         }
         if bytes.len() as u64 > MAX_TARGET_BYTES {
             return Err(StoreError::io("write", self.0.path())(io::ErrorKind::FileTooLarge.into()));
@@ -58,9 +58,9 @@ impl Targets {
 mod tests {
     use super::*;
 
-    fn targets() -> (tempfile::TempDir, Targets) {
+    fn targets() -> (tempfile::TempDir, TargetStore) {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let targets = Targets(MetadataDir::open(directory.path().to_owned()).expect("opened"));
+        let targets = TargetStore(MetadataDir::open(directory.path().to_owned()).expect("opened"));
         (directory, targets)
     }
 
@@ -68,7 +68,7 @@ mod tests {
     fn only_the_bytes_that_the_digest_names_go_in_and_come_out() {
         let (directory, targets) = targets();
         let digest = Digest::of(b"policy");
-        assert!(matches!(targets.put(&digest, b"other"), Err(StoreError::Digest { .. })));
+        assert!(matches!(targets.put(&digest, b"other"), Err(StoreError::DigestMismatch { .. })));
         assert_eq!(targets.get(&digest), None);
         targets.put(&digest, b"policy").expect("stored");
         assert_eq!(targets.get(&digest).as_deref(), Some(b"policy".as_slice()));

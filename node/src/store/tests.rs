@@ -8,7 +8,7 @@ use updraft_protocol::transfer::BlockRange;
 
 use super::*;
 use crate::engine::io::BlockOutcome;
-use crate::platform::access::tests::FewFiles;
+use crate::platform::access::tests::FewInodes;
 
 mod damage;
 
@@ -45,12 +45,12 @@ fn part(bytes: &[u8], block: BlockRange) -> &[u8] {
     &bytes[start..start + block.length as usize]
 }
 
-fn read(artifact: &Artifact, block: BlockRange) -> Result<Vec<u8>, StoreError> {
+fn read(artifact: &ArtifactHandle, block: BlockRange) -> Result<Vec<u8>, StoreError> {
     let mut buffer = vec![0; block.length as usize];
     artifact.read_block(block, &mut buffer).map(|()| buffer)
 }
 
-fn write_all(artifact: &Artifact, bytes: &[u8], blocks: &[BlockRange]) {
+fn write_all(artifact: &ArtifactHandle, bytes: &[u8], blocks: &[BlockRange]) {
     for block in blocks {
         let _ = artifact.write_block(*block, part(bytes, *block)).expect("written");
     }
@@ -64,7 +64,7 @@ fn temp() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-fn assert_no_false_have(artifact: &Artifact, bytes: &[u8]) {
+fn assert_no_false_have(artifact: &ArtifactHandle, bytes: &[u8]) {
     let manifest = artifact.manifest();
     let on_disk = fs::read(artifact.path()).expect("readable");
     for piece in artifact.have().iter().filter_map(|index| manifest.index(index)) {
@@ -132,7 +132,7 @@ fn a_checkpoint_is_what_a_restart_goes_on_from() {
 }
 
 #[test]
-fn a_wrong_piece_is_rejected_and_its_right_blocks_are_taken_after_that() {
+fn a_corrupt_piece_is_rejected_and_its_correct_blocks_are_accepted_afterwards() {
     let directory = temp();
     let bytes = noise(20 * MIB, 4);
     let manifest = manifest_of(&bytes);
@@ -155,7 +155,7 @@ fn a_wrong_piece_is_rejected_and_its_right_blocks_are_taken_after_that() {
 }
 
 #[test]
-fn a_late_wrong_copy_of_a_block_overwrites_nothing() {
+fn a_late_corrupt_copy_of_a_block_overwrites_nothing() {
     let directory = temp();
     let bytes = noise(20 * MIB, 6);
     let manifest = manifest_of(&bytes);
@@ -224,7 +224,7 @@ fn many_writers_in_any_order_make_it_whole() {
 }
 
 #[test]
-fn liars_among_the_writers_never_make_a_false_have() {
+fn misbehaving_writers_never_cause_a_false_have() {
     let directory = temp();
     let bytes = noise(17 * MIB + 777, 20);
     let poison = noise(bytes.len(), 21);
@@ -294,7 +294,7 @@ fn blocks_past_8_gib_land_where_they_belong() {
     // Not begun in the usual way, because that takes so much of the disk.
     let (staged, nothing) = (store.staging().expect("made"), Bitmap::empty(manifest.piece_count()));
     fs::File::create(staged.path().join("data")).and_then(|data| data.set_len(length)).expect("a sparse file");
-    let artifact = store.put_in_place(staged, &manifest, nothing).expect("begun");
+    let artifact = store.persist(staged, &manifest, nothing).expect("begun");
     let last = manifest.piece_count() - 1;
     let start = manifest.offset_of(manifest.index(last).expect("a piece"));
     assert!(start > 8 << 30);
@@ -339,7 +339,7 @@ fn an_artifact_larger_than_the_disk_is_refused_before_the_first_byte() {
 
 #[test]
 fn an_artifact_can_be_removed_from_a_disk_that_takes_nothing_more() {
-    let Some(disk) = FewFiles::mount(40) else { return };
+    let Some(disk) = FewInodes::mount(40) else { return };
     let store = Store::open(disk.path()).expect("a new store");
     let bytes = noise(MIB, 33);
     let manifest = manifest_of(&bytes);
@@ -374,11 +374,11 @@ fn blocks_that_an_artifact_does_not_have_are_refused() {
     ] {
         let block = BlockRange { offset, length: wrong };
         let outcome = artifact.write_block(block, &vec![0; given]);
-        assert!(matches!(outcome, Err(StoreError::Block { .. })), "{offset} {wrong}: {outcome:?}");
+        assert!(matches!(outcome, Err(StoreError::InvalidBlock { .. })), "{offset} {wrong}: {outcome:?}");
     }
     for (offset, wrong) in [(last, LEAF_BYTES), (u64::MAX, LEAF_BYTES), (0, 0)] {
         let outcome = read(&artifact, BlockRange { offset, length: wrong });
-        assert!(matches!(outcome, Err(StoreError::Block { .. })), "{offset} {wrong}: {outcome:?}");
+        assert!(matches!(outcome, Err(StoreError::InvalidBlock { .. })), "{offset} {wrong}: {outcome:?}");
     }
     assert_eq!(fs::metadata(artifact.path()).expect("there").len(), length);
 }

@@ -10,10 +10,10 @@ use libp2p::core::ConnectedPoint;
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
 use updraft_protocol::limits::{MAX_ADDRESS_BYTES, MAX_PEER_ADDRESSES};
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 use crate::engine::io::addresses::ip_of;
-use crate::engine::io::reach::{Reach, is_shared_with, reach, reach_of_ip};
+use crate::engine::io::scope::{AddressScope, is_shared_with, scope_of, scope_of_ip};
 use crate::platform::network::is_internal;
 
 /// The remote end of a connection, without its peer id.
@@ -23,32 +23,32 @@ pub(super) fn address_of(endpoint: &ConnectedPoint) -> String {
 
 /// Addresses of this node that peers are told.
 #[derive(Debug, Default)]
-pub(super) struct Announced {
+pub(super) struct AnnouncedAddresses {
     /// Where others reach it, as the operator or the router says.
     pub(super) external: BTreeSet<String>,
     /// Where it listens, and whether that means this machine to peers elsewhere, too.
     pub(super) listening: BTreeMap<String, bool>,
 }
 
-impl Announced {
-    pub(super) fn listens(&mut self, address: &Multiaddr) {
-        let is_elsewhere = !is_local(address) && !ip(address).is_some_and(is_internal);
-        self.listening.insert(address.to_string(), is_elsewhere);
+impl AnnouncedAddresses {
+    pub(super) fn add_listener(&mut self, address: &Multiaddr) {
+        let is_routable = !is_local(address) && !ip(address).is_some_and(is_internal);
+        self.listening.insert(address.to_string(), is_routable);
     }
 
     /// What a peer at `remote` is told.
-    pub(super) fn told_to(&self, remote: &Multiaddr) -> Control {
+    pub(super) fn message_for(&self, remote: &Multiaddr) -> ControlMessage {
         let is_near = is_local(remote);
-        let listening = self.listening.iter().filter(|(_, is_elsewhere)| is_near || **is_elsewhere);
+        let listening = self.listening.iter().filter(|(_, is_routable)| is_near || **is_routable);
         let all = self.external.iter().chain(listening.map(|(address, _)| address));
         let own = all.take(MAX_PEER_ADDRESSES).cloned().collect();
-        Control::Addresses { own, seen_at: split_peer(remote.clone()).0.to_string() }
+        ControlMessage::Addresses { own, seen_at: split_peer(remote.clone()).0.to_string() }
     }
 }
 
 /// Whether the remote end at `remote` is on this machine or link.
 fn is_local(remote: &Multiaddr) -> bool {
-    reach(&remote.to_string()) <= Reach::Link
+    scope_of(&remote.to_string()) <= AddressScope::Link
 }
 
 /// Whether `address` can be dialled, and means the same machine to the remote at `remote` as here.
@@ -60,18 +60,18 @@ fn is_meaningful_to(address: &Multiaddr, remote: &Multiaddr) -> bool {
 
 /// The transport that an address names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Via {
+pub(super) enum TransportKind {
     Tcp,
     /// QUIC version 1.
     Quic,
 }
 
 /// The transport of an address; `None` if this node does not support it.
-pub(super) fn via(address: &Multiaddr) -> Option<Via> {
+pub(super) fn transport_of(address: &Multiaddr) -> Option<TransportKind> {
     let mut parts = address.iter().skip(1);
     match (parts.next()?, parts.next()) {
-        (Protocol::Tcp(_), None | Some(Protocol::P2p(_))) => Some(Via::Tcp),
-        (Protocol::Udp(_), Some(Protocol::QuicV1)) => Some(Via::Quic),
+        (Protocol::Tcp(_), None | Some(Protocol::P2p(_))) => Some(TransportKind::Tcp),
+        (Protocol::Udp(_), Some(Protocol::QuicV1)) => Some(TransportKind::Quic),
         _ => None,
     }
 }
@@ -89,12 +89,12 @@ pub(super) fn split_peer(mut address: Multiaddr) -> (Multiaddr, Option<PeerId>) 
 
 /// The addresses that `peer` at `remote` announced, if they can be dialled from here: without the peer id, and no
 /// more than a peer may have.
-pub(super) fn believable(peer: &PeerId, told: &[Multiaddr], remote: &Multiaddr) -> Vec<String> {
+pub(super) fn dialable(peer: &PeerId, announced: &[Multiaddr], remote: &Multiaddr) -> Vec<String> {
     let mut kept: Vec<Multiaddr> = Vec::new();
-    for address in told {
+    for address in announced {
         let (address, owner) = split_peer(address.clone());
         let own = owner.is_none_or(|owner| owner == *peer);
-        if !own || via(&address).is_none() || !is_meaningful_to(&address, remote) {
+        if !own || transport_of(&address).is_none() || !is_meaningful_to(&address, remote) {
             continue;
         }
         if address.to_string().len() <= MAX_ADDRESS_BYTES && !kept.contains(&address) {
@@ -104,7 +104,7 @@ pub(super) fn believable(peer: &PeerId, told: &[Multiaddr], remote: &Multiaddr) 
             break;
         }
     }
-    let translated = translated(&kept, remote);
+    let translated = nat_translated(&kept, remote);
     kept.truncate(MAX_PEER_ADDRESSES - translated.len());
     kept.iter().chain(&translated).map(ToString::to_string).collect()
 }
@@ -123,18 +123,18 @@ pub(super) fn ip(address: &Multiaddr) -> Option<IpAddr> {
 ///
 /// No peer is asked what it observed. The node that was dialled uses what it sees itself, so that no number of peers
 /// can invent an address. Only the port is taken from the peer.
-fn translated(told: &[Multiaddr], remote: &Multiaddr) -> Vec<Multiaddr> {
+fn nat_translated(announced: &[Multiaddr], remote: &Multiaddr) -> Vec<Multiaddr> {
     let Some(seen) = ip(remote).filter(|_| !is_local(remote)) else { return Vec::new() };
-    if told.iter().any(|address| ip(address) == Some(seen)) {
+    if announced.iter().any(|address| ip(address) == Some(seen)) {
         return Vec::new();
     }
-    let hidden = told.iter().filter(|address| {
-        ip(address).is_some_and(|inner| reach_of_ip(inner) == Reach::Site && inner.is_ipv4() == seen.is_ipv4())
+    let hidden = announced.iter().filter(|address| {
+        ip(address).is_some_and(|inner| scope_of_ip(inner) == AddressScope::Site && inner.is_ipv4() == seen.is_ipv4())
     });
     let mut found: Vec<Multiaddr> = Vec::new();
     for inner in hidden {
         let outer = std::iter::once(Protocol::from(seen)).chain(inner.iter().skip(1)).collect();
-        if found.iter().all(|address| via(address) != via(&outer)) {
+        if found.iter().all(|address| transport_of(address) != transport_of(&outer)) {
             found.push(outer);
         }
     }
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_addresses_are_told_on_loopback_only() {
+    fn loopback_addresses_are_announced_on_loopback_only() {
         for local in ["/ip4/127.0.0.1/tcp/1", "/ip6/::1/tcp/1", "/ip6/::ffff:127.0.0.1/tcp/1", "/dns4/localhost/tcp/1"]
         {
             assert!(is_meaningful_to(&address(local), &address("/ip4/127.0.0.9/tcp/7")), "{local}");
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn link_local_addresses_are_told_on_the_link_only() {
+    fn link_local_addresses_are_announced_on_the_link_only() {
         for local in ["/ip4/169.254.3.4/tcp/1", "/ip6/fe80::3/udp/1/quic-v1"] {
             assert!(is_meaningful_to(&address(local), &address("/ip6/fe80::1/tcp/7")), "{local}");
             assert!(!is_meaningful_to(&address(local), &address("/ip4/198.51.100.2/tcp/7")), "{local}");
@@ -168,44 +168,44 @@ mod tests {
     }
 
     #[test]
-    fn an_unspecified_address_means_nothing_to_anybody() {
+    fn an_unspecified_address_is_never_meaningful() {
         assert!(!is_meaningful_to(&address("/ip4/0.0.0.0/tcp/1"), &address("/ip4/127.0.0.1/tcp/7")));
         assert!(!is_meaningful_to(&address("/ip6/::/tcp/1"), &address("/ip4/127.0.0.1/tcp/7")));
     }
 
     #[test]
-    fn transports_are_told_apart() {
-        assert_eq!(via(&address("/ip4/1.2.3.4/tcp/5")), Some(Via::Tcp));
-        assert_eq!(via(&address("/dns/example.org/udp/5/quic-v1")), Some(Via::Quic));
-        assert_eq!(via(&address("/ip4/1.2.3.4/tcp/5/ws")), None);
-        assert_eq!(via(&address("/ip4/1.2.3.4/udp/5")), None);
+    fn transports_are_distinguished() {
+        assert_eq!(transport_of(&address("/ip4/1.2.3.4/tcp/5")), Some(TransportKind::Tcp));
+        assert_eq!(transport_of(&address("/dns/example.org/udp/5/quic-v1")), Some(TransportKind::Quic));
+        assert_eq!(transport_of(&address("/ip4/1.2.3.4/tcp/5/ws")), None);
+        assert_eq!(transport_of(&address("/ip4/1.2.3.4/udp/5")), None);
     }
 
     #[test]
-    fn a_stranger_cannot_speak_for_others_or_without_end() {
+    fn a_peer_cannot_announce_foreign_or_unlimited_addresses() {
         let (peer, other) = (PeerId::random(), PeerId::random());
         let remote = address("/ip4/198.51.100.2/tcp/7");
-        let mut told = vec![
+        let mut announced = vec![
             address("/ip4/127.0.0.1/tcp/1"),
             address(&format!("/ip4/203.0.113.1/tcp/1/p2p/{other}")),
             address(&format!("/ip4/203.0.113.2/tcp/1/p2p/{peer}")),
             address("/ip4/203.0.113.2/tcp/1"),
         ];
-        assert_eq!(believable(&peer, &told, &remote), ["/ip4/203.0.113.2/tcp/1"]);
-        told.extend((1..100).map(|port| address(&format!("/ip4/203.0.113.2/tcp/{port}"))));
-        assert_eq!(believable(&peer, &told, &remote).len(), MAX_PEER_ADDRESSES);
+        assert_eq!(dialable(&peer, &announced, &remote), ["/ip4/203.0.113.2/tcp/1"]);
+        announced.extend((1..100).map(|port| address(&format!("/ip4/203.0.113.2/tcp/{port}"))));
+        assert_eq!(dialable(&peer, &announced, &remote).len(), MAX_PEER_ADDRESSES);
     }
 
     #[test]
-    fn who_knows_only_its_private_addresses_is_looked_for_where_its_packets_come_from() {
+    fn private_addresses_are_translated_to_the_observed_ip() {
         let peer = PeerId::random();
-        let believed = |told: &[&str], remote| {
-            let told: Vec<Multiaddr> = told.iter().map(|text| address(text)).collect();
-            believable(&peer, &told, &address(remote))
+        let believed = |announced: &[&str], remote| {
+            let announced: Vec<Multiaddr> = announced.iter().map(|text| address(text)).collect();
+            dialable(&peer, &announced, &address(remote))
         };
-        let told = ["/ip4/10.0.0.5/tcp/4001", "/ip4/172.17.0.2/tcp/4002", "/ip4/10.0.0.5/udp/4001/quic-v1"];
+        let announced = ["/ip4/10.0.0.5/tcp/4001", "/ip4/172.17.0.2/tcp/4002", "/ip4/10.0.0.5/udp/4001/quic-v1"];
         let outside = ["/ip4/198.51.100.2/tcp/4001", "/ip4/198.51.100.2/udp/4001/quic-v1"];
-        assert_eq!(believed(&told, "/ip4/198.51.100.2/tcp/50000"), [&told[..], &outside].concat());
+        assert_eq!(believed(&announced, "/ip4/198.51.100.2/tcp/50000"), [&announced[..], &outside].concat());
         let container = believed(&["/ip4/172.17.0.2/tcp/4001"], "/ip4/192.168.1.9/tcp/50000");
         assert_eq!(container, ["/ip4/172.17.0.2/tcp/4001", "/ip4/192.168.1.9/tcp/4001"]);
         let many: Vec<String> = (1..100).map(|port| format!("/ip4/10.0.0.5/tcp/{port}")).collect();
@@ -218,9 +218,9 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_where_it_is_reached_is_believed_to() {
+    fn a_peer_that_announces_its_observed_ip_needs_no_translation() {
         let peer = PeerId::random();
-        for (told, remote) in [
+        for (announced, remote) in [
             ("/ip4/192.168.1.9/tcp/4001", "/ip4/192.168.1.9/tcp/50000"),
             ("/ip4/203.0.113.7/tcp/4001", "/ip4/198.51.100.2/tcp/50000"),
             ("/dns4/seed.example.org/tcp/4001", "/ip4/198.51.100.2/tcp/50000"),
@@ -228,7 +228,7 @@ mod tests {
             ("/ip4/10.0.0.5/tcp/4001", "/ip4/127.0.0.1/tcp/50000"),
             ("/ip4/10.0.0.5/tcp/4001", "/ip4/169.254.1.1/tcp/50000"),
         ] {
-            assert_eq!(believable(&peer, &[address(told)], &address(remote)), [told], "seen at {remote}");
+            assert_eq!(dialable(&peer, &[address(announced)], &address(remote)), [announced], "seen at {remote}");
         }
     }
 }

@@ -8,23 +8,26 @@ use super::half_open::MAX_HALF_OPEN;
 use super::{SwarmConfig, SwarmError, inbound_limit, meta, streams};
 
 /// Outbound connections beyond `max_peers`: those that are about to be replaced.
-const RESERVE: u32 = 16;
+const EXTRA_OUTBOUND: u32 = 16;
 /// Inbound connections beyond `max_peers`: newcomers, which stay for a moment to learn of other peers. With half a
 /// second for each, about two hundred can join a fleet in one second.
-const VISITORS: u32 = 128;
+const MAX_TRANSIENT: u32 = 128;
 
 /// The most connections of a node with `max_peers`: inbound, outbound, and those that are being set up.
-pub(super) fn most_connections(max_peers: usize) -> u32 {
-    u32::try_from(max_peers).unwrap_or(u32::MAX).saturating_mul(2).saturating_add(RESERVE + VISITORS + MAX_HALF_OPEN)
+pub(super) fn max_connections(max_peers: usize) -> u32 {
+    u32::try_from(max_peers)
+        .unwrap_or(u32::MAX)
+        .saturating_mul(2)
+        .saturating_add(EXTRA_OUTBOUND + MAX_TRANSIENT + MAX_HALF_OPEN)
 }
 
 /// All behaviours. Those that refuse connections come first.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     pub(super) banned: allow_block_list::Behaviour<allow_block_list::BlockedPeers>,
-    pub(super) inbound_limit: inbound_limit::Behaviour,
-    pub(super) streams: streams::Behaviour,
-    pub(super) meta: meta::Requests,
+    pub(super) inbound_limit: inbound_limit::InboundLimit,
+    pub(super) streams: streams::SessionBehaviour,
+    pub(super) meta: meta::MetaBehaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
     /// One behaviour uses either IPv4 or IPv6. This one uses only the machine's first network, as libp2p does not choose.
     mdns_v6: Toggle<mdns::tokio::Behaviour>,
@@ -39,11 +42,11 @@ impl Behaviour {
         };
         Ok(Self {
             banned: allow_block_list::Behaviour::default(),
-            inbound_limit: inbound_limit::Behaviour::new(
-                config.max_peers.saturating_add(VISITORS as usize),
-                config.favoured(),
+            inbound_limit: inbound_limit::InboundLimit::new(
+                config.max_peers.saturating_add(MAX_TRANSIENT as usize),
+                config.bootstrap(),
             ),
-            streams: streams::Behaviour::new(peer),
+            streams: streams::SessionBehaviour::new(peer),
             meta: meta::behaviour(),
             mdns: mdns(false)?,
             mdns_v6: mdns(true)?,

@@ -26,16 +26,16 @@ const SHARED_UNITS: usize = BUDGET_BYTES / UNIT_BYTES - 2 * RESERVED_UNITS;
 /// What may leave at once.
 const OUT_UNITS: usize = RESERVED_UNITS + SHARED_UNITS;
 /// Unused buffers kept for the next block instead of going back to the allocator.
-const KEPT: usize = 8;
+const MAX_CACHED: usize = 8;
 /// Smaller ones are not worth keeping.
-const KEPT_BYTES: usize = 64 * 1024;
+const MIN_CACHED_BYTES: usize = 64 * 1024;
 /// Blocks begin with a page. Some processors copy at a thirtieth of their speed if the target lies up to 31 bytes further
 /// in its page than the source, and files and most large buffers begin with one.
 const PAGE_BYTES: usize = 4 * 1024;
 
 /// Which way blocks go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Direction {
+pub(super) enum BlockDirection {
     /// From a peer to the store.
     In,
     /// From the store to a peer.
@@ -44,23 +44,23 @@ pub(super) enum Direction {
 
 /// Where buffers come from.
 #[derive(Debug)]
-pub(super) struct Pool {
+pub(super) struct BufferPool {
     /// The largest buffer for what leaves, once half of what there is for that is taken: peers that take nothing, up
     /// to some five hundred, leave room for others.
-    crowded_bytes: usize,
+    congested_bytes: usize,
     reserved_in: Arc<Semaphore>,
     reserved_out: Arc<Semaphore>,
     shared: Arc<Semaphore>,
     unused: Mutex<Vec<Vec<u8>>>,
 }
 
-impl Pool {
+impl BufferPool {
     /// For `max_peers`.
     pub(super) fn new(peers: usize) -> Arc<Self> {
         // One is read and one is sent.
         let units = OUT_UNITS / 2 / (2 * peers.max(1));
         Arc::new(Self {
-            crowded_bytes: (units * UNIT_BYTES).clamp(UNIT_BYTES, MAX_BLOCK_BYTES as usize),
+            congested_bytes: (units * UNIT_BYTES).clamp(UNIT_BYTES, MAX_BLOCK_BYTES as usize),
             reserved_in: Arc::new(Semaphore::new(RESERVED_UNITS)),
             reserved_out: Arc::new(Semaphore::new(RESERVED_UNITS)),
             shared: Arc::new(Semaphore::new(SHARED_UNITS)),
@@ -68,10 +68,10 @@ impl Pool {
         })
     }
 
-    fn most_of_one(&self, direction: Direction) -> usize {
+    fn max_buffer_bytes(&self, direction: BlockDirection) -> usize {
         let free = || self.reserved_out.available_permits() + self.shared.available_permits();
-        if direction == Direction::Out && free() < OUT_UNITS / 2 {
-            self.crowded_bytes
+        if direction == BlockDirection::Out && free() < OUT_UNITS / 2 {
+            self.congested_bytes
         } else {
             MAX_BLOCK_BYTES as usize
         }
@@ -79,7 +79,7 @@ impl Pool {
 
     /// Memory for `bytes`, and hardly more: the budget counts it. Its content is whatever the last user left.
     fn take(&self, bytes: usize) -> Vec<u8> {
-        if bytes >= KEPT_BYTES {
+        if bytes >= MIN_CACHED_BYTES {
             let mut unused = lock(&self.unused);
             let fits = |kept: &Vec<u8>| (bytes..=2 * bytes).contains(&(kept.len() - PAGE_BYTES));
             if let Some(at) = unused.iter().position(fits) {
@@ -89,10 +89,10 @@ impl Pool {
         vec![0; bytes + PAGE_BYTES]
     }
 
-    fn give_back(&self, bytes: Vec<u8>) {
-        if bytes.len() >= KEPT_BYTES {
+    fn release(&self, bytes: Vec<u8>) {
+        if bytes.len() >= MIN_CACHED_BYTES {
             let mut unused = lock(&self.unused);
-            if unused.len() >= KEPT {
+            if unused.len() >= MAX_CACHED {
                 unused.remove(0);
             }
             unused.push(bytes);
@@ -102,72 +102,72 @@ impl Pool {
 
 /// One direction of one session.
 #[derive(Debug, Clone)]
-pub(super) struct Lane {
-    pool: Arc<Pool>,
-    direction: Direction,
+pub(super) struct BufferQuota {
+    pool: Arc<BufferPool>,
+    direction: BlockDirection,
     first: Arc<Semaphore>,
     limit: Arc<Semaphore>,
 }
 
-impl Lane {
+impl BufferQuota {
     /// A lane that holds at most `most_bytes` at a time, and always one block where the reserve has
     /// room.
-    pub(super) fn new(pool: &Arc<Pool>, direction: Direction, most_bytes: usize) -> Self {
+    pub(super) fn new(pool: &Arc<BufferPool>, direction: BlockDirection, max_bytes: usize) -> Self {
         Self {
             pool: Arc::clone(pool),
             direction,
             first: Arc::new(Semaphore::new(1)),
-            limit: Arc::new(Semaphore::new(most_bytes / UNIT_BYTES)),
+            limit: Arc::new(Semaphore::new(max_bytes / UNIT_BYTES)),
         }
     }
 
     /// Waits for a buffer for `bytes`, at most [`MAX_BLOCK_BYTES`]; for what leaves it may be smaller.
-    pub(super) async fn buffer(&self, bytes: usize) -> Buffer {
+    pub(super) async fn acquire(&self, bytes: usize) -> BlockBuffer {
         const OPEN: &str = "these semaphores are never closed";
-        let bytes = bytes.min(self.pool.most_of_one(self.direction));
+        let bytes = bytes.min(self.pool.max_buffer_bytes(self.direction));
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("a block has few leaves");
         let limit = Arc::clone(&self.limit).acquire_many_owned(units).await.expect(OPEN);
         let reserved = match self.direction {
-            Direction::In => &self.pool.reserved_in,
-            Direction::Out => &self.pool.reserved_out,
+            BlockDirection::In => &self.pool.reserved_in,
+            BlockDirection::Out => &self.pool.reserved_out,
         };
-        let of_reserve = async {
+        let from_reserve = async {
             let first = Arc::clone(&self.first).acquire_owned().await.expect(OPEN);
             (Arc::clone(reserved).acquire_many_owned(units).await.expect(OPEN), Some(first))
         };
-        let of_shared = async { (Arc::clone(&self.pool.shared).acquire_many_owned(units).await.expect(OPEN), None) };
-        let (room, first) = tokio::select! {
+        let from_shared = async { (Arc::clone(&self.pool.shared).acquire_many_owned(units).await.expect(OPEN), None) };
+        let (permit, first) = tokio::select! {
             biased;
-            taken = of_reserve => taken,
-            taken = of_shared => taken,
+            taken = from_reserve => taken,
+            taken = from_shared => taken,
         };
         let bytes = bytes.div_ceil(UNIT_BYTES) * UNIT_BYTES;
-        Buffer {
+        BlockBuffer {
             bytes: self.pool.take(bytes),
             pool: Arc::clone(&self.pool),
-            granted: bytes,
-            _permits: (limit, room, first),
+            capacity: bytes,
+            _permits: (limit, permit, first),
         }
     }
 }
 
 /// A buffer; dropped, it is free for the next block.
 #[derive(Debug)]
-pub(super) struct Buffer {
+pub(super) struct BlockBuffer {
     bytes: Vec<u8>,
-    pool: Arc<Pool>,
-    granted: usize,
+    pool: Arc<BufferPool>,
+    capacity: usize,
     _permits: (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
 }
 
-impl Buffer {
+impl BlockBuffer {
     fn range(&self, length: usize) -> Range<usize> {
         let start = self.bytes.as_ptr().align_offset(PAGE_BYTES) % PAGE_BYTES;
         start..start + length
     }
 
-    /// The first `length` bytes, at most [`Buffer::granted`], to be filled.
-    pub(super) fn room(&mut self, length: usize) -> &mut [u8] {
+    /// The first `length` bytes, at most [`BlockBuffer::capacity`], to be filled.
+    pub(super) fn bytes_mut(&mut self, length: usize) -> &mut [u8] {
         let range = self.range(length);
         &mut self.bytes[range]
     }
@@ -178,14 +178,14 @@ impl Buffer {
     }
 
     /// Bytes of blocks that it may hold.
-    pub(super) fn granted(&self) -> usize {
-        self.granted
+    pub(super) fn capacity(&self) -> usize {
+        self.capacity
     }
 }
 
-impl Drop for Buffer {
+impl Drop for BlockBuffer {
     fn drop(&mut self) {
-        self.pool.give_back(std::mem::take(&mut self.bytes));
+        self.pool.release(std::mem::take(&mut self.bytes));
     }
 }
 
@@ -199,21 +199,23 @@ mod tests {
     const MANY: usize = 1024 * BLOCK;
 
     /// Takes buffers until one would have to wait.
-    fn drain(lane: &Lane, bytes: usize) -> Vec<Buffer> {
-        std::iter::from_fn(|| lane.buffer(bytes).now_or_never()).collect()
+    fn drain(quota: &BufferQuota, bytes: usize) -> Vec<BlockBuffer> {
+        std::iter::from_fn(|| quota.acquire(bytes).now_or_never()).collect()
     }
 
-    fn total(held: &[Buffer]) -> usize {
-        held.iter().map(Buffer::granted).sum()
+    fn total(held: &[BlockBuffer]) -> usize {
+        held.iter().map(BlockBuffer::capacity).sum()
     }
 
     #[test]
     fn all_sessions_together_stay_within_the_budget() {
-        let pool = Pool::new(1);
-        let lanes: Vec<Lane> = (0..300)
-            .flat_map(|_| [Direction::In, Direction::Out].map(|direction| Lane::new(&pool, direction, 4 * BLOCK)))
+        let pool = BufferPool::new(1);
+        let lanes: Vec<BufferQuota> = (0..300)
+            .flat_map(|_| {
+                [BlockDirection::In, BlockDirection::Out].map(|direction| BufferQuota::new(&pool, direction, 4 * BLOCK))
+            })
             .collect();
-        let held: Vec<Buffer> = lanes.iter().flat_map(|lane| drain(lane, BLOCK)).collect();
+        let held: Vec<BlockBuffer> = lanes.iter().flat_map(|quota| drain(quota, BLOCK)).collect();
         assert_eq!(total(&held), BUDGET_BYTES);
         let allocated: usize = held.iter().map(|buffer| buffer.bytes.capacity()).sum();
         assert!(allocated <= BUDGET_BYTES + held.len() * PAGE_BYTES);
@@ -222,64 +224,69 @@ mod tests {
     }
 
     #[test]
-    fn a_session_has_room_though_others_hold_all_that_is_shared() {
-        let pool = Pool::new(1);
-        let greedy = Lane::new(&pool, Direction::In, MANY);
+    fn a_session_gets_a_buffer_though_others_hold_the_shared_budget() {
+        let pool = BufferPool::new(1);
+        let greedy = BufferQuota::new(&pool, BlockDirection::In, MANY);
         let held = drain(&greedy, BLOCK);
         assert_eq!(total(&held), SHARED_UNITS * UNIT_BYTES + BLOCK);
-        let modest = Lane::new(&pool, Direction::In, MANY);
-        let first = modest.buffer(BLOCK).now_or_never().expect("its first is reserved");
-        assert!(modest.buffer(BLOCK).now_or_never().is_none());
+        let modest = BufferQuota::new(&pool, BlockDirection::In, MANY);
+        let first = modest.acquire(BLOCK).now_or_never().expect("its first is reserved");
+        assert!(modest.acquire(BLOCK).now_or_never().is_none());
         drop(first);
-        assert!(modest.buffer(BLOCK).now_or_never().is_some());
+        assert!(modest.acquire(BLOCK).now_or_never().is_some());
     }
 
     #[test]
-    fn sending_goes_on_though_all_that_may_be_received_waits() {
-        let pool = Pool::new(1);
-        let lanes: Vec<Lane> = (0..300).map(|_| Lane::new(&pool, Direction::In, MANY)).collect();
-        let held: Vec<Buffer> = lanes.iter().flat_map(|lane| drain(lane, BLOCK)).collect();
+    fn sending_goes_on_though_the_incoming_budget_is_used_up() {
+        let pool = BufferPool::new(1);
+        let lanes: Vec<BufferQuota> = (0..300).map(|_| BufferQuota::new(&pool, BlockDirection::In, MANY)).collect();
+        let held: Vec<BlockBuffer> = lanes.iter().flat_map(|quota| drain(quota, BLOCK)).collect();
         assert_eq!(total(&held), BUDGET_BYTES - RESERVED_UNITS * UNIT_BYTES);
-        assert!(Lane::new(&pool, Direction::Out, MANY).buffer(BLOCK).now_or_never().is_some());
+        assert!(BufferQuota::new(&pool, BlockDirection::Out, MANY).acquire(BLOCK).now_or_never().is_some());
     }
 
     #[test]
-    fn as_many_peers_as_there_may_be_cannot_take_all_that_may_leave() {
+    fn max_peers_cannot_use_up_the_outgoing_budget() {
         for peers in [64, 200, 500] {
-            let pool = Pool::new(peers);
-            let idle: Vec<Lane> = (1..peers).map(|_| Lane::new(&pool, Direction::Out, BLOCK / 2)).collect();
-            let take = |lane: &Lane| -> Vec<Buffer> {
-                std::iter::from_fn(|| lane.buffer(BLOCK / 4).now_or_never()).take(2).collect()
+            let pool = BufferPool::new(peers);
+            let idle: Vec<BufferQuota> =
+                (1..peers).map(|_| BufferQuota::new(&pool, BlockDirection::Out, BLOCK / 2)).collect();
+            let take = |quota: &BufferQuota| -> Vec<BlockBuffer> {
+                std::iter::from_fn(|| quota.acquire(BLOCK / 4).now_or_never()).take(2).collect()
             };
-            let held: Vec<Buffer> = idle.iter().flat_map(take).collect();
+            let held: Vec<BlockBuffer> = idle.iter().flat_map(take).collect();
             assert!(held.len() >= 2 * idle.len(), "{peers}");
-            assert!(Lane::new(&pool, Direction::Out, BLOCK / 2).buffer(BLOCK / 4).now_or_never().is_some(), "{peers}");
+            assert!(
+                BufferQuota::new(&pool, BlockDirection::Out, BLOCK / 2).acquire(BLOCK / 4).now_or_never().is_some(),
+                "{peers}"
+            );
         }
     }
 
     #[test]
     fn small_blocks_take_little_of_the_budget() {
-        let pool = Pool::new(1);
-        let lanes: Vec<Lane> = (0..1024).map(|_| Lane::new(&pool, Direction::Out, MANY)).collect();
-        let held: Vec<Buffer> = lanes.iter().filter_map(|lane| lane.buffer(UNIT_BYTES).now_or_never()).collect();
+        let pool = BufferPool::new(1);
+        let lanes: Vec<BufferQuota> = (0..1024).map(|_| BufferQuota::new(&pool, BlockDirection::Out, MANY)).collect();
+        let held: Vec<BlockBuffer> =
+            lanes.iter().filter_map(|quota| quota.acquire(UNIT_BYTES).now_or_never()).collect();
         assert_eq!(held.len(), 1024);
     }
 
     #[test]
-    fn a_lane_never_exceeds_its_limit() {
-        let lane = Lane::new(&Pool::new(1), Direction::In, 2 * BLOCK);
-        assert_eq!(drain(&lane, BLOCK).len(), 2);
-        assert_eq!(drain(&lane, UNIT_BYTES).len(), 2 * BLOCK / UNIT_BYTES);
+    fn a_quota_never_exceeds_its_limit() {
+        let quota = BufferQuota::new(&BufferPool::new(1), BlockDirection::In, 2 * BLOCK);
+        assert_eq!(drain(&quota, BLOCK).len(), 2);
+        assert_eq!(drain(&quota, UNIT_BYTES).len(), 2 * BLOCK / UNIT_BYTES);
     }
 
     #[tokio::test]
-    async fn who_waits_gets_what_others_give_back() {
-        let pool = Pool::new(1);
-        let greedy = Lane::new(&pool, Direction::In, MANY);
+    async fn a_waiting_session_gets_a_released_buffer() {
+        let pool = BufferPool::new(1);
+        let greedy = BufferQuota::new(&pool, BlockDirection::In, MANY);
         let mut held = drain(&greedy, BLOCK);
-        let other = Lane::new(&pool, Direction::In, MANY);
-        let first = other.buffer(BLOCK).await;
-        let second = other.buffer(BLOCK);
+        let other = BufferQuota::new(&pool, BlockDirection::In, MANY);
+        let first = other.acquire(BLOCK).await;
+        let second = other.acquire(BLOCK);
         futures::pin_mut!(second);
         assert!(second.as_mut().now_or_never().is_none());
         held.pop();

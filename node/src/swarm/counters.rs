@@ -18,47 +18,47 @@ use crate::lock::lock;
 /// that it was since it was last told comes closest, and it never goes back. What was still to be sent when a
 /// connection broke is missing from it.
 #[derive(Debug)]
-struct Beside {
+struct OverheadCounter {
     blocks: AtomicU64,
-    least: AtomicU64,
-    told: AtomicU64,
+    min: AtomicU64,
+    reported: AtomicU64,
 }
 
-impl Default for Beside {
+impl Default for OverheadCounter {
     fn default() -> Self {
-        Self { blocks: AtomicU64::new(0), least: AtomicU64::new(u64::MAX), told: AtomicU64::new(0) }
+        Self { blocks: AtomicU64::new(0), min: AtomicU64::new(u64::MAX), reported: AtomicU64::new(0) }
     }
 }
 
-impl Beside {
+impl OverheadCounter {
     /// Bytes of blocks have passed; `wire`: all that were on the wire by now.
-    fn blocks(&self, bytes: u64, wire: &AtomicU64) {
+    fn add_blocks(&self, bytes: u64, wire: &AtomicU64) {
         let blocks = self.blocks.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        self.least.fetch_min(wire.load(Ordering::Relaxed).saturating_sub(blocks), Ordering::Relaxed);
+        self.min.fetch_min(wire.load(Ordering::Relaxed).saturating_sub(blocks), Ordering::Relaxed);
     }
 
-    fn tell(&self, wire: &AtomicU64) -> u64 {
+    fn report(&self, wire: &AtomicU64) -> u64 {
         let now = wire.load(Ordering::Relaxed).saturating_sub(self.blocks.load(Ordering::Relaxed));
-        let least = self.least.swap(u64::MAX, Ordering::Relaxed).min(now);
-        self.told.fetch_max(least, Ordering::Relaxed).max(least)
+        let min = self.min.swap(u64::MAX, Ordering::Relaxed).min(now);
+        self.reported.fetch_max(min, Ordering::Relaxed).max(min)
     }
 }
 
 /// Bytes moved since the node started. Shared by every session and connection.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct SwarmCounters {
     tcp_in: AtomicU64,
     tcp_out: AtomicU64,
-    beside_in: Beside,
-    beside_out: Beside,
+    overhead_in: OverheadCounter,
+    overhead_out: OverheadCounter,
     control_in: AtomicU64,
     control_out: AtomicU64,
     unsolicited_in: AtomicU64,
     /// Control frames read and written, by session.
-    of_sessions: Mutex<BTreeMap<PeerId, [u64; 2]>>,
+    by_session: Mutex<BTreeMap<PeerId, [u64; 2]>>,
 }
 
-impl Counters {
+impl SwarmCounters {
     /// Bytes read from TCP sockets, encryption and multiplexing included. QUIC is not counted.
     pub(crate) fn tcp_in_bytes(&self) -> u64 {
         self.tcp_in.load(Ordering::Relaxed)
@@ -71,12 +71,12 @@ impl Counters {
 
     /// Bytes read from TCP sockets that belong to no block.
     pub(crate) fn overhead_in_bytes(&self) -> u64 {
-        self.beside_in.tell(&self.tcp_in)
+        self.overhead_in.report(&self.tcp_in)
     }
 
     /// Bytes written to TCP sockets that belong to no block.
     pub(crate) fn overhead_out_bytes(&self) -> u64 {
-        self.beside_out.tell(&self.tcp_out)
+        self.overhead_out.report(&self.tcp_out)
     }
 
     /// Bytes of control frames read.
@@ -96,35 +96,35 @@ impl Counters {
 
     /// Bytes of control frames read from a peer and written to it in this session.
     pub(crate) fn control_of(&self, peer: &PeerId) -> [u64; 2] {
-        lock(&self.of_sessions).get(peer).copied().unwrap_or_default()
+        lock(&self.by_session).get(peer).copied().unwrap_or_default()
     }
 
-    pub(super) fn begin(&self, peer: &PeerId) {
-        lock(&self.of_sessions).insert(peer.clone(), [0; 2]);
+    pub(super) fn begin_session(&self, peer: &PeerId) {
+        lock(&self.by_session).insert(peer.clone(), [0; 2]);
     }
 
     /// A session is over.
-    pub(super) fn end(&self, peer: &PeerId) {
-        lock(&self.of_sessions).remove(peer);
+    pub(super) fn end_session(&self, peer: &PeerId) {
+        lock(&self.by_session).remove(peer);
     }
 
     /// Part of a block was handed to the network.
     pub(super) fn add_blocks_out(&self, bytes: u64, over_tcp: bool) {
         if over_tcp {
-            self.beside_out.blocks(bytes, &self.tcp_out);
+            self.overhead_out.add_blocks(bytes, &self.tcp_out);
         }
     }
 
     /// Part of a block was read, whether anybody wants it or not.
     pub(super) fn add_blocks_in(&self, bytes: usize, over_tcp: bool) {
         if over_tcp {
-            self.beside_in.blocks(u64::try_from(bytes).unwrap_or(u64::MAX), &self.tcp_in);
+            self.overhead_in.add_blocks(u64::try_from(bytes).unwrap_or(u64::MAX), &self.tcp_in);
         }
     }
 
-    fn add_to_session(&self, peer: &PeerId, way: usize, bytes: u64) {
-        if let Some(control) = lock(&self.of_sessions).get_mut(peer) {
-            control[way] += bytes;
+    fn add_to_session(&self, peer: &PeerId, direction: usize, bytes: u64) {
+        if let Some(control) = lock(&self.by_session).get_mut(peer) {
+            control[direction] += bytes;
         }
     }
 
@@ -145,13 +145,13 @@ impl Counters {
 
 /// A byte stream that reports what passes through it.
 #[derive(Debug)]
-pub(super) struct Counted<S> {
+pub(super) struct CountedStream<S> {
     inner: S,
-    counters: Arc<Counters>,
+    counters: Arc<SwarmCounters>,
 }
 
-impl<S> Counted<S> {
-    pub(super) fn new(inner: S, counters: Arc<Counters>) -> Self {
+impl<S> CountedStream<S> {
+    pub(super) fn new(inner: S, counters: Arc<SwarmCounters>) -> Self {
         Self { inner, counters }
     }
 }
@@ -163,7 +163,7 @@ fn add(counter: &AtomicU64, result: &Poll<io::Result<usize>>) {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CountedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.inner).poll_read(cx, buffer);
         add(&self.counters.tcp_in, &result);
@@ -181,7 +181,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CountedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.inner).poll_write(cx, buffer);
         add(&self.counters.tcp_out, &result);
@@ -212,8 +212,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_beside_blocks_never_goes_back_and_does_not_take_in_what_waits_to_be_read() {
-        let counters = Counters::default();
+    fn overhead_never_decreases_and_excludes_unparsed_bytes() {
+        let counters = SwarmCounters::default();
         let mut told = 0;
         for _ in 0..100 {
             // A burst arrives, with 10 bytes of overhead, and is read bit by bit.
@@ -231,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn what_quic_carries_is_not_taken_from_what_tcp_carried() {
-        let counters = Counters::default();
+    fn quic_blocks_are_not_subtracted_from_tcp_bytes() {
+        let counters = SwarmCounters::default();
         counters.tcp_in.fetch_add(100, Ordering::Relaxed);
         counters.add_blocks_in(1_000, false);
         assert_eq!(counters.overhead_in_bytes(), 100);

@@ -1,7 +1,7 @@
 //! Dials in progress: what the engine asked for, until a session is up or every address failed.
 //!
 //! TCP goes first, because a byte over QUIC costs several times the CPU. QUIC addresses are tried
-//! when TCP failed, or has not answered within [`LEAD`].
+//! when TCP failed, or has not answered within [`FALLBACK_DELAY`].
 //!
 //! Favoured peers are dialled over IPv4 before IPv6. They can introduce two peers to each other only if they see both over
 //! the same version.
@@ -17,26 +17,26 @@ use tokio::time::Instant;
 use updraft_protocol::limits::{MAX_ADDRESS_BYTES, MAX_PEER_ADDRESSES};
 use updraft_protocol::members::Refusal;
 
-use super::addresses::{Via, split_peer, via};
+use super::addresses::{TransportKind, split_peer, transport_of};
 use super::translate;
 use crate::engine::io::SwarmInput;
 
 /// How long the first addresses have before the next ones are tried too.
-const LEAD: Duration = Duration::from_millis(1500);
+const FALLBACK_DELAY: Duration = Duration::from_millis(1500);
 /// Dials in progress. The engine starts far fewer; this bounds the table whatever it does.
 const MAX_ATTEMPTS: usize = 256;
 
 /// One `Dial` of the engine's.
 #[derive(Debug)]
-struct Attempt {
+struct DialAttempt {
     peer: PeerId,
     /// TCP addresses are dialled from there.
     from_listening_port: bool,
     /// As the engine gave them.
     addresses: Vec<String>,
     /// Addresses that get their turns one after another, and when the next one comes at the latest.
-    later: VecDeque<Vec<Multiaddr>>,
-    later_at: Instant,
+    fallbacks: VecDeque<Vec<Multiaddr>>,
+    fallback_at: Instant,
     /// Dials that have no outcome yet, and the addresses of each.
     pending: HashMap<ConnectionId, Vec<Multiaddr>>,
     /// Connections that have no session yet.
@@ -47,7 +47,7 @@ struct Attempt {
 
 /// What to do about a `Dial`.
 #[derive(Debug, Default)]
-pub(super) struct Started {
+pub(super) struct DialStep {
     /// To be handed to libp2p, each with its own connection id.
     pub(super) dials: Vec<DialOpts>,
     /// What to report at once.
@@ -56,12 +56,12 @@ pub(super) struct Started {
 
 /// All dials in progress.
 #[derive(Debug, Default)]
-pub(super) struct Dials {
+pub(super) struct DialTable {
     /// Peers that are to see an address at which others can reach this node.
-    favoured: HashSet<PeerId>,
-    attempts: Vec<Attempt>,
+    bootstrap: HashSet<PeerId>,
+    attempts: Vec<DialAttempt>,
     /// Dials of introductions that this node leads, and what follows if they fail.
-    meetings: HashMap<ConnectionId, DialOpts>,
+    hole_punches: HashMap<ConnectionId, DialOpts>,
 }
 
 /// A dial from the listening port. The peer sees the address that the router of this node gave to that port.
@@ -76,9 +76,10 @@ pub(super) fn to_peer(peer: PeerId, addresses: Vec<Multiaddr>) -> WithPeerIdWith
 /// Favoured peers are dialled from the listening port. They do not dial at the same moment, and they can introduce this
 /// node to others only if they see that port. The driver shows it to other public peers once they have answered.
 fn options(peer: PeerId, addresses: Vec<Multiaddr>, from_listening_port: bool) -> DialOpts {
-    let shows_port = from_listening_port && addresses.iter().all(|address| via(address) == Some(Via::Tcp));
+    let reuses_port =
+        from_listening_port && addresses.iter().all(|address| transport_of(address) == Some(TransportKind::Tcp));
     let options = to_peer(peer, addresses);
-    if shows_port { options.build() } else { options.allocate_new_port().build() }
+    if reuses_port { options.build() } else { options.allocate_new_port().build() }
 }
 
 pub(super) fn is_v6(address: &Multiaddr) -> bool {
@@ -86,19 +87,19 @@ pub(super) fn is_v6(address: &Multiaddr) -> bool {
 }
 
 /// An address as it is dialled, and the peer it names.
-fn parse(text: &str) -> Result<(Multiaddr, Option<PeerId>, Via), String> {
+fn parse(text: &str) -> Result<(Multiaddr, Option<PeerId>, TransportKind), String> {
     if text.len() > MAX_ADDRESS_BYTES {
         return Err(format!("an address of {} bytes; the most is {MAX_ADDRESS_BYTES}", text.len()));
     }
     let address: Multiaddr = text.parse().map_err(|error| format!("{text}: not a multiaddress: {error}"))?;
     let (address, peer) = split_peer(address);
-    let via = via(&address).ok_or_else(|| format!("{text}: neither TCP nor QUIC"))?;
+    let via = transport_of(&address).ok_or_else(|| format!("{text}: neither TCP nor QUIC"))?;
     Ok((address, peer, via))
 }
 
-impl Dials {
-    pub(super) fn favouring(favoured: HashSet<PeerId>) -> Self {
-        Self { favoured, ..Self::default() }
+impl DialTable {
+    pub(super) fn new(bootstrap: HashSet<PeerId>) -> Self {
+        Self { bootstrap, ..Self::default() }
     }
 
     /// The dial of an introduction: the peer dials at the same moment. Both use their listening ports, and one of them takes
@@ -106,14 +107,14 @@ impl Dials {
     ///
     /// If nothing keeps the peer's dial away, it may arrive first. Then the system does not connect the same two ports again,
     /// and whoever leads needs another one.
-    pub(super) fn meet(&mut self, peer: PeerId, addresses: &[String], leads: bool) -> DialOpts {
+    pub(super) fn hole_punch(&mut self, peer: PeerId, addresses: &[String], leads: bool) -> DialOpts {
         let addresses: Vec<_> =
             addresses.iter().filter_map(|text| parse(text).ok()).map(|(address, ..)| address).collect();
         if !leads {
             return to_peer(peer, addresses).override_role().build();
         }
         let dial = to_peer(peer, addresses.clone()).build();
-        self.meetings.insert(dial.connection_id(), to_peer(peer, addresses).allocate_new_port().build());
+        self.hole_punches.insert(dial.connection_id(), to_peer(peer, addresses).allocate_new_port().build());
         dial
     }
 
@@ -123,9 +124,9 @@ impl Dials {
     }
 
     /// Starts a dial, unless one to the same peer is under way: its outcome answers for both.
-    pub(super) fn start(&mut self, peer: PeerId, addresses: Vec<String>, now: Instant) -> Started {
+    pub(super) fn start(&mut self, peer: PeerId, addresses: Vec<String>, now: Instant) -> DialStep {
         if self.is_dialling(&peer) {
-            return Started::default();
+            return DialStep::default();
         }
         let mut errors = Vec::new();
         let (mut tcp, mut tcp_v6, mut quic) = (Vec::new(), Vec::new(), Vec::new());
@@ -134,28 +135,28 @@ impl Dials {
                 Ok((_, Some(named), _)) if named != peer => {
                     errors.push(format!("{text}: names another peer"));
                 }
-                Ok((address, _, Via::Quic)) => quic.push(address),
-                Ok((address, _, Via::Tcp)) if is_v6(&address) => tcp_v6.push(address),
-                Ok((address, _, Via::Tcp)) => tcp.push(address),
+                Ok((address, _, TransportKind::Quic)) => quic.push(address),
+                Ok((address, _, TransportKind::Tcp)) if is_v6(&address) => tcp_v6.push(address),
+                Ok((address, _, TransportKind::Tcp)) => tcp.push(address),
                 Err(error) => errors.push(error),
             }
         }
-        let is_favoured = self.favoured.contains(&peer);
-        if !is_favoured {
+        let is_bootstrap = self.bootstrap.contains(&peer);
+        if !is_bootstrap {
             tcp.append(&mut tcp_v6);
         }
-        let mut later: VecDeque<Vec<Multiaddr>> = [tcp, tcp_v6, quic].into();
-        later.retain(|addresses| !addresses.is_empty());
+        let mut fallbacks: VecDeque<Vec<Multiaddr>> = [tcp, tcp_v6, quic].into();
+        fallbacks.retain(|addresses| !addresses.is_empty());
         if self.attempts.len() >= MAX_ATTEMPTS {
             errors.push("too many dials are under way".to_owned());
-            later.clear();
+            fallbacks.clear();
         }
-        let mut attempt = Attempt {
+        let mut attempt = DialAttempt {
             peer,
-            from_listening_port: is_favoured,
+            from_listening_port: is_bootstrap,
             addresses,
-            later,
-            later_at: now + LEAD,
+            fallbacks,
+            fallback_at: now + FALLBACK_DELAY,
             pending: HashMap::new(),
             established: HashSet::new(),
             errors,
@@ -163,18 +164,18 @@ impl Dials {
         };
         let dials = attempt.dial_next();
         if dials.is_empty() {
-            return Started { dials, input: Some(attempt.into_failure()) };
+            return DialStep { dials, input: Some(attempt.into_failure()) };
         }
         self.attempts.push(attempt);
-        Started { dials, input: None }
+        DialStep { dials, input: None }
     }
 
     /// Dials of further addresses, for peers that have not answered at the first ones.
     pub(super) fn due(&mut self, now: Instant) -> Vec<DialOpts> {
         let mut dials = Vec::new();
         for attempt in &mut self.attempts {
-            if attempt.later_at <= now && attempt.established.is_empty() {
-                attempt.later_at = now + LEAD;
+            if attempt.fallback_at <= now && attempt.established.is_empty() {
+                attempt.fallback_at = now + FALLBACK_DELAY;
                 dials.append(&mut attempt.dial_next());
             }
         }
@@ -183,12 +184,12 @@ impl Dials {
 
     /// When to call [`Self::due`].
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let waits = |attempt: &&Attempt| !attempt.later.is_empty() && attempt.established.is_empty();
-        self.attempts.iter().filter(waits).map(|attempt| attempt.later_at).min()
+        let waits = |attempt: &&DialAttempt| !attempt.fallbacks.is_empty() && attempt.established.is_empty();
+        self.attempts.iter().filter(waits).map(|attempt| attempt.fallback_at).min()
     }
 
     pub(super) fn established(&mut self, connection: ConnectionId) {
-        self.meetings.remove(&connection);
+        self.hole_punches.remove(&connection);
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection)) {
             attempt.pending.remove(&connection);
             attempt.established.insert(connection);
@@ -201,7 +202,7 @@ impl Dials {
     }
 
     /// Why a connection is about to close.
-    pub(super) fn explain(&mut self, connection: ConnectionId, reason: String) {
+    pub(super) fn record_error(&mut self, connection: ConnectionId, reason: String) {
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.established.contains(&connection)) {
             attempt.errors.push(reason);
         }
@@ -211,12 +212,12 @@ impl Dials {
     pub(super) fn refused(&mut self, connection: ConnectionId, refusal: Refusal) {
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection)) {
             attempt.refusal = Some(refusal);
-            attempt.later.clear();
+            attempt.fallbacks.clear();
         }
     }
 
     /// Another peer answered at one address of a dial. The other addresses are dialled again.
-    pub(super) fn found_another(&mut self, connection: ConnectionId, at: &Multiaddr, error: String) -> Started {
+    pub(super) fn wrong_peer(&mut self, connection: ConnectionId, at: &Multiaddr, error: String) -> DialStep {
         let attempt = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection));
         if let Some(attempt) = attempt {
             let mut others = attempt.pending.get(&connection).cloned().unwrap_or_default();
@@ -224,18 +225,19 @@ impl Dials {
             if !others.is_empty() {
                 attempt.pending.remove(&connection);
                 attempt.errors.push(error);
-                return Started { dials: attempt.dial(others), input: None };
+                return DialStep { dials: attempt.dial(others), input: None };
             }
         }
         self.failed(connection, [error])
     }
 
     /// A dial failed, or its connection closed before there was a session.
-    pub(super) fn failed(&mut self, connection: ConnectionId, errors: impl IntoIterator<Item = String>) -> Started {
-        let concerned =
-            |attempt: &Attempt| attempt.pending.contains_key(&connection) || attempt.established.contains(&connection);
+    pub(super) fn failed(&mut self, connection: ConnectionId, errors: impl IntoIterator<Item = String>) -> DialStep {
+        let concerned = |attempt: &DialAttempt| {
+            attempt.pending.contains_key(&connection) || attempt.established.contains(&connection)
+        };
         let Some(at) = self.attempts.iter().position(concerned) else {
-            return Started { dials: self.meetings.remove(&connection).into_iter().collect(), input: None };
+            return DialStep { dials: self.hole_punches.remove(&connection).into_iter().collect(), input: None };
         };
         let attempt = &mut self.attempts[at];
         if let Some(addresses) = attempt.pending.remove(&connection)
@@ -244,24 +246,24 @@ impl Dials {
         {
             // Maybe only that port cannot be used now.
             attempt.from_listening_port = false;
-            return Started { dials: attempt.dial(addresses), input: None };
+            return DialStep { dials: attempt.dial(addresses), input: None };
         }
         attempt.established.remove(&connection);
         attempt.errors.extend(errors);
         if !attempt.pending.is_empty() || !attempt.established.is_empty() {
-            return Started::default();
+            return DialStep::default();
         }
         let dials = attempt.dial_next();
         if dials.is_empty() {
-            return Started { dials, input: Some(self.attempts.swap_remove(at).into_failure()) };
+            return DialStep { dials, input: Some(self.attempts.swap_remove(at).into_failure()) };
         }
-        Started { dials, input: None }
+        DialStep { dials, input: None }
     }
 }
 
-impl Attempt {
+impl DialAttempt {
     fn dial_next(&mut self) -> Vec<DialOpts> {
-        let addresses = self.later.pop_front().unwrap_or_default();
+        let addresses = self.fallbacks.pop_front().unwrap_or_default();
         self.dial(addresses)
     }
 
@@ -291,21 +293,21 @@ mod tests {
 
     #[test]
     fn quic_waits_for_tcp() {
-        let (mut dials, now, peer) = (Dials::default(), Instant::now(), PeerId::random());
+        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         let addresses = texts(&["/ip4/192.0.2.1/udp/1/quic-v1", "/ip4/192.0.2.1/tcp/1"]);
         let started = dials.start(peer, addresses, now);
         assert_eq!(started.dials.len(), 1);
-        assert_eq!(dials.next_deadline(), Some(now + LEAD));
+        assert_eq!(dials.next_deadline(), Some(now + FALLBACK_DELAY));
         assert_eq!(dials.due(now).len(), 0);
-        assert_eq!(dials.due(now + LEAD).len(), 1);
+        assert_eq!(dials.due(now + FALLBACK_DELAY).len(), 1);
         assert_eq!(dials.next_deadline(), None);
     }
 
     #[test]
-    fn all_nodes_dial_a_favoured_peer_over_the_same_version_of_ip() {
+    fn all_nodes_dial_a_bootstrap_peer_over_the_same_ip_version() {
         let (now, peer) = (Instant::now(), PeerId::random());
         let addresses = texts(&["/ip4/192.0.2.1/udp/1/quic-v1", "/ip6/2001:db8::1/tcp/1", "/ip4/192.0.2.1/tcp/1"]);
-        let turns = |mut dials: Dials| {
+        let turns = |mut dials: DialTable| {
             let first = dials.start(peer, addresses.clone(), now).dials[0].connection_id();
             let mut turns = vec![dials.attempts[0].pending[&first].clone()];
             while let [next] = dials.due(dials.next_deadline().unwrap_or(now)).as_slice() {
@@ -314,15 +316,15 @@ mod tests {
             turns.iter().map(|turn| turn.iter().map(ToString::to_string).collect()).collect::<Vec<Vec<String>>>()
         };
         let [quic, v6, v4] = addresses.clone().try_into().expect("three");
-        let favoured = Dials::favouring(HashSet::from([peer]));
-        assert_eq!(turns(favoured), [vec![v4.clone()], vec![v6.clone()], vec![quic.clone()]]);
-        assert_eq!(turns(Dials::default()), [vec![v4, v6], vec![quic]]);
+        let bootstrap = DialTable::new(HashSet::from([peer]));
+        assert_eq!(turns(bootstrap), [vec![v4.clone()], vec![v6.clone()], vec![quic.clone()]]);
+        assert_eq!(turns(DialTable::default()), [vec![v4, v6], vec![quic]]);
     }
 
     #[test]
-    fn a_favoured_peer_is_dialled_from_another_port_if_the_listening_port_does_not_work() {
+    fn a_bootstrap_peer_is_dialled_from_another_port_if_the_listening_port_fails() {
         let peer = PeerId::random();
-        let mut dials = Dials::favouring(HashSet::from([peer]));
+        let mut dials = DialTable::new(HashSet::from([peer]));
         let from_listening_port = |dial: &DialOpts| format!("{dial:?}").contains("port_use: Reuse");
         let first = dials.start(peer, texts(&["/ip4/192.0.2.1/tcp/1"]), Instant::now());
         assert!(from_listening_port(&first.dials[0]));
@@ -333,7 +335,7 @@ mod tests {
 
     #[test]
     fn quic_follows_a_failure_of_tcp_and_only_then_the_dial_has_failed() {
-        let (mut dials, now, peer) = (Dials::default(), Instant::now(), PeerId::random());
+        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         let addresses = texts(&["/ip4/192.0.2.1/tcp/1", "/ip4/192.0.2.1/udp/1/quic-v1"]);
         let first = dials.start(peer, addresses.clone(), now).dials[0].connection_id();
         let second = dials.failed(first, ["refused".to_owned()]);
@@ -349,8 +351,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_let_this_one_in_is_not_asked_again_at_another_address() {
-        let (mut dials, now, peer) = (Dials::default(), Instant::now(), PeerId::random());
+    fn a_node_that_refuses_admission_is_not_dialled_at_another_address() {
+        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         let addresses = texts(&["/ip4/192.0.2.1/tcp/1", "/ip4/192.0.2.1/udp/1/quic-v1"]);
         let connection = dials.start(peer, addresses, now).dials[0].connection_id();
         dials.refused(connection, Refusal::TicketClosed);
@@ -360,29 +362,29 @@ mod tests {
     }
 
     #[test]
-    fn an_address_where_somebody_else_answers_does_not_hide_the_others() {
-        let (mut dials, now, peer) = (Dials::default(), Instant::now(), PeerId::random());
+    fn a_wrong_peer_at_one_address_does_not_hide_the_others() {
+        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         let addresses = texts(&["/ip4/192.168.1.5/tcp/1", "/ip4/192.0.2.1/tcp/1"]);
         let first = dials.start(peer, addresses, now).dials[0].connection_id();
         let taken = "/ip4/192.168.1.5/tcp/1".parse().expect("an address");
-        let again = dials.found_another(first, &taken, "somebody else".to_owned());
+        let again = dials.wrong_peer(first, &taken, "somebody else".to_owned());
         assert!(again.input.is_none() && again.dials.len() == 1);
         let other = "/ip4/192.0.2.1/tcp/1".parse().expect("an address");
-        let last = dials.found_another(again.dials[0].connection_id(), &other, "somebody else".to_owned());
+        let last = dials.wrong_peer(again.dials[0].connection_id(), &other, "somebody else".to_owned());
         assert!(matches!(last.input, Some(SwarmInput::DialFailed { .. })), "no address is left");
     }
 
     #[test]
     fn a_peer_being_dialled_is_not_dialled_again() {
-        let (mut dials, now, peer) = (Dials::default(), Instant::now(), PeerId::random());
+        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         assert_eq!(dials.start(peer, texts(&["/ip4/192.0.2.1/tcp/1"]), now).dials.len(), 1);
         let again = dials.start(peer, texts(&["/ip4/192.0.2.2/tcp/1"]), now);
         assert!(again.dials.is_empty() && again.input.is_none());
     }
 
     #[test]
-    fn what_cannot_be_dialled_is_explained() {
-        let mut dials = Dials::default();
+    fn an_invalid_address_is_explained() {
+        let mut dials = DialTable::default();
         let addresses = texts(&["nonsense", "/ip4/192.0.2.1/udp/1"]);
         let started = dials.start(PeerId::random(), addresses, Instant::now());
         let Some(SwarmInput::DialFailed { reason, .. }) = started.input else { panic!("it fails at once") };
@@ -391,17 +393,17 @@ mod tests {
 
     #[test]
     fn a_connection_without_a_session_is_a_failed_dial() {
-        let (mut dials, now) = (Dials::default(), Instant::now());
+        let (mut dials, now) = (DialTable::default(), Instant::now());
         let connection = dials.start(PeerId::random(), texts(&["/ip4/192.0.2.1/tcp/1"]), now).dials[0].connection_id();
         dials.established(connection);
-        dials.explain(connection, "not one of us".to_owned());
+        dials.record_error(connection, "not one of us".to_owned());
         let started = dials.failed(connection, []);
         assert!(matches!(started.input, Some(SwarmInput::DialFailed { reason, .. }) if reason == "not one of us"));
     }
 
     #[test]
     fn a_session_ends_the_dial_without_a_report() {
-        let (mut dials, now, peer) = (Dials::default(), Instant::now(), PeerId::random());
+        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         let connection = dials.start(peer, texts(&["/ip4/192.0.2.1/tcp/1"]), now).dials[0].connection_id();
         dials.established(connection);
         dials.reached(&peer);

@@ -24,77 +24,77 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 use updraft_protocol::peer;
 
-use super::addresses::{self, Announced, Via, address_of, split_peer};
+use super::addresses::{self, AnnouncedAddresses, TransportKind, address_of, split_peer};
+use super::admission::AdmissionControl;
 use super::behaviour::{Behaviour, BehaviourEvent};
-use super::dials::{self, Dials, Started};
-use super::doorkeeper::Doorkeeper;
+use super::dials::{self, DialStep, DialTable};
 use super::own_address::OwnAddresses;
-use super::session::{self, Common, Origin};
-use super::sessions::Sessions;
-use super::streams::Lanes;
+use super::session::{self, SessionContext, SessionOrigin};
+use super::sessions::SessionTable;
+use super::streams::SessionStreams;
 use super::{links, meta, streams, translate};
-use crate::engine::io::reach::{Reach, reach};
+use crate::engine::io::scope::{AddressScope, scope_of};
 use crate::engine::io::{SwarmEffect, SwarmInput};
 use crate::platform::network::has_address;
 
 /// Sessions and connections have this long to end in good order.
-const FAREWELL: Duration = Duration::from_secs(3);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// Effects carried out before libp2p gets its turn.
-const EFFECTS_AT_ONCE: usize = 64;
+const MAX_EFFECT_BATCH: usize = 64;
 /// How often the node tries again to connect a peer from the listening port, and to listen on an address that this machine
 /// lacks.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// For how long it tries to connect a peer so: the system may need a minute until it connects the same two ports again.
-const SHOW_PORT_FOR: Duration = Duration::from_secs(120);
+const REDIAL_PERIOD: Duration = Duration::from_secs(120);
 /// A timer that never matters.
-const FAR: Duration = Duration::from_secs(3600);
+const IDLE_DELAY: Duration = Duration::from_secs(3600);
 
 /// A session's task ended.
-struct Ended {
+struct SessionEnd {
     peer: PeerId,
     connection: ConnectionId,
 }
 
 /// The state of the task.
-pub(super) struct Driver {
+pub(super) struct SwarmDriver {
     swarm: Swarm<Behaviour>,
     own_addresses: OwnAddresses,
-    doorkeeper: Doorkeeper,
-    common: Common,
+    admission: AdmissionControl,
+    context: SessionContext,
     effects: mpsc::Receiver<SwarmEffect>,
     pending: VecDeque<SwarmInput>,
-    sessions: Sessions,
-    tasks: JoinSet<Ended>,
-    announced: Announced,
+    sessions: SessionTable,
+    tasks: JoinSet<SessionEnd>,
+    announced: AnnouncedAddresses,
     /// Open connections.
     endpoints: HashMap<ConnectionId, (PeerId, ConnectedPoint, Instant)>,
-    dials: Dials,
-    meta: meta::Book,
+    dials: DialTable,
+    meta: meta::MetaRequestTable,
     stop: CancellationToken,
 }
 
-impl Driver {
+impl SwarmDriver {
     pub(super) fn new(
         swarm: Swarm<Behaviour>,
-        (own_addresses, announced, doorkeeper): (OwnAddresses, Announced, Doorkeeper),
-        common: Common,
-        (sessions, effects): (Sessions, mpsc::Receiver<SwarmEffect>),
-        favoured: HashSet<PeerId>,
+        (own_addresses, announced, admission): (OwnAddresses, AnnouncedAddresses, AdmissionControl),
+        context: SessionContext,
+        (sessions, effects): (SessionTable, mpsc::Receiver<SwarmEffect>),
+        bootstrap: HashSet<PeerId>,
         stop: CancellationToken,
     ) -> Self {
         Self {
             swarm,
             own_addresses,
-            doorkeeper,
-            common,
+            admission,
+            context,
             effects,
             pending: VecDeque::new(),
             sessions,
             tasks: JoinSet::new(),
             announced,
             endpoints: HashMap::new(),
-            dials: Dials::favouring(favoured),
-            meta: meta::Book::default(),
+            dials: DialTable::new(bootstrap),
+            meta: meta::MetaRequestTable::default(),
             stop,
         }
     }
@@ -102,17 +102,17 @@ impl Driver {
     /// Runs until it is stopped, or the runtime's ends of both channels are gone. Listens on the `absent` addresses as soon as
     /// this machine has them.
     pub(super) async fn run(mut self, mut absent: Vec<Multiaddr>) {
-        let inputs = self.common.inputs.clone();
-        let mut retry = tokio::time::interval(RETRY);
+        let inputs = self.context.inputs.clone();
+        let mut retry = tokio::time::interval(RETRY_INTERVAL);
         loop {
             let idle = self.pending.is_empty();
-            let due = self.dials.next_deadline().unwrap_or_else(|| Instant::now() + FAR);
+            let due = self.dials.next_deadline().unwrap_or_else(|| Instant::now() + IDLE_DELAY);
             tokio::select! {
                 () = self.stop.cancelled() => break,
-                room = inputs.reserve(), if !idle => match room {
-                    Ok(room) => {
+                permit = inputs.reserve(), if !idle => match permit {
+                    Ok(permit) => {
                         if let Some(input) = self.pending.pop_front() {
-                            room.send(input);
+                            permit.send(input);
                         }
                     }
                     Err(_) => break,
@@ -123,7 +123,7 @@ impl Driver {
                 },
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => {
                     match ended {
-                        Ok(ended) => self.ended(&ended),
+                        Ok(ended) => self.on_session_end(&ended),
                         Err(error) => tracing::error!(%error, "a session's task failed"),
                     }
                 }
@@ -135,29 +135,29 @@ impl Driver {
                 _ = retry.tick() => {
                     absent.retain(|address| self.swarm.listen_on(address.clone()).is_err());
                     for connection in self.endpoints.keys().copied().collect::<Vec<_>>() {
-                        self.show_port(connection);
+                        self.redial_from_listener(connection);
                     }
                 }
             }
         }
-        Box::pin(self.farewell()).await;
+        Box::pin(self.shut_down()).await;
     }
 
     /// Reports an input now if there is room, else as soon as there is.
-    fn report(&mut self, input: SwarmInput) {
+    fn emit(&mut self, input: SwarmInput) {
         if !self.pending.is_empty() {
             self.pending.push_back(input);
             return;
         }
-        match self.common.inputs.try_send(input) {
+        match self.context.inputs.try_send(input) {
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
             Err(mpsc::error::TrySendError::Full(input)) => self.pending.push_back(input),
         }
     }
 
-    fn report_all(&mut self, inputs: impl IntoIterator<Item = SwarmInput>) {
+    fn emit_all(&mut self, inputs: impl IntoIterator<Item = SwarmInput>) {
         for input in inputs {
-            self.report(input);
+            self.emit(input);
         }
     }
 
@@ -167,7 +167,7 @@ impl Driver {
     /// cost more than most of them.
     fn apply_all(&mut self, first: SwarmEffect) {
         self.apply(first);
-        for _ in 1..EFFECTS_AT_ONCE {
+        for _ in 1..MAX_EFFECT_BATCH {
             let Ok(effect) = self.effects.try_recv() else { break };
             self.apply(effect);
         }
@@ -175,11 +175,11 @@ impl Driver {
 
     fn apply(&mut self, effect: SwarmEffect) {
         match effect {
-            SwarmEffect::LetIn(door) => self.doorkeeper.let_in(door),
+            SwarmEffect::SetAdmission(policy) => self.admission.set_policy(policy),
             SwarmEffect::Dial { peer, addresses } => self.start_dial(peer, addresses),
-            SwarmEffect::Meet { peer, addresses, leads } => self.with_peer(&peer, |driver, peer| {
-                if !driver.is_here(&peer) {
-                    let dial = driver.dials.meet(peer, &addresses, leads);
+            SwarmEffect::HolePunch { peer, addresses, is_client: leads } => self.with_peer(&peer, |driver, peer| {
+                if !driver.is_connected(&peer) {
+                    let dial = driver.dials.hole_punch(peer, &addresses, leads);
                     driver.dial(vec![dial]);
                 }
             }),
@@ -189,7 +189,7 @@ impl Driver {
                 } else {
                     self.announced.external.remove(&address);
                 }
-                self.tell_addresses();
+                self.announce_addresses();
             }
             SwarmEffect::Disconnect { peer } => self.with_peer(&peer, |driver, peer| {
                 driver.disconnect(peer, "this node ended the session");
@@ -201,13 +201,13 @@ impl Driver {
             SwarmEffect::Unban { peer } => self.with_peer(&peer, |driver, peer| {
                 driver.swarm.behaviour_mut().banned.unblock_peer(peer);
             }),
-            SwarmEffect::MetaAsk { request_id, peer, request } => self.with_peer(&peer, |driver, peer| {
+            SwarmEffect::RequestMeta { request_id, peer, request } => self.with_peer(&peer, |driver, peer| {
                 let requests = &mut driver.swarm.behaviour_mut().meta;
-                let input = driver.meta.ask(requests, request_id, peer, request);
-                driver.report_all(input);
+                let input = driver.meta.send_request(requests, request_id, peer, request);
+                driver.emit_all(input);
             }),
-            SwarmEffect::MetaAnswer { channel, response } => {
-                self.meta.answer(&mut self.swarm.behaviour_mut().meta, channel, &response);
+            SwarmEffect::RespondMeta { channel, response } => {
+                self.meta.respond(&mut self.swarm.behaviour_mut().meta, channel, &response);
             }
             SwarmEffect::Control { .. }
             | SwarmEffect::Request { .. }
@@ -227,71 +227,71 @@ impl Driver {
     }
 
     /// There is a session with a peer, or about to be.
-    fn is_here(&self, peer: &PeerId) -> bool {
+    fn is_connected(&self, peer: &PeerId) -> bool {
         self.sessions.has(&translate::peer_to_protocol(peer)) || self.swarm.behaviour().streams.is_opening(peer)
     }
 
     fn start_dial(&mut self, peer: peer::PeerId, addresses: Vec<String>) {
         let Some(peer) = translate::peer_from_protocol(&peer) else {
             let reason = "not a libp2p peer id".to_owned();
-            self.report(SwarmInput::DialFailed { peer, addresses, reason, refusal: None });
+            self.emit(SwarmInput::DialFailed { peer, addresses, reason, refusal: None });
             return;
         };
-        if self.is_here(&peer) {
+        if self.is_connected(&peer) {
             return; // `Connected` has been reported, or is about to be.
         }
-        let started = self.dials.start(peer, addresses, Instant::now());
-        self.proceed(started);
+        let step = self.dials.start(peer, addresses, Instant::now());
+        self.apply_step(step);
     }
 
     fn dial_failed(&mut self, connection: ConnectionId, expected: Option<PeerId>, error: &DialError) {
         let mut errors = translate::dial_errors(error);
-        let started = if let DialError::WrongPeerId { obtained, address } = error {
+        let step = if let DialError::WrongPeerId { obtained, address } = error {
             let address = split_peer(address.clone()).0;
             if let Some(expected) = expected {
-                self.report(SwarmInput::FoundInstead {
+                self.emit(SwarmInput::WrongPeer {
                     expected: translate::peer_to_protocol(&expected),
                     found: translate::peer_to_protocol(obtained),
                     address: address.to_string(),
                 });
             }
-            self.dials.found_another(connection, &address, errors.pop().unwrap_or_default())
+            self.dials.wrong_peer(connection, &address, errors.pop().unwrap_or_default())
         } else {
             if let Some(refusal) = translate::refusal(error) {
                 self.dials.refused(connection, refusal);
             }
             self.dials.failed(connection, errors)
         };
-        self.proceed(started);
+        self.apply_step(step);
     }
 
-    fn proceed(&mut self, started: Started) {
-        self.dial(started.dials);
-        self.report_all(started.input);
+    fn apply_step(&mut self, step: DialStep) {
+        self.dial(step.dials);
+        self.emit_all(step.input);
     }
 
     fn dial(&mut self, dials: Vec<DialOpts>) {
         for dial in dials {
             let connection = dial.connection_id();
             if let Err(error) = self.swarm.dial(dial) {
-                let started = self.dials.failed(connection, translate::dial_errors(&error));
-                self.proceed(started);
+                let step = self.dials.failed(connection, translate::dial_errors(&error));
+                self.apply_step(step);
             }
         }
     }
 
     /// Connects again from the listening port, if a public peer sees another one behind the router of this node. Only with
     /// that of the listening port can it introduce this node to others.
-    fn show_port(&mut self, connection: ConnectionId) {
+    fn redial_from_listener(&mut self, connection: ConnectionId) {
         let Some((peer, endpoint, since)) = self.endpoints.get(&connection) else { return };
         let remote = endpoint.get_remote_address();
         let own = self.swarm.listeners().filter(|own| dials::is_v6(own) == dials::is_v6(remote));
-        let has_router = own.map(|own| reach(&own.to_string())).max() == Some(Reach::Site);
-        if has_router
-            && since.elapsed() < SHOW_PORT_FOR
+        let is_behind_nat = own.map(|own| scope_of(&own.to_string())).max() == Some(AddressScope::Site);
+        if is_behind_nat
+            && since.elapsed() < REDIAL_PERIOD
             && links::is_dialled_from(endpoint, PortUse::New)
-            && addresses::via(remote) == Some(Via::Tcp)
-            && reach(&remote.to_string()) == Reach::Wide
+            && addresses::transport_of(remote) == Some(TransportKind::Tcp)
+            && scope_of(&remote.to_string()) == AddressScope::Global
         {
             let dial = dials::to_peer(*peer, vec![remote.clone()]).build();
             self.dial(vec![dial]);
@@ -300,34 +300,40 @@ impl Driver {
 
     /// Ends a peer's session once the last words are said, and all its other connections now.
     fn disconnect(&mut self, peer: PeerId, reason: &str) {
-        let spared = self.sessions.stop(&translate::peer_to_protocol(&peer), reason);
-        self.swarm.behaviour_mut().streams.close_others(peer, spared);
+        let keep = self.sessions.stop(&translate::peer_to_protocol(&peer), reason);
+        self.swarm.behaviour_mut().streams.close_others(peer, keep);
     }
 
     // --- sessions ---
 
-    fn start_session(&mut self, peer: PeerId, connection: ConnectionId, origin: Origin, lanes: Lanes) {
+    fn start_session(
+        &mut self,
+        peer: PeerId,
+        connection: ConnectionId,
+        origin: SessionOrigin,
+        streams: SessionStreams,
+    ) {
         let over_tcp = address_of(&origin.endpoint).contains("/tcp/");
         let (handle, previous) = self.sessions.begin(translate::peer_to_protocol(&peer), connection, over_tcp);
-        handle.control(&self.announced.told_to(origin.endpoint.get_remote_address()));
-        let origin = Origin { previous, ..origin };
-        let common = self.common.clone();
+        handle.control(&self.announced.message_for(origin.endpoint.get_remote_address()));
+        let origin = SessionOrigin { previous, ..origin };
+        let context = self.context.clone();
         self.tasks.spawn(async move {
-            Box::pin(session::run(common, handle, origin, lanes.control, lanes.data)).await;
-            Ended { peer, connection }
+            Box::pin(session::run(context, handle, origin, streams.control, streams.data)).await;
+            SessionEnd { peer, connection }
         });
     }
 
     /// The addresses of this node have changed. Peers may need the new ones to reach it again.
-    fn tell_addresses(&self) {
+    fn announce_addresses(&self) {
         for (connection, handle) in self.sessions.handles() {
             if let Some((_, endpoint, _)) = self.endpoints.get(&connection) {
-                handle.control(&self.announced.told_to(endpoint.get_remote_address()));
+                handle.control(&self.announced.message_for(endpoint.get_remote_address()));
             }
         }
     }
 
-    fn ended(&mut self, ended: &Ended) {
+    fn on_session_end(&mut self, ended: &SessionEnd) {
         self.swarm.behaviour_mut().streams.session_ended(ended.peer, ended.connection);
         self.sessions.ended(&translate::peer_to_protocol(&ended.peer), ended.connection);
     }
@@ -343,21 +349,21 @@ impl Driver {
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, cause, .. } => {
                 self.endpoints.remove(&connection_id);
-                let cause = cause.map(|cause| format!("the connection closed: {}", translate::chain(&cause)));
+                let cause = cause.map(|cause| format!("the connection closed: {}", translate::error_chain(&cause)));
                 if let Some(cause) = &cause {
                     tracing::debug!(%peer_id, "{cause}");
                 }
-                let started = self.dials.failed(connection_id, cause);
-                self.proceed(started);
+                let step = self.dials.failed(connection_id, cause);
+                self.apply_step(step);
             }
             SwarmEvent::OutgoingConnectionError { connection_id, peer_id, error } => {
                 self.dial_failed(connection_id, peer_id, &error);
             }
             SwarmEvent::NewListenAddr { address, .. } => {
                 let address = split_peer(address).0;
-                self.announced.listens(&address);
-                self.tell_addresses();
-                self.report(SwarmInput::Listening { address: address.to_string() });
+                self.announced.add_listener(&address);
+                self.announce_addresses();
+                self.emit(SwarmInput::Listening { address: address.to_string() });
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => {
                 // The machine may still have it: on another interface, or with another mask.
@@ -385,40 +391,40 @@ impl Driver {
     fn listener_closed(&mut self, address: Multiaddr, reason: &str) {
         let address = split_peer(address).0.to_string();
         self.announced.listening.remove(&address);
-        self.tell_addresses();
-        self.report(SwarmInput::ListenerClosed { address, reason: reason.to_owned() });
+        self.announce_addresses();
+        self.emit(SwarmInput::ListenerClosed { address, reason: reason.to_owned() });
     }
 
     fn on_behaviour(&mut self, event: BehaviourEvent) {
         match event {
-            BehaviourEvent::Streams(streams::Event::Ready { peer, connection, endpoint, lanes }) => {
+            BehaviourEvent::Streams(streams::SessionEvent::Ready { peer, connection, endpoint, streams }) => {
                 // If it is not known any more, its connection has just closed, and that is reported next.
-                let Some(member) = self.doorkeeper.member(&peer) else { return };
+                let Some(member) = self.admission.member(&peer) else { return };
                 self.dials.reached(&peer);
-                self.swarm.behaviour_mut().inbound_limit.has_session(connection);
-                let origin = Origin { endpoint, member, previous: None };
-                self.start_session(peer, connection, origin, *lanes);
-                self.show_port(connection);
+                self.swarm.behaviour_mut().inbound_limit.mark_session(connection);
+                let origin = SessionOrigin { endpoint, member, previous: None };
+                self.start_session(peer, connection, origin, *streams);
+                self.redial_from_listener(connection);
             }
-            BehaviourEvent::Streams(streams::Event::Closing { connection, reason }) => {
-                self.dials.explain(connection, reason);
+            BehaviourEvent::Streams(streams::SessionEvent::Closing { connection, reason }) => {
+                self.dials.record_error(connection, reason);
             }
             BehaviourEvent::Meta(event) => {
                 let input = self.meta.on_event(event);
-                self.report_all(input);
+                self.emit_all(input);
             }
             BehaviourEvent::Mdns(event) | BehaviourEvent::MdnsV6(event) => {
                 let own = *self.swarm.local_peer_id();
-                self.report_all(translate::mdns(event, &own));
+                self.emit_all(translate::mdns(event, &own));
             }
         }
     }
 
     // --- the end ---
 
-    /// Ends all sessions, then all connections, within [`FAREWELL`].
-    async fn farewell(mut self) {
-        let deadline = Instant::now() + FAREWELL;
+    /// Ends all sessions, then all connections, within [`SHUTDOWN_GRACE`].
+    async fn shut_down(mut self) {
+        let deadline = Instant::now() + SHUTDOWN_GRACE;
         self.effects.close();
         self.sessions.stop_all("this node is stopping");
         while !self.tasks.is_empty() {
@@ -437,7 +443,7 @@ impl Driver {
         for peer in peers {
             let _ = self.swarm.disconnect_peer_id(peer);
         }
-        let deadline = deadline.max(Instant::now() + FAREWELL / 3);
+        let deadline = deadline.max(Instant::now() + SHUTDOWN_GRACE / 3);
         while self.swarm.connected_peers().next().is_some() {
             if timeout_at(deadline, self.swarm.select_next_some()).await.is_err() {
                 break;

@@ -2,7 +2,7 @@
 //!
 //! A client that connects and sends nothing holds a place until the handshake times out. libp2p can only refuse the
 //! newest connection. So this layer wraps the transport: a connection takes a place when it arrives, and gives it back
-//! when its node was let in ([`super::doorkeeper`]) or when it fails. A full table drops an older connection. TCP and
+//! when its node was let in ([`super::admission`]) or when it fails. A full table drops an older connection. TCP and
 //! QUIC have a table each, because the source address of a datagram can be forged.
 
 use std::io;
@@ -17,26 +17,26 @@ use libp2p::core::transport::{Boxed, DialOpts, ListenerId, Transport, TransportE
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::addresses::ip;
-use crate::connections::{Connections, Place};
-use crate::engine::io::token_bucket::{Rate, TokenBucket};
+use crate::connections::{ConnectionSlot, ConnectionTable};
+use crate::engine::io::token_bucket::{TokenBucket, TokenRate};
 
 /// Inbound connections that are being set up, for each transport. Each holds some kilobytes for up to 15 seconds.
 pub(super) const MAX_HALF_OPEN: u32 = 256;
 
 /// Inbound connections that are accepted. A client that connects again and again must not take the processor from the
 /// sessions. Until its turn comes, a connection waits in the queue of the system.
-const ARRIVALS: Rate = Rate { per_second: 400, burst: 400 };
+const ACCEPT_RATE: TokenRate = TokenRate { per_second: 400, burst: 400 };
 
 /// Delays connections beyond a rate.
-struct RateLimiter {
+struct AcceptLimiter {
     started: Instant,
     bucket: TokenBucket,
     /// Until the next one may come.
     wait: Option<Pin<Box<Sleep>>>,
 }
 
-impl RateLimiter {
-    fn new(rate: Rate) -> Self {
+impl AcceptLimiter {
+    fn new(rate: TokenRate) -> Self {
         Self { started: Instant::now(), bucket: TokenBucket::full(rate, 0), wait: None }
     }
 
@@ -52,7 +52,7 @@ impl RateLimiter {
     /// Counts a connection. The next one waits if there were too many.
     fn count(&mut self) {
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.bucket.owe(1, now_ms);
+        self.bucket.charge(1, now_ms);
         if let Some(due_ms) = self.bucket.next_ms(1).filter(|due_ms| *due_ms > now_ms) {
             self.wait = Some(Box::pin(sleep(Duration::from_millis(due_ms - now_ms))));
         }
@@ -60,19 +60,19 @@ impl RateLimiter {
 }
 
 /// A transport whose inbound connections take a place while they are set up.
-pub(super) struct HalfOpen<O> {
+pub(super) struct HalfOpenLimit<O> {
     inner: Boxed<O>,
-    places: Connections,
-    limiter: RateLimiter,
+    slots: ConnectionTable,
+    limiter: AcceptLimiter,
 }
 
-impl<O> HalfOpen<O> {
+impl<O> HalfOpenLimit<O> {
     pub(super) fn new(inner: Boxed<O>) -> Self {
-        Self { inner, places: Connections::new(MAX_HALF_OPEN as usize), limiter: RateLimiter::new(ARRIVALS) }
+        Self { inner, slots: ConnectionTable::new(MAX_HALF_OPEN as usize), limiter: AcceptLimiter::new(ACCEPT_RATE) }
     }
 }
 
-impl<O: Send + 'static> Transport for HalfOpen<O> {
+impl<O: Send + 'static> Transport for HalfOpenLimit<O> {
     type Output = O;
     type Error = io::Error;
     type ListenerUpgrade = BoxFuture<'static, io::Result<O>>;
@@ -100,14 +100,14 @@ impl<O: Send + 'static> Transport for HalfOpen<O> {
             TransportEvent::Incoming { send_back_addr, .. } => ip(send_back_addr),
             _ => None,
         };
-        Poll::Ready(event.map_upgrade(|upgrade| set_up(self.places.add(remote), upgrade).boxed()))
+        Poll::Ready(event.map_upgrade(|upgrade| set_up(self.slots.add(remote), upgrade).boxed()))
     }
 }
 
 /// Sets a connection up, unless a newer one needs its place meanwhile.
-async fn set_up<O>(place: Place, upgrade: impl Future<Output = io::Result<O>>) -> io::Result<O> {
+async fn set_up<O>(slot: ConnectionSlot, upgrade: impl Future<Output = io::Result<O>>) -> io::Result<O> {
     tokio::select! {
         result = upgrade => result,
-        () = place.dropped() => Err(io::Error::other("a newer connection needed its place while it was being set up")),
+        () = slot.evicted() => Err(io::Error::other("a newer connection needed its place while it was being set up")),
     }
 }

@@ -22,12 +22,12 @@ use libp2p::{Multiaddr, PeerId};
 
 use super::addresses::ip;
 use crate::engine::io::eviction;
-use crate::engine::io::eviction::Networks;
+use crate::engine::io::eviction::NetworkPrefixes;
 
 #[derive(Debug)]
-struct Inbound {
+struct InboundConnection {
     peer: PeerId,
-    networks: Networks,
+    networks: NetworkPrefixes,
     /// Of two connections of one network the one with the lower value is closed first: one without a session before one
     /// with a session, the oldest first. Among sessions chance decides, so that neither the first nor the last to come
     /// can keep all the places.
@@ -36,33 +36,33 @@ struct Inbound {
 
 /// Closes inbound connections if there are too many.
 #[derive(Debug)]
-pub(super) struct Behaviour {
+pub(super) struct InboundLimit {
     /// Peers that need no place.
-    favoured: HashSet<PeerId>,
-    most: usize,
-    open: HashMap<ConnectionId, Inbound>,
+    exempt: HashSet<PeerId>,
+    capacity: usize,
+    open: HashMap<ConnectionId, InboundConnection>,
     /// Connections so far.
     arrivals: u64,
-    chance: RandomState,
+    random: RandomState,
     closing: VecDeque<(PeerId, ConnectionId)>,
 }
 
-impl Behaviour {
+impl InboundLimit {
     /// With places for `most` inbound connections.
-    pub(super) fn new(most: usize, favoured: HashSet<PeerId>) -> Self {
-        let (open, chance, closing) = (HashMap::new(), RandomState::new(), VecDeque::new());
-        Self { favoured, most, open, arrivals: 0, chance, closing }
+    pub(super) fn new(capacity: usize, exempt: HashSet<PeerId>) -> Self {
+        let (open, random, closing) = (HashMap::new(), RandomState::new(), VecDeque::new());
+        Self { exempt, capacity, open, arrivals: 0, random, closing }
     }
 
     /// A session runs on a connection.
-    pub(super) fn has_session(&mut self, connection: ConnectionId) {
+    pub(super) fn mark_session(&mut self, connection: ConnectionId) {
         if let Some(inbound) = self.open.get_mut(&connection) {
-            inbound.order = (true, self.chance.hash_one(connection));
+            inbound.order = (true, self.random.hash_one(connection));
         }
     }
 }
 
-impl NetworkBehaviour for Behaviour {
+impl NetworkBehaviour for InboundLimit {
     type ConnectionHandler = dummy::ConnectionHandler;
     type ToSwarm = Infallible;
 
@@ -73,19 +73,20 @@ impl NetworkBehaviour for Behaviour {
         _: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        if self.favoured.contains(&peer) {
+        if self.exempt.contains(&peer) {
             return Ok(dummy::ConnectionHandler);
         }
-        if self.open.len() >= self.most {
+        if self.open.len() >= self.capacity {
             let open = self.open.iter().map(|(id, inbound)| (*id, inbound.networks, inbound.order));
-            if let Some(id) = eviction::to_drop(open)
+            if let Some(id) = eviction::to_evict(open)
                 && let Some(inbound) = self.open.remove(&id)
             {
                 self.closing.push_back((inbound.peer, id));
             }
         }
         self.arrivals += 1;
-        let inbound = Inbound { peer, networks: eviction::networks(ip(remote)), order: (false, self.arrivals) };
+        let inbound =
+            InboundConnection { peer, networks: eviction::networks(ip(remote)), order: (false, self.arrivals) };
         self.open.insert(connection, inbound);
         Ok(dummy::ConnectionHandler)
     }
@@ -127,32 +128,32 @@ mod tests {
         ConnectionId::new_unchecked(number)
     }
 
-    fn comes(behaviour: &mut Behaviour, number: usize, peer: PeerId, remote: &str) {
+    fn connect(behaviour: &mut InboundLimit, number: usize, peer: PeerId, remote: &str) {
         let address = |text: &str| text.parse().expect("a valid multiaddress");
         let (local, remote) = (address("/ip4/192.0.2.9/tcp/1"), address(remote));
         behaviour.handle_established_inbound_connection(id(number), peer, &local, &remote).expect("nobody is refused");
     }
 
-    fn closed(behaviour: &mut Behaviour) -> Vec<ConnectionId> {
+    fn closed(behaviour: &mut InboundLimit) -> Vec<ConnectionId> {
         behaviour.closing.drain(..).map(|(_, connection)| connection).collect()
     }
 
     #[test]
     fn a_full_node_closes_a_connection_of_the_largest_network_for_a_newcomer() {
-        let mut behaviour = Behaviour::new(4, HashSet::new());
-        comes(&mut behaviour, 0, PeerId::random(), "/ip4/198.51.100.1/tcp/1");
+        let mut behaviour = InboundLimit::new(4, HashSet::new());
+        connect(&mut behaviour, 0, PeerId::random(), "/ip4/198.51.100.1/tcp/1");
         for number in 1..4 {
-            comes(&mut behaviour, number, PeerId::random(), "/ip4/203.0.113.1/tcp/1");
+            connect(&mut behaviour, number, PeerId::random(), "/ip4/203.0.113.1/tcp/1");
         }
-        behaviour.has_session(id(1));
+        behaviour.mark_session(id(1));
         assert_eq!(closed(&mut behaviour), []);
-        comes(&mut behaviour, 4, PeerId::random(), "/ip4/192.0.2.1/tcp/1");
+        connect(&mut behaviour, 4, PeerId::random(), "/ip4/192.0.2.1/tcp/1");
         assert_eq!(closed(&mut behaviour), [id(2)], "the oldest without a session");
         // One peer or many: it makes no difference.
         let greedy = PeerId::random();
         for number in 5..100 {
             let peer = if number % 2 == 0 { greedy } else { PeerId::random() };
-            comes(&mut behaviour, number, peer, "/ip4/203.0.113.1/tcp/1");
+            connect(&mut behaviour, number, peer, "/ip4/203.0.113.1/tcp/1");
         }
         let closed = closed(&mut behaviour);
         assert!(closed.len() == 95 && !closed.contains(&id(0)) && !closed.contains(&id(4)), "{closed:?}");
@@ -160,11 +161,11 @@ mod tests {
     }
 
     #[test]
-    fn favoured_peers_need_no_place() {
-        let favoured = PeerId::random();
-        let mut behaviour = Behaviour::new(4, HashSet::from([favoured]));
+    fn exempt_peers_need_no_slot() {
+        let exempt = PeerId::random();
+        let mut behaviour = InboundLimit::new(4, HashSet::from([exempt]));
         for number in 0..10 {
-            comes(&mut behaviour, number, favoured, "/ip4/198.51.100.1/tcp/1");
+            connect(&mut behaviour, number, exempt, "/ip4/198.51.100.1/tcp/1");
         }
         assert!(behaviour.open.is_empty() && behaviour.closing.is_empty());
     }

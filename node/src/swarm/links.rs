@@ -18,37 +18,37 @@ use libp2p::core::transport::PortUse;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
-use super::streams::OPEN_DEADLINE;
+use super::streams::OPEN_TIMEOUT;
 
 /// How long the dialler of a surplus connection has to close it, before the lack of that tells that
 /// it knows of no other session.
 pub(super) const SURPLUS_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum LinkAction {
     /// Open a session's streams on a connection.
     Open(ConnectionId),
     /// Close a connection, and why.
     Close(ConnectionId, String),
 }
 
-/// Next: `Idle` -> `Opening` (chooser) -> `Session`; any -> `Doomed`.
+/// Next: `Idle` -> `Opening` (chooser) -> `Session`; any -> `Closing`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Phase {
+enum LinkPhase {
     Idle,
     Opening,
     Session,
     /// It is to be closed, for this reason.
     Failed(String),
     /// It is being closed.
-    Doomed,
+    Closing,
 }
 
 #[derive(Debug, Clone)]
-struct Link {
+struct PeerLink {
     connection: ConnectionId,
     endpoint: ConnectedPoint,
-    phase: Phase,
+    phase: LinkPhase,
     /// The phase is left before this, or the connection goes.
     deadline: Instant,
 }
@@ -60,12 +60,12 @@ pub(super) fn is_dialled_from(endpoint: &ConnectedPoint, port: PortUse) -> bool 
 
 /// The connections to one peer, oldest first. The limits on connections keep it short.
 #[derive(Debug)]
-pub(super) struct Links {
+pub(super) struct PeerLinks {
     chooser: bool,
-    links: Vec<Link>,
+    links: Vec<PeerLink>,
 }
 
-impl Links {
+impl PeerLinks {
     pub(super) fn new(chooser: bool) -> Self {
         Self { chooser, links: Vec::new() }
     }
@@ -77,12 +77,12 @@ impl Links {
     pub(super) fn add(&mut self, connection: ConnectionId, endpoint: ConnectedPoint, now: Instant) {
         if is_dialled_from(&endpoint, PortUse::Reuse) {
             let others = self.links.iter_mut().filter(|link| is_dialled_from(&link.endpoint, PortUse::New));
-            for link in others.filter(|link| link.phase != Phase::Doomed) {
-                link.phase = Phase::Failed("one from the listening port takes its place".to_owned());
+            for link in others.filter(|link| link.phase != LinkPhase::Closing) {
+                link.phase = LinkPhase::Failed("one from the listening port takes its place".to_owned());
             }
         }
-        let wait = if self.chooser && self.has_session() { SURPLUS_GRACE } else { OPEN_DEADLINE };
-        self.links.push(Link { connection, endpoint, phase: Phase::Idle, deadline: now + wait });
+        let wait = if self.chooser && self.has_session() { SURPLUS_GRACE } else { OPEN_TIMEOUT };
+        self.links.push(PeerLink { connection, endpoint, phase: LinkPhase::Idle, deadline: now + wait });
     }
 
     pub(super) fn remove(&mut self, connection: ConnectionId) {
@@ -93,75 +93,75 @@ impl Links {
     /// way out.
     pub(super) fn opened(&mut self, connection: ConnectionId, now: Instant) -> Option<ConnectedPoint> {
         let at = self.links.iter().position(|link| link.connection == connection)?;
-        if matches!(self.links[at].phase, Phase::Doomed | Phase::Failed(_)) {
+        if matches!(self.links[at].phase, LinkPhase::Closing | LinkPhase::Failed(_)) {
             return None;
         }
         for link in &mut self.links {
             match link.phase {
-                Phase::Session => {
-                    link.phase = Phase::Failed("a newer connection took over".to_owned());
+                LinkPhase::Session => {
+                    link.phase = LinkPhase::Failed("a newer connection took over".to_owned());
                 }
-                Phase::Idle if self.chooser => link.deadline = now + SURPLUS_GRACE,
+                LinkPhase::Idle if self.chooser => link.deadline = now + SURPLUS_GRACE,
                 _ => {}
             }
         }
         let link = &mut self.links[at];
-        link.phase = Phase::Session;
+        link.phase = LinkPhase::Session;
         Some(link.endpoint.clone())
     }
 
     /// All connections but one are to be closed.
-    pub(super) fn fail_others(&mut self, spared: Option<ConnectionId>, reason: &str) {
-        let others = self.links.iter_mut().filter(|link| Some(link.connection) != spared);
-        for link in others.filter(|link| link.phase != Phase::Doomed) {
-            link.phase = Phase::Failed(reason.to_owned());
+    pub(super) fn fail_others(&mut self, keep: Option<ConnectionId>, reason: &str) {
+        let others = self.links.iter_mut().filter(|link| Some(link.connection) != keep);
+        for link in others.filter(|link| link.phase != LinkPhase::Closing) {
+            link.phase = LinkPhase::Failed(reason.to_owned());
         }
     }
 
     /// The streams of a connection could not be opened, or are no more.
     pub(super) fn failed(&mut self, connection: ConnectionId, reason: String) {
         let link = self.links.iter_mut().find(|link| link.connection == connection);
-        if let Some(link) = link.filter(|link| link.phase != Phase::Doomed) {
-            link.phase = Phase::Failed(reason);
+        if let Some(link) = link.filter(|link| link.phase != LinkPhase::Closing) {
+            link.phase = LinkPhase::Failed(reason);
         }
     }
 
     fn has_session(&self) -> bool {
-        self.links.iter().any(|link| link.phase == Phase::Session)
+        self.links.iter().any(|link| link.phase == LinkPhase::Session)
     }
 
     fn is_opening(&self) -> bool {
-        self.links.iter().any(|link| link.phase == Phase::Opening)
+        self.links.iter().any(|link| link.phase == LinkPhase::Opening)
     }
 
     /// The next thing to do; called until there is none.
-    pub(super) fn decide(&mut self, now: Instant) -> Option<Action> {
+    pub(super) fn next_action(&mut self, now: Instant) -> Option<LinkAction> {
         let (chooser, session, opening) = (self.chooser, self.has_session(), self.is_opening());
         self.links.iter_mut().find_map(|link| {
             let close = match &link.phase {
-                Phase::Failed(reason) => Some(reason.clone()),
-                Phase::Idle if session && link.endpoint.is_dialer() => {
+                LinkPhase::Failed(reason) => Some(reason.clone()),
+                LinkPhase::Idle if session && link.endpoint.is_dialer() => {
                     Some("there is a session on another connection".to_owned())
                 }
-                Phase::Idle if chooser && !opening && (!session || now >= link.deadline) => None,
-                Phase::Idle | Phase::Opening if now >= link.deadline => {
+                LinkPhase::Idle if chooser && !opening && (!session || now >= link.deadline) => None,
+                LinkPhase::Idle | LinkPhase::Opening if now >= link.deadline => {
                     Some("the peer opened no session: it may be of another version".to_owned())
                 }
-                Phase::Idle | Phase::Opening | Phase::Session | Phase::Doomed => return None,
+                LinkPhase::Idle | LinkPhase::Opening | LinkPhase::Session | LinkPhase::Closing => return None,
             };
             if let Some(reason) = close {
-                link.phase = Phase::Doomed;
-                return Some(Action::Close(link.connection, reason));
+                link.phase = LinkPhase::Closing;
+                return Some(LinkAction::Close(link.connection, reason));
             }
-            link.phase = Phase::Opening;
-            link.deadline = now + OPEN_DEADLINE;
-            Some(Action::Open(link.connection))
+            link.phase = LinkPhase::Opening;
+            link.deadline = now + OPEN_TIMEOUT;
+            Some(LinkAction::Open(link.connection))
         })
     }
 
     /// When to ask again though nothing happened.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let waits = |link: &&Link| matches!(link.phase, Phase::Idle | Phase::Opening);
+        let waits = |link: &&PeerLink| matches!(link.phase, LinkPhase::Idle | LinkPhase::Opening);
         self.links.iter().filter(waits).map(|link| link.deadline).min()
     }
 }
@@ -189,25 +189,25 @@ mod tests {
         ConnectedPoint::Dialer { address: remote(), role_override: Endpoint::Dialer, port_use }
     }
 
-    fn links(chooser: bool, now: Instant, are_outbound: &[bool]) -> Links {
-        let mut links = Links::new(chooser);
+    fn links(chooser: bool, now: Instant, are_outbound: &[bool]) -> PeerLinks {
+        let mut links = PeerLinks::new(chooser);
         for (number, is_outbound) in are_outbound.iter().enumerate() {
             links.add(id(number), if *is_outbound { outbound(PortUse::New) } else { inbound() }, now);
         }
         links
     }
 
-    fn closes(action: Option<&Action>, number: usize) -> bool {
-        matches!(action, Some(Action::Close(connection, _)) if *connection == id(number))
+    fn closes(action: Option<&LinkAction>, number: usize) -> bool {
+        matches!(action, Some(LinkAction::Close(connection, _)) if *connection == id(number))
     }
 
     #[test]
     fn only_the_chooser_opens_and_only_once() {
         let now = Instant::now();
         let mut chooser = links(true, now, &[false, true]);
-        assert_eq!(chooser.decide(now), Some(Action::Open(id(0))));
-        assert_eq!(chooser.decide(now), None);
-        assert_eq!(links(false, now, &[false, true]).decide(now), None);
+        assert_eq!(chooser.next_action(now), Some(LinkAction::Open(id(0))));
+        assert_eq!(chooser.next_action(now), None);
+        assert_eq!(links(false, now, &[false, true]).next_action(now), None);
     }
 
     #[test]
@@ -216,8 +216,8 @@ mod tests {
         for chooser in [true, false] {
             let mut links = links(chooser, now, &[false, true]);
             assert!(links.opened(id(0), now).is_some());
-            assert!(closes(links.decide(now).as_ref(), 1));
-            assert_eq!(links.decide(now), None);
+            assert!(closes(links.next_action(now).as_ref(), 1));
+            assert_eq!(links.next_action(now), None);
         }
     }
 
@@ -227,27 +227,27 @@ mod tests {
         let mut links = links(true, now, &[false]);
         assert!(links.opened(id(0), now).is_some());
         links.add(id(1), inbound(), now);
-        assert_eq!(links.decide(now), None);
+        assert_eq!(links.next_action(now), None);
         let later = now + SURPLUS_GRACE;
         assert_eq!(links.next_deadline(), Some(later));
-        assert_eq!(links.decide(later), Some(Action::Open(id(1))));
+        assert_eq!(links.next_action(later), Some(LinkAction::Open(id(1))));
         assert!(links.opened(id(1), later).is_some());
-        assert!(closes(links.decide(later).as_ref(), 0));
+        assert!(closes(links.next_action(later).as_ref(), 0));
     }
 
     #[test]
-    fn a_connection_from_the_listening_port_takes_the_place_of_another_and_keeps_it() {
+    fn a_connection_from_the_listening_port_replaces_another_and_stays() {
         let now = Instant::now();
         for chooser in [true, false] {
             let mut links = links(chooser, now, &[true]);
             assert!(links.opened(id(0), now).is_some());
             links.add(id(1), outbound(PortUse::Reuse), now);
-            assert!(closes(links.decide(now).as_ref(), 0));
-            assert_eq!(links.decide(now), chooser.then_some(Action::Open(id(1))));
+            assert!(closes(links.next_action(now).as_ref(), 0));
+            assert_eq!(links.next_action(now), chooser.then_some(LinkAction::Open(id(1))));
             assert!(links.opened(id(1), now).is_some());
             links.add(id(2), outbound(PortUse::Reuse), now);
-            assert!(closes(links.decide(now).as_ref(), 2));
-            assert_eq!(links.decide(now), None);
+            assert!(closes(links.next_action(now).as_ref(), 2));
+            assert_eq!(links.next_action(now), None);
         }
     }
 
@@ -257,19 +257,19 @@ mod tests {
         let mut links = links(false, now, &[true]);
         assert!(links.opened(id(0), now).is_some());
         links.add(id(1), inbound(), now);
-        assert_eq!(links.decide(now), None);
+        assert_eq!(links.next_action(now), None);
         assert!(links.opened(id(1), now).is_some());
-        assert!(closes(links.decide(now).as_ref(), 0));
+        assert!(closes(links.next_action(now).as_ref(), 0));
     }
 
     #[test]
     fn a_session_comes_up_on_the_connection_that_is_left() {
         let now = Instant::now();
         let mut links = links(true, now, &[false, false]);
-        assert_eq!(links.decide(now), Some(Action::Open(id(0))));
+        assert_eq!(links.next_action(now), Some(LinkAction::Open(id(0))));
         assert!(links.opened(id(0), now).is_some());
         links.remove(id(0));
-        assert_eq!(links.decide(now), Some(Action::Open(id(1))));
+        assert_eq!(links.next_action(now), Some(LinkAction::Open(id(1))));
     }
 
     #[test]
@@ -277,10 +277,10 @@ mod tests {
         let now = Instant::now();
         for chooser in [true, false] {
             let mut links = links(chooser, now, &[true]);
-            while links.decide(now).is_some() {}
+            while links.next_action(now).is_some() {}
             let deadline = links.next_deadline().expect("it waits for a session");
-            assert!(closes(links.decide(deadline).as_ref(), 0));
-            assert_eq!(links.decide(deadline), None);
+            assert!(closes(links.next_action(deadline).as_ref(), 0));
+            assert_eq!(links.next_action(deadline), None);
             assert_eq!(links.next_deadline(), None);
         }
     }
@@ -289,8 +289,8 @@ mod tests {
     fn a_refused_stream_closes_its_connection() {
         let now = Instant::now();
         let mut links = links(true, now, &[true]);
-        assert_eq!(links.decide(now), Some(Action::Open(id(0))));
+        assert_eq!(links.next_action(now), Some(LinkAction::Open(id(0))));
         links.failed(id(0), "no".to_owned());
-        assert_eq!(links.decide(now), Some(Action::Close(id(0), "no".to_owned())));
+        assert_eq!(links.next_action(now), Some(LinkAction::Close(id(0), "no".to_owned())));
     }
 }

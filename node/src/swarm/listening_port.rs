@@ -15,27 +15,27 @@ use libp2p::core::transport::{DialOpts, ListenerId, PortUse, Transport, Transpor
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, tcp};
 
-type Inner = tcp::tokio::Transport;
-type Stream = <Inner as Transport>::Output;
+type TcpTransport = tcp::tokio::Transport;
+type TcpOutput = <TcpTransport as Transport>::Output;
 
 /// TCP that keeps to [`PortUse::Reuse`].
-pub(super) struct ListeningPort {
-    inner: Inner,
+pub(super) struct StrictPortReuse {
+    inner: TcpTransport,
     /// Where this node listens. If it does not, any port will do.
     ports: HashSet<u16>,
 }
 
-impl ListeningPort {
+impl StrictPortReuse {
     pub(super) fn new(config: tcp::Config) -> Self {
-        Self { inner: Inner::new(config), ports: HashSet::new() }
+        Self { inner: TcpTransport::new(config), ports: HashSet::new() }
     }
 }
 
-impl Transport for ListeningPort {
-    type Output = Stream;
+impl Transport for StrictPortReuse {
+    type Output = TcpOutput;
     type Error = io::Error;
-    type ListenerUpgrade = <Inner as Transport>::ListenerUpgrade;
-    type Dial = BoxFuture<'static, io::Result<Stream>>;
+    type ListenerUpgrade = <TcpTransport as Transport>::ListenerUpgrade;
+    type Dial = BoxFuture<'static, io::Result<TcpOutput>>;
 
     fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<io::Error>> {
         self.inner.listen_on(id, address)
@@ -83,7 +83,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_cannot_come_from_the_listening_port_fails() {
-        let mut transport = ListeningPort::new(tcp::Config::new());
+        let mut transport = StrictPortReuse::new(tcp::Config::new());
         let any = "/ip4/127.0.0.1/tcp/0".parse().expect("an address");
         transport.listen_on(ListenerId::next(), any).expect("a free port");
         poll_fn(|cx| Pin::new(&mut transport).poll(cx)).await;

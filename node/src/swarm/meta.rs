@@ -1,7 +1,7 @@
 //! `/updraft/meta/1`: one request and one answer a stream, each bounded before it is read.
 //!
 //! An answer may come seconds after the question; a question that stays open for
-//! [`DEADLINE`] is closed by the stream itself, on both sides.
+//! [`REQUEST_TIMEOUT`] is closed by the stream itself, on both sides.
 
 mod codec;
 
@@ -15,71 +15,72 @@ use libp2p::request_response::{
 use libp2p::{PeerId, StreamProtocol};
 use updraft_protocol::meta::{META_PROTOCOL, MetaRequest, MetaResponse};
 
-use self::codec::{Answer, Codec};
+use self::codec::{MetaCodec, ResponsePayload};
 use super::translate;
 use crate::engine::io::SwarmInput;
 
 /// From the question to the last byte of the answer.
-const DEADLINE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Questions open at once with one peer, each way. There is no limit for all peers together, which strangers could
 /// reach: the number of connections is one.
 pub(super) const MAX_OPEN_PER_PEER: usize = 64;
 /// Bytes of different answers that are being sent. One answer gets half of what is left at most, so that there is
 /// always room for a small one. What finds none is refused: asking again later is cheap.
-const MAX_ANSWERING_BYTES: usize = 48 * 1024 * 1024;
+const MAX_SENDING_BYTES: usize = 48 * 1024 * 1024;
 
 /// Metadata requests as libp2p runs them.
-pub(super) type Requests = Behaviour<Codec>;
+pub(super) type MetaBehaviour = Behaviour<MetaCodec>;
 
 /// A behaviour with this module's bounds.
-pub(super) fn behaviour() -> Requests {
-    let config = Config::default().with_request_timeout(DEADLINE).with_max_concurrent_streams(2 * MAX_OPEN_PER_PEER);
-    Behaviour::with_codec(Codec::new(), [(StreamProtocol::new(META_PROTOCOL), ProtocolSupport::Full)], config)
+pub(super) fn behaviour() -> MetaBehaviour {
+    let config =
+        Config::default().with_request_timeout(REQUEST_TIMEOUT).with_max_concurrent_streams(2 * MAX_OPEN_PER_PEER);
+    Behaviour::with_codec(MetaCodec::new(), [(StreamProtocol::new(META_PROTOCOL), ProtocolSupport::Full)], config)
 }
 
 /// A question of a peer's, open until it is answered or its stream gives up.
 #[derive(Debug)]
-struct Question {
+struct InboundMetaRequest {
     peer: PeerId,
     request: InboundRequestId,
-    channel: ResponseChannel<Answer>,
+    channel: ResponseChannel<ResponsePayload>,
 }
 
 /// Which questions are open, and whose.
 #[derive(Debug, Default)]
-pub(super) struct Book {
-    asked: HashMap<OutboundRequestId, (PeerId, u64)>,
-    questions: HashMap<u64, Question>,
+pub(super) struct MetaRequestTable {
+    outbound: HashMap<OutboundRequestId, (PeerId, u64)>,
+    inbound: HashMap<u64, InboundMetaRequest>,
     next_channel: u64,
     /// Answers that are being sent, each once.
-    answers: Vec<Arc<Vec<u8>>>,
+    responses: Vec<Arc<Vec<u8>>>,
 }
 
-impl Book {
+impl MetaRequestTable {
     /// Asks a connected peer; the answer, or why there is none, comes as an input.
-    pub(super) fn ask(
+    pub(super) fn send_request(
         &mut self,
-        requests: &mut Requests,
+        requests: &mut MetaBehaviour,
         request_id: u64,
         peer: PeerId,
         request: MetaRequest,
     ) -> Option<SwarmInput> {
-        let open = self.asked.values().filter(|(asked, _)| *asked == peer).count();
+        let open = self.outbound.values().filter(|(other, _)| *other == peer).count();
         let refusal = if !requests.is_connected(&peer) {
             "the peer is not connected"
         } else if open >= MAX_OPEN_PER_PEER {
             "too many requests are open"
         } else {
             let id = requests.send_request(&peer, request);
-            self.asked.insert(id, (peer, request_id));
+            self.outbound.insert(id, (peer, request_id));
             return None;
         };
-        Some(answered(request_id, &peer, Err(refusal.to_owned())))
+        Some(response_input(request_id, &peer, Err(refusal.to_owned())))
     }
 
     /// Answers a peer's question, if it still waits.
-    pub(super) fn answer(&mut self, requests: &mut Requests, channel: u64, response: &MetaResponse) {
-        let Some(question) = self.questions.remove(&channel) else {
+    pub(super) fn respond(&mut self, requests: &mut MetaBehaviour, channel: u64, response: &MetaResponse) {
+        let Some(inbound) = self.inbound.remove(&channel) else {
             return;
         };
         let message = self.share(response.encode()).unwrap_or_else(|| {
@@ -87,67 +88,67 @@ impl Book {
             Arc::new(MetaResponse::Refused { reason }.encode())
         });
         // The peer may have gone.
-        let _ = requests.send_response(question.channel, Answer::Sent(message));
+        let _ = requests.send_response(inbound.channel, ResponsePayload::Sent(message));
     }
 
     /// Keeps an answer for as long as it is being sent. `None` if there is no room for it.
     fn share(&mut self, message: Vec<u8>) -> Option<Arc<Vec<u8>>> {
-        self.answers.retain(|answer| Arc::strong_count(answer) > 1);
-        if let Some(same) = self.answers.iter().find(|answer| ***answer == message) {
+        self.responses.retain(|response| Arc::strong_count(response) > 1);
+        if let Some(same) = self.responses.iter().find(|response| ***response == message) {
             return Some(Arc::clone(same));
         }
-        let left = MAX_ANSWERING_BYTES.saturating_sub(self.answers.iter().map(|answer| answer.len()).sum());
+        let left = MAX_SENDING_BYTES.saturating_sub(self.responses.iter().map(|response| response.len()).sum());
         (message.len() <= left / 2).then(|| {
             let message = Arc::new(message);
-            self.answers.push(Arc::clone(&message));
+            self.responses.push(Arc::clone(&message));
             message
         })
     }
 
     /// What an event of libp2p's means to the engine.
-    pub(super) fn on_event(&mut self, event: Event<MetaRequest, Answer>) -> Option<SwarmInput> {
+    pub(super) fn on_event(&mut self, event: Event<MetaRequest, ResponsePayload>) -> Option<SwarmInput> {
         match event {
             Event::Message { peer, message: Message::Request { request_id, request, channel }, .. } => {
-                self.asked_by(peer, request_id, request, channel)
+                self.on_request(peer, request_id, request, channel)
             }
             Event::Message { message: Message::Response { request_id, response }, .. } => {
-                let (peer, number) = self.asked.remove(&request_id)?;
-                let Answer::Received(response) = response else { return None };
-                Some(answered(number, &peer, Ok(response)))
+                let (peer, number) = self.outbound.remove(&request_id)?;
+                let ResponsePayload::Received(response) = response else { return None };
+                Some(response_input(number, &peer, Ok(response)))
             }
             Event::OutboundFailure { request_id, error, .. } => {
-                let (peer, number) = self.asked.remove(&request_id)?;
-                Some(answered(number, &peer, Err(error.to_string())))
+                let (peer, number) = self.outbound.remove(&request_id)?;
+                Some(response_input(number, &peer, Err(error.to_string())))
             }
             Event::InboundFailure { request_id, error, .. } => {
                 tracing::debug!(%error, "a metadata request was not answered");
-                self.questions.retain(|_, question| question.request != request_id);
+                self.inbound.retain(|_, inbound| inbound.request != request_id);
                 None
             }
             Event::ResponseSent { .. } => None,
         }
     }
 
-    fn asked_by(
+    fn on_request(
         &mut self,
         peer: PeerId,
         request_id: InboundRequestId,
         request: MetaRequest,
-        channel: ResponseChannel<Answer>,
+        channel: ResponseChannel<ResponsePayload>,
     ) -> Option<SwarmInput> {
-        let open = self.questions.values().filter(|question| question.peer == peer).count();
+        let open = self.inbound.values().filter(|inbound| inbound.peer == peer).count();
         if open >= MAX_OPEN_PER_PEER {
             return None; // Dropping the channel closes the stream.
         }
         let number = self.next_channel;
         self.next_channel += 1;
-        self.questions.insert(number, Question { peer, request: request_id, channel });
-        Some(SwarmInput::MetaAsked { channel: number, peer: translate::peer_to_protocol(&peer), request })
+        self.inbound.insert(number, InboundMetaRequest { peer, request: request_id, channel });
+        Some(SwarmInput::MetaRequested { channel: number, peer: translate::peer_to_protocol(&peer), request })
     }
 }
 
-fn answered(request_id: u64, peer: &PeerId, result: Result<MetaResponse, String>) -> SwarmInput {
-    SwarmInput::MetaAnswered { request_id, peer: translate::peer_to_protocol(peer), result }
+fn response_input(request_id: u64, peer: &PeerId, result: Result<MetaResponse, String>) -> SwarmInput {
+    SwarmInput::MetaResponded { request_id, peer: translate::peer_to_protocol(peer), result }
 }
 
 #[cfg(test)]
@@ -156,14 +157,14 @@ mod tests {
 
     #[test]
     fn a_file_that_hundreds_read_slowly_is_in_memory_once_and_keeps_no_other_out() {
-        let mut book = Book::default();
+        let mut book = MetaRequestTable::default();
         let reading: Vec<_> = (0..500).map(|_| book.share(vec![1; 8 << 20]).expect("there is room")).collect();
-        assert_eq!(book.answers.len(), 1);
+        assert_eq!(book.responses.len(), 1);
         let others: Vec<_> = (2..200).filter_map(|number| book.share(vec![number; 1 << 20])).collect();
         assert!(others.len() < 48);
         assert!(book.share(vec![200; 64 << 10]).is_some(), "a small one finds room");
         drop((reading, others));
         assert!(book.share(vec![201; 8 << 20]).is_some());
-        assert_eq!(book.answers.len(), 1);
+        assert_eq!(book.responses.len(), 1);
     }
 }

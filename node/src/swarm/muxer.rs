@@ -20,54 +20,54 @@ use tokio::time::Sleep;
 use tokio_util::task::AbortOnDropHandle;
 use yamux::{Connection, ConnectionError, Mode, Stream};
 
-use super::places::{Placed, Places};
-use super::windows::{Share, Windows};
-use super::write_coalescer::{self, Flusher, WriteCoalescer};
+use super::stream_limit::{LimitedStream, StreamLimiter};
+use super::windows::{WindowBudget, WindowShare};
+use super::write_coalescer::{self, WriteCoalescer, WriteFlusher};
 
 /// The largest frame. Other streams wait while it is sent, and yamux queues ten for each stream. 256 KiB would not
 /// save CPU, and the [`WriteCoalescer`] does not copy frames of this length.
-const FRAME_BYTES: usize = write_coalescer::MOST_BYTES;
+const MAX_FRAME_BYTES: usize = write_coalescer::MAX_BYTES;
 /// Time to send what is queued when a connection is closed. A remote that reads almost nothing would keep the
 /// connection and its place for hours.
-const CLOSE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// What yamux grants every stream from the start.
-const FIRST_WINDOW_BYTES: usize = 256 * 1024;
+const INITIAL_WINDOW_BYTES: usize = 256 * 1024;
 
 /// The upgrade from a secured connection to streams.
 #[derive(Debug, Clone)]
-pub(super) struct Config {
+pub(super) struct YamuxUpgrade {
     max_streams: usize,
-    windows: Windows,
-    places: Places,
+    windows: WindowBudget,
+    limiter: StreamLimiter,
 }
 
-impl Config {
+impl YamuxUpgrade {
     /// With at most `max_streams` open streams on each connection.
     pub(super) fn new(max_streams: usize) -> Self {
-        Self { max_streams, windows: Windows::default(), places: Places::default() }
+        Self { max_streams, windows: WindowBudget::default(), limiter: StreamLimiter::default() }
     }
 
-    fn over<C: AsyncRead + AsyncWrite + Send + Unpin + 'static>(self, socket: C, mode: Mode) -> Muxer {
+    fn upgrade<C: AsyncRead + AsyncWrite + Send + Unpin + 'static>(self, socket: C, mode: Mode) -> YamuxMuxer {
         let socket = WriteCoalescer::new(socket);
         let share = self.windows.share();
         let mut config = yamux::Config::default();
         // The window is only ever checked against the streams, so that their number comes first.
         config
             .set_max_num_streams(self.max_streams)
-            .set_max_connection_receive_window(Some(self.max_streams * FIRST_WINDOW_BYTES + share.bytes()))
-            .set_split_send_size(FRAME_BYTES);
+            .set_max_connection_receive_window(Some(self.max_streams * INITIAL_WINDOW_BYTES + share.bytes()))
+            .set_split_send_size(MAX_FRAME_BYTES);
         let flusher = socket.flusher();
         let connection = Connection::new(socket, config, mode);
-        let places = self.places.of_connection();
+        let limiter = self.limiter.for_connection();
         // A node that was dialled may open streams as soon as it has let this one in.
         if mode == Mode::Client {
-            places.let_in();
+            limiter.admit();
         }
-        Muxer::new(connection, flusher, self.max_streams, (share, places))
+        YamuxMuxer::new(connection, flusher, self.max_streams, (share, limiter))
     }
 }
 
-impl UpgradeInfo for Config {
+impl UpgradeInfo for YamuxUpgrade {
     type Info = &'static str;
     type InfoIter = iter::Once<Self::Info>;
 
@@ -76,64 +76,64 @@ impl UpgradeInfo for Config {
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for Config {
-    type Output = Muxer;
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for YamuxUpgrade {
+    type Output = YamuxMuxer;
     type Error = Infallible;
-    type Future = Ready<Result<Muxer, Infallible>>;
+    type Future = Ready<Result<YamuxMuxer, Infallible>>;
 
     fn upgrade_inbound(self, socket: C, _: Self::Info) -> Self::Future {
-        ready(Ok(self.over(socket, Mode::Server)))
+        ready(Ok(self.upgrade(socket, Mode::Server)))
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for Config {
-    type Output = Muxer;
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for YamuxUpgrade {
+    type Output = YamuxMuxer;
     type Error = Infallible;
-    type Future = Ready<Result<Muxer, Infallible>>;
+    type Future = Ready<Result<YamuxMuxer, Infallible>>;
 
     fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
-        ready(Ok(self.over(socket, Mode::Client)))
+        ready(Ok(self.upgrade(socket, Mode::Client)))
     }
 }
 
 /// What libp2p has of a connection, which a task of its own moves: libp2p asks all its protocols what they want each
 /// time that it looks at a connection, which is too much for every packet.
 #[derive(Debug)]
-pub(super) struct Muxer {
+pub(super) struct YamuxMuxer {
     /// Ends with the connection, or with this, and then before the rest, which would have it close.
-    mover: Fuse<AbortOnDropHandle<ConnectionError>>,
+    driver: Fuse<AbortOnDropHandle<ConnectionError>>,
     /// Streams that the remote opened.
-    arrived: mpsc::Receiver<Placed<Stream>>,
+    inbound: mpsc::Receiver<LimitedStream<Stream>>,
     /// Takes the mover a wish for a stream, one at a time. Without it, the mover closes the connection.
-    wishes: Option<mpsc::Sender<oneshot::Sender<Stream>>>,
-    wished: Option<oneshot::Receiver<Stream>>,
+    requests: Option<mpsc::Sender<oneshot::Sender<Stream>>>,
+    opening: Option<oneshot::Receiver<Stream>>,
     /// Until when it may take to close.
     closing: Option<Pin<Box<Sleep>>>,
     /// For streams that the remote opens.
-    pub(super) places: Places,
+    pub(super) limiter: StreamLimiter,
 }
 
 /// Moves the bytes of a connection.
-struct Mover<C> {
+struct YamuxDriver<C> {
     connection: Connection<WriteCoalescer<C>>,
     /// Sends what `connection` has written.
-    flusher: Flusher<C>,
-    arrived: mpsc::Sender<Placed<Stream>>,
-    wishes: mpsc::Receiver<oneshot::Sender<Stream>>,
+    flusher: WriteFlusher<C>,
+    inbound: mpsc::Sender<LimitedStream<Stream>>,
+    requests: mpsc::Receiver<oneshot::Sender<Stream>>,
     /// A wish that yamux has no room for yet.
-    wish: Option<oneshot::Sender<Stream>>,
+    request: Option<oneshot::Sender<Stream>>,
     /// How far its windows may grow.
-    _share: Share,
-    places: Places,
+    _share: WindowShare,
+    limiter: StreamLimiter,
 }
 
-impl<C: AsyncRead + AsyncWrite + Unpin> Mover<C> {
+impl<C: AsyncRead + AsyncWrite + Unpin> YamuxDriver<C> {
     /// Sends and receives what is possible now. Returns why the connection has ended, once it has.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionError> {
         loop {
-            if self.wish.is_none() {
-                match self.wishes.poll_recv(cx) {
-                    Poll::Ready(Some(wish)) => self.wish = Some(wish),
+            if self.request.is_none() {
+                match self.requests.poll_recv(cx) {
+                    Poll::Ready(Some(request)) => self.request = Some(request),
                     Poll::Ready(None) => {
                         let closed = ready!(self.connection.poll_close(cx));
                         return Poll::Ready(closed.err().unwrap_or(ConnectionError::Closed));
@@ -144,7 +144,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Mover<C> {
             match self.connection.poll_new_outbound(cx) {
                 Poll::Ready(Ok(stream)) => {
                     // It fails when libp2p has let go of the connection.
-                    let _ = self.wish.take().map(|wish| wish.send(stream));
+                    let _ = self.request.take().map(|request| request.send(stream));
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(error),
                 Poll::Pending => break,
@@ -156,10 +156,10 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Mover<C> {
         let flushed = self.flusher.flush(cx);
         match arrival {
             Poll::Ready(Some(Ok(stream))) => {
-                if let Some(stream) = self.places.take(stream) {
+                if let Some(stream) = self.limiter.try_accept(stream) {
                     // There is room: yamux counts a stream until it is dropped, even one that the remote has
                     // reset, and ends a connection with too many.
-                    let _ = self.arrived.try_send(stream);
+                    let _ = self.inbound.try_send(stream);
                 } else {
                     tracing::debug!("a stream was refused: remotes have too many open");
                 }
@@ -177,71 +177,77 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Mover<C> {
     }
 }
 
-impl Muxer {
+impl YamuxMuxer {
     fn new<C: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
         connection: Connection<WriteCoalescer<C>>,
-        flusher: Flusher<C>,
+        flusher: WriteFlusher<C>,
         max_streams: usize,
-        (share, places): (Share, Places),
+        (share, limiter): (WindowShare, StreamLimiter),
     ) -> Self {
-        let (arrive, arrived) = mpsc::channel(max_streams);
-        let (wishes, received) = mpsc::channel(1);
-        let mut mover = Mover {
+        let (inbound_sender, inbound) = mpsc::channel(max_streams);
+        let (requests, received) = mpsc::channel(1);
+        let mut driver = YamuxDriver {
             connection,
             flusher,
-            arrived: arrive,
-            wishes: received,
-            wish: None,
+            inbound: inbound_sender,
+            requests: received,
+            request: None,
             _share: share,
-            places: places.clone(),
+            limiter: limiter.clone(),
         };
-        let mover = AbortOnDropHandle::new(tokio::spawn(poll_fn(move |cx| mover.poll(cx))));
-        Self { mover: mover.fuse(), arrived, wishes: Some(wishes), wished: None, closing: None, places }
+        let driver = AbortOnDropHandle::new(tokio::spawn(poll_fn(move |cx| driver.poll(cx))));
+        Self { driver: driver.fuse(), inbound, requests: Some(requests), opening: None, closing: None, limiter }
     }
 
     /// Why the connection has ended; ready once.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionError> {
-        self.mover.poll_unpin(cx).map(|end| end.unwrap_or(ConnectionError::Closed))
+        self.driver.poll_unpin(cx).map(|end| end.unwrap_or(ConnectionError::Closed))
     }
 }
 
-/// Only [`Muxer::poll`] reports the end: it knows the reason, and libp2p always calls it.
-impl StreamMuxer for Muxer {
-    type Substream = Placed<Stream>;
+/// Only [`YamuxMuxer::poll`] reports the end: it knows the reason, and libp2p always calls it.
+impl StreamMuxer for YamuxMuxer {
+    type Substream = LimitedStream<Stream>;
     type Error = ConnectionError;
 
-    fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<Placed<Stream>, ConnectionError>> {
-        match self.arrived.poll_recv(cx) {
+    fn poll_inbound(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<LimitedStream<Stream>, ConnectionError>> {
+        match self.inbound.poll_recv(cx) {
             Poll::Ready(Some(stream)) => Poll::Ready(Ok(stream)),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
     }
 
-    fn poll_outbound(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<Placed<Stream>, ConnectionError>> {
-        let Self { wishes, wished, .. } = self.get_mut();
-        let wish = || {
-            let (wish, wished) = oneshot::channel();
+    fn poll_outbound(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<LimitedStream<Stream>, ConnectionError>> {
+        let Self { requests, opening, .. } = self.get_mut();
+        let request = || {
+            let (request, opening) = oneshot::channel();
             // It fails when the mover has ended.
-            let _ = wishes.as_ref().map(|wishes| wishes.try_send(wish));
-            wished
+            let _ = requests.as_ref().map(|requests| requests.try_send(request));
+            opening
         };
-        let stream = ready!(wished.get_or_insert_with(wish).poll_unpin(cx));
-        *wished = None;
-        stream.map_or(Poll::Pending, |stream| Poll::Ready(Ok(Placed::own(stream))))
+        let stream = ready!(opening.get_or_insert_with(request).poll_unpin(cx));
+        *opening = None;
+        stream.map_or(Poll::Pending, |stream| Poll::Ready(Ok(LimitedStream::outbound(stream))))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionError>> {
-        if self.mover.is_terminated() {
+        if self.driver.is_terminated() {
             return Poll::Ready(Ok(()));
         }
-        self.wishes = None;
+        self.requests = None;
         match self.poll_end(cx) {
             Poll::Ready(ConnectionError::Closed) => Poll::Ready(Ok(())),
             Poll::Ready(error) => Poll::Ready(Err(error)),
             Poll::Pending => {
-                let closing = self.closing.get_or_insert_with(|| Box::pin(tokio::time::sleep(CLOSE)));
+                let closing = self.closing.get_or_insert_with(|| Box::pin(tokio::time::sleep(CLOSE_TIMEOUT)));
                 ready!(closing.poll_unpin(cx));
-                self.mover = Fuse::terminated();
+                self.driver = Fuse::terminated();
                 Poll::Ready(Ok(()))
             }
         }
@@ -262,40 +268,40 @@ mod tests {
     use super::*;
 
     /// Lets connections do what they can now.
-    async fn turns() {
+    async fn settle() {
         for _ in 0..32 {
             tokio::task::yield_now().await;
         }
     }
 
-    async fn lives(muxer: &mut Muxer) -> bool {
+    async fn is_alive(muxer: &mut YamuxMuxer) -> bool {
         poll_fn(|cx| Poll::Ready(Pin::new(&mut *muxer).poll(cx).is_pending())).await
     }
 
     #[tokio::test]
     async fn a_remote_that_resets_streams_before_they_are_taken_cannot_pile_them_up() {
         let (near, far) = duplex(64 * 1024);
-        let mut own = Config::new(4).over(near.compat(), Mode::Server);
-        own.places.let_in();
-        let mut remote = Config::new(4).over(far.compat(), Mode::Client);
+        let mut own = YamuxUpgrade::new(4).upgrade(near.compat(), Mode::Server);
+        own.limiter.admit();
+        let mut remote = YamuxUpgrade::new(4).upgrade(far.compat(), Mode::Client);
         for opened in 1..=5 {
             let stream = poll_fn(|cx| Pin::new(&mut remote).poll_outbound(cx)).await;
             let mut stream = stream.expect("the remote has no stream open");
             stream.write_all(b"!").await.expect("the first window is free");
             drop(stream);
-            turns().await;
-            let waiting = own.arrived.len();
-            assert_eq!((waiting, lives(&mut own).await), (opened.min(4), opened <= 4));
+            settle().await;
+            let waiting = own.inbound.len();
+            assert_eq!((waiting, is_alive(&mut own).await), (opened.min(4), opened <= 4));
         }
     }
 
     #[tokio::test]
-    async fn who_waits_hears_of_a_stream_and_of_the_end() {
+    async fn a_waiting_task_is_woken_for_a_stream_and_for_the_end() {
         let (near, far) = duplex(64 * 1024);
-        let mut own = Config::new(4).over(near.compat(), Mode::Server);
-        let mut remote = Config::new(4).over(far.compat(), Mode::Client);
+        let mut own = YamuxUpgrade::new(4).upgrade(near.compat(), Mode::Server);
+        let mut remote = YamuxUpgrade::new(4).upgrade(far.compat(), Mode::Client);
         let open = async {
-            turns().await;
+            settle().await;
             let stream = poll_fn(|cx| Pin::new(&mut remote).poll_outbound(cx)).await;
             stream.expect("there is room").write_all(b"!").await.expect("the first window is free");
             poll_fn(|cx| Pin::new(&mut remote).poll_close(cx)).await.expect("nothing is in the way");
@@ -308,32 +314,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_remote_that_takes_nothing_does_not_keep_a_connection_from_closing() {
+    async fn a_remote_that_does_not_read_cannot_keep_a_connection_open() {
         let (near, far) = duplex(1024);
-        let mut own = Config::new(4).over(near.compat(), Mode::Client);
+        let mut own = YamuxUpgrade::new(4).upgrade(near.compat(), Mode::Client);
         let mut stream = poll_fn(|cx| Pin::new(&mut own).poll_outbound(cx)).await.expect("there is room");
         stream.write_all(&vec![0; 64 * 1024]).await.expect("the first window is free");
-        turns().await;
+        settle().await;
         let began = tokio::time::Instant::now();
         poll_fn(|cx| Pin::new(&mut own).poll_close(cx)).await.expect("it is closed");
-        assert!(began.elapsed() >= CLOSE && own.mover.is_terminated());
+        assert!(began.elapsed() >= CLOSE_TIMEOUT && own.driver.is_terminated());
         drop(far);
     }
 
     #[tokio::test]
     async fn a_stream_beside_another_is_reported_at_once() {
         let (near, far) = duplex(64 * 1024);
-        let own = Config::new(4).over(near.compat(), Mode::Server);
-        own.places.let_in();
-        let mut remote = Config::new(4).over(far.compat(), Mode::Client);
+        let own = YamuxUpgrade::new(4).upgrade(near.compat(), Mode::Server);
+        own.limiter.admit();
+        let mut remote = YamuxUpgrade::new(4).upgrade(far.compat(), Mode::Client);
         let mut open = Vec::new();
         for opened in 1..=3 {
-            turns().await;
+            settle().await;
             let stream = poll_fn(|cx| Pin::new(&mut remote).poll_outbound(cx)).await;
             open.push(stream.expect("there is room"));
             open[opened - 1].write_all(b"!").await.expect("the first window is free");
-            turns().await;
-            assert_eq!(own.arrived.len(), opened);
+            settle().await;
+            assert_eq!(own.inbound.len(), opened);
         }
     }
 }

@@ -22,12 +22,12 @@ pub(super) struct OwnAddresses(Arc<Mutex<HashMap<IpAddr, Arc<CancellationToken>>
 
 impl OwnAddresses {
     /// Makes `stream` fail as soon as `address` is lost.
-    pub(super) fn bind<S>(&self, address: IpAddr, stream: S) -> Bound<S> {
+    pub(super) fn bind<S>(&self, address: IpAddr, stream: S) -> AddressBound<S> {
         let mut tokens = lock(&self.0);
         // A machine can have millions of addresses, such as those of 127.0.0.0/8. Only those in use are kept.
         tokens.retain(|_, token| Arc::strong_count(token) > 1);
         let token = Arc::clone(tokens.entry(address.to_canonical()).or_default());
-        Bound { inner: stream, lost: Box::pin(token.child_token().cancelled_owned()), _token: token }
+        AddressBound { inner: stream, lost: Box::pin(token.child_token().cancelled_owned()), _token: token }
     }
 
     /// The machine does not have this address any more.
@@ -41,14 +41,14 @@ impl OwnAddresses {
 
 /// A byte stream that depends on an address of this machine.
 #[derive(Debug)]
-pub(super) struct Bound<S> {
+pub(super) struct AddressBound<S> {
     inner: S,
     lost: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Keeps the address in the table.
     _token: Arc<CancellationToken>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Bound<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for AddressBound<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let read = Pin::new(&mut self.inner).poll_read(cx, buffer);
         if read.is_pending() && self.lost.as_mut().poll(cx).is_ready() {
@@ -59,7 +59,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Bound<S> {
     }
 }
 
-super::pass_through::write_to_inner!(Bound);
+super::pass_through::write_to_inner!(AddressBound);
 
 #[cfg(test)]
 mod tests {

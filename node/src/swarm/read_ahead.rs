@@ -2,8 +2,8 @@
 //!
 //! The encryption layer asks for at most one record at a time, 4 KiB of it to begin with. On a fast
 //! link that is a system call for every few KiB. Here each call takes all that is there, into a
-//! buffer that grows with the link: a slow or idle connection keeps [`LEAST_BYTES`], a fast one
-//! [`MOST_BYTES`].
+//! buffer that grows with the link: a slow or idle connection keeps [`MIN_BYTES`], a fast one
+//! [`MAX_BYTES`].
 
 use std::io;
 use std::pin::Pin;
@@ -12,11 +12,11 @@ use std::task::{Context, Poll};
 use futures::{AsyncRead, ready};
 
 /// The buffer of a connection that moves little.
-const LEAST_BYTES: usize = 4 * 1024;
+const MIN_BYTES: usize = 4 * 1024;
 /// The buffer of a fast one. Bounds what reading ahead costs for each connection.
-const MOST_BYTES: usize = 256 * 1024;
+const MAX_BYTES: usize = 256 * 1024;
 /// Reads in a row that needed less than a quarter of the buffer, after which it is halved.
-const SMALL_READS: u32 = 16;
+const MAX_SMALL_READS: u32 = 16;
 
 /// A byte stream that is read ahead of who asks.
 #[derive(Debug)]
@@ -38,12 +38,12 @@ impl<S> ReadAhead<S> {
         let size = self.buffer.len();
         if self.end == size {
             self.small_reads = 0;
-            if size < MOST_BYTES {
-                self.buffer = vec![0; (2 * size).clamp(LEAST_BYTES, MOST_BYTES)];
+            if size < MAX_BYTES {
+                self.buffer = vec![0; (2 * size).clamp(MIN_BYTES, MAX_BYTES)];
             }
-        } else if self.end < size / 4 && size > LEAST_BYTES {
+        } else if self.end < size / 4 && size > MIN_BYTES {
             self.small_reads += 1;
-            if self.small_reads >= SMALL_READS {
+            if self.small_reads >= MAX_SMALL_READS {
                 self.small_reads = 0;
                 self.buffer = vec![0; size / 2];
             }
@@ -113,7 +113,7 @@ mod tests {
         let mut stream = ahead(usize::MAX);
         let bytes = read(&mut stream, 8 << 20).await;
         assert!(bytes.iter().enumerate().all(|(at, byte)| usize::from(*byte) == at % 256));
-        assert_eq!(stream.buffer.len(), MOST_BYTES);
+        assert_eq!(stream.buffer.len(), MAX_BYTES);
         assert!(stream.inner.reads < 50, "{} reads", stream.inner.reads);
     }
 
@@ -122,8 +122,8 @@ mod tests {
         let mut stream = ahead(usize::MAX);
         read(&mut stream, 8 << 20).await;
         stream.inner.offered = 100;
-        read(&mut stream, MOST_BYTES + 100 * 200).await;
-        assert_eq!(stream.buffer.len(), LEAST_BYTES);
+        read(&mut stream, MAX_BYTES + 100 * 200).await;
+        assert_eq!(stream.buffer.len(), MIN_BYTES);
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@
 //!
 //! Memory of one session: 128 KiB for the frame being read, [`outbox::MAX_BYTES`] of waiting control
 //! frames, [`MAX_QUEUED_REQUESTS`] entries in each of three tables, and its part of the one budget
-//! for blocks (see [`super::buffers`]), at most [`MOST_IN_BYTES`] and [`MOST_OUT_BYTES`]. Below this
+//! for blocks (see [`super::buffers`]), at most [`MAX_IN_BYTES`] and [`MAX_OUT_BYTES`]. Below this
 //! lie the multiplexer's windows (256 KiB a stream, growing with bandwidth x delay as the stream is
 //! *read*), which this task keeps empty unless the store or the engine falls behind.
 
@@ -16,8 +16,8 @@ mod control;
 mod disk;
 mod download;
 mod outbox;
+mod requests;
 mod upload;
-mod wanted;
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -37,54 +37,54 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::{MAX_BLOCK_BYTES, MAX_QUEUED_REQUESTS};
 use updraft_protocol::members::Member;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::{BlockRange, Control};
+use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
-pub(super) use self::disk::Disk;
-pub(super) use self::outbox::AllBytes;
-use self::outbox::Outbox;
-use self::wanted::Wanted;
+pub(super) use self::disk::BlockDisk;
+use self::outbox::ControlOutbox;
+pub(super) use self::outbox::QueuedBytes;
+use self::requests::BlockRequests;
 use super::addresses::address_of;
-use super::buffers::{Direction, Lane, Pool};
-use super::counters::Counters;
+use super::buffers::{BlockDirection, BufferPool, BufferQuota};
+use super::counters::SwarmCounters;
 use crate::engine::io::SwarmInput;
 use crate::lock::lock;
 
 /// Bytes of blocks that one session receives and stores at once.
-const MOST_IN_BYTES: usize = 4 * MAX_BLOCK_BYTES as usize;
+const MAX_IN_BYTES: usize = 4 * MAX_BLOCK_BYTES as usize;
 /// Bytes of blocks that one session reads and sends at once.
-const MOST_OUT_BYTES: usize = 2 * upload::PART_BYTES;
+const MAX_OUT_BYTES: usize = 2 * upload::PART_BYTES;
 /// A control message that makes no progress for this long ends the session.
-const STALL: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A block takes no longer than this, be its peer as slow as it may: it holds memory that others may
 /// wait for. A slow peer is asked for small blocks.
-const BLOCK_DEADLINE: Duration = Duration::from_secs(120);
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(120);
 /// A silent control stream gets an empty frame after this time. It shows that the peer's program runs, which
 /// its system, asked once a minute ([`super::transport`]), cannot tell. Each one wakes yamux at both ends,
 /// which then measures the round trip: some ten packets.
-const KEEP_ALIVE: Duration = Duration::from_secs(300);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(300);
 /// A keep-alive is answered only after this silence. Bounds how many answers a peer can cause, and prevents answers
 /// to answers.
-const LEAST_SILENCE: Duration = Duration::from_secs(30);
+const MIN_REPLY_INTERVAL: Duration = Duration::from_secs(30);
 /// The empty frame.
-const SIGN_OF_LIFE: [u8; 4] = 0u32.to_be_bytes();
+const KEEP_ALIVE_FRAME: [u8; 4] = 0u32.to_be_bytes();
 /// A peer that was silent for this long, on both streams, is gone: two signs of life are missing. Blocks that
 /// it owes are asked of others long before.
-const SILENCE: Duration = Duration::from_secs(750);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(750);
 /// Time at the end of a session to send what is queued, such as the reason, and as long for the peer to read it.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// What all sessions of a node share.
 #[derive(Clone)]
-pub(super) struct Common {
-    pub(super) disk: Arc<Disk>,
-    pub(super) pool: Arc<Pool>,
-    pub(super) counters: Arc<Counters>,
+pub(super) struct SessionContext {
+    pub(super) disk: Arc<BlockDisk>,
+    pub(super) pool: Arc<BufferPool>,
+    pub(super) counters: Arc<SwarmCounters>,
     pub(super) inputs: mpsc::Sender<SwarmInput>,
 }
 
 /// A block to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Upload {
+struct QueuedBlock {
     handle: u32,
     artifact: Digest,
     block: BlockRange,
@@ -92,17 +92,17 @@ struct Upload {
 
 /// More than a bounded queue holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Full;
+pub(super) struct QueueFull;
 
 /// The side of a session that the driver holds. Nothing here waits.
 #[derive(Debug)]
-pub(super) struct Handle {
+pub(super) struct SessionHandle {
     peer: PeerId,
     /// What it moves is counted on the wire, too.
     over_tcp: bool,
-    outbox: Outbox,
-    wanted: Mutex<Wanted>,
-    uploads: Mutex<VecDeque<Upload>>,
+    outbox: ControlOutbox,
+    requests: Mutex<BlockRequests>,
+    uploads: Mutex<VecDeque<QueuedBlock>>,
     uploads_changed: Notify,
     started: Instant,
     /// When something last arrived from the peer, in milliseconds after `started`.
@@ -114,13 +114,13 @@ pub(super) struct Handle {
     done: CancellationToken,
 }
 
-impl Handle {
-    pub(super) fn new(peer: PeerId, over_tcp: bool, waiting: &AllBytes) -> Arc<Self> {
+impl SessionHandle {
+    pub(super) fn new(peer: PeerId, over_tcp: bool, queued: &QueuedBytes) -> Arc<Self> {
         Arc::new(Self {
             peer,
             over_tcp,
-            outbox: Outbox::new(waiting),
-            wanted: Mutex::default(),
+            outbox: ControlOutbox::new(queued),
+            requests: Mutex::default(),
             uploads: Mutex::default(),
             uploads_changed: Notify::new(),
             started: Instant::now(),
@@ -139,43 +139,43 @@ impl Handle {
     }
 
     /// Bytes of messages that wait to be sent.
-    pub(super) fn waiting_bytes(&self) -> usize {
+    pub(super) fn queued_bytes(&self) -> usize {
         self.outbox.bytes()
     }
 
     /// Ends the session of a peer that does not read, at once.
-    pub(super) fn cut_off(&self) {
+    pub(super) fn abort(&self) {
         self.outbox.discard();
         self.stop("the peer does not read its control messages");
     }
 
     /// Queues a message. A peer that does not read its messages loses the session.
-    pub(super) fn control(&self, message: &Control) {
+    pub(super) fn control(&self, message: &ControlMessage) {
         if self.outbox.push(message.to_frame()).is_err() {
             self.stop("the peer does not read its control messages");
         }
     }
 
     /// Asks for a block and expects it from now on.
-    pub(super) fn request(&self, handle: u32, artifact: Digest, block: BlockRange) -> Result<(), Full> {
-        lock(&self.wanted).insert(handle, block, artifact)?;
-        self.control(&Control::Request { handle, block });
+    pub(super) fn request(&self, handle: u32, artifact: Digest, block: BlockRange) -> Result<(), QueueFull> {
+        lock(&self.requests).insert(handle, block, artifact)?;
+        self.control(&ControlMessage::Request { handle, block });
         Ok(())
     }
 
     /// Withdraws a request. The block may be under way; it is dropped then.
     pub(super) fn cancel(&self, handle: u32, block: BlockRange) {
-        lock(&self.wanted).cancel(handle, block);
-        self.control(&Control::Cancel { handle, block });
+        lock(&self.requests).cancel(handle, block);
+        self.control(&ControlMessage::Cancel { handle, block });
     }
 
     /// Queues a block to be read and sent.
-    pub(super) fn send_block(&self, handle: u32, artifact: Digest, block: BlockRange) -> Result<(), Full> {
+    pub(super) fn send_block(&self, handle: u32, artifact: Digest, block: BlockRange) -> Result<(), QueueFull> {
         let mut uploads = lock(&self.uploads);
         if uploads.len() >= MAX_QUEUED_REQUESTS {
-            return Err(Full);
+            return Err(QueueFull);
         }
-        uploads.push_back(Upload { handle, artifact, block });
+        uploads.push_back(QueuedBlock { handle, artifact, block });
         self.uploads_changed.notify_one();
         Ok(())
     }
@@ -209,27 +209,27 @@ impl Handle {
 
     /// Answers a keep-alive, unless something was sent a moment ago. Then the next keep-alives of both ends are due
     /// together, and a peer with a shorter timeout than this node gets its answer in time.
-    fn answer_sign_of_life(&self) {
+    fn reply_to_keep_alive(&self) {
         let silent_ms = self.elapsed_ms().saturating_sub(self.sent_ms.load(Ordering::Relaxed));
-        if Duration::from_millis(silent_ms) < LEAST_SILENCE {
+        if Duration::from_millis(silent_ms) < MIN_REPLY_INTERVAL {
             return;
         }
         // Now, not when it is written: a peer that sends many at once gets one answer.
         self.note_sent();
-        if self.outbox.push(SIGN_OF_LIFE.to_vec()).is_err() {
+        if self.outbox.push(KEEP_ALIVE_FRAME.to_vec()).is_err() {
             self.stop("the peer does not read its control messages");
         }
     }
 
     /// When the peer will have been silent for too long.
-    fn silent_at(&self) -> Instant {
-        self.started + Duration::from_millis(self.received_ms.load(Ordering::Relaxed)) + SILENCE
+    fn idle_deadline(&self) -> Instant {
+        self.started + Duration::from_millis(self.received_ms.load(Ordering::Relaxed)) + IDLE_TIMEOUT
     }
 }
 
 /// How a session came to be.
 #[derive(Debug)]
-pub(super) struct Origin {
+pub(super) struct SessionOrigin {
     pub(super) endpoint: ConnectedPoint,
     pub(super) member: Member,
     /// The peer's earlier session, that has yet to report its end.
@@ -237,11 +237,16 @@ pub(super) struct Origin {
 }
 
 /// Why a session ended by itself: for people.
-type Reason = String;
+type CloseReason = String;
 
 /// Runs a session to its end. Returns early only when the runtime is gone.
-pub(super) async fn run<S>(common: Common, handle: Arc<Handle>, origin: Origin, control: S, data: S)
-where
+pub(super) async fn run<S>(
+    context: SessionContext,
+    handle: Arc<SessionHandle>,
+    origin: SessionOrigin,
+    control: S,
+    data: S,
+) where
     S: AsyncRead + AsyncWrite + Send + Unpin,
 {
     let done = handle.done.clone().drop_guard();
@@ -249,45 +254,51 @@ where
         previous.cancelled().await;
     }
     let peer = handle.peer.clone();
-    let Origin { endpoint, member, .. } = origin;
+    let SessionOrigin { endpoint, member, .. } = origin;
     let (address, outbound) = (address_of(&endpoint), endpoint.is_dialer());
-    if common.inputs.send(SwarmInput::Connected { peer: peer.clone(), address, outbound, member }).await.is_ok() {
-        common.counters.begin(&peer);
-        let reason = converse(&common, &handle, &endpoint, control, data).await;
-        common.counters.end(&peer);
+    if context.inputs.send(SwarmInput::Connected { peer: peer.clone(), address, outbound, member }).await.is_ok() {
+        context.counters.begin_session(&peer);
+        let reason = run_loops(&context, &handle, &endpoint, control, data).await;
+        context.counters.end_session(&peer);
         handle.stop("");
-        let _ = common.inputs.send(SwarmInput::Disconnected { peer, reason }).await;
+        let _ = context.inputs.send(SwarmInput::Disconnected { peer, reason }).await;
     }
     drop(done);
 }
 
-async fn converse<S>(common: &Common, handle: &Arc<Handle>, endpoint: &ConnectedPoint, control: S, data: S) -> Reason
+async fn run_loops<S>(
+    context: &SessionContext,
+    handle: &Arc<SessionHandle>,
+    endpoint: &ConnectedPoint,
+    control: S,
+    data: S,
+) -> CloseReason
 where
     S: AsyncRead + AsyncWrite + Send + Unpin,
 {
     let (control_in, control_out) = control.split();
     let (data_in, data_out) = data.split();
-    let down = Lane::new(&common.pool, Direction::In, MOST_IN_BYTES);
-    let up = Lane::new(&common.pool, Direction::Out, MOST_OUT_BYTES);
-    let untold = TaskTracker::new();
+    let down = BufferQuota::new(&context.pool, BlockDirection::In, MAX_IN_BYTES);
+    let up = BufferQuota::new(&context.pool, BlockDirection::Out, MAX_OUT_BYTES);
+    let unreported = TaskTracker::new();
     let reason = {
-        let mut hear = Box::pin(control::receive(common, handle, endpoint, control_in));
-        let mut say = pin!(control::send(common, handle, control_out));
-        let take = Box::pin(download::run(common, handle, &down, &untold, data_in));
-        let give = Box::pin(upload::run(common, handle, &up, data_out));
+        let mut receive = Box::pin(control::receive(context, handle, endpoint, control_in));
+        let mut send = pin!(control::send(context, handle, control_out));
+        let downloads = Box::pin(download::run(context, handle, &down, &unreported, data_in));
+        let uploads = Box::pin(upload::run(context, handle, &up, data_out));
         let reason = tokio::select! {
-            reason = &mut hear => reason,
-            reason = lost(&mut say, take, give) => {
+            reason = &mut receive => reason,
+            reason = first_to_end(&mut send, downloads, uploads) => {
                 // The other stream may have failed because the peer left: read its reason.
-                let _ = timeout(LAST_WORDS, hear).await;
+                let _ = timeout(CLOSE_GRACE, receive).await;
                 reason
             }
             () = handle.stop.cancelled() => {
                 handle.outbox.close();
-                let _ = timeout(LAST_WORDS, say).await;
+                let _ = timeout(CLOSE_GRACE, send).await;
                 // The peer reads the reason and closes. If this node closed first, it would reset the connection, and
                 // messages that the peer has just sent would be lost.
-                let _ = timeout(LAST_WORDS, hear).await;
+                let _ = timeout(CLOSE_GRACE, receive).await;
                 String::new()
             }
         };
@@ -295,27 +306,29 @@ where
         handle.reason.get().cloned().unwrap_or(reason)
     };
     // What has arrived is stored and reported before the end is.
-    untold.close();
-    untold.wait().await;
+    unreported.close();
+    unreported.wait().await;
     reason
 }
 
 /// The first of three loops to end.
-async fn lost(
-    say: impl Future<Output = Reason>,
-    take: impl Future<Output = Reason>,
-    give: impl Future<Output = Reason>,
-) -> Reason {
+async fn first_to_end(
+    send: impl Future<Output = CloseReason>,
+    downloads: impl Future<Output = CloseReason>,
+    uploads: impl Future<Output = CloseReason>,
+) -> CloseReason {
     tokio::select! {
-        reason = say => reason,
-        reason = take => reason,
-        reason = give => reason,
+        reason = send => reason,
+        reason = downloads => reason,
+        reason = uploads => reason,
     }
 }
 
-/// Waits for an I/O step, but not for longer than [`STALL`].
-async fn progress<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(STALL, step).await.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no progress for 60 s")))
+/// Waits for an I/O step, but not for longer than [`STALL_TIMEOUT`].
+async fn unless_stalled<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(STALL_TIMEOUT, step)
+        .await
+        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no progress for 60 s")))
 }
 
 #[cfg(test)]
@@ -323,19 +336,20 @@ mod tests {
     use super::*;
 
     /// What a session says to a sign of life.
-    async fn answers(handle: &Handle) -> Vec<u8> {
-        handle.answer_sign_of_life();
+    async fn reply(handle: &SessionHandle) -> Vec<u8> {
+        handle.reply_to_keep_alive();
         let mut said = Vec::new();
         let _ = timeout(Duration::from_millis(10), handle.outbox.batch(&mut said)).await;
         said
     }
 
     #[tokio::test]
-    async fn a_sign_of_life_is_answered_but_an_answer_is_not() {
+    async fn a_keep_alive_gets_a_reply_but_a_reply_does_not() {
         let peer = PeerId::from_bytes(&[1; 8]).expect("in bounds");
-        let mut handle = Arc::into_inner(Handle::new(peer, true, &AllBytes::default())).expect("nobody else has it");
-        handle.started = Instant::now().checked_sub(LEAST_SILENCE).expect("the system has run for longer");
-        assert_eq!(answers(&handle).await, SIGN_OF_LIFE);
-        assert!(answers(&handle).await.is_empty());
+        let mut handle =
+            Arc::into_inner(SessionHandle::new(peer, true, &QueuedBytes::default())).expect("nobody else has it");
+        handle.started = Instant::now().checked_sub(MIN_REPLY_INTERVAL).expect("the system has run for longer");
+        assert_eq!(reply(&handle).await, KEEP_ALIVE_FRAME);
+        assert!(reply(&handle).await.is_empty());
     }
 }

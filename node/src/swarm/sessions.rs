@@ -12,19 +12,19 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendError;
 use tokio_util::sync::CancellationToken;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
-use super::session::{AllBytes, Handle};
+use super::session::{QueuedBytes, SessionHandle};
 use crate::engine::io::SwarmEffect;
 use crate::lock::lock;
 
 /// Bytes of control messages that wait in all sessions together.
-const MAX_WAITING_BYTES: usize = 32 * 1024 * 1024;
+const MAX_QUEUED_BYTES: usize = 32 * 1024 * 1024;
 
 /// A running session.
 #[derive(Debug)]
-struct Active {
-    handle: Arc<Handle>,
+struct ActiveSession {
+    handle: Arc<SessionHandle>,
     connection: ConnectionId,
     /// The engine greeted the peer in this session. What came before was meant for an earlier one:
     /// handles do not carry over.
@@ -33,26 +33,26 @@ struct Active {
 
 /// The sessions by peer. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sessions {
-    active: Arc<Mutex<HashMap<PeerId, Active>>>,
+pub(super) struct SessionTable {
+    active: Arc<Mutex<HashMap<PeerId, ActiveSession>>>,
     /// Control messages that wait to be sent.
-    waiting: AllBytes,
+    queued: QueuedBytes,
 }
 
-fn greeted<'a>(sessions: &'a HashMap<PeerId, Active>, peer: &PeerId) -> Option<&'a Handle> {
+fn greeted<'a>(sessions: &'a HashMap<PeerId, ActiveSession>, peer: &PeerId) -> Option<&'a SessionHandle> {
     sessions.get(peer).filter(|active| active.greeted).map(|active| &*active.handle)
 }
 
-impl Sessions {
+impl SessionTable {
     /// A session begins. If the peer has an earlier one, that ends: it is returned too.
     pub(super) fn begin(
         &self,
         peer: PeerId,
         connection: ConnectionId,
         over_tcp: bool,
-    ) -> (Arc<Handle>, Option<CancellationToken>) {
-        let handle = Handle::new(peer.clone(), over_tcp, &self.waiting);
-        let active = Active { handle: Arc::clone(&handle), connection, greeted: false };
+    ) -> (Arc<SessionHandle>, Option<CancellationToken>) {
+        let handle = SessionHandle::new(peer.clone(), over_tcp, &self.queued);
+        let active = ActiveSession { handle: Arc::clone(&handle), connection, greeted: false };
         let previous = lock(&self.active).insert(peer, active).map(|previous| {
             previous.handle.stop("a newer connection took over");
             previous.handle.done()
@@ -82,7 +82,7 @@ impl Sessions {
     }
 
     /// All sessions, each with its connection.
-    pub(super) fn handles(&self) -> Vec<(ConnectionId, Arc<Handle>)> {
+    pub(super) fn handles(&self) -> Vec<(ConnectionId, Arc<SessionHandle>)> {
         lock(&self.active).values().map(|active| (active.connection, Arc::clone(&active.handle))).collect()
     }
 
@@ -97,13 +97,13 @@ impl Sessions {
         match effect {
             SwarmEffect::Control { peer, message } => {
                 if let Some(active) = sessions.get_mut(&peer) {
-                    active.greeted |= matches!(message, Control::Hello(_));
+                    active.greeted |= matches!(message, ControlMessage::Hello(_));
                     // A grant means the same in every session, and a newcomer gets its first one before the greeting.
-                    if active.greeted || matches!(message, Control::Grant(_)) {
+                    if active.greeted || matches!(message, ControlMessage::Grant(_)) {
                         active.handle.control(&message);
                     }
                 }
-                self.bound_waiting(&sessions);
+                self.enforce_queue_limit(&sessions);
             }
             SwarmEffect::Request { peer, handle, artifact, block } => {
                 if greeted(&sessions, &peer).is_some_and(|session| session.request(handle, artifact, block).is_err()) {
@@ -134,26 +134,26 @@ impl Sessions {
     }
 
     /// Peers that do not read must not fill the memory together: the session with the most that waits ends.
-    fn bound_waiting(&self, sessions: &HashMap<PeerId, Active>) {
-        while self.waiting.load(Ordering::Relaxed) > MAX_WAITING_BYTES {
+    fn enforce_queue_limit(&self, sessions: &HashMap<PeerId, ActiveSession>) {
+        while self.queued.load(Ordering::Relaxed) > MAX_QUEUED_BYTES {
             let handles = sessions.values().map(|active| &active.handle);
-            let Some(largest) = handles.max_by_key(|session| session.waiting_bytes()) else { return };
-            if largest.waiting_bytes() == 0 {
+            let Some(largest) = handles.max_by_key(|session| session.queued_bytes()) else { return };
+            if largest.queued_bytes() == 0 {
                 return;
             }
-            largest.cut_off();
+            largest.abort();
         }
     }
 }
 
 /// Where effects go. Bounded: a send waits while the shell is behind, and never for an input to be taken.
 #[derive(Debug, Clone)]
-pub(crate) struct Effects {
+pub(crate) struct SwarmSender {
     pub(super) driver: mpsc::Sender<SwarmEffect>,
-    pub(super) sessions: Sessions,
+    pub(super) sessions: SessionTable,
 }
 
-impl Effects {
+impl SwarmSender {
     /// Has an effect carried out. Fails if the shell has stopped.
     pub(crate) async fn send(&self, effect: SwarmEffect) -> Result<(), SendError<()>> {
         match self.sessions.apply(effect) {

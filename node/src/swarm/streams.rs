@@ -3,10 +3,10 @@
 //!
 //! Two nodes that dial each other at once end up with two connections, and each could pick another
 //! one. So only one side chooses: the one with the **smaller peer id** opens both streams, on a connection of its
-//! choice, whichever side dialled. What a side does with connections that carry no session is in [`Links`], which is
+//! choice, whichever side dialled. What a side does with connections that carry no session is in [`PeerLinks`], which is
 //! free of I/O.
 //!
-//! A connection that carries no session within [`OPEN_DEADLINE`] is closed.
+//! A connection that carries no session within [`OPEN_TIMEOUT`] is closed.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
@@ -28,38 +28,38 @@ use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol};
 use tokio::time::{Instant, Sleep, sleep_until};
 use updraft_protocol::transfer::{CONTROL_PROTOCOL, DATA_PROTOCOL};
 
-use super::links::{Action, Links};
+use super::links::{LinkAction, PeerLinks};
 
 /// Within this time of a connection's start a session runs on it, or it is closed.
-pub(super) const OPEN_DEADLINE: Duration = Duration::from_secs(10);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The two open streams of a session.
 #[derive(Debug)]
-pub(super) struct Lanes {
+pub(super) struct SessionStreams {
     pub(super) control: Stream,
     pub(super) data: Stream,
 }
 
 /// What happens to sessions.
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum SessionEvent {
     /// Both streams of a session are open. Replaces the peer's earlier session, if any.
-    Ready { peer: PeerId, connection: ConnectionId, endpoint: ConnectedPoint, lanes: Box<Lanes> },
+    Ready { peer: PeerId, connection: ConnectionId, endpoint: ConnectedPoint, streams: Box<SessionStreams> },
     /// A connection is being closed because it carries no session.
     Closing { connection: ConnectionId, reason: String },
 }
 
 /// Opens sessions' streams.
 #[derive(Debug)]
-pub(super) struct Behaviour {
+pub(super) struct SessionBehaviour {
     local: PeerId,
-    peers: HashMap<PeerId, Links>,
-    queue: VecDeque<ToSwarm<Event, Command>>,
+    peers: HashMap<PeerId, PeerLinks>,
+    queue: VecDeque<ToSwarm<SessionEvent, HandlerCommand>>,
     timer: Option<(Instant, Pin<Box<Sleep>>)>,
     waker: Option<Waker>,
 }
 
-impl Behaviour {
+impl SessionBehaviour {
     pub(super) fn new(local: PeerId) -> Self {
         Self { local, peers: HashMap::new(), queue: VecDeque::new(), timer: None, waker: None }
     }
@@ -73,9 +73,9 @@ impl Behaviour {
     }
 
     /// Closes the connections to `peer`, except one that still sends the reason.
-    pub(super) fn close_others(&mut self, peer: PeerId, spared: Option<ConnectionId>) {
+    pub(super) fn close_others(&mut self, peer: PeerId, keep: Option<ConnectionId>) {
         if let Some(links) = self.peers.get_mut(&peer) {
-            links.fail_others(spared, "this node ended the session");
+            links.fail_others(keep, "this node ended the session");
             self.run_actions(peer);
         }
     }
@@ -93,7 +93,7 @@ impl Behaviour {
 
     fn established(&mut self, peer: PeerId, connection: ConnectionId, endpoint: &ConnectedPoint) {
         let chooser = self.local < peer;
-        let links = self.peers.entry(peer).or_insert_with(|| Links::new(chooser));
+        let links = self.peers.entry(peer).or_insert_with(|| PeerLinks::new(chooser));
         links.add(connection, endpoint.clone(), Instant::now());
         self.run_actions(peer);
     }
@@ -114,16 +114,16 @@ impl Behaviour {
         let Some(links) = self.peers.get_mut(&peer) else {
             return;
         };
-        while let Some(action) = links.decide(Instant::now()) {
+        while let Some(action) = links.next_action(Instant::now()) {
             match action {
-                Action::Open(connection) => self.queue.push_back(ToSwarm::NotifyHandler {
+                LinkAction::Open(connection) => self.queue.push_back(ToSwarm::NotifyHandler {
                     peer_id: peer,
                     handler: NotifyHandler::One(connection),
-                    event: Command::Open,
+                    event: HandlerCommand::Open,
                 }),
-                Action::Close(connection, reason) => {
+                LinkAction::Close(connection, reason) => {
                     let connection_to_close = CloseConnection::One(connection);
-                    self.queue.push_back(ToSwarm::GenerateEvent(Event::Closing { connection, reason }));
+                    self.queue.push_back(ToSwarm::GenerateEvent(SessionEvent::Closing { connection, reason }));
                     self.queue.push_back(ToSwarm::CloseConnection { peer_id: peer, connection: connection_to_close });
                 }
             }
@@ -133,7 +133,7 @@ impl Behaviour {
 
     /// Waits for the next deadline of any peer; true when one has passed.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(next) = self.peers.values().filter_map(Links::next_deadline).min() else {
+        let Some(next) = self.peers.values().filter_map(PeerLinks::next_deadline).min() else {
             self.timer = None;
             return false;
         };
@@ -144,9 +144,9 @@ impl Behaviour {
     }
 }
 
-impl NetworkBehaviour for Behaviour {
-    type ConnectionHandler = Handler;
-    type ToSwarm = Event;
+impl NetworkBehaviour for SessionBehaviour {
+    type ConnectionHandler = SessionHandler;
+    type ToSwarm = SessionEvent;
 
     fn handle_established_inbound_connection(
         &mut self,
@@ -155,7 +155,7 @@ impl NetworkBehaviour for Behaviour {
         _: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(Handler::new(self.local < peer))
+        Ok(SessionHandler::new(self.local < peer))
     }
 
     fn handle_established_outbound_connection(
@@ -166,7 +166,7 @@ impl NetworkBehaviour for Behaviour {
         _: Endpoint,
         _: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(Handler::new(self.local < peer))
+        Ok(SessionHandler::new(self.local < peer))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
@@ -186,19 +186,19 @@ impl NetworkBehaviour for Behaviour {
             return;
         };
         match event {
-            Opened::Ready(lanes) => {
+            HandlerEvent::Ready(streams) => {
                 let Some(endpoint) = links.opened(connection, Instant::now()) else {
                     return;
                 };
-                let event = Event::Ready { peer, connection, endpoint, lanes };
+                let event = SessionEvent::Ready { peer, connection, endpoint, streams };
                 self.queue.push_back(ToSwarm::GenerateEvent(event));
             }
-            Opened::Failed(reason) => links.failed(connection, reason),
+            HandlerEvent::Failed(reason) => links.failed(connection, reason),
         }
         self.run_actions(peer);
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<Event, THandlerInEvent<Self>>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<SessionEvent, THandlerInEvent<Self>>> {
         loop {
             if let Some(event) = self.queue.pop_front() {
                 return Poll::Ready(event);
@@ -220,31 +220,31 @@ impl NetworkBehaviour for Behaviour {
 
 /// A message from the behaviour to a connection's handler.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Command {
+pub(super) enum HandlerCommand {
     /// Open both streams of a session.
     Open,
 }
 
 /// A message from a connection's handler to the behaviour.
 #[derive(Debug)]
-pub(super) enum Opened {
+pub(super) enum HandlerEvent {
     /// Both streams are open.
-    Ready(Box<Lanes>),
+    Ready(Box<SessionStreams>),
     /// They cannot be opened.
     Failed(String),
 }
 
 /// The two streams of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(super) enum StreamKind {
     Control,
     Data,
 }
 
 /// The protocol of a stream. There is nothing to do once both ends agree on it.
-type Protocol = ReadyUpgrade<StreamProtocol>;
+type StreamUpgrade = ReadyUpgrade<StreamProtocol>;
 
-impl Lane {
+impl StreamKind {
     fn name(self) -> &'static str {
         match self {
             Self::Control => CONTROL_PROTOCOL,
@@ -252,33 +252,33 @@ impl Lane {
         }
     }
 
-    fn protocol(self) -> Protocol {
+    fn protocol(self) -> StreamUpgrade {
         ReadyUpgrade::new(StreamProtocol::new(self.name()))
     }
 }
 
 /// Opens or accepts a session's streams on one connection.
 #[derive(Debug)]
-pub(super) struct Handler {
+pub(super) struct SessionHandler {
     /// We open the streams; those that the remote opens are dropped.
     chooser: bool,
-    to_open: VecDeque<Lane>,
+    to_open: VecDeque<StreamKind>,
     control: Option<Stream>,
     data: Option<Stream>,
     /// Streams were handed over, or failed: a connection has one chance.
     done: bool,
-    event: Option<Opened>,
+    event: Option<HandlerEvent>,
 }
 
-impl Handler {
+impl SessionHandler {
     fn new(chooser: bool) -> Self {
         Self { chooser, to_open: VecDeque::new(), control: None, data: None, done: false, event: None }
     }
 
-    fn take(&mut self, lane: Lane, stream: Stream) {
-        let slot = match lane {
-            Lane::Control => &mut self.control,
-            Lane::Data => &mut self.data,
+    fn add_stream(&mut self, kind: StreamKind, stream: Stream) {
+        let slot = match kind {
+            StreamKind::Control => &mut self.control,
+            StreamKind::Data => &mut self.data,
         };
         if self.done || slot.is_some() {
             return; // Dropping a stream resets it.
@@ -287,7 +287,7 @@ impl Handler {
         match (self.control.take(), self.data.take()) {
             (Some(control), Some(data)) => {
                 self.done = true;
-                self.event = Some(Opened::Ready(Box::new(Lanes { control, data })));
+                self.event = Some(HandlerEvent::Ready(Box::new(SessionStreams { control, data })));
             }
             (control, data) => (self.control, self.data) = (control, data),
         }
@@ -296,21 +296,21 @@ impl Handler {
     fn fail(&mut self, reason: String) {
         if !self.done {
             self.done = true;
-            self.event = Some(Opened::Failed(reason));
+            self.event = Some(HandlerEvent::Failed(reason));
         }
     }
 }
 
-impl ConnectionHandler for Handler {
-    type FromBehaviour = Command;
-    type ToBehaviour = Opened;
-    type InboundProtocol = SelectUpgrade<Protocol, Protocol>;
-    type OutboundProtocol = Protocol;
+impl ConnectionHandler for SessionHandler {
+    type FromBehaviour = HandlerCommand;
+    type ToBehaviour = HandlerEvent;
+    type InboundProtocol = SelectUpgrade<StreamUpgrade, StreamUpgrade>;
+    type OutboundProtocol = StreamUpgrade;
     type InboundOpenInfo = ();
-    type OutboundOpenInfo = Lane;
+    type OutboundOpenInfo = StreamKind;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Self::InboundProtocol> {
-        SubstreamProtocol::new(SelectUpgrade::new(Lane::Control.protocol(), Lane::Data.protocol()), ())
+        SubstreamProtocol::new(SelectUpgrade::new(StreamKind::Control.protocol(), StreamKind::Data.protocol()), ())
     }
 
     /// The behaviour decides when a connection ends, not its idleness.
@@ -318,42 +318,45 @@ impl ConnectionHandler for Handler {
         true
     }
 
-    fn on_behaviour_event(&mut self, Command::Open: Command) {
-        self.to_open.extend([Lane::Control, Lane::Data]);
+    fn on_behaviour_event(&mut self, HandlerCommand::Open: HandlerCommand) {
+        self.to_open.extend([StreamKind::Control, StreamKind::Data]);
     }
 
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<Protocol, Lane, Opened>> {
+    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<StreamUpgrade, StreamKind, HandlerEvent>> {
         if let Some(event) = self.event.take() {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(event));
         }
-        if let Some(lane) = self.to_open.pop_front() {
-            let protocol = SubstreamProtocol::new(lane.protocol(), lane).with_timeout(OPEN_DEADLINE);
+        if let Some(kind) = self.to_open.pop_front() {
+            let protocol = SubstreamProtocol::new(kind.protocol(), kind).with_timeout(OPEN_TIMEOUT);
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
         Poll::Pending
     }
 
-    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Self::InboundProtocol, Protocol, (), Lane>) {
+    fn on_connection_event(
+        &mut self,
+        event: ConnectionEvent<'_, Self::InboundProtocol, StreamUpgrade, (), StreamKind>,
+    ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound { protocol, .. }) if !self.chooser => {
                 match protocol {
-                    Either::Left(control) => self.take(Lane::Control, control),
-                    Either::Right(data) => self.take(Lane::Data, data),
+                    Either::Left(control) => self.add_stream(StreamKind::Control, control),
+                    Either::Right(data) => self.add_stream(StreamKind::Data, data),
                 }
             }
-            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound { protocol: stream, info: lane }) => {
-                self.take(lane, stream);
+            ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound { protocol: stream, info: kind }) => {
+                self.add_stream(kind, stream);
             }
-            ConnectionEvent::DialUpgradeError(DialUpgradeError { error, info: lane }) => {
-                let what = lane.name();
+            ConnectionEvent::DialUpgradeError(DialUpgradeError { error, info: kind }) => {
+                let name = kind.name();
                 self.fail(match error {
                     StreamUpgradeError::Timeout => {
-                        format!("the peer did not answer to {what} in time")
+                        format!("the peer did not answer to {name} in time")
                     }
                     StreamUpgradeError::NegotiationFailed => {
-                        format!("the peer does not speak {what}")
+                        format!("the peer does not speak {name}")
                     }
-                    StreamUpgradeError::Io(error) => format!("{what} cannot be opened: {error}"),
+                    StreamUpgradeError::Io(error) => format!("{name} cannot be opened: {error}"),
                     StreamUpgradeError::Apply(never) => match never {},
                 });
             }

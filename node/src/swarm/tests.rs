@@ -1,8 +1,8 @@
 //! Whole network shells against each other, and against peers that do not play by the rules, on
 //! this machine's loopback.
 
+mod admission;
 mod bench;
-mod doorkeeper;
 mod harness;
 mod hostile;
 mod meta;

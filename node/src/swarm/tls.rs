@@ -31,7 +31,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, CommonState, NoKeyLog, ServerConfig, SupportedCipherSuite};
 use thiserror::Error;
 
-use self::verifier::Verifier;
+use self::verifier::PeerCertVerifier;
 
 /// The name under which libp2p negotiates this upgrade.
 pub(super) const PROTOCOL: &str = "/tls/1.0.0";
@@ -59,18 +59,18 @@ pub(super) enum TlsError {
 
 /// The upgrade: this node's certificate, and how to check the remote's.
 #[derive(Clone)]
-pub(super) struct Config {
+pub(super) struct TlsUpgrade {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
 }
 
-impl fmt::Debug for Config {
+impl fmt::Debug for TlsUpgrade {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Config").finish_non_exhaustive()
     }
 }
 
-impl Config {
+impl TlsUpgrade {
     /// With a fresh certificate, signed by the node's key. Its own key lives in memory only.
     pub(super) fn new(keypair: &identity::Keypair) -> Result<Self, TlsError> {
         let (certificate, key) = certificate::generate(keypair)?;
@@ -87,7 +87,7 @@ impl Config {
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier))
+            .with_custom_certificate_verifier(Arc::new(PeerCertVerifier))
             .with_client_cert_resolver(Arc::clone(&own) as _);
         client.alpn_protocols = vec![ALPN.to_vec()];
         client.resumption = Resumption::disabled();
@@ -96,7 +96,7 @@ impl Config {
 
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(Arc::new(Verifier))
+            .with_client_cert_verifier(Arc::new(PeerCertVerifier))
             .with_cert_resolver(own);
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -128,7 +128,7 @@ fn has_aes_instructions() -> bool {
     return false;
 }
 
-impl UpgradeInfo for Config {
+impl UpgradeInfo for TlsUpgrade {
     type Info = &'static str;
     type InfoIter = std::iter::Once<Self::Info>;
 
@@ -137,7 +137,7 @@ impl UpgradeInfo for Config {
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for Config {
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for TlsUpgrade {
     type Output = (PeerId, TlsStream<C>);
     type Error = TlsError;
     type Future = BoxFuture<'static, Result<Self::Output, TlsError>>;
@@ -145,13 +145,13 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrad
     fn upgrade_inbound(self, socket: C, _: Self::Info) -> Self::Future {
         async move {
             let stream = TlsAcceptor::from(self.server).accept(socket).await?;
-            Ok((remote(stream.get_ref().1)?, TlsStream::from(stream)))
+            Ok((remote_peer(stream.get_ref().1)?, TlsStream::from(stream)))
         }
         .boxed()
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for Config {
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for TlsUpgrade {
     type Output = (PeerId, TlsStream<C>);
     type Error = TlsError;
     type Future = BoxFuture<'static, Result<Self::Output, TlsError>>;
@@ -159,16 +159,16 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
     fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
         async move {
             // libp2p names nobody: an address makes rustls leave the server's name out.
-            let nobody = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
-            let stream = TlsConnector::from(self.client).connect(nobody, socket).await?;
-            Ok((remote(stream.get_ref().1)?, TlsStream::from(stream)))
+            let no_name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
+            let stream = TlsConnector::from(self.client).connect(no_name, socket).await?;
+            Ok((remote_peer(stream.get_ref().1)?, TlsStream::from(stream)))
         }
         .boxed()
     }
 }
 
 /// Who the remote has proved to be. That it is who was dialled, the swarm checks.
-fn remote(state: &CommonState) -> Result<PeerId, TlsError> {
+fn remote_peer(state: &CommonState) -> Result<PeerId, TlsError> {
     match state.peer_certificates() {
         Some([certificate]) => Ok(certificate::parse(certificate)?.peer_id()),
         others => Err(TlsError::Certificates(others.map_or(0, <[_]>::len))),

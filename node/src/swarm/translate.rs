@@ -9,10 +9,10 @@ use libp2p::swarm::DialError;
 use libp2p::{Multiaddr, PeerId, mdns};
 use updraft_protocol::members::Refusal;
 use updraft_protocol::peer;
-use updraft_protocol::text::beginning;
+use updraft_protocol::text::truncate;
 
-use super::addresses::{address_of, believable, split_peer};
-use super::doorkeeper;
+use super::addresses::{address_of, dialable, split_peer};
+use super::admission;
 use super::links::is_dialled_from;
 use crate::engine::io::{DiscoverySource, SwarmInput};
 
@@ -41,69 +41,70 @@ pub(super) fn mdns(event: mdns::Event, own: &PeerId) -> Vec<SwarmInput> {
     }
     peers
         .into_iter()
-        .filter_map(|(peer, told)| {
+        .filter_map(|(peer, announced)| {
             // A peer that answers multicast is on this link, whatever its addresses are.
-            let remote: Multiaddr = told.first().map(|address| split_peer(address.clone()).0)?;
-            discovered(peer_to_protocol(&peer), &told, &remote, DiscoverySource::Mdns)
+            let remote: Multiaddr = announced.first().map(|address| split_peer(address.clone()).0)?;
+            discovered(peer_to_protocol(&peer), &announced, &remote, DiscoverySource::Mdns)
         })
         .collect()
 }
 
 /// What a peer said of its addresses, and where it sees the listening port of this node.
-pub(super) fn told(
+pub(super) fn address_inputs(
     peer: peer::PeerId,
     own: &[String],
     seen_at: &str,
     endpoint: &ConnectedPoint,
 ) -> [Option<SwarmInput>; 2] {
-    let told: Vec<Multiaddr> = own.iter().filter_map(|text| text.parse().ok()).collect();
-    let source = DiscoverySource::Itself { remote: address_of(endpoint) };
+    let announced: Vec<Multiaddr> = own.iter().filter_map(|text| text.parse().ok()).collect();
+    let source = DiscoverySource::Identify { remote: address_of(endpoint) };
     // If this node has dialled from another port, the peer does not see the listening port.
     let seen = seen_at.parse::<Multiaddr>().ok().filter(|_| !is_dialled_from(endpoint, PortUse::New));
-    let seen = seen.map(|address| SwarmInput::SeenAt { peer: peer.clone(), address: address.to_string() });
-    [discovered(peer, &told, endpoint.get_remote_address(), source), seen]
+    let seen = seen.map(|address| SwarmInput::ObservedAt { peer: peer.clone(), address: address.to_string() });
+    [discovered(peer, &announced, endpoint.get_remote_address(), source), seen]
 }
 
 fn discovered(
     peer: peer::PeerId,
-    told: &[Multiaddr],
+    announced: &[Multiaddr],
     remote: &Multiaddr,
     source: DiscoverySource,
 ) -> Option<SwarmInput> {
-    let addresses = believable(&peer_from_protocol(&peer)?, told, remote);
+    let addresses = dialable(&peer_from_protocol(&peer)?, announced, remote);
     (!addresses.is_empty()).then_some(SwarmInput::Discovered { peer, addresses, source })
 }
 
 /// Why a dial failed, one text per address where it is known.
 pub(super) fn dial_errors(error: &DialError) -> Vec<String> {
     match error {
-        DialError::Transport(errors) => {
-            errors.iter().map(|(address, error)| shorten(format!("{}: {}", bare(address), chain(error)))).collect()
-        }
+        DialError::Transport(errors) => errors
+            .iter()
+            .map(|(address, error)| short_reason(format!("{}: {}", without_peer(address), error_chain(error))))
+            .collect(),
         DialError::WrongPeerId { obtained, address } => {
-            vec![format!("{}: another peer answers there: {obtained}", bare(address))]
+            vec![format!("{}: another peer answers there: {obtained}", without_peer(address))]
         }
         DialError::LocalPeerId { address } => {
-            vec![format!("{}: that is this node itself", bare(address))]
+            vec![format!("{}: that is this node itself", without_peer(address))]
         }
-        DialError::Denied { cause } => vec![shorten(chain(cause))],
-        other => vec![shorten(chain(other))],
+        DialError::Denied { cause } => vec![short_reason(error_chain(cause))],
+        other => vec![short_reason(error_chain(other))],
     }
 }
 
 /// Whether a dial failed because a node was reached, and one of the two did not let the other in.
 pub(super) fn refusal(error: &DialError) -> Option<Refusal> {
     let DialError::Transport(errors) = error else { return None };
-    errors.iter().find_map(|(_, error)| doorkeeper::refusal(error))
+    errors.iter().find_map(|(_, error)| admission::refusal(error))
 }
 
 /// An address without the peer id that libp2p appends.
-fn bare(address: &Multiaddr) -> Multiaddr {
+fn without_peer(address: &Multiaddr) -> Multiaddr {
     split_peer(address.clone()).0
 }
 
 /// An error and its causes, without repetitions: some errors print their cause themselves, others print nothing.
-pub(super) fn chain(error: &dyn Error) -> String {
+pub(super) fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -116,8 +117,8 @@ pub(super) fn chain(error: &dyn Error) -> String {
     text
 }
 
-fn shorten(text: String) -> String {
-    if text.len() > MAX_REASON_BYTES { format!("{}...", beginning(&text, MAX_REASON_BYTES)) } else { text }
+fn short_reason(text: String) -> String {
+    if text.len() > MAX_REASON_BYTES { format!("{}...", truncate(&text, MAX_REASON_BYTES)) } else { text }
 }
 
 #[cfg(test)]
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_id_survives_the_way_there_and_back() {
+    fn a_peer_id_survives_a_round_trip() {
         let peer = PeerId::random();
         assert_eq!(peer_from_protocol(&peer_to_protocol(&peer)), Some(peer));
         let other = peer::PeerId::from_bytes(&[1, 2, 3]).expect("a valid length");
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_mdns_found_is_grouped_by_peer_and_without_ourselves() {
+    fn mdns_results_are_grouped_by_peer_and_exclude_this_node() {
         let (own, other) = (PeerId::random(), PeerId::random());
         let address = |text: &str, peer: &PeerId| format!("{text}/p2p/{peer}").parse().expect("a valid multiaddress");
         let found = vec![
@@ -151,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_long_reason_is_cut_between_characters() {
-        let text = shorten("ä".repeat(MAX_REASON_BYTES));
+        let text = short_reason("ä".repeat(MAX_REASON_BYTES));
         assert!(text.len() <= MAX_REASON_BYTES + 3 && text.ends_with("..."));
     }
 }

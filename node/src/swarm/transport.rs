@@ -15,18 +15,18 @@ use libp2p::core::upgrade::Version;
 use libp2p::{PeerId, identity, quic, tcp};
 use socket2::TcpKeepalive;
 
-use super::counters::{Counted, Counters};
-use super::doorkeeper::Doorkeeper;
-use super::half_open::HalfOpen;
-use super::listening_port::ListeningPort;
-use super::names::Names;
+use super::admission::AdmissionControl;
+use super::counters::{CountedStream, SwarmCounters};
+use super::dns::DnsTransport;
+use super::half_open::HalfOpenLimit;
+use super::listening_port::StrictPortReuse;
 use super::own_address::OwnAddresses;
 use super::read_ahead::ReadAhead;
 use super::{muxer, tls};
 use crate::platform::network;
 
 /// From the first packet to a connection with a node that was let in. Bounds half-open connections.
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(15);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Streams that one connection may have open at once: a session's two, and 64 metadata requests each
 /// way. Bounds the windows a remote can make us keep.
 const MAX_STREAMS: usize = 256;
@@ -39,30 +39,30 @@ const _: () = assert!(
 const QUIC_BUDGET_BYTES: u32 = 256 * 1024 * 1024;
 
 /// A silent QUIC connection sends a keep-alive after this time, because many routers forget a UDP mapping after 30 s.
-/// A neighbour with a shorter timeout than [`QUIC_PATIENCE`] sends its own more often.
+/// A neighbour with a shorter timeout than [`QUIC_IDLE_TIMEOUT`] sends its own more often.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// A QUIC connection on which nothing arrived for this long is lost. Two signs of life may be lost before.
-const QUIC_PATIENCE: Duration = Duration::from_secs(60);
-const _: () = assert!(QUIC_KEEP_ALIVE.as_secs() < 30 && QUIC_PATIENCE.as_secs() >= 3 * QUIC_KEEP_ALIVE.as_secs());
+const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const _: () = assert!(QUIC_KEEP_ALIVE.as_secs() < 30 && QUIC_IDLE_TIMEOUT.as_secs() >= 3 * QUIC_KEEP_ALIVE.as_secs());
 
 /// The system asks a connection's other end for a sign of life after a silence of this length. That costs two
 /// empty packets and wakes no program; it keeps routers from forgetting the connection, too.
-const PROBE_AFTER: Duration = Duration::from_secs(30);
+const PROBE_DELAY: Duration = Duration::from_secs(30);
 /// How long it waits for an answer before it asks again.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Questions without an answer after which the connection is lost.
-const PROBES: u32 = 3;
+const MAX_PROBES: u32 = 3;
 /// A connection on which nothing that was sent has arrived for this long is lost: as long as all the questions
 /// above take. Left alone, the system goes on for a quarter of an hour. A neighbour whose disk takes no block for
 /// this long is let go, too, and connects again.
-const UNACKNOWLEDGED: Duration = Duration::from_secs(45);
+const ACK_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Makes the system notice that the other end is gone.
-fn watch(socket: &tokio::net::TcpStream) {
+fn enable_keep_alive(socket: &tokio::net::TcpStream) {
     let socket = socket2::SockRef::from(socket);
-    let keep_alive = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(PROBES);
-    let watched = socket.set_tcp_keepalive(&keep_alive).and_then(|()| network::give_up_after(&socket, UNACKNOWLEDGED));
-    if let Err(error) = watched {
+    let keep_alive = TcpKeepalive::new().with_time(PROBE_DELAY).with_interval(PROBE_INTERVAL).with_retries(MAX_PROBES);
+    let enabled = socket.set_tcp_keepalive(&keep_alive).and_then(|()| network::set_user_timeout(&socket, ACK_TIMEOUT));
+    if let Err(error) = enabled {
         tracing::debug!(%error, "the system does not watch a connection; a peer that vanishes is noticed later");
     }
 }
@@ -71,45 +71,45 @@ fn watch(socket: &tokio::net::TcpStream) {
 pub(super) fn build(
     keypair: &identity::Keypair,
     connections: u32,
-    counters: &Arc<Counters>,
+    counters: &Arc<SwarmCounters>,
     own_addresses: OwnAddresses,
-    doorkeeper: &Doorkeeper,
+    admission: &AdmissionControl,
 ) -> Result<Boxed<(PeerId, StreamMuxerBox)>, String> {
-    let tls = tls::Config::new(keypair).map_err(|error| error.to_string())?;
+    let tls = tls::TlsUpgrade::new(keypair).map_err(|error| error.to_string())?;
 
     let counters = Arc::clone(counters);
-    let (at_tcp, at_quic) = (doorkeeper.clone(), doorkeeper.clone());
-    let over_tcp = ListeningPort::new(tcp::Config::new().nodelay(true))
+    let (at_tcp, at_quic) = (admission.clone(), admission.clone());
+    let over_tcp = StrictPortReuse::new(tcp::Config::new().nodelay(true))
         .map(move |stream, _| {
-            watch(&stream.0);
+            enable_keep_alive(&stream.0);
             // Without an address the connection is lost already, and reading says so.
             let own = stream.0.local_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
-            ReadAhead::new(Counted::new(own_addresses.bind(own, stream), Arc::clone(&counters)))
+            ReadAhead::new(CountedStream::new(own_addresses.bind(own, stream), Arc::clone(&counters)))
         })
         .upgrade(Version::V1Lazy)
         .authenticate(tls)
-        .multiplex(muxer::Config::new(MAX_STREAMS))
+        .multiplex(muxer::YamuxUpgrade::new(MAX_STREAMS))
         .and_then(move |(peer, muxer), point| {
-            let places = muxer.places.clone();
-            at_tcp.admit((peer, muxer), point, move || places.let_in())
+            let limiter = muxer.limiter.clone();
+            at_tcp.admit((peer, muxer), point, move || limiter.admit())
         });
     let over_quic = quic::tokio::Transport::new(quic_config(keypair, connections))
         .and_then(move |connection, point| at_quic.admit(connection, point, || ()));
 
-    let over_tcp = HalfOpen::new(TransportTimeout::new(over_tcp, HANDSHAKE_DEADLINE).boxed());
-    let over_quic = HalfOpen::new(TransportTimeout::new(over_quic, HANDSHAKE_DEADLINE).boxed());
+    let over_tcp = HalfOpenLimit::new(TransportTimeout::new(over_tcp, HANDSHAKE_TIMEOUT).boxed());
+    let over_quic = HalfOpenLimit::new(TransportTimeout::new(over_quic, HANDSHAKE_TIMEOUT).boxed());
     let both = OrTransport::new(over_tcp, over_quic).map(|either, _| match either {
         Either::Left(connection) | Either::Right(connection) => connection,
     });
-    Ok(Names::new(both.boxed()).boxed())
+    Ok(DnsTransport::new(both.boxed()).boxed())
 }
 
 fn quic_config(keypair: &identity::Keypair, connections: u32) -> quic::Config {
     let window = QUIC_BUDGET_BYTES / connections.max(1);
     let mut config = quic::Config::new(keypair);
-    config.handshake_timeout = HANDSHAKE_DEADLINE;
+    config.handshake_timeout = HANDSHAKE_TIMEOUT;
     config.keep_alive_interval = QUIC_KEEP_ALIVE;
-    config.max_idle_timeout = u32::try_from(QUIC_PATIENCE.as_millis()).unwrap_or(u32::MAX);
+    config.max_idle_timeout = u32::try_from(QUIC_IDLE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     config.max_concurrent_stream_limit = u32::try_from(MAX_STREAMS).unwrap_or(u32::MAX);
     // What one stream does not read leaves room for the others.
     config.max_stream_data = window / 5 * 4;
@@ -120,13 +120,13 @@ fn quic_config(keypair: &identity::Keypair, connections: u32) -> quic::Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm::behaviour::most_connections;
+    use crate::swarm::behaviour::max_connections;
 
     #[test]
     fn quic_connections_stay_within_one_budget_and_can_work() {
         let keypair = identity::Keypair::generate_ed25519();
         for peers in [1, 64, 4_096] {
-            let connections = most_connections(peers);
+            let connections = max_connections(peers);
             let window = quic_config(&keypair, connections).max_connection_data;
             assert!(window.checked_mul(connections).is_some_and(|all| all <= QUIC_BUDGET_BYTES), "{peers} peers");
             assert!(window >= 30 * 1024, "{window} bytes with {peers} peers");
@@ -134,19 +134,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_system_watches_a_connection_on_which_nothing_is_said() {
+    async fn an_idle_tcp_connection_has_keep_alive() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound");
         let stream = tokio::net::TcpStream::connect(address).await.expect("somebody listens");
-        watch(&stream);
+        enable_keep_alive(&stream);
         let socket = socket2::SockRef::from(&stream);
         assert!(
-            PROBE_AFTER + PROBE_EVERY * PROBES <= Duration::from_secs(60),
+            PROBE_DELAY + PROBE_INTERVAL * MAX_PROBES <= Duration::from_secs(60),
             "a silent peer that is gone is noticed within a minute"
         );
         assert!(socket.keepalive().expect("it is open"));
-        assert_eq!(socket.tcp_keepalive_time().expect("it is open"), PROBE_AFTER);
-        assert_eq!(socket.tcp_keepalive_retries().expect("it is open"), PROBES);
-        assert_eq!(socket.tcp_user_timeout().expect("it is open"), Some(UNACKNOWLEDGED));
+        assert_eq!(socket.tcp_keepalive_time().expect("it is open"), PROBE_DELAY);
+        assert_eq!(socket.tcp_keepalive_retries().expect("it is open"), MAX_PROBES);
+        assert_eq!(socket.tcp_user_timeout().expect("it is open"), Some(ACK_TIMEOUT));
     }
 }

@@ -11,40 +11,40 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// What all connections may be granted beyond the windows that streams start with.
 const BUDGET_BYTES: usize = 128 * 1024 * 1024;
 /// The part of what is left that a new connection gets; the first gets 16 MiB, 1 Gbit/s at 130 ms.
-const PART: usize = 8;
+const SHARE_DIVISOR: usize = 8;
 
 /// The budget. Clones share it.
 #[derive(Debug, Clone)]
-pub(super) struct Windows(Arc<AtomicUsize>);
+pub(super) struct WindowBudget(Arc<AtomicUsize>);
 
 /// A connection's share; given back when dropped.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct WindowShare {
     left: Arc<AtomicUsize>,
     bytes: usize,
 }
 
-impl Default for Windows {
+impl Default for WindowBudget {
     fn default() -> Self {
         Self(Arc::new(AtomicUsize::new(BUDGET_BYTES)))
     }
 }
 
-impl Windows {
-    pub(super) fn share(&self) -> Share {
-        let take = |left: usize| Some(left - left / PART);
+impl WindowBudget {
+    pub(super) fn share(&self) -> WindowShare {
+        let take = |left: usize| Some(left - left / SHARE_DIVISOR);
         let left = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).unwrap_or_default();
-        Share { left: Arc::clone(&self.0), bytes: left / PART }
+        WindowShare { left: Arc::clone(&self.0), bytes: left / SHARE_DIVISOR }
     }
 }
 
-impl Share {
+impl WindowShare {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-impl Drop for Share {
+impl Drop for WindowShare {
     fn drop(&mut self) {
         self.left.fetch_add(self.bytes, Ordering::Relaxed);
     }
@@ -56,9 +56,9 @@ mod tests {
 
     #[test]
     fn shares_stay_within_the_budget_and_come_back() {
-        let windows = Windows::default();
-        let shares: Vec<Share> = (0..1_000).map(|_| windows.share()).collect();
-        assert!(shares.iter().map(Share::bytes).sum::<usize>() <= BUDGET_BYTES);
+        let windows = WindowBudget::default();
+        let shares: Vec<WindowShare> = (0..1_000).map(|_| windows.share()).collect();
+        assert!(shares.iter().map(WindowShare::bytes).sum::<usize>() <= BUDGET_BYTES);
         assert_eq!(shares[0].bytes(), 16 << 20);
         assert!(shares[11].bytes() > 3 << 20, "a usual number of neighbours has room to grow");
         drop(shares);

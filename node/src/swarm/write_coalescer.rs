@@ -2,7 +2,7 @@
 //!
 //! yamux writes a header of 12 bytes and then its data, and flushes each frame. Each of these writes would become a TLS
 //! record, a system call, a packet and a wake-up at the other end. So written bytes wait here until yamux has nothing more
-//! to write ([`Flusher::flush`]) or until there are [`MOST_BYTES`]. Nothing waits for a timer. A full frame is not copied:
+//! to write ([`WriteFlusher::flush`]) or until there are [`MAX_BYTES`]. Nothing waits for a timer. A full frame is not copied:
 //! it leaves with what waits.
 
 use std::io::{self, IoSlice};
@@ -15,72 +15,72 @@ use futures::{AsyncRead, AsyncWrite, ready};
 use crate::lock::lock;
 
 /// Bytes that wait at most, and what TLS takes at once. Bounds the memory of a connection.
-pub(super) const MOST_BYTES: usize = 64 * 1024;
+pub(super) const MAX_BYTES: usize = 64 * 1024;
 /// Where written bytes begin. See [`super::buffers`]: frames are copied here behind their headers of 12 bytes, and from
 /// here behind the 5 of TLS.
-const START: usize = 64;
+const START_OFFSET: usize = 64;
 /// With fewer bytes in front of it, TLS would copy a frame to a place where that is slow. So it is copied here first.
-const LEAST_IN_FRONT_BYTES: usize = 32;
+const MIN_PREFIX_BYTES: usize = 32;
 /// Capacity that an idle connection keeps.
 const IDLE_BYTES: usize = 4 * 1024;
 
 #[derive(Debug)]
-struct Buffered<S> {
+struct BufferedSocket<S> {
     socket: S,
-    waiting: Vec<u8>,
+    pending: Vec<u8>,
     /// Bytes of `waiting` that left already.
-    left: usize,
+    offset: usize,
 }
 
-impl<S: AsyncWrite + Unpin> Buffered<S> {
+impl<S: AsyncWrite + Unpin> BufferedSocket<S> {
     /// Hands everything that waits to the socket.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.left < self.waiting.len() {
-            let written = ready!(Pin::new(&mut self.socket).poll_write(cx, &self.waiting[self.left..]))?;
+        while self.offset < self.pending.len() {
+            let written = ready!(Pin::new(&mut self.socket).poll_write(cx, &self.pending[self.offset..]))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.left += written;
+            self.offset += written;
         }
-        let was_small = self.waiting.len() <= IDLE_BYTES;
-        self.waiting.clear();
-        self.left = 0;
+        let was_small = self.pending.len() <= IDLE_BYTES;
+        self.pending.clear();
+        self.offset = 0;
         if was_small {
-            self.waiting.shrink_to(IDLE_BYTES);
+            self.pending.shrink_to(IDLE_BYTES);
         }
         Poll::Ready(Ok(()))
     }
 
     /// Hands everything that waits to the socket, and `buffer` behind it. Returns how much of `buffer` it took.
     fn poll_write_through(&mut self, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
-        let waiting = &self.waiting[self.left..];
-        let in_front = waiting.len();
-        let both = [IoSlice::new(waiting), IoSlice::new(buffer)];
+        let pending = &self.pending[self.offset..];
+        let prefix = pending.len();
+        let both = [IoSlice::new(pending), IoSlice::new(buffer)];
         let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, &both))?;
-        self.left += written.min(in_front);
-        Poll::Ready(Ok(written.saturating_sub(in_front)))
+        self.offset += written.min(prefix);
+        Poll::Ready(Ok(written.saturating_sub(prefix)))
     }
 }
 
 /// A connection for yamux, which collects its writes. It closes when yamux drops it.
 #[derive(Debug)]
-pub(super) struct WriteCoalescer<S>(Arc<Mutex<Buffered<S>>>);
+pub(super) struct WriteCoalescer<S>(Arc<Mutex<BufferedSocket<S>>>);
 
 /// Sends what the [`WriteCoalescer`] has collected.
 #[derive(Debug)]
-pub(super) struct Flusher<S>(Weak<Mutex<Buffered<S>>>);
+pub(super) struct WriteFlusher<S>(Weak<Mutex<BufferedSocket<S>>>);
 
 impl<S> WriteCoalescer<S> {
     pub(super) fn new(socket: S) -> Self {
-        Self(Arc::new(Mutex::new(Buffered { socket, waiting: Vec::new(), left: 0 })))
+        Self(Arc::new(Mutex::new(BufferedSocket { socket, pending: Vec::new(), offset: 0 })))
     }
 
-    pub(super) fn flusher(&self) -> Flusher<S> {
-        Flusher(Arc::downgrade(&self.0))
+    pub(super) fn flusher(&self) -> WriteFlusher<S> {
+        WriteFlusher(Arc::downgrade(&self.0))
     }
 }
 
-impl<S: AsyncWrite + Unpin> Flusher<S> {
+impl<S: AsyncWrite + Unpin> WriteFlusher<S> {
     /// Sends what the socket takes now; the task is woken for the rest. Does nothing if yamux has dropped the connection.
     pub(super) fn flush(&self, cx: &mut Context<'_>) -> io::Result<()> {
         let Some(shared) = self.0.upgrade() else { return Ok(()) };
@@ -104,26 +104,26 @@ impl<S: AsyncRead + Unpin> AsyncRead for WriteCoalescer<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for WriteCoalescer<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
         let mut buffered = lock(&self.0);
-        if buffered.waiting.len() >= MOST_BYTES {
+        if buffered.pending.len() >= MAX_BYTES {
             ready!(buffered.poll_drain(cx))?;
         }
-        if buffer.len() >= MOST_BYTES && buffered.waiting.len() - buffered.left >= LEAST_IN_FRONT_BYTES {
+        if buffer.len() >= MAX_BYTES && buffered.pending.len() - buffered.offset >= MIN_PREFIX_BYTES {
             let taken = ready!(buffered.poll_write_through(cx, buffer))?;
             if taken > 0 {
                 return Poll::Ready(Ok(taken));
             }
         }
-        if buffered.left == buffered.waiting.len() {
-            buffered.waiting.clear();
-            buffered.waiting.resize(START, 0);
-            buffered.left = START;
+        if buffered.offset == buffered.pending.len() {
+            buffered.pending.clear();
+            buffered.pending.resize(START_OFFSET, 0);
+            buffered.offset = START_OFFSET;
         }
-        let taken = buffer.len().min(MOST_BYTES - buffered.waiting.len());
-        buffered.waiting.extend_from_slice(&buffer[..taken]);
+        let taken = buffer.len().min(MAX_BYTES - buffered.pending.len());
+        buffered.pending.extend_from_slice(&buffer[..taken]);
         Poll::Ready(Ok(taken))
     }
 
-    /// Does nothing: yamux flushes every frame, and [`Flusher::flush`] sends them all.
+    /// Does nothing: yamux flushes every frame, and [`WriteFlusher::flush`] sends them all.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -146,13 +146,13 @@ mod tests {
 
     /// Counts writes; takes a limited number of bytes until it is emptied.
     #[derive(Debug, Default)]
-    struct Socket {
+    struct FakeSocket {
         writes: usize,
         bytes: Vec<u8>,
         room: usize,
     }
 
-    impl AsyncWrite for Socket {
+    impl AsyncWrite for FakeSocket {
         fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
             if self.room == 0 {
                 return Poll::Pending;
@@ -188,7 +188,7 @@ mod tests {
 
     #[tokio::test]
     async fn frames_written_in_one_go_leave_in_one_write() {
-        let mut writer = WriteCoalescer::new(Socket { room: 1 << 20, ..Socket::default() });
+        let mut writer = WriteCoalescer::new(FakeSocket { room: 1 << 20, ..FakeSocket::default() });
         for _ in 0..10 {
             writer.write_all(b"a header").await.expect("there is room");
             writer.write_all(&[7; 100]).await.expect("there is room");
@@ -201,20 +201,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_frame_leaves_at_once_with_what_waits() {
-        let mut writer = WriteCoalescer::new(Socket { room: usize::MAX, ..Socket::default() });
-        let (in_front, frame) = (vec![1; LEAST_IN_FRONT_BYTES], vec![2; MOST_BYTES]);
-        writer.write_all(&in_front).await.expect("there is room");
+    async fn a_full_frame_is_sent_at_once_with_the_pending_bytes() {
+        let mut writer = WriteCoalescer::new(FakeSocket { room: usize::MAX, ..FakeSocket::default() });
+        let (prefix, frame) = (vec![1; MIN_PREFIX_BYTES], vec![2; MAX_BYTES]);
+        writer.write_all(&prefix).await.expect("there is room");
         writer.write_all(&frame).await.expect("there is room");
         let buffered = lock(&writer.0);
         assert_eq!(buffered.socket.writes, 1);
-        assert_eq!(buffered.socket.bytes, [in_front, frame].concat());
+        assert_eq!(buffered.socket.bytes, [prefix, frame].concat());
     }
 
     #[tokio::test]
-    async fn what_gathers_is_bounded_and_nothing_is_lost_or_swapped() {
-        let mut writer = WriteCoalescer::new(Socket::default());
-        let sent: Vec<u8> = (0..6 * MOST_BYTES).map(|at| u8::try_from(at % 251).expect("below 256")).collect();
+    async fn the_buffer_is_bounded_and_nothing_is_lost_or_reordered() {
+        let mut writer = WriteCoalescer::new(FakeSocket::default());
+        let sent: Vec<u8> = (0..6 * MAX_BYTES).map(|at| u8::try_from(at % 251).expect("below 256")).collect();
         let mut at = 0;
         let mut turns = 0;
         while at < sent.len() {
@@ -225,7 +225,7 @@ mod tests {
                 Poll::Ready(taken) => at += taken.expect("the socket works"),
                 Poll::Pending => lock(&writer.0).socket.room = 40_000,
             }
-            assert!(lock(&writer.0).waiting.len() <= MOST_BYTES);
+            assert!(lock(&writer.0).pending.len() <= MAX_BYTES);
             turns += 1;
             assert!(turns < 1_000);
         }
@@ -236,16 +236,16 @@ mod tests {
 
     #[tokio::test]
     async fn an_idle_connection_gives_its_memory_back() {
-        let mut writer = WriteCoalescer::new(Socket { room: usize::MAX, ..Socket::default() });
-        writer.write_all(&vec![0; MOST_BYTES]).await.expect("there is room");
+        let mut writer = WriteCoalescer::new(FakeSocket { room: usize::MAX, ..FakeSocket::default() });
+        writer.write_all(&vec![0; MAX_BYTES]).await.expect("there is room");
         flush(&writer).await;
         writer.write_all(b"a sign of life").await.expect("there is room");
         flush(&writer).await;
-        assert!(lock(&writer.0).waiting.capacity() <= IDLE_BYTES);
+        assert!(lock(&writer.0).pending.capacity() <= IDLE_BYTES);
     }
 
     #[tokio::test]
-    async fn the_socket_closes_when_yamux_lets_go_of_it() {
+    async fn the_socket_closes_when_yamux_drops_it() {
         let (near, mut far) = tokio::io::duplex(16);
         let writer = WriteCoalescer::new(near.compat());
         let flusher = writer.flusher();

@@ -11,11 +11,11 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
 /// Lines that may wait. Bounds the memory that a reader who hangs can cost to a few megabytes.
-const QUEUE: usize = 1024;
+const MAX_QUEUED_LINES: usize = 1024;
 /// Pause before a full queue is tried again.
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-enum Order {
+enum WriterCommand {
     /// To the stream of this number.
     Write(usize, Vec<u8>),
     /// Drop this once everything before it is written.
@@ -26,31 +26,31 @@ enum Order {
 #[derive(Debug, Clone)]
 pub(crate) struct BackgroundWriter {
     stream: usize,
-    orders: SyncSender<Order>,
+    commands: SyncSender<WriterCommand>,
     lost: Arc<AtomicU64>,
 }
 
 impl BackgroundWriter {
     /// Starts one thread for these streams, so that what is written to two of them keeps its order.
     pub(crate) fn start<const N: usize>(streams: [Box<dyn Write + Send>; N]) -> [Self; N] {
-        let (orders, queue) = sync_channel(QUEUE);
+        let (commands, queue) = sync_channel(MAX_QUEUED_LINES);
         let lost = Arc::<AtomicU64>::default();
         let count = lost.clone();
         std::thread::spawn(move || write_all(streams, &queue, &count));
-        std::array::from_fn(|stream| Self { stream, orders: orders.clone(), lost: lost.clone() })
+        std::array::from_fn(|stream| Self { stream, commands: commands.clone(), lost: lost.clone() })
     }
 
     /// Waits until everything is written, but no longer than `limit`.
     pub(crate) fn wait_until_written(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
         let (done, written) = sync_channel(0);
-        let mut order = Order::Barrier(done);
-        while let Err(TrySendError::Full(back)) = self.orders.try_send(order) {
+        let mut command = WriterCommand::Barrier(done);
+        while let Err(TrySendError::Full(unsent)) = self.commands.try_send(command) {
             if Instant::now() >= deadline {
                 return;
             }
-            order = back;
-            std::thread::sleep(PAUSE);
+            command = unsent;
+            std::thread::sleep(RETRY_INTERVAL);
         }
         // Its other end is dropped when the thread comes to it.
         let _ = written.recv_timeout(deadline.saturating_duration_since(Instant::now()));
@@ -59,7 +59,7 @@ impl BackgroundWriter {
 
 impl Write for BackgroundWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.orders.try_send(Order::Write(self.stream, bytes.to_owned())).is_err() {
+        if self.commands.try_send(WriterCommand::Write(self.stream, bytes.to_owned())).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
         Ok(bytes.len())
@@ -70,11 +70,15 @@ impl Write for BackgroundWriter {
     }
 }
 
-fn write_all<const N: usize>(mut streams: [Box<dyn Write + Send>; N], queue: &Receiver<Order>, lost: &AtomicU64) {
-    for order in queue {
-        let (stream, bytes) = match order {
-            Order::Write(stream, bytes) => (stream, bytes),
-            Order::Barrier(done) => {
+fn write_all<const N: usize>(
+    mut streams: [Box<dyn Write + Send>; N],
+    queue: &Receiver<WriterCommand>,
+    lost: &AtomicU64,
+) {
+    for command in queue {
+        let (stream, bytes) = match command {
+            WriterCommand::Write(stream, bytes) => (stream, bytes),
+            WriterCommand::Barrier(done) => {
                 drop(done);
                 continue;
             }
@@ -101,9 +105,9 @@ mod tests {
 
     /// A disk that may be full.
     #[derive(Clone, Default)]
-    struct Disk(Arc<Mutex<(bool, Vec<u8>)>>);
+    struct FakeDisk(Arc<Mutex<(bool, Vec<u8>)>>);
 
-    impl Write for Disk {
+    impl Write for FakeDisk {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let mut disk = self.0.lock().expect("no panic");
             if disk.0 {
@@ -120,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_costs_lines_and_the_log_says_how_many() {
-        let disk = Disk::default();
+        let disk = FakeDisk::default();
         let [mut log] = BackgroundWriter::start([Box::new(disk.clone())]);
         for (is_full, line) in [(false, "one"), (true, "two"), (true, "three"), (false, "four")] {
             disk.0.lock().expect("no panic").0 = is_full;
@@ -133,12 +137,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_hangs_holds_nobody_up() {
+    fn a_hung_reader_blocks_no_writer() {
         let (reader, pipe) = io::pipe().expect("a pipe");
         let [mut log] = BackgroundWriter::start([Box::new(pipe)]);
         let line = [b'x'; 4096];
         // More than the pipe and the queue take together.
-        for _ in 0..2 * QUEUE {
+        for _ in 0..2 * MAX_QUEUED_LINES {
             log.write_all(&line).expect("it always succeeds");
         }
         let began = Instant::now();
@@ -151,7 +155,7 @@ mod tests {
 
     #[test]
     fn two_streams_keep_their_order() {
-        let disk = Disk::default();
+        let disk = FakeDisk::default();
         let [mut out, mut err] = BackgroundWriter::start([Box::new(disk.clone()), Box::new(disk.clone())]);
         for _ in 0..10 {
             err.write_all(b"a").expect("it always succeeds");

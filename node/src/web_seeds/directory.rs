@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use tokio::time::timeout;
 
-use super::{BLOCK_DEADLINE, Seed, Wanted};
+use super::{BLOCK_TIMEOUT, WebBlockRequest, WebSeedClient};
 use crate::bounded;
 use crate::platform::access;
-use crate::platform::file::{FileExt as _, open_at_once};
+use crate::platform::file::{FileExt as _, open_nonblocking};
 use crate::tasks::blocking;
 
 const NO_COPY: &str = "no copy of the repository is there; `updraft mirror DIR --plain` makes one";
@@ -19,7 +19,7 @@ const NO_RELEASE: &str =
     "the copy does not have the release, or only encrypted; `updraft mirror DIR --plain` completes it";
 
 fn open(path: &Path) -> io::Result<File> {
-    let file = open_at_once(path)?;
+    let file = open_nonblocking(path)?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
 }
 
@@ -31,41 +31,41 @@ async fn read_from<T: Send + 'static>(
     let reading = blocking(move || match open(&path).and_then(read) {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!("it cannot be read: {}", access::reason(&path, &error))),
+        Err(error) => Err(format!("it cannot be read: {}", access::explain(&path, &error))),
     });
-    timeout(BLOCK_DEADLINE, reading).await.map_err(|_| "it takes too long to read it".to_owned())?
+    timeout(BLOCK_TIMEOUT, reading).await.map_err(|_| "it takes too long to read it".to_owned())?
 }
 
-impl Seed {
+impl WebSeedClient {
     /// Whether it is a directory, and no server.
     pub(super) fn is_directory(&self) -> bool {
         self.base.scheme() == "file"
     }
 
-    fn place_of(&self, path: &str) -> Result<PathBuf, String> {
+    fn local_path(&self, path: &str) -> Result<PathBuf, String> {
         self.url(path).to_file_path().map_err(|()| NO_COPY.to_owned())
     }
 
     /// A whole file; `None` if the copy does not have it.
-    pub(super) async fn read_file(&self, path: &str, most_bytes: u64) -> Result<Option<Vec<u8>>, String> {
-        let found = read_from(self.place_of(path)?, move |file| bounded::read_open(file, most_bytes)).await?;
-        if found.is_none() && tokio::fs::metadata(self.place_of("metadata")?).await.is_err() {
+    pub(super) async fn read_file(&self, path: &str, max_bytes: u64) -> Result<Option<Vec<u8>>, String> {
+        let found = read_from(self.local_path(path)?, move |file| bounded::read_open(file, max_bytes)).await?;
+        if found.is_none() && tokio::fs::metadata(self.local_path("metadata")?).await.is_err() {
             return Err(NO_COPY.to_owned());
         }
         Ok(found)
     }
 
     /// Reads blocks one by one. What was read leaves `run`.
-    pub(super) async fn read_blocks(&self, run: &mut VecDeque<Wanted>) -> Result<(), String> {
-        while let Some(Wanted { path, block, .. }) = run.front() {
+    pub(super) async fn read_blocks(&self, run: &mut VecDeque<WebBlockRequest>) -> Result<(), String> {
+        while let Some(WebBlockRequest { path, block, .. }) = run.front() {
             let block = *block;
             let read = move |file: File| {
                 let mut bytes = vec![0; block.length as usize];
                 file.read_exact_at(&mut bytes, block.offset).map(|()| bytes)
             };
-            let bytes = read_from(self.place_of(path)?, read).await?.ok_or(NO_RELEASE)?;
+            let bytes = read_from(self.local_path(path)?, read).await?.ok_or(NO_RELEASE)?;
             if let Some(wanted) = run.pop_front() {
-                self.arrived(&wanted, bytes, None).await;
+                self.handle_block(&wanted, bytes, None).await;
             }
         }
         Ok(())

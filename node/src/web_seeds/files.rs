@@ -15,7 +15,7 @@ use updraft_protocol::limits::{MAX_HEAD_BYTES, MAX_ROOT_BYTES, MAX_TIMESTAMP_BYT
 use updraft_protocol::meta::MetaResponse;
 use updraft_protocol::peer::PeerId;
 
-use super::{FILE_DEADLINE, Seed, WebSeeds};
+use super::{FILE_TIMEOUT, WebSeedClient, WebSeedClients};
 use crate::engine::io::{Input, SwarmInput};
 use crate::http_client::{self, read_body};
 use crate::lock::lock;
@@ -23,7 +23,7 @@ use crate::tasks::spawn;
 
 /// A file that is wanted of a web seed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum WantedFile {
+pub(crate) enum WebFileRequest {
     /// The newest timestamp and snapshot, as a head.
     Head {
         /// The version of the root that this node checks with. A newer root is mentioned in the head.
@@ -32,24 +32,24 @@ pub(crate) enum WantedFile {
         timestamp_version: u64,
     },
     /// A file by its path below the base URL.
-    Path { path: String, most_bytes: u64 },
+    Path { path: String, max_bytes: u64 },
 }
 
 /// The head that was put together last, and the entity tag of its timestamp. It is of use again only if the node has this
 /// timestamp or a newer one in force: otherwise a cache may have said that there is no newer root.
 #[derive(Debug, Clone)]
-pub(super) struct LastHead {
+pub(super) struct CachedHead {
     /// It says whether there is a newer root than this one.
     root_version: u64,
     timestamp_version: u64,
-    tag: HeaderValue,
+    etag: HeaderValue,
     head: Vec<u8>,
 }
 
 /// What a web seed has to say to a request for a file.
-struct Answer {
+struct WebFileResponse {
     status: StatusCode,
-    tag: Option<HeaderValue>,
+    etag: Option<HeaderValue>,
     /// Only if the status is 200.
     body: Vec<u8>,
 }
@@ -64,26 +64,27 @@ fn versions(timestamp: &[u8]) -> Option<(u64, u64)> {
 
 /// As much of a metadata file as shows which one it is.
 #[derive(Deserialize)]
-struct Metadata {
-    signed: Signed,
+struct VersionedFile {
+    signed: SignedVersion,
 }
 
 #[derive(Deserialize)]
-struct Signed {
+struct SignedVersion {
     version: u64,
 }
 
 /// Whether this is the file at `path`, whose name begins with its SHA-256 or its version. Some hosts answer with a page for
 /// people where they have no file.
-fn is_file(path: &str, bytes: &[u8]) -> bool {
+fn matches_name(path: &str, bytes: &[u8]) -> bool {
     let id = path.rsplit('/').next().and_then(|name| name.split('.').next()).unwrap_or_default();
-    let version = || serde_json::from_slice::<Metadata>(bytes).ok().map(|metadata| metadata.signed.version.to_string());
+    let version =
+        || serde_json::from_slice::<VersionedFile>(bytes).ok().map(|metadata| metadata.signed.version.to_string());
     id == Digest::of(bytes).to_string() || version().is_some_and(|version| version == id)
 }
 
-impl WebSeeds {
-    /// Asks a web seed for a file. The answer is a [`SwarmInput::MetaAnswered`].
-    pub(crate) fn request_file(&self, id: &PeerId, request_id: u64, wanted: WantedFile) {
+impl WebSeedClients {
+    /// Asks a web seed for a file. The answer is a [`SwarmInput::MetaResponded`].
+    pub(crate) fn request_file(&self, id: &PeerId, request_id: u64, wanted: WebFileRequest) {
         let Some(seed) = self.seeds.get(id) else { return };
         // A file that is on its way is not asked for again: the newest request gets the answer.
         if lock(&seed.files).insert(wanted.clone(), request_id).is_some() {
@@ -92,43 +93,43 @@ impl WebSeeds {
         let seed = Arc::clone(seed);
         spawn(async move {
             let stop = seed.stop.clone();
-            stop.run_until_cancelled(seed.answer(wanted)).await;
+            stop.run_until_cancelled(seed.fetch_file(wanted)).await;
         });
     }
 }
 
-impl Seed {
-    async fn answer(&self, wanted: WantedFile) {
+impl WebSeedClient {
+    async fn fetch_file(&self, wanted: WebFileRequest) {
         let file = async {
             match &wanted {
-                WantedFile::Head { root_version, timestamp_version } => {
+                WebFileRequest::Head { root_version, timestamp_version } => {
                     self.head(*root_version, *timestamp_version).await
                 }
-                WantedFile::Path { path, most_bytes } => self.file(path, *most_bytes).await,
+                WebFileRequest::Path { path, max_bytes } => self.file(path, *max_bytes).await,
             }
         };
-        let answer = tokio::time::timeout(FILE_DEADLINE, file).await;
-        let result = answer.unwrap_or_else(|_| Err("it takes too long for a file".to_owned()));
-        let result = result.inspect_err(|_| self.client.renew());
+        let response = tokio::time::timeout(FILE_TIMEOUT, file).await;
+        let result = response.unwrap_or_else(|_| Err("it takes too long for a file".to_owned()));
+        let result = result.inspect_err(|_| self.client.reset());
         let Some(request_id) = lock(&self.files).remove(&wanted) else { return };
-        self.tell(Input::Swarm(SwarmInput::MetaAnswered { request_id, peer: self.id.clone(), result })).await;
+        self.emit(Input::Swarm(SwarmInput::MetaResponded { request_id, peer: self.id.clone(), result })).await;
     }
 
-    async fn get(&self, path: &str, most_bytes: u64, headers: HeaderMap) -> Result<Answer, String> {
+    async fn get(&self, path: &str, max_bytes: u64, headers: HeaderMap) -> Result<WebFileResponse, String> {
         if self.is_directory() {
-            let body = self.read_file(path, most_bytes).await?;
+            let body = self.read_file(path, max_bytes).await?;
             let status = if body.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
-            return Ok(Answer { status, tag: None, body: body.unwrap_or_default() });
+            return Ok(WebFileResponse { status, etag: None, body: body.unwrap_or_default() });
         }
         let request = self.client.get(&self.base)?.get(self.url(path)).headers(headers);
         let response = http_client::send(request).await?;
-        let (status, tag) = (response.status(), response.headers().get(ETAG).cloned());
-        let body = if status == StatusCode::OK { read_body(response, path, most_bytes).await? } else { Vec::new() };
-        Ok(Answer { status, tag, body })
+        let (status, etag) = (response.status(), response.headers().get(ETAG).cloned());
+        let body = if status == StatusCode::OK { read_body(response, path, max_bytes).await? } else { Vec::new() };
+        Ok(WebFileResponse { status, etag, body })
     }
 
     /// Why there is no file.
-    fn lacks(&self, path: &str, status: StatusCode) -> String {
+    fn missing_reason(&self, path: &str, status: StatusCode) -> String {
         if self.is_directory() {
             format!("the copy there lacks {path}; `updraft mirror` completes it")
         } else {
@@ -137,48 +138,49 @@ impl Seed {
     }
 
     /// A file below the base URL, or why there is none.
-    async fn file(&self, path: &str, most_bytes: u64) -> Result<MetaResponse, String> {
-        let Answer { status, body, .. } = self.get(path, most_bytes, HeaderMap::new()).await?;
+    async fn file(&self, path: &str, max_bytes: u64) -> Result<MetaResponse, String> {
+        let WebFileResponse { status, body, .. } = self.get(path, max_bytes, HeaderMap::new()).await?;
         if status == StatusCode::OK {
             let something_else = || MetaResponse::Refused { reason: format!("it sends something else as {path}") };
-            return Ok(if is_file(path, &body) { MetaResponse::File(body) } else { something_else() });
+            return Ok(if matches_name(path, &body) { MetaResponse::File(body) } else { something_else() });
         }
-        let reason = self.lacks(path, status);
+        let reason = self.missing_reason(path, status);
         // S3 says 403 where others say 404.
         let is_missing = [StatusCode::NOT_FOUND, StatusCode::GONE, StatusCode::FORBIDDEN].contains(&status);
         if is_missing { Ok(MetaResponse::Refused { reason }) } else { Err(reason) }
     }
 
     /// The newest head. As long as the timestamp is unchanged, that costs the server an answer without a body.
-    async fn head(&self, root_version: u64, in_force: u64) -> Result<MetaResponse, String> {
+    async fn head(&self, root_version: u64, trusted_version: u64) -> Result<MetaResponse, String> {
         let path = "metadata/timestamp.json";
-        let is_known = |last: &LastHead| last.root_version == root_version && last.timestamp_version <= in_force;
+        let is_known =
+            |last: &CachedHead| last.root_version == root_version && last.timestamp_version <= trusted_version;
         let last = lock(&self.last_head).clone().filter(is_known);
         // A cache on the way may answer with what is a minute old.
         let mut headers = HeaderMap::new();
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("max-age=60"));
         if let Some(last) = &last {
-            headers.insert(IF_NONE_MATCH, last.tag.clone());
+            headers.insert(IF_NONE_MATCH, last.etag.clone());
         }
-        let Answer { status, tag, body: timestamp } = self.get(path, MAX_TIMESTAMP_BYTES, headers).await?;
+        let WebFileResponse { status, etag, body: timestamp } = self.get(path, MAX_TIMESTAMP_BYTES, headers).await?;
         match (status, last) {
             (StatusCode::NOT_MODIFIED, Some(last)) => return Ok(MetaResponse::File(last.head)),
             (StatusCode::OK, _) => {}
-            _ => return Err(self.lacks(path, status)),
+            _ => return Err(self.missing_reason(path, status)),
         }
         let (timestamp_version, snapshot_version) =
             versions(&timestamp).ok_or_else(|| format!("its {path} is not TUF metadata"))?;
         let path = format!("metadata/{snapshot_version}.snapshot.json");
         let snapshot = match self.file(&path, MAX_HEAD_BYTES as u64).await? {
             MetaResponse::File(snapshot) => snapshot,
-            answer => return Ok(answer),
+            response => return Ok(response),
         };
         // After a change of keys the new timestamp verifies under the new root only. The head says that there is one.
         let next_root = root_version.saturating_add(1);
         let next = self.file(&format!("metadata/{next_root}.root.json"), MAX_ROOT_BYTES).await?;
         let newest_root = if matches!(next, MetaResponse::File(_)) { next_root } else { root_version };
         let head = Head { root_version: newest_root, timestamp, snapshot, inlines: Vec::new() }.encode();
-        let last = tag.map(|tag| LastHead { root_version, timestamp_version, tag, head: head.clone() });
+        let last = etag.map(|etag| CachedHead { root_version, timestamp_version, etag, head: head.clone() });
         *lock(&self.last_head) = last;
         Ok(MetaResponse::File(head))
     }

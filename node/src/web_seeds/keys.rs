@@ -16,65 +16,65 @@ use updraft_protocol::members::ArtifactKey;
 use updraft_protocol::transfer::BlockRange;
 use url::Url;
 
-use super::{BLOCK_DEADLINE, Seed, Wanted, read_block};
-use crate::admission::{Answer, MAX_ANSWER_BYTES};
+use super::{BLOCK_TIMEOUT, WebBlockRequest, WebSeedClient, read_block};
+use crate::admission::{AdmissionResponse, MAX_RESPONSE_BYTES};
 use crate::engine::io::Input;
 use crate::http_client::{self, LazyClient, read_body};
 use crate::tasks::blocking;
 
 /// Keys that were proven with what one server has. All go when there are more: each is proven again with one piece.
-const MAX_PROVEN: usize = 256;
+const MAX_VERIFIED_KEYS: usize = 256;
 
 const NO_KEY: &str = "the artifact is encrypted there, and no peer has sent its key; if this machine can only make HTTP requests, name the HTTP server of the seed, too (--web-seed URL)";
 const WRONG_KEY: &str = "the artifact is encrypted there with another key than the seed has; copy it there again";
 
 /// The right keys for one server.
-pub(super) type Proven = Mutex<BTreeMap<Digest, ArtifactKey>>;
+pub(super) type VerifiedKeys = Mutex<BTreeMap<Digest, ArtifactKey>>;
 
 /// Why a node does not let a machine in.
 #[derive(Deserialize)]
-struct Refused {
+struct RefusalBody {
     error: String,
 }
 
-impl Seed {
+impl WebSeedClient {
     /// The key with which this server has an artifact; `None` if it is not encrypted.
-    pub(super) async fn key_of(&self, wanted: &Wanted) -> Result<Option<ArtifactKey>, String> {
+    pub(super) async fn key_of(&self, wanted: &WebBlockRequest) -> Result<Option<ArtifactKey>, String> {
         let (artifact, Some(length)) = (wanted.artifact, wanted.first_piece) else { return Ok(None) };
-        let mut proven = self.proven.lock().await;
-        if let Some(key) = proven.get(&artifact) {
+        let mut verified = self.verified_keys.lock().await;
+        if let Some(key) = verified.get(&artifact) {
             return Ok(Some(*key));
         }
-        let first = Wanted { block: BlockRange { offset: 0, length }, ..wanted.clone() };
-        let mut response = self.ask(&first, u64::from(length)).await?;
+        let first = WebBlockRequest { block: BlockRange { offset: 0, length }, ..wanted.clone() };
+        let mut response = self.request_range(&first, u64::from(length)).await?;
         let mut left_over = Bytes::new();
         let reading = read_block(&mut response, &mut left_over, length as usize);
-        let piece = tokio::time::timeout(BLOCK_DEADLINE, reading).await;
+        let piece = tokio::time::timeout(BLOCK_TIMEOUT, reading).await;
         let piece: Arc<[u8]> = piece.map_err(|_| "it takes too long for a block".to_owned())??.into();
-        let mut key = self.fitting(artifact, &piece).await;
+        let mut key = self.matching_key(artifact, &piece).await;
         if key.is_none() {
-            self.join(artifact).await?;
-            key = self.fitting(artifact, &piece).await;
+            self.request_key(artifact).await?;
+            key = self.matching_key(artifact, &piece).await;
         }
         let key = key.ok_or(WRONG_KEY)?;
-        if proven.len() >= MAX_PROVEN {
-            proven.clear();
+        if verified.len() >= MAX_VERIFIED_KEYS {
+            verified.clear();
         }
-        proven.insert(artifact, key);
+        verified.insert(artifact, key);
         Ok(Some(key))
     }
 
     /// The key that fits the first piece, of those that the node has heard.
-    async fn fitting(&self, artifact: Digest, piece: &Arc<[u8]>) -> Option<ArtifactKey> {
+    async fn matching_key(&self, artifact: Digest, piece: &Arc<[u8]>) -> Option<ArtifactKey> {
         let (backend, piece) = (Arc::clone(&self.backend), Arc::clone(piece));
-        blocking(move || backend.key_of(&artifact, &piece)).await
+        blocking(move || backend.matching_key(&artifact, &piece)).await
     }
 
     /// Asks for the key where a seed may answer.
-    async fn join(&self, artifact: Digest) -> Result<(), String> {
+    async fn request_key(&self, artifact: Digest) -> Result<(), String> {
         let mut reason = NO_KEY.to_owned();
         for server in &*self.servers {
-            match self.join_at(server, artifact).await {
+            match self.request_key_from(server, artifact).await {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(refused)) => reason = format!("{server} gives this machine no key: {refused}"),
                 None => {}
@@ -84,26 +84,26 @@ impl Seed {
     }
 
     /// Shows the node at a URL that this machine is a member. `None` if there is none, as at a mirror.
-    async fn join_at(&self, server: &Url, artifact: Digest) -> Option<Result<(), String>> {
-        let asked = self.backend.ask_for_key(&artifact)?;
-        let url = server.join(&format!("members/{}", asked.question)).ok()?;
+    async fn request_key_from(&self, server: &Url, artifact: Digest) -> Option<Result<(), String>> {
+        let request = self.backend.key_request(&artifact)?;
+        let url = server.join(&format!("members/{}", request.request)).ok()?;
         let response = http_client::send(LazyClient::default().get(server).ok()?.get(url)).await.ok()?;
         let status = response.status();
-        let answer = read_body(response, "answer", MAX_ANSWER_BYTES).await.ok()?;
+        let body = read_body(response, "answer", MAX_RESPONSE_BYTES).await.ok()?;
         if status != StatusCode::OK {
-            return Some(Err(serde_json::from_slice::<Refused>(&answer).ok()?.error));
+            return Some(Err(serde_json::from_slice::<RefusalBody>(&body).ok()?.error));
         }
-        let answer: Answer = serde_json::from_slice(&answer).ok()?;
-        if let Some(grant) = &answer.grant {
-            self.tell(Input::Granted(grant.clone())).await;
+        let admission: AdmissionResponse = serde_json::from_slice(&body).ok()?;
+        if let Some(grant) = &admission.grant {
+            self.emit(Input::Granted(grant.clone())).await;
         }
-        let Some(key) = asked.key(&answer) else {
+        let Some(key) = request.decrypt_key(&admission) else {
             return Some(Err(
                 "it does not have the artifact, or this machine's ticket is for other products".to_owned()
             ));
         };
         let (backend, id) = (Arc::clone(&self.backend), self.id.clone());
-        blocking(move || backend.hear_key(&id, &artifact, key)).await;
+        blocking(move || backend.receive_key(&id, &artifact, key)).await;
         Some(Ok(()))
     }
 }

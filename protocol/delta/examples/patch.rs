@@ -17,7 +17,7 @@ use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Instant, UNIX_EPOCH};
 
-use updraft_delta::tree::{self, Entry, EntryKind, NewTree, ReadSeek, Tree};
+use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TreeEntry, TreeSink};
 
 const THREADS: usize = 2;
 
@@ -32,7 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
         _ => return Err("usage: patch create OLD NEW PATCH | apply OLD PATCH NEW | measure OLD NEW ...".into()),
     }
-    println!("{:.2} s, {} MiB", start.elapsed().as_secs_f64(), most_memory().unwrap_or_default());
+    println!("{:.2} s, {} MiB", start.elapsed().as_secs_f64(), peak_memory().unwrap_or_default());
     Ok(())
 }
 
@@ -77,7 +77,7 @@ fn run(arguments: &[&OsStr]) -> Result<String, Box<dyn Error>> {
 }
 
 /// The most memory that this process had, in MiB. Only Linux says so.
-fn most_memory() -> Option<u64> {
+fn peak_memory() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     Some(line.trim().trim_end_matches(" kB").parse::<u64>().ok()? / 1024)
@@ -86,7 +86,7 @@ fn most_memory() -> Option<u64> {
 /// A directory with its files and directories. Links are followed.
 struct Directory {
     top: PathBuf,
-    entries: Vec<Entry>,
+    entries: Vec<TreeEntry>,
 }
 
 impl Directory {
@@ -105,7 +105,7 @@ impl Directory {
             let modified = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed();
             let is_directory = metadata.is_dir();
             let kind = if is_directory { EntryKind::Directory } else { EntryKind::File { length: metadata.len() } };
-            self.entries.push(Entry { path: path.clone(), mode: 0o644, modified, kind });
+            self.entries.push(TreeEntry { path: path.clone(), mode: 0o644, modified, kind });
             if is_directory {
                 self.add(&format!("{path}/"))?;
             }
@@ -115,16 +115,16 @@ impl Directory {
 
     /// Of all files.
     fn kilobytes(&self) -> f64 {
-        let length = |entry: &Entry| if let EntryKind::File { length } = entry.kind { length } else { 0 };
+        let length = |entry: &TreeEntry| if let EntryKind::File { length } = entry.kind { length } else { 0 };
         let bytes: u64 = self.entries.iter().map(length).sum();
         f64::from(u32::try_from(bytes / 1000).unwrap_or(u32::MAX))
     }
 
-    fn with_tree<T>(&self, run: impl FnOnce(Tree<'_>) -> T) -> T {
+    fn with_tree<T>(&self, run: impl FnOnce(SourceTree<'_>) -> T) -> T {
         let open = |index: usize| -> io::Result<Box<dyn ReadSeek>> {
             Ok(Box::new(File::open(self.top.join(&self.entries[index].path))?))
         };
-        run(Tree { entries: &self.entries, open: &open })
+        run(SourceTree { entries: &self.entries, open: &open })
     }
 }
 
@@ -135,8 +135,8 @@ struct NewDirectory<'a> {
     file: Option<File>,
 }
 
-impl NewTree for NewDirectory<'_> {
-    fn entry(&mut self, entry: &Entry, same_as: Option<usize>) -> io::Result<()> {
+impl TreeSink for NewDirectory<'_> {
+    fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()> {
         // The path comes from the patch, which may be malformed.
         if !Path::new(&entry.path).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{:?} leads out of the tree", entry.path)));

@@ -6,12 +6,12 @@
 
 use std::collections::BinaryHeap;
 
-use crate::copies::Copy;
-use crate::region::{Image, MAX_REGIONS};
+use crate::copies::CopyOp;
+use crate::region::{ImageMap, MAX_REGIONS};
 
 /// Old addresses from `start` to `end` moved by `shift` (modulo 2^32).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Interval {
+struct MovedRange {
     start: u32,
     end: u32,
     shift: u32,
@@ -21,7 +21,7 @@ struct Interval {
 #[derive(Debug)]
 pub(crate) struct AddressMap {
     /// Sorted and disjoint.
-    intervals: Vec<Interval>,
+    intervals: Vec<MovedRange>,
     /// For each `1 << slot_bits` addresses from the first on: the first interval that ends after their start.
     slots: Vec<u32>,
     slot_bits: u32,
@@ -35,15 +35,15 @@ const MAX_SLOTS: u32 = 1 << 19;
 const MAX_CUTS: usize = 4 * MAX_REGIONS;
 
 impl AddressMap {
-    pub(crate) fn new(copies: &[Copy], old: &Image, new: &Image) -> Self {
+    pub(crate) fn new(copies: &[CopyOp], old: &ImageMap, new: &ImageMap) -> Self {
         let mut moved = Vec::with_capacity(copies.len());
-        let max_pieces = copies.len() + MAX_CUTS;
+        let max_ranges = copies.len() + MAX_CUTS;
         let (mut old_hint, mut new_hint) = (0, 0);
         let mut position = 0;
         for copy in copies {
             let mut done = 0;
             // Cut the copy where a region ends.
-            while done < copy.length && moved.len() < max_pieces {
+            while done < copy.length && moved.len() < max_ranges {
                 let (from, to) = (copy.from + done, position + done);
                 let old_region = old.region_at(from, &mut old_hint);
                 let new_region = new.region_at(to, &mut new_hint);
@@ -51,7 +51,7 @@ impl AddressMap {
                 if old_region.address != 0 && new_region.address != 0 {
                     let start = old_region.address_of(from);
                     let shift = new_region.address_of(to).wrapping_sub(start);
-                    moved.push(Interval { start, end: start.saturating_add(length), shift });
+                    moved.push(MovedRange { start, end: start.saturating_add(length), shift });
                 }
                 done += length;
             }
@@ -60,12 +60,12 @@ impl AddressMap {
         // Memory without bytes: the first of the old image is the first of the new one, and so on.
         for (old, new) in old.memory().iter().zip(new.memory()) {
             let end = old.address.saturating_add(old.length);
-            moved.push(Interval { start: old.address, end, shift: new.address.wrapping_sub(old.address) });
+            moved.push(MovedRange { start: old.address, end, shift: new.address.wrapping_sub(old.address) });
         }
         Self::index(disjoint(moved))
     }
 
-    fn index(intervals: Vec<Interval>) -> Self {
+    fn index(intervals: Vec<MovedRange>) -> Self {
         let (first, last) = (intervals.first().map_or(0, |i| i.start), intervals.last().map_or(0, |i| i.end));
         let mut slot_bits = 9;
         while last.saturating_sub(first) >> slot_bits >= MAX_SLOTS {
@@ -98,9 +98,9 @@ impl AddressMap {
 }
 
 /// Removes overlaps: of all intervals at an address, the longest wins.
-fn disjoint(mut intervals: Vec<Interval>) -> Vec<Interval> {
+fn disjoint(mut intervals: Vec<MovedRange>) -> Vec<MovedRange> {
     intervals.sort_unstable();
-    let mut result: Vec<Interval> = Vec::with_capacity(intervals.len());
+    let mut result: Vec<MovedRange> = Vec::with_capacity(intervals.len());
     let mut open: BinaryHeap<(u32, u32, u32)> = BinaryHeap::new(); // length, end, shift
     let mut waiting = intervals.iter().peekable();
     let mut position = 0;
@@ -122,7 +122,7 @@ fn disjoint(mut intervals: Vec<Interval>) -> Vec<Interval> {
         let end = waiting.peek().map_or(end, |next| end.min(next.start));
         match result.last_mut() {
             Some(last) if last.end == position && last.shift == shift => last.end = end,
-            _ => result.push(Interval { start: position, end, shift }),
+            _ => result.push(MovedRange { start: position, end, shift }),
         }
         position = end;
     }
@@ -131,16 +131,17 @@ fn disjoint(mut intervals: Vec<Interval>) -> Vec<Interval> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::region::{Kind, Region};
+    use crate::region::{ImageRegion, RegionKind};
 
-    fn image(address: u32) -> Image {
-        let region = Region { position: 0, length: 1000, address, kind: Kind::X86, ..Region::default() };
-        Image::new(vec![region], 1000)
+    fn image(address: u32) -> ImageMap {
+        let region =
+            ImageRegion { position: 0, length: 1000, address, kind: RegionKind::X86, ..ImageRegion::default() };
+        ImageMap::new(vec![region], 1000)
     }
 
     #[test]
     fn addresses_move_with_the_bytes_behind_them() {
-        let copies = [Copy { from: 0, length: 100, insert: 30 }, Copy { from: 100, length: 870, insert: 0 }];
+        let copies = [CopyOp { from: 0, length: 100, insert: 30 }, CopyOp { from: 100, length: 870, insert: 0 }];
         let map = AddressMap::new(&copies, &image(4096), &image(4096));
         assert_eq!(map.shift(4096 + 99), (0, true));
         assert_eq!(map.shift(4096 + 100), (30, true));
@@ -149,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_longest_copy_wins() {
-        let interval = |start, end, shift| Interval { start, end, shift };
+        let interval = |start, end, shift| MovedRange { start, end, shift };
         let result = disjoint(vec![interval(10, 100, 1), interval(40, 60, 2), interval(90, 300, 3)]);
         assert_eq!(result, [interval(10, 90, 1), interval(90, 300, 3)]);
     }

@@ -15,93 +15,93 @@ mod bytes;
 mod insert;
 mod references;
 
-use crate::Error;
-use crate::coder::{Coder, Stream};
-use crate::copies::Copy;
-use crate::model::Bit;
-use crate::old::{Near, Old};
-use crate::references::{CHUNK, Field, MAX_REFERENCES, MAX_WINDOW, Reference, WINDOW, find};
-use crate::region::{Image, KINDS, Kind, Region};
-use crate::translate::{Copied, NewPlace, Translator};
+use crate::DeltaError;
+use crate::coder::{PatchCoder, SideStream};
+use crate::copies::CopyOp;
+use crate::model::BitModel;
+use crate::old::{NearBytes, OldReader};
+use crate::references::{AddressRef, CHUNK_BYTES, FieldKind, MAX_REFERENCES, MAX_WINDOW_BYTES, WINDOW_BYTES, find};
+use crate::region::{ImageMap, ImageRegion, REGION_KINDS, RegionKind};
+use crate::translate::{AddressTranslator, CopiedRange, FieldSite};
 
 /// How many new bytes before a window are remembered.
-const BEFORE: usize = 4;
+const LOOKBACK: usize = 4;
 
 /// The new bytes of a window, after the last ones before it. Until they are corrected, they are the expected ones.
-type NewBytes = [u8; BEFORE + MAX_WINDOW];
+type NewBytes = [u8; LOOKBACK + MAX_WINDOW_BYTES];
 
 /// A window that is wrong. An index counts from its first byte.
-struct Window<'a> {
-    kind: Kind,
+struct WrongWindow<'a> {
+    kind: RegionKind,
     /// Position in the old image.
     position: u32,
     /// Its references count from this many bytes before it.
     start: usize,
     length: usize,
-    near: Near<'a>,
-    references: &'a [Reference],
+    near: NearBytes<'a>,
+    references: &'a [AddressRef],
     /// How far the target of each reference was expected to move.
     shifts: &'a [u32; MAX_REFERENCES],
-    place: NewPlace<'a>,
+    site: FieldSite<'a>,
     /// What the new bytes must be. Only the creator knows it.
-    new: &'a [u8; MAX_WINDOW],
+    new: &'a [u8; MAX_WINDOW_BYTES],
 }
 
 /// Codes the new image.
-pub(crate) struct Body<'a, 'b, C> {
+pub(crate) struct BodyCoder<'a, 'b, C> {
     pub(crate) coder: &'a mut C,
-    pub(crate) old: &'a mut Old<'b>,
-    pub(crate) images: (&'a Image, &'a Image),
-    pub(crate) translator: Translator<'a>,
-    models: Models,
+    pub(crate) old: &'a mut OldReader<'b>,
+    pub(crate) images: (&'a ImageMap, &'a ImageMap),
+    pub(crate) translator: AddressTranslator<'a>,
+    models: BodyModels,
     /// The last new bytes.
-    before: [u8; BEFORE],
-    buffers: Buffers,
+    lookback: [u8; LOOKBACK],
+    buffers: ChunkBuffers,
     /// Inserted bytes on their way.
     inserted: Vec<u8>,
 }
 
 /// Memory that is used again for each chunk.
 #[derive(Default)]
-struct Buffers {
+struct ChunkBuffers {
     near: Vec<u8>,
-    references: Vec<Reference>,
+    references: Vec<AddressRef>,
     bytes: Vec<u8>,
 }
 
 /// What was learned so far.
-struct Models {
+struct BodyModels {
     /// Is a window wrong? By kind, whether it has references, and the last 6 answers.
-    wrong: Vec<Bit>,
+    wrong: Vec<BitModel>,
     wrong_history: usize,
     /// Are all bytes right that are no references? By kind.
-    rest_right: [Bit; KINDS],
+    rest_right: [BitModel; REGION_KINDS],
     references: references::ReferenceModel,
-    bytes: bytes::BytesModel,
+    bytes: bytes::CorrectionModel,
     insert: insert::InsertModel,
 }
 
-impl<'a, 'b, C: Coder> Body<'a, 'b, C> {
+impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
     pub(crate) fn new(
         coder: &'a mut C,
-        old: &'a mut Old<'b>,
-        images: (&'a Image, &'a Image),
-        translator: Translator<'a>,
+        old: &'a mut OldReader<'b>,
+        images: (&'a ImageMap, &'a ImageMap),
+        translator: AddressTranslator<'a>,
     ) -> Self {
-        let models = Models {
-            wrong: vec![Bit::NEW; KINDS * 128],
+        let models = BodyModels {
+            wrong: vec![BitModel::NEW; REGION_KINDS * 128],
             wrong_history: 0,
-            rest_right: [Bit::NEW; KINDS],
+            rest_right: [BitModel::NEW; REGION_KINDS],
             references: references::ReferenceModel::new(),
-            bytes: bytes::BytesModel::new(),
+            bytes: bytes::CorrectionModel::new(),
             insert: insert::InsertModel::new(),
         };
-        let (buffers, inserted) = (Buffers::default(), Vec::new());
-        Self { coder, old, images, translator, models, before: [0; BEFORE], buffers, inserted }
+        let (buffers, inserted) = (ChunkBuffers::default(), Vec::new());
+        Self { coder, old, images, translator, models, lookback: [0; LOOKBACK], buffers, inserted }
     }
 
     /// Codes all new bytes.
-    pub(crate) fn code(&mut self, copies: &[Copy]) -> Result<(), Error> {
+    pub(crate) fn code(&mut self, copies: &[CopyOp]) -> Result<(), DeltaError> {
         let (old_image, new_image) = self.images;
         let (mut old_hint, mut new_hint) = (0, 0);
         let mut position = 0;
@@ -114,11 +114,11 @@ impl<'a, 'b, C: Coder> Body<'a, 'b, C> {
                 let limit = (copy.length - done).min(old_region.end() - from).min(new_region.end() - to);
                 let (start, new_start) = (old_region.address_of(from), new_region.address_of(to));
                 let is_loaded = old_region.address != 0 && new_region.address != 0;
-                self.translator.copied = Copied { start, length: if is_loaded { limit } else { 0 }, new_start };
+                self.translator.copied = CopiedRange { start, length: if is_loaded { limit } else { 0 }, new_start };
                 let end = done + limit;
                 while done < end {
                     let (from, to) = (copy.from + done, position + done);
-                    done += self.windows(old_region, new_region, from, to, end - done)?;
+                    done += self.code_windows(old_region, new_region, from, to, end - done)?;
                 }
             }
             position += copy.length;
@@ -130,33 +130,40 @@ impl<'a, 'b, C: Coder> Body<'a, 'b, C> {
     }
 
     /// Copies the next windows, with at most `limit` bytes. Returns how many bytes they have.
-    fn windows(&mut self, old: &Region, new: &Region, from: u32, to: u32, limit: u32) -> Result<u32, Error> {
-        let Buffers { mut near, mut references, mut bytes } = std::mem::take(&mut self.buffers);
+    fn code_windows(
+        &mut self,
+        old: &ImageRegion,
+        new: &ImageRegion,
+        from: u32,
+        to: u32,
+        limit: u32,
+    ) -> Result<u32, DeltaError> {
+        let ChunkBuffers { mut near, mut references, mut bytes } = std::mem::take(&mut self.buffers);
         self.old.read_near(from, limit as usize, &mut near);
-        let old_bytes = Near::new(&near);
+        let old_bytes = NearBytes::new(&near);
         references.clear();
-        if old.kind != Kind::Plain && old.kind == new.kind {
+        if old.kind != RegionKind::Plain && old.kind == new.kind {
             find(self.images.0, old, old_bytes, from, limit, self.old, &mut references);
         }
         bytes.clear();
-        bytes.extend(self.before);
-        bytes.extend(old_bytes.before(0, 0, CHUNK.min(limit as usize) + MAX_WINDOW));
+        bytes.extend(self.lookback);
+        bytes.extend(old_bytes.before(0, 0, CHUNK_BYTES.min(limit as usize) + MAX_WINDOW_BYTES));
 
         let limit = limit as usize;
-        let place = NewPlace { address: new.address_of(to), parameters: &new.parameters };
+        let site = FieldSite { address: new.address_of(to), parameters: &new.parameters };
         let (mut start, mut rest) = (0, &references[..]);
         // References that begin behind the chunk were not looked for.
-        while start < limit && start + WINDOW <= CHUNK {
+        while start < limit && start + WINDOW_BYTES <= CHUNK_BYTES {
             let mut shifts = [0; MAX_REFERENCES];
-            let count = self.guess(rest, start + WINDOW, place, &mut shifts, &mut bytes);
+            let count = self.predict(rest, start + WINDOW_BYTES, site, &mut shifts, &mut bytes);
             let (references, others) = rest.split_at(count);
             let last_end = references.last().map_or(0, |last| last.end());
-            let end = limit.min(start + WINDOW).max(last_end);
+            let end = limit.min(start + WINDOW_BYTES).max(last_end);
             let new = self.peek(start, end - start);
             let bytes = bytes[start..].first_chunk_mut().expect("a window begins before the end of a chunk");
-            let is_wrong = C::KNOWS_NEW && new[..end - start] != bytes[BEFORE..BEFORE + end - start];
-            if self.is_wrong(old.kind, !references.is_empty(), is_wrong) {
-                let window = Window {
+            let is_wrong = C::KNOWS_NEW && new[..end - start] != bytes[LOOKBACK..LOOKBACK + end - start];
+            if self.code_is_wrong(old.kind, !references.is_empty(), is_wrong) {
+                let window = WrongWindow {
                     kind: old.kind,
                     position: from + start as u32,
                     start,
@@ -164,51 +171,51 @@ impl<'a, 'b, C: Coder> Body<'a, 'b, C> {
                     near: old_bytes.after(start),
                     references,
                     shifts: &shifts,
-                    place: place.after(start),
+                    site: site.after(start),
                     new: &new,
                 };
                 self.correct(&window, bytes);
             }
-            if matches!(old.kind, Kind::GoFunctions | Kind::Symbols) {
+            if matches!(old.kind, RegionKind::GoFunctions | RegionKind::Symbols) {
                 self.learn_numbers(references, start, bytes);
             }
             (start, rest) = (end, others);
         }
-        self.write(&bytes[BEFORE..BEFORE + start])?;
-        self.buffers = Buffers { near, references, bytes };
+        self.write(&bytes[LOOKBACK..LOOKBACK + start])?;
+        self.buffers = ChunkBuffers { near, references, bytes };
         Ok(start as u32)
     }
 
     /// Writes the references that begin before `end` anew. Returns how many they are.
-    fn guess(
+    fn predict(
         &self,
-        references: &[Reference],
+        references: &[AddressRef],
         end: usize,
-        place: NewPlace<'_>,
+        site: FieldSite<'_>,
         shifts: &mut [u32; MAX_REFERENCES],
         bytes: &mut [u8],
     ) -> usize {
         let mut count = 0;
         for (reference, shift) in references.iter().take_while(|reference| reference.at() < end).zip(shifts) {
-            let field = &mut bytes[BEFORE + reference.at()..BEFORE + reference.end()];
-            let guess = self.translator.guess(*reference, value_of(field), place.after(reference.at()));
-            set_value(field, guess.value);
-            *shift = guess.shift;
+            let field = &mut bytes[LOOKBACK + reference.at()..LOOKBACK + reference.end()];
+            let prediction = self.translator.predict(*reference, value_of(field), site.after(reference.at()));
+            set_value(field, prediction.value);
+            *shift = prediction.shift;
             count += 1;
         }
         count
     }
 
     /// The new content from `ahead` bytes behind the last written one, if this is the creator.
-    fn peek(&self, ahead: usize, length: usize) -> [u8; MAX_WINDOW] {
-        let mut new = [0; MAX_WINDOW];
+    fn peek(&self, ahead: usize, length: usize) -> [u8; MAX_WINDOW_BYTES] {
+        let mut new = [0; MAX_WINDOW_BYTES];
         if C::KNOWS_NEW {
             self.coder.peek(ahead, &mut new[..length]);
         }
         new
     }
 
-    fn is_wrong(&mut self, kind: Kind, has_references: bool, is_wrong: bool) -> bool {
+    fn code_is_wrong(&mut self, kind: RegionKind, has_references: bool, is_wrong: bool) -> bool {
         let models = &mut self.models;
         let context = kind as usize * 128 + usize::from(has_references) * 64 + (models.wrong_history & 63);
         let is_wrong = models.wrong[context].code(self.coder, is_wrong);
@@ -217,12 +224,12 @@ impl<'a, 'b, C: Coder> Body<'a, 'b, C> {
     }
 
     /// Corrects a window: first its references, then its other bytes.
-    fn correct(&mut self, window: &Window<'_>, bytes: &mut NewBytes) {
+    fn correct(&mut self, window: &WrongWindow<'_>, bytes: &mut NewBytes) {
         let mut errors = 0;
         // One bit for each byte that is no reference.
         let mut others = u64::MAX >> (64 - window.length);
         for (index, reference) in window.references.iter().enumerate() {
-            self.reference(window, index, &mut errors, bytes);
+            self.code_reference(window, index, &mut errors, bytes);
             others &= !(((1 << reference.field.size()) - 1) << window.index_of(*reference));
         }
         if errors > 0 {
@@ -232,54 +239,54 @@ impl<'a, 'b, C: Coder> Body<'a, 'b, C> {
                 return;
             }
         }
-        for start in (0..window.length).step_by(bytes::GROUP) {
-            self.group(window, start, others, &mut errors, bytes);
+        for start in (0..window.length).step_by(bytes::GROUP_BYTES) {
+            self.code_group(window, start, others, &mut errors, bytes);
         }
     }
 
     /// `start`: where the window of these references begins.
-    fn learn_numbers(&mut self, references: &[Reference], start: usize, bytes: &NewBytes) {
-        for reference in references.iter().filter(|reference| reference.field == Field::Number) {
-            let at = BEFORE + reference.at() - start;
-            self.translator.saw_number(reference.target, value_of(&bytes[at..at + 4]) as u32);
+    fn learn_numbers(&mut self, references: &[AddressRef], start: usize, bytes: &NewBytes) {
+        for reference in references.iter().filter(|reference| reference.field == FieldKind::Number) {
+            let at = LOOKBACK + reference.at() - start;
+            self.translator.record_number(reference.target, value_of(&bytes[at..at + 4]) as u32);
         }
     }
 
     /// These bytes of the new image are done.
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), DeltaError> {
         if let Some(last) = bytes.last_chunk() {
-            self.before = *last;
+            self.lookback = *last;
         } else {
-            self.before.rotate_left(bytes.len());
-            self.before[BEFORE - bytes.len()..].copy_from_slice(bytes);
+            self.lookback.rotate_left(bytes.len());
+            self.lookback[LOOKBACK - bytes.len()..].copy_from_slice(bytes);
         }
         self.coder.write(bytes)
     }
 
     /// Codes bytes that no model expects.
-    fn plain(&mut self, bytes: &mut [u8]) {
-        self.coder.bytes(Stream::Data, bytes);
+    fn code_raw(&mut self, bytes: &mut [u8]) {
+        self.coder.bytes(SideStream::Data, bytes);
     }
 }
 
-impl Window<'_> {
+impl WrongWindow<'_> {
     /// Where a reference begins in the window.
-    fn index_of(&self, reference: Reference) -> usize {
+    fn index_of(&self, reference: AddressRef) -> usize {
         reference.at() - self.start
     }
 
     /// Whether the bytes with a one in `which` are as they must be. Only the creator can answer.
-    fn is_right(&self, which: u64, bytes: &NewBytes) -> bool {
-        ones(which).all(|at| self.new[at] == bytes[BEFORE + at])
+    fn is_right(&self, mask: u64, bytes: &NewBytes) -> bool {
+        set_bits(mask).all(|at| self.new[at] == bytes[LOOKBACK + at])
     }
 }
 
 /// The places of all ones in a number.
-fn ones(mut number: u64) -> impl Iterator<Item = usize> {
+fn set_bits(mut number: u64) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
-        let place = (number != 0).then(|| number.trailing_zeros() as usize);
+        let index = (number != 0).then(|| number.trailing_zeros() as usize);
         number &= number.wrapping_sub(1);
-        place
+        index
     })
 }
 

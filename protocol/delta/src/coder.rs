@@ -1,7 +1,7 @@
 //! The two ends of the coded stream.
 //!
 //! The creator and the applier run the same routines. Each routine passes every value that the other end needs
-//! through a [`Coder`]. An encoder stores the value and returns it. A decoder ignores the value that it is given,
+//! through a [`PatchCoder`]. An encoder stores the value and returns it. A decoder ignores the value that it is given,
 //! and returns the stored one. So the description of the format exists once, and both ends agree by construction:
 //!
 //! ```text
@@ -13,11 +13,11 @@
 //! Example: all numbers of 64 bits are left, and the next bit is one with probability 3/4. A one leaves the lower 3/4 of
 //! them, and a zero the upper 1/4. The file has any number that is left at the end.
 
-use crate::Error;
+use crate::DeltaError;
 
 /// The streams of whole bytes beside the coded bits. Each is compressed with LZMA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stream {
+pub(crate) enum SideStream {
     /// New bytes that are not code.
     Data = 0,
     /// New machine code without its references.
@@ -27,10 +27,10 @@ pub(crate) enum Stream {
 }
 
 /// How many streams there are.
-pub(crate) const STREAMS: usize = 3;
+pub(crate) const STREAM_COUNT: usize = 3;
 
 /// One end of the coded stream.
-pub(crate) trait Coder {
+pub(crate) trait PatchCoder {
     /// The creator knows the new content, and the applier does not. So only the creator must compare with it.
     const KNOWS_NEW: bool;
 
@@ -38,23 +38,23 @@ pub(crate) trait Coder {
     fn bit(&mut self, bit: bool, one: u32) -> bool;
 
     /// Codes the lowest `count` binary digits of a number, if nothing is expected of them. Returns only these digits.
-    fn digits(&mut self, number: u64, count: usize) -> u64;
+    fn raw_bits(&mut self, number: u64, count: usize) -> u64;
 
     /// Codes whole bytes.
-    fn bytes(&mut self, stream: Stream, bytes: &mut [u8]);
+    fn bytes(&mut self, stream: SideStream, bytes: &mut [u8]);
 
     /// As `bytes`, for a few of them.
-    fn array<const N: usize>(&mut self, stream: Stream, bytes: [u8; N]) -> [u8; N];
+    fn array<const N: usize>(&mut self, stream: SideStream, bytes: [u8; N]) -> [u8; N];
 
     /// Shows the creator its new content from `ahead` bytes after the last written one. The applier changes nothing.
     fn peek(&self, ahead: usize, bytes: &mut [u8]);
 
     /// These are the next bytes of the new content.
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Error>;
+    fn write(&mut self, bytes: &[u8]) -> Result<(), DeltaError>;
 
     /// Codes an address.
     fn address(&mut self, address: u32) -> u32 {
-        u32::from_be_bytes(self.array(Stream::Addresses, address.to_be_bytes()))
+        u32::from_be_bytes(self.array(SideStream::Addresses, address.to_be_bytes()))
     }
 }
 
@@ -67,21 +67,21 @@ fn part(range: u64, one: u32) -> u64 {
 }
 
 /// So many digits are coded before `range` is filled up. More would leave nothing of it.
-const DIGITS: usize = 16;
+const MAX_RAW_BITS: usize = 16;
 
 /// The creator's end.
 #[derive(Debug)]
-pub(crate) struct Encoder<'a> {
+pub(crate) struct PatchEncoder<'a> {
     /// What was coded so far is any number from `low` on, and below `low + range`. It has 64 bits after `bits`.
     low: u64,
     range: u64,
     bits: Vec<u8>,
-    streams: [Vec<u8>; STREAMS],
+    streams: [Vec<u8>; STREAM_COUNT],
     /// New content that is not coded yet.
     new: &'a [u8],
 }
 
-impl<'a> Encoder<'a> {
+impl<'a> PatchEncoder<'a> {
     pub(crate) fn new(new: &'a [u8]) -> Self {
         Self { low: 0, range: u64::MAX, bits: Vec::new(), streams: Default::default(), new }
     }
@@ -99,7 +99,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    fn fill_up(&mut self) {
+    fn normalise(&mut self) {
         if self.range < MIN_RANGE {
             self.bits.extend(((self.low >> 32) as u32).to_be_bytes());
             self.low <<= 32;
@@ -108,7 +108,7 @@ impl<'a> Encoder<'a> {
     }
 
     /// The coded bits, and the streams.
-    pub(crate) fn finish(mut self) -> (Vec<u8>, [Vec<u8>; STREAMS]) {
+    pub(crate) fn finish(mut self) -> (Vec<u8>, [Vec<u8>; STREAM_COUNT]) {
         debug_assert!(self.new.is_empty(), "all new content is coded");
         // So many bytes, and then zeros, make a number in the range. The decoder reads zeros after the end.
         let count = self.range.leading_zeros() as usize / 8 + 1;
@@ -118,7 +118,7 @@ impl<'a> Encoder<'a> {
     }
 }
 
-impl Coder for Encoder<'_> {
+impl PatchCoder for PatchEncoder<'_> {
     const KNOWS_NEW: bool = true;
 
     fn bit(&mut self, bit: bool, one: u32) -> bool {
@@ -129,27 +129,27 @@ impl Coder for Encoder<'_> {
             self.raise_low(part);
             self.range -= part;
         }
-        self.fill_up();
+        self.normalise();
         bit
     }
 
-    fn digits(&mut self, number: u64, count: usize) -> u64 {
+    fn raw_bits(&mut self, number: u64, count: usize) -> u64 {
         let mut left = count;
         while left > 0 {
-            let now = left.min(DIGITS);
-            left -= now;
-            self.range >>= now;
-            self.raise_low((number >> left & ((1 << now) - 1)) * self.range);
-            self.fill_up();
+            let step = left.min(MAX_RAW_BITS);
+            left -= step;
+            self.range >>= step;
+            self.raise_low((number >> left & ((1 << step) - 1)) * self.range);
+            self.normalise();
         }
         number & ((1 << count) - 1)
     }
 
-    fn bytes(&mut self, stream: Stream, bytes: &mut [u8]) {
+    fn bytes(&mut self, stream: SideStream, bytes: &mut [u8]) {
         self.streams[stream as usize].extend_from_slice(bytes);
     }
 
-    fn array<const N: usize>(&mut self, stream: Stream, bytes: [u8; N]) -> [u8; N] {
+    fn array<const N: usize>(&mut self, stream: SideStream, bytes: [u8; N]) -> [u8; N] {
         self.streams[stream as usize].extend_from_slice(&bytes);
         bytes
     }
@@ -158,9 +158,9 @@ impl Coder for Encoder<'_> {
         bytes.copy_from_slice(&self.new[ahead..ahead + bytes.len()]);
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let (now, later) = self.new.split_at(bytes.len());
-        debug_assert_eq!(now, bytes, "the creator codes what it was given");
+    fn write(&mut self, bytes: &[u8]) -> Result<(), DeltaError> {
+        let (step, later) = self.new.split_at(bytes.len());
+        debug_assert_eq!(step, bytes, "the creator codes what it was given");
         self.new = later;
         Ok(())
     }
@@ -168,13 +168,13 @@ impl Coder for Encoder<'_> {
 
 /// Decodes bits from the numbers that `next` returns: 4 bytes each, the highest first.
 #[derive(Debug)]
-pub(crate) struct BitDecoder {
+pub(crate) struct RangeDecoder {
     range: u64,
     /// The next 64 bits, counted from the encoder's `low`.
     value: u64,
 }
 
-impl BitDecoder {
+impl RangeDecoder {
     pub(crate) fn new(mut next: impl FnMut() -> u32) -> Self {
         let value = u64::from(next()) << 32 | u64::from(next());
         Self { range: u64::MAX, value }
@@ -190,31 +190,31 @@ impl BitDecoder {
             self.value -= part;
             self.range -= part;
         }
-        self.fill_up(next);
+        self.normalise(next);
         bit
     }
 
     /// Nobody can guess these digits, and neither can the processor. So there is no branch on them.
-    pub(crate) fn digits(&mut self, count: usize, mut next: impl FnMut() -> u32) -> u64 {
+    pub(crate) fn raw_bits(&mut self, count: usize, mut next: impl FnMut() -> u32) -> u64 {
         let mut number = 0;
         let mut left = count;
         while left > 0 {
-            let now = left.min(DIGITS);
-            left -= now;
-            self.range >>= now;
-            for place in (0..now).rev() {
-                let part = self.range << place;
+            let step = left.min(MAX_RAW_BITS);
+            left -= step;
+            self.range >>= step;
+            for index in (0..step).rev() {
+                let part = self.range << index;
                 let digit = u64::from(self.value >= part);
                 self.value -= part * digit;
                 number = number << 1 | digit;
             }
-            self.fill_up(&mut next);
+            self.normalise(&mut next);
         }
         number
     }
 
     #[inline]
-    fn fill_up(&mut self, mut next: impl FnMut() -> u32) {
+    fn normalise(&mut self, mut next: impl FnMut() -> u32) {
         if self.range < MIN_RANGE {
             self.value = self.value << 32 | u64::from(next());
             self.range <<= 32;
@@ -233,23 +233,23 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn bits_come_back_whatever_was_expected() {
+    fn bits_round_trip_whatever_was_predicted() {
         let bits: Vec<(bool, u32)> = (0..5000u32)
             .map(|i| (i.wrapping_mul(0x9E37_79B1) >> 28 < 3, [16, 9000, 40_000, 65_520][i as usize % 4]))
             .collect();
-        let mut encoder = Encoder::new(&[]);
+        let mut encoder = PatchEncoder::new(&[]);
         for &(bit, one) in &bits {
             encoder.bit(bit, one);
-            encoder.digits(u64::MAX / u64::from(one), one as usize % 40);
+            encoder.raw_bits(u64::MAX / u64::from(one), one as usize % 40);
         }
         let (coded, _) = encoder.finish();
         let mut next = words(&coded);
-        let mut decoder = BitDecoder::new(&mut next);
+        let mut decoder = RangeDecoder::new(&mut next);
         for &(bit, one) in &bits {
             assert_eq!(decoder.bit(one, &mut next), bit);
             let count = one as usize % 40;
             let number = u64::MAX / u64::from(one);
-            assert_eq!(decoder.digits(count, &mut next), number & ((1 << count) - 1));
+            assert_eq!(decoder.raw_bits(count, &mut next), number & ((1 << count) - 1));
         }
     }
 }

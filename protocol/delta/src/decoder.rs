@@ -3,75 +3,83 @@
 use std::cell::RefCell;
 use std::io::{self, Write};
 
-use crate::Error;
-use crate::coder::{BitDecoder, Coder, STREAMS, Stream};
-use crate::head::ImageHead;
+use crate::DeltaError;
+use crate::coder::{PatchCoder, RangeDecoder, STREAM_COUNT, SideStream};
+use crate::header::ImageHeader;
 use crate::old::ReadSeek;
-use crate::streams::{Decompressor, Part};
+use crate::streams::{LzmaReader, PatchPart};
 
 /// New content is passed on in pieces of this size.
-const PIECE: usize = 64 << 10;
+const FLUSH_BYTES: usize = 64 << 10;
 
 /// Reads the parts of an image from the patch, and writes the new content.
-pub(crate) struct Decoder<'a> {
-    bits: BitDecoder,
-    part: Part<'a>,
-    streams: [Decompressor<'a>; STREAMS],
+pub(crate) struct PatchDecoder<'a> {
+    bits: RangeDecoder,
+    part: PatchPart<'a>,
+    streams: [LzmaReader<'a>; STREAM_COUNT],
     new: &'a mut dyn Write,
-    piece: Vec<u8>,
+    buffer: Vec<u8>,
     hash: blake3::Hasher,
     /// The first error of the patch. What was read since then is zeros.
     error: Option<io::Error>,
 }
 
-impl<'a> Decoder<'a> {
+impl<'a> PatchDecoder<'a> {
     /// `position`: where the parts begin in the patch.
     pub(crate) fn new(
         patch: &'a RefCell<dyn ReadSeek + 'a>,
         position: u64,
-        head: &ImageHead,
+        head: &ImageHeader,
         new: &'a mut dyn Write,
-    ) -> Result<Self, Error> {
-        let mut part = Part::new(patch, position, head.bits_length);
+    ) -> Result<Self, DeltaError> {
+        let mut part = PatchPart::new(patch, position, head.bits_length);
         let mut position = position + head.bits_length;
-        let mut stream = |stream: Stream| {
+        let mut stream = |stream: SideStream| {
             let (length, compressed) = head.streams[stream as usize];
-            let part = Part::new(patch, position, compressed);
+            let part = PatchPart::new(patch, position, compressed);
             position += compressed;
-            Decompressor::new(length, part)
+            LzmaReader::new(length, part)
         };
-        let streams = [stream(Stream::Data)?, stream(Stream::Code)?, stream(Stream::Addresses)?];
+        let streams = [stream(SideStream::Data)?, stream(SideStream::Code)?, stream(SideStream::Addresses)?];
         let mut error = None;
-        let bits = BitDecoder::new(|| next_word(&mut part, &mut error));
-        Ok(Self { bits, part, streams, new, piece: Vec::with_capacity(2 * PIECE), hash: blake3::Hasher::new(), error })
+        let bits = RangeDecoder::new(|| next_word(&mut part, &mut error));
+        Ok(Self {
+            bits,
+            part,
+            streams,
+            new,
+            buffer: Vec::with_capacity(2 * FLUSH_BYTES),
+            hash: blake3::Hasher::new(),
+            error,
+        })
     }
 
-    fn flush(&mut self) -> Result<(), Error> {
+    fn flush(&mut self) -> Result<(), DeltaError> {
         self.error.take().map_or(Ok(()), Err)?;
-        self.hash.update(&self.piece);
-        self.new.write_all(&self.piece).map_err(Error::Write)?;
-        self.piece.clear();
+        self.hash.update(&self.buffer);
+        self.new.write_all(&self.buffer).map_err(DeltaError::Write)?;
+        self.buffer.clear();
         Ok(())
     }
 
     /// Checks that there are no more bits and no more bytes in the streams, and that the new content is the right one.
-    pub(crate) fn finish(mut self, hash: &[u8; 32]) -> Result<(), Error> {
+    pub(crate) fn finish(mut self, hash: &[u8; 32]) -> Result<(), DeltaError> {
         self.flush()?;
-        if !self.part.is_used_up() || !self.streams.iter().all(Decompressor::is_used_up) {
-            return Err(Error::Damaged("it has more bytes than it needs"));
+        if !self.part.is_exhausted() || !self.streams.iter().all(LzmaReader::is_exhausted) {
+            return Err(DeltaError::Damaged("it has more bytes than it needs"));
         }
-        if self.hash.finalize() == *hash { Ok(()) } else { Err(Error::WrongResult) }
+        if self.hash.finalize() == *hash { Ok(()) } else { Err(DeltaError::HashMismatch) }
     }
 }
 
-fn next_word(part: &mut Part<'_>, error: &mut Option<io::Error>) -> u32 {
+fn next_word(part: &mut PatchPart<'_>, error: &mut Option<io::Error>) -> u32 {
     part.word().unwrap_or_else(|reason| {
         error.get_or_insert(reason);
         0
     })
 }
 
-impl Coder for Decoder<'_> {
+impl PatchCoder for PatchDecoder<'_> {
     const KNOWS_NEW: bool = false;
 
     #[inline]
@@ -79,18 +87,18 @@ impl Coder for Decoder<'_> {
         self.bits.bit(one, || next_word(&mut self.part, &mut self.error))
     }
 
-    fn digits(&mut self, _: u64, count: usize) -> u64 {
-        self.bits.digits(count, || next_word(&mut self.part, &mut self.error))
+    fn raw_bits(&mut self, _: u64, count: usize) -> u64 {
+        self.bits.raw_bits(count, || next_word(&mut self.part, &mut self.error))
     }
 
-    fn bytes(&mut self, stream: Stream, bytes: &mut [u8]) {
+    fn bytes(&mut self, stream: SideStream, bytes: &mut [u8]) {
         if let Err(error) = self.streams[stream as usize].read(bytes) {
             bytes.fill(0);
             self.error.get_or_insert(error);
         }
     }
 
-    fn array<const N: usize>(&mut self, stream: Stream, mut bytes: [u8; N]) -> [u8; N] {
+    fn array<const N: usize>(&mut self, stream: SideStream, mut bytes: [u8; N]) -> [u8; N] {
         if let Some(next) = self.streams[stream as usize].next() {
             return next;
         }
@@ -100,8 +108,8 @@ impl Coder for Decoder<'_> {
 
     fn peek(&self, _: usize, _: &mut [u8]) {}
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.piece.extend_from_slice(bytes);
-        if self.piece.len() >= PIECE { self.flush() } else { Ok(()) }
+    fn write(&mut self, bytes: &[u8]) -> Result<(), DeltaError> {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= FLUSH_BYTES { self.flush() } else { Ok(()) }
     }
 }

@@ -8,7 +8,7 @@ mod go;
 mod macho;
 mod pe;
 
-use crate::region::{Kind, MAX_REGIONS, Region};
+use crate::region::{ImageRegion, MAX_REGIONS, RegionKind};
 
 /// A section with the addresses that the file gives it.
 #[derive(Clone, Debug, Default)]
@@ -19,8 +19,8 @@ struct Section {
     length: u64,
     /// None if it is not loaded.
     address: Option<u64>,
-    kind: Kind,
-    /// As in [`Kind`], with addresses of the file. Parameter 0 of pointers comes later.
+    kind: RegionKind,
+    /// As in [`RegionKind`], with addresses of the file. Parameter 0 of pointers comes later.
     parameters: [u64; 6],
 }
 
@@ -29,16 +29,16 @@ impl Section {
         self.address.unwrap_or_default().saturating_add(self.length)
     }
 
-    fn holds(&self, address: u64) -> bool {
+    fn contains(&self, address: u64) -> bool {
         self.address.is_some_and(|start| start <= address) && address < self.end()
     }
 }
 
 /// Little-endian numbers of a file. Those outside are zero.
 #[derive(Clone, Copy)]
-struct Bytes<'a>(&'a [u8]);
+struct LeReader<'a>(&'a [u8]);
 
-impl Bytes<'_> {
+impl LeReader<'_> {
     fn array<const N: usize>(self, at: u64) -> [u8; N] {
         let found = usize::try_from(at).ok().and_then(|at| self.0.get(at..)?.first_chunk());
         found.copied().unwrap_or([0; N])
@@ -66,7 +66,7 @@ impl Bytes<'_> {
 
 /// The sections of a program, and whether all of it is understood.
 fn sections(file: &[u8]) -> (Vec<Section>, bool) {
-    let bytes = Bytes(file);
+    let bytes = LeReader(file);
     let mut sections = if file.starts_with(b"\x7fELF\x02\x01") {
         elf::sections(bytes)
     } else if file.starts_with(b"MZ") {
@@ -79,22 +79,22 @@ fn sections(file: &[u8]) -> (Vec<Section>, bool) {
     let length = file.len() as u64;
     sections.retain(|section| section.position.is_none_or(|at| at.saturating_add(section.length) <= length));
     sections.sort_by_key(|section| section.address);
-    let is_understood = go::refine(bytes, &mut sections);
-    (sections, is_understood)
+    let is_parsed = go::refine(bytes, &mut sections);
+    (sections, is_parsed)
 }
 
 /// False: the file has a Go program of which not all tables were found, probably of a new version of Go. Its patches are
 /// larger than they could be.
-pub fn is_understood(file: &[u8]) -> bool {
+pub fn is_fully_parsed(file: &[u8]) -> bool {
     programs(file).into_iter().all(|(_, program)| sections(program).1)
 }
 
 /// The executables in a file, each with its position: a universal one of macOS has one for each kind of processor.
 fn programs(file: &[u8]) -> Vec<(u32, &[u8])> {
-    const MOST: u32 = 8;
+    const MAX_PROGRAMS: u32 = 8;
     let number = |at: usize| file.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes));
     // Classes of Java begin alike. Their next number is larger.
-    if number(0) != 0xcafe_babe || number(4) > MOST {
+    if number(0) != 0xcafe_babe || number(4) > MAX_PROGRAMS {
         return vec![(0, file)];
     }
     let program = |index: u32| {
@@ -110,7 +110,7 @@ const FIRST_ADDRESS: u64 = 0x1000;
 const PAGE: u64 = 0x1000;
 
 /// The regions of an image that is made of `files`, each with its position.
-pub(crate) fn regions(files: &[(u32, &[u8])]) -> Vec<Region> {
+pub(crate) fn regions(files: &[(u32, &[u8])]) -> Vec<ImageRegion> {
     let mut regions = Vec::new();
     let mut next_address = FIRST_ADDRESS;
     let programs = files
@@ -128,32 +128,32 @@ pub(crate) fn regions(files: &[(u32, &[u8])]) -> Vec<Region> {
             continue;
         }
         let shift = next_address.wrapping_sub(start);
-        regions.extend(sections.iter().map(|section| place(section, position, shift)));
+        regions.extend(sections.iter().map(|section| to_region(section, position, shift)));
         next_address += size;
     }
     regions
 }
 
 /// The region of a section in an image whose addresses are `shift` higher.
-fn place(section: &Section, position: u32, shift: u64) -> Region {
+fn to_region(section: &Section, position: u32, shift: u64) -> ImageRegion {
     let mut parameters = section.parameters;
     // These are addresses, too.
     let addresses: &[usize] = match section.kind {
-        Kind::Offsets => &[0, 1],
-        Kind::Mixed => &[1, 3],
-        Kind::GoFunctions => &[0, 1, 2, 3],
+        RegionKind::Offsets => &[0, 1],
+        RegionKind::Mixed => &[1, 3],
+        RegionKind::GoFunctions => &[0, 1, 2, 3],
         _ => &[],
     };
     for &at in addresses.iter().filter(|&&at| section.parameters[at] != 0) {
         parameters[at] = parameters[at].wrapping_add(shift);
     }
     match section.kind {
-        Kind::Pointers | Kind::Symbols | Kind::Mixed => parameters[0] = shift,
-        Kind::GoFunctions => parameters[4] += u64::from(position),
+        RegionKind::Pointers | RegionKind::Symbols | RegionKind::Mixed => parameters[0] = shift,
+        RegionKind::GoFunctions => parameters[4] += u64::from(position),
         _ => {}
     }
-    Region {
-        position: section.position.map_or(Region::NO_BYTES, |at| at as u32 + position),
+    ImageRegion {
+        position: section.position.map_or(ImageRegion::NO_BYTES, |at| at as u32 + position),
         length: section.length as u32,
         address: section.address.map_or(0, |address| address.wrapping_add(shift) as u32),
         kind: section.kind,
@@ -178,7 +178,7 @@ mod tests {
     }
 
     /// Kind, position, length and address of each region.
-    fn found(file: &[u8]) -> Vec<(Kind, u32, u32, u32)> {
+    fn found(file: &[u8]) -> Vec<(RegionKind, u32, u32, u32)> {
         let regions = regions(&[(0, file)]);
         regions.into_iter().map(|region| (region.kind, region.position, region.length, region.address)).collect()
     }
@@ -197,7 +197,7 @@ mod tests {
             (104 + 48, 500),   // position
             (104 + 64, 0x400), // code
         ];
-        assert_eq!(found(&file(1000, &numbers, &[(104, "__text")])), [(Kind::Aarch64, 500, 400, 0x1800)]);
+        assert_eq!(found(&file(1000, &numbers, &[(104, "__text")])), [(RegionKind::Aarch64, 500, 400, 0x1800)]);
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
             (136 + 36, 0x2000_0000), // code
         ];
         let file = file(1000, &numbers, &[(0, "MZ"), (64, "PE"), (136, ".text")]);
-        let expected = [(Kind::X86, 400, 512, 0x1000), (Kind::Plain, Region::NO_BYTES, 88, 0x1200)];
+        let expected = [(RegionKind::X86, 400, 512, 0x1000), (RegionKind::Plain, ImageRegion::NO_BYTES, 88, 0x1200)];
         assert_eq!(found(&file), expected);
     }
 

@@ -33,7 +33,7 @@ mod coder;
 mod copies;
 mod decoder;
 mod executable;
-mod head;
+mod header;
 mod image;
 mod matching;
 mod model;
@@ -49,11 +49,11 @@ mod tests;
 
 use std::io;
 
-pub use executable::is_understood;
+pub use executable::is_fully_parsed;
 
 /// Why a patch was not made, or not applied.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum DeltaError {
     /// The old content or the patch cannot be read.
     #[error("cannot read the old content or the patch: {0}")]
     Read(#[from] io::Error),
@@ -62,7 +62,7 @@ pub enum Error {
     Write(#[source] io::Error),
     /// These bytes are not a patch, or a newer format.
     #[error("this is not a patch that this version understands")]
-    Unknown,
+    UnknownFormat,
     /// The patch contradicts itself.
     #[error("the patch is damaged: {0}")]
     Damaged(&'static str),
@@ -71,5 +71,5 @@ pub enum Error {
     Unsupported(&'static str),
     /// The hash of the result is not the one in the patch.
     #[error("the result is wrong: the patch was made for other old content, or is damaged")]
-    WrongResult,
+    HashMismatch,
 }

@@ -6,7 +6,7 @@
 //! 2. Now it is known where addresses went. Each reference is replaced by a hash of the place that it names. Two calls
 //!    are equal if they call the same function.
 
-mod places;
+mod positions;
 mod prune;
 mod runs;
 mod scan;
@@ -17,48 +17,49 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use crate::address_map::AddressMap;
-use crate::copies::Copy;
-use crate::old::{self, Near, Old};
-use crate::references::{CHUNK, Field, find};
-use crate::region::{Image, Kind};
-use suffixes::Suffixes;
+use crate::copies::CopyOp;
+use crate::old::{self, NearBytes, OldReader};
+use crate::references::{CHUNK_BYTES, FieldKind, find};
+use crate::region::{ImageMap, RegionKind};
+use suffixes::SuffixArray;
 
 /// Finds the copies that make `new` from `old`.
-pub(crate) fn find_copies(old: (&[u8], &Image), new: (&[u8], &Image), threads: usize) -> Vec<Copy> {
-    let has_references = |image: &Image| image.regions().iter().any(|region| region.kind != Kind::Plain);
+pub(crate) fn find_copies(old: (&[u8], &ImageMap), new: (&[u8], &ImageMap), threads: usize) -> Vec<CopyOp> {
+    let has_references = |image: &ImageMap| image.regions().iter().any(|region| region.kind != RegionKind::Plain);
     if !has_references(old.1) || !has_references(new.1) {
         let copies = compare(old.0, new.0, threads);
         return prune::prune(old.0, new.0, copies);
     }
-    let copies = compare(&mask(old.0, old.1, &Mask::Zeros), &mask(new.0, new.1, &Mask::Zeros), threads);
+    let copies =
+        compare(&mask(old.0, old.1, &ReferenceMask::Zeros), &mask(new.0, new.1, &ReferenceMask::Zeros), threads);
     let map = AddressMap::new(&copies, old.1, new.1);
-    let old = mask(old.0, old.1, &Mask::Targets(Some(&map)));
-    let new = mask(new.0, new.1, &Mask::Targets(None));
+    let old = mask(old.0, old.1, &ReferenceMask::Targets(Some(&map)));
+    let new = mask(new.0, new.1, &ReferenceMask::Targets(None));
     let copies = compare(&old, &new, threads);
     prune::prune(&old, &new, copies)
 }
 
 /// What references are replaced by.
-enum Mask<'a> {
+enum ReferenceMask<'a> {
     Zeros,
     /// A hash of the target, after the map has translated it.
     Targets(Option<&'a AddressMap>),
 }
 
-impl Mask<'_> {
-    fn value(&self, field: Field, old: u64, target: u32) -> u64 {
+impl ReferenceMask<'_> {
+    fn value(&self, field: FieldKind, old: u64, target: u32) -> u64 {
         let shift = |address| match self {
-            Mask::Targets(Some(map)) => map.shift(address).0,
+            ReferenceMask::Targets(Some(map)) => map.shift(address).0,
             _ => 0,
         };
         match (field, self) {
-            (Field::Number, _) => 0,
-            (Field::Length, _) => {
+            (FieldKind::Number, _) => 0,
+            (FieldKind::Length, _) => {
                 let last = target.wrapping_add((old as u32).max(1) - 1);
                 u64::from((old as u32).wrapping_add(shift(last)).wrapping_sub(shift(target)))
             }
-            (_, Mask::Zeros) => old & !field.mask(),
-            (_, Mask::Targets(_)) => {
+            (_, ReferenceMask::Zeros) => old & !field.mask(),
+            (_, ReferenceMask::Targets(_)) => {
                 let hash = u64::from(target.wrapping_add(shift(target))).wrapping_mul(0x9E37_79B9_7F4A_7C15);
                 old & !field.mask() | (hash ^ hash >> 31) & field.mask()
             }
@@ -67,16 +68,16 @@ impl Mask<'_> {
 }
 
 /// The bytes of an image with its references replaced.
-fn mask(bytes: &[u8], image: &Image, mask: &Mask) -> Vec<u8> {
+fn mask(bytes: &[u8], image: &ImageMap, mask: &ReferenceMask) -> Vec<u8> {
     let mut masked = bytes.to_vec();
     let mut source = Cursor::new(bytes);
-    let mut reader = Old::new(&mut source, bytes.len() as u32, old::MEMORY);
+    let mut reader = OldReader::new(&mut source, bytes.len() as u32, old::MEMORY_BYTES);
     let (mut near, mut found) = (Vec::new(), Vec::new());
-    for region in image.regions().iter().filter(|region| region.kind != Kind::Plain) {
+    for region in image.regions().iter().filter(|region| region.kind != RegionKind::Plain) {
         let mut position = region.position;
         while position < region.end() {
-            reader.read_near(position, CHUNK, &mut near);
-            let near = Near::new(&near);
+            reader.read_near(position, CHUNK_BYTES, &mut near);
+            let near = NearBytes::new(&near);
             found.clear();
             find(image, region, near, position, region.end() - position, &mut reader, &mut found);
             for reference in &found {
@@ -86,7 +87,7 @@ fn mask(bytes: &[u8], image: &Image, mask: &Mask) -> Vec<u8> {
                 let start = position as usize + at;
                 masked[start..start + size].copy_from_slice(&value.to_le_bytes()[..size]);
             }
-            let end = found.last().map_or(0, |last| last.end()).max(CHUNK);
+            let end = found.last().map_or(0, |last| last.end()).max(CHUNK_BYTES);
             position = position.saturating_add(end as u32);
         }
     }
@@ -95,13 +96,13 @@ fn mask(bytes: &[u8], image: &Image, mask: &Mask) -> Vec<u8> {
 
 /// New content is compared in slices of at most this size, several at a time. Their number does not depend on the
 /// number of threads, so that the patch does not, either.
-const SLICE: usize = 4 << 20;
+const SLICE_BYTES: usize = 4 << 20;
 
-fn compare(old: &[u8], new: &[u8], threads: usize) -> Vec<Copy> {
-    let suffixes = LazyLock::new(|| Suffixes::new(old, threads));
-    let slices = new.len().div_ceil(SLICE).max(1);
+fn compare(old: &[u8], new: &[u8], threads: usize) -> Vec<CopyOp> {
+    let suffixes = LazyLock::new(|| SuffixArray::new(old, threads));
+    let slices = new.len().div_ceil(SLICE_BYTES).max(1);
     let next = AtomicUsize::new(0);
-    let found: Mutex<Vec<Vec<scan::Found>>> = Mutex::new(vec![Vec::new(); slices]);
+    let found: Mutex<Vec<Vec<scan::ApproximateMatch>>> = Mutex::new(vec![Vec::new(); slices]);
     std::thread::scope(|scope| {
         for _ in 0..threads.clamp(1, slices) {
             scope.spawn(|| {
@@ -113,7 +114,7 @@ fn compare(old: &[u8], new: &[u8], threads: usize) -> Vec<Copy> {
                     let range = new.len() * slice / slices..new.len() * (slice + 1) / slices;
                     // Of the image of a disk, for example, most slices stay as they are. They need no index.
                     let copies = if old.get(range.clone()) == Some(&new[range.clone()]) {
-                        vec![scan::Found { to: range.start, from: range.start, length: range.len() }]
+                        vec![scan::ApproximateMatch { to: range.start, from: range.start, length: range.len() }]
                     } else {
                         scan::scan(old, new, &suffixes, range)
                     };

@@ -1,20 +1,20 @@
 //! What the coder expects: adaptive probabilities, in integers only, so that every machine decodes the same.
 //!
-//! A [`Bit`] learns how often a bit is one. Several of them, each chosen by another fact about the place, can be
+//! A [`BitModel`] learns how often a bit is one. Several of them, each chosen by another fact about the place, can be
 //! mixed: the mixer learns which of them are right. Example: the byte `8B` of old code was replaced. The
 //! byte after it says "likely", the same edit seen before says "surely", so the result is near "surely".
 
 use std::array::from_fn;
 
-use crate::coder::Coder;
+use crate::coder::PatchCoder;
 
 /// The probability that a bit is one: in 1/4096, and in the lowest 4 bits how often it was seen. The first answers change
 /// it most.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bit(u16);
+pub(crate) struct BitModel(u16);
 
 /// 65536 / (n + 1.6): how far a probability moves that was seen `n` times.
-const STEP: [i32; 16] = {
+const LEARNING_RATE: [i32; 16] = {
     let mut table = [0; 16];
     let mut seen = 0;
     while seen < 16 {
@@ -24,70 +24,70 @@ const STEP: [i32; 16] = {
     table
 };
 
-impl Bit {
+impl BitModel {
     pub(crate) const NEW: Self = Self(1 << 15);
 
-    fn learn(&mut self, bit: bool) {
+    fn update(&mut self, bit: bool) {
         let (probability, seen) = (i32::from(self.0 >> 4), self.0 & 15);
         let target = if bit { 4095 } else { 0 };
-        let step = ((target - probability) * STEP[usize::from(seen)] + 32768) >> 16;
+        let step = ((target - probability) * LEARNING_RATE[usize::from(seen)] + 32768) >> 16;
         self.0 = ((probability + step).clamp(1, 4094) as u16) << 4 | (seen + 1).min(15);
     }
 
     #[inline]
-    pub(crate) fn code(&mut self, coder: &mut impl Coder, bit: bool) -> bool {
+    pub(crate) fn code(&mut self, coder: &mut impl PatchCoder, bit: bool) -> bool {
         let bit = coder.bit(bit, u32::from(self.0 | 15));
-        self.learn(bit);
+        self.update(bit);
         bit
     }
 }
 
 /// Numbers of any size: first how many binary digits follow the highest one, then these digits.
 #[derive(Debug)]
-pub(crate) struct Number {
-    counts: Vec<[Bit; 1 << Self::COUNT_BITS]>,
-    digits: [[Bit; 1 << Self::LEARNED]; Self::MAX_DIGITS + 1],
+pub(crate) struct NumberModel {
+    counts: Vec<[BitModel; 1 << Self::COUNT_BITS]>,
+    digits: [[BitModel; 1 << Self::MODELLED_BITS]; Self::MAX_DIGITS + 1],
 }
 
-impl Number {
+impl NumberModel {
     const MAX_DIGITS: usize = 40;
     const COUNT_BITS: u32 = 6;
     /// So many digits are learned. The others are noise.
-    const LEARNED: usize = 3;
+    const MODELLED_BITS: usize = 3;
 
     /// `contexts`: how many kinds of places there are. Each learns its own sizes.
     pub(crate) fn new(contexts: usize) -> Self {
-        let counts = vec![[Bit::NEW; 1 << Self::COUNT_BITS]; contexts];
-        Self { counts, digits: [[Bit::NEW; 1 << Self::LEARNED]; Self::MAX_DIGITS + 1] }
+        let counts = vec![[BitModel::NEW; 1 << Self::COUNT_BITS]; contexts];
+        Self { counts, digits: [[BitModel::NEW; 1 << Self::MODELLED_BITS]; Self::MAX_DIGITS + 1] }
     }
 
     /// Codes a number below 2^40 - 1.
-    pub(crate) fn code(&mut self, coder: &mut impl Coder, number: u64, context: usize) -> u64 {
+    pub(crate) fn code(&mut self, coder: &mut impl PatchCoder, number: u64, context: usize) -> u64 {
         let number = number.wrapping_add(1).max(1);
         let count = code_tree(coder, &mut self.counts[context], u64::from(number.ilog2()), Self::COUNT_BITS as usize);
         let count = (count as usize).min(Self::MAX_DIGITS);
-        let others = count.saturating_sub(Self::LEARNED);
-        let learned = code_tree(coder, &mut self.digits[count], number >> others, count - others);
-        let value = (1 << (count - others) | learned) << others | coder.digits(number, others);
+        let others = count.saturating_sub(Self::MODELLED_BITS);
+        let modelled = code_tree(coder, &mut self.digits[count], number >> others, count - others);
+        let value = (1 << (count - others) | modelled) << others | coder.raw_bits(number, others);
         value - 1
     }
 
     /// Codes a number that may be negative.
-    pub(crate) fn code_signed(&mut self, coder: &mut impl Coder, number: i64, context: usize) -> i64 {
+    pub(crate) fn code_signed(&mut self, coder: &mut impl PatchCoder, number: i64, context: usize) -> i64 {
         let folded = self.code(coder, (number << 1 ^ number >> 63) as u64, context);
         (folded >> 1) as i64 ^ -((folded & 1) as i64)
     }
 }
 
 /// Codes the lowest `count` binary digits of a number. Each is expected from those before it: `bits` has one more
-/// [`Bit`] than there are beginnings.
-pub(crate) fn code_tree(coder: &mut impl Coder, bits: &mut [Bit], number: u64, count: usize) -> u64 {
-    let mut beginning = 1;
-    for place in (0..count).rev() {
-        let bit = bits[beginning].code(coder, number >> place & 1 == 1);
-        beginning = beginning << 1 | usize::from(bit);
+/// [`BitModel`] than there are beginnings.
+pub(crate) fn code_tree(coder: &mut impl PatchCoder, bits: &mut [BitModel], number: u64, count: usize) -> u64 {
+    let mut prefix = 1;
+    for index in (0..count).rev() {
+        let bit = bits[prefix].code(coder, number >> index & 1 == 1);
+        prefix = prefix << 1 | usize::from(bit);
     }
-    (beginning ^ 1 << count) as u64
+    (prefix ^ 1 << count) as u64
 }
 
 /// 65536 / (1 + e^-x) for x = -8 to 8 in steps of a quarter.
@@ -125,22 +125,27 @@ const STRETCH: [i16; 4096] = {
 };
 
 /// How many facts are mixed.
-pub(crate) const FACTS: usize = 2;
+pub(crate) const MIXER_INPUTS: usize = 2;
 
 /// How much each fact counts, in 1/16384. What counts more changes faster.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Weights([i32; FACTS]);
+pub(crate) struct BitMixer([i32; MIXER_INPUTS]);
 
-impl Weights {
+impl BitMixer {
     /// The facts share a little more than 1.
-    pub(crate) const NEW: Self = Self([10_000; FACTS]);
+    pub(crate) const NEW: Self = Self([10_000; MIXER_INPUTS]);
     /// 8. Without a bound, a million expected bits would overflow the sums.
     const MAX: i32 = 1 << 17;
 
     /// Codes a bit that each fact expects.
     #[inline]
-    pub(crate) fn code(&mut self, coder: &mut impl Coder, facts: [&mut Bit; FACTS], bit: bool) -> bool {
-        let evidence: [i32; FACTS] = from_fn(|fact| STRETCH[usize::from(facts[fact].0 >> 4)].into());
+    pub(crate) fn code(
+        &mut self,
+        coder: &mut impl PatchCoder,
+        inputs: [&mut BitModel; MIXER_INPUTS],
+        bit: bool,
+    ) -> bool {
+        let evidence: [i32; MIXER_INPUTS] = from_fn(|input| STRETCH[usize::from(inputs[input].0 >> 4)].into());
         let sum: i32 = evidence.iter().zip(&self.0).map(|(evidence, weight)| evidence * weight).sum();
         let one = u32::from(SQUASH[((sum >> 14).clamp(-2047, 2047) + 2048) as usize]);
         let bit = coder.bit(bit, one);
@@ -149,23 +154,23 @@ impl Weights {
             let change = (error * evidence + (1 << 14)) >> 15;
             *weight = (*weight + change).clamp(-Self::MAX, Self::MAX);
         }
-        for fact in facts {
-            fact.learn(bit);
+        for input in inputs {
+            input.update(bit);
         }
         bit
     }
 }
 
-/// What is expected of half a byte: a [`Bit`] for each beginning. They are read together.
+/// What is expected of half a byte: a [`BitModel`] for each beginning. They are read together.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(32))]
-struct Nibble([Bit; 16]);
+struct NibbleModel([BitModel; 16]);
 
 /// Codes bytes that are expected from two facts. Facts are hashed, and hashes that meet share what they learn.
 #[derive(Debug)]
 pub(crate) struct ByteModel {
-    nibbles: [Vec<Nibble>; FACTS],
-    weights: Vec<Weights>,
+    nibbles: [Vec<NibbleModel>; MIXER_INPUTS],
+    mixers: Vec<BitMixer>,
 }
 
 impl ByteModel {
@@ -173,23 +178,29 @@ impl ByteModel {
 
     /// `sets`: how many kinds of places there are. Each learns its own weights.
     pub(crate) fn new(sets: usize) -> Self {
-        let nibbles = from_fn(|_| vec![Nibble([Bit::NEW; 16]); 1 << Self::HASH_BITS]);
-        Self { nibbles, weights: vec![Weights::NEW; sets] }
+        let nibbles = from_fn(|_| vec![NibbleModel([BitModel::NEW; 16]); 1 << Self::HASH_BITS]);
+        Self { nibbles, mixers: vec![BitMixer::NEW; sets] }
     }
 
-    pub(crate) fn code(&mut self, coder: &mut impl Coder, byte: u8, facts: [u32; FACTS], set: usize) -> u8 {
-        let weights = &mut self.weights[set];
+    pub(crate) fn code(
+        &mut self,
+        coder: &mut impl PatchCoder,
+        byte: u8,
+        contexts: [u32; MIXER_INPUTS],
+        set: usize,
+    ) -> u8 {
+        let mixer = &mut self.mixers[set];
         let [first, second] = &mut self.nibbles;
         // The bits so far, after a one.
         let mut value = 1;
         for half in 0..2 {
-            let [a, b] = facts.map(|fact| Self::slot(fact, value));
+            let [a, b] = contexts.map(|context| Self::slot(context, value));
             let (first, second) = (&mut first[a].0, &mut second[b].0);
             let mut node = 1;
-            for place in 0..4 {
-                let bit = byte >> (7 - half * 4 - place) & 1 == 1;
-                let facts = [&mut first[node & 15], &mut second[node & 15]];
-                let bit = weights.code(coder, facts, bit);
+            for index in 0..4 {
+                let bit = byte >> (7 - half * 4 - index) & 1 == 1;
+                let inputs = [&mut first[node & 15], &mut second[node & 15]];
+                let bit = mixer.code(coder, inputs, bit);
                 node = node << 1 | usize::from(bit);
                 value = value << 1 | usize::from(bit);
             }
@@ -198,8 +209,8 @@ impl ByteModel {
     }
 
     /// Where the probabilities of half a byte are. `beginning`: the half before it, after a one.
-    fn slot(fact: u32, beginning: usize) -> usize {
-        let hash = (u64::from(fact) | (beginning as u64) << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    fn slot(context: u32, prefix: usize) -> usize {
+        let hash = (u64::from(context) | (prefix as u64) << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         ((hash ^ hash >> 32).wrapping_mul(0xD6E8_FEB8_6659_FD93) >> (64 - Self::HASH_BITS)) as usize
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use crate::references::CHUNK;
+use crate::references::CHUNK_BYTES;
 
 /// What can be read in any order: a file, or a [`std::io::Cursor`] over bytes.
 pub trait ReadSeek: Read + Seek {}
@@ -10,21 +10,21 @@ pub trait ReadSeek: Read + Seek {}
 impl<T: Read + Seek> ReadSeek for T {}
 
 /// Small, as copies jump around.
-const BLOCK: u32 = 1 << 14;
+const BLOCK_BYTES: u32 = 1 << 14;
 
 /// How much memory the applier has for blocks of old content, and for what LZMA keeps.
-pub(crate) const MEMORY: usize = 32 << 20;
+pub(crate) const MEMORY_BYTES: usize = 32 << 20;
 
 /// Old bytes around a place: 40 before it, and as many after it as were asked for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Near<'a>(&'a [u8]);
+pub(crate) struct NearBytes<'a>(&'a [u8]);
 
-impl<'a> Near<'a> {
+impl<'a> NearBytes<'a> {
     const BEFORE: usize = 40;
     /// So many bytes more than were asked for.
     const AFTER: usize = 88;
 
-    /// `bytes`: from [`Old::read_near`].
+    /// `bytes`: from [`OldReader::read_near`].
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -68,7 +68,7 @@ impl<'a> Near<'a> {
 }
 
 /// Old content with a cache. Bytes outside are zero.
-pub(crate) struct Old<'a> {
+pub(crate) struct OldReader<'a> {
     source: &'a mut dyn ReadSeek,
     length: u32,
     /// Each block holds the bytes around it, too, so that nothing has to be read from two blocks.
@@ -78,12 +78,12 @@ pub(crate) struct Old<'a> {
     error: Option<io::Error>,
 }
 
-impl<'a> Old<'a> {
-    const AROUND: u32 = (CHUNK + Near::AFTER) as u32;
+impl<'a> OldReader<'a> {
+    const MARGIN_BYTES: u32 = (CHUNK_BYTES + NearBytes::AFTER) as u32;
 
     /// `memory`: bytes for blocks.
     pub(crate) fn new(source: &'a mut dyn ReadSeek, length: u32, memory: usize) -> Self {
-        let blocks = vec![(u32::MAX, Vec::new()); memory / (BLOCK + 2 * Self::AROUND) as usize];
+        let blocks = vec![(u32::MAX, Vec::new()); memory / (BLOCK_BYTES + 2 * Self::MARGIN_BYTES) as usize];
         Self { source, length, blocks, last: (u32::MAX, 0), error: None }
     }
 
@@ -92,11 +92,11 @@ impl<'a> Old<'a> {
         self.error.take().map_or(Ok(()), Err)
     }
 
-    /// Reads the bytes around a position, for [`Near::new`]: at most [`CHUNK`] from it on.
+    /// Reads the bytes around a position, for [`NearBytes::new`]: at most [`CHUNK_BYTES`] from it on.
     pub(crate) fn read_near(&mut self, position: u32, count: usize, near: &mut Vec<u8>) {
         let (block, at) = self.block(position);
         near.clear();
-        near.extend_from_slice(&block[at - Near::BEFORE..at + count.min(CHUNK) + Near::AFTER]);
+        near.extend_from_slice(&block[at - NearBytes::BEFORE..at + count.min(CHUNK_BYTES) + NearBytes::AFTER]);
     }
 
     /// 32 bits at any position.
@@ -110,25 +110,25 @@ impl<'a> Old<'a> {
 
     /// The block of a position, and where in it the position is.
     fn block(&mut self, position: u32) -> (&[u8], usize) {
-        let number = position / BLOCK;
+        let number = position / BLOCK_BYTES;
         if self.last.0 != number {
             self.last = (number, number as usize % self.blocks.len());
         }
         let slot = self.last.1;
         if self.blocks[slot].0 != number {
             let mut bytes = std::mem::take(&mut self.blocks[slot].1);
-            bytes.resize((BLOCK + 2 * Self::AROUND) as usize, 0);
+            bytes.resize((BLOCK_BYTES + 2 * Self::MARGIN_BYTES) as usize, 0);
             if let Err(error) = self.read(number, &mut bytes) {
                 bytes.fill(0);
                 self.error.get_or_insert(error);
             }
             self.blocks[slot] = (number, bytes);
         }
-        (&self.blocks[slot].1, (position % BLOCK + Self::AROUND) as usize)
+        (&self.blocks[slot].1, (position % BLOCK_BYTES + Self::MARGIN_BYTES) as usize)
     }
 
     fn read(&mut self, number: u32, bytes: &mut [u8]) -> io::Result<()> {
-        let begin = i64::from(number) * i64::from(BLOCK) - i64::from(Self::AROUND);
+        let begin = i64::from(number) * i64::from(BLOCK_BYTES) - i64::from(Self::MARGIN_BYTES);
         let end = (begin + bytes.len() as i64).min(self.length.into());
         let skipped = (-begin).max(0);
         let (begin, end) = (begin + skipped, end.max(begin + skipped));
@@ -149,12 +149,12 @@ mod tests {
     fn bytes_come_from_the_image_and_are_zero_outside() {
         let bytes: Vec<u8> = (0..200_000u32).map(|i| (i * 7 / 5) as u8 | 1).collect();
         let mut source = Cursor::new(&bytes);
-        let mut old = Old::new(&mut source, 150_000, 50_000);
+        let mut old = OldReader::new(&mut source, 150_000, 50_000);
         for position in [0, 5, 32_700, 32_768, 149_990] {
             let mut near = Vec::new();
             old.read_near(position, 1000, &mut near);
             for (i, &byte) in near.iter().enumerate() {
-                let at = i64::from(position) + i as i64 - Near::BEFORE as i64;
+                let at = i64::from(position) + i as i64 - NearBytes::BEFORE as i64;
                 let expected = if (0..150_000).contains(&at) { bytes[at as usize] } else { 0 };
                 assert_eq!(byte, expected, "{i} of {position}");
             }

@@ -12,15 +12,15 @@ mod tables;
 mod unwind;
 mod x86;
 
-use crate::old::{Near, Old};
-use crate::region::{Image, Kind, Parameters, Region};
+use crate::old::{NearBytes, OldReader};
+use crate::region::{ImageMap, ImageRegion, RegionKind, RegionParameters};
 
-pub(crate) use aarch64::{Instruction, Pages};
+pub(crate) use aarch64::{ArmInstruction, RegisterPages};
 pub(crate) use x86::expects_reference;
 
 /// How a reference is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Field {
+pub(crate) enum FieldKind {
     /// 32 bits, counted from their end: x86-64.
     Relative,
     /// 64 bits. Parameter 0 is what to add.
@@ -47,108 +47,108 @@ pub(crate) enum Field {
     Length,
 }
 
-/// How many fields there are, as [`Field::index`] counts.
-pub(crate) const FIELDS: usize = 12;
+/// How many fields there are, as [`FieldKind::index`] counts.
+pub(crate) const FIELD_KINDS: usize = 12;
 
 const PAGE_BITS: u32 = 0x60ff_ffe0;
 
-impl Field {
+impl FieldKind {
     /// Selects models.
     pub(crate) fn index(self) -> usize {
         match self {
-            Field::Relative => 0,
-            Field::Pointer => 1,
-            Field::Offset(_) => 2,
-            Field::FromHere => 3,
-            Field::Back => 4,
-            Field::Branch26 => 5,
-            Field::Branch19 => 6,
-            Field::Branch14 => 7,
-            Field::Page => 8,
-            Field::PageOffset(_) => 9,
-            Field::Number => 10,
-            Field::Length => 11,
+            FieldKind::Relative => 0,
+            FieldKind::Pointer => 1,
+            FieldKind::Offset(_) => 2,
+            FieldKind::FromHere => 3,
+            FieldKind::Back => 4,
+            FieldKind::Branch26 => 5,
+            FieldKind::Branch19 => 6,
+            FieldKind::Branch14 => 7,
+            FieldKind::Page => 8,
+            FieldKind::PageOffset(_) => 9,
+            FieldKind::Number => 10,
+            FieldKind::Length => 11,
         }
     }
 
     /// Bytes.
     pub(crate) fn size(self) -> usize {
-        if self == Field::Pointer { 8 } else { 4 }
+        if self == FieldKind::Pointer { 8 } else { 4 }
     }
 
     pub(crate) fn is_address(self) -> bool {
-        !matches!(self, Field::Number | Field::Length)
+        !matches!(self, FieldKind::Number | FieldKind::Length)
     }
 
     /// The bits that name the target. The others are an instruction.
     pub(crate) fn mask(self) -> u64 {
         match self {
-            Field::Pointer => u64::MAX,
-            Field::Branch26 => 0x03ff_ffff,
-            Field::Branch19 => 0x00ff_ffe0,
-            Field::Branch14 => 0x0007_ffe0,
-            Field::Page => PAGE_BITS.into(),
-            Field::PageOffset(_) => 0x003f_fc00,
+            FieldKind::Pointer => u64::MAX,
+            FieldKind::Branch26 => 0x03ff_ffff,
+            FieldKind::Branch19 => 0x00ff_ffe0,
+            FieldKind::Branch14 => 0x0007_ffe0,
+            FieldKind::Page => PAGE_BITS.into(),
+            FieldKind::PageOffset(_) => 0x003f_fc00,
             _ => u32::MAX.into(),
         }
     }
 
     /// `value` with a reference from `place` to `target` in it.
-    pub(crate) fn write(self, value: u64, target: u32, place: u32, parameters: &Parameters) -> u64 {
-        let distance = target.wrapping_sub(place);
+    pub(crate) fn write(self, value: u64, target: u32, site: u32, parameters: &RegionParameters) -> u64 {
+        let distance = target.wrapping_sub(site);
         let bits = match self {
-            Field::Pointer => u64::from(target).wrapping_sub(parameters[0]),
-            Field::Relative => distance.wrapping_sub(4).into(),
-            Field::Offset(base) => target.wrapping_sub(parameters[usize::from(base)] as u32).into(),
-            Field::FromHere => distance.into(),
-            Field::Back => place.wrapping_sub(target).into(),
-            Field::Branch26 => (distance >> 2).into(),
-            Field::Branch19 | Field::Branch14 => (distance >> 2 << 5).into(),
-            Field::Page => {
-                let pages = (target >> 12).wrapping_sub(place >> 12);
+            FieldKind::Pointer => u64::from(target).wrapping_sub(parameters[0]),
+            FieldKind::Relative => distance.wrapping_sub(4).into(),
+            FieldKind::Offset(base) => target.wrapping_sub(parameters[usize::from(base)] as u32).into(),
+            FieldKind::FromHere => distance.into(),
+            FieldKind::Back => site.wrapping_sub(target).into(),
+            FieldKind::Branch26 => (distance >> 2).into(),
+            FieldKind::Branch19 | FieldKind::Branch14 => (distance >> 2 << 5).into(),
+            FieldKind::Page => {
+                let pages = (target >> 12).wrapping_sub(site >> 12);
                 ((pages & 3) << 29 | (pages >> 2 & 0x7_ffff) << 5).into()
             }
-            Field::PageOffset(scale) => ((target & 0xfff) >> scale << 10).into(),
-            Field::Number | Field::Length => target.into(),
+            FieldKind::PageOffset(scale) => ((target & 0xfff) >> scale << 10).into(),
+            FieldKind::Number | FieldKind::Length => target.into(),
         };
         value & !self.mask() | bits & self.mask()
     }
 
     /// The target of a reference at `place`. `near` is a guess: it gives the bits that `value` does not have.
-    pub(crate) fn read(self, value: u64, place: u32, parameters: &Parameters, near: u32) -> u32 {
+    pub(crate) fn read(self, value: u64, site: u32, parameters: &RegionParameters, near: u32) -> u32 {
         let word = value as u32;
         // The signed number of `bits` bits from `low` on.
         let signed = |low: u32, bits: u32| ((word << (32 - low - bits)) as i32 >> (32 - bits)) as u32;
         match self {
-            Field::Pointer => value.wrapping_add(parameters[0]) as u32,
-            Field::Relative => place.wrapping_add(4).wrapping_add(word),
-            Field::Offset(base) => (parameters[usize::from(base)] as u32).wrapping_add(word),
-            Field::FromHere => place.wrapping_add(word),
-            Field::Back => place.wrapping_sub(word),
-            Field::Branch26 => place.wrapping_add(signed(0, 26) << 2),
-            Field::Branch19 => place.wrapping_add(signed(5, 19) << 2),
-            Field::Branch14 => place.wrapping_add(signed(5, 14) << 2),
-            Field::Page => {
+            FieldKind::Pointer => value.wrapping_add(parameters[0]) as u32,
+            FieldKind::Relative => site.wrapping_add(4).wrapping_add(word),
+            FieldKind::Offset(base) => (parameters[usize::from(base)] as u32).wrapping_add(word),
+            FieldKind::FromHere => site.wrapping_add(word),
+            FieldKind::Back => site.wrapping_sub(word),
+            FieldKind::Branch26 => site.wrapping_add(signed(0, 26) << 2),
+            FieldKind::Branch19 => site.wrapping_add(signed(5, 19) << 2),
+            FieldKind::Branch14 => site.wrapping_add(signed(5, 14) << 2),
+            FieldKind::Page => {
                 let pages = signed(5, 19) << 2 | word >> 29 & 3;
-                (place >> 12).wrapping_add(pages) << 12 | near & 0xfff
+                (site >> 12).wrapping_add(pages) << 12 | near & 0xfff
             }
-            Field::PageOffset(scale) => near & !0xfff | (word >> 10 & 0xfff) << scale & 0xfff,
-            Field::Number | Field::Length => word,
+            FieldKind::PageOffset(scale) => near & !0xfff | (word >> 10 & 0xfff) << scale & 0xfff,
+            FieldKind::Number | FieldKind::Length => word,
         }
     }
 }
 
 /// A reference in old bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reference {
+pub(crate) struct AddressRef {
     at: u16,
-    pub(crate) field: Field,
-    /// The old address that it names. For [`Field::Number`]: the number.
+    pub(crate) field: FieldKind,
+    /// The old address that it names. For [`FieldKind::Number`]: the number.
     pub(crate) target: u32,
 }
 
-impl Reference {
-    fn new(at: usize, field: Field, target: u32) -> Self {
+impl AddressRef {
+    fn new(at: usize, field: FieldKind, target: u32) -> Self {
         Self { at: at as u16, field, target }
     }
 
@@ -163,22 +163,22 @@ impl Reference {
 }
 
 /// References are looked for in chunks of this many bytes. The last one may end later. This is no part of the format.
-pub(crate) const CHUNK: usize = 512;
+pub(crate) const CHUNK_BYTES: usize = 512;
 
 /// Old bytes are copied in windows of this many bytes. If a reference does not end in one, it is longer.
-pub(crate) const WINDOW: usize = 32;
+pub(crate) const WINDOW_BYTES: usize = 32;
 
 /// The longest window: a pointer begins at its last byte.
-pub(crate) const MAX_WINDOW: usize = WINDOW + 8;
+pub(crate) const MAX_WINDOW_BYTES: usize = WINDOW_BYTES + 8;
 
 /// A reference has at least 4 bytes. So no more begin in a window.
 pub(crate) const MAX_REFERENCES: usize = 8;
 
 /// A chunk of an image, to be searched.
-struct Place<'a> {
-    image: &'a Image,
-    region: &'a Region,
-    near: Near<'a>,
+struct SearchChunk<'a> {
+    image: &'a ImageMap,
+    region: &'a ImageRegion,
+    near: NearBytes<'a>,
     /// Position in the image.
     position: u32,
     /// References may begin before this index ...
@@ -187,7 +187,7 @@ struct Place<'a> {
     end_by: usize,
 }
 
-impl Place<'_> {
+impl SearchChunk<'_> {
     fn address(&self, index: usize) -> u32 {
         self.region.address_of(self.position).wrapping_add(index as u32)
     }
@@ -199,30 +199,30 @@ impl Place<'_> {
 }
 
 /// Bytes that are looked at together: an ELF symbol.
-const LONGEST: usize = 24;
+const MAX_RECORD_BYTES: usize = 24;
 
 /// Finds the references in the chunk at `position`, of which the next `limit` bytes belong together.
 pub(crate) fn find(
-    image: &Image,
-    region: &Region,
-    near: Near<'_>,
+    image: &ImageMap,
+    region: &ImageRegion,
+    near: NearBytes<'_>,
     position: u32,
     limit: u32,
-    old: &mut Old,
-    found: &mut Vec<Reference>,
+    old: &mut OldReader,
+    found: &mut Vec<AddressRef>,
 ) {
-    let end_by = (limit as usize).min(CHUNK + LONGEST);
-    let place = Place { image, region, near, position, begin_before: end_by.min(CHUNK), end_by };
+    let end_by = (limit as usize).min(CHUNK_BYTES + MAX_RECORD_BYTES);
+    let chunk = SearchChunk { image, region, near, position, begin_before: end_by.min(CHUNK_BYTES), end_by };
     match region.kind {
-        Kind::Plain => {}
-        Kind::X86 => x86::find(&place, found),
-        Kind::Aarch64 => aarch64::find(&place, found),
-        Kind::Pointers => tables::find_pointers(&place, found),
-        Kind::Offsets => tables::find_offsets(&place, found),
-        Kind::Symbols => tables::find_symbols(&place, found),
-        Kind::Mixed => tables::find_mixed(&place, found),
-        Kind::Unwind => unwind::find(&place, old, found),
-        Kind::GoFunctions => go::find(&place, old, found),
+        RegionKind::Plain => {}
+        RegionKind::X86 => x86::find(&chunk, found),
+        RegionKind::Aarch64 => aarch64::find(&chunk, found),
+        RegionKind::Pointers => tables::find_pointers(&chunk, found),
+        RegionKind::Offsets => tables::find_offsets(&chunk, found),
+        RegionKind::Symbols => tables::find_symbols(&chunk, found),
+        RegionKind::Mixed => tables::find_mixed(&chunk, found),
+        RegionKind::Unwind => unwind::find(&chunk, old, found),
+        RegionKind::GoFunctions => go::find(&chunk, old, found),
     }
 }
 
@@ -234,15 +234,15 @@ mod tests {
     fn every_field_names_the_target_that_was_written() {
         let parameters = [0x40_0000, 0x9000, 0, 0, 0, 0];
         let fields = [
-            Field::Relative,
-            Field::Pointer,
-            Field::Offset(1),
-            Field::FromHere,
-            Field::Back,
-            Field::Branch26,
-            Field::Branch19,
-            Field::Page,
-            Field::PageOffset(3),
+            FieldKind::Relative,
+            FieldKind::Pointer,
+            FieldKind::Offset(1),
+            FieldKind::FromHere,
+            FieldKind::Back,
+            FieldKind::Branch26,
+            FieldKind::Branch19,
+            FieldKind::Page,
+            FieldKind::PageOffset(3),
         ];
         for field in fields {
             for (place, target) in [(0x1_2340, 0x2_3458), (0x8_0000, 0x3568)] {

@@ -11,13 +11,13 @@
 //! The creator finds regions by parsing executables ([`crate::executable`]). The applier gets the list. All addresses
 //! of an image are in one space of 32 bits: each executable has a part of it.
 
-use crate::Error;
-use crate::coder::Coder;
-use crate::model::Number;
+use crate::DeltaError;
+use crate::coder::PatchCoder;
+use crate::model::NumberModel;
 
 /// What the bytes of a region are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RegionKind {
     /// Anything. No references are looked for.
     #[default]
     Plain,
@@ -42,49 +42,49 @@ pub(crate) enum Kind {
 }
 
 /// How many kinds there are.
-pub(crate) const KINDS: usize = 9;
+pub(crate) const REGION_KINDS: usize = 9;
 
-impl Kind {
-    pub(crate) const ALL: [Kind; KINDS] = [
-        Kind::Plain,
-        Kind::X86,
-        Kind::Aarch64,
-        Kind::Pointers,
-        Kind::Unwind,
-        Kind::Offsets,
-        Kind::GoFunctions,
-        Kind::Symbols,
-        Kind::Mixed,
+impl RegionKind {
+    pub(crate) const ALL: [RegionKind; REGION_KINDS] = [
+        RegionKind::Plain,
+        RegionKind::X86,
+        RegionKind::Aarch64,
+        RegionKind::Pointers,
+        RegionKind::Unwind,
+        RegionKind::Offsets,
+        RegionKind::GoFunctions,
+        RegionKind::Symbols,
+        RegionKind::Mixed,
     ];
 
     /// How many parameters it has.
-    fn parameters(self) -> usize {
+    fn parameter_count(self) -> usize {
         match self {
-            Kind::Plain | Kind::X86 | Kind::Aarch64 | Kind::Unwind => 0,
-            Kind::Pointers | Kind::Symbols => 1,
-            Kind::Offsets => 2,
-            Kind::Mixed => 5,
-            Kind::GoFunctions => 6,
+            RegionKind::Plain | RegionKind::X86 | RegionKind::Aarch64 | RegionKind::Unwind => 0,
+            RegionKind::Pointers | RegionKind::Symbols => 1,
+            RegionKind::Offsets => 2,
+            RegionKind::Mixed => 5,
+            RegionKind::GoFunctions => 6,
         }
     }
 }
 
-/// Numbers that a kind needs. See [`Kind`].
-pub(crate) type Parameters = [u64; 6];
+/// Numbers that a kind needs. See [`RegionKind`].
+pub(crate) type RegionParameters = [u64; 6];
 
 /// A part of an image, or memory without bytes in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Region {
-    /// Position in the image. Memory without bytes (`.bss`) has the position [`Region::NO_BYTES`].
+pub(crate) struct ImageRegion {
+    /// Position in the image. Memory without bytes (`.bss`) has the position [`ImageRegion::NO_BYTES`].
     pub(crate) position: u32,
     pub(crate) length: u32,
     /// Where it is loaded, or 0 if it is not.
     pub(crate) address: u32,
-    pub(crate) kind: Kind,
-    pub(crate) parameters: Parameters,
+    pub(crate) kind: RegionKind,
+    pub(crate) parameters: RegionParameters,
 }
 
-impl Region {
+impl ImageRegion {
     pub(crate) const NO_BYTES: u32 = u32::MAX;
 
     pub(crate) fn end(&self) -> u32 {
@@ -107,23 +107,24 @@ pub(crate) const MAX_REGIONS: usize = 1 << 14;
 
 /// An image as a list of regions that covers all its bytes.
 #[derive(Clone, Debug)]
-pub(crate) struct Image {
+pub(crate) struct ImageMap {
     /// By position, without gaps.
-    regions: Vec<Region>,
+    regions: Vec<ImageRegion>,
     /// Memory without bytes.
-    memory: Vec<Region>,
+    memory: Vec<ImageRegion>,
     /// One bit for each 4 KiB of addresses: is something loaded there?
     pages: Vec<u64>,
 }
 
-impl Image {
+impl ImageMap {
     /// Regions that overlap an earlier one, or the end of the image, are left out. Gaps become plain regions.
-    pub(crate) fn new(list: Vec<Region>, length: u32) -> Self {
-        let (mut with_bytes, memory): (Vec<Region>, Vec<Region>) = list.into_iter().partition(Region::has_bytes);
+    pub(crate) fn new(list: Vec<ImageRegion>, length: u32) -> Self {
+        let (mut with_bytes, memory): (Vec<ImageRegion>, Vec<ImageRegion>) =
+            list.into_iter().partition(ImageRegion::has_bytes);
         with_bytes.sort_by_key(|region| region.position);
         let mut regions = Vec::with_capacity(2 * with_bytes.len() + 1);
         let mut position = 0;
-        let gap = |position, end: u32| Region { position, length: end - position, ..Region::default() };
+        let gap = |position, end: u32| ImageRegion { position, length: end - position, ..ImageRegion::default() };
         for region in with_bytes {
             let fits = u64::from(region.position) + u64::from(region.length) <= u64::from(length);
             if region.position < position || region.length == 0 || !fits {
@@ -163,16 +164,16 @@ impl Image {
         self.pages.get((address >> 18) as usize).is_some_and(|pages| pages >> (address >> 12 & 63) & 1 == 1)
     }
 
-    pub(crate) fn regions(&self) -> &[Region] {
+    pub(crate) fn regions(&self) -> &[ImageRegion] {
         &self.regions
     }
 
-    pub(crate) fn memory(&self) -> &[Region] {
+    pub(crate) fn memory(&self) -> &[ImageRegion] {
         &self.memory
     }
 
     /// The region of a position. `hint` remembers it, as the next question is usually about the same one.
-    pub(crate) fn region_at(&self, position: u32, hint: &mut usize) -> &Region {
+    pub(crate) fn region_at(&self, position: u32, hint: &mut usize) -> &ImageRegion {
         let hinted = &self.regions[*hint];
         if position < hinted.position || position >= hinted.end() {
             *hint = self.regions.partition_point(|region| region.end() <= position).min(self.regions.len() - 1);
@@ -182,20 +183,24 @@ impl Image {
 }
 
 /// Codes a list of regions. Values are sent as differences from what `twin`, the list of the old image, suggests.
-pub(crate) fn code_regions(coder: &mut impl Coder, list: &mut Vec<Region>, twin: &[Region]) -> Result<(), Error> {
-    let mut number = Number::new(12);
+pub(crate) fn code_regions(
+    coder: &mut impl PatchCoder,
+    list: &mut Vec<ImageRegion>,
+    base: &[ImageRegion],
+) -> Result<(), DeltaError> {
+    let mut number = NumberModel::new(12);
     let count = number.code(coder, list.len() as u64, 0) as usize;
     if count > MAX_REGIONS {
-        return Err(Error::Damaged("too many regions"));
+        return Err(DeltaError::Damaged("too many regions"));
     }
-    list.resize(count, Region::default());
-    let (mut before, mut twin_before) = (Region::default(), Region::default());
+    list.resize(count, ImageRegion::default());
+    let (mut before, mut base_before) = (ImageRegion::default(), ImageRegion::default());
     let mut memory = 0u32;
     for (at, region) in list.iter_mut().enumerate() {
-        let twin = twin.get(at);
-        let context = usize::from(twin.is_some());
+        let base = base.get(at);
+        let context = usize::from(base.is_some());
         let kind = number.code(coder, region.kind as u64, 2 + context) as usize;
-        region.kind = *Kind::ALL.get(kind).ok_or(Error::Damaged("unknown kind of region"))?;
+        region.kind = *RegionKind::ALL.get(kind).ok_or(DeltaError::Damaged("unknown kind of region"))?;
         let mut code = |value: u64, expected: u64, context: usize| -> u64 {
             expected.wrapping_add(number.code_signed(coder, value.wrapping_sub(expected) as i64, context) as u64)
         };
@@ -203,17 +208,17 @@ pub(crate) fn code_regions(coder: &mut impl Coder, list: &mut Vec<Region>, twin:
             code(value.into(), expected.into(), context).min(u32::MAX.into()) as u32
         };
         // As far from the region before as in the old list.
-        let follow = |get: fn(&Region) -> u32, otherwise: u32| match twin {
-            Some(twin) => get(twin).wrapping_add(get(&before)).wrapping_sub(get(&twin_before)),
+        let follow = |get: fn(&ImageRegion) -> u32, otherwise: u32| match base {
+            Some(base) => get(base).wrapping_add(get(&before)).wrapping_sub(get(&base_before)),
             None => otherwise,
         };
         region.position = code_u32(region.position, follow(|r| r.position, before.end()), 4 + context);
         let after = before.address.wrapping_add(region.position.wrapping_sub(before.position));
         region.address = code_u32(region.address, follow(|r| r.address, after), 6 + context);
-        region.length = code_u32(region.length, twin.map_or(0, |twin| twin.length), 8 + context);
-        for i in 0..region.kind.parameters() {
-            let expected = match twin {
-                Some(twin) if twin.kind == region.kind => twin.parameters[i],
+        region.length = code_u32(region.length, base.map_or(0, |base| base.length), 8 + context);
+        for i in 0..region.kind.parameter_count() {
+            let expected = match base {
+                Some(base) if base.kind == region.kind => base.parameters[i],
                 _ if before.kind == region.kind => before.parameters[i],
                 _ => u64::from(region.address),
             };
@@ -221,10 +226,10 @@ pub(crate) fn code_regions(coder: &mut impl Coder, list: &mut Vec<Region>, twin:
         }
         if !region.has_bytes() {
             // Without this limit, a short list could name billions of pages.
-            memory = memory.checked_add(region.length).ok_or(Error::Damaged("too much memory"))?;
+            memory = memory.checked_add(region.length).ok_or(DeltaError::Damaged("too much memory"))?;
         }
         before = region.clone();
-        twin_before = twin.cloned().unwrap_or_default();
+        base_before = base.cloned().unwrap_or_default();
     }
     Ok(())
 }

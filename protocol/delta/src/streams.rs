@@ -11,45 +11,45 @@ use liblzma::stream::{Action, Error, Filters, LzmaOptions, Status, Stream as Lzm
 use crate::old::ReadSeek;
 
 /// Bounds the memory of the applier: three dictionaries of 8 MiB.
-const MAX_DICTIONARY: u64 = 8 << 20;
+const MAX_DICTIONARY_BYTES: u64 = 8 << 20;
 
 /// The best compression takes a second for a megabyte. Streams with more bytes than this get a faster one: they are new
 /// content, and no patch makes that small.
-const LARGE: u64 = 8 << 20;
+const LARGE_STREAM_BYTES: u64 = 8 << 20;
 
 /// How much of a stream LZMA keeps in memory.
-pub(crate) fn dictionary(length: u64) -> usize {
-    length.clamp(4096, MAX_DICTIONARY).next_power_of_two() as usize
+pub(crate) fn dictionary_size(length: u64) -> usize {
+    length.clamp(4096, MAX_DICTIONARY_BYTES).next_power_of_two() as usize
 }
 
 /// How LZMA expects the next byte: from `context` bits of the last one, and from its place in a word of 2^`place` bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Settings {
-    context: u8,
-    literal_place: u8,
-    match_place: u8,
+pub(crate) struct LzmaProperties {
+    lc: u8,
+    lp: u8,
+    pb: u8,
 }
 
-impl Settings {
-    pub(crate) const TEXT: Self = Self { context: 3, literal_place: 0, match_place: 2 };
-    pub(crate) const X86: Self = Self { context: 4, literal_place: 0, match_place: 0 };
-    pub(crate) const WORDS: Self = Self { context: 0, literal_place: 2, match_place: 2 };
+impl LzmaProperties {
+    pub(crate) const TEXT: Self = Self { lc: 3, lp: 0, pb: 2 };
+    pub(crate) const X86: Self = Self { lc: 4, lp: 0, pb: 0 };
+    pub(crate) const WORDS: Self = Self { lc: 0, lp: 2, pb: 2 };
 
     /// The byte that LZMA's own format has for this.
     fn to_byte(self) -> u8 {
-        (self.match_place * 5 + self.literal_place) * 9 + self.context
+        (self.pb * 5 + self.lp) * 9 + self.lc
     }
 
     fn from_byte(byte: u8) -> Self {
-        Self { context: byte % 9, literal_place: byte / 9 % 5, match_place: byte / 45 }
+        Self { lc: byte % 9, lp: byte / 9 % 5, pb: byte / 45 }
     }
 
     fn filters(self, length: u64) -> Result<Filters, Error> {
-        let preset = if length > LARGE { 1 } else { 9 | liblzma::stream::PRESET_EXTREME };
+        let preset = if length > LARGE_STREAM_BYTES { 1 } else { 9 | liblzma::stream::PRESET_EXTREME };
         let mut options = LzmaOptions::new_preset(preset)?;
-        options.dict_size(dictionary(length) as u32);
-        options.literal_context_bits(self.context.into()).literal_position_bits(self.literal_place.into());
-        options.position_bits(self.match_place.into());
+        options.dict_size(dictionary_size(length) as u32);
+        options.literal_context_bits(self.lc.into()).literal_position_bits(self.lp.into());
+        options.position_bits(self.pb.into());
         let mut filters = Filters::new();
         filters.lzma1(&options);
         Ok(filters)
@@ -57,7 +57,7 @@ impl Settings {
 }
 
 /// Compresses a stream. An empty one has no bytes.
-pub(crate) fn compress(bytes: &[u8], settings: Settings) -> io::Result<Vec<u8>> {
+pub(crate) fn compress(bytes: &[u8], settings: LzmaProperties) -> io::Result<Vec<u8>> {
     if bytes.is_empty() {
         return Ok(Vec::new());
     }
@@ -73,7 +73,7 @@ pub(crate) fn compress(bytes: &[u8], settings: Settings) -> io::Result<Vec<u8>> 
 }
 
 /// A part of the patch, read from its beginning to its end.
-pub(crate) struct Part<'a> {
+pub(crate) struct PatchPart<'a> {
     patch: &'a RefCell<dyn ReadSeek + 'a>,
     position: u64,
     left: u64,
@@ -81,8 +81,8 @@ pub(crate) struct Part<'a> {
     used: usize,
 }
 
-impl<'a> Part<'a> {
-    const BUFFER: u64 = 32 << 10;
+impl<'a> PatchPart<'a> {
+    const BUFFER_BYTES: u64 = 32 << 10;
 
     pub(crate) fn new(patch: &'a RefCell<dyn ReadSeek + 'a>, position: u64, length: u64) -> Self {
         Self { patch, position, left: length, buffer: Vec::new(), used: 0 }
@@ -91,7 +91,7 @@ impl<'a> Part<'a> {
     /// Bytes that were not used yet. None are left at the end of the part.
     fn fill(&mut self) -> io::Result<&[u8]> {
         if self.used == self.buffer.len() && self.left > 0 {
-            let length = self.left.min(Self::BUFFER);
+            let length = self.left.min(Self::BUFFER_BYTES);
             self.buffer.resize(length as usize, 0);
             self.used = 0;
             let mut patch = self.patch.borrow_mut();
@@ -124,14 +124,14 @@ impl<'a> Part<'a> {
         Ok(u32::from_be_bytes(bytes))
     }
 
-    pub(crate) fn is_used_up(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.left == 0 && self.used == self.buffer.len()
     }
 }
 
 /// Reads a compressed stream.
-pub(crate) struct Decompressor<'a> {
-    part: Part<'a>,
+pub(crate) struct LzmaReader<'a> {
+    part: PatchPart<'a>,
     lzma: Option<Lzma>,
     /// Bytes that were not asked for yet.
     left: u64,
@@ -139,13 +139,13 @@ pub(crate) struct Decompressor<'a> {
     used: usize,
 }
 
-impl<'a> Decompressor<'a> {
-    const BUFFER: usize = 16 << 10;
+impl<'a> LzmaReader<'a> {
+    const BUFFER_BYTES: usize = 16 << 10;
 
     /// `length`: of the stream before it was compressed.
-    pub(crate) fn new(length: u64, mut part: Part<'a>) -> io::Result<Self> {
+    pub(crate) fn new(length: u64, mut part: PatchPart<'a>) -> io::Result<Self> {
         let lzma = if length > 0 {
-            let settings = Settings::from_byte(part.byte()?);
+            let settings = LzmaProperties::from_byte(part.byte()?);
             Some(Lzma::new_raw_decoder(&settings.filters(length)?)?)
         } else {
             None
@@ -179,7 +179,7 @@ impl<'a> Decompressor<'a> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
         self.used = 0;
-        self.buffer.resize(self.left.min(Self::BUFFER as u64) as usize, 0);
+        self.buffer.resize(self.left.min(Self::BUFFER_BYTES as u64) as usize, 0);
         let mut filled = 0;
         while filled < self.buffer.len() {
             let input = self.part.fill()?;
@@ -197,7 +197,7 @@ impl<'a> Decompressor<'a> {
         Ok(())
     }
 
-    pub(crate) fn is_used_up(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.left == 0 && self.used == self.buffer.len()
     }
 }
@@ -209,7 +209,7 @@ mod tests {
 
     fn read(compressed: &[u8], length: u64) -> io::Result<Vec<u8>> {
         let patch = RefCell::new(Cursor::new(compressed));
-        let mut stream = Decompressor::new(length, Part::new(&patch, 0, compressed.len() as u64))?;
+        let mut stream = LzmaReader::new(length, PatchPart::new(&patch, 0, compressed.len() as u64))?;
         let mut bytes = vec![0; length as usize];
         stream.read(&mut bytes)?;
         Ok(bytes)
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn a_stream_that_ends_too_early_is_an_error() {
-        for settings in [Settings::TEXT, Settings::X86, Settings::WORDS] {
+        for settings in [LzmaProperties::TEXT, LzmaProperties::X86, LzmaProperties::WORDS] {
             let compressed = compress(b"a fox, a fox, a fox", settings).expect("memory");
             assert_eq!(read(&compressed, 19).expect("the whole stream"), b"a fox, a fox, a fox");
             assert!(read(&compressed[..compressed.len() / 2], 19).is_err());

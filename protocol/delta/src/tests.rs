@@ -11,26 +11,26 @@ use std::io::{Cursor, Write};
 
 use proptest::prelude::*;
 
-use crate::head::ImageHead;
-use crate::image::{self, Content};
-use crate::{Error, is_understood};
-use programs::{Machine, Program};
+use crate::header::ImageHeader;
+use crate::image::{self, ImageContent};
+use crate::{DeltaError, is_fully_parsed};
+use programs::{Architecture, Program};
 
 fn create(old: &[u8], new: &[u8]) -> Vec<u8> {
     let mut patch = Vec::new();
     let (old_files, new_files) = ([(0, old)], [(0, new)]);
-    let (old, new) = (Content { bytes: old, files: &old_files }, Content { bytes: new, files: &new_files });
+    let (old, new) = (ImageContent { bytes: old, files: &old_files }, ImageContent { bytes: new, files: &new_files });
     image::create(old, new, 1, &mut patch).expect("a patch");
     patch
 }
 
-fn apply(old: &[u8], patch: &[u8], new: &mut dyn Write) -> Result<(), Error> {
+fn apply(old: &[u8], patch: &[u8], new: &mut dyn Write) -> Result<(), DeltaError> {
     let mut patch = Cursor::new(patch);
-    let head = ImageHead::read(&mut patch)?;
+    let head = ImageHeader::read(&mut patch)?;
     image::apply(&mut Cursor::new(old), &head, &mut patch, new)
 }
 
-fn patched(old: &[u8], patch: &[u8]) -> Result<Vec<u8>, Error> {
+fn patched(old: &[u8], patch: &[u8]) -> Result<Vec<u8>, DeltaError> {
     let mut new = Vec::new();
     apply(old, patch, &mut new)?;
     Ok(new)
@@ -67,7 +67,7 @@ proptest! {
 
     #[test]
     fn a_damaged_program_is_still_patched(
-        at in 0..3000usize, value: u8, header in 0..64usize, number: u8, machine in prop::sample::select(&Machine::ALL[..])
+        at in 0..3000usize, value: u8, header in 0..64usize, number: u8, machine in prop::sample::select(&Architecture::ALL[..])
     ) {
         let (mut old, mut new) = (Program::new(machine, 30).file(), Program::new(machine, 31).file());
         let (old_length, new_length) = (old.len(), new.len());
@@ -81,32 +81,32 @@ proptest! {
 #[test]
 fn a_patch_for_another_old_file_is_refused() {
     let patch = create(b"the quick red fox", b"the quick tan fox");
-    assert!(matches!(patched(b"the slow red fox!", &patch), Err(Error::WrongResult)));
-    assert!(matches!(patched(b"", &patch), Err(Error::Read(_) | Error::WrongResult)));
+    assert!(matches!(patched(b"the slow red fox!", &patch), Err(DeltaError::HashMismatch)));
+    assert!(matches!(patched(b"", &patch), Err(DeltaError::Read(_) | DeltaError::HashMismatch)));
 }
 
 #[test]
 fn equal_content_costs_nearly_nothing() {
-    let program = Program::new(Machine::X86, 500).file();
+    let program = Program::new(Architecture::X86, 500).file();
     let patch = checked_patch(&program, &program);
     assert!(patch.len() < 100, "{} bytes", patch.len());
 }
 
 #[test]
 fn go_programs_of_an_unknown_version_are_noticed() {
-    for machine in Machine::ALL {
+    for machine in Architecture::ALL {
         let program = Program::new(machine, 50);
         for format in [Program::file, formats::windows, formats::macos, formats::go, formats::newer_go] {
-            assert!(is_understood(&format(&program)));
+            assert!(is_fully_parsed(&format(&program)));
         }
-        assert!(!is_understood(&formats::unknown_go(&program)));
+        assert!(!is_fully_parsed(&formats::unknown_go(&program)));
     }
 }
 
 /// Thousands of references change, and the patch has one new function.
 #[test]
 fn what_only_moved_costs_nearly_nothing() {
-    for machine in Machine::ALL {
+    for machine in Architecture::ALL {
         let (old, new) = (Program::new(machine, 1500), Program::new(machine, 1500).with_longer(3));
         let patch = checked_patch(&old.file(), &new.file());
         assert!(patch.len() < 500, "{machine:?}: {} bytes", patch.len());

@@ -4,32 +4,32 @@
 //! wrong, and the right answer is 6000, then the next call of 5000 is a call of 6000 without further cost.
 
 use crate::address_map::AddressMap;
-use crate::references::{Field, Reference};
-use crate::region::Parameters;
+use crate::references::{AddressRef, FieldKind};
+use crate::region::RegionParameters;
 
 /// A table that remembers a shift for an address. It never grows: a new entry may replace another one.
 #[derive(Debug)]
-struct Learned {
+struct ShiftCache {
     entries: Vec<(u32, u32)>,
     /// One bit for each hash that was ever stored. It stays in the processor's cache, and the table does not.
     stored: Vec<u64>,
 }
 
-impl Learned {
+impl ShiftCache {
     const STORED_BITS: u32 = 13;
 
     fn new(bits: u32) -> Self {
         Self { entries: vec![(0, 0); 1 << bits], stored: vec![0; 1 << Self::STORED_BITS] }
     }
 
-    fn places(&self, address: u32) -> (usize, u32, usize) {
+    fn locate(&self, address: u32) -> (usize, u32, usize) {
         let hash = u64::from(address).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let entry = (hash >> 20) as usize & (self.entries.len() - 1);
         ((hash >> (64 - Self::STORED_BITS)) as usize, (hash >> 44) as u32 & 63, entry)
     }
 
     fn get(&self, address: u32) -> Option<u32> {
-        let (word, bit, entry) = self.places(address);
+        let (word, bit, entry) = self.locate(address);
         if self.stored[word] >> bit & 1 == 0 {
             return None;
         }
@@ -38,7 +38,7 @@ impl Learned {
     }
 
     fn set(&mut self, address: u32, shift: u32) {
-        let (word, bit, entry) = self.places(address);
+        let (word, bit, entry) = self.locate(address);
         self.stored[word] |= 1 << bit;
         self.entries[entry] = (address, shift);
     }
@@ -46,19 +46,19 @@ impl Learned {
 
 /// The new value of a field, and the shift that it comes from.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Guess {
+pub(crate) struct FieldPrediction {
     pub(crate) value: u64,
     pub(crate) shift: u32,
 }
 
 /// Where a field is in the new image.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct NewPlace<'a> {
+pub(crate) struct FieldSite<'a> {
     pub(crate) address: u32,
-    pub(crate) parameters: &'a Parameters,
+    pub(crate) parameters: &'a RegionParameters,
 }
 
-impl NewPlace<'_> {
+impl FieldSite<'_> {
     /// The place so many bytes later.
     pub(crate) fn after(self, count: usize) -> Self {
         Self { address: self.address.wrapping_add(count as u32), ..self }
@@ -67,7 +67,7 @@ impl NewPlace<'_> {
 
 /// Old addresses that were copied together.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Copied {
+pub(crate) struct CopiedRange {
     pub(crate) start: u32,
     pub(crate) length: u32,
     /// Where the first one went.
@@ -76,39 +76,39 @@ pub(crate) struct Copied {
 
 /// Guesses, and learns from corrections.
 #[derive(Debug)]
-pub(crate) struct Translator<'a> {
+pub(crate) struct AddressTranslator<'a> {
     map: &'a AddressMap,
     /// What is being copied now. Jumps inside it stay right: most references need no search.
-    pub(crate) copied: Copied,
+    pub(crate) copied: CopiedRange,
     /// By address.
-    learned: Learned,
+    learned: ShiftCache,
     /// By 128 bytes of addresses: the last correction among them.
-    nearby: Learned,
+    nearby: ShiftCache,
     /// The last numbers, and how much each of them changed.
     numbers: [(u32, u32); 32],
     next_number: usize,
 }
 
-impl<'a> Translator<'a> {
+impl<'a> AddressTranslator<'a> {
     pub(crate) fn new(map: &'a AddressMap) -> Self {
-        let (learned, nearby) = (Learned::new(19), Learned::new(14));
-        Self { map, copied: Copied::default(), learned, nearby, numbers: [(0, 0); 32], next_number: 0 }
+        let (learned, nearby) = (ShiftCache::new(19), ShiftCache::new(14));
+        Self { map, copied: CopiedRange::default(), learned, nearby, numbers: [(0, 0); 32], next_number: 0 }
     }
 
     /// The most likely new value of a reference that has the value `old`.
-    pub(crate) fn guess(&self, reference: Reference, old: u64, place: NewPlace<'_>) -> Guess {
+    pub(crate) fn predict(&self, reference: AddressRef, old: u64, site: FieldSite<'_>) -> FieldPrediction {
         let target = reference.target;
         match reference.field {
-            Field::Number => {
+            FieldKind::Number => {
                 let shift = self.number_shift(target);
-                Guess { value: target.wrapping_add(shift).into(), shift }
+                FieldPrediction { value: target.wrapping_add(shift).into(), shift }
             }
-            Field::Length => {
+            FieldKind::Length => {
                 // The shift of the last byte minus that of the first.
                 let last = target.wrapping_add((old as u32).max(1) - 1);
                 let first_shift = self.learned.get(target).unwrap_or_else(|| self.map.shift(target).0);
                 let shift = self.map.shift(last).0.wrapping_sub(first_shift);
-                Guess { value: (old as u32).wrapping_add(shift).into(), shift }
+                FieldPrediction { value: (old as u32).wrapping_add(shift).into(), shift }
             }
             field => {
                 let is_inside = target.wrapping_sub(self.copied.start) < self.copied.length;
@@ -120,7 +120,10 @@ impl<'a> Translator<'a> {
                         (shift, false) => self.nearby.get(target >> 7).unwrap_or(shift),
                     })
                 };
-                Guess { value: field.write(old, target.wrapping_add(shift), place.address, place.parameters), shift }
+                FieldPrediction {
+                    value: field.write(old, target.wrapping_add(shift), site.address, site.parameters),
+                    shift,
+                }
             }
         }
     }
@@ -148,7 +151,7 @@ impl<'a> Translator<'a> {
     }
 
     /// A number of the old image became another one, or stayed.
-    pub(crate) fn saw_number(&mut self, old: u32, new: u32) {
+    pub(crate) fn record_number(&mut self, old: u32, new: u32) {
         if old != 0 && old != u32::MAX {
             self.numbers[self.next_number] = (old, new.wrapping_sub(old));
             self.next_number = (self.next_number + 1) % self.numbers.len();

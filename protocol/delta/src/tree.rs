@@ -21,13 +21,13 @@ use std::io::{self, Cursor, Read, Seek};
 
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
-use crate::head::{ImageHead, MAX_IMAGES, read_image_count, write_number};
-use crate::image::{self, Content};
-use join::Joined;
-use listing::Source;
+use crate::DeltaError;
+use crate::header::{ImageHeader, MAX_IMAGES, read_image_count, write_varint};
+use crate::image::{self, ImageContent};
+use join::JoinedReader;
+use listing::FileSource;
 use pairs::ImagePlan;
-use split::Split;
+use split::SplitWriter;
 
 pub use crate::old::ReadSeek;
 
@@ -35,14 +35,14 @@ pub use crate::old::ReadSeek;
 const MAGIC: [u8; 4] = *b"udt\x03";
 
 /// A list of files is held in memory. This is enough for some 200,000 of them.
-const MAX_LISTING: u64 = 24 << 20;
+const MAX_LISTING_BYTES: u64 = 24 << 20;
 
 /// Files begin at multiples of this in an image, so that aligned contents stay aligned.
 const ALIGNMENT: u64 = 16;
 
 /// A file, directory or link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct TreeEntry {
     /// From the top of the tree, with `/` between the names.
     pub path: String,
     /// Permissions, as Unix has them.
@@ -53,7 +53,7 @@ pub struct Entry {
     pub kind: EntryKind,
 }
 
-/// What an [`Entry`] is.
+/// What an [`TreeEntry`] is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EntryKind {
@@ -78,14 +78,14 @@ pub enum EntryKind {
 
 /// A tree that can be read.
 #[derive(Clone, Copy)]
-pub struct Tree<'a> {
+pub struct SourceTree<'a> {
     /// In any order. The creator and the applier must have the same list of the old tree.
-    pub entries: &'a [Entry],
+    pub entries: &'a [TreeEntry],
     /// Opens the file with this index among the entries.
     pub open: &'a dyn Fn(usize) -> io::Result<Box<dyn ReadSeek + 'a>>,
 }
 
-impl std::fmt::Debug for Tree<'_> {
+impl std::fmt::Debug for SourceTree<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Tree").field("entries", &self.entries.len()).finish_non_exhaustive()
     }
@@ -94,17 +94,17 @@ impl std::fmt::Debug for Tree<'_> {
 /// Receives a new tree.
 ///
 /// Paths and links come from the patch. Before you write them to a disk, refuse those that lead out of the tree.
-pub trait NewTree {
+pub trait TreeSink {
     /// The next entry. If it is a file, then `same_as` is the old entry that has the same content. Without one, the
     /// content follows.
-    fn entry(&mut self, entry: &Entry, same_as: Option<usize>) -> io::Result<()>;
+    fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()>;
 
     /// The next bytes of the last entry.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
 /// Makes a patch from one tree to another, on at most `threads` threads.
-pub fn create(old: Tree<'_>, new: Tree<'_>, threads: usize) -> Result<Vec<u8>, Error> {
+pub fn create(old: SourceTree<'_>, new: SourceTree<'_>, threads: usize) -> Result<Vec<u8>, DeltaError> {
     let (sources, images) = plan(old, new)?;
     let old_listing = listing::write(old.entries);
     let mut new_listing = listing::write(new.entries);
@@ -112,30 +112,30 @@ pub fn create(old: Tree<'_>, new: Tree<'_>, threads: usize) -> Result<Vec<u8>, E
     for image in &images {
         listing::write_extents(&image.old, old.entries, &mut new_listing);
     }
-    if new_listing.len() as u64 > MAX_LISTING || old_listing.len() as u64 > MAX_LISTING {
-        return Err(Error::Unsupported("a tree has too many files"));
+    if new_listing.len() as u64 > MAX_LISTING_BYTES || old_listing.len() as u64 > MAX_LISTING_BYTES {
+        return Err(DeltaError::Unsupported("a tree has too many files"));
     }
-    if !new.entries.iter().all(listing::can_hold) {
-        return Err(Error::Unsupported("a path has a zero in it"));
+    if !new.entries.iter().all(listing::can_encode) {
+        return Err(DeltaError::Unsupported("a path has a zero in it"));
     }
 
     if images.len() as u64 > MAX_IMAGES {
-        return Err(Error::Unsupported("a tree has too much changed content"));
+        return Err(DeltaError::Unsupported("a tree has too much changed content"));
     }
 
     let mut patch = MAGIC.to_vec();
-    let plain = |bytes| Content { bytes, files: &[] };
+    let plain = |bytes| ImageContent { bytes, files: &[] };
     image::create(plain(&old_listing), plain(&new_listing), threads, &mut patch)?;
-    write_number(&mut patch, images.len() as u64);
+    write_varint(&mut patch, images.len() as u64);
     for image in images {
-        let (old, new) = (Joined::new(old, image.old).read_all()?, Joined::new(new, image.new).read_all()?);
+        let (old, new) = (JoinedReader::new(old, image.old).read_all()?, JoinedReader::new(new, image.new).read_all()?);
         image::create(old.content(&old.files()), new.content(&new.files()), threads, &mut patch)?;
     }
     Ok(patch)
 }
 
 /// Says where each new file comes from, and distributes those that changed over images.
-fn plan(old: Tree<'_>, new: Tree<'_>) -> io::Result<(Vec<Source>, Vec<ImagePlan>)> {
+fn plan(old: SourceTree<'_>, new: SourceTree<'_>) -> io::Result<(Vec<FileSource>, Vec<ImagePlan>)> {
     let (old_hashes, new_hashes) = (hashes(old)?, hashes(new)?);
     let by_hash: BTreeMap<[u8; 32], usize> = old_hashes.iter().rev().map(|(&index, &hash)| (hash, index)).collect();
     let by_path: BTreeMap<&str, usize> =
@@ -144,11 +144,11 @@ fn plan(old: Tree<'_>, new: Tree<'_>) -> io::Result<(Vec<Source>, Vec<ImagePlan>
     for (&index, hash) in &new_hashes {
         let same_path = by_path.get(new.entries[index].path.as_str());
         sources.push(match by_hash.get(hash) {
-            Some(_) if same_path.is_some_and(|old| old_hashes[old] == *hash) => Source::SamePath,
-            Some(&old) => Source::SameAs(old),
+            Some(_) if same_path.is_some_and(|old| old_hashes[old] == *hash) => FileSource::SamePath,
+            Some(&old) => FileSource::SameAs(old),
             None => {
                 changed.push(index);
-                Source::Changed
+                FileSource::Changed
             }
         });
     }
@@ -159,7 +159,7 @@ fn plan(old: Tree<'_>, new: Tree<'_>) -> io::Result<(Vec<Source>, Vec<ImagePlan>
 }
 
 /// The hash of each file, by its index.
-fn hashes(tree: Tree<'_>) -> io::Result<BTreeMap<usize, [u8; 32]>> {
+fn hashes(tree: SourceTree<'_>) -> io::Result<BTreeMap<usize, [u8; 32]>> {
     let mut hashes = BTreeMap::new();
     for (index, entry) in tree.entries.iter().enumerate() {
         let EntryKind::File { length } = entry.kind else { continue };
@@ -178,35 +178,35 @@ fn hashes(tree: Tree<'_>) -> io::Result<BTreeMap<usize, [u8; 32]>> {
 ///
 /// Needs less than 64 MiB of memory beside the lists of files. The result is right if there is no error, and if `old`
 /// has the content that the creator saw: files that are the same as before are not read.
-pub fn apply(old: Tree<'_>, mut patch: impl Read + Seek, new: &mut dyn NewTree) -> Result<(), Error> {
+pub fn apply(old: SourceTree<'_>, mut patch: impl Read + Seek, new: &mut dyn TreeSink) -> Result<(), DeltaError> {
     let mut magic = [0; MAGIC.len()];
     patch.read_exact(&mut magic)?;
     if magic != MAGIC {
-        return Err(Error::Unknown);
+        return Err(DeltaError::UnknownFormat);
     }
     let old_listing = listing::write(old.entries);
-    let head = ImageHead::read(&mut patch)?;
-    if head.new_length > MAX_LISTING {
-        return Err(Error::Damaged("too many files"));
+    let header = ImageHeader::read(&mut patch)?;
+    if header.new_length > MAX_LISTING_BYTES {
+        return Err(DeltaError::Damaged("too many files"));
     }
     let mut new_listing = Vec::new();
-    image::apply(&mut Cursor::new(&old_listing), &head, &mut patch, &mut new_listing)?;
+    image::apply(&mut Cursor::new(&old_listing), &header, &mut patch, &mut new_listing)?;
     let mut listing = &new_listing[..];
     let entries = listing::read_entries(&mut listing)?;
     let sources = listing::read_sources(&mut listing, &entries, old.entries)?;
 
-    let mut split = Split::new(&entries, &sources, new);
+    let mut split = SplitWriter::new(&entries, &sources, new);
     for _ in 0..read_image_count(&mut patch)? {
         let extents = listing::read_extents(&mut listing, old.entries)?;
-        let head = ImageHead::read(&mut patch)?;
-        image::apply(&mut Joined::new(old, extents), &head, &mut patch, &mut split)?;
+        let header = ImageHeader::read(&mut patch)?;
+        image::apply(&mut JoinedReader::new(old, extents), &header, &mut patch, &mut split)?;
     }
-    must_end(listing)?;
-    must_end(patch)?;
-    split.finish().map_err(Error::Write)
+    ensure_end(listing)?;
+    ensure_end(patch)?;
+    split.finish().map_err(DeltaError::Write)
 }
 
 /// Everything is read. Without this check, a wrong number of images would be a shorter result.
-fn must_end(mut patch: impl Read) -> Result<(), Error> {
-    if patch.read(&mut [0])? == 0 { Ok(()) } else { Err(Error::Damaged("it has more bytes than it needs")) }
+fn ensure_end(mut patch: impl Read) -> Result<(), DeltaError> {
+    if patch.read(&mut [0])? == 0 { Ok(()) } else { Err(DeltaError::Damaged("it has more bytes than it needs")) }
 }

@@ -7,12 +7,12 @@ use std::io::{self, Cursor};
 use std::sync::{Mutex, PoisonError};
 
 use cap::Cap;
-use updraft_delta::tree::{self, Entry, EntryKind, NewTree, ReadSeek, Tree};
+use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TreeEntry, TreeSink};
 
 #[path = "../src/tests/programs.rs"]
 mod programs;
 
-use programs::{Machine, Program, noise, section_header};
+use programs::{Architecture, Program, noise, section_header};
 
 /// Counts memory, and ends the program if it needs more than the limit.
 #[global_allocator]
@@ -25,8 +25,8 @@ static ALONE: Mutex<()> = Mutex::new(());
 /// these tests has 2 MiB, and LZMA is not counted here.
 const MAX_MEMORY: usize = (32 + 2) << 20;
 
-fn with_memory<T>(most: usize, run: impl FnOnce() -> T) -> T {
-    ALLOCATOR.set_limit(ALLOCATOR.allocated() + most).expect("it is more than is used");
+fn with_memory<T>(limit: usize, run: impl FnOnce() -> T) -> T {
+    ALLOCATOR.set_limit(ALLOCATOR.allocated() + limit).expect("it is more than is used");
     let result = run();
     ALLOCATOR.set_limit(usize::MAX).expect("it is more than is used");
     result
@@ -35,8 +35,8 @@ fn with_memory<T>(most: usize, run: impl FnOnce() -> T) -> T {
 /// Compares new content with what it should be. A few bytes of a damaged patch can stand for gigabytes.
 struct Expected<'a>(&'a [u8]);
 
-impl NewTree for Expected<'_> {
-    fn entry(&mut self, _: &Entry, _: Option<usize>) -> io::Result<()> {
+impl TreeSink for Expected<'_> {
+    fn entry(&mut self, _: &TreeEntry, _: Option<usize>) -> io::Result<()> {
         Ok(())
     }
 
@@ -47,11 +47,11 @@ impl NewTree for Expected<'_> {
 }
 
 /// Calls `run` with a tree of one file.
-fn with_tree<T>(file: &[u8], run: impl FnOnce(Tree<'_>) -> T) -> T {
+fn with_tree<T>(file: &[u8], run: impl FnOnce(SourceTree<'_>) -> T) -> T {
     let kind = EntryKind::File { length: file.len() as u64 };
-    let entries = [Entry { path: "file".into(), mode: 0o755, modified: 1_700_000_000, kind }];
+    let entries = [TreeEntry { path: "file".into(), mode: 0o755, modified: 1_700_000_000, kind }];
     let open = |_: usize| -> io::Result<Box<dyn ReadSeek + '_>> { Ok(Box::new(Cursor::new(file))) };
-    run(Tree { entries: &entries, open: &open })
+    run(SourceTree { entries: &entries, open: &open })
 }
 
 fn create(old: &[u8], new: &[u8]) -> Vec<u8> {
@@ -70,7 +70,7 @@ fn is_accepted(old: &[u8], patch: &[u8], new: &[u8]) -> bool {
 #[test]
 fn damaged_patches_are_refused() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    for machine in Machine::ALL {
+    for machine in Architecture::ALL {
         let (old, new) = (Program::new(machine, 20).file(), Program::new(machine, 21).with_longer(3).file());
         let patch = create(&old, &new);
         with_memory(MAX_MEMORY, || {
@@ -131,7 +131,7 @@ fn with_sections(mut content: Vec<u8>, sections: usize) -> Vec<u8> {
     }
     content[..64].fill(0);
     content[..6].copy_from_slice(b"\x7fELF\x02\x01");
-    content[18] = Machine::X86 as u8;
+    content[18] = Architecture::X86 as u8;
     content[40..48].copy_from_slice(&(headers as u64).to_le_bytes());
     content[60..62].copy_from_slice(&(sections as u16).to_le_bytes());
     content

@@ -11,7 +11,7 @@ use prost::Message as _;
 
 use crate::digest::Digest;
 use crate::limits::MAX_EVIDENCE_BYTES;
-use crate::tuf::{FileMeta, Role, RoleName, Snapshot, Timestamp, TopRole, Trusted, TufError, Verified};
+use crate::tuf::{FileMeta, Role, RoleName, Snapshot, Timestamp, TopRole, TrustedMetadata, TufError, Verified};
 
 use super::wire::Head;
 
@@ -50,7 +50,7 @@ pub enum EvidenceError {
 
 /// What a verified piece of evidence says, for people.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Contradiction {
+pub struct EvidenceSummary {
     pub role: RoleName,
     /// The two versions, equal or not.
     pub versions: (u64, u64),
@@ -59,7 +59,7 @@ pub struct Contradiction {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Wire {
+struct WireEvidence {
     #[prost(string, tag = "1")]
     role: String,
     #[prost(bytes = "vec", tag = "2")]
@@ -81,22 +81,26 @@ impl Evidence {
 
     /// The evidence that a published head is beside what is trusted here, if their snapshots list two contents for
     /// one version of a role.
-    pub(super) fn of_snapshots(trusted: &Trusted, timestamp: &[u8], snapshot: &Verified<Snapshot>) -> Option<Self> {
-        if !trusted.snapshot().is_some_and(|mine| contradict(mine, snapshot)) {
+    pub(super) fn of_snapshots(
+        trusted: &TrustedMetadata,
+        timestamp: &[u8],
+        snapshot: &Verified<Snapshot>,
+    ) -> Option<Self> {
+        if !trusted.snapshot().is_some_and(|current| contradict(current, snapshot)) {
             return None;
         }
-        let mine = Head::from_trusted(trusted, [])?;
-        let other = Head { timestamp: timestamp.to_vec(), snapshot: snapshot.bytes().to_vec(), ..mine.clone() };
-        Some(Self::new(RoleName::snapshot(), &mine.encode(), &other.encode()))
+        let current = Head::from_trusted(trusted, [])?;
+        let other = Head { timestamp: timestamp.to_vec(), snapshot: snapshot.bytes().to_vec(), ..current.clone() };
+        Some(Self::new(RoleName::snapshot(), &current.encode(), &other.encode()))
     }
 
     /// Checks the evidence under what `trusted` holds: both files published under the keys of now, and contradicting
     /// each other. Evidence about a key that was replaced since is refused.
-    pub fn verify(&self, trusted: &Trusted) -> Result<Contradiction, EvidenceError> {
+    pub fn verify(&self, trusted: &TrustedMetadata) -> Result<EvidenceSummary, EvidenceError> {
         if self.role == RoleName::timestamp() {
             let read = |bytes| trusted.read_signed::<Timestamp>(TopRole::Timestamp, bytes);
             let (one, other) = (read(&self.one)?, read(&self.other)?);
-            return self.contradiction(&one, &other, Timestamp::contradicts(&one, &other));
+            return self.summarise(&one, &other, Timestamp::contradicts(&one, &other));
         }
         if self.role == RoleName::snapshot() {
             let read = |bytes: &[u8]| {
@@ -105,21 +109,21 @@ impl Evidence {
                 Ok::<_, EvidenceError>(pair.1)
             };
             let (one, other) = (read(&self.one)?, read(&self.other)?);
-            return self.contradiction(&one, &other, contradict(&one, &other));
+            return self.summarise(&one, &other, contradict(&one, &other));
         }
         Err(EvidenceError::Unpublished(self.role.clone()))
     }
 
-    fn contradiction<T: Role>(
+    fn summarise<T: Role>(
         &self,
         one: &Verified<T>,
         other: &Verified<T>,
-        holds: bool,
-    ) -> Result<Contradiction, EvidenceError> {
-        if !holds || one.signed_digest() == other.signed_digest() {
+        conflicts: bool,
+    ) -> Result<EvidenceSummary, EvidenceError> {
+        if !conflicts || one.signed_digest() == other.signed_digest() {
             return Err(EvidenceError::NoConflict(self.role.clone()));
         }
-        Ok(Contradiction {
+        Ok(EvidenceSummary {
             role: self.role.clone(),
             versions: (one.version(), other.version()),
             digests: (one.signed_digest(), other.signed_digest()),
@@ -128,7 +132,8 @@ impl Evidence {
 
     /// The evidence as bytes.
     pub fn encode(&self) -> Vec<u8> {
-        Wire { role: self.role.as_str().to_owned(), one: self.one.clone(), other: self.other.clone() }.encode_to_vec()
+        WireEvidence { role: self.role.as_str().to_owned(), one: self.one.clone(), other: self.other.clone() }
+            .encode_to_vec()
     }
 
     /// SHA-256 of the encoding: how nodes speak of a piece of evidence.
@@ -149,7 +154,7 @@ impl Evidence {
                 bytes.len()
             )));
         }
-        let wire = Wire::decode(bytes).map_err(|error| EvidenceError::Malformed(error.to_string()))?;
+        let wire = WireEvidence::decode(bytes).map_err(|error| EvidenceError::Malformed(error.to_string()))?;
         let role = RoleName::try_from(wire.role).map_err(|error| EvidenceError::Malformed(error.to_string()))?;
         Ok(Self::new(role, &wire.one, &wire.other))
     }
@@ -160,7 +165,7 @@ fn contradict(one: &Snapshot, other: &Snapshot) -> bool {
     one.meta.iter().any(|(file, meta)| other.meta.get(file).is_some_and(|other| FileMeta::contradict(meta, other)))
 }
 
-impl std::fmt::Display for Contradiction {
+impl std::fmt::Display for EvidenceSummary {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (one, other) = self.versions;
         let role = &self.role;
@@ -178,7 +183,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tuf::fixture::{Repository, TARGETS, later, now, role};
+    use crate::tuf::fixture::{FixtureRepository, TARGETS, later, now, role};
 
     fn alleged(about: &str, one: &[u8], other: &[u8]) -> Evidence {
         Evidence::new(role(about), one, other)
@@ -186,28 +191,28 @@ mod tests {
 
     #[test]
     fn evidence_that_proves_nothing_is_refused() {
-        let mut repository = Repository::new();
+        let mut repository = FixtureRepository::new();
         let trusted = repository.trusted();
-        let mine = repository.files().timestamp;
+        let current = repository.files().timestamp;
         repository.bump_timestamp();
         let next = repository.files().timestamp;
         repository.timestamp_signers = vec![TARGETS];
         let forged = repository.files().timestamp;
         let none = EvidenceError::NoConflict(role("timestamp"));
-        assert_eq!(alleged("timestamp", &mine, &mine).verify(&trusted), Err(none.clone()));
-        assert_eq!(alleged("timestamp", &mine, &next).verify(&trusted), Err(none));
-        assert!(matches!(alleged("timestamp", &mine, &forged).verify(&trusted), Err(EvidenceError::Metadata(_))));
-        assert!(matches!(alleged("snapshot", &mine, &next).verify(&trusted), Err(EvidenceError::Malformed(_))));
+        assert_eq!(alleged("timestamp", &current, &current).verify(&trusted), Err(none.clone()));
+        assert_eq!(alleged("timestamp", &current, &next).verify(&trusted), Err(none));
+        assert!(matches!(alleged("timestamp", &current, &forged).verify(&trusted), Err(EvidenceError::Metadata(_))));
+        assert!(matches!(alleged("snapshot", &current, &next).verify(&trusted), Err(EvidenceError::Malformed(_))));
         for other in ["root", "nobody"] {
             let unpublished = Err(EvidenceError::Unpublished(role(other)));
-            assert_eq!(alleged(other, &mine, &next).verify(&trusted), unpublished);
+            assert_eq!(alleged(other, &current, &next).verify(&trusted), unpublished);
         }
     }
 
     /// As two machines that push at once, a repeated push, and two drafts of one ceremony make them.
     #[test]
     fn two_signed_files_of_one_version_are_no_evidence_until_both_are_published() {
-        let mut repository = Repository::new();
+        let mut repository = FixtureRepository::new();
         let trusted = repository.trusted();
         let first = repository.files();
         repository.targets("releases-editor").expires = later().plus_days(1);
@@ -232,7 +237,7 @@ mod tests {
 
     #[test]
     fn evidence_lapses_when_the_key_is_replaced() {
-        let mut repository = Repository::new();
+        let mut repository = FixtureRepository::new();
         let trusted = repository.trusted();
         let one = repository.files().timestamp;
         repository.timestamp.signed_at = Some(now());
@@ -249,7 +254,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn evidence_survives_its_bytes(one in prop::collection::vec(any::<u8>(), 0..80), other in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn evidence_round_trips(one in prop::collection::vec(any::<u8>(), 0..80), other in prop::collection::vec(any::<u8>(), 0..80)) {
             let evidence = alleged("snapshot", &one, &other);
             prop_assert!(evidence.fits());
             prop_assert_eq!(Evidence::decode(&evidence.encode()), Ok(evidence));

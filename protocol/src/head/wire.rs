@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 
 use crate::limits::{FULL_HEAD_BYTES, MAX_HEAD_BYTES, MAX_HEAD_INLINES, MAX_TARGET_PATH_BYTES};
-use crate::tuf::{RoleName, Trusted};
+use crate::tuf::{RoleName, TrustedMetadata};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeadError {
@@ -16,7 +16,7 @@ pub enum HeadError {
     Malformed(String),
     /// Decodable, but not the one way to write this head.
     #[error("the head is not written in its one encoding")]
-    NotExact,
+    NotCanonical,
 }
 
 /// The newest timestamp and snapshot, exact bytes, and files that belong to them.
@@ -29,12 +29,12 @@ pub struct Head {
     /// The snapshot, a canonical envelope.
     pub snapshot: Vec<u8>,
     /// Files that spare receivers a request.
-    pub inlines: Vec<Inline>,
+    pub inlines: Vec<InlineFile>,
 }
 
 /// A file inside a head.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Inline {
+pub enum InlineFile {
     /// A targets role, top-level or delegated.
     Role {
         name: RoleName,
@@ -96,7 +96,7 @@ struct WireTarget {
     bytes: Vec<u8>,
 }
 
-impl Inline {
+impl InlineFile {
     fn to_wire(&self) -> WireInline {
         let file = match self {
             Self::Role { name, version, bytes } => {
@@ -143,7 +143,7 @@ impl Head {
             root_version: self.root_version,
             timestamp: self.timestamp.clone(),
             snapshot: self.snapshot.clone(),
-            inlines: self.inlines.iter().map(Inline::to_wire).collect(),
+            inlines: self.inlines.iter().map(InlineFile::to_wire).collect(),
         }
     }
 
@@ -160,15 +160,15 @@ impl Head {
             )));
         }
         if wire.encode_to_vec() != bytes {
-            return Err(HeadError::NotExact);
+            return Err(HeadError::NotCanonical);
         }
         let head = Self {
             root_version: wire.root_version,
             timestamp: wire.timestamp,
             snapshot: wire.snapshot,
-            inlines: wire.inlines.into_iter().map(Inline::from_wire).collect::<Result<_, _>>()?,
+            inlines: wire.inlines.into_iter().map(InlineFile::from_wire).collect::<Result<_, _>>()?,
         };
-        let distinct: BTreeSet<(bool, &str)> = head.inlines.iter().map(Inline::key).collect();
+        let distinct: BTreeSet<(bool, &str)> = head.inlines.iter().map(InlineFile::key).collect();
         if distinct.len() != head.inlines.len() {
             return Err(HeadError::Malformed("two files of one name".to_owned()));
         }
@@ -182,7 +182,7 @@ impl Head {
     /// one of them is not signed in the exact form that a head carries, or they alone are too large.
     /// A file that receivers would refuse (a role that the snapshot does not pin by hash, or a file of
     /// a name already taken) is left out.
-    pub fn from_trusted(trusted: &Trusted, inlines: impl IntoIterator<Item = Inline>) -> Option<Self> {
+    pub fn from_trusted(trusted: &TrustedMetadata, inlines: impl IntoIterator<Item = InlineFile>) -> Option<Self> {
         let snapshot = trusted.snapshot().filter(|_| trusted.missing_snapshot().is_none())?;
         let (timestamp_form, snapshot_form) = trusted.head_form()?;
         if snapshot_form != snapshot.bytes() {
@@ -203,15 +203,15 @@ impl Head {
                 break;
             }
             let pinned = match &inline {
-                Inline::Role { name, version, bytes } => {
+                InlineFile::Role { name, version, bytes } => {
                     snapshot.role(name).is_some_and(|meta| meta.version == *version && meta.pins(bytes))
                 }
-                Inline::Target { path, .. } => !path.is_empty() && path.len() <= MAX_TARGET_PATH_BYTES,
+                InlineFile::Target { path, .. } => !path.is_empty() && path.len() <= MAX_TARGET_PATH_BYTES,
             };
-            let taken = head.inlines.iter().any(|known| known.key() == inline.key());
+            let is_duplicate = head.inlines.iter().any(|known| known.key() == inline.key());
             let wire = inline.to_wire().encoded_len();
             let added = 1 + prost::length_delimiter_len(wire) + wire;
-            if pinned && !taken && length + added <= FULL_HEAD_BYTES {
+            if pinned && !is_duplicate && length + added <= FULL_HEAD_BYTES {
                 length += added;
                 head.inlines.push(inline);
             }
@@ -225,13 +225,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn any_inline() -> impl Strategy<Value = Inline> {
+    fn any_inline() -> impl Strategy<Value = InlineFile> {
         prop_oneof![
             ("[a-z-]{1,20}", any::<u64>(), prop::collection::vec(any::<u8>(), 0..40)).prop_map(
-                |(name, version, bytes)| { Inline::Role { name: name.parse().expect("a role name"), version, bytes } }
+                |(name, version, bytes)| {
+                    InlineFile::Role { name: name.parse().expect("a role name"), version, bytes }
+                }
             ),
             ("[a-z/]{1,20}", prop::collection::vec(any::<u8>(), 0..40))
-                .prop_map(|(path, bytes)| Inline::Target { path, bytes }),
+                .prop_map(|(path, bytes)| InlineFile::Target { path, bytes }),
         ]
     }
 
@@ -248,8 +250,8 @@ mod tests {
     }
 
     fn head() -> Head {
-        let role = Inline::Role { name: RoleName::targets(), version: 3, bytes: b"{}".to_vec() };
-        let target = Inline::Target { path: "channels/editor/stable.json".to_owned(), bytes: b"{}".to_vec() };
+        let role = InlineFile::Role { name: RoleName::targets(), version: 3, bytes: b"{}".to_vec() };
+        let target = InlineFile::Target { path: "channels/editor/stable.json".to_owned(), bytes: b"{}".to_vec() };
         Head { root_version: 1, timestamp: b"{}".to_vec(), snapshot: b"{}".to_vec(), inlines: vec![role, target] }
     }
 
@@ -267,19 +269,19 @@ mod tests {
     #[test]
     fn two_files_of_one_name_are_refused() {
         let mut twice = head();
-        twice.inlines.push(Inline::Role { name: RoleName::targets(), version: 4, bytes: Vec::new() });
+        twice.inlines.push(InlineFile::Role { name: RoleName::targets(), version: 4, bytes: Vec::new() });
         assert!(matches!(Head::decode(&twice.encode()), Err(HeadError::Malformed(_))));
     }
 
     #[test]
-    fn a_head_with_anything_to_spare_is_not_exact() {
+    fn a_head_with_surplus_bytes_is_not_canonical() {
         let bytes = head().encode();
         let unknown_field = [&bytes[..], b"\x28\x01"].concat();
         let field_twice = [&bytes[..], b"\x08\x01"].concat();
         let padded_number = [b"\x08\x81\x00", &bytes[2..]].concat();
         let default_written = [&b"\x08\x00"[..], &Head { root_version: 0, ..head() }.encode()].concat();
         for other in [unknown_field, field_twice, padded_number, default_written] {
-            assert_eq!(Head::decode(&other), Err(HeadError::NotExact));
+            assert_eq!(Head::decode(&other), Err(HeadError::NotCanonical));
         }
     }
 
@@ -287,16 +289,16 @@ mod tests {
     fn a_head_is_bounded() {
         let large = Head { timestamp: vec![b'x'; MAX_HEAD_BYTES], ..head() }.encode();
         assert_eq!(Head::decode(&large), Err(HeadError::TooLarge { found: large.len() }));
-        let target = |index: usize| Inline::Target { path: format!("p{index}"), bytes: Vec::new() };
+        let target = |index: usize| InlineFile::Target { path: format!("p{index}"), bytes: Vec::new() };
         let many = Head { inlines: (0..=MAX_HEAD_INLINES).map(target).collect(), ..head() };
         assert!(matches!(Head::decode(&many.encode()), Err(HeadError::Malformed(_))));
-        let nameless = Head { inlines: vec![Inline::Target { path: String::new(), bytes: Vec::new() }], ..head() };
+        let nameless = Head { inlines: vec![InlineFile::Target { path: String::new(), bytes: Vec::new() }], ..head() };
         assert!(matches!(Head::decode(&nameless.encode()), Err(HeadError::Malformed(_))));
     }
 
     proptest! {
         #[test]
-        fn a_head_survives_its_encoding(head in any_head()) {
+        fn every_head_round_trips(head in any_head()) {
             prop_assert_eq!(Head::decode(&head.encode()), Ok(head));
         }
     }

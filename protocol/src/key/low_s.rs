@@ -17,7 +17,7 @@ const ORDER: [u8; 32] = [
 ];
 
 /// The signature's form with the smaller `s`, in DER. `None` for bytes that are no signature in DER.
-pub(super) fn of(signature: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn normalise(signature: &[u8]) -> Option<Vec<u8>> {
     let [r, s] = two_integers(signature).ok()?;
     let (r, s) = (padded(&r)?, padded(&s)?);
     let mirrored = order_minus(&s)?;
@@ -77,20 +77,20 @@ mod tests {
     #[test]
     fn the_smaller_s_stays_and_the_larger_is_mirrored() {
         let mirrored = order_minus(&small(1)).expect("below the order");
-        assert_eq!(of(&signature(&small(5), &small(1))), Some(signature(&small(5), &small(1))));
-        assert_eq!(of(&signature(&small(5), &mirrored)), Some(signature(&small(5), &small(1))));
+        assert_eq!(normalise(&signature(&small(5), &small(1))), Some(signature(&small(5), &small(1))));
+        assert_eq!(normalise(&signature(&small(5), &mirrored)), Some(signature(&small(5), &small(1))));
     }
 
     #[test]
     fn r_is_never_changed() {
         let large = order_minus(&small(9)).expect("below the order");
-        assert_eq!(of(&signature(&large, &small(1))), Some(signature(&large, &small(1))));
+        assert_eq!(normalise(&signature(&large, &small(1))), Some(signature(&large, &small(1))));
     }
 
     #[test]
-    fn what_is_no_signature_in_der_has_no_form() {
+    fn invalid_der_is_not_normalised() {
         let good = signature(&small(5), &small(200));
-        assert!(of(&good).is_some());
+        assert!(normalise(&good).is_some());
         let longer = [&good[..], &[0]].concat();
         let padded = tagged(0x30, &[tagged(2, &[0, 5]), integer(&small(1))].concat());
         let negative = tagged(0x30, &[tagged(2, &[0x85]), integer(&small(1))].concat());
@@ -98,19 +98,19 @@ mod tests {
         let three = tagged(0x30, &[integer(&small(5)), integer(&small(1)), integer(&small(1))].concat());
         let above = signature(&small(5), &[0xff; 32]);
         for bad in [&[][..], &good[..4], &longer, &padded, &negative, &zero, &three, &above] {
-            assert_eq!(of(bad), None, "{bad:02x?}");
+            assert_eq!(normalise(bad), None, "{bad:02x?}");
         }
     }
 
     proptest! {
         #[test]
-        fn both_forms_of_a_signature_have_one_form(r in 1..=u8::MAX, s: [u8; 32]) {
+        fn both_forms_of_a_signature_normalise_alike(r in 1..=u8::MAX, s: [u8; 32]) {
             prop_assume!(s != [0; 32]);
             let Some(mirrored) = order_minus(&s) else { return Ok(()) };
-            let form = of(&signature(&small(r), &s));
+            let form = normalise(&signature(&small(r), &s));
             prop_assert!(form.is_some());
-            prop_assert_eq!(&form, &of(&signature(&small(r), &mirrored)));
-            prop_assert_eq!(form.as_deref().and_then(of), form);
+            prop_assert_eq!(&form, &normalise(&signature(&small(r), &mirrored)));
+            prop_assert_eq!(form.as_deref().and_then(normalise), form);
         }
     }
 }

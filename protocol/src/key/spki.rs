@@ -32,7 +32,7 @@ const MAX_EXPONENT_BITS: usize = 33;
 
 /// The modulus and the exponent of an RSA key, big-endian without leading zeros.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct RsaNumbers {
+pub(super) struct RsaComponents {
     pub(super) modulus: Vec<u8>,
     pub(super) exponent: Vec<u8>,
 }
@@ -48,7 +48,7 @@ pub(super) fn p256(pem: &str) -> Option<[u8; POINT_BYTES]> {
 }
 
 /// The numbers of an RSA key of 2048 to 8192 bits.
-pub(super) fn rsa(pem: &str) -> Option<RsaNumbers> {
+pub(super) fn rsa(pem: &str) -> Option<RsaComponents> {
     let der = unwrap_pem(pem)?;
     let info = SubjectPublicKeyInfoRef::from_der(&der).ok()?;
     info.algorithm.assert_algorithm_oid(RSA_ENCRYPTION).ok()?;
@@ -57,7 +57,7 @@ pub(super) fn rsa(pem: &str) -> Option<RsaNumbers> {
         return None;
     }
     let [modulus, exponent] = two_integers(info.subject_public_key.as_bytes()?).ok()?;
-    let numbers = RsaNumbers { modulus, exponent };
+    let numbers = RsaComponents { modulus, exponent };
     let is_odd = |number: &[u8]| number.last().is_some_and(|byte| byte & 1 == 1);
     let exponent_bits = bits(&numbers.exponent);
     let fits = (MIN_MODULUS_BITS..=MAX_MODULUS_BITS).contains(&bits(&numbers.modulus))

@@ -7,27 +7,27 @@
 use data_encoding::HEXLOWER_PERMISSIVE;
 use ring::signature::{ECDSA_P256_SHA256_ASN1, RSA_PSS_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey};
 
-use super::spki::{self, POINT_BYTES, RsaNumbers};
-use super::{Scheme, low_s};
+use super::spki::{self, POINT_BYTES, RsaComponents};
+use super::{SignatureScheme, low_s};
 
 /// A key that this version can verify with.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum VerifyingKey {
     Ed25519(Box<ed25519_dalek::VerifyingKey>),
     P256(Box<[u8; POINT_BYTES]>),
-    Rsa(Box<RsaNumbers>),
+    Rsa(Box<RsaComponents>),
 }
 
 impl VerifyingKey {
     /// The key that `public` states, for the pairs of key type and scheme that are known.
-    pub(super) fn read(keytype: &str, scheme: &Scheme, public: &str) -> Option<Self> {
+    pub(super) fn read(keytype: &str, scheme: &SignatureScheme, public: &str) -> Option<Self> {
         match (scheme, keytype) {
-            (Scheme::Ed25519, "ed25519") => ed25519(public),
+            (SignatureScheme::Ed25519, "ed25519") => ed25519(public),
             // Until 2023 the specification gave the key type the name of the scheme.
-            (Scheme::EcdsaSha2Nistp256, "ecdsa" | "ecdsa-sha2-nistp256") => {
+            (SignatureScheme::EcdsaSha2Nistp256, "ecdsa" | "ecdsa-sha2-nistp256") => {
                 spki::p256(public).map(|point| Self::P256(Box::new(point)))
             }
-            (Scheme::RsassaPssSha256, "rsa") => spki::rsa(public).map(|numbers| Self::Rsa(Box::new(numbers))),
+            (SignatureScheme::RsassaPssSha256, "rsa") => spki::rsa(public).map(|numbers| Self::Rsa(Box::new(numbers))),
             _ => None,
         }
     }
@@ -45,7 +45,7 @@ impl VerifyingKey {
             }
             // RFC 8017, 9.1: MGF1 with SHA-256, and a salt as long as the hash.
             Self::Rsa(numbers) => {
-                let RsaNumbers { modulus, exponent } = &**numbers;
+                let RsaComponents { modulus, exponent } = &**numbers;
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };
                 key.verify(&RSA_PSS_2048_8192_SHA256, message, signature).is_ok()
             }
@@ -53,9 +53,9 @@ impl VerifyingKey {
     }
 
     /// The one form among those that anybody can give a valid signature.
-    pub(super) fn exact_signature(&self, signature: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn canonical_signature(&self, signature: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Self::P256(_) => low_s::of(signature),
+            Self::P256(_) => low_s::normalise(signature),
             // Ed25519: the strict check leaves one form. RSA: a signature is one number below the
             // modulus, in as many bytes as the modulus has (RFC 8017, 8.1.2). Its signer can make another
             // with another salt, as the holder of any key can sign the same again; nobody else can.

@@ -81,7 +81,7 @@ fn an_empty_artifact_has_no_manifest() {
 
 proptest! {
     #[test]
-    fn every_manifest_survives_its_encoding(length in 1usize..200_000, step in 1usize..70_000) {
+    fn every_manifest_round_trips(length in 1usize..200_000, step in 1usize..70_000) {
         let manifest = build(&pattern(length), step);
         let bytes = manifest.encode();
         prop_assert_eq!(Manifest::decode(&bytes, &Digest::of(&bytes)), Ok(manifest));

@@ -137,7 +137,7 @@ impl Revoked {
     /// The same for two nodes that know the same.
     pub fn digest(&self) -> u64 {
         let all: Vec<u8> = self.signed.iter().flat_map(|signed| signed.as_str().bytes()).collect();
-        Digest::of(&all).number()
+        Digest::of(&all).prefix_u64()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::node_status::{Label, Labels, key_and_value};
+use crate::node_status::{Label, Labels, parse_label};
 use crate::text::quote;
 
 /// The word for every machine.
@@ -29,7 +29,7 @@ impl FromStr for Assignee {
         if text == ALL {
             return Ok(Self::All);
         }
-        let (key, value) = key_and_value(text).ok_or_else(|| InvalidAssignee(quote(text)))?;
+        let (key, value) = parse_label(text).ok_or_else(|| InvalidAssignee(quote(text)))?;
         Ok(Self::Labelled(key, value))
     }
 }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machines_are_meant_by_one_label_or_all_together() {
+    fn machines_are_selected_by_one_label_or_all_together() {
         let labels = Labels::from([("site".parse().expect("a label"), "berlin".parse().expect("a label"))]);
         for (text, is_meant) in [("site=berlin", true), ("site=paris", false), ("ring=berlin", false), ("all", true)] {
             let assignee: Assignee = text.parse().expect(text);

@@ -10,7 +10,7 @@ const MAX_SILENCE_S: u64 = 30 * 86_400;
 
 /// When failures are too many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Halt {
+pub struct HaltThreshold {
     /// Percent of the nodes that ended (or fell silent) for which the release failed, 1 to 100.
     pub failures_percent: u8,
     /// Nodes that must have ended before anything is concluded, at least 1.
@@ -20,7 +20,7 @@ pub struct Halt {
     pub silence_s: Option<u64>,
 }
 
-impl Halt {
+impl HaltThreshold {
     pub(super) fn validate(&self) -> Result<(), PolicyError> {
         if !(1..=100).contains(&self.failures_percent) {
             return Err(PolicyError::Halt("failures_percent must be 1 to 100"));
@@ -35,10 +35,10 @@ impl Halt {
     }
 
     /// Whether `failed` of `ended` nodes are too many.
-    pub fn is_passed(&self, failed: u64, ended: u64) -> bool {
-        ended >= u64::from(self.min_reports)
+    pub fn is_reached(&self, failed: u64, finished: u64) -> bool {
+        finished >= u64::from(self.min_reports)
             && failed > 0
-            && failed.saturating_mul(100) >= ended.saturating_mul(u64::from(self.failures_percent))
+            && failed.saturating_mul(100) >= finished.saturating_mul(u64::from(self.failures_percent))
     }
 }
 
@@ -47,35 +47,35 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const HALT: Halt = Halt { failures_percent: 20, min_reports: 5, silence_s: None };
+    const HALT: HaltThreshold = HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: None };
 
     #[test]
     fn a_threshold_needs_its_sample() {
-        assert!(!HALT.is_passed(4, 4), "four are too few to tell");
-        assert!(HALT.is_passed(1, 5) && !HALT.is_passed(1, 6));
-        assert!(!Halt { min_reports: 1, ..HALT }.is_passed(0, 0));
+        assert!(!HALT.is_reached(4, 4), "four are too few to tell");
+        assert!(HALT.is_reached(1, 5) && !HALT.is_reached(1, 6));
+        assert!(!HaltThreshold { min_reports: 1, ..HALT }.is_reached(0, 0));
     }
 
     #[test]
-    fn a_threshold_that_makes_no_sense_is_refused() {
+    fn an_invalid_threshold_is_refused() {
         for bad in [
-            Halt { failures_percent: 0, ..HALT },
-            Halt { failures_percent: 101, ..HALT },
-            Halt { min_reports: 0, ..HALT },
-            Halt { silence_s: Some(1), ..HALT },
-            Halt { silence_s: Some(u64::MAX), ..HALT },
+            HaltThreshold { failures_percent: 0, ..HALT },
+            HaltThreshold { failures_percent: 101, ..HALT },
+            HaltThreshold { min_reports: 0, ..HALT },
+            HaltThreshold { silence_s: Some(1), ..HALT },
+            HaltThreshold { silence_s: Some(u64::MAX), ..HALT },
         ] {
             assert!(matches!(bad.validate(), Err(PolicyError::Halt(_))), "{bad:?}");
         }
-        assert_eq!(Halt { silence_s: Some(3_600), ..HALT }.validate(), Ok(()));
+        assert_eq!(HaltThreshold { silence_s: Some(3_600), ..HALT }.validate(), Ok(()));
     }
 
     proptest! {
         #[test]
-        fn more_failures_never_open_again(percent in 1..=100_u8, ended in 0..1_000_u64, failed in 0..1_000_u64) {
-            let halt = Halt { failures_percent: percent, ..HALT };
-            let failed = failed.min(ended);
-            prop_assert!(!halt.is_passed(failed, ended) || halt.is_passed((failed + 1).min(ended), ended));
+        fn more_failures_never_lift_a_halt(percent in 1..=100_u8, finished in 0..1_000_u64, failed in 0..1_000_u64) {
+            let halt = HaltThreshold { failures_percent: percent, ..HALT };
+            let failed = failed.min(finished);
+            prop_assert!(!halt.is_reached(failed, finished) || halt.is_reached((failed + 1).min(finished), finished));
         }
     }
 }

@@ -6,7 +6,7 @@ fn at(seconds: i64) -> UtcTime {
 }
 
 fn rollout(stages: &[(u8, i64)]) -> Rollout {
-    let stages = stages.iter().map(|&(percent, from)| Stage { percent, at: at(from) }).collect();
+    let stages = stages.iter().map(|&(percent, from)| PercentStage { percent, at: at(from) }).collect();
     Rollout { start: at(0), stages, ..Rollout::full() }
 }
 
@@ -68,7 +68,7 @@ fn what_a_channel_keeps_has_the_published_form() {
         paused_at: Some(at(0)),
         pause_reason: Some("2 of 5 nodes failed".to_owned()),
         resumed_at: Some(at(100)),
-        halt: Some(Halt { failures_percent: 20, min_reports: 5, silence_s: Some(3_600) }),
+        halt: Some(HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: Some(3_600) }),
         plan: "ring=lab@now,100@+1d".parse().ok(),
         previous: Some(Version::new(1, 2, 3)),
         recalled: [Version::new(1, 2, 2)].into(),
@@ -91,29 +91,29 @@ fn what_a_channel_keeps_has_the_published_form() {
 }
 
 #[test]
-fn a_plan_for_every_release_names_no_day() {
+fn a_plan_has_only_relative_times() {
     let bad = ChannelPolicy { plan: "10@now,100@2027-01-18T08:00:00Z".parse().ok(), ..policy() };
     assert_eq!(bad.validate(), Err(PolicyError::Plan));
 }
 
 #[test]
-fn a_pause_costs_nobody_a_stage() {
+fn a_pause_skips_no_stage() {
     let mut policy = ChannelPolicy {
         rollout: Rollout { labels: vec![ring_at("lab", 50)], ..rollout(&[(1, 0), (10, 100), (100, 200)]) },
         paused: true,
         paused_at: Some(at(60)),
         ..ChannelPolicy::default()
     };
-    assert_eq!((policy.clock(at(1_060)), policy.clock(at(5))), (at(60), at(5)), "it never runs ahead");
+    assert_eq!((policy.rollout_time(at(1_060)), policy.rollout_time(at(5))), (at(60), at(5)), "it never runs ahead");
     policy.rollout.shift(at(60), 1_000);
     let later = Rollout { labels: vec![ring_at("lab", 50)], ..rollout(&[(1, 0), (10, 1_100), (100, 1_200)]) };
     assert_eq!(policy.rollout, later);
     policy.paused = false;
-    assert_eq!(policy.clock(at(1_060)), at(1_060));
+    assert_eq!(policy.rollout_time(at(1_060)), at(1_060));
 }
 
 #[test]
-fn what_a_later_version_wrote_is_kept_by_whoever_signs_next() {
+fn fields_of_a_later_version_are_preserved() {
     let text =
         r#"{"future":{"a":[1]},"paused":false,"rollout":{"start":"1970-01-01T00:00:00Z"},"schema":1,"yanked":[]}"#;
     let policy = ChannelPolicy::parse(text.as_bytes()).expect("a policy");
@@ -122,7 +122,7 @@ fn what_a_later_version_wrote_is_kept_by_whoever_signs_next() {
 
 #[test]
 fn a_threshold_or_a_reason_out_of_bounds_is_refused() {
-    let zero = Halt { failures_percent: 0, min_reports: 5, silence_s: None };
+    let zero = HaltThreshold { failures_percent: 0, min_reports: 5, silence_s: None };
     let bad = ChannelPolicy { halt: Some(zero), ..policy() };
     assert!(matches!(ChannelPolicy::parse(&bad.encode()), Err(PolicyError::Halt(_))));
     let bad = ChannelPolicy { pause_reason: Some("x".repeat(513)), ..policy() };
@@ -179,44 +179,48 @@ fn a_policy_that_would_be_too_large_may_not_be_published() {
 }
 
 #[test]
-fn a_node_learns_when_its_turn_comes() {
+fn a_node_learns_when_the_rollout_reaches_it() {
     let staged = rollout(&[(1, 10), (50, 20)]);
-    assert_eq!(staged.opens_at(99, &Labels::new(), at(10)), Opens::Now);
-    assert_eq!(staged.opens_at(100, &Labels::new(), at(10)), Opens::At(at(20)));
-    assert_eq!(staged.opens_at(0, &Labels::new(), at(0)), Opens::At(at(10)));
-    assert_eq!(staged.opens_at(5000, &Labels::new(), at(30)), Opens::Never);
-    assert_eq!(Rollout::full().opens_at(BUCKETS - 1, &Labels::new(), at(0)), Opens::Now);
-    assert_eq!(rollout(&[]).opens_at(0, &Labels::new(), at(-1)), Opens::At(at(0)));
-    assert_eq!(rollout(&[(100, -50)]).opens_at(0, &Labels::new(), at(-1)), Opens::At(at(0)));
+    assert_eq!(staged.opens_at(99, &Labels::new(), at(10)), RolloutOpening::Now);
+    assert_eq!(staged.opens_at(100, &Labels::new(), at(10)), RolloutOpening::At(at(20)));
+    assert_eq!(staged.opens_at(0, &Labels::new(), at(0)), RolloutOpening::At(at(10)));
+    assert_eq!(staged.opens_at(5000, &Labels::new(), at(30)), RolloutOpening::Never);
+    assert_eq!(Rollout::full().opens_at(PERCENTILE_STEPS - 1, &Labels::new(), at(0)), RolloutOpening::Now);
+    assert_eq!(rollout(&[]).opens_at(0, &Labels::new(), at(-1)), RolloutOpening::At(at(0)));
+    assert_eq!(rollout(&[(100, -50)]).opens_at(0, &Labels::new(), at(-1)), RolloutOpening::At(at(0)));
 }
 
 #[test]
-fn a_label_brings_a_turn_forward_and_never_back() {
+fn a_node_installs_at_its_earliest_stage_by_label_or_percentage() {
     let labels = vec![ring_at("office", 15), ring_at("lab", 5)];
     let staged = Rollout { labels, ..rollout(&[(1, 10), (50, 20)]) };
     let opens_at = |bucket, value, now| staged.opens_at(bucket, &ring(value), at(now));
-    assert_eq!(opens_at(9_999, "lab", 0), Opens::At(at(5)));
-    assert_eq!(opens_at(9_999, "lab", 5), Opens::Now);
-    assert_eq!(opens_at(9_999, "office", 5), Opens::At(at(15)));
-    assert_eq!(opens_at(0, "office", 5), Opens::At(at(10)), "its share comes first");
-    assert_eq!(opens_at(9_999, "shop", 5), Opens::Never);
+    assert_eq!(opens_at(9_999, "lab", 0), RolloutOpening::At(at(5)));
+    assert_eq!(opens_at(9_999, "lab", 5), RolloutOpening::Now);
+    assert_eq!(opens_at(9_999, "office", 5), RolloutOpening::At(at(15)));
+    assert_eq!(opens_at(0, "office", 5), RolloutOpening::At(at(10)), "its share comes first");
+    assert_eq!(opens_at(9_999, "shop", 5), RolloutOpening::Never);
     assert_eq!(staged.labels_at(at(5)).map(ToString::to_string).collect::<Vec<_>>(), ["ring=lab"]);
     assert_eq!(Rollout { stages: Vec::new(), ..staged.clone() }.labels_at(at(5)).count(), 0, "all nodes may install");
     let later = Rollout { start: at(8), ..staged };
-    assert_eq!(later.opens_at(9_999, &ring("lab"), at(5)), Opens::At(at(8)), "nobody installs before the start");
+    assert_eq!(
+        later.opens_at(9_999, &ring("lab"), at(5)),
+        RolloutOpening::At(at(8)),
+        "nobody installs before the start"
+    );
 }
 
 #[test]
-fn the_bucket_of_a_node_never_changes() {
-    assert_eq!(bucket(&Digest::of(b"artifact"), b"node"), 8713);
+fn the_percentile_of_a_node_never_changes() {
+    assert_eq!(percentile_of(&Digest::of(b"artifact"), b"node"), 8713);
 }
 
 #[test]
-fn buckets_are_even() {
+fn percentiles_are_uniform() {
     let artifact = Digest::of(b"artifact");
     let mut tenths = [0_u32; 10];
     for node in 0..20_000_u32 {
-        tenths[usize::from(bucket(&artifact, &node.to_be_bytes()) / 1000)] += 1;
+        tenths[usize::from(percentile_of(&artifact, &node.to_be_bytes()) / 1000)] += 1;
     }
     // Standard deviation 42; six of them.
     assert!(tenths.iter().all(|count| (1750..2250).contains(count)), "{tenths:?}");
@@ -226,7 +230,7 @@ fn buckets_are_even() {
 fn another_artifact_shuffles_the_nodes() {
     let first = |artifact: &[u8]| -> Vec<u32> {
         let artifact = Digest::of(artifact);
-        (0..10_000_u32).filter(|node| bucket(&artifact, &node.to_be_bytes()) < 100).collect()
+        (0..10_000_u32).filter(|node| percentile_of(&artifact, &node.to_be_bytes()) < 100).collect()
     };
     let (a, b) = (first(b"a"), first(b"b"));
     assert!(a.iter().filter(|node| b.contains(node)).count() < 10);
@@ -234,30 +238,30 @@ fn another_artifact_shuffles_the_nodes() {
 
 prop_compose! {
     fn any_rollout()(start in -100..100_i64, stages in prop::collection::vec((0..=100_u8, -100..100_i64), 0..6)) -> Rollout {
-        let stages = stages.into_iter().map(|(percent, from)| Stage { percent, at: at(from) }).collect();
+        let stages = stages.into_iter().map(|(percent, from)| PercentStage { percent, at: at(from) }).collect();
         Rollout { start: at(start), stages, ..Rollout::full() }
     }
 }
 
 proptest! {
     #[test]
-    fn a_rollout_never_shrinks_as_time_passes(rollout in any_rollout(), bucket in 0..BUCKETS, mut times in prop::collection::vec(-200..200_i64, 2)) {
+    fn a_rollout_never_shrinks_as_time_passes(rollout in any_rollout(), bucket in 0..PERCENTILE_STEPS, mut times in prop::collection::vec(-200..200_i64, 2)) {
         times.sort_unstable();
         let (earlier, later) = (at(times[0]), at(times[1]));
         prop_assert!(rollout.percent_at(earlier) <= rollout.percent_at(later));
         match rollout.opens_at(bucket, &Labels::new(), earlier) {
-            Opens::Now => prop_assert_eq!(rollout.opens_at(bucket, &Labels::new(), later), Opens::Now),
-            Opens::At(then) => {
-                let expected = if then <= later { Opens::Now } else { Opens::At(then) };
+            RolloutOpening::Now => prop_assert_eq!(rollout.opens_at(bucket, &Labels::new(), later), RolloutOpening::Now),
+            RolloutOpening::At(then) => {
+                let expected = if then <= later { RolloutOpening::Now } else { RolloutOpening::At(then) };
                 prop_assert_eq!(rollout.opens_at(bucket, &Labels::new(), later), expected);
             }
-            Opens::Never => prop_assert_eq!(rollout.opens_at(bucket, &Labels::new(), later), Opens::Never),
+            RolloutOpening::Never => prop_assert_eq!(rollout.opens_at(bucket, &Labels::new(), later), RolloutOpening::Never),
         }
     }
 
     #[test]
-    fn the_turn_and_the_percentage_agree(rollout in any_rollout(), bucket in 0..BUCKETS, now in -200..200_i64) {
-        let open = rollout.opens_at(bucket, &Labels::new(), at(now)) == Opens::Now;
+    fn the_opening_time_and_the_percentage_agree(rollout in any_rollout(), bucket in 0..PERCENTILE_STEPS, now in -200..200_i64) {
+        let open = rollout.opens_at(bucket, &Labels::new(), at(now)) == RolloutOpening::Now;
         prop_assert_eq!(open, bucket < u16::from(rollout.percent_at(at(now))) * 100);
     }
 }

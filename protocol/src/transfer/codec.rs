@@ -5,11 +5,11 @@
 
 use prost::Message;
 
-use super::{BlockRange, Control, TransferError, valid};
+use super::{BlockRange, ControlMessage, TransferError, require};
 use crate::digest::Digest;
 use crate::limits::{
-    MAX_ADDRESS_BYTES, MAX_CLOSED_GATES, MAX_CONTROL_FRAME_BYTES, MAX_EVIDENCE, MAX_EXCHANGED_PEERS, MAX_FOLLOWED,
-    MAX_HAVE_PIECES, MAX_HEAD_BYTES, MAX_LABELS, MAX_OUTCOME_TEXT_BYTES, MAX_PEER_ADDRESSES, MAX_PIECES,
+    MAX_ADDRESS_BYTES, MAX_CLOSED_GATES, MAX_CONTROL_FRAME_BYTES, MAX_EVIDENCE, MAX_EXCHANGED_PEERS, MAX_HAVE_PIECES,
+    MAX_HEAD_BYTES, MAX_LABELS, MAX_OUTCOME_TEXT_BYTES, MAX_PEER_ADDRESSES, MAX_PIECES, MAX_REPORTED_PRODUCTS,
     MAX_REVOCATIONS, MAX_SESSION_ARTIFACTS,
 };
 use crate::node_status::{ClosedGate, NodeStatus};
@@ -21,36 +21,36 @@ const MAX_GATE_BYTES: usize = 32;
 
 /// A message as protobuf: field numbers that never change, nothing checked yet.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Wire {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
-    kind: Option<Kind>,
+struct WireControl {
+    #[prost(oneof = "WireBody", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    kind: Option<WireBody>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum Kind {
+enum WireBody {
     /// Every other message.
     #[prost(string, tag = "1")]
     Json(String),
     #[prost(message, tag = "2")]
-    Announce(Announce),
+    Announce(WireAnnounce),
     #[prost(message, tag = "3")]
-    Have(Have),
+    Have(WireHave),
     #[prost(uint32, tag = "4")]
     Forget(u32),
     #[prost(message, tag = "5")]
-    Request(Block),
+    Request(WireBlock),
     #[prost(message, tag = "6")]
-    Cancel(Block),
+    Cancel(WireBlock),
     #[prost(message, tag = "7")]
-    Busy(Busy),
+    Busy(WireBusy),
     #[prost(message, tag = "8")]
-    FetchIntent(FetchIntent),
+    FetchIntent(WireIntent),
     #[prost(bytes = "vec", tag = "9")]
     NewHead(Vec<u8>),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Announce {
+struct WireAnnounce {
     #[prost(uint32, tag = "1")]
     handle: u32,
     #[prost(bytes = "vec", tag = "2")]
@@ -62,7 +62,7 @@ struct Announce {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Have {
+struct WireHave {
     #[prost(uint32, tag = "1")]
     handle: u32,
     #[prost(uint32, repeated, tag = "2")]
@@ -70,7 +70,7 @@ struct Have {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Block {
+struct WireBlock {
     #[prost(uint32, tag = "1")]
     handle: u32,
     #[prost(uint64, tag = "2")]
@@ -80,7 +80,7 @@ struct Block {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Busy {
+struct WireBusy {
     #[prost(uint32, tag = "1")]
     handle: u32,
     #[prost(uint64, tag = "2")]
@@ -92,7 +92,7 @@ struct Busy {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct FetchIntent {
+struct WireIntent {
     #[prost(uint32, tag = "1")]
     handle: u32,
     #[prost(fixed32, tag = "2")]
@@ -101,10 +101,10 @@ struct FetchIntent {
     pieces: Vec<u32>,
 }
 
-impl Control {
+impl ControlMessage {
     /// The message as a frame: length and body.
     pub fn to_frame(&self) -> Vec<u8> {
-        let message = Wire { kind: self.to_wire() };
+        let message = WireControl { kind: self.to_wire() };
         let length = message.encoded_len();
         let mut frame = Vec::with_capacity(4 + length);
         frame.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
@@ -112,32 +112,35 @@ impl Control {
         frame
     }
 
-    fn to_wire(&self) -> Option<Kind> {
-        let to_block =
-            |handle: &u32, block: &BlockRange| Block { handle: *handle, offset: block.offset, length: block.length };
+    fn to_wire(&self) -> Option<WireBody> {
+        let to_block = |handle: &u32, block: &BlockRange| WireBlock {
+            handle: *handle,
+            offset: block.offset,
+            length: block.length,
+        };
         Some(match self {
-            Self::Announce { handle, artifact, wants, have } => Kind::Announce(Announce {
+            Self::Announce { handle, artifact, wants, have } => WireBody::Announce(WireAnnounce {
                 handle: *handle,
                 artifact: artifact.as_bytes().to_vec(),
                 wants: *wants,
                 have: have.clone(),
             }),
-            Self::Have { handle, pieces } => Kind::Have(Have { handle: *handle, pieces: pieces.clone() }),
+            Self::Have { handle, pieces } => WireBody::Have(WireHave { handle: *handle, pieces: pieces.clone() }),
             Self::FetchIntent { handle, rank, pieces } => {
-                Kind::FetchIntent(FetchIntent { handle: *handle, rank: *rank, pieces: pieces.clone() })
+                WireBody::FetchIntent(WireIntent { handle: *handle, rank: *rank, pieces: pieces.clone() })
             }
-            Self::Forget { handle } => Kind::Forget(*handle),
-            Self::Request { handle, block } => Kind::Request(to_block(handle, block)),
-            Self::Cancel { handle, block } => Kind::Cancel(to_block(handle, block)),
-            Self::Busy { handle, block, retry_after_ms } => Kind::Busy(Busy {
+            Self::Forget { handle } => WireBody::Forget(*handle),
+            Self::Request { handle, block } => WireBody::Request(to_block(handle, block)),
+            Self::Cancel { handle, block } => WireBody::Cancel(to_block(handle, block)),
+            Self::Busy { handle, block, retry_after_ms } => WireBody::Busy(WireBusy {
                 handle: *handle,
                 offset: block.offset,
                 length: block.length,
                 retry_after_ms: *retry_after_ms,
             }),
-            Self::NewHead(head) => Kind::NewHead(head.clone()),
+            Self::NewHead(head) => WireBody::NewHead(head.clone()),
             Self::Unknown => return None,
-            other => Kind::Json(serde_json::to_string(other).expect("plain data")),
+            other => WireBody::Json(serde_json::to_string(other).expect("plain data")),
         })
     }
 
@@ -152,36 +155,36 @@ impl Control {
 
     /// Decodes the body of a frame.
     pub fn decode(body: &[u8]) -> Result<Self, TransferError> {
-        let message = Wire::decode(body).map_err(|error| TransferError::Encoding(error.to_string()))?;
+        let message = WireControl::decode(body).map_err(|error| TransferError::Encoding(error.to_string()))?;
         let Some(kind) = message.kind else { return Ok(Self::Unknown) };
         Ok(match kind {
-            Kind::Json(text) => Self::from_json(&text)?,
-            Kind::Announce(Announce { handle, artifact, wants, have }) => {
-                valid(have.len() <= MAX_PIECES as usize / 8, "a bitmap is too long")?;
+            WireBody::Json(text) => Self::from_json(&text)?,
+            WireBody::Announce(WireAnnounce { handle, artifact, wants, have }) => {
+                require(have.len() <= MAX_PIECES as usize / 8, "a bitmap is too long")?;
                 let artifact = Digest::try_from(&artifact[..]);
                 let artifact = artifact.map_err(|_| TransferError::Invalid("a digest is not 32 bytes"))?;
                 Self::Announce { handle: check_handle(handle)?, artifact, wants, have }
             }
-            Kind::Have(Have { handle, pieces }) => {
-                valid(pieces.len() <= MAX_HAVE_PIECES, "too many pieces in one message")?;
+            WireBody::Have(WireHave { handle, pieces }) => {
+                require(pieces.len() <= MAX_HAVE_PIECES, "too many pieces in one message")?;
                 Self::Have { handle: check_handle(handle)?, pieces }
             }
-            Kind::FetchIntent(FetchIntent { handle, rank, pieces }) => {
-                valid(pieces.len() <= MAX_HAVE_PIECES, "too many pieces in one message")?;
+            WireBody::FetchIntent(WireIntent { handle, rank, pieces }) => {
+                require(pieces.len() <= MAX_HAVE_PIECES, "too many pieces in one message")?;
                 Self::FetchIntent { handle: check_handle(handle)?, rank, pieces }
             }
-            Kind::Forget(handle) => Self::Forget { handle: check_handle(handle)? },
-            Kind::Request(Block { handle, offset, length }) => {
+            WireBody::Forget(handle) => Self::Forget { handle: check_handle(handle)? },
+            WireBody::Request(WireBlock { handle, offset, length }) => {
                 Self::Request { handle: check_handle(handle)?, block: BlockRange::new(offset, length)? }
             }
-            Kind::Cancel(Block { handle, offset, length }) => {
+            WireBody::Cancel(WireBlock { handle, offset, length }) => {
                 Self::Cancel { handle: check_handle(handle)?, block: BlockRange::new(offset, length)? }
             }
-            Kind::Busy(Busy { handle, offset, length, retry_after_ms }) => {
+            WireBody::Busy(WireBusy { handle, offset, length, retry_after_ms }) => {
                 Self::Busy { handle: check_handle(handle)?, block: BlockRange::new(offset, length)?, retry_after_ms }
             }
-            Kind::NewHead(head) => {
-                valid(head.len() <= MAX_HEAD_BYTES, "a head is too long")?;
+            WireBody::NewHead(head) => {
+                require(head.len() <= MAX_HEAD_BYTES, "a head is too long")?;
                 Self::NewHead(head)
             }
         })
@@ -205,10 +208,10 @@ impl Control {
                 check_text(text, MAX_OUTCOME_TEXT_BYTES)
             }
             Self::Status(status) => check_status(status),
-            Self::Evidence { sha256 } => valid(sha256.len() <= MAX_EVIDENCE, "too much evidence in one message"),
-            Self::Revoked(signed) => valid(signed.len() <= MAX_REVOCATIONS, "too many revocations in one message"),
+            Self::Evidence { sha256 } => require(sha256.len() <= MAX_EVIDENCE, "too much evidence in one message"),
+            Self::Revoked(signed) => require(signed.len() <= MAX_REVOCATIONS, "too many revocations in one message"),
             Self::Peers(peers) => {
-                valid(peers.len() <= MAX_EXCHANGED_PEERS, "too many peers")?;
+                require(peers.len() <= MAX_EXCHANGED_PEERS, "too many peers")?;
                 peers.iter().try_for_each(|record| check_addresses(&record.addresses))
             }
             Self::Meet { addresses, .. } => check_addresses(addresses),
@@ -222,27 +225,27 @@ impl Control {
 }
 
 fn check_handle(handle: u32) -> Result<u32, TransferError> {
-    valid(handle < MAX_SESSION_ARTIFACTS, "a handle is out of bounds").map(|()| handle)
+    require(handle < MAX_SESSION_ARTIFACTS, "a handle is out of bounds").map(|()| handle)
 }
 
-fn check_text(text: &str, most_bytes: usize) -> Result<(), TransferError> {
-    valid(text.len() <= most_bytes, "a text is too long")
+fn check_text(text: &str, max_bytes: usize) -> Result<(), TransferError> {
+    require(text.len() <= max_bytes, "a text is too long")
 }
 
 fn check_addresses(addresses: &[String]) -> Result<(), TransferError> {
-    valid(addresses.len() <= MAX_PEER_ADDRESSES, "too many addresses")?;
+    require(addresses.len() <= MAX_PEER_ADDRESSES, "too many addresses")?;
     addresses.iter().try_for_each(|address| check_text(address, MAX_ADDRESS_BYTES))
 }
 
 fn check_status(status: &NodeStatus) -> Result<(), TransferError> {
-    valid(status.labels.len() <= MAX_LABELS, "too many labels")?;
-    valid(status.products.len() <= MAX_FOLLOWED, "too many products")?;
-    valid(status.closed.len() <= MAX_CLOSED_GATES, "too many closed gates")?;
+    require(status.labels.len() <= MAX_LABELS, "too many labels")?;
+    require(status.products.len() <= MAX_REPORTED_PRODUCTS, "too many products")?;
+    require(status.closed.len() <= MAX_CLOSED_GATES, "too many closed gates")?;
     let mut installs = status.products.values().filter_map(|record| record.last.as_ref());
     installs.try_for_each(|last| check_text(&last.text, MAX_OUTCOME_TEXT_BYTES))?;
     status.closed.iter().try_for_each(|ClosedGate { gate, reason, .. }| {
         let is_name = gate.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-        valid(is_name && (1..=MAX_GATE_BYTES).contains(&gate.len()), "a gate's name is not valid")?;
+        require(is_name && (1..=MAX_GATE_BYTES).contains(&gate.len()), "a gate's name is not valid")?;
         check_text(reason, MAX_OUTCOME_TEXT_BYTES)
     })
 }

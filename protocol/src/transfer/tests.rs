@@ -1,10 +1,10 @@
 use super::*;
 use crate::limits::{
-    MAX_CLOSED_GATES, MAX_FOLLOWED, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME_BYTES, MAX_OUTCOME_TEXT_BYTES,
+    MAX_CLOSED_GATES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME_BYTES, MAX_OUTCOME_TEXT_BYTES, MAX_REPORTED_PRODUCTS,
     MAX_VERSION_BYTES,
 };
 use crate::node_status::{ClosedGate, ProductRecord};
-use crate::outcome::{Attempt, Outcome, fitting};
+use crate::outcome::{InstallOutcome, InstallReport, truncate_message};
 use crate::time::UtcTime;
 use proptest::prelude::*;
 use serde_json::Value;
@@ -14,7 +14,7 @@ fn block() -> impl Strategy<Value = BlockRange> {
         .prop_map(|(leaf, length)| BlockRange { offset: leaf * u64::from(LEAF_BYTES), length })
 }
 
-fn control() -> impl Strategy<Value = Control> {
+fn control() -> impl Strategy<Value = ControlMessage> {
     let handle = 0..MAX_SESSION_ARTIFACTS;
     let bytes = |most| proptest::collection::vec(any::<u8>(), 0..most);
     let peer = || {
@@ -22,7 +22,7 @@ fn control() -> impl Strategy<Value = Control> {
     };
     prop_oneof![
         ("[a-z/0-9.]{0,40}", any::<u64>(), any::<u64>(), any::<bool>()).prop_map(
-            |(agent, root_version, timestamp_version, visitor)| Control::Hello(Hello {
+            |(agent, root_version, timestamp_version, visitor)| ControlMessage::Hello(Hello {
                 visitor,
                 agent,
                 root_version,
@@ -34,43 +34,45 @@ fn control() -> impl Strategy<Value = Control> {
                 name: visitor.then(|| "seed-1".parse().expect("a name")),
             })
         ),
-        Just(Control::Grant("e30.AA".parse().expect("a signed text"))),
-        proptest::collection::vec(Just("e30.AA".parse().expect("a signed text")), 0..9).prop_map(Control::Revoked),
-        (any::<[u8; 32]>(), any::<[u8; 32]>())
-            .prop_map(|(artifact, key)| { Control::ArtifactKey { artifact: artifact.into(), key: ArtifactKey(key) } }),
-        ".{0,60}".prop_map(|by| Control::IdentityInUse { by }),
-        (any::<u64>(), any::<bool>()).prop_map(|(minor, has_begun)| Control::AskTurn {
+        Just(ControlMessage::Grant("e30.AA".parse().expect("a signed text"))),
+        proptest::collection::vec(Just("e30.AA".parse().expect("a signed text")), 0..9)
+            .prop_map(ControlMessage::Revoked),
+        (any::<[u8; 32]>(), any::<[u8; 32]>()).prop_map(|(artifact, key)| {
+            ControlMessage::ArtifactKey { artifact: artifact.into(), key: ArtifactKey(key) }
+        }),
+        ".{0,60}".prop_map(|by| ControlMessage::IdentityInUse { by }),
+        (any::<u64>(), any::<bool>()).prop_map(|(minor, has_begun)| ControlMessage::AskTurn {
             product: "app".parse().expect("a name"),
             channel: "beta".parse().expect("a name"),
             version: Version::new(1, minor, 0),
             has_begun,
         }),
-        (any::<bool>(), ".{0,60}").prop_map(|(granted, reason)| Control::Turn { granted, reason }),
-        ".{0,60}".prop_map(|reason| Control::Goodbye { reason }),
-        handle.clone().prop_map(|handle| Control::Forget { handle }),
-        peer().prop_map(|peer| Control::Introduce { peer }),
-        bytes(200).prop_map(Control::NewHead),
+        (any::<bool>(), ".{0,60}").prop_map(|(granted, reason)| ControlMessage::Turn { granted, reason }),
+        ".{0,60}".prop_map(|reason| ControlMessage::Goodbye { reason }),
+        handle.clone().prop_map(|handle| ControlMessage::Forget { handle }),
+        peer().prop_map(|peer| ControlMessage::Introduce { peer }),
+        bytes(200).prop_map(ControlMessage::NewHead),
         (proptest::collection::vec("[a-z/0-9]{0,60}", 0..4), "[a-z/0-9]{0,60}")
-            .prop_map(|(own, seen_at)| Control::Addresses { own, seen_at }),
+            .prop_map(|(own, seen_at)| ControlMessage::Addresses { own, seen_at }),
         (peer(), proptest::collection::vec("[a-z/0-9]{0,60}", 0..4), any::<bool>())
-            .prop_map(|(peer, addresses, leads)| Control::Meet { peer, addresses, leads }),
+            .prop_map(|(peer, addresses, leads)| ControlMessage::Meet { peer, addresses, leads }),
         (handle.clone(), any::<[u8; 32]>(), any::<bool>(), bytes(200)).prop_map(|(handle, digest, wants, have)| {
-            Control::Announce { handle, artifact: digest.into(), wants, have }
+            ControlMessage::Announce { handle, artifact: digest.into(), wants, have }
         }),
         (handle.clone(), proptest::collection::vec(any::<u32>(), 0..50))
-            .prop_map(|(handle, pieces)| Control::Have { handle, pieces }),
+            .prop_map(|(handle, pieces)| ControlMessage::Have { handle, pieces }),
         (handle.clone(), any::<u32>(), proptest::collection::vec(any::<u32>(), 0..50))
-            .prop_map(|(handle, rank, pieces)| Control::FetchIntent { handle, rank, pieces }),
-        (handle.clone(), block()).prop_map(|(handle, block)| Control::Request { handle, block }),
-        (handle.clone(), block()).prop_map(|(handle, block)| Control::Cancel { handle, block }),
-        (handle, block(), any::<u32>()).prop_map(|(handle, block, retry_after_ms)| Control::Busy {
+            .prop_map(|(handle, rank, pieces)| ControlMessage::FetchIntent { handle, rank, pieces }),
+        (handle.clone(), block()).prop_map(|(handle, block)| ControlMessage::Request { handle, block }),
+        (handle.clone(), block()).prop_map(|(handle, block)| ControlMessage::Cancel { handle, block }),
+        (handle, block(), any::<u32>()).prop_map(|(handle, block, retry_after_ms)| ControlMessage::Busy {
             handle,
             block,
             retry_after_ms
         }),
         (any::<u64>(), any::<u64>(), any::<Option<[u8; 32]>>()).prop_map(
             |(root_version, timestamp_version, sha256)| {
-                Control::Head { root_version, timestamp_version, timestamp_sha256: sha256.map(Digest::from) }
+                ControlMessage::Head { root_version, timestamp_version, timestamp_sha256: sha256.map(Digest::from) }
             }
         ),
         (proptest::collection::btree_map("[a-z]{1,9}", "[ä-ü]{1,9}", 0..MAX_LABELS), ".{0,60}", 0..1_i64 << 33)
@@ -87,7 +89,7 @@ fn control() -> impl Strategy<Value = Control> {
                     runs: (opens_at > 1).then(|| Version::new(1, 0, 0)),
                     last: Some(last).filter(|last| !last.text.is_empty()),
                 };
-                Control::Status(Box::new(NodeStatus {
+                ControlMessage::Status(Box::new(NodeStatus {
                     name: labels.keys().next().map(|key| label(key)),
                     labels: labels.iter().map(|(key, value)| (label(key), label(value))).collect(),
                     products: [((closed.product.clone(), closed.channel.clone()), record)].into(),
@@ -96,30 +98,32 @@ fn control() -> impl Strategy<Value = Control> {
                 }))
             }),
         proptest::collection::vec(any::<[u8; 32]>(), 0..8)
-            .prop_map(|ids| Control::Evidence { sha256: ids.into_iter().map(Digest::from).collect() }),
+            .prop_map(|ids| ControlMessage::Evidence { sha256: ids.into_iter().map(Digest::from).collect() }),
         proptest::collection::vec((peer(), proptest::collection::vec("[a-z/0-9]{0,60}", 0..4)), 0..10).prop_map(
-            |peers| Control::Peers(peers.into_iter().map(|(peer, addresses)| PeerRecord { peer, addresses }).collect())
+            |peers| ControlMessage::Peers(
+                peers.into_iter().map(|(peer, addresses)| PeerRecord { peer, addresses }).collect()
+            )
         ),
     ]
 }
 
 proptest! {
     #[test]
-    fn every_message_survives_its_frame(message in control()) {
+    fn every_message_round_trips(message in control()) {
         let frame = message.to_frame();
         let (header, body) = frame.split_first_chunk::<4>().expect("has a header");
-        prop_assert_eq!(Control::frame_length(*header), Ok(body.len()));
-        prop_assert_eq!(Control::decode(body), Ok(message));
+        prop_assert_eq!(ControlMessage::frame_length(*header), Ok(body.len()));
+        prop_assert_eq!(ControlMessage::decode(body), Ok(message));
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300), header in any::<[u8; 16]>()) {
-        let _ = Control::decode(&bytes);
+        let _ = ControlMessage::decode(&bytes);
         let _ = BlockHeader::decode(&header);
     }
 
     #[test]
-    fn every_block_header_survives_its_bytes(handle in 0..MAX_SESSION_ARTIFACTS, block in block()) {
+    fn every_block_header_round_trips(handle in 0..MAX_SESSION_ARTIFACTS, block in block()) {
         let header = BlockHeader { handle, block };
         prop_assert_eq!(BlockHeader::decode(&header.encode()), Ok(header));
     }
@@ -128,27 +132,27 @@ proptest! {
 #[test]
 fn a_frame_over_the_limit_is_refused_by_its_header() {
     let header = (MAX_CONTROL_FRAME_BYTES + 1).to_be_bytes();
-    assert_eq!(Control::frame_length(header), Err(TransferError::FrameTooLong(MAX_CONTROL_FRAME_BYTES + 1)));
+    assert_eq!(ControlMessage::frame_length(header), Err(TransferError::FrameTooLong(MAX_CONTROL_FRAME_BYTES + 1)));
 }
 
 #[test]
 fn messages_and_fields_of_a_later_version_are_ignored_not_refused() {
     // Field 99, length-delimited, two bytes: first as a message, then in one.
     let unknown = [0x9a, 0x06, 0x02, 1, 2];
-    assert_eq!(Control::decode(&unknown), Ok(Control::Unknown));
+    assert_eq!(ControlMessage::decode(&unknown), Ok(ControlMessage::Unknown));
     let have = [&[0x1a, 7, 0x08, 3][..], &unknown].concat();
-    assert_eq!(Control::decode(&have), Ok(Control::Have { handle: 3, pieces: Vec::new() }));
-    assert_eq!(Control::from_json(r#"{"wave":{"at":"the moon"}}"#), Ok(Control::Unknown));
-    let goodbye = Control::Goodbye { reason: "full".to_owned() };
-    assert_eq!(Control::from_json(r#"{"goodbye":{"reason":"full","later":7}}"#), Ok(goodbye));
-    assert!(Control::from_json(r#"{"goodbye":"#).is_err());
+    assert_eq!(ControlMessage::decode(&have), Ok(ControlMessage::Have { handle: 3, pieces: Vec::new() }));
+    assert_eq!(ControlMessage::from_json(r#"{"wave":{"at":"the moon"}}"#), Ok(ControlMessage::Unknown));
+    let goodbye = ControlMessage::Goodbye { reason: "full".to_owned() };
+    assert_eq!(ControlMessage::from_json(r#"{"goodbye":{"reason":"full","later":7}}"#), Ok(goodbye));
+    assert!(ControlMessage::from_json(r#"{"goodbye":"#).is_err());
 }
 
 /// Whether a message passes, after a change to one part of its JSON.
-fn passes(message: &Control, part: &str, value: impl Into<Value>) -> bool {
+fn passes(message: &ControlMessage, part: &str, value: impl Into<Value>) -> bool {
     let mut json = serde_json::to_value(message).expect("plain data");
     *json.pointer_mut(part).expect("it has that part") = value.into();
-    Control::from_json(&json.to_string()).is_ok_and(|message| message != Control::Unknown)
+    ControlMessage::from_json(&json.to_string()).is_ok_and(|message| message != ControlMessage::Unknown)
 }
 
 fn label(text: &str) -> Label {
@@ -156,12 +160,12 @@ fn label(text: &str) -> Label {
 }
 
 /// An install that failed.
-fn attempt(text: &str) -> Attempt {
-    Attempt {
+fn attempt(text: &str) -> InstallReport {
+    InstallReport {
         number: u64::MAX,
         version: Version::new(1, 2, 3),
         artifact: Digest::of(&[3]),
-        outcome: Outcome::Failed,
+        outcome: InstallOutcome::Failed,
         at: UtcTime::from_unix(0),
         text: text.to_owned(),
     }
@@ -192,7 +196,7 @@ fn status(products: impl IntoIterator<Item = (String, ProductRecord)>) -> NodeSt
 fn a_status_out_of_bounds_is_refused() {
     let record = ProductRecord { runs: Some(Version::new(1, 0, 0)), last: Some(attempt("")) };
     let status = status([("app".to_owned(), record)]);
-    let message = Control::Status(Box::new(status.clone()));
+    let message = ControlMessage::Status(Box::new(status.clone()));
     let long = || "x".repeat(MAX_OUTCOME_TEXT_BYTES + 1);
     assert!(passes(&message, "/status/closed/0/gate", "of_a_later_version"));
     assert!(!passes(&message, "/status/closed/0/gate", "<b>"));
@@ -201,31 +205,36 @@ fn a_status_out_of_bounds_is_refused() {
     assert!(!passes(&message, "/status/products/0/0/0", "../etc"));
     assert!(!passes(&message, "/status/products/0/1/runs", format!("1.0.0-{}", "x".repeat(MAX_VERSION_BYTES))));
     assert!(!passes(&message, "/status/products/0/1/last/text", long()));
-    let decode = |status| Control::decode(&Control::Status(Box::new(status)).to_frame()[4..]);
+    let decode = |status| ControlMessage::decode(&ControlMessage::Status(Box::new(status)).to_frame()[4..]);
     let many = |count| (0..count).map(|number| format!("n{number}"));
     let labels = many(MAX_LABELS + 1).map(|name| (label(&name), label("a"))).collect();
     assert!(decode(NodeStatus { labels, ..status.clone() }).is_err());
     let closed = vec![closed("app"); MAX_CLOSED_GATES + 1];
     assert!(decode(NodeStatus { closed, ..status }).is_err());
-    assert!(decode(self::status(many(MAX_FOLLOWED + 1).map(|name| (name, ProductRecord::default())))).is_err());
+    assert!(
+        decode(self::status(many(MAX_REPORTED_PRODUCTS + 1).map(|name| (name, ProductRecord::default())))).is_err()
+    );
 }
 
 #[test]
 fn an_outcome_of_a_later_version_is_ignored_and_the_rest_of_the_status_counts() {
     let runs = Some(Version::new(1, 0, 0));
     let said = status([("app".to_owned(), ProductRecord { runs: runs.clone(), last: Some(attempt("")) })]);
-    let json = serde_json::to_string(&Control::Status(Box::new(said))).expect("plain data");
-    let heard = Control::from_json(&json.replace("failed", "postponed"));
-    assert_eq!(heard, Ok(Control::Status(Box::new(status([("app".to_owned(), ProductRecord { runs, last: None })])))));
+    let json = serde_json::to_string(&ControlMessage::Status(Box::new(said))).expect("plain data");
+    let heard = ControlMessage::from_json(&json.replace("failed", "postponed"));
+    assert_eq!(
+        heard,
+        Ok(ControlMessage::Status(Box::new(status([("app".to_owned(), ProductRecord { runs, last: None })]))))
+    );
 }
 
 #[test]
 fn the_longest_status_fits_a_frame() {
     let name = |number: usize| format!("{number:0>MAX_NAME_BYTES$}");
     let quotes = |number: usize| label(&format!("{number:\"<MAX_LABEL_BYTES$}"));
-    let text = fitting(&"\"".repeat(MAX_OUTCOME_TEXT_BYTES));
+    let text = truncate_message(&"\"".repeat(MAX_OUTCOME_TEXT_BYTES));
     let version: Version = format!("1.0.0-{}", "x".repeat(MAX_VERSION_BYTES - 6)).parse().expect("a version");
-    let last = Attempt { version: version.clone(), outcome: Outcome::RolledBack, ..attempt(&text) };
+    let last = InstallReport { version: version.clone(), outcome: InstallOutcome::RolledBack, ..attempt(&text) };
     let record = ProductRecord { runs: Some(version), last: Some(last) };
     let closed = |number| ClosedGate {
         channel: name(0).parse().expect("a name"),
@@ -234,11 +243,11 @@ fn the_longest_status_fits_a_frame() {
         opens_at: Some(UtcTime::from_unix(0)),
         ..closed(&name(number))
     };
-    let products = (0..MAX_FOLLOWED).map(|number| {
+    let products = (0..MAX_REPORTED_PRODUCTS).map(|number| {
         let channel = name(0).parse().expect("a name");
         ((name(number).parse().expect("a name"), channel), record.clone())
     });
-    let message = Control::Status(Box::new(NodeStatus {
+    let message = ControlMessage::Status(Box::new(NodeStatus {
         name: Some(quotes(0)),
         labels: (0..MAX_LABELS).map(|number| (quotes(number), quotes(0))).collect(),
         agent: Some(quotes(0)),
@@ -247,7 +256,7 @@ fn the_longest_status_fits_a_frame() {
     }));
     let frame = message.to_frame();
     assert!(frame.len() <= MAX_CONTROL_FRAME_BYTES as usize, "{}", frame.len());
-    assert_eq!(Control::decode(&frame[4..]), Ok(message));
+    assert_eq!(ControlMessage::decode(&frame[4..]), Ok(message));
 }
 
 #[test]

@@ -29,9 +29,9 @@ use super::error::TufError;
 use super::part::RoleName;
 use super::role::{Root, Targets, TopRole};
 use super::sign::sign_role;
-use super::signers::Signers;
-use super::threshold::Authority;
-use super::trusted::{Trusted, repository_id};
+use super::signers::RoleSigners;
+use super::threshold::RoleAuthority;
+use super::trusted::{TrustedMetadata, repository_id};
 use super::verified::Verified;
 
 mod changes;
@@ -39,10 +39,10 @@ mod drafts;
 mod file;
 mod signatures;
 
-use drafts::{Content, Draft, add_companions, check_not_locked_out, rank};
+use drafts::{CeremonyDraft, DraftContent, add_affected_roles, check_not_locked_out, rank};
 
 pub use changes::CeremonyChange;
-pub use signatures::{Finished, Quorum};
+pub use signatures::{FinishedCeremony, Quorum};
 
 /// Drafts of one ceremony. Bounds the signature checks that one file causes.
 const MAX_DRAFTS: usize = 256;
@@ -95,7 +95,7 @@ pub enum CeremonyError {
 
 /// What is to be changed: the parts as they shall be. Versions are set by the ceremony.
 #[derive(Debug, Clone, Default)]
-pub struct Edits {
+pub struct CeremonyEdits {
     pub root: Option<Root>,
     /// The next metadata of targets roles, top-level or delegated.
     pub roles: BTreeMap<RoleName, Targets>,
@@ -105,24 +105,24 @@ pub struct Edits {
 #[derive(Clone)]
 pub struct Ceremony {
     roots: Vec<Vec<u8>>,
-    chain: Trusted,
+    chain: TrustedMetadata,
     bases: BTreeMap<RoleName, Verified<Targets>>,
     /// Delegators before those they delegate to.
-    drafts: Vec<Draft>,
+    drafts: Vec<CeremonyDraft>,
 }
 
 /// Whether a ceremony file carries only the end of this chain.
-fn is_long(roots: &[Vec<u8>]) -> bool {
+fn is_chain_too_long(roots: &[Vec<u8>]) -> bool {
     roots.iter().map(Vec::len).sum::<usize>() > MAX_CEREMONY_CHAIN_BYTES
 }
 
-fn verify_chain(roots: &[Vec<u8>]) -> Result<Trusted, CeremonyError> {
+fn verify_chain(roots: &[Vec<u8>]) -> Result<TrustedMetadata, CeremonyError> {
     let Some((first, rest)) = roots.split_first() else {
         return Err(CeremonyError::Malformed("it holds no root".to_owned()));
     };
     let mut chain = match repository_id(first) {
-        Ok(repository) => Trusted::from_first_root(first, &repository),
-        Err(TufError::Version { .. }) => Trusted::from_trusted_root(first),
+        Ok(repository) => TrustedMetadata::from_first_root(first, &repository),
+        Err(TufError::Version { .. }) => TrustedMetadata::from_trusted_root(first),
         Err(error) => Err(error),
     }
     .map_err(CeremonyError::Base)?;
@@ -137,18 +137,18 @@ impl Ceremony {
     /// root files, oldest first. Roles that the change hands to other keys are drafted along with it,
     /// unchanged but for their version and `expires`, unless `signs_itself` says that the seed does.
     pub fn new(
-        trusted: &Trusted,
+        trusted: &TrustedMetadata,
         roots: Vec<Vec<u8>>,
-        edits: Edits,
+        edits: CeremonyEdits,
         expires: UtcTime,
-        signs_itself: &dyn Fn(&RoleName) -> bool,
+        is_online: &dyn Fn(&RoleName) -> bool,
     ) -> Result<Self, CeremonyError> {
         let mut roles = edits.roles;
         let mut root = edits.root;
         if let Some(root) = &mut root {
             root.version = trusted.root().version.saturating_add(1);
         }
-        add_companions(trusted, root.as_ref(), &mut roles, expires, signs_itself);
+        add_affected_roles(trusted, root.as_ref(), &mut roles, expires, is_online);
         let mut bases = Vec::new();
         if !roles.is_empty()
             && let Some(targets) = trusted.role(&RoleName::targets())
@@ -165,7 +165,7 @@ impl Ceremony {
             }
             drafts.push((role, sign_role(&targets, &[])));
         }
-        let roots = if is_long(&roots) { roots.into_iter().next_back().into_iter().collect() } else { roots };
+        let roots = if is_chain_too_long(&roots) { roots.into_iter().next_back().into_iter().collect() } else { roots };
         Self::assemble(roots, bases, drafts)
     }
 
@@ -175,7 +175,7 @@ impl Ceremony {
         bases: Vec<(RoleName, Vec<u8>)>,
         drafts: Vec<(RoleName, Vec<u8>)>,
     ) -> Result<Self, CeremonyError> {
-        if is_long(&roots) || drafts.len() > MAX_DRAFTS || bases.len() > MAX_DRAFTS + 1 {
+        if is_chain_too_long(&roots) || drafts.len() > MAX_DRAFTS || bases.len() > MAX_DRAFTS + 1 {
             return Err(CeremonyError::Malformed("it holds far too many parts".to_owned()));
         }
         if drafts.is_empty() {
@@ -183,9 +183,9 @@ impl Ceremony {
         }
         let chain = verify_chain(&roots)?;
         let mut ceremony = Self { roots, chain, bases: BTreeMap::new(), drafts: Vec::new() };
-        ceremony.take_bases(bases)?;
-        let mut parsed: Vec<Draft> =
-            drafts.into_iter().map(|(role, bytes)| Draft::parse(role, &bytes)).collect::<Result<_, _>>()?;
+        ceremony.verify_bases(bases)?;
+        let mut parsed: Vec<CeremonyDraft> =
+            drafts.into_iter().map(|(role, bytes)| CeremonyDraft::parse(role, &bytes)).collect::<Result<_, _>>()?;
         parsed.sort_by(|a, b| (rank(&a.role), &a.role).cmp(&(rank(&b.role), &b.role)));
         ceremony.drafts = parsed;
         for draft in &ceremony.drafts {
@@ -196,9 +196,9 @@ impl Ceremony {
         Ok(ceremony)
     }
 
-    fn take_bases(&mut self, bases: Vec<(RoleName, Vec<u8>)>) -> Result<(), CeremonyError> {
+    fn verify_bases(&mut self, bases: Vec<(RoleName, Vec<u8>)>) -> Result<(), CeremonyError> {
         let mut bases: BTreeMap<RoleName, Vec<u8>> = bases.into_iter().collect();
-        let check = |role: &RoleName, bytes: &[u8], authority: &Authority<'_>| {
+        let check = |role: &RoleName, bytes: &[u8], authority: &RoleAuthority<'_>| {
             let envelope = Envelope::parse(role, bytes, MAX_TARGETS_BYTES)?;
             Verified::<Targets>::check(envelope, authority)
         };
@@ -218,10 +218,10 @@ impl Ceremony {
         Ok(())
     }
 
-    fn check_version(&self, draft: &Draft) -> Result<(), CeremonyError> {
+    fn check_version(&self, draft: &CeremonyDraft) -> Result<(), CeremonyError> {
         let base = match draft.content {
-            Content::Root(_) => Some(self.chain.root().version),
-            Content::Targets(_) => self.bases.get(&draft.role).map(|base| base.version),
+            DraftContent::Root(_) => Some(self.chain.root().version),
+            DraftContent::Targets(_) => self.bases.get(&draft.role).map(|base| base.version),
         };
         let expected = base.map_or(Some(1), |base| base.checked_add(1));
         if expected == Some(draft.version()) {
@@ -234,7 +234,7 @@ impl Ceremony {
 
     /// Refuses every signature that is not valid by a key that may sign, and any second way of writing
     /// one: they would only get in the way later.
-    fn check_signatures(&self, draft: &Draft) -> Result<(), CeremonyError> {
+    fn check_signatures(&self, draft: &CeremonyDraft) -> Result<(), CeremonyError> {
         let authorised = self.signers(draft)?;
         for signature in draft.envelope.signatures() {
             let bad = || CeremonyError::BadSignature { role: draft.role.clone(), keyid: signature.keyid.clone() };
@@ -251,25 +251,25 @@ impl Ceremony {
 
     fn root_after(&self) -> &Root {
         let drafted = self.drafts.iter().find_map(|draft| match &draft.content {
-            Content::Root(root) => Some(&**root),
-            Content::Targets(_) => None,
+            DraftContent::Root(root) => Some(&**root),
+            DraftContent::Targets(_) => None,
         });
         drafted.unwrap_or_else(|| self.chain.root())
     }
 
     fn targets_after(&self) -> Option<&Targets> {
         let drafted = self.drafts.iter().find_map(|draft| match &draft.content {
-            Content::Targets(targets) if draft.role == RoleName::targets() => Some(targets),
+            DraftContent::Targets(targets) if draft.role == RoleName::targets() => Some(targets),
             _ => None,
         });
         drafted.or_else(|| self.bases.get(&RoleName::targets()).map(|base| &**base))
     }
 
     /// Who must sign a draft, by whose word.
-    fn signers(&self, draft: &Draft) -> Result<Vec<(RoleName, u64, Signers)>, CeremonyError> {
+    fn signers(&self, draft: &CeremonyDraft) -> Result<Vec<(RoleName, u64, RoleSigners)>, CeremonyError> {
         let old = self.chain.root();
         match (&draft.content, TopRole::of(&draft.role)) {
-            (Content::Root(new), _) => {
+            (DraftContent::Root(new), _) => {
                 let mut signers = vec![(RoleName::root(), old.version, old.signers(TopRole::Root))];
                 let by_new = new.signers(TopRole::Root);
                 if signers.iter().all(|(_, _, by_old)| *by_old != by_new) {
@@ -277,11 +277,11 @@ impl Ceremony {
                 }
                 Ok(signers)
             }
-            (Content::Targets(_), Some(top)) => {
+            (DraftContent::Targets(_), Some(top)) => {
                 let root = self.root_after();
                 Ok(vec![(RoleName::root(), root.version, root.signers(top))])
             }
-            (Content::Targets(_), None) => {
+            (DraftContent::Targets(_), None) => {
                 let targets = self.targets_after();
                 let signers = targets.and_then(|targets| targets.delegations.as_ref()?.signers(&draft.role));
                 let (Some(targets), Some(signers)) = (targets, signers) else {
@@ -318,49 +318,51 @@ impl Ceremony {
     }
 
     pub fn changes(&self) -> Vec<CeremonyChange> {
-        let mut found = Vec::new();
+        let mut list = Vec::new();
         for draft in &self.drafts {
             match &draft.content {
-                Content::Root(root) => changes::of_root(self.chain.root(), root, &mut found),
-                Content::Targets(targets) => {
-                    changes::of_targets(
+                DraftContent::Root(root) => changes::diff_root(self.chain.root(), root, &mut list),
+                DraftContent::Targets(targets) => {
+                    changes::diff_targets(
                         &draft.role,
                         self.bases.get(&draft.role).map(|base| &**base),
                         targets,
-                        &mut found,
+                        &mut list,
                     );
                 }
             }
         }
-        found
+        list
     }
 
     /// Whether everything that is drafted is what `trusted` holds already.
-    pub fn is_in_force(&self, trusted: &Trusted) -> bool {
+    pub fn is_applied(&self, trusted: &TrustedMetadata) -> bool {
         self.drafts.iter().all(|draft| {
             let digest = draft.envelope.signed_digest();
             match &draft.content {
-                Content::Root(_) => trusted.root().signed_digest() == digest,
-                Content::Targets(_) => trusted.role(&draft.role).is_some_and(|role| role.signed_digest() == digest),
+                DraftContent::Root(_) => trusted.root().signed_digest() == digest,
+                DraftContent::Targets(_) => {
+                    trusted.role(&draft.role).is_some_and(|role| role.signed_digest() == digest)
+                }
             }
         })
     }
 
     /// A drafted role that no longer fits `trusted`: it was changed since the draft was made, or others
     /// may sign it now. What else was changed meanwhile does no harm.
-    pub fn outdated(&self, trusted: &Trusted) -> Option<RoleName> {
+    pub fn outdated(&self, trusted: &TrustedMetadata) -> Option<RoleName> {
         let is_drafted = |role: &RoleName| self.drafts.iter().any(|draft| draft.role == *role);
-        let is_outdated = |draft: &&Draft| {
+        let is_outdated = |draft: &&CeremonyDraft| {
             let digest = |metadata: Option<&Verified<Targets>>| metadata.map(Verified::signed_digest);
-            let Content::Targets(_) = &draft.content else {
+            let DraftContent::Targets(_) = &draft.content else {
                 return self.chain.root().signed_digest() != trusted.root().signed_digest();
             };
             if digest(self.bases.get(&draft.role)) != digest(trusted.role(&draft.role)) {
                 return true;
             }
             let delegator = if draft.role == RoleName::targets() { RoleName::root() } else { RoleName::targets() };
-            let then = self.signers(draft).ok().and_then(|signers| signers.into_iter().next());
-            !is_drafted(&delegator) && then.map(|(_, _, signers)| signers) != trusted.signers(&draft.role)
+            let drafted_for = self.signers(draft).ok().and_then(|signers| signers.into_iter().next());
+            !is_drafted(&delegator) && drafted_for.map(|(_, _, signers)| signers) != trusted.signers(&draft.role)
         };
         self.drafts.iter().find(is_outdated).map(|draft| draft.role.clone())
     }

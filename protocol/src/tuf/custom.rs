@@ -11,9 +11,9 @@ use crate::canonical;
 /// A node keeps that of every release that is listed, and reads it when the list changes. So it is kept as text:
 /// the value takes six times the memory.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Custom(Box<str>);
+pub struct CustomJson(Box<str>);
 
-impl Custom {
+impl CustomJson {
     /// What `value` says.
     ///
     /// # Panics
@@ -32,19 +32,19 @@ impl Custom {
     }
 }
 
-impl fmt::Debug for Custom {
+impl fmt::Debug for CustomJson {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl serde::Serialize for Custom {
+impl serde::Serialize for CustomJson {
     fn serialize<S: serde::Serializer>(&self, writer: S) -> Result<S::Ok, S::Error> {
         self.value().serialize(writer)
     }
 }
 
-impl<'de> serde::Deserialize<'de> for Custom {
+impl<'de> serde::Deserialize<'de> for CustomJson {
     fn deserialize<D: serde::Deserializer<'de>>(reader: D) -> Result<Self, D::Error> {
         Value::deserialize(reader).map(|value| Self::new(&value))
     }
@@ -57,11 +57,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_the_same_after_it_was_kept() {
+    fn a_value_round_trips() {
         for value in [json!(null), json!([1, -1, u64::MAX]), json!({"b": "one\n\ttwo\u{7f}\"\\é", "a": {"": []}})] {
-            let custom = Custom::new(&value);
+            let custom = CustomJson::new(&value);
             assert_eq!(custom.value(), value);
-            assert_eq!(serde_json::from_value::<Custom>(value.clone()).expect("any JSON"), custom);
+            assert_eq!(serde_json::from_value::<CustomJson>(value.clone()).expect("any JSON"), custom);
             assert_eq!(canonical::value_of(&custom), value);
         }
     }

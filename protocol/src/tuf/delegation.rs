@@ -11,14 +11,14 @@ use crate::digest::Digest;
 use crate::key::{KeyId, PublicKey};
 use crate::limits::MAX_TARGET_PATH_BYTES;
 
-use super::part::{Keys, RoleName, check_keys, check_threshold};
-use super::threshold::Authority;
+use super::part::{KeyTable, RoleName, check_keys, check_threshold};
+use super::threshold::RoleAuthority;
 
 /// The delegations of one targets role, in order of priority.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct Delegations {
     /// The key table.
-    pub keys: Keys,
+    pub keys: KeyTable,
     /// Who may speak, the first that matches first.
     #[serde(default)]
     pub roles: Vec<DelegatedRole>,
@@ -119,9 +119,9 @@ impl Delegations {
         self.roles.iter().find(|role| role.name == *name)
     }
 
-    pub(super) fn authority(&self, name: &RoleName) -> Option<Authority<'_>> {
+    pub(super) fn authority(&self, name: &RoleName) -> Option<RoleAuthority<'_>> {
         let role = self.role(name)?;
-        Some(Authority { keys: &self.keys, keyids: &role.keyids, threshold: role.threshold })
+        Some(RoleAuthority { keys: &self.keys, keyids: &role.keyids, threshold: role.threshold })
     }
 
     pub(super) fn validate(&self) -> Result<(), String> {

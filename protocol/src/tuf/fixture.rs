@@ -1,6 +1,6 @@
 //! A whole repository for tests: one product, `editor`, with one release and one channel.
 //!
-//! Tests change the plain structs and call [`Repository::files`], which signs everything and makes the
+//! Tests change the plain structs and call [`FixtureRepository::files`], which signs everything and makes the
 //! snapshot and the timestamp name exactly what was signed.
 
 use std::collections::BTreeMap;
@@ -10,8 +10,8 @@ use crate::key::{PublicKey, SigningKey};
 use crate::time::UtcTime;
 
 use super::{
-    Change, DelegatedRole, Delegations, Expiry, FileMeta, RoleName, Root, Snapshot, TargetInfo, Targets, Timestamp,
-    TopRole, Trusted, repository_id, sign_role,
+    DelegatedRole, Delegations, ExpiryCheck, FileMeta, MetadataChange, RoleName, Root, Snapshot, TargetInfo, Targets,
+    Timestamp, TopRole, TrustedMetadata, repository_id, sign_role,
 };
 
 pub(crate) mod p256;
@@ -26,8 +26,8 @@ pub(crate) fn later() -> UtcTime {
     now().plus_days(14)
 }
 
-pub(crate) fn enforce() -> Expiry {
-    Expiry::Enforce(now())
+pub(crate) fn enforce() -> ExpiryCheck {
+    ExpiryCheck::Enforce(now())
 }
 
 pub(crate) fn key(seed: u8) -> SigningKey {
@@ -56,7 +56,7 @@ pub(crate) const POLICY: &[u8] = br#"{"schema":1,"version":"1.0.0"}"#;
 
 /// The repository as its owner edits it.
 #[derive(Clone)]
-pub(crate) struct Repository {
+pub(crate) struct FixtureRepository {
     pub(crate) root: Root,
     pub(crate) timestamp: Timestamp,
     pub(crate) snapshot: Snapshot,
@@ -69,7 +69,7 @@ pub(crate) struct Repository {
 
 /// The repository as its clients fetch it.
 #[derive(Clone)]
-pub(crate) struct Files {
+pub(crate) struct FixtureFiles {
     pub(crate) root: Vec<u8>,
     pub(crate) timestamp: Vec<u8>,
     pub(crate) snapshot: Vec<u8>,
@@ -81,7 +81,7 @@ pub(crate) fn sign<T: super::Role>(role: &T, seeds: &[u8]) -> Vec<u8> {
     sign_role(role, &keys.iter().collect::<Vec<_>>())
 }
 
-impl Repository {
+impl FixtureRepository {
     pub(crate) fn new() -> Self {
         let root = Root::new(1, now().plus_days(365))
             .with_role(TopRole::Root, 1, &[public(ROOT)])
@@ -152,7 +152,7 @@ impl Repository {
     }
 
     /// Signs everything as it stands.
-    pub(crate) fn files(&self) -> Files {
+    pub(crate) fn files(&self) -> FixtureFiles {
         let roles: BTreeMap<RoleName, Vec<u8>> =
             self.roles.iter().map(|(name, (targets, seeds))| (name.clone(), sign(targets, seeds))).collect();
         let mut snapshot = self.snapshot.clone();
@@ -164,10 +164,10 @@ impl Repository {
     }
 
     /// Signs everything around a snapshot that may not fit the roles.
-    pub(crate) fn files_of(&self, snapshot: &Snapshot, roles: BTreeMap<RoleName, Vec<u8>>) -> Files {
+    pub(crate) fn files_of(&self, snapshot: &Snapshot, roles: BTreeMap<RoleName, Vec<u8>>) -> FixtureFiles {
         let bytes = sign(snapshot, &self.snapshot_signers);
         let timestamp = Timestamp { snapshot: FileMeta::of(snapshot.version, &bytes), ..self.timestamp.clone() };
-        Files {
+        FixtureFiles {
             root: sign(&self.root, &self.root_signers),
             timestamp: sign(&timestamp, &self.timestamp_signers),
             snapshot: bytes,
@@ -180,29 +180,29 @@ impl Repository {
     }
 
     /// A node that has loaded everything.
-    pub(crate) fn trusted(&self) -> Trusted {
+    pub(crate) fn trusted(&self) -> TrustedMetadata {
         let mut trusted = self.trusted_root();
         self.files().load(&mut trusted);
         trusted
     }
 
     /// A node that has only the root.
-    pub(crate) fn trusted_root(&self) -> Trusted {
-        Trusted::from_trusted_root(&self.files().root).expect("the root is self-signed")
+    pub(crate) fn trusted_root(&self) -> TrustedMetadata {
+        TrustedMetadata::from_trusted_root(&self.files().root).expect("the root is self-signed")
     }
 }
 
-impl Files {
+impl FixtureFiles {
     /// Loads timestamp, snapshot and every role, as a client does that finds nothing wrong.
-    pub(crate) fn load(&self, trusted: &mut Trusted) {
+    pub(crate) fn load(&self, trusted: &mut TrustedMetadata) {
         let _ = trusted.update_timestamp(&self.timestamp, enforce()).expect("a good timestamp");
         let _ = trusted.update_snapshot(&self.snapshot, enforce()).expect("a good snapshot");
         self.load_roles(trusted);
         assert!(trusted.is_complete());
     }
 
-    /// Loads what [`Trusted::missing_roles`] asks for, until it asks for nothing.
-    pub(crate) fn load_roles(&self, trusted: &mut Trusted) {
+    /// Loads what [`TrustedMetadata::missing_roles`] asks for, until it asks for nothing.
+    pub(crate) fn load_roles(&self, trusted: &mut TrustedMetadata) {
         loop {
             let missing = trusted.missing_roles();
             if missing.is_empty() {
@@ -211,7 +211,7 @@ impl Files {
             for request in missing {
                 let bytes = &self.roles[&request.role];
                 let change = trusted.update_targets(&request.role, bytes, enforce()).expect("a good role");
-                assert_eq!(change, Change::New);
+                assert_eq!(change, MetadataChange::New);
             }
         }
     }

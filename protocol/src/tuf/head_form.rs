@@ -11,12 +11,12 @@ use super::part::RoleName;
 use super::role::{Snapshot, Targets, Timestamp, TopRole};
 use super::signed_part::Role;
 use super::threshold;
-use super::trusted::Trusted;
+use super::trusted::TrustedMetadata;
 use super::verified::Verified;
 
 /// Why a timestamp or snapshot cannot be part of a head.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum FormError {
+pub(crate) enum HeadFormError {
     /// Not the canonical encoding of an envelope, or valid signatures in another form than the one
     /// that each may have.
     NotCanonical(RoleName),
@@ -27,7 +27,7 @@ pub(crate) enum FormError {
     Metadata(TufError),
 }
 
-impl From<TufError> for FormError {
+impl From<TufError> for HeadFormError {
     fn from(error: TufError) -> Self {
         match error {
             TufError::Signatures { role, .. } => Self::Signatures(role),
@@ -36,7 +36,7 @@ impl From<TufError> for FormError {
     }
 }
 
-impl Trusted {
+impl TrustedMetadata {
     /// Timestamp and snapshot in the form that a head carries, if they can be brought into it.
     pub(crate) fn head_form(&self) -> Option<(Vec<u8>, Vec<u8>)> {
         Some((
@@ -51,13 +51,13 @@ impl Trusted {
 
     /// Reads one top-level role in the form that a head carries: canonical, exactly signed under the
     /// root trusted here. Whether it is newer or current is not judged.
-    pub(crate) fn read_exact<T: Role>(&self, role: TopRole, bytes: &[u8]) -> Result<Verified<T>, FormError> {
+    pub(crate) fn read_exact<T: Role>(&self, role: TopRole, bytes: &[u8]) -> Result<Verified<T>, HeadFormError> {
         let envelope = Envelope::parse(&role.name(), bytes, T::MAX_BYTES)?;
         if !envelope.is_canonical() {
-            return Err(FormError::NotCanonical(role.name()));
+            return Err(HeadFormError::NotCanonical(role.name()));
         }
         let exact = Verified::check_exact(envelope, &self.root.authority(role))?;
-        exact.ok_or_else(|| FormError::NotCanonical(role.name()))
+        exact.ok_or_else(|| HeadFormError::NotCanonical(role.name()))
     }
 
     /// Reads one top-level role that is validly signed under the root trusted here, in any form.
@@ -88,14 +88,14 @@ impl Trusted {
         &self,
         timestamp: &[u8],
         snapshot: &[u8],
-    ) -> Result<(Verified<Timestamp>, Verified<Snapshot>), FormError> {
+    ) -> Result<(Verified<Timestamp>, Verified<Snapshot>), HeadFormError> {
         let timestamp: Verified<Timestamp> = self.read_exact(TopRole::Timestamp, timestamp)?;
         let role = RoleName::snapshot();
         timestamp.snapshot.check(&role, snapshot)?;
         let snapshot: Verified<Snapshot> = self.read_exact(TopRole::Snapshot, snapshot)?;
         if snapshot.version != timestamp.snapshot.version {
             let (expected, found) = (timestamp.snapshot.version, snapshot.version);
-            return Err(FormError::Metadata(TufError::Version { role, expected, found }));
+            return Err(HeadFormError::Metadata(TufError::Version { role, expected, found }));
         }
         Ok((timestamp, snapshot))
     }

@@ -10,7 +10,7 @@ use crate::limits::{MAX_DELEGATIONS_VISITED, MAX_SNAPSHOT_BYTES, MAX_TARGET_PATH
 use crate::time::UtcTime;
 
 use super::part::{FileMeta, RoleName, TargetInfo};
-use super::trusted::Trusted;
+use super::trusted::TrustedMetadata;
 
 /// One role file to fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl RoleRequest {
 
 /// Where a target path leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Resolution {
+pub enum TargetResolution {
     Found {
         /// The role that says so.
         role: RoleName,
@@ -60,7 +60,7 @@ pub enum Freshness {
     Incomplete { missing: RoleName },
 }
 
-impl Trusted {
+impl TrustedMetadata {
     /// The snapshot to fetch: `Some` while a timestamp is trusted and the snapshot it names is not
     /// loaded.
     pub fn missing_snapshot(&self) -> Option<RoleRequest> {
@@ -75,7 +75,7 @@ impl Trusted {
 
     /// Every targets role to fetch, parents first: those that the snapshot lists, that a loaded role
     /// delegates to and that are not loaded themselves. More may appear as these are loaded; empty
-    /// after [`Trusted::missing_snapshot`] is `None` means complete.
+    /// after [`TrustedMetadata::missing_snapshot`] is `None` means complete.
     pub fn missing_roles(&self) -> Vec<RoleRequest> {
         let Some(snapshot) = &self.snapshot else {
             return Vec::new();
@@ -111,20 +111,22 @@ impl Trusted {
     ///
     /// A role on the way that the snapshot does not list, or that is not signed as its delegator
     /// asks, ends the search: what it would have said is unknown, and nobody below may speak for it.
-    pub fn resolve(&self, path: &str) -> Resolution {
+    pub fn resolve(&self, path: &str) -> TargetResolution {
         match self.find(path) {
-            Lookup::Found(role, target) => Resolution::Found { role: role.clone(), target: target.clone() },
-            Lookup::Needs(request) => Resolution::Needs(request),
-            Lookup::NotFound => Resolution::NotFound,
+            BorrowedResolution::Found(role, target) => {
+                TargetResolution::Found { role: role.clone(), target: target.clone() }
+            }
+            BorrowedResolution::Needs(request) => TargetResolution::Needs(request),
+            BorrowedResolution::NotFound => TargetResolution::NotFound,
         }
     }
 
-    fn find(&self, path: &str) -> Lookup<'_> {
+    fn find(&self, path: &str) -> BorrowedResolution<'_> {
         let Some(snapshot) = &self.snapshot else {
-            return Lookup::NotFound;
+            return BorrowedResolution::NotFound;
         };
         if path.len() > MAX_TARGET_PATH_BYTES {
-            return Lookup::NotFound;
+            return BorrowedResolution::NotFound;
         }
         let (root, targets) = (RoleName::root(), RoleName::targets());
         let mut visited: BTreeSet<&RoleName> = BTreeSet::new();
@@ -134,19 +136,19 @@ impl Trusted {
                 continue;
             }
             if visited.len() >= MAX_DELEGATIONS_VISITED {
-                return Lookup::NotFound;
+                return BorrowedResolution::NotFound;
             }
             let Some(meta) = snapshot.role(role) else {
-                return Lookup::NotFound;
+                return BorrowedResolution::NotFound;
             };
             let Some((name, loaded)) = self.roles.get_key_value(role) else {
-                return Lookup::Needs(RoleRequest::new(role.clone(), meta, MAX_TARGETS_BYTES));
+                return BorrowedResolution::Needs(RoleRequest::new(role.clone(), meta, MAX_TARGETS_BYTES));
             };
-            if !loaded.vouchers.contains_key(delegator) {
-                return Lookup::NotFound;
+            if !loaded.verified_for.contains_key(delegator) {
+                return BorrowedResolution::NotFound;
             }
             if let Some(target) = loaded.metadata.targets.get(path) {
-                return Lookup::Found(name, target);
+                return BorrowedResolution::Found(name, target);
             }
             visited.insert(name);
             let mut below = Vec::new();
@@ -161,22 +163,22 @@ impl Trusted {
             }
             stack.extend(below.into_iter().rev());
         }
-        Lookup::NotFound
+        BorrowedResolution::NotFound
     }
 
-    /// Every target of the loaded roles that [`Trusted::resolve`] finds by its path: inside its
+    /// Every target of the loaded roles that [`TrustedMetadata::resolve`] finds by its path: inside its
     /// role's delegation and not shadowed by a role before it. Ordered by role, then path.
     pub fn all_targets(&self) -> Vec<(&str, &TargetInfo, RoleName)> {
         self.targets_below("")
     }
 
-    /// [`Trusted::all_targets`], of them those whose path begins with `prefix`. Only these are looked up.
+    /// [`TrustedMetadata::all_targets`], of them those whose path begins with `prefix`. Only these are looked up.
     pub fn targets_below(&self, prefix: &str) -> Vec<(&str, &TargetInfo, RoleName)> {
         let mut all = Vec::new();
         for (role, loaded) in self.roles.iter() {
             let from = loaded.metadata.targets.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
             for path in from.map(|(path, _)| path).take_while(|path| path.starts_with(prefix)) {
-                if let Lookup::Found(by, target) = self.find(path)
+                if let BorrowedResolution::Found(by, target) = self.find(path)
                     && by == role
                 {
                     all.push((path.as_str(), target, role.clone()));
@@ -192,7 +194,7 @@ impl Trusted {
     }
 
     /// Whether what is trusted may be acted upon at `now`. Judges the four top-level roles; see
-    /// [`Trusted::role_freshness`] for a delegated one.
+    /// [`TrustedMetadata::role_freshness`] for a delegated one.
     pub fn freshness(&self, now: UtcTime) -> Freshness {
         let missing = |missing| Freshness::Incomplete { missing };
         let Some(timestamp) = &self.timestamp else {
@@ -242,7 +244,7 @@ impl Trusted {
             if !settled.insert(name) {
                 continue;
             }
-            for delegator in self.roles.get(name).into_iter().flat_map(|loaded| loaded.vouchers.keys()) {
+            for delegator in self.roles.get(name).into_iter().flat_map(|loaded| loaded.verified_for.keys()) {
                 if let Some(above) = self.role(delegator) {
                     let (expires, by) = (expires, by).min((above.expires, delegator));
                     open.insert((expires, by, delegator));
@@ -253,7 +255,7 @@ impl Trusted {
     }
 }
 
-enum Lookup<'a> {
+enum BorrowedResolution<'a> {
     Found(&'a RoleName, &'a TargetInfo),
     Needs(RoleRequest),
     NotFound,

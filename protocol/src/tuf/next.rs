@@ -8,10 +8,10 @@ use crate::time::UtcTime;
 use super::error::TufError;
 use super::part::RoleName;
 use super::role::Targets;
-use super::trusted::{Expiry, Trusted, check_expiry, check_version};
+use super::trusted::{ExpiryCheck, TrustedMetadata, check_expiry, check_version};
 use super::verified::Verified;
 
-impl Trusted {
+impl TrustedMetadata {
     /// Reads the next version of a delegated role: signed as a delegator in force asks, exactly one
     /// version after the one that the snapshot lists (1 where it lists none), not expired. What is
     /// trusted stays as it is.
@@ -23,7 +23,7 @@ impl Trusted {
         let listed = self.snapshot.as_ref().and_then(|snapshot| snapshot.role(role));
         let next = listed.map_or(1, |listed| listed.version.saturating_add(1));
         check_version(role, next, metadata.version)?;
-        check_expiry(&metadata, Expiry::Enforce(now))?;
+        check_expiry(&metadata, ExpiryCheck::Enforce(now))?;
         Ok(metadata)
     }
 }
@@ -36,8 +36,8 @@ mod tests {
     const ROLE: &str = "releases-editor";
 
     /// The next version of the release role, signed by the keys of these seeds.
-    fn next(change: impl FnOnce(&mut Targets), seeds: &[u8]) -> (Trusted, Vec<u8>) {
-        let mut repository = fixture::Repository::new();
+    fn next(change: impl FnOnce(&mut Targets), seeds: &[u8]) -> (TrustedMetadata, Vec<u8>) {
+        let mut repository = fixture::FixtureRepository::new();
         let trusted = repository.trusted();
         let targets = repository.targets(ROLE);
         targets.version += 1;
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn another_key_than_the_delegated_one_does_not_do() {
+    fn a_key_other_than_the_delegated_one_is_refused() {
         for seeds in [&[][..], &[fixture::TARGETS], &[fixture::CHANNELS]] {
             assert!(matches!(read(|_| {}, seeds), Err(TufError::Signatures { valid: 0, .. })));
         }
@@ -73,13 +73,13 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_version_is_of_no_use() {
+    fn an_expired_version_is_refused() {
         let found = read(|targets| targets.expires = fixture::now(), &[fixture::RELEASES]);
         assert!(matches!(found, Err(TufError::Expired { .. })));
     }
 
     #[test]
-    fn what_nobody_delegates_to_is_not_read() {
+    fn an_undelegated_role_is_refused() {
         let (trusted, bytes) = next(|_| {}, &[fixture::RELEASES]);
         for name in ["releases-other", "targets", "snapshot"] {
             let found = trusted.read_next(&fixture::role(name), &bytes, fixture::now());
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_delegated_role_that_does_not_exist_yet_starts_with_version_1() {
-        let mut repository = fixture::Repository::new();
+        let mut repository = fixture::FixtureRepository::new();
         let (first, _) = repository.roles.remove(&fixture::role(ROLE)).expect("a role of the repository");
         let bytes = sign_role(&first, &[&fixture::key(fixture::RELEASES)]);
         let found = repository.trusted().read_next(&fixture::role(ROLE), &bytes, fixture::now());

@@ -17,11 +17,11 @@ use crate::key::{KeyId, PublicKey};
 use crate::limits::{MAX_KEYS, MAX_ROLE_NAME_BYTES};
 use crate::names::Product;
 
-use super::custom::Custom;
+use super::custom::CustomJson;
 use super::error::TufError;
 
 /// A key table: what each key id stands for.
-pub type Keys = BTreeMap<KeyId, PublicKey>;
+pub type KeyTable = BTreeMap<KeyId, PublicKey>;
 
 /// A text that cannot name a role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -146,7 +146,7 @@ pub(super) fn check_threshold(threshold: u64) -> Result<(), String> {
     if threshold == 0 { Err("a threshold of 0 would need no signature".to_owned()) } else { Ok(()) }
 }
 
-pub(super) fn check_keys(keys: &Keys) -> Result<(), String> {
+pub(super) fn check_keys(keys: &KeyTable) -> Result<(), String> {
     if keys.len() > MAX_KEYS {
         return Err(format!("{} keys; at most {MAX_KEYS} are read", keys.len()));
     }
@@ -296,7 +296,7 @@ pub struct TargetInfo {
     pub hashes: Hashes,
     /// What the application says about it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub custom: Option<Custom>,
+    pub custom: Option<CustomJson>,
     /// Fields that this version does not know.
     #[serde(flatten)]
     pub other: BTreeMap<String, Value>,

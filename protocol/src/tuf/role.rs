@@ -18,9 +18,9 @@ use crate::names::{Product, parse_version};
 use crate::time::UtcTime;
 
 use super::delegation::Delegations;
-use super::part::{FileMeta, Keys, RoleKeys, RoleName, TargetInfo, check_keys, check_threshold};
-use super::signed_part::{Fields, Role, SignedPart};
-use super::threshold::Authority;
+use super::part::{FileMeta, KeyTable, RoleKeys, RoleName, TargetInfo, check_keys, check_threshold};
+use super::signed_part::{Role, SignedFields, SignedPart};
+use super::threshold::RoleAuthority;
 use super::verified::Verified;
 
 /// The roles whose keys the root names.
@@ -82,7 +82,7 @@ pub struct Root {
     /// Whether file names carry a version or hash prefix.
     pub consistent_snapshot: bool,
     /// The key table.
-    pub keys: Keys,
+    pub keys: KeyTable,
     /// Who may sign which top-level role.
     pub roles: RootRoles,
     /// Fields that this version does not know.
@@ -105,17 +105,17 @@ pub struct RootRoles {
 impl Root {
     /// A root without keys: give each role its own with [`Root::with_role`].
     pub fn new(version: u64, expires: UtcTime) -> Self {
-        let nobody = || RoleKeys::new(Vec::new(), 1);
+        let no_keys = || RoleKeys::new(Vec::new(), 1);
         Self {
             version,
             expires,
             consistent_snapshot: true,
-            keys: Keys::new(),
+            keys: KeyTable::new(),
             roles: RootRoles {
-                root: nobody(),
-                timestamp: nobody(),
-                snapshot: nobody(),
-                targets: nobody(),
+                root: no_keys(),
+                timestamp: no_keys(),
+                snapshot: no_keys(),
+                targets: no_keys(),
                 other: BTreeMap::new(),
             },
             other: BTreeMap::new(),
@@ -128,14 +128,14 @@ impl Root {
     pub fn with_role(mut self, role: TopRole, threshold: u64, keys: &[PublicKey]) -> Self {
         let keyids: Vec<KeyId> = keys.iter().map(PublicKey::id).collect();
         self.keys.extend(keyids.iter().cloned().zip(keys.iter().cloned()));
-        let place = match role {
+        let entry = match role {
             TopRole::Root => &mut self.roles.root,
             TopRole::Timestamp => &mut self.roles.timestamp,
             TopRole::Snapshot => &mut self.roles.snapshot,
             TopRole::Targets => &mut self.roles.targets,
         };
-        place.keyids = keyids;
-        place.threshold = threshold;
+        entry.keyids = keyids;
+        entry.threshold = threshold;
         let roles = &self.roles;
         self.keys.retain(|keyid, _| {
             [&roles.root, &roles.timestamp, &roles.snapshot, &roles.targets]
@@ -160,15 +160,15 @@ impl Root {
         !self.authority(role).is_kept_by(&newer.authority(role))
     }
 
-    pub(super) fn authority(&self, role: TopRole) -> Authority<'_> {
+    pub(super) fn authority(&self, role: TopRole) -> RoleAuthority<'_> {
         let role = self.role(role);
-        Authority { keys: &self.keys, keyids: &role.keyids, threshold: role.threshold }
+        RoleAuthority { keys: &self.keys, keyids: &role.keyids, threshold: role.threshold }
     }
 }
 
 impl SignedPart for Root {
-    fn from_signed(mut fields: Fields) -> Result<Self, String> {
-        fields.open(Self::TYPE)?;
+    fn from_signed(mut fields: SignedFields) -> Result<Self, String> {
+        fields.check_header(Self::TYPE)?;
         let root = Self {
             version: fields.version()?,
             expires: fields.required("expires")?,
@@ -185,7 +185,7 @@ impl SignedPart for Root {
     }
 
     fn to_signed(&self) -> Map<String, Value> {
-        let mut fields = Fields::close(self, &self.other);
+        let mut fields = SignedFields::with_header(self, &self.other);
         fields.put("consistent_snapshot", &self.consistent_snapshot);
         fields.put("keys", &self.keys);
         fields.put("roles", &self.roles);
@@ -270,8 +270,8 @@ struct TimestampFiles {
 }
 
 impl SignedPart for Timestamp {
-    fn from_signed(mut fields: Fields) -> Result<Self, String> {
-        fields.open(Self::TYPE)?;
+    fn from_signed(mut fields: SignedFields) -> Result<Self, String> {
+        fields.check_header(Self::TYPE)?;
         let timestamp = Self {
             version: fields.version()?,
             expires: fields.required("expires")?,
@@ -286,7 +286,7 @@ impl SignedPart for Timestamp {
     }
 
     fn to_signed(&self) -> Map<String, Value> {
-        let mut fields = Fields::close(self, &self.other);
+        let mut fields = SignedFields::with_header(self, &self.other);
         fields.put("meta", &TimestampFiles { snapshot: self.snapshot.clone(), other: BTreeMap::new() });
         if let Some(signed_at) = &self.signed_at {
             fields.put("signed_at", signed_at);
@@ -333,8 +333,8 @@ impl Snapshot {
 }
 
 impl SignedPart for Snapshot {
-    fn from_signed(mut fields: Fields) -> Result<Self, String> {
-        fields.open(Self::TYPE)?;
+    fn from_signed(mut fields: SignedFields) -> Result<Self, String> {
+        fields.check_header(Self::TYPE)?;
         let snapshot = Self {
             version: fields.version()?,
             expires: fields.required("expires")?,
@@ -346,7 +346,7 @@ impl SignedPart for Snapshot {
     }
 
     fn to_signed(&self) -> Map<String, Value> {
-        let mut fields = Fields::close(self, &self.other);
+        let mut fields = SignedFields::with_header(self, &self.other);
         fields.put("meta", &self.meta);
         fields.into_signed()
     }
@@ -402,8 +402,8 @@ struct UpdraftFields {
 const UPDRAFT: &str = "updraft";
 
 impl SignedPart for Targets {
-    fn from_signed(mut fields: Fields) -> Result<Self, String> {
-        fields.open(Self::TYPE)?;
+    fn from_signed(mut fields: SignedFields) -> Result<Self, String> {
+        fields.check_header(Self::TYPE)?;
         let updraft = fields.optional::<UpdraftFields>(UPDRAFT)?.unwrap_or_default();
         let security_floor = updraft
             .security_floor
@@ -430,7 +430,7 @@ impl SignedPart for Targets {
     }
 
     fn to_signed(&self) -> Map<String, Value> {
-        let mut fields = Fields::close(self, &self.other);
+        let mut fields = SignedFields::with_header(self, &self.other);
         fields.put("targets", &self.targets);
         if let Some(delegations) = &self.delegations {
             fields.put("delegations", delegations);

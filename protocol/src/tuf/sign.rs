@@ -20,7 +20,7 @@ use super::signed_part::Role;
 /// with as many keys as the threshold asks for, not with all.
 pub fn sign_role<T: Role>(role: &T, keys: &[&SigningKey]) -> Vec<u8> {
     let message = canonical::encode(&Value::Object(role.to_signed()));
-    seal(&message, Vec::new(), keys)
+    build_envelope(&message, Vec::new(), keys)
 }
 
 /// Adds the signatures of `keys` to metadata that others have signed already: a ceremony whose keys
@@ -28,11 +28,11 @@ pub fn sign_role<T: Role>(role: &T, keys: &[&SigningKey]) -> Vec<u8> {
 pub fn cosign<T: Role>(role: &RoleName, bytes: &[u8], keys: &[&SigningKey]) -> Result<Vec<u8>, TufError> {
     let envelope = Envelope::parse(role, bytes, T::MAX_BYTES)?;
     let signatures = envelope.signatures().to_vec();
-    Ok(seal(envelope.message(), signatures, keys))
+    Ok(build_envelope(envelope.message(), signatures, keys))
 }
 
 /// The canonical envelope of `signatures` and those of `keys` over `message`.
-pub(super) fn seal(message: &[u8], mut signatures: Vec<Signature>, keys: &[&SigningKey]) -> Vec<u8> {
+pub(super) fn build_envelope(message: &[u8], mut signatures: Vec<Signature>, keys: &[&SigningKey]) -> Vec<u8> {
     for key in keys {
         let keyid = key.public().id();
         signatures.retain(|known| known.keyid != keyid);
@@ -46,14 +46,14 @@ mod tests {
     use super::*;
     use crate::canonical::parse;
     use crate::time::UtcTime;
-    use crate::tuf::{Custom, TargetInfo, Targets};
+    use crate::tuf::{CustomJson, TargetInfo, Targets};
 
     #[test]
     fn a_text_of_several_lines_is_signed_as_it_is_and_written_as_json() {
         let key = SigningKey::from_seed([7; 32]);
         let mut targets = Targets::new(1, UtcTime::from_unix(2_000_000_000));
         let mut target = TargetInfo::of(b"x");
-        target.custom = Some(Custom::new(&serde_json::json!({"notes": "one\n\ttwo\u{7f}"})));
+        target.custom = Some(CustomJson::new(&serde_json::json!({"notes": "one\n\ttwo\u{7f}"})));
         targets.targets.insert("a".to_owned(), target);
         let file = sign_role(&targets, &[&key]);
         let value = parse(&file).expect("strict JSON");

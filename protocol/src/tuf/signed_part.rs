@@ -32,22 +32,22 @@ pub trait Role: SignedPart + Clone {
 pub trait SignedPart: Sized {
     /// Reads the signed part; the caller has verified its signatures. Only this module tree can make
     /// the argument.
-    fn from_signed(fields: Fields) -> Result<Self, String>;
+    fn from_signed(fields: SignedFields) -> Result<Self, String>;
 
     fn to_signed(&self) -> Map<String, Value>;
 }
 
 /// The fields of a signed part, taken one by one; what remains is kept as unknown.
 #[derive(Debug)]
-pub struct Fields(Map<String, Value>);
+pub struct SignedFields(Map<String, Value>);
 
-impl Fields {
+impl SignedFields {
     pub(super) fn of(signed: Map<String, Value>) -> Self {
         Self(signed)
     }
 
     /// Checks `_type` and `spec_version`, which every role has.
-    pub(super) fn open(&mut self, kind: &str) -> Result<(), String> {
+    pub(super) fn check_header(&mut self, kind: &str) -> Result<(), String> {
         let found: String = self.required("_type")?;
         if found != kind {
             return Err(format!("the type is '{}', not '{kind}'", found.escape_debug()));
@@ -90,7 +90,7 @@ impl Fields {
         self.0.into_iter().collect()
     }
 
-    pub(super) fn close<T: Role>(role: &T, other: &BTreeMap<String, Value>) -> Self {
+    pub(super) fn with_header<T: Role>(role: &T, other: &BTreeMap<String, Value>) -> Self {
         let mut fields = Self(other.clone().into_iter().collect());
         fields.put("_type", &T::TYPE);
         fields.put("spec_version", &SPEC_VERSION);

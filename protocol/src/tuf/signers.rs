@@ -8,22 +8,22 @@ use crate::key::{KeyId, PublicKey};
 use super::delegation::Delegations;
 use super::part::RoleName;
 use super::role::{Root, Targets, TopRole};
-use super::threshold::Authority;
-use super::trusted::Trusted;
+use super::threshold::RoleAuthority;
+use super::trusted::TrustedMetadata;
 use super::verified::Verified;
 
 /// The keys of one role, each once, and how many of them must sign.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Signers {
+pub struct RoleSigners {
     /// Signatures by distinct keys that are needed.
     pub threshold: u64,
     /// The keys that may sign, in the order of their key ids.
     pub keys: Vec<(KeyId, PublicKey)>,
 }
 
-impl Signers {
-    fn of(authority: &Authority<'_>) -> Self {
-        let keys = authority.members().into_iter().map(|(keyid, key)| (keyid.clone(), key.clone())).collect();
+impl RoleSigners {
+    fn of(authority: &RoleAuthority<'_>) -> Self {
+        let keys = authority.distinct_keys().into_iter().map(|(keyid, key)| (keyid.clone(), key.clone())).collect();
         Self { threshold: authority.threshold, keys }
     }
 
@@ -34,20 +34,20 @@ impl Signers {
 }
 
 impl Root {
-    pub fn signers(&self, role: TopRole) -> Signers {
-        Signers::of(&self.authority(role))
+    pub fn signers(&self, role: TopRole) -> RoleSigners {
+        RoleSigners::of(&self.authority(role))
     }
 }
 
 impl Delegations {
     /// Who may sign `role`; `None` where nothing is delegated to it.
-    pub fn signers(&self, role: &RoleName) -> Option<Signers> {
-        Some(Signers::of(&self.authority(role)?))
+    pub fn signers(&self, role: &RoleName) -> Option<RoleSigners> {
+        Some(RoleSigners::of(&self.authority(role)?))
     }
 
     /// Whether `metadata` is signed as these delegations ask of its role.
-    pub fn vouch_for(&self, metadata: &Verified<Targets>) -> bool {
-        self.authority(metadata.role_name()).is_some_and(|authority| metadata.is_vouched_by(&authority))
+    pub fn accepts(&self, metadata: &Verified<Targets>) -> bool {
+        self.authority(metadata.role_name()).is_some_and(|authority| metadata.is_signed_by(&authority))
     }
 }
 
@@ -58,10 +58,10 @@ impl TopRole {
     }
 }
 
-impl Trusted {
+impl TrustedMetadata {
     /// Who may sign `role` by the metadata in force; for a delegated role, by the word of the top-level
     /// targets role. `None` where it does not delegate to it.
-    pub fn signers(&self, role: &RoleName) -> Option<Signers> {
+    pub fn signers(&self, role: &RoleName) -> Option<RoleSigners> {
         match TopRole::of(role) {
             Some(top) => Some(self.root().signers(top)),
             None => self.role(&RoleName::targets())?.delegations.as_ref()?.signers(role),
@@ -97,7 +97,7 @@ mod tests {
     use crate::tuf::fixture;
 
     #[test]
-    fn signers_are_those_that_the_metadata_in_force_lists() {
+    fn signers_are_those_that_the_trusted_metadata_lists() {
         let root =
             Root::new(1, fixture::later()).with_role(TopRole::Root, 2, &[fixture::public(1), fixture::public(2)]);
         let signers = root.signers(TopRole::Root);

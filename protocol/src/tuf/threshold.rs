@@ -10,41 +10,41 @@ use crate::key::{KeyId, PublicKey};
 
 use super::envelope::{self, Envelope, Signature};
 use super::error::TufError;
-use super::part::Keys;
+use super::part::KeyTable;
 
 /// Who may sign a role: some of the keys of one key table, and how many of them must.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Authority<'a> {
+pub(super) struct RoleAuthority<'a> {
     /// The key table of the delegator.
-    pub(super) keys: &'a Keys,
+    pub(super) keys: &'a KeyTable,
     /// The key ids that the delegator lists for the role.
     pub(super) keyids: &'a [KeyId],
     pub(super) threshold: u64,
 }
 
-impl<'a> Authority<'a> {
+impl<'a> RoleAuthority<'a> {
     /// The keys that may sign, each once, in the order of their key ids.
-    pub(super) fn members(&self) -> Vec<(&'a KeyId, &'a PublicKey)> {
-        let mut members: Vec<(&KeyId, &PublicKey)> = Vec::new();
+    pub(super) fn distinct_keys(&self) -> Vec<(&'a KeyId, &'a PublicKey)> {
+        let mut keys: Vec<(&KeyId, &PublicKey)> = Vec::new();
         for keyid in self.keyids.iter().collect::<BTreeSet<_>>() {
             if let Some(key) = self.keys.get(keyid)
-                && !members.iter().any(|(_, known)| known.is_same_key(key))
+                && !keys.iter().any(|(_, known)| known.is_same_key(key))
             {
-                members.push((keyid, key));
+                keys.push((keyid, key));
             }
         }
-        members
+        keys
     }
 
     /// Whether every key that may sign under `self` may also sign under `newer`.
-    pub(super) fn is_kept_by(&self, newer: &Authority<'_>) -> bool {
-        let kept = newer.members();
-        self.members().iter().all(|(_, key)| kept.iter().any(|(_, other)| other.is_same_key(key)))
+    pub(super) fn is_kept_by(&self, newer: &RoleAuthority<'_>) -> bool {
+        let kept = newer.distinct_keys();
+        self.distinct_keys().iter().all(|(_, key)| kept.iter().any(|(_, other)| other.is_same_key(key)))
     }
 }
 
 /// Checks that the envelope carries valid signatures by at least `threshold` distinct keys.
-pub(super) fn check(envelope: &Envelope, authority: &Authority<'_>) -> Result<(), TufError> {
+pub(super) fn check(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Result<(), TufError> {
     let mut counted: Vec<&PublicKey> = Vec::new();
     for signature in envelope.signatures() {
         if !authority.keyids.contains(&signature.keyid) {
@@ -77,12 +77,12 @@ pub(super) fn check(envelope: &Envelope, authority: &Authority<'_>) -> Result<()
 /// Checks that the envelope reaches the threshold with nothing to spare: exactly `threshold` many
 /// signatures, every one of them by a distinct key of the role and valid, under the first of the ids
 /// that the key has. (Under another id it would be a second encoding of what its signer signed once.)
-pub(super) fn check_exact(envelope: &Envelope, authority: &Authority<'_>) -> Result<(), TufError> {
-    let members = authority.members();
-    let is_member = |signature: &Signature| members.iter().any(|(keyid, _)| **keyid == signature.keyid);
+pub(super) fn check_exact(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Result<(), TufError> {
+    let keys = authority.distinct_keys();
+    let is_listed = |signature: &Signature| keys.iter().any(|(keyid, _)| **keyid == signature.keyid);
     let found = envelope.signatures().len();
     if u64::try_from(found).is_ok_and(|found| found == authority.threshold)
-        && envelope.signatures().iter().all(is_member)
+        && envelope.signatures().iter().all(is_listed)
     {
         return check(envelope, authority);
     }
@@ -91,25 +91,25 @@ pub(super) fn check_exact(envelope: &Envelope, authority: &Authority<'_>) -> Res
 
 /// Whether every signature of an envelope, valid ones all, is in the one form of its scheme. (An ECDSA
 /// signature has two, and anybody can turn one into the other.)
-pub(super) fn is_exact(envelope: &Envelope, authority: &Authority<'_>) -> bool {
+pub(super) fn has_canonical_signatures(envelope: &Envelope, authority: &RoleAuthority<'_>) -> bool {
     envelope.signatures().iter().all(|signature| {
         let key = authority.keys.get(&signature.keyid);
-        key.zip(signature.bytes()).is_some_and(|(key, bytes)| key.exact_signature(&bytes) == Some(bytes))
+        key.zip(signature.bytes()).is_some_and(|(key, bytes)| key.canonical_signature(&bytes) == Some(bytes))
     })
 }
 
 /// The canonical envelope with the first `threshold` many of the signatures that count, in the order
 /// of their key ids, each in the one form of its scheme. `None` when too few count.
-pub(super) fn exact_form(envelope: &Envelope, authority: &Authority<'_>) -> Option<Vec<u8>> {
+pub(super) fn exact_form(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Option<Vec<u8>> {
     let needed = usize::try_from(authority.threshold).ok()?;
     let mut signatures: Vec<Signature> = Vec::new();
-    for (keyid, key) in authority.members() {
+    for (keyid, key) in authority.distinct_keys() {
         let by_this_key = envelope.signatures().iter().filter(|signature| {
             authority.keyids.contains(&signature.keyid)
                 && authority.keys.get(&signature.keyid).is_some_and(|other| other.is_same_key(key))
         });
         let found = by_this_key.filter_map(Signature::bytes).find(|bytes| key.verify(envelope.message(), bytes));
-        if let Some(exact) = found.and_then(|bytes| key.exact_signature(&bytes))
+        if let Some(exact) = found.and_then(|bytes| key.canonical_signature(&bytes))
             && signatures.len() < needed
         {
             signatures.push(Signature::new(keyid.clone(), &exact));

@@ -1,9 +1,9 @@
 //! The client workflow of TUF section 5, without input or output.
 //!
-//! [`Trusted`] is what a node believes at one moment. Each `update_*` step takes the bytes of one
+//! [`TrustedMetadata`] is what a node believes at one moment. Each `update_*` step takes the bytes of one
 //! file, checks them in the order of the specification and either changes the state or refuses with
-//! the state as it was. It never fetches: [`Trusted::missing_snapshot`] and
-//! [`Trusted::missing_roles`] say what to fetch next.
+//! the state as it was. It never fetches: [`TrustedMetadata::missing_snapshot`] and
+//! [`TrustedMetadata::missing_roles`] say what to fetch next.
 //!
 //! A role that several others delegate to is believed only on the word of those whose keys its file
 //! is signed with: one file, but a separate voucher from each delegator.
@@ -20,7 +20,7 @@ use super::error::TufError;
 use super::part::RoleName;
 use super::role::{Root, Snapshot, Targets, Timestamp, TopRole};
 use super::signed_part::Role;
-use super::threshold::Authority;
+use super::threshold::RoleAuthority;
 use super::verified::Verified;
 
 /// The name of the repository that starts with this root: SHA-256 of its canonical signed part. The root must be version
@@ -31,7 +31,7 @@ pub fn repository_id(first_root: &[u8]) -> Result<Digest, TufError> {
 
 /// Whether a step checks expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expiry {
+pub enum ExpiryCheck {
     /// Metadata from outside: refuse what has expired at this time.
     Enforce(UtcTime),
     /// A node's own files at start: expired metadata still protects from rollback, and a snapshot
@@ -42,7 +42,7 @@ pub enum Expiry {
 /// Whether a step changed what is trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub enum Change {
+pub enum MetadataChange {
     /// New metadata is trusted now.
     New,
     /// It was trusted already.
@@ -51,25 +51,25 @@ pub enum Change {
 
 /// A loaded targets role, and on whose word.
 #[derive(Debug, Clone)]
-pub(super) struct Loaded {
+pub(super) struct LoadedRole {
     pub(super) metadata: Verified<Targets>,
     /// The delegators whose keys the file is signed with, each by the digest of the delegating
     /// metadata as it was when that was checked.
-    pub(super) vouchers: BTreeMap<RoleName, Digest>,
+    pub(super) verified_for: BTreeMap<RoleName, Digest>,
     /// The snapshot that lists exactly this file.
     listed_by: Digest,
 }
 
 /// What is trusted at one moment. Cheap to clone: try a step on a clone, keep it if it helped.
 #[derive(Debug, Clone)]
-pub struct Trusted {
+pub struct TrustedMetadata {
     repository: Option<Digest>,
     /// The root that brought the timestamp keys of now.
     timestamp_keys_since: u64,
     pub(super) root: Verified<Root>,
     pub(super) timestamp: Option<Verified<Timestamp>>,
     pub(super) snapshot: Option<Verified<Snapshot>>,
-    pub(super) roles: Arc<BTreeMap<RoleName, Loaded>>,
+    pub(super) roles: Arc<BTreeMap<RoleName, LoadedRole>>,
 }
 
 fn parse_first_root(bytes: &[u8]) -> Result<Verified<Root>, TufError> {
@@ -82,12 +82,12 @@ fn parse_first_root(bytes: &[u8]) -> Result<Verified<Root>, TufError> {
 }
 
 /// The only place where expiry is checked on the way in.
-pub(super) fn check_expiry<T: Role>(metadata: &Verified<T>, expiry: Expiry) -> Result<(), TufError> {
+pub(super) fn check_expiry<T: Role>(metadata: &Verified<T>, expiry: ExpiryCheck) -> Result<(), TufError> {
     match expiry {
-        Expiry::Enforce(now) if metadata.expires() <= now => {
+        ExpiryCheck::Enforce(now) if metadata.expires() <= now => {
             Err(TufError::Expired { role: metadata.role_name().clone(), since: metadata.expires() })
         }
-        Expiry::Enforce(_) | Expiry::Deferred => Ok(()),
+        ExpiryCheck::Enforce(_) | ExpiryCheck::Deferred => Ok(()),
     }
 }
 
@@ -106,7 +106,7 @@ pub(super) fn check_version(role: &RoleName, expected: u64, found: u64) -> Resul
     Ok(())
 }
 
-impl Trusted {
+impl TrustedMetadata {
     /// Starts from the first root of `repository`.
     pub fn from_first_root(bytes: &[u8], repository: &Digest) -> Result<Self, TufError> {
         let root = parse_first_root(bytes)?;
@@ -151,7 +151,7 @@ impl Trusted {
         (self.root().version, self.timestamp().map_or(0, |timestamp| timestamp.version))
     }
 
-    /// The newest snapshot loaded. [`Trusted::missing_snapshot`] tells whether a newer one is named.
+    /// The newest snapshot loaded. [`TrustedMetadata::missing_snapshot`] tells whether a newer one is named.
     pub fn snapshot(&self) -> Option<&Verified<Snapshot>> {
         self.snapshot.as_ref()
     }
@@ -186,21 +186,21 @@ impl Trusted {
             self.timestamp = None;
             self.snapshot = None;
         }
-        self.timestamp = self.timestamp.take().filter(|old| old.is_vouched_by(&new.authority(TopRole::Timestamp)));
-        self.snapshot = self.snapshot.take().filter(|old| old.is_vouched_by(&new.authority(TopRole::Snapshot)));
+        self.timestamp = self.timestamp.take().filter(|old| old.is_signed_by(&new.authority(TopRole::Timestamp)));
+        self.snapshot = self.snapshot.take().filter(|old| old.is_signed_by(&new.authority(TopRole::Snapshot)));
         self.root = new;
-        self.keep_delegated_roles();
+        self.prune_roles();
         Ok(())
     }
 
     /// Checks that the trusted root, the last of its chain, has not expired (TUF 5.3.10).
-    /// [`Trusted::update_timestamp`] checks it too; a client that asks before it fetches spares a request.
-    pub fn check_root(&self, expiry: Expiry) -> Result<(), TufError> {
+    /// [`TrustedMetadata::update_timestamp`] checks it too; a client that asks before it fetches spares a request.
+    pub fn check_root(&self, expiry: ExpiryCheck) -> Result<(), TufError> {
         check_expiry(&self.root, expiry)
     }
 
     /// Takes a timestamp (TUF 5.4).
-    pub fn update_timestamp(&mut self, bytes: &[u8], expiry: Expiry) -> Result<Change, TufError> {
+    pub fn update_timestamp(&mut self, bytes: &[u8], expiry: ExpiryCheck) -> Result<MetadataChange, TufError> {
         self.check_root(expiry)?;
         let role = RoleName::timestamp();
         let envelope = Envelope::parse(&role, bytes, MAX_TIMESTAMP_BYTES)?;
@@ -212,30 +212,30 @@ impl Trusted {
             check_rollback(&role, old.version, new.version)?;
             if old.version == new.version {
                 check_expiry(old, expiry)?;
-                return Ok(Change::Same);
+                return Ok(MetadataChange::Same);
             }
             // TUF 5.4.3.2: the same for the snapshot version that it names.
             check_rollback(&RoleName::snapshot(), old.snapshot.version, new.snapshot.version)?;
         }
         check_expiry(&new, expiry)?;
         self.timestamp = Some(new);
-        Ok(Change::New)
+        Ok(MetadataChange::New)
     }
 
     /// Takes the snapshot that the timestamp names (TUF 5.5).
-    pub fn update_snapshot(&mut self, bytes: &[u8], expiry: Expiry) -> Result<Change, TufError> {
+    pub fn update_snapshot(&mut self, bytes: &[u8], expiry: ExpiryCheck) -> Result<MetadataChange, TufError> {
         let role = RoleName::snapshot();
         let Some(timestamp) = &self.timestamp else {
             return Err(TufError::OutOfOrder { role, needs: RoleName::timestamp() });
         };
         check_expiry(timestamp, expiry)?;
         let meta = &timestamp.snapshot;
-        if matches!(expiry, Expiry::Enforce(_)) {
+        if matches!(expiry, ExpiryCheck::Enforce(_)) {
             meta.check(&role, bytes)?;
         }
         let envelope = Envelope::parse(&role, bytes, MAX_SNAPSHOT_BYTES)?;
         let new = Verified::<Snapshot>::check(envelope, &self.root.authority(TopRole::Snapshot))?;
-        if matches!(expiry, Expiry::Enforce(_)) {
+        if matches!(expiry, ExpiryCheck::Enforce(_)) {
             check_version(&role, meta.version, new.version)?;
         }
         if let Some(old) = &self.snapshot {
@@ -243,21 +243,26 @@ impl Trusted {
         }
         check_expiry(&new, expiry)?;
         if self.snapshot.as_ref() == Some(&new) {
-            return Ok(Change::Same);
+            return Ok(MetadataChange::Same);
         }
         self.snapshot = Some(new);
-        self.keep_delegated_roles();
-        Ok(Change::New)
+        self.prune_roles();
+        Ok(MetadataChange::New)
     }
 
     /// Takes a targets role that the snapshot lists, top-level or delegated (TUF 5.6).
-    pub fn update_targets(&mut self, role: &RoleName, bytes: &[u8], expiry: Expiry) -> Result<Change, TufError> {
+    pub fn update_targets(
+        &mut self,
+        role: &RoleName,
+        bytes: &[u8],
+        expiry: ExpiryCheck,
+    ) -> Result<MetadataChange, TufError> {
         let out_of_order = |needs| TufError::OutOfOrder { role: role.clone(), needs };
         let timestamp = self.timestamp.as_ref().ok_or_else(|| out_of_order(RoleName::timestamp()))?;
         let snapshot = self.snapshot.as_ref().ok_or_else(|| out_of_order(RoleName::snapshot()))?;
         check_expiry(timestamp, expiry)?;
         check_expiry(snapshot, expiry)?;
-        if matches!(expiry, Expiry::Enforce(_)) && self.missing_snapshot().is_some() {
+        if matches!(expiry, ExpiryCheck::Enforce(_)) && self.missing_snapshot().is_some() {
             return Err(out_of_order(RoleName::snapshot()));
         }
         let meta = snapshot.role(role).ok_or_else(|| TufError::NotListed { role: role.clone() })?;
@@ -266,22 +271,22 @@ impl Trusted {
             && loaded.metadata.bytes() == bytes
         {
             check_expiry(&loaded.metadata, expiry)?;
-            return Ok(Change::Same);
+            return Ok(MetadataChange::Same);
         }
         let (metadata, delegator, digest) = self.read_role_signed(role, bytes)?;
         // TUF 5.6.4: "The version number of the new targets metadata file MUST match the version
         // number listed in the snapshot metadata."
         check_version(role, meta.version, metadata.version)?;
         check_expiry(&metadata, expiry)?;
-        let vouchers = BTreeMap::from([(delegator, digest)]);
-        let loaded = Loaded { metadata, vouchers, listed_by: snapshot.signed_digest() };
+        let verified_for = BTreeMap::from([(delegator, digest)]);
+        let loaded = LoadedRole { metadata, verified_for, listed_by: snapshot.signed_digest() };
         Arc::make_mut(&mut self.roles).insert(role.clone(), loaded);
-        self.keep_delegated_roles();
-        Ok(Change::New)
+        self.prune_roles();
+        Ok(MetadataChange::New)
     }
 
     /// Every trusted delegator of `role`, with the digest of its metadata and whom it lets sign.
-    pub(super) fn delegators(&self, role: &RoleName) -> Vec<(RoleName, Digest, Authority<'_>)> {
+    pub(super) fn delegators(&self, role: &RoleName) -> Vec<(RoleName, Digest, RoleAuthority<'_>)> {
         if *role == RoleName::targets() {
             return vec![(RoleName::root(), self.root.signed_digest(), self.root.authority(TopRole::Targets))];
         }
@@ -297,44 +302,44 @@ impl Trusted {
     /// Keeps the loaded roles that the snapshot lists and that a chain of delegations from the root
     /// vouches for, and drops the others. Signatures are checked again only where the delegating
     /// metadata changed.
-    fn keep_delegated_roles(&mut self) {
+    fn prune_roles(&mut self) {
         let old = std::mem::take(&mut self.roles);
-        let mut kept: BTreeMap<RoleName, Loaded> = BTreeMap::new();
+        let mut kept: BTreeMap<RoleName, LoadedRole> = BTreeMap::new();
         let mut edges = VecDeque::from([(RoleName::root(), RoleName::targets())]);
         while let Some((delegator, role)) = edges.pop_front() {
             let Some(loaded) = old.get(&role) else { continue };
-            let Some(listed_by) = self.listing(&role, loaded) else { continue };
+            let Some(listed_by) = self.listing_snapshot(&role, loaded) else { continue };
             let authority = match kept.get(&delegator) {
-                Some(above) => above
+                Some(parent) => parent
                     .metadata
                     .delegations
                     .as_ref()
                     .and_then(|delegations| delegations.authority(&role))
-                    .map(|authority| (above.metadata.signed_digest(), authority)),
+                    .map(|authority| (parent.metadata.signed_digest(), authority)),
                 None => Some((self.root.signed_digest(), self.root.authority(TopRole::Targets))),
             };
             let Some((digest, authority)) = authority else {
                 continue;
             };
-            let known = loaded.vouchers.get(&delegator) == Some(&digest);
-            if !known && !loaded.metadata.is_vouched_by(&authority) {
+            let known = loaded.verified_for.get(&delegator) == Some(&digest);
+            if !known && !loaded.metadata.is_signed_by(&authority) {
                 continue;
             }
             if let Some(already) = kept.get_mut(&role) {
-                already.vouchers.insert(delegator, digest);
+                already.verified_for.insert(delegator, digest);
                 continue;
             }
-            let below = loaded.metadata.delegations.iter().flat_map(|delegations| &delegations.roles);
-            edges.extend(below.map(|child| (role.clone(), child.name.clone())));
-            let vouchers = BTreeMap::from([(delegator, digest)]);
-            kept.insert(role, Loaded { metadata: loaded.metadata.clone(), vouchers, listed_by });
+            let children = loaded.metadata.delegations.iter().flat_map(|delegations| &delegations.roles);
+            edges.extend(children.map(|child| (role.clone(), child.name.clone())));
+            let verified_for = BTreeMap::from([(delegator, digest)]);
+            kept.insert(role, LoadedRole { metadata: loaded.metadata.clone(), verified_for, listed_by });
         }
         self.roles = Arc::new(kept);
     }
 
     /// The digest of the trusted snapshot if it lists exactly the file of `loaded`. While no snapshot
     /// is trusted, roles wait for the next one to confirm them.
-    fn listing(&self, role: &RoleName, loaded: &Loaded) -> Option<Digest> {
+    fn listing_snapshot(&self, role: &RoleName, loaded: &LoadedRole) -> Option<Digest> {
         let Some(snapshot) = &self.snapshot else {
             return Some(loaded.listed_by);
         };

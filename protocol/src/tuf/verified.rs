@@ -10,16 +10,16 @@ use super::envelope::Envelope;
 use super::error::TufError;
 use super::part::RoleName;
 use super::role::{Root, TopRole};
-use super::signed_part::{Fields, Role};
-use super::threshold::{self, Authority};
+use super::signed_part::{Role, SignedFields};
+use super::threshold::{self, RoleAuthority};
 
 /// Typed metadata that a threshold of its role's keys signed. Cheap to clone.
 ///
 /// That it is verified says who signed it, not that it is current: versions, hashes and expiry are
 /// [`super::Trusted`]'s to judge.
-pub struct Verified<T>(Arc<Inner<T>>);
+pub struct Verified<T>(Arc<VerifiedInner<T>>);
 
-struct Inner<T> {
+struct VerifiedInner<T> {
     value: T,
     role: RoleName,
     bytes: Vec<u8>,
@@ -45,23 +45,23 @@ impl<T> Verified<T> {
 
 impl<T: Role> Verified<T> {
     /// The signature check of TUF 5.4.2, 5.5.3 and 5.6.3. No way into the type avoids it.
-    pub(super) fn check(envelope: Envelope, authority: &Authority<'_>) -> Result<Self, TufError> {
+    pub(super) fn check(envelope: Envelope, authority: &RoleAuthority<'_>) -> Result<Self, TufError> {
         threshold::check(&envelope, authority)?;
-        Self::typed(envelope)
+        Self::parse_unchecked(envelope)
     }
 
     /// The same for an envelope that must carry exactly threshold many signatures, each in the one form
     /// of its scheme. `Ok(None)` where they are valid and one is in another form.
-    pub(super) fn check_exact(envelope: Envelope, authority: &Authority<'_>) -> Result<Option<Self>, TufError> {
+    pub(super) fn check_exact(envelope: Envelope, authority: &RoleAuthority<'_>) -> Result<Option<Self>, TufError> {
         threshold::check_exact(&envelope, authority)?;
-        if !threshold::is_exact(&envelope, authority) {
+        if !threshold::has_canonical_signatures(&envelope, authority) {
             return Ok(None);
         }
-        Self::typed(envelope).map(Some)
+        Self::parse_unchecked(envelope).map(Some)
     }
 
     /// Whether the same bytes are also signed as `authority` asks.
-    pub(super) fn is_vouched_by(&self, authority: &Authority<'_>) -> bool {
+    pub(super) fn is_signed_by(&self, authority: &RoleAuthority<'_>) -> bool {
         self.envelope().is_ok_and(|envelope| threshold::check(&envelope, authority).is_ok())
     }
 
@@ -70,13 +70,13 @@ impl<T: Role> Verified<T> {
         Envelope::parse(&self.0.role, &self.0.bytes, T::MAX_BYTES)
     }
 
-    fn typed(envelope: Envelope) -> Result<Self, TufError> {
+    fn parse_unchecked(envelope: Envelope) -> Result<Self, TufError> {
         let role = envelope.role().clone();
         let signed_digest = envelope.signed_digest();
         let (bytes, signed) = envelope.into_parts();
-        let value =
-            T::from_signed(Fields::of(signed)).map_err(|reason| TufError::Malformed { role: role.clone(), reason })?;
-        Ok(Self(Arc::new(Inner { value, role, bytes, signed_digest })))
+        let value = T::from_signed(SignedFields::of(signed))
+            .map_err(|reason| TufError::Malformed { role: role.clone(), reason })?;
+        Ok(Self(Arc::new(VerifiedInner { value, role, bytes, signed_digest })))
     }
 }
 
@@ -86,7 +86,7 @@ impl Verified<Root> {
     pub(super) fn self_signed(envelope: &Envelope) -> Result<Self, TufError> {
         // The keys come out of the candidate itself, so it is typed before it is checked; it is
         // dropped, unseen, if the check fails.
-        let candidate = Self::typed(envelope.clone())?;
+        let candidate = Self::parse_unchecked(envelope.clone())?;
         threshold::check(envelope, &candidate.authority(TopRole::Root))?;
         Ok(candidate)
     }

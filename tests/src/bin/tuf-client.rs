@@ -1,6 +1,6 @@
 //! A plain TUF client over the verifier of the nodes. The TUF conformance suite runs it, and says what its arguments are.
 //!
-//! It moves bytes: from a server to [`Trusted`], and from there to files. It must never decide what is valid: else the
+//! It moves bytes: from a server to [`TrustedMetadata`], and from there to files. It must never decide what is valid: else the
 //! suite judges something that no node runs.
 
 use std::collections::BTreeMap;
@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use updraft_protocol::limits::{MAX_ROOT_BYTES, MAX_TIMESTAMP_BYTES};
-use updraft_protocol::tuf::{Change, Expiry, Resolution, RoleName, RoleRequest, Trusted};
+use updraft_protocol::tuf::{ExpiryCheck, MetadataChange, RoleName, RoleRequest, TargetResolution, TrustedMetadata};
 use updraft_tests::{http, now};
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+type ClientResult<T> = Result<T, Box<dyn Error>>;
 
 /// A file of the server, if it is there.
-fn fetch(url: &str, limit: u64) -> Outcome<Option<Vec<u8>>> {
+fn fetch(url: &str, limit: u64) -> ClientResult<Option<Vec<u8>>> {
     let (address, path) = url.trim_start_matches("http://").split_once('/').ok_or("no URL")?;
     let mut quoted = String::new();
     for byte in path.bytes() {
@@ -34,36 +34,36 @@ fn fetch(url: &str, limit: u64) -> Outcome<Option<Vec<u8>>> {
     }
 }
 
-struct Client {
+struct TufClient {
     metadata: PathBuf,
     url: String,
-    trusted: Trusted,
-    expiry: Expiry,
+    trusted: TrustedMetadata,
+    expiry: ExpiryCheck,
 }
 
-impl Client {
+impl TufClient {
     /// Starts from what is on disk: however old it is, it protects from rollback.
-    fn open(metadata: PathBuf, url: String) -> Outcome<Self> {
-        let trusted = Trusted::from_trusted_root(&fs::read(metadata.join("root.json"))?)?;
-        let mut client = Self { metadata, url, trusted, expiry: Expiry::Enforce(now()) };
-        if let Ok(bytes) = fs::read(client.place(&RoleName::timestamp())) {
-            let _ = client.trusted.update_timestamp(&bytes, Expiry::Deferred);
+    fn open(metadata: PathBuf, url: String) -> ClientResult<Self> {
+        let trusted = TrustedMetadata::from_trusted_root(&fs::read(metadata.join("root.json"))?)?;
+        let mut client = Self { metadata, url, trusted, expiry: ExpiryCheck::Enforce(now()) };
+        if let Ok(bytes) = fs::read(client.path_of(&RoleName::timestamp())) {
+            let _ = client.trusted.update_timestamp(&bytes, ExpiryCheck::Deferred);
         }
         client.load_snapshot();
         Ok(client)
     }
 
     fn load_snapshot(&mut self) {
-        if let Ok(bytes) = fs::read(self.place(&RoleName::snapshot())) {
-            let _ = self.trusted.update_snapshot(&bytes, Expiry::Deferred);
+        if let Ok(bytes) = fs::read(self.path_of(&RoleName::snapshot())) {
+            let _ = self.trusted.update_snapshot(&bytes, ExpiryCheck::Deferred);
         }
     }
 
-    fn place(&self, role: &RoleName) -> PathBuf {
+    fn path_of(&self, role: &RoleName) -> PathBuf {
         self.metadata.join(format!("{}.json", role.file_stem()))
     }
 
-    fn fetch(&self, request: &RoleRequest) -> Outcome<Vec<u8>> {
+    fn fetch(&self, request: &RoleRequest) -> ClientResult<Vec<u8>> {
         let version =
             if self.trusted.root().consistent_snapshot { format!("{}.", request.version) } else { String::new() };
         let url = format!("{}{version}{}.json", self.url, request.role.file_stem());
@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Brings the top-level metadata up to date (TUF 5.3 to 5.6).
-    fn refresh(&mut self) -> Outcome<()> {
+    fn refresh(&mut self) -> ClientResult<()> {
         while let Some(bytes) =
             fetch(&format!("{}{}.root.json", self.url, self.trusted.root().version + 1), MAX_ROOT_BYTES)?
         {
@@ -80,16 +80,16 @@ impl Client {
                 (RoleName::timestamp(), self.trusted.timestamp().is_none()),
                 (RoleName::snapshot(), self.trusted.snapshot().is_none()),
             ] {
-                if is_gone && self.place(&role).exists() {
-                    fs::remove_file(self.place(&role))?;
+                if is_gone && self.path_of(&role).exists() {
+                    fs::remove_file(self.path_of(&role))?;
                 }
             }
-            fs::write(self.place(&RoleName::root()), bytes)?;
+            fs::write(self.path_of(&RoleName::root()), bytes)?;
         }
         self.trusted.check_root(self.expiry)?;
         let bytes = fetch(&format!("{}timestamp.json", self.url), MAX_TIMESTAMP_BYTES)?.ok_or("no timestamp")?;
-        if self.trusted.update_timestamp(&bytes, self.expiry)? == Change::New {
-            fs::write(self.place(&RoleName::timestamp()), bytes)?;
+        if self.trusted.update_timestamp(&bytes, self.expiry)? == MetadataChange::New {
+            fs::write(self.path_of(&RoleName::timestamp()), bytes)?;
         }
         if self.trusted.snapshot().is_none() {
             // There was no timestamp to check it by at the start.
@@ -98,7 +98,7 @@ impl Client {
         if let Some(request) = self.trusted.missing_snapshot() {
             let bytes = self.fetch(&request)?;
             let _ = self.trusted.update_snapshot(&bytes, self.expiry)?;
-            fs::write(self.place(&request.role), bytes)?;
+            fs::write(self.path_of(&request.role), bytes)?;
         }
         let targets = self.trusted.missing_roles().into_iter().find(|request| request.role == RoleName::targets());
         if let Some(request) = targets {
@@ -108,8 +108,8 @@ impl Client {
     }
 
     /// Takes the file on disk if it is the one that is needed, else that of the server.
-    fn load_role(&mut self, request: &RoleRequest) -> Outcome<()> {
-        let place = self.place(&request.role);
+    fn load_role(&mut self, request: &RoleRequest) -> ClientResult<()> {
+        let place = self.path_of(&request.role);
         if fs::read(&place).is_ok_and(|bytes| self.trusted.update_targets(&request.role, &bytes, self.expiry).is_ok()) {
             return Ok(());
         }
@@ -119,12 +119,12 @@ impl Client {
     }
 
     /// Gets a target, unless it is in the directory already (TUF 5.7).
-    fn download(&mut self, path: &str, url: &str, directory: &str) -> Outcome<()> {
+    fn download(&mut self, path: &str, url: &str, directory: &str) -> ClientResult<()> {
         let target = loop {
             match self.trusted.resolve(path) {
-                Resolution::Found { target, .. } => break target,
-                Resolution::NotFound => return Err(format!("there is no target {path}").into()),
-                Resolution::Needs(request) => self.load_role(&request)?,
+                TargetResolution::Found { target, .. } => break target,
+                TargetResolution::NotFound => return Err(format!("there is no target {path}").into()),
+                TargetResolution::Needs(request) => self.load_role(&request)?,
             }
         };
         let place = PathBuf::from(directory).join(path.replace('/', "%2F"));
@@ -149,7 +149,7 @@ impl Client {
     }
 }
 
-fn run() -> Outcome<()> {
+fn run() -> ClientResult<()> {
     let mut arguments = std::env::args().skip(1);
     let mut options: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let command = loop {
@@ -165,10 +165,10 @@ fn run() -> Outcome<()> {
     let metadata = PathBuf::from(value("--metadata-dir")?);
     if command == "init" {
         let root = fs::read(arguments.next().ok_or("no root")?)?;
-        Trusted::from_trusted_root(&root)?;
+        TrustedMetadata::from_trusted_root(&root)?;
         return Ok(fs::write(metadata.join("root.json"), root)?);
     }
-    let mut client = Client::open(metadata, url("--metadata-url")?)?;
+    let mut client = TufClient::open(metadata, url("--metadata-url")?)?;
     client.refresh()?;
     for path in options.get("--target-name").into_iter().flatten() {
         client.download(path, &url("--target-base-url")?, value("--target-dir")?)?;

@@ -9,25 +9,25 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::scene::{LOOPING, MAX_ATTEMPTS, Scene};
-use super::site::{Death, Extra, Life, Site};
-use super::trouble::Trouble;
+use super::fault::DiskFault;
+use super::rig::{CrashRig, KillPoint, RunOptions, RunOutcome};
+use super::scenario::{CrashScenario, LOOPING, MAX_ATTEMPTS};
 
 /// How long a peer that is done is watched before it is killed once more: what it left stays left.
-const AFTERWARDS: Duration = Duration::from_millis(60);
+const SETTLE_PERIOD: Duration = Duration::from_millis(60);
 
 /// What a campaign counted.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct CrashStats {
     kills: AtomicU64,
     at_steps: AtomicU64,
     on_full_disks: AtomicU64,
     recoveries: AtomicU64,
-    deaths: Mutex<BTreeMap<(Scene, String), u64>>,
+    kills_by_state: Mutex<BTreeMap<(CrashScenario, String), u64>>,
     violations: Mutex<Vec<String>>,
 }
 
-impl Tally {
+impl CrashStats {
     /// Crashes so far.
     pub fn kills(&self) -> u64 {
         self.kills.load(Ordering::Relaxed)
@@ -52,8 +52,8 @@ impl Tally {
     ///
     /// # Panics
     /// After a panic.
-    pub fn deaths(&self) -> BTreeMap<(Scene, String), u64> {
-        self.deaths.lock().expect("no panic").clone()
+    pub fn kills_by_state(&self) -> BTreeMap<(CrashScenario, String), u64> {
+        self.kills_by_state.lock().expect("no panic").clone()
     }
 
     /// Everything that may never be and was.
@@ -67,75 +67,75 @@ impl Tally {
 
 /// One play of a scene.
 #[derive(Debug)]
-pub struct Story<'a> {
-    site: &'a Site,
-    scene: Scene,
-    tally: &'a Tally,
+pub struct ScenarioRun<'a> {
+    rig: &'a CrashRig,
+    scenario: CrashScenario,
+    stats: &'a CrashStats,
     /// What happened so far, for people.
     crashes: Vec<String>,
     /// The attempt that the journal named last, and its starts.
     attempts: (String, u32),
 }
 
-impl<'a> Story<'a> {
+impl<'a> ScenarioRun<'a> {
     /// Begins where the scene does. The program that is installed runs all the time.
-    pub fn begin(site: &'a Site, scene: Scene, tally: &'a Tally) -> Self {
-        site.restore(scene);
-        site.saves.begin();
-        Self::go_on(site, scene, tally, "")
+    pub fn begin(rig: &'a CrashRig, scenario: CrashScenario, stats: &'a CrashStats) -> Self {
+        rig.restore(scenario);
+        rig.saves.begin();
+        Self::resume(rig, scenario, stats, "")
     }
 
     /// Goes on from what is there; `what` says how that came about.
-    pub fn go_on(site: &'a Site, scene: Scene, tally: &'a Tally, what: &str) -> Self {
+    pub fn resume(rig: &'a CrashRig, scenario: CrashScenario, stats: &'a CrashStats, what: &str) -> Self {
         let crashes = if what.is_empty() { Vec::new() } else { vec![what.to_owned()] };
-        Self { site, scene, tally, crashes, attempts: (String::new(), 0) }
+        Self { rig, scenario, stats, crashes, attempts: (String::new(), 0) }
     }
 
     /// Lets the peer live until `death`, and looks at what is left.
-    pub fn crash(&mut self, death: Death) -> Life {
-        self.live(death, None)
+    pub fn crash(&mut self, kill: KillPoint) -> RunOutcome {
+        self.run_peer(kill, None)
     }
 
     /// The same, where the disk of the peer is full after `step`. It has room again once the peer is dead.
-    pub fn crash_full(&mut self, step: u64, death: Death) -> Life {
-        self.live(death, Some(step))
+    pub fn crash_full(&mut self, step: u64, kill: KillPoint) -> RunOutcome {
+        self.run_peer(kill, Some(step))
     }
 
-    fn live(&mut self, death: Death, full_after: Option<u64>) -> Life {
-        let site = self.site;
-        let (begun, home) = (site.begun(LOOPING), &site.home);
-        let trouble = full_after.map(|step| (step, Trouble::Full, home.clone()));
-        site.saves.work(true);
-        let life = site.run(self.scene, death, &Extra { trouble, ..Extra::default() });
-        let (by_release, is_full) = (site.begun(LOOPING) > begun, Trouble::Full.is_there(home));
+    fn run_peer(&mut self, kill: KillPoint, full_after: Option<u64>) -> RunOutcome {
+        let rig = self.rig;
+        let (begun, home) = (rig.start_count(LOOPING), &rig.home);
+        let trouble = full_after.map(|step| (step, DiskFault::Full, home.clone()));
+        rig.saves.work(true);
+        let outcome = rig.run(self.scenario, kill, &RunOptions { fault: trouble, ..RunOptions::default() });
+        let (by_release, is_full) = (rig.start_count(LOOPING) > begun, DiskFault::Full.is_active(home));
         let disk = if is_full { " on a full disk" } else { "" };
-        self.crashes.push(if by_release { "killed by its release".to_owned() } else { format!("{death:?}{disk}") });
+        self.crashes.push(if by_release { "killed by its release".to_owned() } else { format!("{kill:?}{disk}") });
         // Whoever had come to the end was not killed at its work.
-        if life == Life::Killed {
-            self.tally.kills.fetch_add(1, Ordering::Relaxed);
-            if !by_release && matches!(death, Death::AtStep(_)) {
-                self.tally.at_steps.fetch_add(1, Ordering::Relaxed);
+        if outcome == RunOutcome::Killed {
+            self.stats.kills.fetch_add(1, Ordering::Relaxed);
+            if !by_release && matches!(kill, KillPoint::AtStep(_)) {
+                self.stats.at_steps.fetch_add(1, Ordering::Relaxed);
             }
-            self.tally.on_full_disks.fetch_add(u64::from(is_full), Ordering::Relaxed);
+            self.stats.on_full_disks.fetch_add(u64::from(is_full), Ordering::Relaxed);
         }
         self.inspect();
         if is_full {
-            Trouble::Full.end(home);
+            DiskFault::Full.clear(home);
         }
-        life
+        outcome
     }
 
     /// Looks at what is left.
     fn inspect(&mut self) {
-        let mut found = self.site.inspect(self.scene);
+        let mut found = self.rig.inspect(self.scenario);
         if found.attempts.0 == self.attempts.0 && found.attempts.1 < self.attempts.1 {
             found.violations.push(format!("{:?} attempts were written down, now {:?}", self.attempts, found.attempts));
         }
         self.attempts = found.attempts;
-        *self.tally.deaths.lock().expect("no panic").entry((self.scene, found.journal)).or_default() += 1;
-        let story = format!("{:?}, {}", self.scene, self.crashes.join(", "));
-        let told = found.violations.into_iter().map(|violation| format!("{story}: {violation}"));
-        self.tally.violations.lock().expect("no panic").extend(told);
+        *self.stats.kills_by_state.lock().expect("no panic").entry((self.scenario, found.journal)).or_default() += 1;
+        let run = format!("{:?}, {}", self.scenario, self.crashes.join(", "));
+        let told = found.violations.into_iter().map(|violation| format!("{run}: {violation}"));
+        self.stats.violations.lock().expect("no panic").extend(told);
     }
 
     /// The peer is left alone, and ends what it began.
@@ -143,41 +143,41 @@ impl<'a> Story<'a> {
     /// # Panics
     /// Where it does not.
     pub fn end(mut self) {
-        let lives = if self.scene.kills_the_node() { MAX_ATTEMPTS } else { 0 };
-        let mut ended = self.crash(Death::WhenDone);
+        let lives = if self.scenario.kills_the_node() { MAX_ATTEMPTS } else { 0 };
+        let mut ended = self.crash(KillPoint::WhenDone);
         for _ in 0..lives {
-            if ended == Life::Killed {
-                ended = self.crash(Death::WhenDone);
+            if ended == RunOutcome::Killed {
+                ended = self.crash(KillPoint::WhenDone);
             }
         }
-        assert_eq!(ended, Life::Done, "{:?}, {}", self.scene, self.crashes.join(", "));
-        self.tally.recoveries.fetch_add(1, Ordering::Relaxed);
-        self.require_the_end();
-        if self.scene.has_trial() {
-            self.crash(Death::After(AFTERWARDS));
-            self.require_the_end();
+        assert_eq!(ended, RunOutcome::Done, "{:?}, {}", self.scenario, self.crashes.join(", "));
+        self.stats.recoveries.fetch_add(1, Ordering::Relaxed);
+        self.check_final_state();
+        if self.scenario.has_activation() {
+            self.crash(KillPoint::After(SETTLE_PERIOD));
+            self.check_final_state();
         }
     }
 
     /// The peer came to the end of the scene, and was killed there.
     pub fn ended(mut self) {
         self.inspect();
-        self.tally.recoveries.fetch_add(1, Ordering::Relaxed);
-        self.require_the_end();
+        self.stats.recoveries.fetch_add(1, Ordering::Relaxed);
+        self.check_final_state();
     }
 
     /// All is as it must be at the end of the scene.
-    fn require_the_end(&mut self) {
-        let found = self.site.inspect(self.scene);
-        let story = format!("{:?}, {}", self.scene, self.crashes.join(", "));
-        let wrong = |what: String| self.tally.violations.lock().expect("no panic").push(format!("{story}: {what}"));
-        if found.current.as_deref() != Some(self.scene.target()) {
+    fn check_final_state(&mut self) {
+        let found = self.rig.inspect(self.scenario);
+        let run = format!("{:?}, {}", self.scenario, self.crashes.join(", "));
+        let wrong = |what: String| self.stats.violations.lock().expect("no panic").push(format!("{run}: {what}"));
+        if found.current.as_deref() != Some(self.scenario.target()) {
             wrong(format!("in the end `current` leads to {:?}", found.current));
         }
-        if found.quarantined.as_deref() != self.scene.quarantines() {
+        if found.quarantined.as_deref() != self.scenario.quarantines() {
             wrong(format!("in the end {:?} is quarantined", found.quarantined));
         }
-        if found.held.first().map(String::as_str) != self.scene.holds() {
+        if found.held.first().map(String::as_str) != self.scenario.holds() {
             wrong(format!("in the end {:?} is held", found.held));
         }
     }
@@ -188,15 +188,15 @@ impl<'a> Story<'a> {
 ///
 /// # Panics
 /// Where a peer does not go on.
-pub fn sweep(site: &Site, scene: Scene, tally: &Tally) -> u64 {
-    let first = if scene.has_trial() && scene.unpacks() { site.steps_until_armed(scene) } else { 1 };
+pub fn sweep(rig: &CrashRig, scenario: CrashScenario, stats: &CrashStats) -> u64 {
+    let first = if scenario.has_activation() && scenario.unpacks() { rig.steps_until_armed(scenario) } else { 1 };
     for step in first.. {
-        let mut story = Story::begin(site, scene, tally);
-        let life = story.crash(Death::AtStep(step));
-        if life == Life::Done || site.begun(LOOPING) > 0 {
+        let mut run = ScenarioRun::begin(rig, scenario, stats);
+        let outcome = run.crash(KillPoint::AtStep(step));
+        if outcome == RunOutcome::Done || rig.start_count(LOOPING) > 0 {
             return step - 1;
         }
-        story.end();
+        run.end();
     }
     unreachable!("a scene ends")
 }

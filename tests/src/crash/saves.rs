@@ -29,14 +29,14 @@ pub(super) const RELEASED: &str = "00000000";
 
 /// What the program of one peer has saved.
 #[derive(Debug)]
-pub(super) struct Saves {
+pub(super) struct AppData {
     install_dir: PathBuf,
     /// `None` as long as no program runs.
-    saved: Mutex<Option<Saved>>,
+    saved: Mutex<Option<SavedTexts>>,
 }
 
 #[derive(Debug, Default)]
-struct Saved {
+struct SavedTexts {
     /// Number of the last text: no two are the same.
     count: u32,
     /// Texts in releases over which nothing was saved.
@@ -45,12 +45,12 @@ struct Saved {
     newest: BTreeMap<&'static str, String>,
 }
 
-impl Saves {
+impl AppData {
     pub(super) fn new(install_dir: PathBuf) -> Self {
         Self { install_dir, saved: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Saved>> {
+    fn lock(&self) -> MutexGuard<'_, Option<SavedTexts>> {
         self.saved.lock().expect("no panic")
     }
 
@@ -61,7 +61,7 @@ impl Saves {
 
     /// The program runs from now on. It has run from every release that is there.
     pub(super) fn begin(&self) {
-        let mut saved = Saved::default();
+        let mut saved = SavedTexts::default();
         for release in fs::read_dir(self.install_dir.join("releases")).into_iter().flatten().flatten() {
             saved.save_all(&release.path(), true);
         }
@@ -95,7 +95,7 @@ impl Saves {
     }
 }
 
-impl Saved {
+impl SavedTexts {
     fn save_all(&mut self, release: &Path, is_alone: bool) {
         // It may be there.
         let _ = DirBuilder::new().mode(0o700).create(release.join(OWN));

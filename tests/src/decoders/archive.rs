@@ -11,13 +11,13 @@ use std::path::Path;
 use updraft::{ArchiveError, EntryError, EntryProblem, MIN_LEVEL, PackOptions, inspect, pack, unpack};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::ManifestBuilder;
-use updraft_protocol::release::{Content, Format};
+use updraft_protocol::release::{ArtifactFormat, ReleaseContent};
 
 use crate::repository::release_of;
 
 const BLOCK_BYTES: usize = 512;
 
-const OPTIONS: PackOptions = PackOptions { level: MIN_LEVEL, latest: None };
+const OPTIONS: PackOptions = PackOptions { level: MIN_LEVEL, max_mtime: None };
 
 /// A tar stream. Where the first byte is odd, the checksums of the headers are set right first, as any
 /// attacker would.
@@ -36,10 +36,10 @@ pub fn tar(bytes: &[u8]) -> bool {
     manifest.update(&packed);
     let manifest = manifest.finish().expect("it is small");
     let install = |content| {
-        let release = release_of("app", "1.0.0", "tool", Format::TarZst, &manifest, content);
+        let release = release_of("app", "1.0.0", "tool", ArtifactFormat::TarZst, &manifest, content);
         unpack(&artifact, &release, &staging, false, &mut || true)
     };
-    let published = inspect(&artifact, Format::TarZst, &mut |_| ());
+    let published = inspect(&artifact, ArtifactFormat::TarZst, &mut |_| ());
     if let Ok(packed) = &published {
         match install(packed.content) {
             Ok(_) if packed.content.entries == 1 => {}
@@ -49,7 +49,7 @@ pub fn tar(bytes: &[u8]) -> bool {
             Err(error) => panic!("what may be published is not installed: {error}"),
         }
     } else {
-        let content = Content { sha256: Digest::ZERO, length: 1 << 20, entries: 10_000 };
+        let content = ReleaseContent { sha256: Digest::ZERO, length: 1 << 20, entries: 10_000 };
         install(content).expect_err("what may not be published");
     }
     assert_eq!(fs::read_dir(directory.path()).expect("readable").count(), 2, "something was created outside");

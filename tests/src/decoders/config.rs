@@ -7,7 +7,7 @@ use updraft::{ConfigError, EffectiveConfig};
 /// A file is taken, and its values are within their bounds, or it is refused for a reason that has a line of it.
 pub fn config(bytes: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(bytes) else { return false };
-    match EffectiveConfig::of_text(Path::new("/var/lib/updraft"), text) {
+    match EffectiveConfig::from_text(Path::new("/var/lib/updraft"), text) {
         Ok(effective) => {
             let config = effective.config;
             assert!((1..=4096).contains(&config.settings.max_peers) && config.settings.keep_releases >= 2);
@@ -18,7 +18,7 @@ pub fn config(bytes: &[u8]) -> bool {
             let lines = text.matches('\n').count() + 1;
             assert!((1..=lines).contains(&problem.line) && !problem.text.is_empty(), "{problem:?}");
         }
-        Err(ConfigError::Contradiction(reason)) => assert!(!reason.is_empty()),
+        Err(ConfigError::Conflict(reason)) => assert!(!reason.is_empty()),
         Err(error) => panic!("no file was read: {error}"),
     }
     false

@@ -7,12 +7,15 @@
 use serde_json::{Value, json};
 use updraft_protocol::canonical;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::head::{Accepted, Evidence, Head, Ignored, Inline, Rejected, Verdict, judge};
+use updraft_protocol::head::{
+    AcceptedHead, Evidence, Head, HeadVerdict, IgnoreReason, InlineFile, RejectReason, evaluate,
+};
 use updraft_protocol::limits::{MAX_EVIDENCE_BYTES, MAX_HEAD_BYTES, MAX_HEAD_INLINES};
-use updraft_protocol::tuf::{Resolution, RoleName, Snapshot, Targets, Timestamp, Trusted};
+use updraft_protocol::tuf::{RoleName, Snapshot, TargetResolution, Targets, Timestamp, TrustedMetadata};
 
 use super::repository::{
-    CHANNELS, RELEASES, SNAPSHOT, STRANGER, TARGETS, TIMESTAMP, enforce, fixture, is_signed_by, now, sealed, version_in,
+    CHANNELS, RELEASES, SNAPSHOT, STRANGER, TARGETS, TIMESTAMP, enforce, envelope_of, fixture, is_signed_by, now,
+    version_in,
 };
 
 /// A head has one encoding; it is accepted only when it is signed by the right keys, exactly, and
@@ -20,15 +23,15 @@ use super::repository::{
 pub fn head(bytes: &[u8]) -> bool {
     let Ok(head) = Head::decode(bytes) else {
         for node in nodes() {
-            assert!(matches!(judge(bytes, node, enforce()), Verdict::Reject(Rejected::Encoding(_))));
+            assert!(matches!(evaluate(bytes, node, enforce()), HeadVerdict::Reject(RejectReason::Encoding(_))));
         }
         return false;
     };
     assert_eq!(head.encode(), bytes, "a second encoding");
     assert!(head.inlines.len() <= MAX_HEAD_INLINES && bytes.len() <= MAX_HEAD_BYTES);
-    let accepted = judged(&head);
+    let accepted = is_accepted(&head);
     let Some(repaired) = repair(&head, &[TIMESTAMP], &[SNAPSHOT]) else { return accepted };
-    let accepted = judged(&repaired);
+    let accepted = is_accepted(&repaired);
     if !accepted {
         return false;
     }
@@ -38,14 +41,14 @@ pub fn head(bytes: &[u8]) -> bool {
     {
         let forged = repair(&head, timestamp, snapshot).expect("it was repaired before");
         for node in nodes() {
-            let verdict = judge(&forged.encode(), node, enforce());
-            assert!(matches!(verdict, Verdict::Ignore(_) | Verdict::Reject(_)), "forged: {verdict:?}");
+            let verdict = evaluate(&forged.encode(), node, enforce());
+            assert!(matches!(verdict, HeadVerdict::Ignore(_) | HeadVerdict::Reject(_)), "forged: {verdict:?}");
         }
     }
     let surplus = repair(&head, &[TIMESTAMP, STRANGER], &[SNAPSHOT]).expect("it was repaired before");
     for node in nodes() {
-        let verdict = judge(&surplus.encode(), node, enforce());
-        assert!(!matches!(verdict, Verdict::Accept(_) | Verdict::Equivocation(_)), "surplus: {verdict:?}");
+        let verdict = evaluate(&surplus.encode(), node, enforce());
+        assert!(!matches!(verdict, HeadVerdict::Accept(_) | HeadVerdict::Equivocation(_)), "surplus: {verdict:?}");
     }
     true
 }
@@ -63,9 +66,9 @@ pub fn evidence(bytes: &[u8]) -> bool {
     }
     let sealed_by = |seeds: &[u8]| {
         let seal = |part: &[u8]| match evidence.role.as_str() {
-            "timestamp" => sealed::<Timestamp>(&evidence.role, part, seeds),
+            "timestamp" => envelope_of::<Timestamp>(&evidence.role, part, seeds),
             "snapshot" => repair(&Head::decode(part).ok()?, seeds, seeds).map(|head| head.encode()),
-            _ => sealed::<Targets>(&evidence.role, part, seeds),
+            _ => envelope_of::<Targets>(&evidence.role, part, seeds),
         };
         let (one, other) = (seal(&evidence.one)?, seal(&evidence.other)?);
         Some(Evidence { one, other, ..evidence.clone() })
@@ -102,33 +105,33 @@ fn published(role: &RoleName, file: &[u8]) -> Vec<u8> {
     head.snapshot
 }
 
-fn nodes() -> [&'static Trusted; 2] {
+fn nodes() -> [&'static TrustedMetadata; 2] {
     let fixture = fixture();
     [&fixture.node, &fixture.new_node]
 }
 
 /// Whether any node accepts it.
-fn judged(head: &Head) -> bool {
+fn is_accepted(head: &Head) -> bool {
     let payload = head.encode();
     let mut is_accepted = false;
     for node in nodes() {
-        match judge(&payload, node, enforce()) {
-            Verdict::Accept(accepted) => {
+        match evaluate(&payload, node, enforce()) {
+            HeadVerdict::Accept(accepted) => {
                 check_accepted(head, &accepted, node);
                 is_accepted = true;
             }
-            Verdict::Equivocation(evidence) => {
+            HeadVerdict::Equivocation(evidence) => {
                 evidence.verify(node).expect("evidence that anyone can check");
                 check_proof(&evidence);
                 assert_eq!(Evidence::decode(&evidence.encode()).as_ref(), Ok(&*evidence));
             }
-            Verdict::Ignore(_) | Verdict::Reject(_) => {}
+            HeadVerdict::Ignore(_) | HeadVerdict::Reject(_) => {}
         }
     }
     is_accepted
 }
 
-fn check_accepted(head: &Head, accepted: &Accepted, before: &Trusted) {
+fn check_accepted(head: &Head, accepted: &AcceptedHead, before: &TrustedMetadata) {
     for (envelope, seed) in [(&head.timestamp, TIMESTAMP), (&head.snapshot, SNAPSHOT)] {
         assert!(is_signed_by(envelope, seed), "accepted without a signature");
         let value = canonical::parse(envelope).expect("accepted");
@@ -144,17 +147,17 @@ fn check_accepted(head: &Head, accepted: &Accepted, before: &Trusted) {
     assert!(before.snapshot().is_none_or(|old| old.version <= snapshot.version));
     for (path, bytes) in &accepted.targets {
         let found = after.resolve(path);
-        assert!(matches!(found, Resolution::Found { target, .. } if target.matches(bytes)), "{path}");
+        assert!(matches!(found, TargetResolution::Found { target, .. } if target.matches(bytes)), "{path}");
     }
     for inline in &head.inlines {
-        if let Inline::Role { name, bytes, .. } = inline {
+        if let InlineFile::Role { name, bytes, .. } = inline {
             assert!(snapshot.role(name).is_some_and(|meta| meta.pins(bytes)), "an inline role that nothing pins");
         }
     }
     let payload = head.encode();
-    assert!(matches!(judge(&payload, after, enforce()), Verdict::Ignore(Ignored::Same)), "accepted twice");
+    assert!(matches!(evaluate(&payload, after, enforce()), HeadVerdict::Ignore(IgnoreReason::Same)), "accepted twice");
     let junk = [&payload[..], b"\x28\x01"].concat();
-    assert!(matches!(judge(&junk, before, enforce()), Verdict::Reject(_)), "a junk copy passes");
+    assert!(matches!(evaluate(&junk, before, enforce()), HeadVerdict::Reject(_)), "a junk copy passes");
     let _ = after.clone().update_timestamp(&head.timestamp, enforce()).expect("what was accepted is accepted");
 }
 
@@ -166,21 +169,22 @@ fn repair(head: &Head, timestamp_keys: &[u8], snapshot_keys: &[u8]) -> Option<He
     let mut snapshot = canonical::parse(&head.snapshot).ok()?;
     let mut inlines = Vec::new();
     for inline in &head.inlines {
-        let Inline::Role { name, version, bytes } = inline else {
+        let InlineFile::Role { name, version, bytes } = inline else {
             inlines.push(inline.clone());
             continue;
         };
-        let bytes = sealed::<Targets>(name, bytes, &[TARGETS, CHANNELS, RELEASES]).unwrap_or_else(|| bytes.clone());
+        let bytes =
+            envelope_of::<Targets>(name, bytes, &[TARGETS, CHANNELS, RELEASES]).unwrap_or_else(|| bytes.clone());
         if leave & 1 == 0
             && let Some(meta) = snapshot.get_mut("meta").and_then(Value::as_object_mut)
         {
             let pinned = json!({"version": version, "hashes": {"sha256": Digest::of(&bytes)}});
             meta.insert(format!("{}.json", name.as_str()), pinned);
         }
-        inlines.push(Inline::Role { name: name.clone(), version: *version, bytes });
+        inlines.push(InlineFile::Role { name: name.clone(), version: *version, bytes });
     }
     let snapshot_part = serde_json::to_vec(&snapshot).ok()?;
-    let snapshot = sealed::<Snapshot>(&RoleName::snapshot(), &snapshot_part, snapshot_keys)?;
+    let snapshot = envelope_of::<Snapshot>(&RoleName::snapshot(), &snapshot_part, snapshot_keys)?;
     let mut timestamp = canonical::parse(&head.timestamp).ok()?;
     if leave & 2 == 0
         && let Some(fields) = timestamp.as_object_mut()
@@ -189,7 +193,7 @@ fn repair(head: &Head, timestamp_keys: &[u8], snapshot_keys: &[u8]) -> Option<He
         fields.insert("meta".to_owned(), json!({"snapshot.json": meta}));
     }
     let timestamp_part = serde_json::to_vec(&timestamp).ok()?;
-    let timestamp = sealed::<Timestamp>(&RoleName::timestamp(), &timestamp_part, timestamp_keys)?;
+    let timestamp = envelope_of::<Timestamp>(&RoleName::timestamp(), &timestamp_part, timestamp_keys)?;
     let repaired = Head { root_version: head.root_version & 0xff, timestamp, snapshot, inlines };
     (repaired.encode().len() <= MAX_HEAD_BYTES).then_some(repaired)
 }

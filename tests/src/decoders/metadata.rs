@@ -12,10 +12,10 @@ use updraft_protocol::limits::{
 use updraft_protocol::manifest::{Manifest, ManifestBuilder};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{BUCKETS, ChannelPolicy, Opens};
+use updraft_protocol::rollout::{ChannelPolicy, PERCENTILE_STEPS, RolloutOpening};
 use updraft_protocol::ticket::Ticket;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{Custom, TargetInfo};
+use updraft_protocol::tuf::{CustomJson, TargetInfo};
 
 /// Strict JSON: the value is the one that a lenient reader sees, its canonical form is a fixed point,
 /// nesting stays within its limit.
@@ -168,9 +168,9 @@ pub fn channel_policy(bytes: &[u8]) -> bool {
         let percent = rollout.percent_at(now);
         assert!((before..=100).contains(&percent), "a share that shrinks");
         before = percent;
-        for bucket in [0, BUCKETS / 100, BUCKETS / 2, BUCKETS - 1] {
-            let open = rollout.opens_at(bucket, &Labels::new(), now) == Opens::Now;
-            assert_eq!(open, bucket < u16::from(percent) * (BUCKETS / 100), "bucket {bucket} at {now}");
+        for bucket in [0, PERCENTILE_STEPS / 100, PERCENTILE_STEPS / 2, PERCENTILE_STEPS - 1] {
+            let open = rollout.opens_at(bucket, &Labels::new(), now) == RolloutOpening::Now;
+            assert_eq!(open, bucket < u16::from(percent) * (PERCENTILE_STEPS / 100), "bucket {bucket} at {now}");
         }
     }
     true
@@ -181,7 +181,7 @@ pub fn channel_policy(bytes: &[u8]) -> bool {
 pub fn release(bytes: &[u8]) -> bool {
     let Some((path, custom)) = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n')) else { return false };
     let Ok(custom) = canonical::parse(custom.as_bytes()) else { return false };
-    let target = TargetInfo { custom: Some(Custom::new(&custom)), ..TargetInfo::of(b"artifact") };
+    let target = TargetInfo { custom: Some(CustomJson::new(&custom)), ..TargetInfo::of(b"artifact") };
     let Ok(release) = Release::from_target(path, &target) else { return false };
     assert_eq!(release.path, path);
     assert_eq!(release.id.path(&release.file_name), path, "the path says something else");

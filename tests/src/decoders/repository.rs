@@ -11,12 +11,12 @@ use updraft_protocol::canonical;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::names::{Channel, Platform, Product, ReleaseId};
-use updraft_protocol::release::{Content, Format, ManifestRef, Notes, Release};
+use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release, ReleaseContent, ReleaseNotes};
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{
-    DelegatedRole, Delegations, Expiry, FileMeta, Role, RoleName, Root, Snapshot, TargetInfo, Targets, Timestamp,
-    TopRole, Trusted, cosign, sign_role,
+    DelegatedRole, Delegations, ExpiryCheck, FileMeta, Role, RoleName, Root, Snapshot, TargetInfo, Targets, Timestamp,
+    TopRole, TrustedMetadata, cosign, sign_role,
 };
 
 /// Version of the timestamp and the snapshot that are trusted already.
@@ -42,8 +42,8 @@ pub(super) fn now() -> UtcTime {
     UtcTime::from_unix(1_800_000_000)
 }
 
-pub(super) fn enforce() -> Expiry {
-    Expiry::Enforce(now())
+pub(super) fn enforce() -> ExpiryCheck {
+    ExpiryCheck::Enforce(now())
 }
 
 /// The key of a seed below 10, made once.
@@ -62,7 +62,7 @@ pub(super) fn role(name: &str) -> RoleName {
 
 /// The repository, and what is trusted of it.
 #[derive(Debug)]
-pub(super) struct Fixture {
+pub(super) struct FuzzRepository {
     pub(super) root: Root,
     pub(super) timestamp: Timestamp,
     pub(super) snapshot: Snapshot,
@@ -74,14 +74,14 @@ pub(super) struct Fixture {
     /// Channel policy by path.
     pub(super) policy: Vec<u8>,
     /// A node that has only the root.
-    pub(super) new_node: Trusted,
+    pub(super) new_node: TrustedMetadata,
     /// A node that has everything.
-    pub(super) node: Trusted,
+    pub(super) node: TrustedMetadata,
 }
 
-pub(super) fn fixture() -> &'static Fixture {
-    static FIXTURE: OnceLock<Fixture> = OnceLock::new();
-    FIXTURE.get_or_init(Fixture::new)
+pub(super) fn fixture() -> &'static FuzzRepository {
+    static FIXTURE: OnceLock<FuzzRepository> = OnceLock::new();
+    FIXTURE.get_or_init(FuzzRepository::new)
 }
 
 pub(super) fn release() -> Release {
@@ -93,12 +93,12 @@ pub(super) fn release() -> Release {
         path: RELEASE_PATH.to_owned(),
         artifact: Digest::of(b"artifact"),
         length: 8,
-        format: Format::TarZst,
-        content: Content { sha256: Digest::of(b"content"), length: 2048, entries: 3 },
+        format: ArtifactFormat::TarZst,
+        content: ReleaseContent { sha256: Digest::of(b"content"), length: 2048, entries: 3 },
         manifest: ManifestRef { sha256: Digest::of(b"manifest"), length: 90 },
         channels: [Channel::stable(), "beta".parse().expect("a name")].into(),
         min_from: Some(semver::Version::new(1, 0, 0)),
-        notes: Notes::Text("What is new.\nAll of it.".to_owned()),
+        notes: ReleaseNotes::Text("What is new.\nAll of it.".to_owned()),
         critical: true,
         attributes: BTreeMap::new(),
     }
@@ -123,7 +123,7 @@ fn top_targets() -> Targets {
     targets
 }
 
-impl Fixture {
+impl FuzzRepository {
     fn new() -> Self {
         let root = Root::new(1, now().plus_days(365))
             .with_role(TopRole::Root, 1, &[public(ROOT)])
@@ -155,7 +155,7 @@ impl Fixture {
         timestamp.prev_sha256 = Some(Digest::of(b"the timestamp before"));
 
         let root_bytes = sign_role(&root, &[key(ROOT)]);
-        let new_node = Trusted::from_trusted_root(&root_bytes).expect("a good root");
+        let new_node = TrustedMetadata::from_trusted_root(&root_bytes).expect("a good root");
         let mut node = new_node.clone();
         let timestamp_bytes = sign_role(&timestamp, &[key(TIMESTAMP)]);
         let _ = node.update_timestamp(&timestamp_bytes, enforce()).expect("a good timestamp");
@@ -169,7 +169,7 @@ impl Fixture {
     }
 
     /// Loads timestamp and snapshot around targets roles of these bytes and versions into a new node.
-    pub(super) fn node_with(&self, roles: &[(RoleName, u64, &[u8])]) -> Trusted {
+    pub(super) fn node_with(&self, roles: &[(RoleName, u64, &[u8])]) -> TrustedMetadata {
         let mut snapshot = Snapshot::new(1, now().plus_days(14));
         for (name, version, bytes) in roles {
             snapshot = snapshot.with_role(name, FileMeta::of(*version, bytes));
@@ -191,7 +191,7 @@ pub(super) fn part_of<T: Role>(role: &T) -> Vec<u8> {
 }
 
 /// An envelope around a signed part of any kind, signed by these keys; none where it is no JSON object.
-pub(super) fn sealed<T: Role>(name: &RoleName, part: &[u8], seeds: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn envelope_of<T: Role>(name: &RoleName, part: &[u8], seeds: &[u8]) -> Option<Vec<u8>> {
     let keys: Vec<&SigningKey> = seeds.iter().map(|seed| key(*seed)).collect();
     let envelope = [b"{\"signatures\":[],\"signed\":", part, b"}"].concat();
     cosign::<T>(name, &envelope, &keys).ok()

@@ -2,7 +2,7 @@
 //! bytes never would. Those of all others are in `tests/fuzz/corpus`.
 
 use serde_json::json;
-use updraft_protocol::head::{Evidence, Head, Inline};
+use updraft_protocol::head::{Evidence, Head, InlineFile};
 use updraft_protocol::tuf::{DelegatedRole, Delegations, FileMeta, RoleName, Root, Targets, TopRole};
 
 use super::repository::{
@@ -85,9 +85,9 @@ fn head() -> Vec<Vec<u8>> {
     };
     let channels = role("channels");
     let inlines = vec![
-        Inline::Role { name: channels.clone(), version: ROLE_VERSION, bytes: part(&fixture.delegated[&channels]) },
-        Inline::Role { name: RoleName::targets(), version: ROLE_VERSION, bytes: part_of(&fixture.targets) },
-        Inline::Target { path: CHANNEL_PATH.to_owned(), bytes: fixture.policy.clone() },
+        InlineFile::Role { name: channels.clone(), version: ROLE_VERSION, bytes: part(&fixture.delegated[&channels]) },
+        InlineFile::Role { name: RoleName::targets(), version: ROLE_VERSION, bytes: part_of(&fixture.targets) },
+        InlineFile::Target { path: CHANNEL_PATH.to_owned(), bytes: fixture.policy.clone() },
     ];
     let whole = Head { root_version: 1, timestamp: part_of(&timestamp), snapshot: part_of(&snapshot), inlines };
     let bare = Head { inlines: Vec::new(), ..whole.clone() };

@@ -20,10 +20,10 @@ use updraft_protocol::manifest::Manifest;
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{BlockRange, Control, Hello};
+use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 
 use crate::disk;
-use crate::piece_store::{Kept, PieceStore};
+use crate::piece_store::{PieceStore, StoredBlock};
 use crate::repository::TestRepository;
 use crate::repository::members::member;
 
@@ -45,15 +45,15 @@ const MAX_NAMES: u8 = 12;
 const FINISH_MS: u64 = 300_000;
 
 /// The repository before and after its newest release.
-struct World {
+struct SessionFixture {
     repository: TestRepository,
     newest: TestRepository,
     manifest: Arc<Manifest>,
 }
 
-fn world() -> &'static World {
-    static WORLD: OnceLock<World> = OnceLock::new();
-    WORLD.get_or_init(|| {
+fn fixture() -> &'static SessionFixture {
+    static FIXTURE: OnceLock<SessionFixture> = OnceLock::new();
+    FIXTURE.get_or_init(|| {
         let wall = UtcTime::from_unix(START_UNIX);
         let publish = |versions: &[&str]| {
             let mut repository = TestRepository::new(wall);
@@ -65,7 +65,7 @@ fn world() -> &'static World {
         };
         let (repository, manifest) = publish(&["1.0.0"]);
         let (newest, _) = publish(&["1.0.0", "1.0.1"]);
-        World { repository, newest, manifest }
+        SessionFixture { repository, newest, manifest }
     })
 }
 
@@ -84,8 +84,8 @@ fn peer(name: &[u8]) -> PeerId {
 /// What a node sends to others is readable; it asks and serves within the artifact; it forwards only what
 /// is signed and new; no neighbour gets an honest one banned, nor keeps the download from its end.
 pub fn session(bytes: &[u8]) -> bool {
-    let mut run = Run::new();
-    for (kind, payload) in Steps(bytes) {
+    let mut run = FuzzSession::new();
+    for (kind, payload) in InputSteps(bytes) {
         run.step(kind, payload);
     }
     run.finish();
@@ -93,9 +93,9 @@ pub fn session(bytes: &[u8]) -> bool {
 }
 
 /// Steps of an input: a kind, a length in two bytes, that many bytes or as many as there are.
-struct Steps<'a>(&'a [u8]);
+struct InputSteps<'a>(&'a [u8]);
 
-impl<'a> Iterator for Steps<'a> {
+impl<'a> Iterator for InputSteps<'a> {
     type Item = (u8, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -109,14 +109,14 @@ impl<'a> Iterator for Steps<'a> {
 
 /// A block that the node asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Asked {
-    of: PeerId,
+struct RequestedBlock {
+    peer: PeerId,
     handle: u32,
     artifact: Digest,
     block: BlockRange,
 }
 
-struct Run {
+struct FuzzSession {
     engine: Engine,
     now_ms: u64,
     /// The name that the hostile neighbour has now; `None` while it is away.
@@ -124,9 +124,9 @@ struct Run {
     names: u8,
     honest_is_connected: bool,
     /// The node said what it wants, and the honest neighbour has not said yet what it has.
-    honest_is_asked: bool,
-    asked: Vec<Asked>,
-    questions: Vec<(u64, PeerId, MetaRequest)>,
+    honest_owes_have: bool,
+    requested: Vec<RequestedBlock>,
+    meta_requests: Vec<(u64, PeerId, MetaRequest)>,
     have: Bitmap,
     /// Leaves of pieces that are not whole, and whether each is rotten.
     pieces: PieceStore<PeerId>,
@@ -135,9 +135,9 @@ struct Run {
     received: bool,
 }
 
-impl Run {
+impl FuzzSession {
     fn new() -> Self {
-        let world = world();
+        let world = fixture();
         let count = world.manifest.piece_count();
         let mut have = Bitmap::full(count);
         for piece in 0..MISSING_PIECES {
@@ -154,23 +154,23 @@ impl Run {
             name: None,
             names: 0,
             honest_is_connected: false,
-            honest_is_asked: false,
-            asked: Vec::new(),
-            questions: Vec::new(),
+            honest_owes_have: false,
+            requested: Vec::new(),
+            meta_requests: Vec::new(),
             have,
             pieces: PieceStore::default(),
             sending: Vec::new(),
             received: false,
         };
-        run.carry_out(effects);
-        run.meet_honest();
+        run.apply(effects);
+        run.connect_honest();
         // Until the download is under way.
         for _ in 0..20 {
-            run.answer_honestly();
-            run.pass(100);
+            run.respond_honestly();
+            run.advance(100);
         }
-        assert!(!run.asked.is_empty(), "the download does not begin");
-        run.meet_hostile();
+        assert!(!run.requested.is_empty(), "the download does not begin");
+        run.connect_hostile();
         run
     }
 
@@ -181,14 +181,14 @@ impl Run {
 
     fn input(&mut self, input: Input) {
         let effects = self.engine.handle(input, self.now());
-        self.carry_out(effects);
+        self.apply(effects);
     }
 
     fn swarm(&mut self, input: SwarmInput) {
         self.input(Input::Swarm(input));
     }
 
-    fn pass(&mut self, milliseconds: u64) {
+    fn advance(&mut self, milliseconds: u64) {
         self.now_ms += milliseconds;
         self.input(Input::Tick);
     }
@@ -197,22 +197,22 @@ impl Run {
         let address = "/ip4/192.0.2.9/tcp/4880".to_owned();
         let (member, outbound) = (member(), false);
         self.swarm(SwarmInput::Connected { peer: peer.clone(), address: address.clone(), outbound, member });
-        let source = DiscoverySource::Itself { remote: address.clone() };
+        let source = DiscoverySource::Identify { remote: address.clone() };
         self.swarm(SwarmInput::Discovered { peer: peer.clone(), addresses: vec![address], source });
     }
 
-    fn say(&mut self, peer: &PeerId, message: Control) {
+    fn receive(&mut self, peer: &PeerId, message: ControlMessage) {
         self.swarm(SwarmInput::Control { peer: peer.clone(), message });
     }
 
-    fn meet_honest(&mut self) {
+    fn connect_honest(&mut self) {
         self.honest_is_connected = true;
         let peer = honest();
         self.connect(&peer);
-        self.say(&peer, hello(1, 2));
+        self.receive(&peer, hello(1, 2));
     }
 
-    fn meet_hostile(&mut self) {
+    fn connect_hostile(&mut self) {
         if self.name.is_none() && self.names < MAX_NAMES {
             let peer = hostile(self.names);
             self.names += 1;
@@ -221,7 +221,7 @@ impl Run {
         }
     }
 
-    fn part(&mut self, peer: &PeerId) {
+    fn disconnect(&mut self, peer: &PeerId) {
         let was_connected = if *peer == honest() {
             std::mem::take(&mut self.honest_is_connected)
         } else if self.name.as_ref() == Some(peer) {
@@ -230,8 +230,8 @@ impl Run {
             false
         };
         if was_connected {
-            self.asked.retain(|asked| asked.of != *peer);
-            self.questions.retain(|(_, of, _)| of != peer);
+            self.requested.retain(|requested| requested.peer != *peer);
+            self.meta_requests.retain(|(_, of, _)| of != peer);
             self.sending.retain(|(to, ..)| to != peer);
             self.swarm(SwarmInput::Disconnected { peer: peer.clone(), reason: "gone".to_owned() });
         }
@@ -242,37 +242,37 @@ impl Run {
         let number = payload.iter().take(2).fold(0_usize, |sum, byte| sum * 256 + usize::from(*byte));
         match (kind % 12, self.name.clone()) {
             (0 | 1, Some(peer)) => {
-                if let Ok(message) = Control::decode(payload) {
+                if let Ok(message) = ControlMessage::decode(payload) {
                     self.received = true;
-                    self.say(&peer, message);
+                    self.receive(&peer, message);
                 }
             }
             (2, Some(peer)) => {
                 // Kept inputs must not change with the repository: nothing stands for its newest head.
-                let newest = &world().newest.signed.head;
+                let newest = &fixture().newest.signed.head;
                 let payload = if payload.is_empty() { newest.clone() } else { payload.to_vec() };
-                self.say(&peer, Control::NewHead(payload));
+                self.receive(&peer, ControlMessage::NewHead(payload));
             }
             (3, Some(peer)) => {
                 if let Ok(request) = MetaRequest::decode(payload) {
-                    self.swarm(SwarmInput::MetaAsked { channel: 1, peer, request });
+                    self.swarm(SwarmInput::MetaRequested { channel: 1, peer, request });
                 }
             }
             (4, Some(peer)) => {
-                if let Some(at) = self.questions.iter().position(|(_, of, _)| *of == peer) {
-                    let (request_id, peer, _) = self.questions.remove(at);
+                if let Some(at) = self.meta_requests.iter().position(|(_, of, _)| *of == peer) {
+                    let (request_id, peer, _) = self.meta_requests.remove(at);
                     let result = MetaResponse::decode(payload).map_err(|error| error.to_string());
-                    self.swarm(SwarmInput::MetaAnswered { request_id, peer, result });
+                    self.swarm(SwarmInput::MetaResponded { request_id, peer, result });
                 }
             }
             (5, Some(peer)) => self.block_from(&peer, number, number % 3 == 0),
-            (6, _) => self.pass(1 + number as u64 % 20_000),
-            (7, Some(peer)) => self.part(&peer),
+            (6, _) => self.advance(1 + number as u64 % 20_000),
+            (7, Some(peer)) => self.disconnect(&peer),
             (8, _) => self.block_from(&honest(), number, false),
-            (9, _) => self.answer_honestly(),
+            (9, _) => self.respond_honestly(),
             (10, Some(peer)) => {
                 let addresses = str::from_utf8(payload).map(|text| text.lines().map(str::to_owned).collect());
-                let source = DiscoverySource::Itself { remote: "/ip4/192.0.2.9/tcp/4880".to_owned() };
+                let source = DiscoverySource::Identify { remote: "/ip4/192.0.2.9/tcp/4880".to_owned() };
                 self.swarm(SwarmInput::Discovered { peer, addresses: addresses.unwrap_or_default(), source });
             }
             (11, _) if !self.sending.is_empty() => {
@@ -280,55 +280,61 @@ impl Run {
                 self.swarm(SwarmInput::BlockSent { peer, artifact, block });
             }
             // What needs the hostile neighbour brings it, as far as it has names left.
-            (_, None) => self.meet_hostile(),
+            (_, None) => self.connect_hostile(),
             _ => {}
         }
     }
 
     /// A block that was asked of `peer` arrives; rotten or not.
-    fn block_from(&mut self, peer: &PeerId, number: usize, rotten: bool) {
-        let pending: Vec<usize> =
-            self.asked.iter().enumerate().filter(|(_, asked)| asked.of == *peer).map(|(at, _)| at).collect();
+    fn block_from(&mut self, peer: &PeerId, number: usize, corrupt: bool) {
+        let pending: Vec<usize> = self
+            .requested
+            .iter()
+            .enumerate()
+            .filter(|(_, requested)| requested.peer == *peer)
+            .map(|(at, _)| at)
+            .collect();
         if pending.is_empty() {
             return;
         }
-        let Asked { of, artifact, block, .. } = self.asked.remove(pending[number % pending.len()]);
-        let Kept { outcome, liars, .. } = self.pieces.write(&world().manifest, &mut self.have, block, &of, !rotten);
+        let RequestedBlock { peer: of, artifact, block, .. } = self.requested.remove(pending[number % pending.len()]);
+        let StoredBlock { outcome, culprits: liars, .. } =
+            self.pieces.write(&fixture().manifest, &mut self.have, block, &of, !corrupt);
         let piece = match outcome {
             BlockOutcome::PieceVerified(piece) | BlockOutcome::PieceRejected(piece) => Some(piece),
             _ => None,
         };
         self.swarm(SwarmInput::BlockArrived { peer: of, artifact, block, outcome });
         for (peer, piece) in liars.into_iter().zip(piece.into_iter().cycle()) {
-            self.swarm(SwarmInput::Lied { peer, piece });
+            self.swarm(SwarmInput::CorruptPiece { peer, piece });
         }
     }
 
     /// The honest neighbour answers everything that it was asked for.
-    fn answer_honestly(&mut self) {
+    fn respond_honestly(&mut self) {
         let peer = honest();
-        if std::mem::take(&mut self.honest_is_asked) && self.honest_is_connected {
-            self.say(&peer, announce());
+        if std::mem::take(&mut self.honest_owes_have) && self.honest_is_connected {
+            self.receive(&peer, announce());
         }
-        while let Some(at) = self.questions.iter().position(|(_, of, _)| *of == peer) {
-            let (request_id, peer, request) = self.questions.remove(at);
-            let repository = &world().repository;
+        while let Some(at) = self.meta_requests.iter().position(|(_, of, _)| *of == peer) {
+            let (request_id, peer, request) = self.meta_requests.remove(at);
+            let repository = &fixture().repository;
             let file = match &request.file {
                 MetaFile::Head => Some(repository.signed.head.clone()),
                 file => repository.files.get(file).cloned(),
             };
             let result = Ok(file.map_or(MetaResponse::NotFound, MetaResponse::File));
-            self.swarm(SwarmInput::MetaAnswered { request_id, peer, result });
+            self.swarm(SwarmInput::MetaResponded { request_id, peer, result });
         }
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>) {
+    fn apply(&mut self, effects: Vec<Effect>) {
         assert!(effects.len() <= MAX_EFFECTS, "{} effects of one input", effects.len());
         for effect in effects {
             match effect {
                 Effect::Swarm(effect) => self.network(effect),
                 Effect::Store(StoreEffect::Open { manifest }) => {
-                    assert_eq!(manifest, world().manifest, "another artifact");
+                    assert_eq!(manifest, fixture().manifest, "another artifact");
                     self.input(Input::ArtifactOpened { manifest, result: Ok(self.have.clone()) });
                 }
                 Effect::Event(event) => {
@@ -341,30 +347,37 @@ impl Run {
     }
 
     fn network(&mut self, effect: SwarmEffect) {
-        let manifest = &world().manifest;
+        let manifest = &fixture().manifest;
         match effect {
             SwarmEffect::Control { peer, message } => {
-                self.honest_is_asked |= peer == honest() && matches!(message, Control::Announce { wants: true, .. });
-                if let Control::NewHead(head) = &message {
+                self.honest_owes_have |=
+                    peer == honest() && matches!(message, ControlMessage::Announce { wants: true, .. });
+                if let ControlMessage::NewHead(head) = &message {
                     let timestamp = |head: &[u8]| Head::decode(head).expect("a head").timestamp;
-                    let newest = timestamp(&world().newest.signed.head);
+                    let newest = timestamp(&fixture().newest.signed.head);
                     assert!(timestamp(head) == newest, "hands on a head that nobody signed");
                 }
                 let frame = message.to_frame();
-                assert_eq!(Control::decode(&frame[4..]), Ok(message), "a message that nobody can read");
+                assert_eq!(ControlMessage::decode(&frame[4..]), Ok(message), "a message that nobody can read");
             }
             SwarmEffect::Request { peer, handle, artifact, block } => {
                 assert_eq!(artifact, *manifest.artifact());
                 let piece = manifest.piece_at(block.offset).expect("within the artifact");
                 assert_eq!(manifest.piece_at(block.end() - 1), Some(piece), "a block of two pieces");
-                let message = Control::Request { handle, block };
-                assert_eq!(Control::decode(&message.to_frame()[4..]), Ok(message), "a request that nobody can read");
-                let asked = Asked { of: peer, handle, artifact, block };
-                assert!(!self.asked.contains(&asked), "asked twice at once");
-                self.asked.push(asked);
+                let message = ControlMessage::Request { handle, block };
+                assert_eq!(
+                    ControlMessage::decode(&message.to_frame()[4..]),
+                    Ok(message),
+                    "a request that nobody can read"
+                );
+                let requested = RequestedBlock { peer, handle, artifact, block };
+                assert!(!self.requested.contains(&requested), "asked twice at once");
+                self.requested.push(requested);
             }
             SwarmEffect::Cancel { peer, handle, block } => {
-                self.asked.retain(|asked| asked.of != peer || asked.handle != handle || asked.block != block);
+                self.requested.retain(|requested| {
+                    requested.peer != peer || requested.handle != handle || requested.block != block
+                });
             }
             SwarmEffect::SendBlock { peer, artifact, block, .. } => {
                 assert_eq!(artifact, *manifest.artifact());
@@ -375,18 +388,18 @@ impl Run {
                 }
                 self.sending.push((peer, artifact, block));
             }
-            SwarmEffect::MetaAsk { request_id, peer, request } => {
+            SwarmEffect::RequestMeta { request_id, peer, request } => {
                 assert_eq!(MetaRequest::decode(&request.encode()).as_ref(), Ok(&request));
-                self.questions.push((request_id, peer, request));
+                self.meta_requests.push((request_id, peer, request));
             }
-            SwarmEffect::MetaAnswer { response, .. } => {
+            SwarmEffect::RespondMeta { response, .. } => {
                 assert_eq!(MetaResponse::decode(&response.encode()), Ok(response));
             }
             SwarmEffect::Ban { peer } => {
                 assert_ne!(peer, honest(), "an honest neighbour is banned");
-                self.part(&peer);
+                self.disconnect(&peer);
             }
-            SwarmEffect::Disconnect { peer } => self.part(&peer),
+            SwarmEffect::Disconnect { peer } => self.disconnect(&peer),
             _ => {}
         }
     }
@@ -397,26 +410,31 @@ impl Run {
         while !self.have.is_full() {
             assert!(self.now_ms < end_ms, "{} of {} pieces after all that time", self.have.ones(), self.have.count());
             if !self.honest_is_connected {
-                self.meet_honest();
+                self.connect_honest();
             }
-            self.answer_honestly();
-            while self.asked.iter().any(|asked| asked.of == honest()) {
+            self.respond_honestly();
+            while self.requested.iter().any(|requested| requested.peer == honest()) {
                 self.block_from(&honest(), 0, false);
             }
-            self.pass(500);
+            self.advance(500);
         }
     }
 }
 
-fn hello(root_version: u64, timestamp_version: u64) -> Control {
-    Control::Hello(Hello { agent: "a neighbour".to_owned(), root_version, timestamp_version, ..Hello::default() })
+fn hello(root_version: u64, timestamp_version: u64) -> ControlMessage {
+    ControlMessage::Hello(Hello {
+        agent: "a neighbour".to_owned(),
+        root_version,
+        timestamp_version,
+        ..Hello::default()
+    })
 }
 
-fn announce() -> Control {
-    let manifest = &world().manifest;
+fn announce() -> ControlMessage {
+    let manifest = &fixture().manifest;
     let artifact = *manifest.artifact();
     let have = Bitmap::full(manifest.piece_count()).as_bytes().to_vec();
-    Control::Announce { handle: 0, artifact, wants: false, have }
+    ControlMessage::Announce { handle: 0, artifact, wants: false, have }
 }
 
 /// Sessions to start from.
@@ -425,24 +443,24 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         let length = u16::try_from(payload.len()).expect("a short step");
         [&[kind][..], &length.to_be_bytes(), payload].concat()
     };
-    let say = |message: Control| step(0, &message.to_frame()[4..]);
+    let say = |message: ControlMessage| step(0, &message.to_frame()[4..]);
     let block = BlockRange::new(32 * 1024 * 100, LEAF_BYTES).expect("a good block");
     let wants = match announce() {
-        Control::Announce { handle, artifact, .. } => {
-            Control::Announce { handle, artifact, wants: true, have: vec![0; 65] }
+        ControlMessage::Announce { handle, artifact, .. } => {
+            ControlMessage::Announce { handle, artifact, wants: true, have: vec![0; 65] }
         }
         other => other,
     };
-    let request = |file| MetaRequest { repository: world().repository.id, file, limit: None }.encode();
+    let request = |file| MetaRequest { repository: fixture().repository.id, file, limit: None }.encode();
     let friendly = [say(hello(1, 2)), say(announce()), step(5, &[1]), step(6, &[1, 0]), step(5, &[0, 2]), step(9, &[])];
-    let rotten = [say(hello(1, 2)), say(announce()), step(5, &[0]), step(5, &[0]), step(5, &[3]), step(6, &[9, 9])];
+    let corrupt = [say(hello(1, 2)), say(announce()), step(5, &[0]), step(5, &[0]), step(5, &[3]), step(6, &[9, 9])];
     let greedy = [
         say(hello(1, 2)),
         say(wants),
-        say(Control::Request { handle: 0, block }),
-        say(Control::Cancel { handle: 0, block }),
+        say(ControlMessage::Request { handle: 0, block }),
+        say(ControlMessage::Cancel { handle: 0, block }),
         step(11, &[0]),
-        say(Control::Forget { handle: 0 }),
+        say(ControlMessage::Forget { handle: 0 }),
     ];
     let chatty = [
         say(hello(9, 99)),
@@ -450,17 +468,17 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         step(3, &request(MetaFile::Head)),
         step(3, &request(MetaFile::Root { version: 1 })),
         step(4, &MetaResponse::File(b"{}".to_vec()).encode()),
-        say(Control::Head { root_version: 2, timestamp_version: 100, timestamp_sha256: None }),
+        say(ControlMessage::Head { root_version: 2, timestamp_version: 100, timestamp_sha256: None }),
         step(10, b"/ip4/192.0.2.3/tcp/1\n/dns/x/tcp/2"),
-        say(Control::Goodbye { reason: "bye".to_owned() }),
+        say(ControlMessage::Goodbye { reason: "bye".to_owned() }),
         step(7, &[]),
     ];
     let busy = [
         say(hello(1, 2)),
         say(announce()),
-        say(Control::Have { handle: 0, pieces: vec![0, 7, 600] }),
-        say(Control::Busy { handle: 0, block, retry_after_ms: 100 }),
+        say(ControlMessage::Have { handle: 0, pieces: vec![0, 7, 600] }),
+        say(ControlMessage::Busy { handle: 0, block, retry_after_ms: 100 }),
         step(8, &[0]),
     ];
-    vec![friendly.concat(), rotten.concat(), greedy.concat(), chatty.concat(), busy.concat()]
+    vec![friendly.concat(), corrupt.concat(), greedy.concat(), chatty.concat(), busy.concat()]
 }

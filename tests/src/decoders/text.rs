@@ -1,7 +1,7 @@
 //! Texts that people, paths and URLs carry: names, versions, times, addresses, queries, patterns.
 
-use updraft::range::{self, Wanted};
-use updraft::{Subscription, UpdateQuery, check_dialable, check_listen, parse_switch, requested};
+use updraft::range::{self, RangeSelection};
+use updraft::{SubscriptionConfig, UpdateQuery, check_dialable, check_listen, decode_path, parse_socket_or_off};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, FileName, Platform, Product, ReleaseId, parse_version};
 use updraft_protocol::peer::PeerId;
@@ -52,15 +52,15 @@ fn addresses(text: &str) {
     if check_dialable(text).is_ok() {
         assert!(!text.contains("/tcp/0/") && !text.ends_with("/tcp/0") && !text.contains("/udp/0/"), "port 0");
     }
-    if let Ok(Some(address)) = parse_switch(text) {
-        assert_eq!(parse_switch(&address.to_string()), Ok(Some(address)));
+    if let Ok(Some(address)) = parse_socket_or_off(text) {
+        assert_eq!(parse_socket_or_off(&address.to_string()), Ok(Some(address)));
     }
-    if let Ok(mirror) = Subscription::parse_mirror(text) {
-        assert_eq!(Subscription::parse_mirror(&mirror.to_string()), Ok(mirror));
+    if let Ok(mirror) = SubscriptionConfig::parse_mirror(text) {
+        assert_eq!(SubscriptionConfig::parse_mirror(&mirror.to_string()), Ok(mirror));
     }
-    if let Ok(install) = Subscription::parse_install(text) {
+    if let Ok(install) = SubscriptionConfig::parse_install(text) {
         assert!(install.directory.as_ref().is_some_and(|directory| directory.is_absolute()));
-        assert_eq!(Subscription::parse_install(&install.to_string()), Ok(install));
+        assert_eq!(SubscriptionConfig::parse_install(&install.to_string()), Ok(install));
     }
 }
 
@@ -95,14 +95,14 @@ pub fn http(bytes: &[u8]) -> bool {
         accepted = true;
     }
     for length in [0, 1, 10, u64::MAX] {
-        if let Wanted::Parts(parts) = range::parse(text, length) {
+        if let RangeSelection::Parts(parts) = range::parse(text, length) {
             assert!(parts.iter().all(|part| !part.is_empty() && part.end <= length));
             assert!(parts.is_sorted_by(|one, next| one.end <= next.start));
             accepted = true;
         }
     }
     for prefix in ["/metadata/", "/targets/", "/sites/"] {
-        if let Some(path) = requested(text, prefix) {
+        if let Some(path) = decode_path(text, prefix) {
             assert!(!path.contains(['\\', '\0', '\n']));
             assert!(path.split('/').all(|part| !matches!(part, "" | "." | "..")), "{path}");
             accepted = true;

@@ -4,17 +4,17 @@
 use updraft::engine::metadata::catalog::CatalogView;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::tuf::{
-    Change, Expiry, FileMeta, Resolution, RoleName, Root, Snapshot, Targets, Timestamp, TopRole, Trusted, TufError,
-    sign_role,
+    ExpiryCheck, FileMeta, MetadataChange, RoleName, Root, Snapshot, TargetResolution, Targets, Timestamp, TopRole,
+    TrustedMetadata, TufError, sign_role,
 };
 
 use super::repository::{
-    CHANNELS, RELEASES, ROOT, SNAPSHOT, STRANGER, TARGETS, TIMESTAMP, enforce, fixture, is_signed_by, key, now, role,
-    sealed, version_in,
+    CHANNELS, RELEASES, ROOT, SNAPSHOT, STRANGER, TARGETS, TIMESTAMP, enforce, envelope_of, fixture, is_signed_by, key,
+    now, role, version_in,
 };
 
 /// What a node trusts, as far as a step may change it.
-fn state(node: &Trusted) -> Vec<(RoleName, Digest)> {
+fn state(node: &TrustedMetadata) -> Vec<(RoleName, Digest)> {
     let mut all = vec![(RoleName::root(), node.root().signed_digest())];
     all.extend(node.timestamp().map(|timestamp| (RoleName::timestamp(), Digest::of(timestamp.bytes()))));
     all.extend(node.snapshot().map(|snapshot| (RoleName::snapshot(), Digest::of(snapshot.bytes()))));
@@ -26,7 +26,7 @@ fn state(node: &Trusted) -> Vec<(RoleName, Digest)> {
 }
 
 /// A step that refuses leaves all as it was.
-fn step<T>(node: &mut Trusted, step: impl FnOnce(&mut Trusted) -> Result<T, TufError>) -> Option<T> {
+fn step<T>(node: &mut TrustedMetadata, step: impl FnOnce(&mut TrustedMetadata) -> Result<T, TufError>) -> Option<T> {
     let before = state(node);
     let result = step(node);
     if result.is_err() {
@@ -42,11 +42,11 @@ pub fn root(part: &[u8]) -> bool {
     let name = RoleName::root();
     let mut node = fixture.node.clone();
     assert!(step(&mut node, |node| node.update_root(part)).is_none(), "a root without signatures");
-    let Some(forged) = sealed::<Root>(&name, part, &[STRANGER]) else { return false };
+    let Some(forged) = envelope_of::<Root>(&name, part, &[STRANGER]) else { return false };
     assert!(step(&mut node, |node| node.update_root(&forged)).is_none(), "a root by a stranger");
 
-    let file = sealed::<Root>(&name, part, &[ROOT, STRANGER]).expect("it was sealed before");
-    if let Ok(alone) = Trusted::from_trusted_root(&file) {
+    let file = envelope_of::<Root>(&name, part, &[ROOT, STRANGER]).expect("it was sealed before");
+    if let Ok(alone) = TrustedMetadata::from_trusted_root(&file) {
         assert!(is_signed_by(&file, ROOT) || is_signed_by(&file, STRANGER));
         assert_eq!(alone.root().bytes(), file);
     }
@@ -57,12 +57,12 @@ pub fn root(part: &[u8]) -> bool {
     assert_eq!(taken.version, 2);
     assert!(TopRole::ALL.into_iter().all(|role| taken.role(role).threshold > 0));
     let again = sign_role(&*taken, &[key(ROOT), key(STRANGER)]);
-    let again = Trusted::from_trusted_root(&again).expect("what was read can be signed");
+    let again = TrustedMetadata::from_trusted_root(&again).expect("what was read can be signed");
     assert_eq!(**again.root(), *taken, "a root that does not survive its encoding");
 
     if let Some(timestamp) = node.timestamp().cloned() {
-        let kept = node.clone().update_timestamp(timestamp.bytes(), Expiry::Deferred);
-        assert!(matches!(kept, Ok(Change::Same)), "a timestamp that the new root does not vouch for");
+        let kept = node.clone().update_timestamp(timestamp.bytes(), ExpiryCheck::Deferred);
+        assert!(matches!(kept, Ok(MetadataChange::Same)), "a timestamp that the new root does not vouch for");
     }
     for loaded in node.loaded_roles() {
         assert!(
@@ -74,7 +74,7 @@ pub fn root(part: &[u8]) -> bool {
     read_everything(&node);
     // The keys that the new root names may have signed the same files again.
     let mut next = node.clone();
-    let timestamp = sealed_again::<Timestamp>(&fixture.timestamp, &[TIMESTAMP, ROOT, STRANGER]);
+    let timestamp = resigned::<Timestamp>(&fixture.timestamp, &[TIMESTAMP, ROOT, STRANGER]);
     if step(&mut next, |next| next.update_timestamp(&timestamp, enforce())).is_some() {
         let expires = next.root().expires;
         assert!(expires > now(), "an expired root let a timestamp through");
@@ -82,7 +82,7 @@ pub fn root(part: &[u8]) -> bool {
     true
 }
 
-fn sealed_again<T: updraft_protocol::tuf::Role>(metadata: &T, seeds: &[u8]) -> Vec<u8> {
+fn resigned<T: updraft_protocol::tuf::Role>(metadata: &T, seeds: &[u8]) -> Vec<u8> {
     sign_role(metadata, &seeds.iter().map(|seed| key(*seed)).collect::<Vec<_>>())
 }
 
@@ -93,13 +93,13 @@ pub fn timestamp(part: &[u8]) -> bool {
     let name = RoleName::timestamp();
     let mut node = fixture.node.clone();
     assert!(step(&mut node, |node| node.update_timestamp(part, enforce())).is_none(), "without signatures");
-    let Some(forged) = sealed::<Timestamp>(&name, part, &[STRANGER, SNAPSHOT]) else { return false };
+    let Some(forged) = envelope_of::<Timestamp>(&name, part, &[STRANGER, SNAPSHOT]) else { return false };
     assert!(step(&mut node, |node| node.update_timestamp(&forged, enforce())).is_none(), "by others' keys");
 
-    let file = sealed::<Timestamp>(&name, part, &[TIMESTAMP]).expect("it was sealed before");
+    let file = envelope_of::<Timestamp>(&name, part, &[TIMESTAMP]).expect("it was sealed before");
     let change = step(&mut node, |node| node.update_timestamp(&file, enforce()));
     match change {
-        Some(Change::New) => {
+        Some(MetadataChange::New) => {
             let taken = node.timestamp().expect("just taken");
             assert_eq!(taken.bytes(), file);
             assert!(taken.version > fixture.timestamp.version);
@@ -110,14 +110,14 @@ pub fn timestamp(part: &[u8]) -> bool {
             let _ = other.update_timestamp(&again, enforce()).expect("what was read can be signed");
             assert_eq!(other.timestamp().map(|t| (**t).clone()), Some((**taken).clone()));
         }
-        Some(Change::Same) => assert_eq!(version_in(part), fixture.timestamp.version),
+        Some(MetadataChange::Same) => assert_eq!(version_in(part), fixture.timestamp.version),
         None => {}
     }
     read_everything(&node);
     // A node's own file at its start, where expiry is not looked at.
     let mut starting = fixture.new_node.clone();
-    let _ = step(&mut starting, |node| node.update_timestamp(&file, Expiry::Deferred));
-    change == Some(Change::New)
+    let _ = step(&mut starting, |node| node.update_timestamp(&file, ExpiryCheck::Deferred));
+    change == Some(MetadataChange::New)
 }
 
 /// A snapshot is taken only if the timestamp names exactly it, and takes nothing back that the one
@@ -125,7 +125,7 @@ pub fn timestamp(part: &[u8]) -> bool {
 pub fn snapshot(part: &[u8]) -> bool {
     let fixture = fixture();
     let name = RoleName::snapshot();
-    let Some(file) = sealed::<Snapshot>(&name, part, &[SNAPSHOT]) else { return false };
+    let Some(file) = envelope_of::<Snapshot>(&name, part, &[SNAPSHOT]) else { return false };
     let version = version_in(part);
     let timestamp = updraft_protocol::tuf::Timestamp {
         version: fixture.timestamp.version + 1,
@@ -159,7 +159,7 @@ pub fn snapshot(part: &[u8]) -> bool {
         let again = sign_role(&**taken, &[key(SNAPSHOT)]);
         let mut starting = fixture.new_node.clone();
         let _ = starting.update_timestamp(&timestamp, enforce()).expect("a good timestamp");
-        let _ = starting.update_snapshot(&again, Expiry::Deferred).expect("what was read can be signed");
+        let _ = starting.update_snapshot(&again, ExpiryCheck::Deferred).expect("what was read can be signed");
         assert_eq!(starting.snapshot().map(|s| (**s).clone()), Some((**taken).clone()));
         load_known_roles(&mut node);
         read_everything(&node);
@@ -169,7 +169,7 @@ pub fn snapshot(part: &[u8]) -> bool {
         return false;
     }
     // What others signed is refused however it is named.
-    let forged = sealed::<Snapshot>(&name, part, &[TIMESTAMP, STRANGER]).expect("it was sealed before");
+    let forged = envelope_of::<Snapshot>(&name, part, &[TIMESTAMP, STRANGER]).expect("it was sealed before");
     let mut node = fixture.new_node.clone();
     let named = Timestamp::new(1, now().plus_days(1), FileMeta::of(version, &forged));
     if step(&mut node, |node| node.update_timestamp(&sign_role(&named, &[key(TIMESTAMP)]), enforce())).is_some() {
@@ -184,7 +184,7 @@ pub fn targets(part: &[u8]) -> bool {
     let fixture = fixture();
     let top = RoleName::targets();
     let version = version_in(part);
-    let Some(file) = sealed::<Targets>(&top, part, &[TARGETS]) else { return false };
+    let Some(file) = envelope_of::<Targets>(&top, part, &[TARGETS]) else { return false };
     if version == 0 {
         return false;
     }
@@ -206,13 +206,13 @@ pub fn targets(part: &[u8]) -> bool {
     }
 
     if accepted {
-        let forged = sealed::<Targets>(&top, part, &[CHANNELS, STRANGER]).expect("it was sealed before");
+        let forged = envelope_of::<Targets>(&top, part, &[CHANNELS, STRANGER]).expect("it was sealed before");
         let mut node = fixture.node_with(&[(top.clone(), version, &forged)]);
         assert!(step(&mut node, |node| node.update_targets(&top, &forged, enforce())).is_none(), "by others' keys");
     }
 
     let name = role("releases-editor");
-    let file = sealed::<Targets>(&name, part, &[RELEASES]).expect("it was sealed before");
+    let file = envelope_of::<Targets>(&name, part, &[RELEASES]).expect("it was sealed before");
     let targets = &fixture.targets_file;
     let mut node = fixture.node_with(&[(top.clone(), known, targets), (name.clone(), version, &file)]);
     assert!(step(&mut node, |node| node.update_targets(&name, &file, enforce())).is_none(), "before its delegator");
@@ -224,7 +224,7 @@ pub fn targets(part: &[u8]) -> bool {
 }
 
 /// Loads what is missing, as far as the fixture has it.
-fn load_known_roles(node: &mut Trusted) {
+fn load_known_roles(node: &mut TrustedMetadata) {
     let fixture = fixture();
     for _ in 0..4 {
         for request in node.missing_roles() {
@@ -241,11 +241,11 @@ fn load_known_roles(node: &mut Trusted) {
 }
 
 /// Asks a node everything that it can be asked about what it trusts.
-fn read_everything(node: &Trusted) {
+fn read_everything(node: &TrustedMetadata) {
     let _ = (node.missing_snapshot(), node.missing_roles(), node.is_complete(), node.freshness(now()));
     for (path, info, by) in node.all_targets() {
         match node.resolve(path) {
-            Resolution::Found { role, target } => assert_eq!((&role, &target), (&by, info)),
+            TargetResolution::Found { role, target } => assert_eq!((&role, &target), (&by, info)),
             other => panic!("a listed target resolves to {other:?}"),
         }
         let delegated = node

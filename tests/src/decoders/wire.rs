@@ -2,18 +2,18 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use updraft::control::messages::Line;
+use updraft::control::messages::ResponseLine;
 use updraft::control::results::{FetchView, InstallView, PublishView, TicketView};
 use updraft::control::routes::{decode, encode};
 use updraft::control::views::{HistoryView, PeersView, ReleasesView, StatusView};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::limits::{
     LEAF_BYTES, MAX_ADDRESS_BYTES, MAX_BLOCK_BYTES, MAX_CLOSED_GATES, MAX_CONTROL_FRAME_BYTES, MAX_EVIDENCE,
-    MAX_EXCHANGED_PEERS, MAX_FOLLOWED, MAX_HAVE_PIECES, MAX_LABELS, MAX_META_REQUEST_BYTES, MAX_META_RESPONSE_BYTES,
-    MAX_OUTCOME_TEXT_BYTES, MAX_PEER_ADDRESSES, MAX_REVOCATIONS, MAX_SESSION_ARTIFACTS,
+    MAX_EXCHANGED_PEERS, MAX_HAVE_PIECES, MAX_LABELS, MAX_META_REQUEST_BYTES, MAX_META_RESPONSE_BYTES,
+    MAX_OUTCOME_TEXT_BYTES, MAX_PEER_ADDRESSES, MAX_REPORTED_PRODUCTS, MAX_REVOCATIONS, MAX_SESSION_ARTIFACTS,
 };
 use updraft_protocol::meta::{MetaRequest, MetaResponse};
-use updraft_protocol::transfer::{BlockHeader, BlockRange, Control};
+use updraft_protocol::transfer::{BlockHeader, BlockRange, ControlMessage};
 
 /// A control stream, a data stream, and one message alone: what decodes is within its bounds and
 /// survives its frame; a header has one form.
@@ -21,7 +21,7 @@ pub fn transfer(bytes: &[u8]) -> bool {
     let accepted = message(bytes);
     let mut rest = bytes;
     while let Some((header, after)) = rest.split_first_chunk::<4>() {
-        let Ok(length) = Control::frame_length(*header) else { break };
+        let Ok(length) = ControlMessage::frame_length(*header) else { break };
         assert!(length <= MAX_CONTROL_FRAME_BYTES as usize);
         let Some((body, after)) = after.split_at_checked(length) else { break };
         message(body);
@@ -46,70 +46,72 @@ pub fn transfer(bytes: &[u8]) -> bool {
 }
 
 fn message(body: &[u8]) -> bool {
-    let Ok(message) = Control::decode(body) else { return false };
+    let Ok(message) = ControlMessage::decode(body) else { return false };
     match &message {
-        Control::Announce { handle, .. } | Control::Forget { handle } => check_handle(*handle),
-        Control::Have { handle, pieces } | Control::FetchIntent { handle, pieces, .. } => {
+        ControlMessage::Announce { handle, .. } | ControlMessage::Forget { handle } => check_handle(*handle),
+        ControlMessage::Have { handle, pieces } | ControlMessage::FetchIntent { handle, pieces, .. } => {
             check_handle(*handle);
             assert!(pieces.len() <= MAX_HAVE_PIECES);
         }
-        Control::Request { handle, block }
-        | Control::Cancel { handle, block }
-        | Control::Busy { handle, block, .. } => {
+        ControlMessage::Request { handle, block }
+        | ControlMessage::Cancel { handle, block }
+        | ControlMessage::Busy { handle, block, .. } => {
             check_handle(*handle);
             check_block(*block);
         }
-        Control::Peers(peers) => {
+        ControlMessage::Peers(peers) => {
             assert!(peers.len() <= MAX_EXCHANGED_PEERS);
             for record in peers {
                 assert!(record.addresses.len() <= MAX_PEER_ADDRESSES);
                 assert!(record.addresses.iter().all(|address| address.len() <= MAX_ADDRESS_BYTES));
             }
         }
-        Control::Meet { addresses, .. } | Control::Addresses { own: addresses, .. } => {
+        ControlMessage::Meet { addresses, .. } | ControlMessage::Addresses { own: addresses, .. } => {
             assert!(addresses.len() <= MAX_PEER_ADDRESSES);
             assert!(addresses.iter().all(|address| address.len() <= MAX_ADDRESS_BYTES));
         }
-        Control::Evidence { sha256 } => assert!(sha256.len() <= MAX_EVIDENCE),
-        Control::Status(status) => {
+        ControlMessage::Evidence { sha256 } => assert!(sha256.len() <= MAX_EVIDENCE),
+        ControlMessage::Status(status) => {
             assert!(status.labels.len() <= MAX_LABELS && status.closed.len() <= MAX_CLOSED_GATES);
             assert!(status.closed.iter().all(|closed| closed.reason.len() <= MAX_OUTCOME_TEXT_BYTES));
-            assert!(status.products.len() <= MAX_FOLLOWED);
+            assert!(status.products.len() <= MAX_REPORTED_PRODUCTS);
             let mut installs = status.products.values().filter_map(|record| record.last.as_ref());
             assert!(installs.all(|last| last.text.len() <= MAX_OUTCOME_TEXT_BYTES));
         }
-        Control::Revoked(signed) => assert!(signed.len() <= MAX_REVOCATIONS),
-        Control::Turn { reason, .. } => assert!(reason.len() <= MAX_OUTCOME_TEXT_BYTES),
-        Control::Hello(_)
-        | Control::Head { .. }
-        | Control::NewHead(_)
-        | Control::Goodbye { .. }
-        | Control::IdentityInUse { .. }
-        | Control::Grant(_)
-        | Control::ArtifactKey { .. }
-        | Control::AskTurn { .. }
-        | Control::Introduce { .. }
-        | Control::Unknown => {}
+        ControlMessage::Revoked(signed) => assert!(signed.len() <= MAX_REVOCATIONS),
+        ControlMessage::Turn { reason, .. } => assert!(reason.len() <= MAX_OUTCOME_TEXT_BYTES),
+        ControlMessage::Hello(_)
+        | ControlMessage::Head { .. }
+        | ControlMessage::NewHead(_)
+        | ControlMessage::Goodbye { .. }
+        | ControlMessage::IdentityInUse { .. }
+        | ControlMessage::Grant(_)
+        | ControlMessage::ArtifactKey { .. }
+        | ControlMessage::AskTurn { .. }
+        | ControlMessage::Introduce { .. }
+        | ControlMessage::Unknown => {}
     }
     let frame = message.to_frame();
     let (header, again) = frame.split_first_chunk::<4>().expect("a frame has a header");
-    assert_eq!(Control::frame_length(*header), Ok(again.len()), "the frame announces itself");
+    assert_eq!(ControlMessage::frame_length(*header), Ok(again.len()), "the frame announces itself");
     let growth = match &message {
         // A list of one number may come without the length that a list is written with.
-        Control::Have { pieces, .. } | Control::FetchIntent { pieces, .. } => usize::from(pieces.len() == 1),
-        Control::Announce { .. }
-        | Control::Forget { .. }
-        | Control::Request { .. }
-        | Control::Cancel { .. }
-        | Control::Busy { .. }
-        | Control::NewHead(_)
-        | Control::Unknown => 0,
+        ControlMessage::Have { pieces, .. } | ControlMessage::FetchIntent { pieces, .. } => {
+            usize::from(pieces.len() == 1)
+        }
+        ControlMessage::Announce { .. }
+        | ControlMessage::Forget { .. }
+        | ControlMessage::Request { .. }
+        | ControlMessage::Cancel { .. }
+        | ControlMessage::Busy { .. }
+        | ControlMessage::NewHead(_)
+        | ControlMessage::Unknown => 0,
         // JSON may come without fields that are empty.
         _ => 4_096,
     };
     let most = body.len().max(1) + growth;
     assert!(again.len() <= most, "decoding and encoding made {} bytes of {}", again.len(), body.len());
-    assert_eq!(Control::decode(again), Ok(message));
+    assert_eq!(ControlMessage::decode(again), Ok(message));
     true
 }
 
@@ -165,8 +167,8 @@ pub fn control_socket(bytes: &[u8]) -> bool {
 }
 
 fn reply<R: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(line: &[u8]) {
-    let Ok(read) = serde_json::from_slice::<Line<R>>(line) else { return };
+    let Ok(read) = serde_json::from_slice::<ResponseLine<R>>(line) else { return };
     let written = read.encode();
-    let again: Line<R> = serde_json::from_slice(&written).expect("an answer that was read can be written");
+    let again: ResponseLine<R> = serde_json::from_slice(&written).expect("an answer that was read can be written");
     assert_eq!(again, read);
 }

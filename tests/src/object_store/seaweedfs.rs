@@ -17,7 +17,7 @@ const IDENTITIES: &str = r#"{"identities": [
 ]}"#;
 
 /// Until a request arrives a second time.
-const LATE: Duration = Duration::from_secs(2);
+const REPLAY_DELAY: Duration = Duration::from_secs(2);
 
 /// The store. Ends with this value.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl SeaweedFs {
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let process = start(&mut command).expect("weed can be run");
         let address = SocketAddr::from((ip, ports[6]));
-        let store = Self { process, ports, address, way: bad_way(address) };
+        let store = Self { process, ports, address, way: flaky_proxy(address) };
         until("the start of SeaweedFS", || TcpStream::connect(address).ok());
         let master = SocketAddr::from((ip, store.ports[0]));
         // While it starts, it may close a connection without an answer.
@@ -131,7 +131,7 @@ fn read_request(client: &TcpStream) -> io::Result<Vec<u8>> {
     Ok(request)
 }
 
-fn ask(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
+fn send(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server)?;
     stream.write_all(request)?;
     let mut reader = BufReader::new(&stream);
@@ -143,20 +143,20 @@ fn ask(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// An address that leads to `server`. Its threads end with the process.
-fn bad_way(server: SocketAddr) -> SocketAddr {
+fn flaky_proxy(server: SocketAddr) -> SocketAddr {
     static WRITTEN: AtomicUsize = AtomicUsize::new(0);
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
     let pass = move |mut client: TcpStream| -> io::Result<()> {
         let request = read_request(&client)?;
-        let answer = ask(server, &request)?;
+        let answer = send(server, &request)?;
         if request.starts_with(b"PUT ") {
             match WRITTEN.fetch_add(1, Ordering::Relaxed) % 10 {
                 3 => return Ok(()),
                 6 => {
                     thread::spawn(move || {
-                        thread::sleep(LATE);
-                        ask(server, &request)
+                        thread::sleep(REPLAY_DELAY);
+                        send(server, &request)
                     });
                 }
                 _ => {}

@@ -5,36 +5,40 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use serde_json::Value;
-use updraft::control::client::{Client, ClientError};
-use updraft::control::messages::Request;
+use updraft::control::client::{ApiClient, ClientError};
+use updraft::control::messages::ApiRequest;
 use updraft::control::views::{ReleasesView, StatusView};
 
-use super::{DEADLINE, Ended, PAUSE, Program, Running, plain, say, until};
-use crate::itself::status;
+use super::{ChildProcess, CommandRun, DEADLINE, POLL_INTERVAL, TestProgram, plain, print_note, until};
+use crate::self_update::status;
 
 /// Lines of a node's log that a failed test shows.
 const SHOWN_LOG_LINES: usize = 60;
 
 /// A node of its own process.
 #[derive(Debug)]
-pub struct Node {
+pub struct NodeProcess {
     /// What logs call it.
     pub name: String,
     /// Its directory.
     pub data_dir: PathBuf,
     /// Variables of its environment, beside those of this process.
     pub environment: Vec<(&'static str, String)>,
-    program: Program,
+    program: TestProgram,
     arguments: Vec<OsString>,
-    running: Option<Running>,
+    running: Option<ChildProcess>,
 }
 
-impl Node {
+impl NodeProcess {
     /// Starts a node and waits until it answers and listens. `arguments` begins with `seed` or `peer`.
     ///
     /// # Panics
     /// Where it does not start.
-    pub fn start<A: AsRef<OsStr>>(program: Program, data_dir: &Path, arguments: impl IntoIterator<Item = A>) -> Self {
+    pub fn start<A: AsRef<OsStr>>(
+        program: TestProgram,
+        data_dir: &Path,
+        arguments: impl IntoIterator<Item = A>,
+    ) -> Self {
         Self::start_at(program, data_dir, "/ip4/127.0.0.1/tcp/0", arguments)
     }
 
@@ -43,19 +47,19 @@ impl Node {
     /// # Panics
     /// Where it does not start.
     pub fn start_at<A: AsRef<OsStr>>(
-        program: Program,
+        program: TestProgram,
         data_dir: &Path,
         listen: &str,
         arguments: impl IntoIterator<Item = A>,
     ) -> Self {
         let mut node = Self::new(program, data_dir, listen, arguments);
-        node.start_again();
+        node.restart();
         node
     }
 
     /// A node that is not started yet.
     pub fn new<A: AsRef<OsStr>>(
-        program: Program,
+        program: TestProgram,
         data_dir: &Path,
         listen: &str,
         arguments: impl IntoIterator<Item = A>,
@@ -70,11 +74,11 @@ impl Node {
     ///
     /// # Panics
     /// Where it does not start.
-    pub fn start_again(&mut self) {
+    pub fn restart(&mut self) {
         assert!(self.running.is_none(), "{} runs already", self.name);
         self.running = Some(self.program.spawn_in(&self.environment, &self.data_dir, &self.arguments));
         until(&format!("the start of {}", self.name), || {
-            if let Some(status) = self.running.as_mut().and_then(Running::ended) {
+            if let Some(status) = self.running.as_mut().and_then(ChildProcess::ended) {
                 panic!("{} ended at once ({status}): {}", self.name, self.log());
             }
             self.try_status().filter(|status| !status.listen.is_empty())
@@ -85,18 +89,18 @@ impl Node {
     ///
     /// # Panics
     /// Where the node does not run.
-    pub fn process(&mut self) -> &mut Running {
+    pub fn process(&mut self) -> &mut ChildProcess {
         self.running.as_mut().unwrap_or_else(|| panic!("{} does not run", self.name))
     }
 
     /// Whether it was started and neither killed nor terminated.
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
     /// What it has said so far.
     pub fn log(&self) -> String {
-        self.running.as_ref().map(Running::stderr).unwrap_or_default()
+        self.running.as_ref().map(ChildProcess::stderr).unwrap_or_default()
     }
 
     /// SIGKILL.
@@ -115,11 +119,11 @@ impl Node {
         }
     }
 
-    fn ask<R: serde::de::DeserializeOwned>(&self, request: &Request) -> Result<R, ClientError> {
-        Client::connect(&self.data_dir)?.send(request)?.finish()
+    fn call<R: serde::de::DeserializeOwned>(&self, request: &ApiRequest) -> Result<R, ClientError> {
+        ApiClient::connect(&self.data_dir)?.send(request)?.finish()
     }
 
-    /// The same as [`Node::status`], or nothing where the node does not answer.
+    /// The same as [`NodeProcess::status`], or nothing where the node does not answer.
     fn try_status(&self) -> Option<StatusView> {
         status(&self.data_dir)
     }
@@ -136,7 +140,7 @@ impl Node {
                 return status;
             }
             assert!(started.elapsed() < DEADLINE, "{} does not answer: {}", self.name, self.log());
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -145,12 +149,12 @@ impl Node {
     /// # Panics
     /// Where the node does not answer.
     pub fn releases(&self) -> ReleasesView {
-        self.ask(&Request::Releases { product: None })
+        self.call(&ApiRequest::Releases { product: None })
             .unwrap_or_else(|error| panic!("{} does not answer: {error}", self.name))
     }
 
     /// Runs a command against this node.
-    pub fn run<A: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = A>) -> Ended {
+    pub fn run<A: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = A>) -> CommandRun {
         self.program.run(&self.data_dir, arguments)
     }
 
@@ -199,18 +203,18 @@ impl Node {
                 return status;
             }
             assert!(started.elapsed() < DEADLINE, "{what} did not happen on {}: {status:#?}", self.name);
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-impl Drop for Node {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let log = self.log();
             let lines: Vec<&str> = log.lines().collect();
             let shown = &lines[lines.len().saturating_sub(SHOWN_LOG_LINES)..];
-            say(&format!("---- log of {} (its last lines)\n{}", self.name, shown.join("\n")));
+            print_note(&format!("---- log of {} (its last lines)\n{}", self.name, shown.join("\n")));
         }
     }
 }

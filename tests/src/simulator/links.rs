@@ -12,7 +12,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::MAX_QUEUED_REQUESTS;
 use updraft_protocol::transfer::BlockRange;
 
-use super::{Arrival, Due, Simulator};
+use super::{QueuedAction, SimArrival, Simulator};
 
 /// Bytes of one turn on an uplink.
 const PART_BYTES: u64 = 16 * 1024;
@@ -22,7 +22,7 @@ const SOCKET_BYTES: u64 = 256 * 1024;
 const LINK_QUEUE_BYTES: u64 = 256 * 1024;
 
 #[derive(Debug)]
-struct Part {
+struct BufferedBlock {
     handle: u32,
     artifact: Digest,
     block: BlockRange,
@@ -33,16 +33,16 @@ struct Part {
 
 /// The uplink of a node: what its sessions have to send.
 #[derive(Debug, Default)]
-pub(super) struct Uplink {
+pub(super) struct SimUplink {
     /// Blocks taken from the scheduler, by receiver.
-    sockets: BTreeMap<usize, VecDeque<Part>>,
-    turns: VecDeque<usize>,
+    sockets: BTreeMap<usize, VecDeque<BufferedBlock>>,
+    round_robin: VecDeque<usize>,
     busy: bool,
     /// It will look again when the link between two sites has room.
     waits: bool,
 }
 
-impl Uplink {
+impl SimUplink {
     pub(super) fn forget(&mut self, to: usize) {
         self.sockets.remove(&to);
     }
@@ -53,9 +53,9 @@ impl<E> Simulator<E> {
         let uplink = &mut self.endpoints[node].uplink;
         let socket = uplink.sockets.entry(to).or_default();
         if socket.is_empty() {
-            uplink.turns.push_back(to);
+            uplink.round_robin.push_back(to);
         }
-        socket.push_back(Part { handle, artifact, block, left: u64::from(block.length), reported: false });
+        socket.push_back(BufferedBlock { handle, artifact, block, left: u64::from(block.length), reported: false });
         assert!(socket.len() <= MAX_QUEUED_REQUESTS, "{} blocks are queued for {to}", socket.len());
         self.report_taken(node, to, 0);
         self.transmit(node);
@@ -72,27 +72,27 @@ impl<E> Simulator<E> {
         if self.endpoints[node].uplink.busy {
             return;
         }
-        let held_up = self.hold_up(node);
+        let held_up = self.take_blocked(node);
         let uplink = &mut self.endpoints[node].uplink;
         let next = loop {
-            let Some(to) = uplink.turns.pop_front() else { break None };
+            let Some(to) = uplink.round_robin.pop_front() else { break None };
             let Some(socket) = uplink.sockets.get_mut(&to) else { continue };
             let Some(part) = socket.front_mut() else { continue };
             let taken = part.left.min(PART_BYTES);
             part.left -= taken;
             let whole = (part.left == 0).then(|| socket.pop_front()).flatten();
             if !socket.is_empty() {
-                uplink.turns.push_back(to);
+                uplink.round_robin.push_back(to);
             }
             break Some((to, whole, taken));
         };
-        uplink.turns.extend(held_up);
+        uplink.round_robin.extend(held_up);
         let Some((to, part, taken)) = next else { return };
         uplink.busy = true;
         let here = self.endpoints[node].link;
         let takes_us = taken * 1_000_000 / here.upload.max(1);
         self.endpoints[node].sent_bytes += taken;
-        self.push(takes_us, node, Due::UplinkFree);
+        self.push(takes_us, node, QueuedAction::UplinkFree);
         self.report_taken(node, to, takes_us);
         let Some(part) = part else { return };
         let mut after_us = takes_us;
@@ -117,24 +117,24 @@ impl<E> Simulator<E> {
             *free_us = (*free_us).max(self.now_us + after_us) + bytes * 1_000_000 / rate.max(1);
             after_us = *free_us - self.now_us;
         }
-        let Part { handle, artifact, block, .. } = part;
-        self.push(after_us, to, Due::Block { from: node, handle, artifact, block });
+        let BufferedBlock { handle, artifact, block, .. } = part;
+        self.push(after_us, to, QueuedAction::Block { from: node, handle, artifact, block });
     }
 
     /// Takes out the sessions that cannot send now, because the link to the other site has a queue.
-    fn hold_up(&mut self, node: usize) -> VecDeque<usize> {
+    fn take_blocked(&mut self, node: usize) -> VecDeque<usize> {
         let Some(rate) = self.paths.between_sites else { return VecDeque::new() };
         let site = self.site(node);
         let from_us = self.site_free_us[usize::from(site > 0)].saturating_sub(LINK_QUEUE_BYTES * 1_000_000 / rate);
         if from_us <= self.now_us {
             return VecDeque::new();
         }
-        let turns = std::mem::take(&mut self.endpoints[node].uplink.turns);
+        let turns = std::mem::take(&mut self.endpoints[node].uplink.round_robin);
         let (held_up, others): (VecDeque<usize>, _) = turns.into_iter().partition(|to| self.site(*to) != site);
         let uplink = &mut self.endpoints[node].uplink;
-        uplink.turns = others;
+        uplink.round_robin = others;
         if !held_up.is_empty() && !std::mem::replace(&mut uplink.waits, true) {
-            self.push(from_us - self.now_us, node, Due::LinkFree);
+            self.push(from_us - self.now_us, node, QueuedAction::LinkFree);
         }
         held_up
     }
@@ -161,7 +161,7 @@ impl<E> Simulator<E> {
             }
         }
         for (artifact, block) in taken {
-            self.push(after_us, node, Due::Arrival(Arrival::Sent { to, artifact, block }));
+            self.push(after_us, node, QueuedAction::Arrival(SimArrival::Sent { to, artifact, block }));
         }
     }
 }

@@ -7,19 +7,19 @@ use updraft_protocol::limits::{LEAF_BYTES, MAX_QUEUED_REQUESTS};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::transfer::BlockRange;
 
-use super::{Manners, SwarmModel};
+use super::{HostBehaviour, SwarmModel};
 
 /// Blocks that one node may ask two neighbours for at once, when nothing is left to begin.
-const MAX_DOUBLY_ASKED: usize = 4;
+const MAX_DUPLICATES: usize = 4;
 /// Pieces of which a node has only a part: it keeps digests of their leaves in memory.
 const MAX_UNFINISHED: usize = 64;
 /// A node to which a neighbour could send what it lacks gets something within this time. A seed whose budget
 /// is used up lets one that it takes for cut off wait for 30 s.
-const MAX_HUNGER_US: u64 = 60_000_000;
+const STARVATION_TIMEOUT_US: u64 = 60_000_000;
 /// Microseconds between two looks at whether a node hungers.
-const LOOK_US: u64 = 1_000_000;
+const CHECK_INTERVAL_US: u64 = 1_000_000;
 /// A neighbour that sends less is no help.
-const LEAST_UPLOAD: u64 = 64 * 1024;
+const MIN_UPLOAD: u64 = 64 * 1024;
 /// Bytes by which repeats may exceed a budget: what was granted when there was room, and left later.
 const BUDGET_SLACK: u64 = 2 << 20;
 const LEAF: u64 = LEAF_BYTES as u64;
@@ -28,29 +28,29 @@ const WIRE_PERCENT: u64 = 105;
 
 /// What is known of one node beside what it knows itself.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct NodeMonitor {
     /// Pieces that it holds or has asked for something of.
     pub(super) begun: Bitmap,
     /// Leaves that it stored, and was told so.
     got: Bitmap,
     /// Since when it gets nothing, though it could.
-    pub(super) hungry_since_us: Option<u64>,
-    look_at_us: u64,
+    pub(super) starved_since_us: Option<u64>,
+    check_at_us: u64,
     /// Bytes that left, by piece.
-    left: BTreeMap<u32, u64>,
+    sent: BTreeMap<u32, u64>,
     first: u64,
     repeats: u64,
 }
 
-impl Watch {
+impl NodeMonitor {
     pub(super) fn new(have: &Bitmap, manifest: &Manifest) -> Self {
         let leaves = u32::try_from(manifest.length().div_ceil(LEAF)).expect("few leaves");
         let mut watch = Self {
             begun: have.clone(),
             got: Bitmap::empty(leaves),
-            hungry_since_us: None,
-            look_at_us: 0,
-            left: BTreeMap::new(),
+            starved_since_us: None,
+            check_at_us: 0,
+            sent: BTreeMap::new(),
             first: 0,
             repeats: 0,
         };
@@ -86,58 +86,59 @@ fn leaves(block: BlockRange) -> std::ops::Range<u32> {
 impl SwarmModel {
     /// Of a node that just did something.
     pub(super) fn check(&mut self, node: usize) {
-        let open = self.simulator.endpoints[node].asked.len();
+        let open = self.simulator.endpoints[node].requests.len();
         let sessions = self.simulator.endpoints[node].sessions.len();
         assert!(open <= (sessions * MAX_QUEUED_REQUESTS).max(1), "{open} requests are open with {sessions} sessions");
         let begun = self.nodes[node].pieces.unfinished();
         assert!(begun <= MAX_UNFINISHED, "{begun} pieces are unfinished");
-        self.check_hunger(node);
+        self.check_starvation(node);
     }
 
     /// Progress is possible while every piece exists among those who are connected.
-    fn check_hunger(&mut self, node: usize) {
+    fn check_starvation(&mut self, node: usize) {
         let now_us = self.simulator.now_us;
-        if now_us < self.nodes[node].watch.look_at_us {
+        if now_us < self.nodes[node].monitor.check_at_us {
             return;
         }
         let here = &self.nodes[node];
-        let fetches = matches!(here.host.manners, Manners::Honest | Manners::Refuses);
+        let fetches = matches!(here.host.behaviour, HostBehaviour::Honest | HostBehaviour::Refuses);
         let eats = here.online && here.done_us.is_none() && fetches;
         let helps = |other: &usize| {
             let there = &self.nodes[*other];
-            let sends = there.online && there.host.manners == Manners::Honest && there.host.upload >= LEAST_UPLOAD;
+            let sends =
+                there.online && there.host.behaviour == HostBehaviour::Honest && there.host.upload >= MIN_UPLOAD;
             sends && there.have.without(&here.have, 0).next().is_some()
         };
         let is_hungry = eats && self.simulator.endpoints[node].sessions.iter().any(helps);
-        let watch = &mut self.nodes[node].watch;
-        watch.look_at_us = now_us + LOOK_US;
+        let watch = &mut self.nodes[node].monitor;
+        watch.check_at_us = now_us + CHECK_INTERVAL_US;
         if !is_hungry {
-            watch.hungry_since_us = None;
+            watch.starved_since_us = None;
             return;
         }
-        let since_us = *watch.hungry_since_us.get_or_insert(now_us);
-        assert!(now_us - since_us < MAX_HUNGER_US, "{node} gets nothing since {since_us} us, though it could");
+        let since_us = *watch.starved_since_us.get_or_insert(now_us);
+        assert!(now_us - since_us < STARVATION_TIMEOUT_US, "{node} gets nothing since {since_us} us, though it could");
     }
 
     /// A node asks for a block: never for what it has, and for one that is on its way already only in the endgame.
     pub(super) fn check_request(&mut self, node: usize, block: BlockRange) {
-        let (here, asked) = (&mut self.nodes[node], &self.simulator.endpoints[node].asked);
+        let (here, asked) = (&mut self.nodes[node], &self.simulator.endpoints[node].requests);
         let overlaps = |other: &BlockRange| other.offset < block.end() && block.offset < other.end();
-        assert!(!leaves(block).any(|leaf| here.watch.got.get(leaf)), "{node} asks for {block:?}, which it has");
+        assert!(!leaves(block).any(|leaf| here.monitor.got.get(leaf)), "{node} asks for {block:?}, which it has");
         let is_doubly = asked.iter().any(|(.., other)| overlaps(other));
         if let Some(piece) = self.manifest.piece_at(block.offset) {
-            here.watch.begun.set(piece.get());
+            here.monitor.begun.set(piece.get());
         }
         if !is_doubly {
             return;
         }
-        assert!(here.watch.begun.is_full(), "{node} asks twice for {block:?} with pieces left to begin");
+        assert!(here.monitor.begun.is_full(), "{node} asks twice for {block:?} with pieces left to begin");
         let mut times: BTreeMap<BlockRange, usize> = BTreeMap::from([(block, 1)]);
         for (.., other) in asked {
             *times.entry(*other).or_default() += 1;
         }
         let doubly = times.values().filter(|times| **times > 1).count();
-        assert!(doubly <= MAX_DOUBLY_ASKED, "{node} has asked for {doubly} blocks twice");
+        assert!(doubly <= MAX_DUPLICATES, "{node} has asked for {doubly} blocks twice");
         assert!(times.values().all(|times| *times <= 2), "{node} asks three neighbours for {block:?}");
     }
 
@@ -146,8 +147,8 @@ impl SwarmModel {
         let Some(piece) = self.manifest.piece_at(block.offset) else { return };
         let length = u64::from(self.manifest.length_of(piece));
         let is_seed = self.nodes[node].is_seed;
-        let watch = &mut self.nodes[node].watch;
-        let left = watch.left.entry(piece.get()).or_default();
+        let watch = &mut self.nodes[node].monitor;
+        let left = watch.sent.entry(piece.get()).or_default();
         let bytes = u64::from(block.length);
         let first = bytes.min(length - (*left).min(length));
         *left += bytes;

@@ -5,16 +5,16 @@ use core::net::{IpAddr, Ipv4Addr};
 use rand::RngExt as _;
 use updraft_protocol::peer::PeerId;
 
-use super::invariants::Watch;
-use super::{Event, SwarmModel, id};
+use super::invariants::NodeMonitor;
+use super::{ModelEvent, SwarmModel, id};
 
 impl SwarmModel {
     /// A node dies: nothing that is not yet sent leaves it.
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].online = false;
         for other in self.simulator.endpoints[node].sessions.clone() {
-            self.simulator.part(node, other);
-            self.part(other, node);
+            self.simulator.disconnect(node, other);
+            self.disconnect(other, node);
         }
         let now_ms = self.now_ms();
         let others: Vec<PeerId> = (0..self.nodes.len()).filter(|other| *other != node).map(id).collect();
@@ -28,23 +28,23 @@ impl SwarmModel {
     pub fn revive(&mut self, node: usize) {
         let (is_seed, have) = (self.nodes[node].is_seed, self.nodes[node].have.clone());
         self.nodes[node].fetch = self.scheduler(node, self.nodes[node].host, is_seed, &have);
-        self.nodes[node].watch = Watch::new(&self.nodes[node].have, &self.manifest);
-        self.simulator.schedule(0, node, Event::Join);
+        self.nodes[node].monitor = NodeMonitor::new(&self.nodes[node].have, &self.manifest);
+        self.simulator.schedule(0, node, ModelEvent::Join);
     }
 
     /// Nothing passes any more between nodes below `border` and the others.
-    pub fn divide(&mut self, border: usize) {
+    pub fn partition(&mut self, border: usize) {
         self.partition = Some(border);
         for one in 0..border {
             for other in self.simulator.endpoints[one].sessions.clone().into_iter().filter(|other| *other >= border) {
-                self.part(one, other);
-                self.part(other, one);
+                self.disconnect(one, other);
+                self.disconnect(other, one);
             }
         }
     }
 
     /// The two halves see each other again.
-    pub fn unite(&mut self) {
+    pub fn heal(&mut self) {
         self.partition = None;
         for node in 0..self.nodes.len() {
             if self.nodes[node].online {
@@ -96,15 +96,15 @@ impl SwarmModel {
         }
         self.simulator.connect(one, other);
         let latency_us = self.world.latency_us;
-        self.simulator.schedule(2 * latency_us, one, Event::Connected { with: other });
-        self.simulator.schedule(2 * latency_us, other, Event::Connected { with: one });
+        self.simulator.schedule(2 * latency_us, one, ModelEvent::Connected { with: other });
+        self.simulator.schedule(2 * latency_us, other, ModelEvent::Connected { with: one });
         true
     }
 
-    pub(super) fn part(&mut self, node: usize, from: usize) {
-        self.simulator.part(node, from);
+    pub(super) fn disconnect(&mut self, node: usize, from: usize) {
+        self.simulator.disconnect(node, from);
         let (peer, now_ms) = (self.nodes[from].id.clone(), self.now_ms());
         let outcome = self.nodes[node].fetch.disconnected(&peer, now_ms);
-        self.carry_out(node, outcome);
+        self.apply(node, outcome);
     }
 }

@@ -4,7 +4,7 @@ use updraft::engine::install::{Builds, Recovered, SubscriptionSpec};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Labels;
 
-use super::kept::Kept;
+use super::stored::StoredState;
 use super::{VirtualNetwork, address};
 use crate::repository::TestRepository;
 
@@ -12,17 +12,17 @@ impl VirtualNetwork {
     /// Adds a node that names no product itself, and installs what is assigned to these labels.
     pub fn add_labelled(&mut self, repository: &TestRepository, labels: Labels) -> usize {
         let ticket = Some(repository.ticket(vec![address(0)]));
-        self.place_as(repository, Kept::default(), false, |config| {
-            (config.ticket, config.takes_assigned, config.settings.labels) = (ticket, true, labels);
+        self.add_node_as(repository, StoredState::default(), false, |config| {
+            (config.ticket, config.installs_assigned, config.settings.labels) = (ticket, true, labels);
         })
     }
 
-    pub(super) fn follow(&mut self, index: usize, product: &Product, channel: Channel) {
+    pub(super) fn subscribe(&mut self, index: usize, product: &Product, channel: Channel) {
         let directory = Some(format!("/virtual/{index}/{product}"));
         let spec = SubscriptionSpec { product: product.clone(), channel, directory, builds: Builds::Own };
         let recovered = Recovered { is_assigned: true, ..Recovered::default() };
         let now = self.now();
-        let effects = self.nodes[index].engine.followed(product, Ok((spec, recovered)), now);
-        self.carry_out(index, effects);
+        let effects = self.nodes[index].engine.on_subscribed(product, Ok((spec, recovered)), now);
+        self.apply_effects(index, effects);
     }
 }

@@ -6,7 +6,7 @@ use updraft::engine::io::Input;
 use updraft::engine::metadata::catalog::CatalogView;
 use updraft::engine::publish::policy::{Change, apply};
 use updraft::pushed::{self, NewRelease};
-use updraft::{Draft, Signed};
+use updraft::{MetadataDraft, SignedMetadata};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
@@ -32,7 +32,7 @@ impl VirtualNetwork {
         self.input(0, Input::ArtifactAdded(manifest));
     }
 
-    fn put_into_force(&mut self, signed: Signed) {
+    fn apply_signed(&mut self, signed: SignedMetadata) {
         self.nodes[0].files.extend(signed.files.iter().cloned());
         self.input(0, Input::Published { head: signed.head, files: signed.files });
     }
@@ -48,8 +48,8 @@ impl VirtualNetwork {
         let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
         let new = NewRelease { release: &release, patches: &[], channel: &channel, rollout: None };
         let role = pushed::sign(&product(), Some(new), &[], &view, &self.keys, now).expect("signed in memory");
-        let (signed, _) = pushed::take(&role.push, &role.file, &view, &self.keys, now).expect("it may be published");
-        self.put_into_force(signed);
+        let (signed, _) = pushed::accept(&role.push, &role.file, &view, &self.keys, now).expect("it may be published");
+        self.apply_signed(signed);
         release.artifact
     }
 
@@ -60,9 +60,9 @@ impl VirtualNetwork {
     pub fn change_channel(&mut self, change: &Change) {
         let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
         let changed = apply(&view, &product(), &channel, change, now).expect("it makes sense");
-        let mut draft = Draft::of(&view, now);
+        let mut draft = MetadataDraft::of(&view, now);
         draft.set_channel(&product(), &channel, &changed.policy);
-        self.put_into_force(draft.sign(&self.keys).expect("signed in memory"));
+        self.apply_signed(draft.sign(&self.keys).expect("signed in memory"));
     }
 
     /// The seed signs the set that it has once more, as it does every few hours.
@@ -70,7 +70,7 @@ impl VirtualNetwork {
     /// # Panics
     /// Where signing in memory fails, which would be a bug.
     pub fn sign_again(&mut self) {
-        let signed = Draft::of(&self.seed_view(), self.wall()).sign(&self.keys).expect("signed in memory");
-        self.put_into_force(signed);
+        let signed = MetadataDraft::of(&self.seed_view(), self.wall()).sign(&self.keys).expect("signed in memory");
+        self.apply_signed(signed);
     }
 }

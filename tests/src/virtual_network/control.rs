@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::RngExt as _;
-use updraft::engine::io::{Command, Event, EventKind, Input, Now};
-use updraft::engine::{Engine, EngineConfig, Signing};
+use updraft::engine::io::{EventKind, Input, NodeEvent, Now, OperatorCommand};
+use updraft::engine::{Engine, EngineConfig, SigningReadiness};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::ticket::Ticket;
 use updraft_protocol::time::UtcTime;
 
-use super::kept::{Kept, Start};
-use super::{LINK, Node, PATHS, START_UNIX, Step, TICK_MS, VirtualNetwork, address, config, digest_of};
+use super::stored::{EngineStart, StoredState};
+use super::{LINK, PATHS, RecordedStep, START_UNIX, TICK_MS, VirtualNetwork, VirtualNode, address, config, digest_of};
 use crate::disk;
 use crate::repository::{TestKeys, TestRepository};
 use crate::simulator::{self, Simulator};
@@ -45,7 +45,7 @@ impl VirtualNetwork {
         let node = &self.nodes[index];
         assert!(!node.log.is_empty(), "nothing was recorded");
         let (mut engine, _) = node.start.engine();
-        for (number, Step { now, input, effects }) in node.log.iter().enumerate() {
+        for (number, RecordedStep { now, input, effects }) in node.log.iter().enumerate() {
             let replayed = digest_of(&engine.handle(input.clone(), *now));
             assert_eq!(replayed, *effects, "step {number} of node {index}: {input:?}");
         }
@@ -53,7 +53,7 @@ impl VirtualNetwork {
     }
 
     /// An operator asks a node for something.
-    pub fn command(&mut self, index: usize, command: Command) {
+    pub fn command(&mut self, index: usize, command: OperatorCommand) {
         self.input(index, Input::Operator(command));
     }
 
@@ -83,24 +83,29 @@ impl VirtualNetwork {
     pub fn add_with(&mut self, repository: &TestRepository, ticket: Ticket, subscribes: bool) -> usize {
         let index = self.nodes.len();
         let is_seed = index == 0;
-        let disk = if is_seed { repository.disk() } else { disk::Disk::default() };
-        self.place(repository, (!is_seed).then_some(ticket), Kept { disk, ..Kept::default() }, subscribes)
+        let disk = if is_seed { repository.disk() } else { disk::StoredFiles::default() };
+        self.add_node(
+            repository,
+            (!is_seed).then_some(ticket),
+            StoredState { disk, ..StoredState::default() },
+            subscribes,
+        )
     }
 
-    pub(super) fn place(
+    pub(super) fn add_node(
         &mut self,
         repository: &TestRepository,
         ticket: Option<Ticket>,
-        kept: Kept,
+        kept: StoredState,
         subscribes: bool,
     ) -> usize {
-        self.place_as(repository, kept, subscribes, |config| config.ticket = ticket)
+        self.add_node_as(repository, kept, subscribes, |config| config.ticket = ticket)
     }
 
-    pub(super) fn place_as(
+    pub(super) fn add_node_as(
         &mut self,
         repository: &TestRepository,
-        kept: Kept,
+        kept: StoredState,
         subscribes: bool,
         configure: impl FnOnce(&mut EngineConfig),
     ) -> usize {
@@ -108,33 +113,33 @@ impl VirtualNetwork {
         let spec = disk::subscription(Some(&format!("/virtual/{index}")));
         let mut config = config(index, repository, self.simulator.rng.random());
         configure(&mut config);
-        let start = Start {
+        let start = EngineStart {
             config,
-            kept: kept.clone(),
+            stored: kept.clone(),
             subscriptions: if subscribes { vec![spec] } else { Vec::new() },
             at: self.now(),
         };
         let id = start.config.me.clone();
         let (engine, effects) = start.engine();
-        self.nodes.push(Node {
+        self.nodes.push(VirtualNode {
             id: id.clone(),
             engine,
             start,
             files: if kept.disk.metadata.is_empty() { BTreeMap::new() } else { repository.files.clone() },
-            kept,
-            door: None,
+            stored: kept,
+            admission: None,
             log: Vec::new(),
             address: address(index),
             artifacts: BTreeMap::new(),
             online: true,
-            is_apart: false,
+            is_partitioned: false,
             events: Vec::new(),
         });
         self.by_id.insert(id, index);
         self.simulator.attach(LINK);
         let jitter_us = self.simulator.rng.random_range(0..TICK_MS * 1_000);
         self.simulator.schedule(jitter_us, index, Input::Tick);
-        self.carry_out(index, effects);
+        self.apply_effects(index, effects);
         index
     }
 
@@ -142,20 +147,20 @@ impl VirtualNetwork {
     /// other nodes were.
     pub fn restore_seed(&mut self, backup: &TestRepository) {
         let known = self.nodes.iter().skip(1).map(|node| (node.id.clone(), vec![node.address.clone()]));
-        let kept = Kept { disk: backup.disk(), peers: known.collect(), ..Kept::default() };
+        let kept = StoredState { disk: backup.disk(), peers: known.collect(), ..StoredState::default() };
         self.nodes[0].files.clone_from(&backup.files);
         let config = config(0, backup, self.simulator.rng.random());
-        self.replace(0, Start { config, kept, subscriptions: Vec::new(), at: self.now() }, true);
+        self.replace(0, EngineStart { config, stored: kept, subscriptions: Vec::new(), at: self.now() }, true);
     }
 
     /// The operator says that nothing newer than the seed's metadata was ever signed.
     pub fn trust_metadata(&mut self) {
-        self.command(0, Command::TrustMetadata);
+        self.command(0, OperatorCommand::TrustMetadata);
     }
 
     /// Whether the seed may sign now.
     pub fn may_sign(&self) -> bool {
-        self.nodes[0].engine.signing(self.now()) == Signing::Ready
+        self.nodes[0].engine.signing(self.now()) == SigningReadiness::Ready
     }
 
     /// The seed publishes `bytes` as `version`.
@@ -168,11 +173,11 @@ impl VirtualNetwork {
     pub fn serve(&mut self, repository: &TestRepository, manifest: Arc<Manifest>) {
         self.nodes[0].files.clone_from(&repository.files);
         self.pack(manifest);
-        self.tell(0, repository);
+        self.load_metadata(0, repository);
     }
 
     /// A node learns the newest set of a repository, as if it had signed it.
-    pub fn tell(&mut self, index: usize, repository: &TestRepository) {
+    pub fn load_metadata(&mut self, index: usize, repository: &TestRepository) {
         self.keys = repository.keys.clone();
         self.nodes[index].files.extend(repository.files.clone());
         let (head, files) = (repository.signed.head.clone(), repository.signed.files.clone());
@@ -213,12 +218,12 @@ impl VirtualNetwork {
     }
 
     /// What a node told, with virtual milliseconds.
-    pub fn events(&self, index: usize) -> &[(u64, Event)] {
+    pub fn events(&self, index: usize) -> &[(u64, NodeEvent)] {
         &self.nodes[index].events
     }
 
     /// Whether a node told of an event of this kind.
-    pub fn told(&self, index: usize, kind: EventKind) -> bool {
+    pub fn emitted(&self, index: usize, kind: EventKind) -> bool {
         self.nodes[index].events.iter().any(|(_, event)| event.kind == kind)
     }
 

@@ -3,20 +3,21 @@
 use semver::Version;
 use updraft::engine::install::{Recovered, Subscription, SubscriptionSpec};
 use updraft::engine::io::{
-    AttemptOutcome, Check, Health, Input, InstallAnswer, InstallEffect, JournalEntry, Settings, Trial,
+    ActivationSettings, AttemptOutcome, HealthPolicy, HealthProbe, Input, InstallEffect, InstallResponse, JournalEntry,
+    LiveSettings,
 };
 use updraft_protocol::node_status::Labels;
 
-use super::kept::Kept;
+use super::stored::StoredState;
 use super::{VirtualNetwork, address};
 use crate::repository::TestRepository;
 
 /// Milliseconds for which a node watches a release before it counts as installed.
 const PROBATION_MS: u64 = 20_000;
 
-fn watching() -> Trial {
-    let health = Health {
-        check: Check::Node,
+fn with_probation() -> ActivationSettings {
+    let health = HealthPolicy {
+        check: HealthProbe::Node,
         interval_ms: 1_000,
         timeout_ms: 1_000,
         successes: 1,
@@ -24,10 +25,10 @@ fn watching() -> Trial {
         probation_ms: PROBATION_MS,
     };
     // A test may start it again and again.
-    Trial { health: Some(health), max_attempts: 100, ..Trial::default() }
+    ActivationSettings { health: Some(health), max_attempts: 100, ..ActivationSettings::default() }
 }
 
-impl Kept {
+impl StoredState {
     /// Writes a line of the journal of a directory, and what follows from it.
     pub(super) fn journal(&mut self, line: &JournalEntry) {
         let install = self.installs.entry(line.directory.clone()).or_default();
@@ -41,20 +42,25 @@ impl Kept {
     }
 
     /// What a node finds of an install when it starts.
-    pub(super) fn found(&self, spec: &SubscriptionSpec) -> Recovered {
+    pub(super) fn recover(&self, spec: &SubscriptionSpec) -> Recovered {
         let install = spec.directory.as_ref().and_then(|directory| self.installs.get(directory)).cloned();
         let install = install.unwrap_or_default();
         let mut known = install.installed.iter().chain(&install.previous);
         let stands = known.find(|release| Some(&release.release_dir) == install.current.as_ref()).cloned();
-        Recovered { stands, trial: self.trial.clone(), ..install }
+        Recovered { stands, trial: self.activation.clone(), ..install }
     }
 }
 
 impl VirtualNetwork {
     /// Adds a node with these labels that watches each release for a while before it counts as installed.
-    pub fn add_watching(&mut self, repository: &TestRepository, labels: Labels) -> usize {
+    pub fn add_with_probation(&mut self, repository: &TestRepository, labels: Labels) -> usize {
         let ticket = repository.ticket(vec![address(0)]);
-        let index = self.place(repository, Some(ticket), Kept { trial: watching(), ..Kept::default() }, true);
+        let index = self.add_node(
+            repository,
+            Some(ticket),
+            StoredState { activation: with_probation(), ..StoredState::default() },
+            true,
+        );
         self.relabel(index, labels);
         index
     }
@@ -63,18 +69,18 @@ impl VirtualNetwork {
     pub fn relabel(&mut self, index: usize, labels: Labels) {
         let node = &mut self.nodes[index];
         node.start.config.settings.labels.clone_from(&labels);
-        let settings = Settings { labels, ..node.engine.settings().clone() };
+        let settings = LiveSettings { labels, ..node.engine.settings().clone() };
         self.input(index, Input::Configure(Box::new(settings)));
     }
 
     /// A version never becomes healthy on a node.
-    pub fn make_ill(&mut self, index: usize, version: &str) {
-        self.nodes[index].kept.ill.insert(version.parse().expect("a version"));
+    pub fn make_unhealthy(&mut self, index: usize, version: &str) {
+        self.nodes[index].stored.unhealthy.insert(version.parse().expect("a version"));
     }
 
     /// A process on a node uses its releases for ever.
     pub fn keep_in_use(&mut self, index: usize) {
-        self.nodes[index].kept.is_in_use = true;
+        self.nodes[index].stored.is_in_use = true;
     }
 
     /// Whether a node has left one release, and the next one has not proved itself.
@@ -84,31 +90,34 @@ impl VirtualNetwork {
 
     pub(super) fn install(&mut self, index: usize, directory: String, effect: InstallEffect) {
         let output = String::new();
-        let kept = &mut self.nodes[index].kept;
-        let health = |version: &Version| if kept.ill.contains(version) { Err("it is ill".to_owned()) } else { Ok(()) };
+        let kept = &mut self.nodes[index].stored;
+        let health =
+            |version: &Version| if kept.unhealthy.contains(version) { Err("it is ill".to_owned()) } else { Ok(()) };
         let answer = match effect {
-            InstallEffect::Stage { transaction, .. } => InstallAnswer::Staged { transaction, result: Ok(None) },
-            InstallEffect::Ask { transaction, .. } => InstallAnswer::Asked { transaction, result: Ok(()), output },
+            InstallEffect::Stage { transaction, .. } => InstallResponse::Staged { transaction, result: Ok(None) },
+            InstallEffect::RunHook { transaction, .. } => {
+                InstallResponse::HookEnded { transaction, result: Ok(()), output }
+            }
             InstallEffect::Switch { transaction, release_dir, .. } => {
                 kept.installs.entry(directory.clone()).or_default().current = Some(release_dir);
-                InstallAnswer::Switched { transaction, result: Ok(()) }
+                InstallResponse::Switched { transaction, result: Ok(()) }
             }
             InstallEffect::Activate { transaction, .. } => {
-                InstallAnswer::Activated { transaction, result: Ok(()), output }
+                InstallResponse::Activated { transaction, result: Ok(()), output }
             }
-            InstallEffect::Check { transaction, number, subject, .. } => {
-                InstallAnswer::Checked { transaction, number, result: health(&subject.version), output }
+            InstallEffect::Check { transaction, number, context: subject, .. } => {
+                InstallResponse::Checked { transaction, number, result: health(&subject.version), output }
             }
             InstallEffect::Remove { .. } if kept.is_in_use => {
                 kept.installs.remove(&directory);
-                InstallAnswer::Removed { result: Err("a process uses it".to_owned()) }
+                InstallResponse::Removed { result: Err("a process uses it".to_owned()) }
             }
             InstallEffect::Remove { .. } => {
                 kept.installs.remove(&directory);
-                InstallAnswer::Removed { result: Ok(Vec::new()) }
+                InstallResponse::Removed { result: Ok(Vec::new()) }
             }
             InstallEffect::Inspect { .. } | InstallEffect::Discard { .. } | InstallEffect::Collect { .. } => return,
         };
-        self.soon(index, Input::Install { directory, answer });
+        self.soon(index, Input::Install { directory, response: answer });
     }
 }

@@ -1,33 +1,33 @@
 //! What a test does with who belongs to the repository, and what it sees of that.
 
 use rand::RngExt as _;
-use updraft::engine::io::{Input, Membership};
+use updraft::engine::io::{Input, MembershipRecord};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{DEFAULT_TICKET, ShutOut, Terms};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::ticket::Ticket;
 
-use super::kept::Kept;
+use super::stored::StoredState;
 use super::{VirtualNetwork, address, peer_id};
 use crate::repository::TestRepository;
 use crate::repository::members::terms;
 
 /// Nodes that a member has met before, at most.
-const MET: usize = 8;
+const MAX_KNOWN_PEERS: usize = 8;
 
 impl VirtualNetwork {
     /// Adds a node that was let in before, and has met some of those that came before it. It needs no seed.
     pub fn add_member(&mut self, repository: &TestRepository) -> usize {
         let index = self.nodes.len();
-        let met = if index > 1 { MET } else { 0 };
+        let met = if index > 1 { MAX_KNOWN_PEERS } else { 0 };
         let met = (0..met)
             .map(|_| self.simulator.rng.random_range(1..index))
             .map(|other| (peer_id(other), vec![address(other)]));
         let peers = met.collect();
         let grant = Some(repository.grant(&peer_id(index), terms(DEFAULT_TICKET), self.wall()));
-        let membership = Membership { grant, ..Membership::default() };
-        let kept = Kept { disk: repository.disk(), membership, peers, ..Kept::default() };
-        self.place(repository, Some(repository.ticket(vec![address(0)])), kept, true)
+        let membership = MembershipRecord { grant, ..MembershipRecord::default() };
+        let kept = StoredState { disk: repository.disk(), membership, peers, ..StoredState::default() };
+        self.add_node(repository, Some(repository.ticket(vec![address(0)])), kept, true)
     }
 
     /// Adds a node that joins by the seed, with a ticket of these terms.
@@ -42,9 +42,9 @@ impl VirtualNetwork {
     }
 
     /// An operator shuts others out, at this node.
-    pub fn revoke(&mut self, index: usize, repository: &TestRepository, shut_out: impl IntoIterator<Item = ShutOut>) {
+    pub fn revoke(&mut self, index: usize, repository: &TestRepository, targets: impl IntoIterator<Item = ShutOut>) {
         let at = self.wall();
-        let signed = shut_out.into_iter().map(|shut_out| repository.revocation(shut_out, at)).collect();
+        let signed = targets.into_iter().map(|targets| repository.revocation(targets, at)).collect();
         self.input(index, Input::Revoked(signed));
     }
 
@@ -75,7 +75,7 @@ impl VirtualNetwork {
     /// From now on, these nodes reach only each other.
     pub fn split(&mut self, apart: &[usize]) {
         for index in apart {
-            self.nodes[*index].is_apart = true;
+            self.nodes[*index].is_partitioned = true;
         }
         for index in apart {
             for other in self.neighbours(*index) {
@@ -90,7 +90,7 @@ impl VirtualNetwork {
     /// Undoes [`VirtualNetwork::split`].
     pub fn heal(&mut self) {
         for node in &mut self.nodes {
-            node.is_apart = false;
+            node.is_partitioned = false;
         }
     }
 }

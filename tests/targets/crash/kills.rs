@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use updraft_tests::crash::campaign::{Story, Tally, sweep};
+use updraft_tests::crash::campaign::{CrashStats, ScenarioRun, sweep};
+use updraft_tests::crash::fault::SmallDisk;
+use updraft_tests::crash::rig::{CrashRig, KillPoint, RunOutcome};
 use updraft_tests::crash::saves::SHARED;
-use updraft_tests::crash::scene::Scene;
-use updraft_tests::crash::site::{Death, Life, Site};
-use updraft_tests::crash::trouble::SmallDisk;
-use updraft_tests::process::say;
+use updraft_tests::crash::scenario::CrashScenario;
+use updraft_tests::process::print_note;
 
 use super::PROGRAM;
 use super::full_disk::{DISK_MIB, as_nobody, prepare_as_nobody};
@@ -38,7 +38,7 @@ const ONE_ON_A_FULL_DISK: u64 = 2;
 const WITH_A_SMALL_DISK: usize = 2;
 
 /// Crashes in a row, before the node is left to end what it began.
-const MOST_IN_A_ROW: u64 = 12;
+const MAX_IN_A_ROW: u64 = 12;
 
 fn number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).ok().map_or(otherwise, |text| text.parse().expect("a number"))
@@ -49,34 +49,41 @@ pub(super) fn random_seed() -> u64 {
 }
 
 /// Dies over and over, each time going on from what the last crash left.
-fn wander(site: &Site, is_small: bool, steps: &BTreeMap<Scene, u64>, kills: u64, rng: &mut SmallRng, tally: &Tally) {
-    while tally.kills() < kills {
-        let scene = Scene::ALL[rng.random_range(0..Scene::ALL.len())];
-        let longest_us = if scene.has_trial() { 800_000 } else { 400_000 };
-        let mut story = Story::begin(site, scene, tally);
-        for _ in 0..rng.random_range(1..=MOST_IN_A_ROW) {
-            let step = rng.random_range(1..=steps[&scene]);
-            let death = if rng.random_range(0..ONE_AT_ANY_INSTANT) == 0 {
-                Death::After(Duration::from_micros(rng.random_range(0..longest_us)))
+fn kill_randomly(
+    rig: &CrashRig,
+    is_small: bool,
+    steps: &BTreeMap<CrashScenario, u64>,
+    kills: u64,
+    rng: &mut SmallRng,
+    stats: &CrashStats,
+) {
+    while stats.kills() < kills {
+        let scenario = CrashScenario::ALL[rng.random_range(0..CrashScenario::ALL.len())];
+        let longest_us = if scenario.has_activation() { 800_000 } else { 400_000 };
+        let mut run = ScenarioRun::begin(rig, scenario, stats);
+        for _ in 0..rng.random_range(1..=MAX_IN_A_ROW) {
+            let step = rng.random_range(1..=steps[&scenario]);
+            let kill = if rng.random_range(0..ONE_AT_ANY_INSTANT) == 0 {
+                KillPoint::After(Duration::from_micros(rng.random_range(0..longest_us)))
             } else {
-                Death::AtStep(step)
+                KillPoint::AtStep(step)
             };
             let is_full = is_small && rng.random_range(0..ONE_ON_A_FULL_DISK) == 0;
-            let life = if is_full { story.crash_full(step, death) } else { story.crash(death) };
-            if life == Life::Done {
+            let life = if is_full { run.crash_full(step, kill) } else { run.crash(kill) };
+            if life == RunOutcome::Done {
                 break;
             }
         }
-        story.end();
+        run.end();
     }
 }
 
 /// The scenes of each of those that kill at the same time.
-fn shares() -> [Vec<Scene>; 3] {
+fn shares() -> [Vec<CrashScenario>; 3] {
     [
-        vec![Scene::First, Scene::Rollback, Scene::Return],
-        vec![Scene::Upgrade, Scene::Collect, Scene::Unhold],
-        vec![Scene::Trial, Scene::Ill, Scene::Looping, Scene::GivenUp],
+        vec![CrashScenario::First, CrashScenario::Rollback, CrashScenario::ActivatedRollback],
+        vec![CrashScenario::Upgrade, CrashScenario::Collect, CrashScenario::Unhold],
+        vec![CrashScenario::Probation, CrashScenario::Unhealthy, CrashScenario::Looping, CrashScenario::GivenUp],
     ]
 }
 
@@ -84,72 +91,76 @@ fn shares() -> [Vec<Scene>; 3] {
 fn a_node_killed_anywhere_goes_on_and_current_is_always_whole() {
     let started = Instant::now();
     let kills = number("UPDRAFT_CRASH_KILLS", KILLS);
-    let tally = Tally::default();
+    let stats = CrashStats::default();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let place = |worker: usize| scratch.path().join(worker.to_string());
     let small_disk = SmallDisk::mount(&place(WITH_A_SMALL_DISK).join("home"), DISK_MIB);
     let nobody = as_nobody(scratch.path());
     if !rustix::process::geteuid().is_root() {
-        say("skipped: without root, the nodes and the program are one user");
+        print_note("skipped: without root, the nodes and the program are one user");
     }
     // One node is the same user as the program.
     let prepare = |worker: usize| match nobody.filter(|_| worker > 0) {
         Some(program) => prepare_as_nobody(program, &place(worker), &SHARED),
-        None => Site::prepare(PROGRAM, &place(worker), &place(worker).join("home"), &SHARED),
+        None => CrashRig::prepare(PROGRAM, &place(worker), &place(worker).join("home"), &SHARED),
     };
     let steps = std::thread::scope(|scope| {
         let workers: Vec<_> = shares()
             .into_iter()
             .enumerate()
-            .map(|(worker, scenes)| {
-                let tally = &tally;
+            .map(|(worker, scenarios)| {
+                let stats = &stats;
                 scope.spawn(move || {
-                    let site = prepare(worker);
-                    let steps: Vec<_> = scenes.into_iter().map(|scene| (scene, sweep(&site, scene, tally))).collect();
-                    (site, steps)
+                    let rig = prepare(worker);
+                    let steps: Vec<_> =
+                        scenarios.into_iter().map(|scenario| (scenario, sweep(&rig, scenario, stats))).collect();
+                    (rig, steps)
                 })
             })
             .collect();
         let swept: Vec<_> = workers.into_iter().map(|worker| worker.join().expect("no panic")).collect();
-        let steps: BTreeMap<Scene, u64> = swept.iter().flat_map(|(_, steps)| steps.iter().copied()).collect();
-        for (worker, (site, _)) in swept.into_iter().enumerate() {
-            let (tally, steps) = (&tally, steps.clone());
+        let steps: BTreeMap<CrashScenario, u64> = swept.iter().flat_map(|(_, steps)| steps.iter().copied()).collect();
+        for (worker, (rig, _)) in swept.into_iter().enumerate() {
+            let (stats, steps) = (&stats, steps.clone());
             let mut rng = SmallRng::seed_from_u64(random_seed() + worker as u64);
             let is_small = small_disk.is_some() && worker == WITH_A_SMALL_DISK;
-            scope.spawn(move || wander(&site, is_small, &steps, kills, &mut rng, tally));
+            scope.spawn(move || kill_randomly(&rig, is_small, &steps, kills, &mut rng, stats));
         }
         steps
     });
-    let (deaths, violations) = (tally.deaths(), tally.violations());
-    say(&format!(
+    let (deaths, violations) = (stats.kills_by_state(), stats.violations());
+    print_note(&format!(
         "{} kills ({} of them right after a step, of {steps:?}; {} on a full disk), {} recoveries, {} violations, in {:.0} s; the journal stood at {deaths:?}",
-        tally.kills(),
-        tally.at_steps(),
-        tally.on_full_disks(),
-        tally.recoveries(),
+        stats.kills(),
+        stats.at_steps(),
+        stats.on_full_disks(),
+        stats.recoveries(),
         violations.len(),
         started.elapsed().as_secs_f64()
     ));
     assert_eq!(violations, Vec::<String>::new());
-    for (scene, state) in [
-        (Scene::First, "none"),
-        (Scene::First, "armed"),
-        (Scene::Upgrade, "armed"),
-        (Scene::Upgrade, "switched"),
-        (Scene::Upgrade, "committed"),
-        (Scene::Rollback, "rolling_back"),
-        (Scene::Trial, "armed"),
-        (Scene::Trial, "switched"),
-        (Scene::Trial, "probation"),
-        (Scene::Ill, "switched"),
-        (Scene::Ill, "probation"),
-        (Scene::Ill, "rolling_back"),
-        (Scene::Ill, "committed"),
-        (Scene::Looping, "switched"),
-        (Scene::GivenUp, "rolling_back"),
-        (Scene::Return, "rolling_back"),
-        (Scene::Unhold, "probation"),
+    for (scenario, state) in [
+        (CrashScenario::First, "none"),
+        (CrashScenario::First, "armed"),
+        (CrashScenario::Upgrade, "armed"),
+        (CrashScenario::Upgrade, "switched"),
+        (CrashScenario::Upgrade, "committed"),
+        (CrashScenario::Rollback, "rolling_back"),
+        (CrashScenario::Probation, "armed"),
+        (CrashScenario::Probation, "switched"),
+        (CrashScenario::Probation, "probation"),
+        (CrashScenario::Unhealthy, "switched"),
+        (CrashScenario::Unhealthy, "probation"),
+        (CrashScenario::Unhealthy, "rolling_back"),
+        (CrashScenario::Unhealthy, "committed"),
+        (CrashScenario::Looping, "switched"),
+        (CrashScenario::GivenUp, "rolling_back"),
+        (CrashScenario::ActivatedRollback, "rolling_back"),
+        (CrashScenario::Unhold, "probation"),
     ] {
-        assert!(deaths.contains_key(&(scene, state.to_owned())), "no node died in {scene:?} at {state}: {deaths:?}");
+        assert!(
+            deaths.contains_key(&(scenario, state.to_owned())),
+            "no node died in {scenario:?} at {state}: {deaths:?}"
+        );
     }
 }

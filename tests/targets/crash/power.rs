@@ -12,13 +12,13 @@ use rand::{RngExt as _, SeedableRng as _};
 use updraft::engine::io::{InstallState, JournalEntry};
 use updraft_protocol::digest::Digest;
 use updraft_tests::cluster::tree;
-use updraft_tests::crash::campaign::{Story, Tally};
-use updraft_tests::crash::scene::{Scene, VERSIONS};
-use updraft_tests::crash::site::{Death, Extra, Life, Site};
-use updraft_tests::crash::{Recorded, state_files};
-use updraft_tests::process::{differences, say};
+use updraft_tests::crash::campaign::{CrashStats, ScenarioRun};
+use updraft_tests::crash::rig::{CrashRig, KillPoint, RunOptions, RunOutcome};
+use updraft_tests::crash::scenario::{CrashScenario, VERSIONS};
+use updraft_tests::crash::{CrashStep, state_files};
+use updraft_tests::process::{differences, print_note};
 
-use self::disk::{Disk, Left};
+use self::disk::{PowerLossDisk, SurvivingEntry};
 use super::PROGRAM;
 use super::kills::random_seed;
 
@@ -29,17 +29,17 @@ const LOSSES_PER_STEP: usize = 40;
 const NODES_AFTER_LOSS: usize = 24;
 
 /// Everything below `root`, as a disk model takes it.
-fn load(root: &Path) -> BTreeMap<PathBuf, Left> {
+fn load(root: &Path) -> BTreeMap<PathBuf, SurvivingEntry> {
     tree(root)
         .into_keys()
         .map(|path| {
             let full = root.join(&path);
             let left = if full.is_symlink() {
-                Left::Link(fs::read_link(&full).expect("a link"))
+                SurvivingEntry::Link(fs::read_link(&full).expect("a link"))
             } else if full.is_dir() {
-                Left::Directory
+                SurvivingEntry::Directory
             } else {
-                Left::File(fs::read(&full).expect("readable"))
+                SurvivingEntry::File(fs::read(&full).expect("readable"))
             };
             (path, left)
         })
@@ -47,15 +47,15 @@ fn load(root: &Path) -> BTreeMap<PathBuf, Left> {
 }
 
 /// Makes what is left of a disk in `root`.
-fn store(root: &Path, left: &BTreeMap<PathBuf, Left>, modes: &BTreeMap<PathBuf, String>) {
+fn store(root: &Path, left: &BTreeMap<PathBuf, SurvivingEntry>, modes: &BTreeMap<PathBuf, String>) {
     use std::os::unix::fs::PermissionsExt as _;
     fs::create_dir_all(root).expect("writable");
     for (path, left) in left {
         let full = root.join(path);
         match left {
-            Left::Directory => fs::create_dir_all(&full).expect("writable"),
-            Left::Link(target) => std::os::unix::fs::symlink(target, &full).expect("writable"),
-            Left::File(bytes) => {
+            SurvivingEntry::Directory => fs::create_dir_all(&full).expect("writable"),
+            SurvivingEntry::Link(target) => std::os::unix::fs::symlink(target, &full).expect("writable"),
+            SurvivingEntry::File(bytes) => {
                 fs::write(&full, bytes).expect("writable");
                 // Releases are `releases/NAME/...`; modes are those of the entry.
                 let inside: PathBuf = path.components().skip(2).collect();
@@ -70,7 +70,7 @@ fn store(root: &Path, left: &BTreeMap<PathBuf, Left>, modes: &BTreeMap<PathBuf, 
 /// What [`tree`] would say of `prefix` in what is left, without modes: those are set before the bytes are
 /// synced.
 /// Listings of trees are left out: a node promises nothing of them, and goes on without.
-fn describe(left: &BTreeMap<PathBuf, Left>, prefix: &Path) -> BTreeMap<PathBuf, String> {
+fn describe(left: &BTreeMap<PathBuf, SurvivingEntry>, prefix: &Path) -> BTreeMap<PathBuf, String> {
     left.iter()
         .filter_map(|(path, left)| {
             let relative = path.strip_prefix(prefix).ok()?;
@@ -78,9 +78,9 @@ fn describe(left: &BTreeMap<PathBuf, Left>, prefix: &Path) -> BTreeMap<PathBuf, 
                 return None;
             }
             let what = match left {
-                Left::Directory => "directory".to_owned(),
-                Left::Link(target) => format!("link {}", target.display()),
-                Left::File(bytes) => format!("file {}", Digest::of(bytes)),
+                SurvivingEntry::Directory => "directory".to_owned(),
+                SurvivingEntry::Link(target) => format!("link {}", target.display()),
+                SurvivingEntry::File(bytes) => format!("file {}", Digest::of(bytes)),
             };
             Some((relative.to_owned(), what))
         })
@@ -94,17 +94,22 @@ fn without_modes(tree: &BTreeMap<PathBuf, String>) -> BTreeMap<PathBuf, String> 
 }
 
 /// What is wrong with what is left after a power loss.
-fn judge(site: &Site, scene: Scene, left: &BTreeMap<PathBuf, Left>, installed: Option<&str>) -> Vec<String> {
+fn violations_of(
+    rig: &CrashRig,
+    scenario: CrashScenario,
+    left: &BTreeMap<PathBuf, SurvivingEntry>,
+    installed: Option<&str>,
+) -> Vec<String> {
     let mut wrong = Vec::new();
     let link = match left.get(Path::new("current")) {
-        Some(Left::Link(target)) => Some(target.clone()),
+        Some(SurvivingEntry::Link(target)) => Some(target.clone()),
         Some(other) => {
             wrong.push(format!("`current` is {other:?}"));
             None
         }
         None => None,
     };
-    if link.is_none() && scene != Scene::First {
+    if link.is_none() && scenario != CrashScenario::First {
         wrong.push("`current` is missing".to_owned());
     }
     let releases = left.keys().filter(|path| path.starts_with("releases") && path.components().count() == 2);
@@ -114,13 +119,13 @@ fn judge(site: &Site, scene: Scene, left: &BTreeMap<PathBuf, Left>, installed: O
             wrong.push(format!("{} is no release", release.display()));
             continue;
         };
-        let differs = differences(&without_modes(site.expected(version)), &describe(left, release));
+        let differs = differences(&without_modes(rig.expected(version)), &describe(left, release));
         if !differs.is_empty() {
             wrong.push(format!("{} is not what was signed: {differs:?}", release.display()));
         }
     }
     if let Some(link) = &link
-        && left.get(link.as_path()) != Some(&Left::Directory)
+        && left.get(link.as_path()) != Some(&SurvivingEntry::Directory)
     {
         wrong.push(format!("`current` leads to {}, which is not there", link.display()));
     }
@@ -134,7 +139,7 @@ fn judge(site: &Site, scene: Scene, left: &BTreeMap<PathBuf, Left>, installed: O
 }
 
 /// What the database said was installed after a recorded transaction, if nothing was under way.
-fn reported(site: &Site, state: &Path) -> Option<String> {
+fn reported(rig: &CrashRig, state: &Path) -> Option<String> {
     let copy = tempfile::tempdir().expect("a temporary directory");
     for name in ["state.db", "state.db-wal"] {
         if state.join(name).exists() {
@@ -146,8 +151,8 @@ fn reported(site: &Site, state: &Path) -> Option<String> {
         use InstallState::{Armed, Probation, RollingBack, Switched};
         matches!(line.state, Armed | Switched | Probation | RollingBack)
     };
-    let line = database.last_line(&site.install_dir()).expect("readable");
-    let installed = database.releases(&site.install_dir()).expect("readable").installed;
+    let line = database.last_entry(&rig.install_dir()).expect("readable");
+    let installed = database.releases(&rig.install_dir()).expect("readable").installed;
     installed.filter(|_| !line.is_some_and(is_under_way)).map(|installed| installed.release_dir)
 }
 
@@ -155,63 +160,63 @@ fn reported(site: &Site, state: &Path) -> Option<String> {
 fn a_power_cut_loses_nothing_that_was_reported() {
     let started = Instant::now();
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let site = Site::prepare(PROGRAM, scratch.path(), &scratch.path().join("home"), &[]);
+    let rig = CrashRig::prepare(PROGRAM, scratch.path(), &scratch.path().join("home"), &[]);
     let mut rng = SmallRng::seed_from_u64(random_seed());
-    let tally = Tally::default();
+    let stats = CrashStats::default();
     let (mut trees, mut nodes, mut violations, mut without_syncs) = (0_u64, 0_u64, Vec::new(), 0_u64);
-    for scene in Scene::PLAIN {
-        let record = scratch.path().join(format!("steps-{scene:?}"));
-        site.restore(scene);
-        let before = load(&site.install_dir());
-        let mut state = scratch.path().join(format!("before-{scene:?}"));
+    for scenario in CrashScenario::PLAIN {
+        let record = scratch.path().join(format!("steps-{scenario:?}"));
+        rig.restore(scenario);
+        let before = load(&rig.install_dir());
+        let mut state = scratch.path().join(format!("before-{scenario:?}"));
         fs::create_dir_all(&state).expect("writable");
-        for file in state_files(&site.state()).iter().filter(|file| file.exists()) {
+        for file in state_files(&rig.state()).iter().filter(|file| file.exists()) {
             fs::copy(file, state.join(file.file_name().expect("a file"))).expect("readable");
         }
-        let extra = Extra { record: Some(record.clone()), ..Extra::default() };
-        assert_eq!(site.run(scene, Death::WhenDone, &extra), Life::Done);
+        let extra = RunOptions { record: Some(record.clone()), ..RunOptions::default() };
+        assert_eq!(rig.run(scenario, KillPoint::WhenDone, &extra), RunOutcome::Done);
         let text = fs::read_to_string(&record).expect("a record");
-        let steps: Vec<Recorded> = text.lines().map(|line| serde_json::from_str(line).expect("a step")).collect();
+        let steps: Vec<CrashStep> = text.lines().map(|line| serde_json::from_str(line).expect("a step")).collect();
         // The disk ends above the install directory, whose own name may be lost too.
-        let mount = site.install_dir();
-        let mut disk = Disk::holding(&mount, &before);
+        let mount = rig.install_dir();
+        let mut disk = PowerLossDisk::holding(&mount, &before);
         // The same disk, had nobody ever synced.
         let mut careless = disk.clone();
-        let mut installed = reported(&site, &state);
+        let mut installed = reported(&rig, &state);
         for (at, step) in steps.iter().enumerate() {
-            disk.take(step);
+            disk.apply(step);
             if !step.step.starts_with("sync_") {
-                careless.take(step);
+                careless.apply(step);
             }
             if step.step == "committed" {
                 state = record.with_extension(format!("state-{}", at + 1));
-                installed = reported(&site, &state);
+                installed = reported(&rig, &state);
             }
             for _ in 0..LOSSES_PER_STEP {
                 trees += 1;
                 let lost = careless.after_power_loss(&mut rng);
-                without_syncs += u64::from(!judge(&site, scene, &lost, installed.as_deref()).is_empty());
+                without_syncs += u64::from(!violations_of(&rig, scenario, &lost, installed.as_deref()).is_empty());
                 let left = disk.after_power_loss(&mut rng);
-                let wrong = judge(&site, scene, &left, installed.as_deref());
-                let name = format!("{scene:?}, power lost after step {} ({})", at + 1, step.step);
+                let wrong = violations_of(&rig, scenario, &left, installed.as_deref());
+                let name = format!("{scenario:?}, power lost after step {} ({})", at + 1, step.step);
                 violations.extend(wrong.into_iter().map(|wrong| format!("{name}: {wrong}")));
             }
         }
         // The model agrees with the disk, or it proves nothing.
         let (told, found) = (describe(&disk.as_seen(), Path::new("")), describe(&load(&mount), Path::new("")));
-        let untold = differences(&found, &told);
-        assert!(untold.is_empty(), "a step of {scene:?} was not told, or was told wrongly: {untold:#?}");
-        for _ in 0..NODES_AFTER_LOSS / Scene::PLAIN.len() {
+        let unrecorded = differences(&found, &told);
+        assert!(unrecorded.is_empty(), "a step of {scenario:?} was not told, or was told wrongly: {unrecorded:#?}");
+        for _ in 0..NODES_AFTER_LOSS / CrashScenario::PLAIN.len() {
             let at = rng.random_range(0..steps.len());
-            let mut disk = Disk::holding(&mount, &before);
-            steps[..=at].iter().for_each(|step| disk.take(step));
-            site.restore(scene);
+            let mut disk = PowerLossDisk::holding(&mount, &before);
+            steps[..=at].iter().for_each(|step| disk.apply(step));
+            rig.restore(scenario);
             fs::remove_dir_all(&mount).or_else(ignore_missing).expect("removable");
-            store(&mount, &disk.after_power_loss(&mut rng), site.expected(scene.target()));
+            store(&mount, &disk.after_power_loss(&mut rng), rig.expected(scenario.target()));
             let last = steps[..=at].iter().rposition(|step| step.step == "committed");
             if let Some(last) = last {
                 let kept = record.with_extension(format!("state-{}", last + 1));
-                for (file, name) in state_files(&site.state()).iter().zip(["state.db", "state.db-wal"]) {
+                for (file, name) in state_files(&rig.state()).iter().zip(["state.db", "state.db-wal"]) {
                     fs::remove_file(file).or_else(ignore_missing).expect("removable");
                     if kept.join(name).exists() {
                         fs::copy(kept.join(name), file).expect("writable");
@@ -219,12 +224,12 @@ fn a_power_cut_loses_nothing_that_was_reported() {
                 }
             }
             nodes += 1;
-            Story::go_on(&site, scene, &tally, &format!("power lost after step {}", at + 1)).end();
+            ScenarioRun::resume(&rig, scenario, &stats, &format!("power lost after step {}", at + 1)).end();
         }
     }
-    violations.extend(tally.violations());
+    violations.extend(stats.violations());
     let (seconds, wrong) = (started.elapsed().as_secs_f64(), violations.len());
-    say(&format!(
+    print_note(&format!(
         "{trees} power cuts, {nodes} nodes started after one, {wrong} violations ({without_syncs} if nobody synced), in {seconds:.0} s"
     ));
     assert!(without_syncs > trees / 50, "a disk without syncs loses next to nothing: this test looks at nothing");

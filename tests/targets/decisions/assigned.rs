@@ -27,12 +27,12 @@ fn labels(text: &str) -> Labels {
 }
 
 /// A seed with the products `editor`, `writer` and `scribe`, and a machine with each of these labels.
-struct Fleet {
+struct AssignedFleet {
     network: VirtualNetwork,
     repository: TestRepository,
 }
 
-impl Fleet {
+impl AssignedFleet {
     fn new(machines: &[&str]) -> Self {
         let mut network = VirtualNetwork::new(37);
         let mut repository = TestRepository::new(network.wall());
@@ -71,7 +71,7 @@ impl Fleet {
         let now = self.network.wall();
         self.repository.put_channel(&product(name), &channel.parse().expect("a name"), file, now);
         self.repository.sign(now);
-        self.network.tell(0, &self.repository);
+        self.network.load_metadata(0, &self.repository);
     }
 
     /// Waits until exactly this is installed on a machine.
@@ -88,7 +88,7 @@ fn installed(network: &VirtualNetwork, machine: usize) -> BTreeSet<String> {
 
 #[test]
 fn machines_install_what_is_assigned_to_their_label_until_it_is_not() {
-    let mut fleet = Fleet::new(&["site=berlin", "site=rome"]);
+    let mut fleet = AssignedFleet::new(&["site=berlin", "site=rome"]);
     fleet.publish("editor", "1.0.0");
     fleet.assign("editor", "stable", "1.0.0", &["site=berlin"], &[]);
     fleet.until_installed(1, &["editor 1.0.0"]);
@@ -98,7 +98,7 @@ fn machines_install_what_is_assigned_to_their_label_until_it_is_not() {
     fleet.network.relabel(2, labels("site=berlin"));
     fleet.until_installed(1, &[]);
     fleet.until_installed(2, &["editor 1.0.0"]);
-    assert!(fleet.network.told(1, EventKind::Removed));
+    assert!(fleet.network.emitted(1, EventKind::Removed));
 
     fleet.network.restart(2);
     fleet.until_installed(2, &["editor 1.0.0"]);
@@ -111,7 +111,7 @@ fn machines_install_what_is_assigned_to_their_label_until_it_is_not() {
 
 #[test]
 fn a_product_that_could_not_be_removed_comes_back_when_it_is_assigned_again() {
-    let mut fleet = Fleet::new(&["site=berlin"]);
+    let mut fleet = AssignedFleet::new(&["site=berlin"]);
     fleet.publish("editor", "1.0.0");
     fleet.network.keep_in_use(1);
     for (to, expected) in [(&["all"][..], &["editor 1.0.0"][..]), (&[], &[]), (&["all"], &["editor 1.0.0"])] {
@@ -121,8 +121,8 @@ fn a_product_that_could_not_be_removed_comes_back_when_it_is_assigned_again() {
 }
 
 #[test]
-fn a_product_with_a_new_name_takes_the_place_of_the_old_one_when_it_is_here() {
-    let mut fleet = Fleet::new(&["site=berlin"]);
+fn a_renamed_product_replaces_the_old_one_once_it_is_downloaded() {
+    let mut fleet = AssignedFleet::new(&["site=berlin"]);
     fleet.publish("editor", "1.0.0");
     fleet.assign("editor", "stable", "1.0.0", &["all"], &[]);
     fleet.until_installed(1, &["editor 1.0.0"]);
@@ -141,7 +141,7 @@ fn a_product_with_a_new_name_takes_the_place_of_the_old_one_when_it_is_here() {
 
 #[test]
 fn a_machine_that_missed_a_name_goes_from_the_first_to_the_last() {
-    let mut fleet = Fleet::new(&["site=berlin"]);
+    let mut fleet = AssignedFleet::new(&["site=berlin"]);
     fleet.publish("editor", "1.0.0");
     fleet.assign("editor", "stable", "1.0.0", &["all"], &[]);
     fleet.until_installed(1, &["editor 1.0.0"]);
@@ -153,7 +153,7 @@ fn a_machine_that_missed_a_name_goes_from_the_first_to_the_last() {
 
 #[test]
 fn machines_of_a_group_take_the_new_name_in_turns() {
-    let mut fleet = Fleet::new(&["group=web", "group=web"]);
+    let mut fleet = AssignedFleet::new(&["group=web", "group=web"]);
     for name in ["editor", "writer"] {
         fleet.publish(name, "1.0.0");
     }
@@ -174,7 +174,7 @@ fn machines_of_a_group_take_the_new_name_in_turns() {
 
 #[test]
 fn a_label_counts_more_than_all_machines_and_another_channel_more_than_stable() {
-    let mut fleet = Fleet::new(&["ring=lab", "ring=shop"]);
+    let mut fleet = AssignedFleet::new(&["ring=lab", "ring=shop"]);
     for version in ["1.0.0", "1.1.0", "1.2.0"] {
         fleet.publish("editor", version);
     }
@@ -186,23 +186,23 @@ fn a_label_counts_more_than_all_machines_and_another_channel_more_than_stable() 
     fleet.assign("editor", "beta", "1.1.0", &[], &[]);
     fleet.assign("editor", "stable", "1.2.0", &["all"], &[]);
     fleet.until_installed(1, &["editor 1.2.0"]);
-    assert!(!fleet.network.told(1, EventKind::Removed));
+    assert!(!fleet.network.emitted(1, EventKind::Removed));
 }
 
 #[test]
-fn the_seed_hears_of_a_product_that_a_machine_names_and_cannot_follow() {
+fn a_product_that_a_machine_names_and_cannot_follow_is_reported_to_the_seed() {
     let now = Now { wall: UtcTime::from_unix(1_800_000_000), mono_ms: 0 };
     let repository = TestRepository::new(now.wall);
     let me = PeerId::from_bytes(&[1; 8]).expect("in bounds");
     let (mut engine, _) = repository.disk().start(config(me, &repository, false), now, |_| {});
-    engine.refuse(product("writer"), Channel::stable(), "editor is installed there".to_owned());
+    engine.refuse_product(product("writer"), Channel::stable(), "editor is installed there".to_owned());
     let closed = engine.own_record(now).status.closed;
     assert_eq!((closed[0].gate.as_str(), closed[0].reason.as_str()), ("machine", "editor is installed there"));
 }
 
 #[test]
-fn nothing_is_removed_by_what_a_machine_cannot_read() {
-    let mut fleet = Fleet::new(&["site=berlin"]);
+fn unreadable_metadata_removes_nothing() {
+    let mut fleet = AssignedFleet::new(&["site=berlin"]);
     fleet.publish("editor", "1.0.0");
     fleet.assign("editor", "stable", "1.0.0", &["all"], &[]);
     fleet.until_installed(1, &["editor 1.0.0"]);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use updraft_protocol::digest::Digest;
-use updraft_tests::decoders::{ALL, Decoder, seeds};
+use updraft_tests::decoders::{ALL, FuzzTarget, seeds};
 
 const FUZZ: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fuzz");
 
@@ -23,7 +23,7 @@ const FOLDERS: [&str; 2] = ["corpus", "regressions"];
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Inputs of each decoder that are others with a few bytes changed.
-const CHANGED: usize = 64;
+const MUTATIONS: usize = 64;
 
 /// Bytes of all corpora together: they are part of the repository.
 const MAX_CORPUS_BYTES: u64 = 2 * 1024 * 1024;
@@ -40,12 +40,12 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn decoder(name: &str) -> Decoder {
+fn decoder(name: &str) -> FuzzTarget {
     *ALL.iter().find(|decoder| decoder.name == name).expect("a decoder of this name")
 }
 
 /// The same with a few bytes changed, as fuzzing begins.
-fn changed(bytes: &[u8], rng: &mut SmallRng) -> Vec<u8> {
+fn mutate(bytes: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..rng.random_range(1..4) {
         if bytes.is_empty() {
@@ -73,9 +73,9 @@ fn all_pass(name: &str) {
         inputs.extend(files.into_iter().map(|file| (file.display().to_string(), fs::read(&file).expect("readable"))));
     }
     let mut rng = SmallRng::seed_from_u64(1);
-    for number in 0..CHANGED {
+    for number in 0..MUTATIONS {
         let (label, bytes) = &inputs[number % inputs.len()];
-        let input = (format!("{label}, changed"), changed(bytes, &mut rng));
+        let input = (format!("{label}, changed"), mutate(bytes, &mut rng));
         inputs.push(input);
     }
     let (done, results) = sync_channel(1);

@@ -44,7 +44,7 @@ fn ticket(name: &str, with_machines: bool) -> ShutOut {
 
 /// Whether a node knows that these are shut out.
 fn knows(network: &VirtualNetwork, node: usize, machines: &[usize]) -> bool {
-    machines.iter().all(|machine| network.door(node).revoked.has_machine(network.id(*machine)))
+    machines.iter().all(|machine| network.admission(node).revoked.has_machine(network.id(*machine)))
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_machine_that_was_off_learns_who_was_shut_out_and_is_refused_if_it_was_itsel
         was_let_in
     });
     assert!(!was_let_in, "{:?}", network.events(3));
-    assert!(network.told(3, EventKind::Refused), "{:?}", network.events(3));
+    assert!(network.emitted(3, EventKind::Refused), "{:?}", network.events(3));
 
     // Nobody has to tell it again.
     for node in [0, 1] {

@@ -7,11 +7,12 @@ use semver::Version;
 use updraft::engine::install::Recovered;
 use updraft::engine::install::gates::{Decision, GateName, Verdict};
 use updraft::engine::io::{
-    Ban, Effect, EventKind, Input, Inspection, InstallAnswer, Now, Save, StoreEffect, SwarmEffect, SwarmInput,
+    Effect, EventKind, Input, InstallResponse, Now, PeerBan, SaveItem, StoreEffect, SwarmEffect, SwarmInput,
+    TreeInspection,
 };
 use updraft::engine::metadata::catalog::CatalogView;
 use updraft::engine::metadata::clock::build_date;
-use updraft::engine::metadata::memory::Memory;
+use updraft::engine::metadata::memory::MetadataMemory;
 use updraft::engine::{Engine, EngineConfig};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Product, ReleaseId};
@@ -19,16 +20,16 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::{ManifestRef, Release};
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{Control, Hello};
+use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_protocol::tuf::{RoleName, TopRole};
-use updraft_tests::disk::{Disk, config, subscription};
+use updraft_tests::disk::{StoredFiles, config, subscription};
 use updraft_tests::repository::members::member;
-use updraft_tests::repository::{self, Signed, TestRepository};
+use updraft_tests::repository::{self, SignedRoles, TestRepository};
 
 mod clock;
 mod joiner;
 mod neighbours;
-mod thief;
+mod stolen_keys;
 
 fn at(seconds: i64) -> UtcTime {
     build_date().plus_days(100).plus_seconds(seconds)
@@ -79,24 +80,24 @@ fn set_floor(forge: &mut TestRepository, floor: Option<&str>) {
 }
 
 /// One engine and its disk.
-struct Machine {
+struct EngineFixture {
     engine: Engine,
     repository: TestRepository,
-    disk: Disk,
-    memory: Memory,
-    bans: Vec<Ban>,
+    disk: StoredFiles,
+    memory: MetadataMemory,
+    bans: Vec<PeerBan>,
     now: Now,
     effects: Vec<Effect>,
     is_seed: bool,
 }
 
-impl Machine {
+impl EngineFixture {
     fn new(repository: TestRepository) -> Self {
         let (now, disk) = (Now { wall: at(0), mono_ms: 0 }, repository.disk());
-        let (memory, bans) = (Memory::default(), Vec::new());
+        let (memory, bans) = (MetadataMemory::default(), Vec::new());
         let (engine, effects) = start(&repository, &disk, &memory, &bans, now, false);
         let mut machine = Self { engine, repository, disk, memory, bans, now, effects: Vec::new(), is_seed: false };
-        machine.keep(effects);
+        machine.apply(effects);
         machine
     }
 
@@ -104,21 +105,23 @@ impl Machine {
         let (engine, effects) = start(&self.repository, &self.disk, &self.memory, &self.bans, self.now, self.is_seed);
         self.engine = engine;
         self.effects.clear();
-        self.keep(effects);
+        self.apply(effects);
     }
 
-    fn keep(&mut self, effects: Vec<Effect>) {
+    fn apply(&mut self, effects: Vec<Effect>) {
         for effect in &effects {
             match effect {
                 Effect::Store(StoreEffect::Save(saves)) => {
                     for save in saves {
                         match save {
-                            Save::Metadata { name, bytes } => {
+                            SaveItem::Metadata { name, bytes } => {
                                 drop(self.disk.metadata.insert(name.clone(), bytes.clone()));
                             }
-                            Save::Target { sha256, bytes } => drop(self.disk.targets.insert(*sha256, bytes.clone())),
-                            Save::Original => {}
-                            Save::Memory(learned) => {
+                            SaveItem::Target { sha256, bytes } => {
+                                drop(self.disk.targets.insert(*sha256, bytes.clone()))
+                            }
+                            SaveItem::Original => {}
+                            SaveItem::Memory(learned) => {
                                 for (path, entry) in &learned.targets {
                                     self.memory.targets.entry(path.clone()).or_insert(*entry);
                                 }
@@ -128,7 +131,7 @@ impl Machine {
                         }
                     }
                 }
-                Effect::Store(StoreEffect::RememberBan(ban)) => self.bans.push(ban.clone()),
+                Effect::Store(StoreEffect::SaveBan(ban)) => self.bans.push(ban.clone()),
                 Effect::Store(StoreEffect::ForgetBan { peer }) => self.bans.retain(|ban| ban.peer != *peer),
                 _ => {}
             }
@@ -138,14 +141,14 @@ impl Machine {
 
     fn input(&mut self, input: Input) {
         let effects = self.engine.handle(input, self.now);
-        self.keep(effects);
+        self.apply(effects);
     }
 
     fn swarm(&mut self, input: SwarmInput) {
         self.input(Input::Swarm(input));
     }
 
-    fn take(&mut self, forged: Signed) {
+    fn take(&mut self, forged: SignedRoles) {
         let version = forged.trusted.timestamp().map(|timestamp| timestamp.version);
         self.input(Input::Published { head: forged.head, files: forged.files });
         assert_eq!(self.view().trusted.timestamp().map(|timestamp| timestamp.version), version, "{:?}", self.events());
@@ -173,14 +176,14 @@ impl Machine {
         told.collect()
     }
 
-    fn told(&self, kind: EventKind) -> usize {
+    fn event_count(&self, kind: EventKind) -> usize {
         self.events().iter().filter(|(told, _)| *told == kind).count()
     }
 
     fn connect(&mut self, n: u8) {
         self.swarm(connected(n));
         let hello = Hello { root_version: 1, timestamp_version: 1, ..Hello::default() };
-        self.swarm(SwarmInput::Control { peer: peer(n), message: Control::Hello(hello) });
+        self.swarm(SwarmInput::Control { peer: peer(n), message: ControlMessage::Hello(hello) });
     }
 
     fn sent(&self, is: impl Fn(&SwarmEffect) -> bool) -> usize {
@@ -195,9 +198,9 @@ fn connected(n: u8) -> SwarmInput {
 
 fn start(
     repository: &TestRepository,
-    disk: &Disk,
-    memory: &Memory,
-    bans: &[Ban],
+    disk: &StoredFiles,
+    memory: &MetadataMemory,
+    bans: &[PeerBan],
     now: Now,
     is_seed: bool,
 ) -> (Engine, Vec<Effect>) {
@@ -212,9 +215,9 @@ fn start(
 // ---- immutable releases -------------------------------------------------------------------------
 
 #[test]
-fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_force() {
+fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_effect() {
     let (repository, mut forge) = publisher(&["1.0.0", "1.1.0"]);
-    let mut machine = Machine::new(repository);
+    let mut machine = EngineFixture::new(repository);
     machine.take(forge.sign(at(0)));
     assert_eq!(machine.decision().verdict, Verdict::Install);
     // Only the piece list differs: the artifact's hash is the same.
@@ -229,15 +232,15 @@ fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_force() {
     assert!(view.refused.iter().any(|refused| refused.contains("immutable")), "{:?}", view.refused);
     assert_eq!(machine.decision().verdict, Verdict::Nothing);
     assert!(machine.engine.subscriptions()[0].state == updraft::engine::io::InstallState::Idle);
-    assert_eq!(machine.told(EventKind::ReleaseAltered), 1);
+    assert_eq!(machine.event_count(EventKind::ReleaseAltered), 1);
     machine.take(forge.sign(at(2)));
-    assert_eq!(machine.told(EventKind::ReleaseAltered), 1, "an alarm is told once, not with every head");
+    assert_eq!(machine.event_count(EventKind::ReleaseAltered), 1, "an alarm is told once, not with every head");
 }
 
 #[test]
 fn a_release_that_was_taken_away_and_comes_back_different_is_refused_after_a_restart_too() {
     let (repository, mut forge) = publisher(&["1.0.0"]);
-    let mut machine = Machine::new(repository);
+    let mut machine = EngineFixture::new(repository);
     machine.take(forge.sign(at(0)));
     let path = release("1.0.0", "first").path;
     let retire = |role: &mut updraft_protocol::tuf::Targets| drop(role.targets.remove(&path));
@@ -247,7 +250,7 @@ fn a_release_that_was_taken_away_and_comes_back_different_is_refused_after_a_res
     machine.restart();
     forge.add(&release("1.0.0", "second"), at(0));
     machine.take(forge.sign(at(2)));
-    assert_eq!(machine.told(EventKind::ReleaseAltered), 1);
+    assert_eq!(machine.event_count(EventKind::ReleaseAltered), 1);
     assert!(machine.view().releases.is_empty());
     machine.restart();
     assert!(machine.view().releases.is_empty(), "what is on disk is judged by the same memory");
@@ -260,7 +263,7 @@ fn a_release_that_was_taken_away_and_comes_back_different_is_refused_after_a_res
 #[test]
 fn a_retired_version_is_given_to_no_other_file() {
     let (repository, mut forge) = publisher(&["1.0.0", "1.1.0"]);
-    let mut machine = Machine::new(repository);
+    let mut machine = EngineFixture::new(repository);
     machine.take(forge.sign(at(0)));
     let first = release("1.0.0", "first");
     forge.change(&RoleName::releases(&app()), at(0), |role| drop(role.targets.remove(&first.path)));
@@ -279,36 +282,36 @@ fn a_retired_version_is_given_to_no_other_file() {
 }
 
 #[test]
-fn memory_is_on_disk_before_the_set_that_taught_it() {
+fn memory_is_saved_before_the_set_that_it_comes_from() {
     let (repository, mut forge) = publisher(&["1.0.0"]);
-    let mut machine = Machine::new(repository);
+    let mut machine = EngineFixture::new(repository);
     machine.effects.clear();
     machine.take(forge.sign(at(0)));
-    let saves: Vec<&Save> = machine
+    let saves: Vec<&SaveItem> = machine
         .effects
         .iter()
         .filter_map(|effect| if let Effect::Store(StoreEffect::Save(saves)) = effect { Some(saves) } else { None })
         .flatten()
         .collect();
-    let memory = saves.iter().position(|save| matches!(save, Save::Memory(_))).expect("something was learned");
+    let memory = saves.iter().position(|save| matches!(save, SaveItem::Memory(_))).expect("something was learned");
     let timestamp = saves
         .iter()
-        .position(|save| matches!(save, Save::Metadata { name, .. } if name == "timestamp.json"))
+        .position(|save| matches!(save, SaveItem::Metadata { name, .. } if name == "timestamp.json"))
         .expect("the set was saved");
     assert!(memory < timestamp, "{saves:?}");
     machine.effects.clear();
     machine.take(forge.sign(at(0)));
     let again = machine.effects.iter().any(|effect| match effect {
-        Effect::Store(StoreEffect::Save(saves)) => saves.iter().any(|save| matches!(save, Save::Memory(_))),
+        Effect::Store(StoreEffect::Save(saves)) => saves.iter().any(|save| matches!(save, SaveItem::Memory(_))),
         _ => false,
     });
     assert!(!again, "what is known is not written again");
 }
 
 #[test]
-fn another_products_publisher_cannot_say_first_what_a_release_is() {
+fn another_products_publisher_cannot_define_a_release_first() {
     let (repository, mut forge) = publisher(&[]);
-    let mut machine = Machine::new(repository);
+    let mut machine = EngineFixture::new(repository);
     let honest = release("1.0.0", "first");
     // The channels role speaks of channels only; what it says of releases leads nowhere.
     forge.change(&RoleName::channels(), at(0), |role| {
@@ -318,7 +321,7 @@ fn another_products_publisher_cannot_say_first_what_a_release_is() {
     add(&mut forge, &["1.0.0"]);
     machine.take(forge.sign(at(1)));
     assert_eq!(machine.view().releases.len(), 1);
-    assert_eq!(machine.told(EventKind::ReleaseAltered), 0);
+    assert_eq!(machine.event_count(EventKind::ReleaseAltered), 0);
 }
 
 // ---- floors -------------------------------------------------------------------------------------
@@ -326,7 +329,7 @@ fn another_products_publisher_cannot_say_first_what_a_release_is() {
 #[test]
 fn a_floor_holds_though_later_metadata_lowers_or_drops_it() {
     let (repository, mut forge) = publisher(&["1.0.0", "1.1.0"]);
-    let mut machine = Machine::new(repository);
+    let mut machine = EngineFixture::new(repository);
     set_floor(&mut forge, Some("1.1.0"));
     machine.take(forge.sign(at(0)));
     for (second, floor) in [(1, Some("1.0.0")), (2, None)] {
@@ -343,16 +346,16 @@ fn a_floor_holds_though_later_metadata_lowers_or_drops_it() {
     }
     machine.effects.clear();
     machine.take(forge.sign(at(3)));
-    assert_eq!(machine.told(EventKind::FloorHeld), 0, "told once, when the targets role changes");
+    assert_eq!(machine.event_count(EventKind::FloorHeld), 0, "told once, when the targets role changes");
     set_floor(&mut forge, Some("0.1.0"));
     machine.take(forge.sign(at(4)));
-    assert_eq!(machine.told(EventKind::FloorHeld), 1);
+    assert_eq!(machine.event_count(EventKind::FloorHeld), 1);
 }
 
 #[test]
 fn only_a_root_that_replaces_the_targets_key_lowers_a_floor() {
     let (repository, mut forge) = publisher(&["1.0.0"]);
-    let mut machine = Machine::new(repository);
+    let mut machine = EngineFixture::new(repository);
     set_floor(&mut forge, Some("20.0.0"));
     machine.take(forge.sign(at(0)));
     assert_eq!(machine.decision().verdict, Verdict::Blocked);
@@ -368,14 +371,14 @@ fn only_a_root_that_replaces_the_targets_key_lowers_a_floor() {
 // ---- cost ---------------------------------------------------------------------------------------
 
 #[test]
-fn a_look_at_an_installed_tree_plans_nothing() {
+fn inspecting_an_installed_tree_plans_nothing() {
     let (repository, mut forge) = publisher(&["1.0.0"]);
-    let mut machine = Machine::new(repository);
+    let mut machine = EngineFixture::new(repository);
     machine.take(forge.sign(at(0)));
     // The metadata expires, which only a plan finds out.
     machine.now.wall = at(0).plus_days(30);
-    let answer = InstallAnswer::Inspected { release_dir: "1.0.0".to_owned(), found: Inspection::default() };
-    machine.input(Input::Install { directory: "/virtual".to_owned(), answer });
+    let answer = InstallResponse::Inspected { release_dir: "1.0.0".to_owned(), found: TreeInspection::default() };
+    machine.input(Input::Install { directory: "/virtual".to_owned(), response: answer });
     assert_eq!(machine.decision().verdict, Verdict::Install);
     machine.tick_at(machine.now.wall);
     assert_eq!(machine.decision().verdict, Verdict::Blocked);

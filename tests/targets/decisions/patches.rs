@@ -6,8 +6,8 @@ use std::sync::Arc;
 use updraft::engine::Engine;
 use updraft::engine::install::Recovered;
 use updraft::engine::io::{
-    Check, Effect, EventKind, Fault, Health, Input, InstallAnswer, InstallEffect, Installed, NodeRecord, Now,
-    PatchStep, StepFailure, StoreEffect, SwarmEffect, SwarmInput, Trial,
+    ActivationSettings, Effect, EventKind, FailureCause, HealthPolicy, HealthProbe, Input, InstallEffect,
+    InstallResponse, InstalledRelease, NodeRecord, Now, PatchStep, StepFailure, StoreEffect, SwarmEffect, SwarmInput,
 };
 use updraft::engine::publish::patch_bases::patch_bases;
 use updraft_protocol::bitmap::Bitmap;
@@ -17,9 +17,9 @@ use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::names::{Channel, Platform, ReleaseId};
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::release::Format;
+use updraft_protocol::release::ArtifactFormat;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{Control, Hello};
+use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_tests::disk::{config, subscription};
 use updraft_tests::repository::TestRepository;
 use updraft_tests::repository::members::member;
@@ -36,7 +36,7 @@ fn neighbour() -> PeerId {
 }
 
 /// A node that runs 1.0.0. The channel is at 1.1.0, and there is a patch.
-struct Node {
+struct PatchingNode {
     new: Arc<Manifest>,
     patch: Arc<Manifest>,
     engine: Engine,
@@ -44,23 +44,23 @@ struct Node {
     effects: Vec<Effect>,
 }
 
-impl Node {
+impl PatchingNode {
     /// A node that `holds` the old artifact, and has a neighbour. The new artifact has 100,000 bytes.
     fn new(holds: bool, patch_bytes: usize) -> Self {
         Self::with_level(holds, patch_bytes, None)
     }
 
     fn with_level(holds: bool, patch_bytes: usize, level: Option<u8>) -> Self {
-        Self::with_trial(holds, patch_bytes, level, Trial::default())
+        Self::with_activation(holds, patch_bytes, level, ActivationSettings::default())
     }
 
-    fn with_trial(holds: bool, patch_bytes: usize, level: Option<u8>, trial: Trial) -> Self {
+    fn with_activation(holds: bool, patch_bytes: usize, level: Option<u8>, activation: ActivationSettings) -> Self {
         let mut repository = TestRepository::new(start());
-        repository.format = level.map_or(Format::File, |_| Format::TarZst);
+        repository.format = level.map_or(ArtifactFormat::File, |_| ArtifactFormat::TarZst);
         let old = repository.publish("1.0.0", &vec![0; 100_000], start());
         let new = repository.publish("1.1.0", &vec![1; 100_000], start());
         let patch = repository.add_patch((&old, &new), &vec![2; patch_bytes], level, start());
-        Self::start(&repository, holds, &old, new, patch, trial)
+        Self::start(&repository, holds, &old, new, patch, activation)
     }
 
     fn start(
@@ -69,14 +69,17 @@ impl Node {
         old: &Arc<Manifest>,
         new: Arc<Manifest>,
         patch: Arc<Manifest>,
-        trial: Trial,
+        activation: ActivationSettings,
     ) -> Self {
-        let installed =
-            Installed { version: "1.0.0".parse().expect("valid"), artifact: *old.artifact(), release_dir: "1".into() };
+        let installed = InstalledRelease {
+            version: "1.0.0".parse().expect("valid"),
+            artifact: *old.artifact(),
+            release_dir: "1".into(),
+        };
         let recovered = Recovered {
             current: Some(installed.release_dir.clone()),
             installed: Some(installed),
-            trial,
+            trial: activation,
             ..Recovered::default()
         };
         let held = holds.then(|| (old.clone(), Some(Bitmap::full(old.piece_count()))));
@@ -90,7 +93,7 @@ impl Node {
         let address = "/ip4/192.0.2.1/tcp/1".to_owned();
         let (peer, member) = (neighbour(), member());
         node.input(Input::Swarm(SwarmInput::Connected { peer, address, outbound: false, member }));
-        let message = Control::Hello(Hello::default());
+        let message = ControlMessage::Hello(Hello::default());
         node.input(Input::Swarm(SwarmInput::Control { peer: neighbour(), message }));
         node
     }
@@ -103,22 +106,22 @@ impl Node {
     fn request_for(&self, file: &Manifest) -> Option<u64> {
         let wanted = MetaFile::Manifest { sha256: Digest::of(&file.encode()) };
         self.effects.iter().rev().find_map(|effect| match effect {
-            Effect::Swarm(SwarmEffect::MetaAsk { request_id, request, .. }) if request.file == wanted => {
+            Effect::Swarm(SwarmEffect::RequestMeta { request_id, request, .. }) if request.file == wanted => {
                 Some(*request_id)
             }
             _ => None,
         })
     }
 
-    fn answer(&mut self, request_id: u64, answer: MetaResponse) {
-        self.input(Input::Swarm(SwarmInput::MetaAnswered { peer: neighbour(), request_id, result: Ok(answer) }));
+    fn respond(&mut self, request_id: u64, response: MetaResponse) {
+        self.input(Input::Swarm(SwarmInput::MetaResponded { peer: neighbour(), request_id, result: Ok(response) }));
     }
 
     /// The neighbour answers a request for the piece list of `file`, and the store opens it with `result`. False if
     /// nobody asked.
     fn open(&mut self, file: &Arc<Manifest>, result: Result<Bitmap, String>) -> bool {
         let Some(request_id) = self.request_for(file) else { return false };
-        self.answer(request_id, MetaResponse::File(file.encode()));
+        self.respond(request_id, MetaResponse::File(file.encode()));
         self.input(Input::ArtifactOpened { manifest: file.clone(), result });
         true
     }
@@ -151,12 +154,12 @@ impl Node {
         let Some(InstallEffect::Switch { transaction, .. }) = self.steps().pop() else { panic!("no switch") };
         let transaction = transaction.clone();
         assert!(self.applied().is_empty(), "it would delay the switch");
-        self.install(InstallAnswer::Switched { transaction, result: Ok(()) });
+        self.install(InstallResponse::Switched { transaction, result: Ok(()) });
     }
 
     fn installs_the_patch(&mut self) {
         self.switches_by_patch();
-        assert_eq!(self.told(EventKind::Installed), ["installed 1.1.0 over 1.0.0"]);
+        assert_eq!(self.emitted(EventKind::Installed), ["installed 1.1.0 over 1.0.0"]);
         assert_eq!(self.applied().len(), 1);
     }
 
@@ -172,7 +175,7 @@ impl Node {
         let new = self.new.clone();
         self.wait(5);
         assert!(self.open(&new, Ok(Bitmap::full(new.piece_count()))), "the artifact is wanted");
-        assert!(self.engine.holds(new.artifact()));
+        assert!(self.engine.has_artifact(new.artifact()));
         assert!(self.applied().len() <= 1, "a patch that failed is not tried again");
     }
 
@@ -191,14 +194,14 @@ impl Node {
         let Some(InstallEffect::Stage { transaction, .. }) = self.steps().pop() else {
             panic!("nothing is staged: {:?}", self.steps())
         };
-        self.install(InstallAnswer::Staged { transaction: transaction.clone(), result });
+        self.install(InstallResponse::Staged { transaction: transaction.clone(), result });
     }
 
-    fn install(&mut self, answer: InstallAnswer) {
-        self.input(Input::Install { directory: DIRECTORY.to_owned(), answer });
+    fn install(&mut self, response: InstallResponse) {
+        self.input(Input::Install { directory: DIRECTORY.to_owned(), response });
     }
 
-    fn told(&self, kind: EventKind) -> Vec<&str> {
+    fn emitted(&self, kind: EventKind) -> Vec<&str> {
         let events = self.effects.iter().filter_map(|effect| match effect {
             Effect::Event(event) if event.kind == kind => Some(event.text.as_str()),
             _ => None,
@@ -207,36 +210,36 @@ impl Node {
     }
 }
 
-fn failure(reason: &str, fault: Fault) -> StepFailure {
-    StepFailure { reason: reason.to_owned(), fault }
+fn failure(reason: &str, fault: FailureCause) -> StepFailure {
+    StepFailure { reason: reason.to_owned(), cause: fault }
 }
 
 #[test]
 fn a_patch_is_fetched_applied_and_counts_as_the_artifact() {
-    let mut node = Node::new(true, 1_000);
+    let mut node = PatchingNode::new(true, 1_000);
     node.fetch_patch();
     let [step] = node.applied()[..] else { panic!("it is applied once") };
     assert_eq!((step.patch.sha256, step.to.artifact), (*node.patch.artifact(), *node.new.artifact()));
     let new = node.new.clone();
-    assert!(!node.engine.holds(new.artifact()));
+    assert!(!node.engine.has_artifact(new.artifact()));
     node.patched(Ok(new.clone()));
-    assert!(node.engine.holds(new.artifact()));
+    assert!(node.engine.has_artifact(new.artifact()));
     assert!(!node.open(&new, Err(String::new())), "nobody is asked for the artifact");
     let how = "app 1.1.0 (any) is complete and verified, made with a patch from 1.0.0: 1000 B instead of 97.6 KiB";
-    assert_eq!(node.told(EventKind::FetchComplete), [how]);
+    assert_eq!(node.emitted(EventKind::FetchComplete), [how]);
     let how = "fetching app 1.1.0 (any) as a patch from 1.0.0: 1000 B instead of 97.6 KiB";
-    assert_eq!(node.told(EventKind::FetchStarted), [how]);
+    assert_eq!(node.emitted(EventKind::FetchStarted), [how]);
     let kept = node.engine.inventory().into_iter().find(|held| held.artifact == *node.patch.artifact());
     assert!(kept.expect("held").need.is_some(), "it is there for others");
 }
 
 #[test]
 fn a_patch_is_left_alone_if_it_needs_what_is_not_here_or_saves_nothing() {
-    for mut node in [Node::new(false, 1_000), Node::new(true, 100_000)] {
+    for mut node in [PatchingNode::new(false, 1_000), PatchingNode::new(true, 100_000)] {
         let patch = node.patch.clone();
         assert!(!node.open(&patch, Err(String::new())));
         node.fetches_the_whole();
-        let how = node.engine.how_fetched(node.new.artifact());
+        let how = node.engine.describe_fetch(node.new.artifact());
         assert_eq!(how.as_deref(), Some("fetched as a whole: no patch from what is here saves anything"));
     }
 }
@@ -246,24 +249,24 @@ fn an_update_without_any_patch_says_so() {
     let mut repository = TestRepository::new(start());
     let old = repository.publish("1.0.0", &[0; 1_000], start());
     let new = repository.publish("1.1.0", &[1; 1_000], start());
-    let mut node = Node::start(&repository, true, &old, new.clone(), new, Trial::default());
+    let mut node = PatchingNode::start(&repository, true, &old, new.clone(), new, ActivationSettings::default());
     node.fetches_the_whole();
-    let how = node.engine.how_fetched(node.new.artifact());
+    let how = node.engine.describe_fetch(node.new.artifact());
     assert_eq!(how.as_deref(), Some("fetched as a whole: it has no patch"));
 }
 
 #[test]
 fn a_patch_that_cannot_be_applied_costs_no_update() {
-    let mut node = Node::new(true, 1_000);
+    let mut node = PatchingNode::new(true, 1_000);
     node.fetch_patch();
-    node.patched(Err(failure("the disk is full", Fault::Environment)));
-    assert!(node.told(EventKind::FetchStopped)[0].contains("the disk is full; fetching the whole release"));
+    node.patched(Err(failure("the disk is full", FailureCause::Environment)));
+    assert!(node.emitted(EventKind::FetchStopped)[0].contains("the disk is full; fetching the whole release"));
     node.fetches_the_whole();
 }
 
 #[test]
 fn a_patch_that_the_store_refuses_costs_no_update() {
-    let mut node = Node::new(true, 1_000);
+    let mut node = PatchingNode::new(true, 1_000);
     let patch = node.patch.clone();
     assert!(node.open(&patch, Err("the disk is full".to_owned())));
     node.fetches_the_whole();
@@ -271,38 +274,38 @@ fn a_patch_that_the_store_refuses_costs_no_update() {
 
 #[test]
 fn a_patch_that_nobody_sends_is_given_up_after_a_while() {
-    let mut node = Node::new(true, 1_000);
+    let mut node = PatchingNode::new(true, 1_000);
     let patch = node.patch.clone();
     assert!(node.open(&patch, Ok(Bitmap::empty(patch.piece_count()))));
     for _ in 0..65 {
-        assert!(node.told(EventKind::FetchStopped).is_empty() || node.now.mono_ms >= 60_000);
+        assert!(node.emitted(EventKind::FetchStopped).is_empty() || node.now.mono_ms >= 60_000);
         node.now.mono_ms += 1_000;
         node.input(Input::Tick);
     }
-    assert!(node.told(EventKind::FetchStopped)[0].contains("no peer sends it"));
+    assert!(node.emitted(EventKind::FetchStopped)[0].contains("no peer sends it"));
     node.fetches_the_whole();
 }
 
 #[test]
-fn a_neighbour_that_lacked_a_piece_list_is_asked_again_as_soon_as_it_downloads_the_release() {
-    let mut node = Node::new(false, 1_000);
+fn a_neighbour_that_lacked_a_manifest_is_retried_as_soon_as_it_downloads_the_release() {
+    let mut node = PatchingNode::new(false, 1_000);
     let new = node.new.clone();
     let first = node.request_for(&new).expect("it is wanted");
-    node.answer(first, MetaResponse::NotFound);
+    node.respond(first, MetaResponse::NotFound);
     node.input(Input::Tick);
     assert_eq!(node.request_for(&new), Some(first), "there is nobody else to ask");
     let artifact = *new.artifact();
     let have = Bitmap::empty(new.piece_count()).as_bytes().to_vec();
-    let message = Control::Announce { handle: 0, artifact, wants: true, have };
+    let message = ControlMessage::Announce { handle: 0, artifact, wants: true, have };
     node.input(Input::Swarm(SwarmInput::Control { peer: neighbour(), message }));
     assert!(node.request_for(&new) > Some(first));
 }
 
 #[test]
-fn a_piece_list_that_was_not_signed_is_refused_and_its_sender_banned() {
-    let mut node = Node::new(false, 1_000);
+fn an_unsigned_manifest_is_refused_and_its_sender_banned() {
+    let mut node = PatchingNode::new(false, 1_000);
     let (wanted, other) = (node.request_for(&node.new).expect("it is wanted"), node.patch.encode());
-    node.answer(wanted, MetaResponse::File(other));
+    node.respond(wanted, MetaResponse::File(other));
     assert!(!node.effects.iter().any(|effect| matches!(effect, Effect::Store(StoreEffect::Open { .. }))));
     assert!(node.effects.iter().any(|effect| matches!(effect, Effect::Swarm(SwarmEffect::Ban { .. }))));
 }
@@ -311,7 +314,7 @@ fn a_piece_list_that_was_not_signed_is_refused_and_its_sender_banned() {
 fn a_tree_is_installed_from_its_patch_before_its_artifact_is_made() {
     // The old tree is enough: its artifact may be gone.
     for holds in [true, false] {
-        let mut node = Node::with_level(holds, 1_000, Some(9));
+        let mut node = PatchingNode::with_level(holds, 1_000, Some(9));
         node.installs_the_patch();
         let tree = node.effects.iter().find_map(|effect| match effect {
             Effect::Store(StoreEffect::Patch { tree, .. }) => tree.clone(),
@@ -319,58 +322,63 @@ fn a_tree_is_installed_from_its_patch_before_its_artifact_is_made() {
         });
         assert_eq!(tree, Some((DIRECTORY.to_owned(), format!("1.1.0-{}", node.new.artifact().short()))));
         node.patched(Ok(node.new.clone()));
-        assert!(node.engine.holds(node.new.artifact()));
+        assert!(node.engine.has_artifact(node.new.artifact()));
     }
 }
 
 #[test]
 fn an_installed_release_whose_artifact_cannot_be_made_is_fetched_for_other_nodes() {
-    let mut node = Node::with_level(true, 1_000, Some(9));
+    let mut node = PatchingNode::with_level(true, 1_000, Some(9));
     node.installs_the_patch();
-    node.patched(Err(failure("a file was changed", Fault::Release)));
+    node.patched(Err(failure("a file was changed", FailureCause::Release)));
     node.fetches_the_whole();
 }
 
 #[test]
-fn an_artifact_for_other_nodes_waits_for_room_on_the_disk() {
-    let mut node = Node::with_level(true, 1_000, Some(9));
+fn an_artifact_for_other_nodes_waits_for_free_space() {
+    let mut node = PatchingNode::with_level(true, 1_000, Some(9));
     node.installs_the_patch();
-    node.patched(Err(failure("the disk is full", Fault::Environment)));
+    node.patched(Err(failure("the disk is full", FailureCause::Environment)));
     node.wait(50);
     assert_eq!((node.request_for(&node.new), node.applied().len()), (None, 1), "nothing is fetched or tried");
-    let how = node.engine.how_fetched(node.new.artifact());
+    let how = node.engine.describe_fetch(node.new.artifact());
     assert_eq!(how.as_deref(), Some("fetched as a patch from 1.0.0: 1000 B instead of 97.6 KiB"));
     node.wait(20);
     assert_eq!(node.applied().len(), 2);
     node.patched(Ok(node.new.clone()));
-    assert!(node.engine.holds(node.new.artifact()));
+    assert!(node.engine.has_artifact(node.new.artifact()));
     assert_eq!(node.request_for(&node.new), None);
 }
 
 #[test]
 fn a_full_disk_is_not_tried_all_the_time_while_a_release_is_checked() {
-    let health = Health {
-        check: Check::Http("http://127.0.0.1:1/".to_owned()),
+    let health = HealthPolicy {
+        check: HealthProbe::Http("http://127.0.0.1:1/".to_owned()),
         interval_ms: 1_000,
         timeout_ms: 500,
         successes: 1,
         failures: 1,
         probation_ms: 40_000,
     };
-    let mut node = Node::with_trial(true, 1_000, Some(9), Trial { health: Some(health), ..Trial::default() });
+    let mut node = PatchingNode::with_activation(
+        true,
+        1_000,
+        Some(9),
+        ActivationSettings { health: Some(health), ..ActivationSettings::default() },
+    );
     node.switches_by_patch();
     assert_eq!(node.applied().len(), 1);
-    node.patched(Err(failure("the disk is full", Fault::Environment)));
+    node.patched(Err(failure("the disk is full", FailureCause::Environment)));
     node.wait(30);
-    assert!(node.told(EventKind::Installed).is_empty(), "it is still checked");
+    assert!(node.emitted(EventKind::Installed).is_empty(), "it is still checked");
     assert_eq!((node.request_for(&node.new), node.applied().len()), (None, 1), "nothing is fetched or tried");
 }
 
 #[test]
 fn a_tree_that_cannot_be_patched_is_unpacked() {
-    let mut node = Node::with_level(true, 1_000, Some(9));
+    let mut node = PatchingNode::with_level(true, 1_000, Some(9));
     node.fetch_patch();
-    node.staged(Err(failure("a file was changed", Fault::Environment)));
+    node.staged(Err(failure("a file was changed", FailureCause::Environment)));
     assert_eq!(node.applied().len(), 1);
     node.patched(Ok(node.new.clone()));
     let last = node.steps().pop();
@@ -381,10 +389,12 @@ fn a_tree_that_cannot_be_patched_is_unpacked() {
 fn a_patch_from_a_single_file_to_a_directory_needs_the_old_artifact() {
     let mut repository = TestRepository::new(start());
     let old = repository.publish("1.0.0", &vec![0; 100_000], start());
-    repository.format = Format::TarZst;
+    repository.format = ArtifactFormat::TarZst;
     let new = repository.publish("1.1.0", &vec![1; 100_000], start());
     let patch = repository.add_patch((&old, &new), &[2; 1_000], Some(9), start());
-    let node = |holds| Node::start(&repository, holds, &old, new.clone(), patch.clone(), Trial::default());
+    let node = |holds| {
+        PatchingNode::start(&repository, holds, &old, new.clone(), patch.clone(), ActivationSettings::default())
+    };
 
     let mut with = node(true);
     with.fetch_patch();
@@ -395,46 +405,46 @@ fn a_patch_from_a_single_file_to_a_directory_needs_the_old_artifact() {
 }
 
 #[test]
-fn what_kept_a_patch_from_a_tree_is_named_if_the_artifact_cannot_be_made_either() {
-    let mut node = Node::with_level(true, 1_000, Some(9));
+fn the_tree_patch_error_is_named_if_the_artifact_cannot_be_made_either() {
+    let mut node = PatchingNode::with_level(true, 1_000, Some(9));
     node.fetch_patch();
-    node.staged(Err(failure("a file was changed", Fault::Environment)));
-    node.patched(Err(failure("this is not what the patch starts from", Fault::Release)));
-    assert!(node.told(EventKind::FetchStopped)[0].contains("a file was changed; fetching the whole release"));
+    node.staged(Err(failure("a file was changed", FailureCause::Environment)));
+    node.patched(Err(failure("this is not what the patch starts from", FailureCause::Release)));
+    assert!(node.emitted(EventKind::FetchStopped)[0].contains("a file was changed; fetching the whole release"));
 }
 
 #[test]
 fn a_disk_that_stays_full_costs_no_patch_and_raises_one_alarm() {
-    let mut node = Node::with_level(true, 1_000, Some(9));
+    let mut node = PatchingNode::with_level(true, 1_000, Some(9));
     node.fetch_patch();
     let mut tries = 0;
     for second in 0..1_300 {
         let staged = node.steps().iter().filter(|step| matches!(step, InstallEffect::Stage { .. })).count();
         if staged > tries {
             tries = staged;
-            node.staged(Err(failure("the disk is full", Fault::Room)));
+            node.staged(Err(failure("the disk is full", FailureCause::NoSpace)));
         }
-        assert!(second > 600 || node.told(EventKind::Alarm).is_empty(), "it may pass");
+        assert!(second > 600 || node.emitted(EventKind::Alarm).is_empty(), "it may pass");
         node.wait(1);
     }
     assert!(tries > 5, "{tries}");
-    assert_eq!(node.told(EventKind::FetchStarted).len(), 1, "it is fetched once");
+    assert_eq!(node.emitted(EventKind::FetchStarted).len(), 1, "it is fetched once");
     assert_eq!((node.applied().len(), node.request_for(&node.new)), (0, None), "a whole release needs more room");
-    let alarms = node.told(EventKind::Alarm);
+    let alarms = node.emitted(EventKind::Alarm);
     assert_eq!(alarms, ["this machine has been unable to update for 10m: app: the disk is full"]);
 }
 
 /// A node that runs 1.0.0. The channel is at 1.2.0, two patches lead there, and a larger one. Returns the artifact between,
 /// and the patch to it.
-fn two_behind() -> (Node, Arc<Manifest>, Arc<Manifest>) {
+fn two_behind() -> (PatchingNode, Arc<Manifest>, Arc<Manifest>) {
     let mut repository = TestRepository::new(start());
-    repository.format = Format::TarZst;
+    repository.format = ArtifactFormat::TarZst;
     let mut publish = |version, fill| repository.publish(version, &vec![fill; 100_000], start());
     let (old, between, new) = (publish("1.0.0", 0), publish("1.1.0", 1), publish("1.2.0", 2));
     let first = repository.add_patch((&old, &between), &[3; 1_000], Some(9), start());
     let second = repository.add_patch((&between, &new), &[4; 1_000], Some(9), start());
     repository.add_patch((&old, &new), &[5; 3_000], Some(9), start());
-    (Node::start(&repository, true, &old, new, second, Trial::default()), between, first)
+    (PatchingNode::start(&repository, true, &old, new, second, ActivationSettings::default()), between, first)
 }
 
 #[test]
@@ -449,14 +459,14 @@ fn two_small_patches_are_better_than_a_large_one() {
     node.patched(Ok(node.new.clone()));
     let how = "app 1.2.0 (any) is complete and verified, made with a chain of 2 patches from 1.0.0: 1.9 KiB instead of \
                97.6 KiB";
-    assert_eq!(node.told(EventKind::FetchComplete).pop(), Some(how));
+    assert_eq!(node.emitted(EventKind::FetchComplete).pop(), Some(how));
 }
 
 #[test]
 fn a_chain_of_patches_that_breaks_costs_no_update() {
     let (mut node, between, first) = two_behind();
     assert!(node.open(&first, Ok(Bitmap::full(first.piece_count()))));
-    let result = Err(failure("the disk is full", Fault::Environment));
+    let result = Err(failure("the disk is full", FailureCause::Environment));
     node.input(Input::Patched { artifact: *between.artifact(), result });
     node.fetches_the_whole();
     assert!(!node.open(&between, Err(String::new())), "nobody needs the artifact between");

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use semver::Version;
 use updraft::engine::install::gates::{Asked, Decision, Facts, Gate, GateName, plan};
 use updraft::engine::install::maintenance::OwnWindows;
-use updraft::engine::io::{Maintenance, Refusal, Window, Zone};
+use updraft::engine::io::{CommandRefusal, MaintenanceSchedule, TimeWindow, ZoneOffsets};
 use updraft::engine::metadata::catalog::CatalogView;
 use updraft::engine::metadata::clock::build_date;
 use updraft::engine::publish::policy::Changed;
@@ -21,9 +21,9 @@ use updraft_tests::repository::{self, TestRepository};
 
 mod changes;
 mod gates;
-mod kept;
+mod history;
 mod reports;
-mod stones;
+mod stepping_stones;
 
 fn at(seconds: i64) -> UtcTime {
     build_date().plus_days(100).plus_seconds(seconds)
@@ -44,7 +44,7 @@ fn release(number: &str, min_from: Option<&str>, channels: &[&str]) -> Release {
 }
 
 /// Fails unless a change is refused in these words.
-fn is_refused(result: Result<Changed, Refusal>, words: &str) {
+fn is_refused(result: Result<Changed, CommandRefusal>, words: &str) {
     let refused = result.expect_err(words).to_string();
     assert!(refused.contains(words), "{refused}");
 }
@@ -73,7 +73,7 @@ fn pointing_to(number: &str) -> ChannelPolicy {
     ChannelPolicy { version: Some(version(number)), ..ChannelPolicy::default() }
 }
 
-struct Node<'a> {
+struct NodeFacts<'a> {
     installed: Option<&'a str>,
     id: &'a [u8],
     labels: Labels,
@@ -83,7 +83,7 @@ struct Node<'a> {
     asked: Option<Asked>,
 }
 
-impl Default for Node<'_> {
+impl Default for NodeFacts<'_> {
     fn default() -> Self {
         let (quarantine, windows) = (BTreeMap::new(), OwnWindows::default());
         let (installed, labels) = (Some("1.0.0"), Labels::new());
@@ -91,7 +91,7 @@ impl Default for Node<'_> {
     }
 }
 
-fn decide(view: &CatalogView, node: &Node<'_>, now: UtcTime) -> Decision {
+fn decide(view: &CatalogView, node: &NodeFacts<'_>, now: UtcTime) -> Decision {
     let (product, channel, platform) = (app(), Channel::stable(), Platform::any());
     let installed = node.installed.map(version);
     let facts = Facts {
@@ -120,14 +120,14 @@ fn offered(decision: &Decision) -> Option<String> {
 }
 
 /// Hours of maintenance of which none is open at `at(0)`.
-fn closed_maintenance() -> Maintenance {
+fn closed_maintenance() -> MaintenanceSchedule {
     let now = at(0).unix();
     let minute = now.rem_euclid(86_400) / 60;
     let time = |minute: i64| format!("{:02}:{:02}", minute / 60, minute % 60).parse().expect("a time");
     // Two hours that begin six hours from now, every day.
     let from = (minute + 360) % 1_440;
-    let window = Window::open_hours("daily".parse().expect("days"), time(from), time((from + 120) % 1_440));
-    Maintenance { windows: vec![window.expect("a window")], zone: Zone::default() }
+    let window = TimeWindow::open_hours("daily".parse().expect("days"), time(from), time((from + 120) % 1_440));
+    MaintenanceSchedule { windows: vec![window.expect("a window")], zone: ZoneOffsets::default() }
 }
 
 /// The windows of a node of which none is open at `at(0)`, and when the next opens.

@@ -20,10 +20,10 @@ use updraft_protocol::members::{Member, Terms};
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::push::{Push, PushAnswer, PushStage, PushedRelease};
+use updraft_protocol::push::{PushRequest, PushResponse, PushStage, PushedRelease};
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{Control, Hello};
+use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_protocol::tuf::{RoleName, Targets, sign_role};
 use updraft_tests::disk::config;
 use updraft_tests::repository::members::{member, member_with, terms};
@@ -54,25 +54,25 @@ fn only(product: &str) -> Terms {
 }
 
 /// A seed with one release, `1.0.0`, and what its shells would have done.
-struct Seed {
+struct PushSeed {
     engine: Engine,
     repository: Digest,
     now_ms: u64,
     next_channel: u64,
     /// Requests of the seed that wait for an answer.
-    asked: Vec<(u64, PeerId, MetaFile)>,
-    answers: BTreeMap<u64, PushAnswer>,
+    requests: Vec<(u64, PeerId, MetaFile)>,
+    responses: BTreeMap<u64, PushResponse>,
     discarded: Vec<Digest>,
-    told: Vec<String>,
+    events: Vec<String>,
     disconnected: Vec<PeerId>,
     /// Whether there is room for artifacts.
-    room: Result<(), String>,
+    free_space: Result<(), String>,
     /// Messages to peers, and peers that were dialled.
-    said: Vec<(PeerId, Control)>,
+    said: Vec<(PeerId, ControlMessage)>,
     dialled: Vec<PeerId>,
 }
 
-impl Seed {
+impl PushSeed {
     fn new() -> Self {
         let mut seed = Self::engine(|_, _| {});
         for n in 1..=20 {
@@ -95,12 +95,12 @@ impl Seed {
             repository: repository.id,
             now_ms: 0,
             next_channel: 0,
-            asked: Vec::new(),
-            answers: BTreeMap::new(),
+            requests: Vec::new(),
+            responses: BTreeMap::new(),
             discarded: Vec::new(),
-            told: Vec::new(),
+            events: Vec::new(),
             disconnected: Vec::new(),
-            room: Ok(()),
+            free_space: Ok(()),
             said: Vec::new(),
             dialled: Vec::new(),
         }
@@ -120,7 +120,7 @@ impl Seed {
     fn connect_as(&mut self, n: u8, outbound: bool, member: Member) {
         let address = format!("/ip4/192.0.2.{n}/tcp/1");
         self.swarm(SwarmInput::Connected { peer: peer(n), address, outbound, member });
-        self.swarm(SwarmInput::Control { peer: peer(n), message: Control::Hello(Hello::default()) });
+        self.swarm(SwarmInput::Control { peer: peer(n), message: ControlMessage::Hello(Hello::default()) });
     }
 
     fn swarm(&mut self, input: SwarmInput) {
@@ -131,28 +131,28 @@ impl Seed {
         let now = self.now();
         let effects = self.engine.handle(input, now);
         for effect in effects {
-            self.carry_out(effect);
+            self.apply_effect(effect);
         }
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn apply_effect(&mut self, effect: Effect) {
         match effect {
-            Effect::Swarm(SwarmEffect::MetaAsk { request_id, peer, request }) => {
-                self.asked.push((request_id, peer, request.file));
+            Effect::Swarm(SwarmEffect::RequestMeta { request_id, peer, request }) => {
+                self.requests.push((request_id, peer, request.file));
             }
-            Effect::Swarm(SwarmEffect::MetaAnswer { channel, response: MetaResponse::Push(answer) }) => {
-                self.answers.insert(channel, answer);
+            Effect::Swarm(SwarmEffect::RespondMeta { channel, response: MetaResponse::Push(answer) }) => {
+                self.responses.insert(channel, answer);
             }
             Effect::Swarm(SwarmEffect::Disconnect { peer }) => self.disconnected.push(peer),
             Effect::Swarm(SwarmEffect::Control { peer, message }) => self.said.push((peer, message)),
             Effect::Swarm(SwarmEffect::Dial { peer, .. }) => self.dialled.push(peer),
-            Effect::Event(event) if event.kind == EventKind::PushRefused => self.told.push(event.text),
+            Effect::Event(event) if event.kind == EventKind::PushRefused => self.events.push(event.text),
             Effect::Store(StoreEffect::Open { manifest }) => {
                 let result = Ok(Bitmap::empty(manifest.piece_count()));
                 self.input(Input::ArtifactOpened { manifest, result });
             }
             Effect::Push(PushEffect::Admit { number, .. }) => {
-                let result = self.room.clone();
+                let result = self.free_space.clone();
                 self.input(Input::Push(PushInput::Admitted { number, result }));
             }
             Effect::Push(PushEffect::Sign { number, push, file, .. }) => self.sign(number, &push, &file),
@@ -161,9 +161,9 @@ impl Seed {
         }
     }
 
-    fn sign(&mut self, number: u64, push: &Push, file: &[u8]) {
+    fn sign(&mut self, number: u64, push: &PushRequest, file: &[u8]) {
         let view = self.engine.catalog().cloned().expect("a seed has a set");
-        let outcome = match pushed::take(push, file, &view, &TestKeys::default(), self.now().wall) {
+        let outcome = match pushed::accept(push, file, &view, &TestKeys::default(), self.now().wall) {
             Ok((signed, _)) => {
                 self.input(Input::Published { head: signed.head, files: signed.files });
                 SignOutcome::Done
@@ -174,22 +174,22 @@ impl Seed {
     }
 
     /// A peer makes a push; what it is answered.
-    fn push(&mut self, n: u8, push: &Push) -> PushAnswer {
+    fn push(&mut self, n: u8, push: &PushRequest) -> PushResponse {
         self.next_channel += 1;
         let channel = self.next_channel;
         let request = MetaRequest { repository: self.repository, file: MetaFile::Push(push.clone()), limit: None };
-        self.swarm(SwarmInput::MetaAsked { channel, peer: peer(n), request });
-        self.answers.remove(&channel).expect("every push is answered at once")
+        self.swarm(SwarmInput::MetaRequested { channel, peer: peer(n), request });
+        self.responses.remove(&channel).expect("every push is answered at once")
     }
 
     /// A peer answers what the seed asks it for: this file, or nothing.
     fn deliver(&mut self, n: u8, file: impl Fn(&MetaFile) -> Option<Vec<u8>>) {
-        let (due, others) = std::mem::take(&mut self.asked).into_iter().partition(|(_, asked, _)| *asked == peer(n));
-        self.asked = others;
+        let (due, others) = std::mem::take(&mut self.requests).into_iter().partition(|(_, asked, _)| *asked == peer(n));
+        self.requests = others;
         let due: Vec<(u64, PeerId, MetaFile)> = due;
         for (request_id, peer, asked) in due {
             let response = file(&asked).map_or(MetaResponse::NotFound, MetaResponse::File);
-            self.swarm(SwarmInput::MetaAnswered { request_id, peer, result: Ok(response) });
+            self.swarm(SwarmInput::MetaResponded { request_id, peer, result: Ok(response) });
         }
     }
 
@@ -219,19 +219,22 @@ impl Seed {
     }
 
     /// The next version of the role, changed and signed by whoever.
-    fn forge(&self, wish: Option<&Release>, key: &SigningKey, change: impl FnOnce(&mut Targets)) -> PushedRole {
+    fn forge(&self, announced: Option<&Release>, key: &SigningKey, change: impl FnOnce(&mut Targets)) -> PushedRole {
         let view = self.engine.catalog().expect("a seed has a set");
         let mut next = Targets::clone(view.trusted.role(&role()).expect("the product has its role"));
         next.version += 1;
         next.expires = self.now().wall.plus_days(365);
-        if let Some(release) = wish {
+        if let Some(release) = announced {
             next.targets.insert(release.path.clone(), release.to_target());
         }
         change(&mut next);
         let file = sign_role(&next, &[key]);
-        let release =
-            wish.map(|release| PushedRelease { path: release.path.clone(), channel: Channel::stable(), rollout: None });
-        let push = Push {
+        let release = announced.map(|release| PushedRelease {
+            path: release.path.clone(),
+            channel: Channel::stable(),
+            rollout: None,
+        });
+        let push = PushRequest {
             role: role(),
             version: next.version,
             sha256: Digest::of(&file),
@@ -239,7 +242,7 @@ impl Seed {
             release,
             asks_bases: false,
         };
-        PushedRole { push, file, release: wish.cloned().map(Arc::new), patches: Vec::new() }
+        PushedRole { push, file, release: announced.cloned().map(Arc::new), patches: Vec::new() }
     }
 
     /// An honest push from a machine goes through.
@@ -247,25 +250,25 @@ impl Seed {
         let (release, manifest) = release("app", version, version.as_bytes());
         let pushed = self.forge(Some(&release), &key(), |_| {});
         let answer = self.push(n, &pushed.push);
-        assert!(matches!(answer, PushAnswer::Taken { stage: PushStage::Checking, .. }), "{answer:?}");
+        assert!(matches!(answer, PushResponse::Taken { stage: PushStage::Checking, .. }), "{answer:?}");
         self.deliver(n, |file| matches!(file, MetaFile::Role { .. }).then(|| pushed.file.clone()));
         self.deliver(n, |file| matches!(file, MetaFile::Manifest { .. }).then(|| manifest.encode()));
         let answer = self.push(n, &pushed.push);
-        assert!(matches!(answer, PushAnswer::Taken { stage: PushStage::Fetching, .. }), "{answer:?}");
+        assert!(matches!(answer, PushResponse::Taken { stage: PushStage::Fetching, .. }), "{answer:?}");
         assert!(!self.versions().contains(&version.to_owned()), "nothing before its artifact is here");
         self.artifact_arrives(n, &manifest);
         assert!(self.versions().contains(&version.to_owned()));
-        assert!(matches!(self.push(n, &pushed.push), PushAnswer::Published { .. }));
+        assert!(matches!(self.push(n, &pushed.push), PushResponse::Published { .. }));
     }
 
     /// Pushes and delivers a role; the refusal.
     fn refuses(&mut self, n: u8, pushed: &PushedRole) -> String {
-        if let PushAnswer::Refused { reason } = self.push(n, &pushed.push) {
+        if let PushResponse::Refused { reason } = self.push(n, &pushed.push) {
             return reason;
         }
         self.deliver(n, |_| Some(pushed.file.clone()));
         match self.push(n, &pushed.push) {
-            PushAnswer::Refused { reason } => reason,
+            PushResponse::Refused { reason } => reason,
             other => panic!("it was not refused: {other:?}"),
         }
     }
@@ -276,8 +279,8 @@ fn key() -> SigningKey {
 }
 
 /// Refused for this reason; the old set is in force and an honest push from another machine goes through.
-fn is_refused(reason: &str, pushed: impl FnOnce(&Seed) -> PushedRole) {
-    let mut seed = Seed::new();
+fn is_refused(reason: &str, pushed: impl FnOnce(&PushSeed) -> PushedRole) {
+    let mut seed = PushSeed::new();
     let pushed = pushed(&seed);
     let found = seed.refuses(1, &pushed);
     assert!(found.contains(reason), "'{reason}' is not in '{found}'");
@@ -289,7 +292,7 @@ fn is_refused(reason: &str, pushed: impl FnOnce(&Seed) -> PushedRole) {
 
 #[test]
 fn an_honest_push_is_published_once_its_artifact_is_here() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     seed.takes_an_honest_push(1, "1.1.0");
     seed.wait(2_000);
     seed.takes_an_honest_push(1, "1.2.0");
@@ -297,39 +300,39 @@ fn an_honest_push_is_published_once_its_artifact_is_here() {
 }
 
 #[test]
-fn invented_pushes_hold_no_place() {
-    let mut seed = Seed::new();
+fn invented_pushes_hold_no_slot() {
+    let mut seed = PushSeed::new();
     let (two, _) = release("app", "2.0.0", b"two");
     let pushed = seed.forge(Some(&two), &key(), |_| {});
-    let invented = |n: u8| Push { sha256: Digest::of(&[n]), ..pushed.push.clone() };
+    let invented = |n: u8| PushRequest { sha256: Digest::of(&[n]), ..pushed.push.clone() };
     for n in 1..=19 {
-        assert!(matches!(seed.push(n, &invented(n)), PushAnswer::Taken { .. }));
+        assert!(matches!(seed.push(n, &invented(n)), PushResponse::Taken { .. }));
     }
     // A liar is asked for one file at a time, whatever it pushes.
     seed.wait(2_000);
-    assert!(matches!(seed.push(1, &invented(99)), PushAnswer::Busy { .. }));
-    assert_eq!(seed.asked.len(), 19);
+    assert!(matches!(seed.push(1, &invented(99)), PushResponse::Busy { .. }));
+    assert_eq!(seed.requests.len(), 19);
     seed.takes_an_honest_push(20, "2.0.0");
 }
 
 #[test]
-fn verified_pushes_have_places_that_are_bounded() {
-    let mut seed = Seed::new();
+fn the_slots_for_verified_pushes_are_bounded() {
+    let mut seed = PushSeed::new();
     let (two, _) = release("app", "2.0.0", b"two");
     let pushed = seed.forge(Some(&two), &key(), |_| {});
     for n in 1..=9 {
         seed.push(n, &pushed.push);
         seed.deliver(n, |file| matches!(file, MetaFile::Role { .. }).then(|| pushed.file.clone()));
     }
-    assert!(matches!(seed.push(9, &pushed.push), PushAnswer::Busy { .. }));
+    assert!(matches!(seed.push(9, &pushed.push), PushResponse::Busy { .. }));
     // Silent ones give way.
     seed.wait(16_000);
-    assert!(matches!(seed.push(9, &pushed.push), PushAnswer::Taken { .. }));
+    assert!(matches!(seed.push(9, &pushed.push), PushResponse::Taken { .. }));
 }
 
 #[test]
 fn an_artifact_that_never_comes_is_given_up_and_removed() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let (two, manifest) = release("app", "2.0.0", b"two");
     let pushed = seed.forge(Some(&two), &key(), |_| {});
     seed.push(1, &pushed.push);
@@ -337,16 +340,16 @@ fn an_artifact_that_never_comes_is_given_up_and_removed() {
     seed.deliver(1, |_| Some(manifest.encode()));
     // It says again and again that it is there, and sends nothing.
     for _ in 0..10 {
-        assert!(matches!(seed.push(1, &pushed.push), PushAnswer::Taken { .. }));
+        assert!(matches!(seed.push(1, &pushed.push), PushResponse::Taken { .. }));
         seed.wait(10_000);
     }
     let other = seed.forge(Some(&release("app", "3.0.0", b"three").0), &key(), |_| {});
-    assert!(matches!(seed.push(2, &other.push), PushAnswer::Busy { .. }), "one verified push a role");
+    assert!(matches!(seed.push(2, &other.push), PushResponse::Busy { .. }), "one verified push a role");
     for _ in 0..3 {
         seed.push(1, &pushed.push);
         seed.wait(10_000);
     }
-    let PushAnswer::Refused { reason } = seed.push(1, &pushed.push) else { panic!("still there") };
+    let PushResponse::Refused { reason } = seed.push(1, &pushed.push) else { panic!("still there") };
     assert!(reason.contains("nothing arrived"), "{reason}");
     seed.takes_an_honest_push(3, "4.0.0");
     assert!(seed.discarded.is_empty(), "it is kept for a retry");
@@ -356,7 +359,7 @@ fn an_artifact_that_never_comes_is_given_up_and_removed() {
 
 #[test]
 fn a_push_goes_on_after_a_restart_of_the_seed_from_a_machine_whose_ticket_is_for_this_product() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let (two, manifest) = release("app", "2.0.0", b"two");
     // A part of it is in the store, and nothing says of which product it is.
     let result = Ok(Bitmap::empty(manifest.piece_count()));
@@ -365,15 +368,15 @@ fn a_push_goes_on_after_a_restart_of_the_seed_from_a_machine_whose_ticket_is_for
     let pushed = seed.forge(Some(&two), &key(), |_| {});
     seed.push(21, &pushed.push);
     seed.deliver(21, |_| Some(pushed.file.clone()));
-    let is_asked = |(to, message): &(PeerId, Control)| {
-        *to == peer(21) && matches!(message, Control::Announce { artifact, .. } if *artifact == two.artifact)
+    let is_asked = |(to, message): &(PeerId, ControlMessage)| {
+        *to == peer(21) && matches!(message, ControlMessage::Announce { artifact, .. } if *artifact == two.artifact)
     };
     assert!(seed.said.iter().any(is_asked), "{:?}", seed.said);
 }
 
 #[test]
-fn whoever_falls_silent_gives_way_to_another() {
-    let mut seed = Seed::new();
+fn an_idle_push_yields_to_another() {
+    let mut seed = PushSeed::new();
     let (two, manifest) = release("app", "2.0.0", b"two");
     let pushed = seed.forge(Some(&two), &key(), |_| {});
     seed.push(1, &pushed.push);
@@ -386,7 +389,7 @@ fn whoever_falls_silent_gives_way_to_another() {
 
 #[test]
 fn the_same_file_pushed_by_two_machines_is_published_once() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let (two, manifest) = release("app", "2.0.0", b"two");
     let pushed = seed.forge(Some(&two), &key(), |_| {});
     for n in [1, 2] {
@@ -399,7 +402,7 @@ fn the_same_file_pushed_by_two_machines_is_published_once() {
     seed.artifact_arrives(2, &manifest);
     assert_eq!(seed.versions(), ["1.0.0", "2.0.0"]);
     for n in [1, 2] {
-        assert!(matches!(seed.push(n, &pushed.push), PushAnswer::Published { .. }));
+        assert!(matches!(seed.push(n, &pushed.push), PushResponse::Published { .. }));
     }
     seed.wait(700_000);
     assert!(seed.discarded.is_empty(), "what is published is never discarded");
@@ -407,14 +410,14 @@ fn the_same_file_pushed_by_two_machines_is_published_once() {
 
 #[test]
 fn pushes_of_one_peer_are_slowed_down() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let pushed = seed.forge(Some(&release("app", "2.0.0", b"two").0), &key(), |_| {});
     let mut asked = 0;
     for n in 0..100_u8 {
         let mut push = pushed.push.clone();
         push.sha256 = Digest::of(&[n]);
         let _ = seed.push(1, &push);
-        asked += std::mem::take(&mut seed.asked).len();
+        asked += std::mem::take(&mut seed.requests).len();
     }
     assert_eq!(asked, 1, "one file a second at most");
 }

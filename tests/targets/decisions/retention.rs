@@ -7,10 +7,11 @@ use std::sync::Arc;
 use updraft::engine::install::Recovered;
 use updraft::engine::install::retention::Need;
 use updraft::engine::io::{
-    Command, Effect, EventKind, Input, Installed, Now, Remembered, Settings, StoreEffect, SwarmEffect, SwarmInput,
+    Effect, EventKind, Input, InstalledRelease, LiveSettings, Now, OperatorCommand, SavedState, StoreEffect,
+    SwarmEffect, SwarmInput,
 };
-use updraft::engine::metadata::memory::Memory;
-use updraft::engine::{Engine, Held};
+use updraft::engine::metadata::memory::MetadataMemory;
+use updraft::engine::{Engine, InventoryEntry};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::MAX_SESSION_ARTIFACTS;
@@ -18,17 +19,17 @@ use updraft_protocol::manifest::{Manifest, ManifestBuilder};
 use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{BlockRange, Control, Hello};
-use updraft_protocol::tuf::{Custom, RoleName};
+use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
+use updraft_protocol::tuf::{CustomJson, RoleName};
 use updraft_tests::disk::{config, subscription};
 use updraft_tests::repository::TestRepository;
 use updraft_tests::repository::members::member;
 
-mod room;
+mod free_space;
 
 const VERSIONS: [&str; 5] = ["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0"];
 /// More than the time between two looks.
-const LOOK_MS: u64 = 6_000;
+const SCAN_INTERVAL_MS: u64 = 6_000;
 
 fn start() -> UtcTime {
     UtcTime::from_unix(1_790_000_000)
@@ -39,23 +40,23 @@ fn neighbour() -> PeerId {
 }
 
 /// A repository whose `stable` is at the last of [`VERSIONS`].
-struct Published {
+struct PublishedReleases {
     repository: TestRepository,
     manifests: BTreeMap<&'static str, Arc<Manifest>>,
     /// Versions of whose pieces the store lost track.
     lost: Vec<&'static str>,
     /// Versions whose manifests rotted in the store.
-    rotten: Vec<&'static str>,
+    corrupt: Vec<&'static str>,
 }
 
-impl Published {
+impl PublishedReleases {
     fn new() -> Self {
         let mut repository = TestRepository::new(start());
         let manifests = VERSIONS
             .into_iter()
             .map(|version| (version, repository.publish(version, version.as_bytes(), start())))
             .collect();
-        Self { repository, manifests, lost: Vec::new(), rotten: Vec::new() }
+        Self { repository, manifests, lost: Vec::new(), corrupt: Vec::new() }
     }
 
     fn artifact(&self, version: &str) -> Digest {
@@ -64,11 +65,11 @@ impl Published {
 
     fn held(&self) -> impl Iterator<Item = &Arc<Manifest>> {
         let held = self.manifests.iter().filter(|(version, _)| !self.lost.contains(version));
-        held.filter(|(version, _)| !self.rotten.contains(version)).map(|(_, manifest)| manifest)
+        held.filter(|(version, _)| !self.corrupt.contains(version)).map(|(_, manifest)| manifest)
     }
 
-    fn installed(&self, version: &str) -> Installed {
-        Installed {
+    fn installed(&self, version: &str) -> InstalledRelease {
+        InstalledRelease {
             version: version.parse().expect("a version"),
             artifact: self.artifact(version),
             release_dir: version.to_owned(),
@@ -80,12 +81,12 @@ impl Published {
     }
 
     /// A node that has been given every release, `more`, and these subscriptions.
-    fn node(&self, role: Role, memory: Memory, more: &[Arc<Manifest>]) -> Machine {
-        let is_seed = matches!(role, Role::Seed);
+    fn node(&self, role: RetentionRole, memory: MetadataMemory, more: &[Arc<Manifest>]) -> RetainingMachine {
+        let is_seed = matches!(role, RetentionRole::Seed);
         let subscriptions = match role {
-            Role::Seed => Vec::new(),
-            Role::Mirror => vec![(subscription(None), Recovered::default())],
-            Role::Installs { current, previous } => {
+            RetentionRole::Seed => Vec::new(),
+            RetentionRole::Mirror => vec![(subscription(None), Recovered::default())],
+            RetentionRole::Installs { current, previous } => {
                 let recovered = Recovered {
                     installed: Some(self.installed(current)),
                     previous: previous.map(|version| self.installed(version)),
@@ -104,57 +105,57 @@ impl Published {
             found.subscriptions = subscriptions;
             found.memory = memory;
         });
-        let mut machine = Machine { engine, now, effects };
-        let damaged = self.rotten.iter().map(|version| (self.artifact(version), 1 << 30)).collect();
-        machine.input(Input::Remembered(Box::new(Remembered { damaged, ..Remembered::default() })));
+        let mut machine = RetainingMachine { engine, now, effects };
+        let damaged = self.corrupt.iter().map(|version| (self.artifact(version), 1 << 30)).collect();
+        machine.input(Input::Restore(Box::new(SavedState { damaged, ..SavedState::default() })));
         machine
     }
 }
 
 #[derive(Clone, Copy)]
-enum Role {
+enum RetentionRole {
     Seed,
     Mirror,
     Installs { current: &'static str, previous: Option<&'static str> },
 }
 
-struct Machine {
+struct RetainingMachine {
     engine: Engine,
     now: Now,
     effects: Vec<Effect>,
 }
 
-impl Machine {
+impl RetainingMachine {
     fn input(&mut self, input: Input) {
         self.effects.extend(self.engine.handle(input, self.now));
     }
 
-    fn configure(&mut self, settings: Settings) {
+    fn configure(&mut self, settings: LiveSettings) {
         self.input(Input::Configure(Box::new(settings)));
     }
 
-    fn unneeded(&self) -> Vec<Held> {
+    fn unneeded(&self) -> Vec<InventoryEntry> {
         self.engine.inventory().into_iter().filter(|held| held.need.is_none()).collect()
     }
 
     /// A session with the neighbour is up.
-    fn meet(&mut self) {
+    fn connect(&mut self) {
         let (peer, address, member) = (neighbour(), "/ip4/192.0.2.1/tcp/1".to_owned(), member());
         self.input(Input::Swarm(SwarmInput::Connected { peer, address, outbound: false, member }));
-        let message = Control::Hello(Hello::default());
+        let message = ControlMessage::Hello(Hello::default());
         self.input(Input::Swarm(SwarmInput::Control { peer: neighbour(), message }));
     }
 
     /// Time passes until the next look.
-    fn wait_for_next_look(&mut self) {
-        self.now.mono_ms += LOOK_MS;
+    fn wait_for_next_scan(&mut self) {
+        self.now.mono_ms += SCAN_INTERVAL_MS;
         self.input(Input::Tick);
     }
 
     /// Everything that was removed by the second look from now.
     fn removed(&mut self) -> BTreeSet<Digest> {
-        self.wait_for_next_look();
-        self.wait_for_next_look();
+        self.wait_for_next_scan();
+        self.wait_for_next_scan();
         self.removed_so_far()
     }
 
@@ -166,7 +167,7 @@ impl Machine {
         removed.flatten().collect()
     }
 
-    fn said(&self, is: impl Fn(&Control) -> bool) -> usize {
+    fn count_sent(&self, is: impl Fn(&ControlMessage) -> bool) -> usize {
         let said = self
             .effects
             .iter()
@@ -182,36 +183,40 @@ impl Machine {
 
 #[test]
 fn pieces_that_the_store_lost_track_of_are_looked_for_once_and_then_served() {
-    let mut published = Published::new();
+    let mut published = PublishedReleases::new();
     published.lost = vec!["1.3.0", "1.4.0"];
-    let opened = |node: &Machine| -> Vec<Digest> {
+    let opened = |node: &RetainingMachine| -> Vec<Digest> {
         let opened = node.effects.iter().filter_map(|effect| match effect {
             Effect::Store(StoreEffect::Open { manifest }) => Some(*manifest.artifact()),
             _ => None,
         });
         opened.collect()
     };
-    for role in [Role::Seed, Role::Mirror] {
-        let mut node = published.node(role, Memory::default(), &[]);
+    for role in [RetentionRole::Seed, RetentionRole::Mirror] {
+        let mut node = published.node(role, MetadataMemory::default(), &[]);
         let removed = node.removed();
         let asked = opened(&node);
         assert_eq!(asked.len(), 2, "each is opened once, wanted or not, however long that takes");
         for version in ["1.3.0", "1.4.0"] {
             let artifact = published.artifact(version);
-            assert!(asked.contains(&artifact) && !removed.contains(&artifact) && !node.engine.holds(&artifact));
+            assert!(asked.contains(&artifact) && !removed.contains(&artifact) && !node.engine.has_artifact(&artifact));
             let manifest = published.manifests[version].clone();
             let result = Ok(Bitmap::full(manifest.piece_count()));
             node.input(Input::ArtifactOpened { manifest, result });
-            assert!(node.engine.holds(&artifact), "{version}");
+            assert!(node.engine.has_artifact(&artifact), "{version}");
         }
     }
 }
 
 #[test]
-fn bytes_whose_manifest_rotted_go_where_nothing_needs_them_and_are_taken_up_again_where_something_does() {
-    let mut published = Published::new();
-    published.rotten = vec!["1.0.0", "1.4.0"];
-    let mut node = published.node(Role::Installs { current: "1.4.0", previous: Some("1.3.0") }, Memory::default(), &[]);
+fn an_artifact_with_a_corrupt_manifest_is_recovered_if_needed_and_removed_otherwise() {
+    let mut published = PublishedReleases::new();
+    published.corrupt = vec!["1.0.0", "1.4.0"];
+    let mut node = published.node(
+        RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") },
+        MetadataMemory::default(),
+        &[],
+    );
     let inventory = node.engine.inventory();
     let bytes = |version: &str| inventory.iter().find(|held| held.artifact == published.artifact(version));
     let (old, current) = (bytes("1.0.0").expect("listed"), bytes("1.4.0").expect("listed"));
@@ -220,10 +225,10 @@ fn bytes_whose_manifest_rotted_go_where_nothing_needs_them_and_are_taken_up_agai
     assert_eq!(published.versions(&node.removed()), ["1.0.0", "1.1.0", "1.2.0"]);
     assert!(node.unneeded().is_empty(), "it is gone for good");
 
-    node.meet();
+    node.connect();
     let manifest = published.manifests["1.4.0"].clone();
     let is_asked = |effect: &Effect| match effect {
-        Effect::Swarm(SwarmEffect::MetaAsk { request_id, request, .. }) => {
+        Effect::Swarm(SwarmEffect::RequestMeta { request_id, request, .. }) => {
             let sha256 = Digest::of(&manifest.encode());
             (request.file == MetaFile::Manifest { sha256 }).then_some(*request_id)
         }
@@ -231,68 +236,68 @@ fn bytes_whose_manifest_rotted_go_where_nothing_needs_them_and_are_taken_up_agai
     };
     let request_id = node.effects.iter().find_map(is_asked).expect("a neighbour is asked for the manifest");
     let result = Ok(MetaResponse::File(manifest.encode()));
-    node.input(Input::Swarm(SwarmInput::MetaAnswered { peer: neighbour(), request_id, result }));
+    node.input(Input::Swarm(SwarmInput::MetaResponded { peer: neighbour(), request_id, result }));
     let opened =
         |effect: &Effect| matches!(effect, Effect::Store(StoreEffect::Open { manifest: of }) if *of == manifest);
     assert!(node.effects.iter().any(opened), "the store takes up what it has");
     node.input(Input::ArtifactOpened { result: Ok(Bitmap::full(manifest.piece_count())), manifest: manifest.clone() });
-    assert!(node.engine.holds(manifest.artifact()));
+    assert!(node.engine.has_artifact(manifest.artifact()));
     assert!(!node.removed().contains(manifest.artifact()));
 }
 
 #[test]
-fn where_a_release_is_installed_what_runs_and_what_ran_before_stay() {
-    let published = Published::new();
-    let role = Role::Installs { current: "1.4.0", previous: Some("1.1.0") };
-    let mut node = published.node(role, Memory::default(), &[]);
+fn the_installed_release_and_the_previous_one_stay() {
+    let published = PublishedReleases::new();
+    let role = RetentionRole::Installs { current: "1.4.0", previous: Some("1.1.0") };
+    let mut node = published.node(role, MetadataMemory::default(), &[]);
     assert_eq!(published.versions(&node.removed()), ["1.0.0", "1.2.0", "1.3.0"]);
     for (version, stays) in [("1.4.0", true), ("1.1.0", true), ("1.3.0", false)] {
-        assert_eq!(node.engine.holds(&published.artifact(version)), stays, "{version}");
+        assert_eq!(node.engine.has_artifact(&published.artifact(version)), stays, "{version}");
     }
 }
 
 #[test]
-fn what_the_channel_is_at_stays_before_it_is_installed() {
-    let published = Published::new();
-    let mut memory = Memory::default();
+fn the_offered_release_stays_before_it_is_installed() {
+    let published = PublishedReleases::new();
+    let mut memory = MetadataMemory::default();
     // Nothing is installed by a clock that is behind what was signed.
     memory.clock.remembered = Some(start().plus_days(30));
-    let mut node = published.node(Role::Installs { current: "1.2.0", previous: None }, memory, &[]);
+    let mut node = published.node(RetentionRole::Installs { current: "1.2.0", previous: None }, memory, &[]);
     let removed = node.removed();
     assert!(!removed.contains(&published.artifact("1.4.0")) && !removed.contains(&published.artifact("1.2.0")));
 }
 
 #[test]
 fn a_mirror_keeps_the_current_release_and_the_newest_others() {
-    let published = Published::new();
-    let mut node = published.node(Role::Mirror, Memory::default(), &[]);
+    let published = PublishedReleases::new();
+    let mut node = published.node(RetentionRole::Mirror, MetadataMemory::default(), &[]);
     assert_eq!(published.versions(&node.removed()), ["1.0.0", "1.1.0", "1.2.0"]);
-    let mut node = published.node(Role::Mirror, Memory::default(), &[]);
-    node.configure(Settings { keep_releases: 4, ..Settings::default() });
+    let mut node = published.node(RetentionRole::Mirror, MetadataMemory::default(), &[]);
+    node.configure(LiveSettings { keep_releases: 4, ..LiveSettings::default() });
     assert_eq!(published.versions(&node.removed()), ["1.0.0"]);
 }
 
 #[test]
 fn an_old_release_that_the_disk_spoilt_is_repaired_and_not_dropped() {
-    let published = Published::new();
-    for (role, version) in [(Role::Mirror, "1.3.0"), (Role::Seed, "1.0.0")] {
-        let mut node = published.node(role, Memory::default(), &[]);
-        node.meet();
+    let published = PublishedReleases::new();
+    for (role, version) in [(RetentionRole::Mirror, "1.3.0"), (RetentionRole::Seed, "1.0.0")] {
+        let mut node = published.node(role, MetadataMemory::default(), &[]);
+        node.connect();
         let artifact = published.artifact(version);
         node.input(Input::ArtifactChecked { artifact, lost: vec![0] });
-        let asks = |message: &Control| matches!(message, Control::Announce { artifact: of, wants: true, have, .. } if *of == artifact && have == &[0]);
-        assert_eq!(node.said(asks), 1, "neighbours hear that it is wanted, and no longer held");
+        let asks = |message: &ControlMessage| matches!(message, ControlMessage::Announce { artifact: of, wants: true, have, .. } if *of == artifact && have == &[0]);
+        assert_eq!(node.count_sent(asks), 1, "neighbours hear that it is wanted, and no longer held");
         assert!(!node.removed().contains(&artifact));
     }
 }
 
 #[test]
 fn a_seed_keeps_every_listed_release_and_nothing_else() {
-    let published = Published::new();
+    let published = PublishedReleases::new();
     let mut builder = ManifestBuilder::new();
     builder.update(b"packed, and never signed");
     let stray = Arc::new(builder.finish().expect("not empty"));
-    let mut node = published.node(Role::Seed, Memory::default(), std::slice::from_ref(&stray));
+    let mut node = published.node(RetentionRole::Seed, MetadataMemory::default(), std::slice::from_ref(&stray));
     assert_eq!(node.removed(), BTreeSet::new(), "it may be of a push that goes on");
     node.now.mono_ms += 600_000;
     assert_eq!(node.removed(), BTreeSet::from([*stray.artifact()]));
@@ -300,54 +305,54 @@ fn a_seed_keeps_every_listed_release_and_nothing_else() {
 
 #[test]
 fn a_seed_keeps_the_artifact_of_a_release_that_only_a_later_version_can_read() {
-    let mut published = Published::new();
+    let mut published = PublishedReleases::new();
     let role = RoleName::releases(&"app".parse().expect("a name"));
     published.repository.change(&role, start(), |role| {
         let target = role.targets.values_mut().next().expect("a release");
-        target.custom = Some(Custom::new(&serde_json::json!({ "updraft": { "schema": 2 } })));
+        target.custom = Some(CustomJson::new(&serde_json::json!({ "updraft": { "schema": 2 } })));
     });
     published.repository.sign(start());
-    let mut node = published.node(Role::Seed, Memory::default(), &[]);
+    let mut node = published.node(RetentionRole::Seed, MetadataMemory::default(), &[]);
     node.now.mono_ms += 600_000;
     assert_eq!(node.removed(), BTreeSet::new());
 }
 
 #[test]
-fn what_was_packed_here_waits_for_its_signature() {
-    let published = Published::new();
+fn a_packed_artifact_waits_for_its_signature() {
+    let published = PublishedReleases::new();
     let mut builder = ManifestBuilder::new();
     builder.update(b"packed, and not signed yet");
     let packed = Arc::new(builder.finish().expect("not empty"));
-    let mut node = published.node(Role::Seed, Memory::default(), &[]);
-    node.wait_for_next_look();
+    let mut node = published.node(RetentionRole::Seed, MetadataMemory::default(), &[]);
+    node.wait_for_next_scan();
     node.input(Input::ArtifactAdded(packed.clone()));
-    assert!(node.engine.holds(packed.artifact()));
+    assert!(node.engine.has_artifact(packed.artifact()));
     assert_eq!(node.removed(), BTreeSet::new());
     node.now.mono_ms += 600_000;
     assert_eq!(node.removed(), BTreeSet::from([*packed.artifact()]), "nobody signed it after all");
 }
 
 #[test]
-fn an_artifact_goes_at_the_second_look_that_finds_it_of_no_use() {
-    let published = Published::new();
-    let role = Role::Installs { current: "1.4.0", previous: Some("1.3.0") };
-    let mut node = published.node(role, Memory::default(), &[]);
-    node.wait_for_next_look();
+fn an_artifact_is_removed_at_the_second_scan_that_finds_it_unneeded() {
+    let published = PublishedReleases::new();
+    let role = RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") };
+    let mut node = published.node(role, MetadataMemory::default(), &[]);
+    node.wait_for_next_scan();
     assert_eq!(node.unneeded().len(), 3);
-    assert!(node.engine.holds(&published.artifact("1.0.0")));
+    assert!(node.engine.has_artifact(&published.artifact("1.0.0")));
     let release = node.engine.catalog().expect("a set").release_of(&published.artifact("1.0.0")).cloned();
-    node.input(Input::Operator(Command::Fetch(release.expect("listed"))));
+    node.input(Input::Operator(OperatorCommand::Fetch(release.expect("listed"))));
     assert_eq!(published.versions(&node.removed()), ["1.1.0", "1.2.0"]);
 }
 
 #[test]
-fn what_an_operator_asked_for_stays_a_week_across_restarts() {
-    let published = Published::new();
-    let role = || Role::Installs { current: "1.4.0", previous: Some("1.3.0") };
-    let mut node = published.node(role(), Memory::default(), &[]);
+fn a_requested_artifact_stays_a_week_across_restarts() {
+    let published = PublishedReleases::new();
+    let role = || RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") };
+    let mut node = published.node(role(), MetadataMemory::default(), &[]);
     let artifact = published.artifact("1.0.0");
     let release = node.engine.catalog().expect("a set").release_of(&artifact).cloned().expect("listed");
-    let effects = node.engine.handle(Input::Operator(Command::Fetch(release)), node.now);
+    let effects = node.engine.handle(Input::Operator(OperatorCommand::Fetch(release)), node.now);
     let pins: Vec<(Digest, UtcTime)> = effects
         .iter()
         .filter_map(|effect| match effect {
@@ -357,8 +362,8 @@ fn what_an_operator_asked_for_stays_a_week_across_restarts() {
         .collect();
     assert_eq!(pins, [(artifact, start().plus_days(7))]);
 
-    let mut node = published.node(role(), Memory::default(), &[]);
-    node.input(Input::Remembered(Box::new(Remembered { pins, ..Remembered::default() })));
+    let mut node = published.node(role(), MetadataMemory::default(), &[]);
+    node.input(Input::Restore(Box::new(SavedState { pins, ..SavedState::default() })));
     assert_eq!(published.versions(&node.removed()), ["1.1.0", "1.2.0"]);
     node.now.wall = start().plus_days(8);
     assert!(node.removed().contains(&artifact));
@@ -368,11 +373,13 @@ fn what_an_operator_asked_for_stays_a_week_across_restarts() {
 
 #[test]
 fn nothing_goes_while_a_key_is_known_to_be_misused() {
-    let published = Published::new();
-    let mut memory = Memory::default();
+    let published = PublishedReleases::new();
+    let mut memory = MetadataMemory::default();
     let path = published.repository.view().releases[0].path.clone();
     memory.targets.insert(path, Digest::of(b"what was signed at first"));
-    for role in [Role::Seed, Role::Mirror, Role::Installs { current: "1.4.0", previous: None }] {
+    for role in
+        [RetentionRole::Seed, RetentionRole::Mirror, RetentionRole::Installs { current: "1.4.0", previous: None }]
+    {
         let mut node = published.node(role, memory.clone(), &[]);
         assert_eq!(node.removed(), BTreeSet::new());
     }
@@ -380,7 +387,7 @@ fn nothing_goes_while_a_key_is_known_to_be_misused() {
 
 #[test]
 fn a_mirror_over_its_limit_keeps_fewer_old_releases_but_always_the_one_before() {
-    let published = Published::new();
+    let published = PublishedReleases::new();
     // Each artifact is 5 bytes.
     for (limit, gone) in [
         (None, vec!["1.0.0"]),
@@ -389,29 +396,29 @@ fn a_mirror_over_its_limit_keeps_fewer_old_releases_but_always_the_one_before() 
         (Some(14), vec!["1.0.0", "1.1.0", "1.2.0"]),
         (Some(1), vec!["1.0.0", "1.1.0", "1.2.0"]),
     ] {
-        let mut node = published.node(Role::Mirror, Memory::default(), &[]);
-        node.configure(Settings { keep_releases: 4, cache_limit_bytes: limit, ..Settings::default() });
+        let mut node = published.node(RetentionRole::Mirror, MetadataMemory::default(), &[]);
+        node.configure(LiveSettings { keep_releases: 4, cache_limit_bytes: limit, ..LiveSettings::default() });
         assert_eq!(published.versions(&node.removed()), gone, "{limit:?}");
     }
 }
 
 #[test]
-fn a_limit_costs_neither_a_seed_nor_who_installs_anything_that_is_needed() {
-    let published = Published::new();
-    let mut seed = published.node(Role::Seed, Memory::default(), &[]);
-    seed.configure(Settings { cache_limit_bytes: Some(1), ..Settings::default() });
+fn a_cache_limit_removes_nothing_that_a_seed_or_an_install_needs() {
+    let published = PublishedReleases::new();
+    let mut seed = published.node(RetentionRole::Seed, MetadataMemory::default(), &[]);
+    seed.configure(LiveSettings { cache_limit_bytes: Some(1), ..LiveSettings::default() });
     assert_eq!(seed.removed(), BTreeSet::new());
-    let role = Role::Installs { current: "1.4.0", previous: Some("1.3.0") };
-    let mut peer = published.node(role, Memory::default(), &[]);
-    peer.configure(Settings { cache_limit_bytes: Some(1), ..Settings::default() });
+    let role = RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") };
+    let mut peer = published.node(role, MetadataMemory::default(), &[]);
+    peer.configure(LiveSettings { cache_limit_bytes: Some(1), ..LiveSettings::default() });
     assert_eq!(published.versions(&peer.removed()), ["1.0.0", "1.1.0", "1.2.0"]);
 }
 
 #[test]
 fn everything_that_is_here_has_a_reason_or_goes() {
-    let published = Published::new();
-    let role = Role::Installs { current: "1.4.0", previous: Some("1.2.0") };
-    let node = published.node(role, Memory::default(), &[]);
+    let published = PublishedReleases::new();
+    let role = RetentionRole::Installs { current: "1.4.0", previous: Some("1.2.0") };
+    let node = published.node(role, MetadataMemory::default(), &[]);
     let mut why: Vec<_> = node.engine.inventory().into_iter().map(|held| (held.artifact, held.need)).collect();
     why.sort_by_key(|(artifact, _)| VERSIONS.iter().position(|version| published.artifact(version) == *artifact));
     let why: Vec<_> = why.into_iter().map(|(_, need)| need).collect();
@@ -419,44 +426,44 @@ fn everything_that_is_here_has_a_reason_or_goes() {
 }
 
 #[test]
-fn collecting_by_hand_does_not_wait_and_tells_what_goes() {
-    let published = Published::new();
-    let role = Role::Installs { current: "1.4.0", previous: Some("1.3.0") };
-    let mut node = published.node(role, Memory::default(), &[]);
+fn manual_collection_does_not_wait_and_lists_what_it_removes() {
+    let published = PublishedReleases::new();
+    let role = RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") };
+    let mut node = published.node(role, MetadataMemory::default(), &[]);
     assert_eq!(node.unneeded().iter().map(|held| held.length).collect::<Vec<_>>(), [5, 5, 5]);
-    let effects = node.engine.handle(Input::Operator(Command::CollectGarbage), node.now);
+    let effects = node.engine.handle(Input::Operator(OperatorCommand::CollectGarbage), node.now);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Store(StoreEffect::Remove { .. }))));
     assert_eq!(node.unneeded(), []);
 }
 
 #[test]
-fn neighbours_are_told_and_late_questions_are_no_alarm() {
-    let published = Published::new();
-    let role = Role::Installs { current: "1.4.0", previous: Some("1.3.0") };
-    let mut node = published.node(role, Memory::default(), &[]);
-    node.meet();
+fn neighbours_are_notified_and_late_requests_are_no_alarm() {
+    let published = PublishedReleases::new();
+    let role = RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") };
+    let mut node = published.node(role, MetadataMemory::default(), &[]);
+    node.connect();
     let say = |message| Input::Swarm(SwarmInput::Control { peer: neighbour(), message });
     let (artifact, block) = (published.artifact("1.0.0"), BlockRange { offset: 0, length: 5 });
-    node.input(say(Control::Announce { handle: 9, artifact, wants: true, have: vec![0] }));
-    node.input(say(Control::Request { handle: 9, block }));
-    let sends = |node: &Machine| {
+    node.input(say(ControlMessage::Announce { handle: 9, artifact, wants: true, have: vec![0] }));
+    node.input(say(ControlMessage::Request { handle: 9, block }));
+    let sends = |node: &RetainingMachine| {
         node.effects.iter().filter(|effect| matches!(effect, Effect::Swarm(SwarmEffect::SendBlock { .. }))).count()
     };
     assert_eq!(sends(&node), 1);
     assert!(node.removed().contains(&artifact));
-    assert_eq!(node.said(|message| matches!(message, Control::Forget { .. })), 1);
+    assert_eq!(node.count_sent(|message| matches!(message, ControlMessage::Forget { .. })), 1);
     // What was still to be sent cannot be read any more, and what is asked for now is not here.
     let reason = "it is not in the store".to_owned();
     node.input(Input::Swarm(SwarmInput::BlockUnreadable { peer: neighbour(), artifact, block, reason }));
-    node.input(say(Control::Request { handle: 9, block }));
+    node.input(say(ControlMessage::Request { handle: 9, block }));
     assert_eq!((sends(&node), node.alarms()), (1, 0));
 }
 
 #[test]
 fn bytes_of_removed_artifacts_still_count() {
-    let published = Published::new();
-    let role = Role::Installs { current: "1.4.0", previous: Some("1.3.0") };
-    let mut node = published.node(role, Memory::default(), &[]);
+    let published = PublishedReleases::new();
+    let role = RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") };
+    let mut node = published.node(role, MetadataMemory::default(), &[]);
     let (artifact, block) = (published.artifact("1.0.0"), BlockRange { offset: 0, length: 5 });
     node.input(Input::Swarm(SwarmInput::BlockSent { peer: neighbour(), artifact, block }));
     assert_eq!(node.engine.fetch().totals().sent, 5);
@@ -465,8 +472,8 @@ fn bytes_of_removed_artifacts_still_count() {
 }
 
 #[test]
-fn a_seed_that_holds_more_than_it_can_speak_of_speaks_of_what_the_channels_are_at() {
-    let published = Published::new();
+fn a_seed_that_holds_more_than_it_can_serve_serves_what_the_channels_offer() {
+    let published = PublishedReleases::new();
     let stray = |number: u32| {
         let mut builder = ManifestBuilder::new();
         builder.update(&number.to_be_bytes());
@@ -474,13 +481,13 @@ fn a_seed_that_holds_more_than_it_can_speak_of_speaks_of_what_the_channels_are_a
     };
     // More than enough: some are left out, in the order of their digests.
     let strays: Vec<_> = (0..MAX_SESSION_ARTIFACTS).map(stray).collect();
-    let mut node = published.node(Role::Seed, Memory::default(), &strays);
-    assert!(node.engine.holds(&published.artifact("1.4.0")));
+    let mut node = published.node(RetentionRole::Seed, MetadataMemory::default(), &strays);
+    assert!(node.engine.has_artifact(&published.artifact("1.4.0")));
     assert_eq!(node.alarms(), 1, "somebody is told");
     for number in 0..10 {
         let packed = stray(MAX_SESSION_ARTIFACTS + number);
         node.input(Input::ArtifactAdded(packed.clone()));
-        assert!(node.engine.holds(packed.artifact()));
+        assert!(node.engine.has_artifact(packed.artifact()));
     }
-    assert!(node.engine.holds(&published.artifact("1.4.0")));
+    assert!(node.engine.has_artifact(&published.artifact("1.4.0")));
 }

@@ -6,10 +6,10 @@
 //! `UPDRAFT_TABLE_SCENARIO=sites` for the scenarios with that in their name, and `UPDRAFT_TABLE_SEED=2`
 //! for other random numbers.
 
-use updraft_tests::swarm_model::{Host, Manners, SwarmModel};
-use updraft_tests::swarm_scenarios::{FAST, Report, Scenario, bound_us, finish, plain, run};
+use updraft_tests::swarm_model::{HostBehaviour, HostProfile, SwarmModel};
+use updraft_tests::swarm_scenarios::{FAST, SwarmReport, SwarmScenario, bound_us, finish, plain, run};
 
-mod liars;
+mod misbehaving;
 mod sites;
 
 const MIB: u64 = 1 << 20;
@@ -20,9 +20,9 @@ const MBIT: u64 = 125_000;
 fn crowd(peers: usize, length: u64, seed_rate: u64, peer_rate: u64, budget_percent: Option<u32>) -> (SwarmModel, u64) {
     let mut world = plain(length, 1);
     world.budget_percent = budget_percent;
-    let mut model = SwarmModel::new(world, Host::new(seed_rate));
+    let mut model = SwarmModel::new(world, HostProfile::new(seed_rate));
     for number in 0..peers as u64 {
-        model.join(Host::new(peer_rate), 100_000 * number / peers as u64);
+        model.join(HostProfile::new(peer_rate), 100_000 * number / peers as u64);
     }
     (model, bound_us(length, seed_rate, &vec![peer_rate; peers], None))
 }
@@ -32,7 +32,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(otherwise)
 }
 
-fn assert_good(report: &Report, ratio: f64, copies: f64) {
+fn assert_good(report: &SwarmReport, ratio: f64, copies: f64) {
     assert!(report.complete, "{report:?}");
     assert!(report.ratio() <= ratio, "{:.3} bounds: {report:?}", report.ratio());
     assert!(report.seed_copies <= copies, "{report:?}");
@@ -59,9 +59,9 @@ fn a_small_release_leaves_the_seed_about_once() {
         let mut world = plain(length, 1);
         // All of them are connected when it comes out.
         world.release_us = RELEASE_US;
-        let mut model = SwarmModel::new(world, Host::new(FAST));
+        let mut model = SwarmModel::new(world, HostProfile::new(FAST));
         for _ in 0..peers {
-            model.join(Host::new(FAST), 0);
+            model.join(HostProfile::new(FAST), 0);
         }
         let bound_us = bound_us(length, FAST, &vec![FAST; peers], None);
         assert!(model.run_until(RELEASE_US + bounds * bound_us, SwarmModel::all_done), "{peers} peers");
@@ -78,9 +78,9 @@ fn a_thin_seed_far_away_does_not_delay_the_second_of_two_peers() {
     for random_seed in 1..=4 {
         let mut world = plain(length, random_seed);
         world.latency_us = 40_000;
-        let mut model = SwarmModel::new(world, Host::new(rate));
+        let mut model = SwarmModel::new(world, HostProfile::new(rate));
         for _ in 0..2 {
-            model.join(Host::new(FAST), 0);
+            model.join(HostProfile::new(FAST), 0);
         }
         assert_good(&finish(&mut model, 2, bound_us(length, rate, &[FAST; 2], None)), 1.15, 1.07);
     }
@@ -98,7 +98,7 @@ fn thin_uplinks_are_spent_once_too_budget_or_not() {
 fn limits_are_used_up_and_kept() {
     const LIMIT: u64 = MIB;
     let (peers, length) = (8, 34 * MIB);
-    let limited = Host { upload_limit: Some(LIMIT), download_limit: Some(2 * LIMIT), ..Host::new(FAST) };
+    let limited = HostProfile { upload_limit: Some(LIMIT), download_limit: Some(2 * LIMIT), ..HostProfile::new(FAST) };
     let mut model = SwarmModel::new(plain(length, 1), limited);
     for _ in 0..peers {
         model.join(limited, 0);
@@ -116,9 +116,9 @@ fn a_newcomer_gets_its_part_of_a_limited_uplink() {
         let mut world = plain(64 * MIB, 1);
         // Everybody reaches the seed alone.
         world.neighbours = 0;
-        let mut model = SwarmModel::new(world, Host { upload_limit: Some(limit), ..Host::new(FAST) });
-        let first = model.join(Host::new(FAST), 0);
-        let second = model.join(Host::new(FAST), 10_000_000);
+        let mut model = SwarmModel::new(world, HostProfile { upload_limit: Some(limit), ..HostProfile::new(FAST) });
+        let first = model.join(HostProfile::new(FAST), 0);
+        let second = model.join(HostProfile::new(FAST), 10_000_000);
         model.run_until(40_000_000, |_| false);
         let got = [first, second].map(|peer| 64.0 * model.progress(peer));
         assert!(got.iter().all(|got| *got > least), "{got:?} MiB with {limit} bytes/s");
@@ -127,7 +127,7 @@ fn a_newcomer_gets_its_part_of_a_limited_uplink() {
 
 #[test]
 fn a_hundred_peers_come_close_to_the_bound() {
-    assert_good(&run(Scenario::FlashCrowd, 100, 64 * MIB, 1), 1.2, 1.07);
+    assert_good(&run(SwarmScenario::FlashCrowd, 100, 64 * MIB, 1), 1.2, 1.07);
 }
 
 #[test]
@@ -136,9 +136,9 @@ fn latency_costs_little() {
     let mut world = plain(length, 3);
     world.latency_us = 20_000;
     world.loss_ppm = 1_000;
-    let mut model = SwarmModel::new(world, Host::new(FAST));
+    let mut model = SwarmModel::new(world, HostProfile::new(FAST));
     for _ in 0..peers {
-        model.join(Host::new(FAST), 0);
+        model.join(HostProfile::new(FAST), 0);
     }
     let report = finish(&mut model, peers, bound_us(length, FAST, &vec![FAST; peers], None));
     assert_good(&report, 1.15, 1.07);
@@ -168,7 +168,7 @@ fn a_budget_holds_while_a_seed_fetches_again_what_its_disk_lost() {
 #[test]
 fn a_budget_holds_for_a_second_seed_that_is_fetching_itself() {
     let (mut model, bound) = crowd(16, 64 * MIB, 50 * MBIT, 5 * MBIT, Some(120));
-    let second = model.empty_seed(Host::new(400 * MBIT));
+    let second = model.empty_seed(HostProfile::new(400 * MBIT));
     assert!(model.run_until(10 * bound, SwarmModel::all_done), "the second seed has {}", model.progress(second));
     assert!((1.0..1.2).contains(&model.copies(second)), "{}", model.copies(second));
 }
@@ -179,12 +179,12 @@ fn seeds_whose_budgets_are_used_up_keep_no_piece_to_themselves() {
         let (peers, length) = (8, 16 * MIB);
         let mut world = plain(length, random_seed);
         world.budget_percent = Some(100);
-        let mut model = SwarmModel::new(world, Host::new(FAST));
+        let mut model = SwarmModel::new(world, HostProfile::new(FAST));
         for _ in 0..3 {
-            model.empty_seed(Host::new(FAST));
+            model.empty_seed(HostProfile::new(FAST));
         }
         for _ in 0..peers {
-            model.join(Host::new(FAST), 0);
+            model.join(HostProfile::new(FAST), 0);
         }
         let report = finish(&mut model, peers + 3, bound_us(length, FAST, &vec![FAST; peers + 3], None));
         assert!(report.complete && report.ratio() < 2.0, "with {random_seed}: {report:?}");
@@ -196,8 +196,8 @@ fn seeds_repair_each_other_though_nobody_else_is_there() {
     for both in [false, true] {
         let mut world = plain(64 * MIB, 1);
         world.budget_percent = Some(120);
-        let mut model = SwarmModel::new(world, Host::new(FAST));
-        let second = model.second_seed(Host::new(FAST));
+        let mut model = SwarmModel::new(world, HostProfile::new(FAST));
+        let second = model.second_seed(HostProfile::new(FAST));
         model.run_until(1_000_000, |_| false);
         for (seed, first) in [(0, 0), (second, 1)].into_iter().take(if both { 2 } else { 1 }) {
             let lost: Vec<u32> = (first..model.pieces()).step_by(20).collect();
@@ -217,22 +217,22 @@ fn without_a_budget_a_fast_seed_helps_as_soon_as_its_first_copy_is_out() {
 }
 
 #[test]
-fn a_crowd_that_comes_to_a_seed_and_a_mirror_is_served_by_both_and_by_the_seed_if_the_mirror_lies() {
+fn a_crowd_is_served_by_a_seed_and_a_mirror_and_by_the_seed_alone_if_the_mirror_is_corrupt() {
     let length = 64 * MIB;
-    for (manners, most) in [(Manners::Honest, 0.95), (Manners::Rotten, 1.25)] {
-        let mut model = SwarmModel::new(plain(length, 7), Host::new(FAST));
+    for (behaviour, most) in [(HostBehaviour::Honest, 0.95), (HostBehaviour::Corrupt, 1.25)] {
+        let mut model = SwarmModel::new(plain(length, 7), HostProfile::new(FAST));
         // It got everything from the seed a second ago.
-        let mirror = model.join(Host { manners, ..Host::new(FAST) }, 0);
+        let mirror = model.join(HostProfile { behaviour, ..HostProfile::new(FAST) }, 0);
         assert!(model.run_until(60_000_000, |model| model.progress(mirror) >= 1.0));
         model.run_until(1_000_000, |_| false);
         let start_us = model.now_us();
-        let crowd: Vec<usize> = (0..8).map(|_| model.join(Host::new(FAST), 0)).collect();
+        let crowd: Vec<usize> = (0..8).map(|_| model.join(HostProfile::new(FAST), 0)).collect();
         assert!(model.run_until(60_000_000, SwarmModel::all_done));
         let end_us = crowd.into_iter().filter_map(|peer| model.done_us(peer)).max().expect("all are done");
         let bound = bound_us(length, FAST, &[FAST; 8], None);
         #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
         let ratio = (end_us - start_us) as f64 / bound as f64;
-        assert!(ratio < most, "a mirror that is {manners:?}: {ratio:.2} bounds of a swarm without it");
+        assert!(ratio < most, "a mirror that is {behaviour:?}: {ratio:.2} bounds of a swarm without it");
     }
 }
 
@@ -241,10 +241,10 @@ fn a_seed_that_was_started_again_helps_where_the_only_other_holder_is_slow() {
     let length = 16 * MIB;
     let mut world = plain(length, 9);
     world.budget_percent = Some(120);
-    let mut model = SwarmModel::new(world, Host::new(FAST));
-    model.keeper(Host::new(MBIT));
+    let mut model = SwarmModel::new(world, HostProfile::new(FAST));
+    model.complete_peer(HostProfile::new(MBIT));
     model.run_until(1_000_000, |_| false);
-    let late = model.join(Host::new(FAST), 0);
+    let late = model.join(HostProfile::new(FAST), 0);
     let start_us = model.now_us();
     assert!(model.run_until(60_000_000, |model| model.progress(late) >= 1.0));
     let took_us = model.now_us() - start_us;
@@ -266,9 +266,9 @@ fn peers_that_only_reach_the_seed_are_served_though_others_have_it_all_budget_or
         let mut world = plain(length, 5);
         world.neighbours = 0;
         world.budget_percent = budget;
-        let mut model = SwarmModel::new(world, Host::new(FAST));
+        let mut model = SwarmModel::new(world, HostProfile::new(FAST));
         for _ in 0..3 {
-            model.join(Host::new(FAST), 0);
+            model.join(HostProfile::new(FAST), 0);
         }
         let report = finish(&mut model, 3, 3 * length * 1_000_000 / FAST);
         assert!(report.complete, "{report:?}");
@@ -302,20 +302,20 @@ fn peers_that_die_and_come_back_hold_up_nobody() {
 }
 
 #[test]
-fn a_swarm_that_was_divided_finishes_once_it_is_whole() {
+fn a_partitioned_swarm_finishes_once_it_is_healed() {
     let (mut model, bound) = crowd(16, 32 * MIB, FAST, FAST, None);
     assert!(model.run_until(10 * bound, |model| model.progress(16) >= 0.3));
-    model.divide(9);
+    model.partition(9);
     model.run_until(10_000_000, |_| false);
     assert!((9..=16).any(|peer| model.done_us(peer).is_none()), "the other half was cut off");
-    model.unite();
+    model.heal();
     let report = finish(&mut model, 16, bound);
     assert!(report.complete, "{report:?}");
 }
 
 #[test]
 fn every_scenario_ends_and_wastes_little() {
-    for scenario in Scenario::ALL {
+    for scenario in SwarmScenario::ALL {
         let report = run(scenario, 30, 16 * MIB, 13);
         assert!(report.complete, "{scenario}: {report:?}");
         assert!(report.waste < 0.02, "{scenario}: {report:?}");
@@ -323,19 +323,19 @@ fn every_scenario_ends_and_wastes_little() {
 }
 
 #[test]
-fn a_crowd_does_not_ask_the_one_that_holds_everything_in_one_moment() {
+fn a_crowd_spreads_its_first_requests_to_a_complete_peer_over_time() {
     let peers = 20;
     let mut world = plain(16 * MIB, 15);
     // Everybody is connected to everybody but the seed.
     world.seed_sessions = 0;
     world.neighbours = 2 * peers;
-    let mut model = SwarmModel::new(world, Host::new(FAST));
-    model.keeper(Host::new(FAST));
+    let mut model = SwarmModel::new(world, HostProfile::new(FAST));
+    model.complete_peer(HostProfile::new(FAST));
     for _ in 0..peers {
-        model.join(Host::new(FAST), 0);
+        model.join(HostProfile::new(FAST), 0);
     }
     assert!(model.run_until(30_000_000, SwarmModel::all_done));
-    let first: Vec<u64> = (2..2 + peers).filter_map(|peer| model.first_asked_us(peer)).collect();
+    let first: Vec<u64> = (2..2 + peers).filter_map(|peer| model.first_request_us(peer)).collect();
     let (soonest, latest) = (first.iter().min().expect("somebody asked"), first.iter().max().expect("as above"));
     assert!(latest - soonest > 25_000, "all asked within {} us", latest - soonest);
     assert!(*latest < 100_000, "somebody began to ask after {latest} us");
@@ -352,7 +352,7 @@ fn table() {
     println!("|---|---|---|---|---|---|");
     for peers in sizes.split(',').map(|size| size.trim().parse().expect("a number of peers")) {
         std::thread::scope(|threads| {
-            for scenario in Scenario::ALL.into_iter().filter(|scenario| scenario.to_string().contains(&named)) {
+            for scenario in SwarmScenario::ALL.into_iter().filter(|scenario| scenario.to_string().contains(&named)) {
                 threads.spawn(move || {
                     let report = run(scenario, peers, 64 * MIB, random_seed);
                     assert!(report.complete, "{scenario} with {peers} peers: {report:?}");

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use updraft::engine::EngineConfig;
-use updraft::engine::io::{Command, Effect, EventKind, Input, Now, Save, StoreEffect};
+use updraft::engine::io::{Effect, EventKind, Input, Now, OperatorCommand, SaveItem, StoreEffect};
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::TopRole;
-use updraft_tests::disk::{Disk, config};
-use updraft_tests::repository::{Signed, TestRepository};
+use updraft_tests::disk::{StoredFiles, config};
+use updraft_tests::repository::{SignedRoles, TestRepository};
 use updraft_tests::virtual_network::VirtualNetwork;
 
 fn me() -> PeerId {
@@ -117,16 +117,22 @@ fn a_log_of_inputs_replays_a_whole_run() {
     network.publish(&mut repository, "1.0.0", &artifact(1, 1));
     assert!(network.run_until(20_000, |n| all_installed(n, 1..=3, "1.0.0")));
     let (product, reason) = ("app".parse::<Product>().expect("a name"), "not on a friday".to_owned());
-    network.command(1, Command::Hold { product: product.clone(), version: None, reason });
+    network.command(1, OperatorCommand::Hold { product: product.clone(), version: None, reason });
     network.publish(&mut repository, "1.1.0", &artifact(1, 2));
     assert!(network.run_until(20_000, |n| all_installed(n, 2..=3, "1.1.0")));
     network.command(
         2,
-        Command::RollBack { product: product.clone(), to: None, hold: true, kept: BTreeMap::new(), wish: 1 },
+        OperatorCommand::RollBack {
+            product: product.clone(),
+            to: None,
+            hold: true,
+            kept: BTreeMap::new(),
+            request_id: 1,
+        },
     );
     assert!(network.run_until(5_000, |n| n.has_installed(2, "1.0.0")));
     assert!(!network.has_installed(1, "1.1.0"), "it is held");
-    network.command(1, Command::Unhold { product, version: None });
+    network.command(1, OperatorCommand::Unhold { product, version: None });
     assert!(network.run_until(20_000, |n| n.has_installed(1, "1.1.0")));
     for node in 0..=3 {
         network.replay(node);
@@ -141,13 +147,13 @@ fn a_split_view_is_found_spreads_stops_installs_and_ends_with_a_new_key() {
     network.disconnect(5);
     let mut fork = repository.clone();
     fork.sign(network.wall().plus_seconds(1));
-    network.tell(5, &fork);
+    network.load_metadata(5, &fork);
     network.publish(&mut repository, "1.0.0", &artifact(1, 1));
     assert!(network.run_until(20_000, |n| all_installed(n, 1..=4, "1.0.0")));
     assert_eq!((network.head_version(5), network.head_version(1)), (2, 2));
 
     network.reconnect(5);
-    let warned = |n: &VirtualNetwork| (0..=5).all(|node| n.told(node, EventKind::Equivocation));
+    let warned = |n: &VirtualNetwork| (0..=5).all(|node| n.emitted(node, EventKind::Equivocation));
     assert!(network.run_until(20_000, warned), "{:?}", network.events(1));
     for node in 0..=5 {
         let found = &network.engine(node).catalog().expect("joined").contradictions;
@@ -161,29 +167,29 @@ fn a_split_view_is_found_spreads_stops_installs_and_ends_with_a_new_key() {
 
     repository.rotate(TopRole::Timestamp, network.wall());
     repository.sign(network.wall());
-    network.tell(0, &repository);
+    network.load_metadata(0, &repository);
     let done = network.run_until(60_000, |n| all_installed(n, 1..=5, "1.1.0"));
     assert!(done, "{:?}", network.events(5));
     for node in 0..=5 {
         assert!(network.engine(node).catalog().expect("joined").contradictions.is_empty());
-        assert!(network.told(node, EventKind::EquivocationCleared));
+        assert!(network.emitted(node, EventKind::EquivocationCleared));
     }
 }
 
 #[test]
-fn a_node_that_joins_later_hears_of_the_proof() {
+fn a_node_that_joins_later_receives_the_proof() {
     let (mut network, mut repository) = fleet(2, 12);
     assert!(network.run_until(5_000, |n| (1..=2).all(|peer| n.head_version(peer) == 1)));
     network.disconnect(2);
     let mut fork = repository.clone();
     fork.sign(network.wall().plus_seconds(1));
-    network.tell(2, &fork);
+    network.load_metadata(2, &fork);
     network.publish(&mut repository, "1.0.0", &artifact(1, 1));
     assert!(network.run_until(20_000, |n| n.has_installed(1, "1.0.0")));
     network.reconnect(2);
-    assert!(network.run_until(20_000, |n| n.told(1, EventKind::Equivocation)));
+    assert!(network.run_until(20_000, |n| n.emitted(1, EventKind::Equivocation)));
     let late = network.add(&repository, true);
-    assert!(network.run_until(20_000, |n| n.told(late, EventKind::Equivocation)), "{:?}", network.events(late));
+    assert!(network.run_until(20_000, |n| n.emitted(late, EventKind::Equivocation)), "{:?}", network.events(late));
     network.run_until(20_000, |_| false);
     assert!(!network.has_installed(late, "1.0.0"));
 }
@@ -196,26 +202,26 @@ fn a_node_with_an_old_root_is_brought_forward_by_its_neighbours() {
     for _ in 0..3 {
         repository.rotate(TopRole::Timestamp, network.wall());
         repository.sign(network.wall());
-        network.tell(0, &repository);
+        network.load_metadata(0, &repository);
     }
     assert!(network.run_until(20_000, |n| (1..=2).all(|peer| n.engine(peer).root_version() == 4)));
     network.disconnect(0);
     network.reconnect(3);
     assert!(network.run_until(20_000, |n| n.engine(3).root_version() == 4), "{:?}", network.events(3));
-    assert!((1..=3).all(|node| !network.told(node, EventKind::PeerBlamed)));
+    assert!((1..=3).all(|node| !network.emitted(node, EventKind::PeerBlamed)));
 }
 
 #[test]
-fn a_seed_says_so_when_somebody_else_signs_with_its_keys() {
+fn a_seed_raises_an_alarm_when_somebody_else_signs_with_its_keys() {
     let (mut network, mut repository) = fleet(2, 15);
     assert!(network.run_until(5_000, |n| (1..=2).all(|peer| n.head_version(peer) == 1)));
     network.publish(&mut repository, "1.0.0", &artifact(1, 1));
     assert!(network.run_until(20_000, |n| all_installed(n, 1..=2, "1.0.0")));
-    assert!(!network.told(0, EventKind::Alarm), "its own heads are no news");
+    assert!(!network.emitted(0, EventKind::Alarm), "its own heads are no news");
     repository.sign(network.wall().plus_seconds(1));
-    network.tell(2, &repository);
+    network.load_metadata(2, &repository);
     assert!(network.run_until(20_000, |n| n.head_version(0) == 3));
-    assert!(network.told(0, EventKind::Alarm), "{:?}", network.events(0));
+    assert!(network.emitted(0, EventKind::Alarm), "{:?}", network.events(0));
 }
 
 #[test]
@@ -223,15 +229,15 @@ fn proof_against_a_key_survives_a_restart() {
     let now = Now { wall: UtcTime::from_unix(1_800_000_000), mono_ms: 0 };
     let repository = TestRepository::new(now.wall);
     let mut disk = repository.disk();
-    let start = |disk: &Disk| disk.start(config(me(), &repository, true), now, |_| {}).0;
+    let start = |disk: &StoredFiles| disk.start(config(me(), &repository, true), now, |_| {}).0;
     let mut engine = start(&disk);
     for seconds in [1, 2] {
-        let Signed { head, files, .. } = repository.clone().sign(now.wall.plus_seconds(seconds));
+        let SignedRoles { head, files, .. } = repository.clone().sign(now.wall.plus_seconds(seconds));
         for effect in engine.handle(Input::Published { head, files }, now) {
             let Effect::Store(StoreEffect::Save(saves)) = effect else { continue };
             disk.metadata.extend(saves.into_iter().filter_map(|save| match save {
-                Save::Metadata { name, bytes } => Some((name, bytes)),
-                Save::Target { .. } | Save::Memory(_) | Save::Original => None,
+                SaveItem::Metadata { name, bytes } => Some((name, bytes)),
+                SaveItem::Target { .. } | SaveItem::Memory(_) | SaveItem::Original => None,
             }));
         }
     }
@@ -241,7 +247,7 @@ fn proof_against_a_key_survives_a_restart() {
 }
 
 #[test]
-fn a_seed_restored_from_a_backup_takes_over_its_peers_head_and_never_forks() {
+fn a_seed_restored_from_a_backup_adopts_its_peers_head_and_never_forks() {
     let (mut network, mut repository) = fleet(4, 6);
     assert!(network.run_until(5_000, |n| (1..=4).all(|peer| n.head_version(peer) == 1)));
     let backup = repository.clone();
@@ -254,10 +260,10 @@ fn a_seed_restored_from_a_backup_takes_over_its_peers_head_and_never_forks() {
     assert!(!network.may_sign());
     assert!(network.run_until(9_000, VirtualNetwork::may_sign), "{:?}", network.events(0));
     assert_eq!(network.head_version(0), 3, "it adopted the head before it might sign");
-    assert!(network.told(0, EventKind::HeadAdopted));
+    assert!(network.emitted(0, EventKind::HeadAdopted));
     network.sign_again();
     assert!(network.run_until(30_000, |n| (0..=4).all(|node| n.head_version(node) == 4)));
-    let forks = (0..=4).filter(|node| network.told(*node, EventKind::Equivocation)).count();
+    let forks = (0..=4).filter(|node| network.emitted(*node, EventKind::Equivocation)).count();
     assert_eq!(forks, 0, "{:?}", network.events(1));
 }
 
@@ -273,7 +279,7 @@ fn a_restored_seed_that_reaches_nobody_signs_nothing_until_a_peer_comes_or_the_o
     }
     network.restore_seed(&old);
     assert!(!network.run_until(600_000, VirtualNetwork::may_sign), "no time that passes makes its metadata newer");
-    assert!(network.told(0, EventKind::MetadataDistrusted));
+    assert!(network.emitted(0, EventKind::MetadataDistrusted));
     // Nor does it know which tickets were closed.
     let newcomer = network.add(&old, true);
     assert!(!network.run_until(30_000, |n| !n.is_alone(newcomer)));
@@ -283,7 +289,7 @@ fn a_restored_seed_that_reaches_nobody_signs_nothing_until_a_peer_comes_or_the_o
     network.sign_again();
     network.reconnect(2);
     assert!(network.run_until(60_000, |n| (0..=newcomer).all(|node| n.head_version(node) == 3)));
-    assert!((0..=newcomer).all(|node| !network.told(node, EventKind::Equivocation)), "{:?}", network.events(1));
+    assert!((0..=newcomer).all(|node| !network.emitted(node, EventKind::Equivocation)), "{:?}", network.events(1));
 
     // Where there is nobody to ask, the operator knows.
     network.restore_seed(&repository);
@@ -296,13 +302,13 @@ fn a_restored_seed_that_reaches_nobody_signs_nothing_until_a_peer_comes_or_the_o
 }
 
 #[test]
-fn a_seed_whose_virtual_machine_was_put_back_to_an_earlier_time_asks_its_peers_before_it_signs() {
+fn a_seed_reverted_to_a_virtual_machine_snapshot_queries_its_peers_before_it_signs() {
     let (mut network, mut repository) = fleet(3, 8);
     assert!(network.run_until(5_000, |n| (0..=3).all(|node| n.head_version(node) == 1)));
     // It still runs, and has forgotten what it signed since.
     network.disconnect(0);
     repository.sign(network.wall());
-    network.tell(1, &repository);
+    network.load_metadata(1, &repository);
     assert!(network.run_until(10_000, |n| (1..=3).all(|peer| n.head_version(peer) == 2)));
     assert!(network.may_sign());
     network.skip_days(1);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use updraft::engine::io::{Command, EventKind};
+use updraft::engine::io::{EventKind, OperatorCommand};
 use updraft::engine::publish::policy::{Change, Setting, Settings};
 use updraft_protocol::members::ShutOut;
 use updraft_protocol::node_status::Labels;
@@ -17,7 +17,7 @@ mod seed;
 /// Milliseconds in which one machine has certainly installed a release, and the next one begun.
 const TURN_MS: u64 = 60_000;
 /// After this time a seed tells of machines that have the turn and are not there.
-const MISSED_MS: u64 = 1_000_000;
+const MISSING_TIMEOUT_MS: u64 = 1_000_000;
 
 fn labels(text: &str) -> Labels {
     let label = |text: &str| text.parse().expect("a label");
@@ -25,19 +25,19 @@ fn labels(text: &str) -> Labels {
 }
 
 /// A seed, and machines with labels. All of them run 1.0.0.
-struct Fleet {
+struct RollingFleet {
     network: VirtualNetwork,
     repository: TestRepository,
     machines: usize,
 }
 
-impl Fleet {
+impl RollingFleet {
     fn new(random_seed: u64, turns: &str, machines: &[&str]) -> Self {
         let mut network = VirtualNetwork::new(random_seed);
         let repository = TestRepository::new(network.wall());
         network.add(&repository, false);
         for machine in machines {
-            network.add_watching(&repository, labels(machine));
+            network.add_with_probation(&repository, labels(machine));
         }
         let mut fleet = Self { network, repository, machines: machines.len() };
         fleet.publish("1.0.0");
@@ -106,7 +106,7 @@ fn installing(network: &VirtualNetwork, machines: usize) -> BTreeSet<usize> {
 #[test]
 fn a_group_installs_in_turns_and_everybody_gets_there() {
     for (random_seed, at_once) in [(1, 1), (2, 2)] {
-        let mut fleet = Fleet::of_web(random_seed, at_once, 6);
+        let mut fleet = RollingFleet::of_web(random_seed, at_once, 6);
         fleet.publish("1.1.0");
         let machines = fleet.machines;
         let is_used = |n: &VirtualNetwork| installing(n, machines).len() == at_once;
@@ -119,7 +119,7 @@ fn a_group_installs_in_turns_and_everybody_gets_there() {
 fn whatever_fails_in_between_no_more_install_at_once() {
     for random_seed in 0..8 {
         let at_once = 1 + usize::try_from(random_seed % 2).expect("small");
-        let mut fleet = Fleet::of_web(100 + random_seed, at_once, 5);
+        let mut fleet = RollingFleet::of_web(100 + random_seed, at_once, 5);
         let mut rng = SmallRng::seed_from_u64(random_seed);
         fleet.publish("1.1.0");
         for step in 0..25 {
@@ -145,16 +145,16 @@ fn whatever_fails_in_between_no_more_install_at_once() {
 
 #[test]
 fn a_release_that_cuts_machines_off_the_network_reaches_one_of_a_group() {
-    let mut fleet = Fleet::of_web(3, 1, 4);
+    let mut fleet = RollingFleet::of_web(3, 1, 4);
     fleet.publish("1.1.0");
     let lost = fleet.run_until_one_installs();
     fleet.network.disconnect(lost);
-    fleet.run(MISSED_MS, 1, |_| false);
+    fleet.run(MISSING_TIMEOUT_MS, 1, |_| false);
     assert_eq!(fleet.installed("1.1.0"), [lost], "the release looks good there");
-    assert!(fleet.network.told(0, EventKind::MachinesGone), "nobody is told: {:#?}", fleet.network.events(0));
+    assert!(fleet.network.emitted(0, EventKind::MachinesGone), "nobody is told: {:#?}", fleet.network.events(0));
 
     let id = fleet.network.id(lost).clone();
-    fleet.network.command(0, Command::EndTurn(id));
+    fleet.network.command(0, OperatorCommand::EndTurn(id));
     let next = fleet.run_until_one_installs();
     assert_ne!(next, lost);
     fleet.network.disconnect(next);
@@ -167,9 +167,9 @@ fn a_release_that_cuts_machines_off_the_network_reaches_one_of_a_group() {
 }
 
 #[test]
-fn a_machine_that_is_removed_or_shut_out_holds_nobody_up() {
+fn a_removed_or_revoked_machine_blocks_no_other() {
     for is_shut_out in [false, true] {
-        let mut fleet = Fleet::of_web(4, 1, 3);
+        let mut fleet = RollingFleet::of_web(4, 1, 3);
         fleet.publish("1.1.0");
         let lost = fleet.run_until_one_installs();
         fleet.network.disconnect(lost);
@@ -178,7 +178,7 @@ fn a_machine_that_is_removed_or_shut_out_holds_nobody_up() {
         if is_shut_out {
             fleet.network.revoke(0, &fleet.repository, [ShutOut::Machine(id)]);
         } else {
-            fleet.network.command(0, Command::ForgetNode(id));
+            fleet.network.command(0, OperatorCommand::ForgetNode(id));
         }
         let others: Vec<usize> = (1..=3).filter(|machine| *machine != lost).collect();
         let have_it = |n: &VirtualNetwork| others.iter().all(|machine| n.has_installed(*machine, "1.1.0"));
@@ -190,7 +190,7 @@ fn a_machine_that_is_removed_or_shut_out_holds_nobody_up() {
 #[test]
 fn a_machine_in_two_groups_waits_for_both() {
     let machines = ["group=web,site=berlin", "group=web", "site=berlin", "site=paris"];
-    let mut fleet = Fleet::new(5, "group=web:1,site=berlin:1", &machines);
+    let mut fleet = RollingFleet::new(5, "group=web:1,site=berlin:1", &machines);
     fleet.publish("1.1.0");
     let have_it = |n: &VirtualNetwork| (1..=4).all(|machine| n.has_installed(machine, "1.1.0"));
     let done = fleet.network.run_until(6 * TURN_MS, |network| {
@@ -203,7 +203,7 @@ fn a_machine_in_two_groups_waits_for_both() {
 
 #[test]
 fn a_smaller_number_waits_for_those_that_have_begun() {
-    let mut fleet = Fleet::of_web(6, 3, 6);
+    let mut fleet = RollingFleet::of_web(6, 3, 6);
     fleet.publish("1.1.0");
     assert!(fleet.run(TURN_MS, 3, |n| installing(n, 6).len() == 3), "fewer install than may");
     let before = fleet.installing();
@@ -219,8 +219,8 @@ fn a_smaller_number_waits_for_those_that_have_begun() {
 }
 
 #[test]
-fn without_a_seed_a_group_waits_unless_an_operator_is_in_a_hurry() {
-    let mut fleet = Fleet::of_web(7, 1, 3);
+fn without_a_seed_a_group_waits_unless_an_operator_forces_the_install() {
+    let mut fleet = RollingFleet::of_web(7, 1, 3);
     fleet.publish("1.1.0");
     let first = fleet.run_until_one_installs();
     fleet.network.disconnect(0);
@@ -229,7 +229,7 @@ fn without_a_seed_a_group_waits_unless_an_operator_is_in_a_hurry() {
     let other = first % 3 + 1;
     let reason = &fleet.network.engine(other).subscriptions()[0].reason;
     assert!(reason.contains("no seed is connected"), "{reason}");
-    let now = Command::Install { product: product(), version: None, skip_rollout: true, wish: 1 };
+    let now = OperatorCommand::Install { product: product(), version: None, skip_rollout: true, request_id: 1 };
     fleet.network.command(other, now);
     assert!(fleet.run(TURN_MS, 1, |n| n.has_installed(other, "1.1.0")), "{:#?}", fleet.network.events(other));
     fleet.network.reconnect(0);
@@ -237,8 +237,8 @@ fn without_a_seed_a_group_waits_unless_an_operator_is_in_a_hurry() {
 }
 
 #[test]
-fn the_way_back_keeps_turns() {
-    let mut fleet = Fleet::of_web(8, 1, 4);
+fn a_rollback_keeps_turns() {
+    let mut fleet = RollingFleet::of_web(8, 1, 4);
     fleet.publish("1.1.0");
     fleet.run_until_installed("1.1.0", 1);
     fleet.network.change_channel(&Change::Back { to: None });
@@ -246,36 +246,36 @@ fn the_way_back_keeps_turns() {
 }
 
 #[test]
-fn the_way_back_waits_for_no_probation() {
-    let mut fleet = Fleet::of_web(8, 1, 2);
+fn a_rollback_waits_for_no_probation() {
+    let mut fleet = RollingFleet::of_web(8, 1, 2);
     fleet.publish("1.1.0");
     let first = fleet.run_until_one_installs();
     // It has never had another release.
-    let newcomer = fleet.network.add_watching(&fleet.repository, labels(""));
+    let newcomer = fleet.network.add_with_probation(&fleet.repository, labels(""));
     assert!(fleet.network.run_until(5_000, |n| n.is_installing(newcomer)));
     fleet.network.change_channel(&Change::Back { to: None });
 
-    let is_back = |n: &VirtualNetwork| n.told(first, EventKind::RolledBack);
+    let is_back = |n: &VirtualNetwork| n.emitted(first, EventKind::RolledBack);
     assert!(fleet.network.run_until(5_000, is_back), "{:#?}", fleet.network.events(first));
-    assert!(!fleet.network.told(first, EventKind::InstallFailed), "nothing has failed there");
+    assert!(!fleet.network.emitted(first, EventKind::InstallFailed), "nothing has failed there");
     assert!(fleet.network.run_until(TURN_MS, |network| {
         assert!(!network.has_installed(newcomer, "1.1.0"));
         network.has_installed(newcomer, "1.0.0")
     }));
-    assert!(!fleet.network.told(newcomer, EventKind::InstallFailed), "nothing has failed there either");
+    assert!(!fleet.network.emitted(newcomer, EventKind::InstallFailed), "nothing has failed there either");
     // Its turn is over.
     fleet.publish("1.2.0");
     fleet.run_until_installed("1.2.0", 1);
 }
 
 #[test]
-fn a_release_that_fails_is_tried_and_taken_back_in_turns() {
-    let mut fleet = Fleet::of_web(9, 1, 4);
+fn a_release_that_fails_is_tried_and_rolled_back_in_turns() {
+    let mut fleet = RollingFleet::of_web(9, 1, 4);
     for machine in 1..=4 {
-        fleet.network.make_ill(machine, "1.1.0");
+        fleet.network.make_unhealthy(machine, "1.1.0");
     }
     fleet.publish("1.1.0");
-    let are_back = |n: &VirtualNetwork| (1..=4).all(|machine| n.told(machine, EventKind::RolledBack));
+    let are_back = |n: &VirtualNetwork| (1..=4).all(|machine| n.emitted(machine, EventKind::RolledBack));
     assert!(fleet.run(9 * TURN_MS, 1, are_back), "{:#?}", fleet.network.events(0));
     assert_eq!(fleet.installed("1.0.0"), [1, 2, 3, 4]);
 }

@@ -30,15 +30,15 @@ const MAX_IDLE_BYTES_PER_SECOND: u64 = 200;
 /// What a node of a few may write to its connections a second. One message a second to each neighbour is more.
 const MAX_QUIET_BYTES_PER_SECOND: u64 = 150;
 /// One look at whether a few nodes are quiet.
-const LOOK: Duration = Duration::from_secs(5);
+const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 /// Looks before it is clear that they will not be.
-const LOOKS: usize = 8;
+const MAX_SAMPLES: usize = 8;
 /// The time for a swarm to come to rest: visitors have left, everybody has found neighbours.
-const SETTLE: Duration = Duration::from_secs(60);
+const SETTLE_PERIOD: Duration = Duration::from_secs(60);
 
 /// What the network moved by now.
 #[derive(Debug, Clone, Copy, Default)]
-struct Traffic {
+struct WireSample {
     /// Written to connections.
     written: u64,
     /// On the loopback interface: bytes with the headers of IP, and packets.
@@ -48,7 +48,7 @@ struct Traffic {
     control: u64,
 }
 
-impl Traffic {
+impl WireSample {
     async fn of(cluster: &Cluster) -> Self {
         let (wire, packets) = loopback();
         let mut traffic = Self { wire, packets, ..Self::default() };
@@ -108,10 +108,10 @@ fn a_few_nodes_fall_silent_once_they_have_nothing_to_do() {
         }
         let mut rates = Vec::new();
         while rates.last().is_none_or(|rate| *rate >= MAX_QUIET_BYTES_PER_SECOND) {
-            assert!(rates.len() < LOOKS, "bytes that a node wrote a second, one look after the other: {rates:?}");
-            let (before, clock) = (Traffic::of(&cluster).await, Instant::now());
-            tokio::time::sleep(LOOK).await;
-            let written = Traffic::of(&cluster).await.since(before).written;
+            assert!(rates.len() < MAX_SAMPLES, "bytes that a node wrote a second, one look after the other: {rates:?}");
+            let (before, clock) = (WireSample::of(&cluster).await, Instant::now());
+            tokio::time::sleep(SAMPLE_PERIOD).await;
+            let written = WireSample::of(&cluster).await.since(before).written;
             rates.push(written / clock.elapsed().as_secs().max(1) / (PEERS as u64 + 1));
         }
         println!("bytes that a node wrote a second, one look after the other: {rates:?}");
@@ -136,10 +136,10 @@ fn a_swarm_that_has_nothing_to_do() {
             })
             .await;
         }
-        tokio::time::sleep(SETTLE).await;
-        let (before, clock) = (Traffic::of(&cluster).await, Instant::now());
+        tokio::time::sleep(SETTLE_PERIOD).await;
+        let (before, clock) = (WireSample::of(&cluster).await, Instant::now());
         tokio::time::sleep(window).await;
-        let traffic = Traffic::of(&cluster).await.since(before);
+        let traffic = WireSample::of(&cluster).await.since(before);
         let node_seconds = clock.elapsed().as_secs() * u64::try_from(count).expect("a few");
         let rate = |bytes: u64| bytes / node_seconds.max(1);
         let sessions = sessions(&cluster).await;

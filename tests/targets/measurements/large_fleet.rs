@@ -3,19 +3,19 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use updraft::control::fleet::{FleetRequest, FleetView, Sort, State};
-use updraft::control::messages::Request;
+use updraft::control::fleet::{FleetOrder, FleetRequest, FleetView, MachineState};
+use updraft::control::messages::ApiRequest;
 use updraft::engine::Engine;
-use updraft::engine::io::{Input, NodeRecord, Now, Remembered, SwarmInput};
+use updraft::engine::io::{Input, NodeRecord, Now, SavedState, SwarmInput};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
-use updraft_protocol::outcome::{Attempt, Outcome};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::{ChannelPolicy, Halt};
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{Control, Hello};
-use updraft_tests::cluster::{ask, product};
+use updraft_protocol::transfer::{ControlMessage, Hello};
+use updraft_tests::cluster::{call, product};
 use updraft_tests::disk::config;
 use updraft_tests::large_fleet;
 use updraft_tests::process::{memory, processor_seconds};
@@ -37,15 +37,18 @@ async fn a_seed_lists_a_large_fleet() {
     let search = |words: &str| page(FleetRequest { search: Some(words.to_owned()), ..FleetRequest::default() });
     let requests = [
         ("the first page", page(FleetRequest::default())),
-        ("the last page", page(FleetRequest { offset: MACHINES - 50, sort: Sort::Version, ..FleetRequest::default() })),
+        (
+            "the last page",
+            page(FleetRequest { offset: MACHINES - 50, sort: FleetOrder::Version, ..FleetRequest::default() }),
+        ),
         ("one machine", page(FleetRequest { name: Some("till-vienna-0004".to_owned()), ..FleetRequest::default() })),
-        ("those that failed", page(FleetRequest { state: Some(State::Failed), ..FleetRequest::default() })),
+        ("those that failed", page(FleetRequest { state: Some(MachineState::Failed), ..FleetRequest::default() })),
         ("two words", search("vienna rollout")),
     ];
     for (what, request) in &requests {
         for _ in 0..3 {
             let start = Instant::now();
-            let view: FleetView = ask(cluster.seed(), Request::Fleet(request.clone())).await.expect("a fleet");
+            let view: FleetView = call(cluster.seed(), ApiRequest::Fleet(request.clone())).await.expect("a fleet");
             assert_eq!(view.nodes_known, u64::from(MACHINES), "nobody is left out");
             println!("{what}: {:?}, {} match", start.elapsed(), view.nodes_matching);
         }
@@ -53,8 +56,9 @@ async fn a_seed_lists_a_large_fleet() {
     // As the dashboard asks.
     let (clock, before) = (Instant::now(), processor_seconds());
     for _ in 0..15 {
-        for request in [Request::Fleet(requests[0].1.clone()), Request::Channels { product: None, channel: None }] {
-            ask::<Value>(cluster.seed(), request).await.expect("answered");
+        for request in [ApiRequest::Fleet(requests[0].1.clone()), ApiRequest::Channels { product: None, channel: None }]
+        {
+            call::<Value>(cluster.seed(), request).await.expect("answered");
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
@@ -81,7 +85,7 @@ fn machine(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
 }
 
 /// All that a machine says to its seed while it installs a release: it connects, waits, begins, ends, and leaves.
-fn words(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
+fn install_inputs(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
     let closed = ClosedGate {
         product: product(),
         channel: Channel::stable(),
@@ -89,8 +93,8 @@ fn words(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
         reason: "it is being downloaded".to_owned(),
         opens_at: None,
     };
-    let status = |closed, minor, outcome: Option<Outcome>| {
-        let last = outcome.map(|outcome| Attempt {
+    let status = |closed, minor, outcome: Option<InstallOutcome>| {
+        let last = outcome.map(|outcome| InstallReport {
             number: 1,
             version: semver::Version::new(1, 1, 0),
             artifact,
@@ -100,13 +104,13 @@ fn words(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
         });
         let record = ProductRecord { runs: Some(semver::Version::new(1, minor, 0)), last };
         let products = [((product(), Channel::stable()), record)].into();
-        Control::Status(Box::new(NodeStatus { closed, products, ..NodeStatus::default() }))
+        ControlMessage::Status(Box::new(NodeStatus { closed, products, ..NodeStatus::default() }))
     };
     let messages = [
-        Control::Hello(Hello { root_version: 1, timestamp_version: 1, ..Hello::default() }),
+        ControlMessage::Hello(Hello { root_version: 1, timestamp_version: 1, ..Hello::default() }),
         status(vec![closed], 0, None),
-        status(Vec::new(), 0, Some(Outcome::Began)),
-        status(Vec::new(), 1, Some(Outcome::Installed)),
+        status(Vec::new(), 0, Some(InstallOutcome::Began)),
+        status(Vec::new(), 1, Some(InstallOutcome::Installed)),
     ];
     let connected = SwarmInput::Connected {
         peer: peer.clone(),
@@ -120,14 +124,14 @@ fn words(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
 }
 
 /// A seed, and the time that it has spent deciding.
-struct Seed {
+struct TimedSeed {
     engine: Engine,
     now: Now,
     spent: Duration,
 }
 
-impl Seed {
-    fn hear(&mut self, input: Input) {
+impl TimedSeed {
+    fn handle(&mut self, input: Input) {
         let start = Instant::now();
         drop(self.engine.handle(input, self.now));
         self.spent += start.elapsed();
@@ -136,13 +140,13 @@ impl Seed {
 
 #[test]
 #[ignore = "a measurement of a hundred thousand machines, run by name"]
-fn a_seed_hears_a_large_fleet() {
+fn a_seed_takes_the_reports_of_a_large_fleet() {
     let start = UtcTime::from_unix(1_800_000_000);
     let mut repository = TestRepository::new(start);
     repository.publish("1.0.0", b"1.0.0", start);
     let now = Now { wall: start, mono_ms: 0 };
     let (engine, _) = repository.disk().start(config(peer(MACHINES), &repository, true), now, |_| ());
-    let mut seed = Seed { engine, now, spent: Duration::ZERO };
+    let mut seed = TimedSeed { engine, now, spent: Duration::ZERO };
     let (mut machines, mut nodes) = (Vec::new(), Vec::new());
     for number in 0..MACHINES {
         let (peer, node) = machine(number, start);
@@ -150,13 +154,13 @@ fn a_seed_hears_a_large_fleet() {
         nodes.push((peer, node));
     }
     let before = super::ALLOCATOR.allocated();
-    seed.hear(Input::Remembered(Box::new(Remembered { nodes, ..Remembered::default() })));
-    seed.hear(Input::Tick);
+    seed.handle(Input::Restore(Box::new(SavedState { nodes, ..SavedState::default() })));
+    seed.handle(Input::Tick);
     println!("{MACHINES} machines are known after {:?}", seed.spent);
     println!("what is counted of them takes {} MiB", (super::ALLOCATOR.allocated().saturating_sub(before)) >> 20);
 
     let artifact = *repository.publish("1.1.0", b"1.1.0", start).artifact();
-    let halt = Some(Halt { failures_percent: 20, min_reports: 5, silence_s: Some(600) });
+    let halt = Some(HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: Some(600) });
     let policy = ChannelPolicy {
         since: Some(start),
         halt,
@@ -166,9 +170,9 @@ fn a_seed_hears_a_large_fleet() {
     repository.set_channel(&policy, start);
     let signed = repository.sign(start);
     seed.spent = Duration::ZERO;
-    seed.hear(Input::Published { head: signed.head, files: signed.files });
+    seed.handle(Input::Published { head: signed.head, files: signed.files });
     seed.now.mono_ms += 2_000;
-    seed.hear(Input::Tick);
+    seed.handle(Input::Tick);
     println!("a publication takes {:?}", seed.spent);
 
     seed.spent = Duration::ZERO;
@@ -178,10 +182,10 @@ fn a_seed_hears_a_large_fleet() {
         while seed.now.mono_ms < until_ms {
             seed.now.mono_ms += 100;
             seed.now.wall = start.plus_seconds(i64::try_from(seed.now.mono_ms / 1_000).expect("small"));
-            seed.hear(Input::Tick);
+            seed.handle(Input::Tick);
         }
-        for input in words(peer, artifact) {
-            seed.hear(Input::Swarm(input));
+        for input in install_inputs(peer, artifact) {
+            seed.handle(Input::Swarm(input));
         }
     }
     let share = 100.0 * seed.spent.as_secs_f64() / f64::from(u32::try_from(ROLLOUT_S).expect("small"));
@@ -191,5 +195,5 @@ fn a_seed_hears_a_large_fleet() {
     let all = u64::from(MACHINES);
     let tally = seed.engine.tally(&(product(), Channel::stable()));
     assert_eq!((seed.engine.fleet().len() as u64, tally.installed, tally.votes), (all, all, all), "nobody is left out");
-    assert_eq!(seed.engine.census().states, [(State::Current, all)].into());
+    assert_eq!(seed.engine.fleet_counters().states, [(MachineState::Current, all)].into());
 }

@@ -17,11 +17,11 @@ use updraft_tests::process::memory;
 use super::{number, runtime};
 
 /// Pause between two rounds of looking at every node, for each of them: looking costs the nodes time.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a run took.
 #[derive(Debug)]
-struct Report {
+struct ScaleReport {
     nodes: usize,
     bytes: u64,
     pieces: u64,
@@ -72,7 +72,7 @@ async fn all(
             panic!("{what}: {} of {} nodes are still without: {last:#?}", still.len(), peers.len());
         }
         missing = still;
-        tokio::time::sleep(PAUSE * u32::try_from(peers.len()).unwrap_or(u32::MAX)).await;
+        tokio::time::sleep(POLL_INTERVAL * u32::try_from(peers.len()).unwrap_or(u32::MAX)).await;
     }
 }
 
@@ -97,9 +97,9 @@ async fn since(nodes: &[TestNode], before: &[u64]) -> Vec<u64> {
 }
 
 /// `places` is how many peers the seed lets in.
-async fn run(nodes: usize, places: usize, bytes: usize, quiet: Duration, deadline: Duration) -> Report {
+async fn run(nodes: usize, seed_peers: usize, bytes: usize, quiet: Duration, deadline: Duration) -> ScaleReport {
     let began = Instant::now();
-    let mut cluster = Cluster::start_seed(|config| config.settings.max_peers = places).await;
+    let mut cluster = Cluster::start_seed(|config| config.settings.max_peers = seed_peers).await;
     cluster.add_mirrors(nodes, |_| {}).await;
     let head = head_version(&status(cluster.seed()).await);
     all(&cluster.peers, "the first head", deadline, |status| head_version(status) >= head).await;
@@ -143,7 +143,7 @@ async fn run(nodes: usize, places: usize, bytes: usize, quiet: Duration, deadlin
         unsolicited_bytes += transfer.bytes_unsolicited;
         rejected_bytes += transfer.bytes_rejected;
     }
-    let report = Report {
+    let report = ScaleReport {
         nodes,
         bytes: published.size_bytes,
         pieces: u64::from(published.pieces),
@@ -166,7 +166,7 @@ async fn run(nodes: usize, places: usize, bytes: usize, quiet: Duration, deadlin
     report
 }
 
-impl Report {
+impl ScaleReport {
     #[expect(clippy::cast_precision_loss, reason = "for people")]
     fn print(&self) {
         let nodes = u64::try_from(self.nodes).expect("few");
@@ -204,8 +204,8 @@ impl Report {
 fn two_hundred_nodes() {
     let (nodes, mebibytes) = (number("UPDRAFT_SCALE_NODES", 200), number("UPDRAFT_SCALE_MIB", 16));
     let quiet = Duration::from_secs(10);
-    let places = number("UPDRAFT_SCALE_PLACES", nodes + 8);
-    let report = runtime(nodes).block_on(run(nodes, places, mebibytes << 20, quiet, Duration::from_secs(900)));
+    let seed_peers = number("UPDRAFT_SCALE_PLACES", nodes + 8);
+    let report = runtime(nodes).block_on(run(nodes, seed_peers, mebibytes << 20, quiet, Duration::from_secs(900)));
     report.print();
     assert_eq!(report.rejected_bytes, 0, "nobody lies here");
 }

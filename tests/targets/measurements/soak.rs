@@ -18,7 +18,7 @@ const RELEASE_BYTES: usize = 1 << 20;
 /// Releases after which caches and pools have their size.
 const WARM: usize = 10;
 /// A swarm is at rest after this.
-const REST: Duration = Duration::from_secs(7);
+const SETTLE_PERIOD: Duration = Duration::from_secs(7);
 /// Bytes that one more release may cost the three nodes together, for good: its signed entry at each, its piece
 /// list at the seed, and what is remembered of it.
 const MAX_KEPT_BYTES: usize = 40 << 10;
@@ -29,7 +29,7 @@ const MAX_MORE_DESCRIPTORS: usize = 12;
 
 /// The process at rest, after so many releases.
 #[derive(Debug, Clone, Copy)]
-struct Sample {
+struct ResourceSample {
     releases: usize,
     kept_bytes: usize,
     resident_bytes: u64,
@@ -64,23 +64,23 @@ async fn release(cluster: &Cluster, numbers: std::ops::RangeInclusive<usize>) ->
 }
 
 /// What the process has. Now and then a node does something: the least counts.
-async fn sample(releases: usize) -> Sample {
+async fn sample(releases: usize) -> ResourceSample {
     let (mut kept_bytes, mut descriptors) = (usize::MAX, usize::MAX);
     for _ in 0..20 {
         kept_bytes = kept_bytes.min(super::ALLOCATOR.allocated());
         descriptors = descriptors.min(super::open_descriptors());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    Sample { releases, kept_bytes, resident_bytes: memory("self", "VmRSS:"), descriptors }
+    ResourceSample { releases, kept_bytes, resident_bytes: memory("self", "VmRSS:"), descriptors }
 }
 
 /// Bytes that each release between two looks has cost for good.
-fn kept_each(warm: Sample, end: Sample) -> usize {
+fn kept_each(warm: ResourceSample, end: ResourceSample) -> usize {
     end.kept_bytes.saturating_sub(warm.kept_bytes) / (end.releases - warm.releases)
 }
 
 /// Waits until memory and descriptors are those of the warm process again: what is lost for good never comes back.
-async fn is_flat(warm: Sample, releases: usize, most: usize) {
+async fn is_flat(warm: ResourceSample, releases: usize, most: usize) {
     until_found("the return to the memory and descriptors of the warm process", async || {
         let now = sample(releases).await;
         let is_flat = kept_each(warm, now) <= most && now.descriptors <= warm.descriptors + MAX_MORE_DESCRIPTORS;
@@ -92,7 +92,7 @@ async fn is_flat(warm: Sample, releases: usize, most: usize) {
 
 /// What lies on a node's disk and should not, if anything: peers hold the release that runs and the one before, the
 /// seed everything that is listed.
-fn untidy(node: &TestNode, is_seed: bool, listed: usize) -> Option<String> {
+fn leftovers(node: &TestNode, is_seed: bool, listed: usize) -> Option<String> {
     let metadata = fs::read_dir(node.data_dir.join("metadata")).expect("readable").flatten().next();
     let metadata = metadata.expect("one repository").path();
     let (artifacts, releases) = if is_seed { (listed, 0) } else { (2, 2) };
@@ -115,7 +115,7 @@ async fn disks_are_tidy(cluster: &Cluster, count: usize) {
     let listed = count.min(usize::try_from(KEPT_VERSIONS).expect("few"));
     let nodes = || cluster.peers.iter().map(|peer| (peer, false)).chain([(seed, true)]);
     let started = Instant::now();
-    while let Some(left) = nodes().find_map(|(node, is_seed)| untidy(node, is_seed, listed)) {
+    while let Some(left) = nodes().find_map(|(node, is_seed)| leftovers(node, is_seed, listed)) {
         assert!(started.elapsed() < DEADLINE, "{left}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -128,7 +128,7 @@ async fn a_release_costs_no_more_for_those_that_came_before() {
     let _alone = super::ALONE.lock().await;
     let cluster = Cluster::start(2).await;
     release(&cluster, 1..=WARM).await;
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(SETTLE_PERIOD).await;
     let warm = sample(WARM).await;
     release(&cluster, WARM + 1..=COUNT).await;
     is_flat(warm, COUNT, MAX_KEPT_BYTES_AT_FIRST).await;
@@ -151,7 +151,7 @@ async fn two_hundred_releases() {
     for releases in [WARM, 50, 100, 150, COUNT] {
         let mut times = release(&cluster, done + 1..=releases).await;
         times.sort_unstable();
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(SETTLE_PERIOD).await;
         let sample = sample(releases).await;
         println!(
             "{releases:>8} {:>9} {:>13} {:>12} {:>18.3}",

@@ -13,18 +13,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use updraft::engine::io::{Direction, InstallState, JournalEntry};
+use updraft::engine::io::{InstallDirection, InstallState, JournalEntry};
 use updraft::{InstallDir, PackOptions, StateDb, pack};
-use updraft_protocol::release::{Format, Release};
+use updraft_protocol::release::{ArtifactFormat, Release};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::noise;
-use updraft_tests::process::{Program, installing_peer, memory, processor_seconds, run_to_end, say, seed, write};
+use updraft_tests::process::{
+    TestProgram, installing_peer, memory, print_note, processor_seconds, run_to_end, seed, write,
+};
 use updraft_tests::repository::release_of;
 
-const PROGRAM: Program = Program(env!("CARGO_BIN_EXE_updraft"));
+const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft"));
 
 /// How long a peer does nothing before that is measured.
-const IDLE: Duration = Duration::from_secs(2);
+const IDLE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Files of the large tree.
 pub(super) const FILES: usize = 10_000;
@@ -36,7 +38,7 @@ pub(super) const BYTES: usize = 500_000_000;
 const ROUNDS: usize = 5;
 
 /// What installing may take of what `tar` takes.
-const MOST: f64 = 1.5;
+const MAX_RATIO: f64 = 1.5;
 
 /// Bytes of memory that unpacking may take beyond what the process has anyway.
 const MEMORY_BYTES: u64 = 64 << 20;
@@ -65,22 +67,23 @@ pub(super) fn grow(root: &Path, files: usize, bytes: usize) {
     }
 }
 
-struct Bench {
+struct InstallBench {
     directory: PathBuf,
     artifact: PathBuf,
     release: Release,
     state: StateDb,
 }
 
-impl Bench {
+impl InstallBench {
     fn new(directory: &Path, files: usize, bytes: usize) -> Self {
         let (tree, artifact) = (directory.join("tree"), directory.join("artifact.tar.zst"));
         grow(&tree, files, bytes);
         let mut output = BufWriter::new(fs::File::create(&artifact).expect("writable"));
-        let packed = pack(&tree, &mut output, &PackOptions { level: 3, latest: None }, &mut |_| ()).expect("packed");
+        let packed = pack(&tree, &mut output, &PackOptions { level: 3, max_mtime: None }, &mut |_| ()).expect("packed");
         drop(output);
         fs::remove_dir_all(&tree).expect("removable");
-        let release = release_of("app", "1.0.0", "app.tar.zst", Format::TarZst, &packed.manifest, packed.content);
+        let release =
+            release_of("app", "1.0.0", "app.tar.zst", ArtifactFormat::TarZst, &packed.manifest, packed.content);
         let state = StateDb::open(&directory.join("state.db")).expect("opens");
         Self { directory: directory.to_owned(), artifact, release, state }
     }
@@ -131,7 +134,7 @@ impl Bench {
             from: None,
             to: None,
             attempts: 0,
-            direction: Direction::Forward,
+            direction: InstallDirection::Forward,
             remaining_ms: None,
             reason: None,
             last: None,
@@ -169,7 +172,7 @@ pub(super) fn disk() -> tempfile::TempDir {
 #[ignore = "a measurement: run it in release, on a machine that does nothing else"]
 fn installing_takes_little_more_than_tar_and_sync() {
     let scratch = disk();
-    let bench = Bench::new(scratch.path(), FILES, BYTES);
+    let bench = InstallBench::new(scratch.path(), FILES, BYTES);
     let (mut tar, mut install) = (Vec::new(), Vec::new());
     for round in 1..=ROUNDS {
         let before = processor_seconds();
@@ -178,18 +181,18 @@ fn installing_takes_little_more_than_tar_and_sync() {
         install.push(bench.install());
         let (tar_work, install_work) = (between - before, processor_seconds() - between);
         let (tar, install) = (tar[round - 1].as_secs_f64(), install[round - 1].as_secs_f64());
-        say(&format!(
+        print_note(&format!(
             "round {round}: tar and sync {tar:.2} s, install {install:.2} s (processor: {tar_work:.1} s, {install_work:.1} s, removal included)"
         ));
     }
     let (tar, install) = (spread(tar), spread(install));
     let ratio = install[1] / tar[1];
-    say(&format!(
+    print_note(&format!(
         "{FILES} files, {} MB (artifact {} MB), least, median and most of {ROUNDS}: tar and sync {tar:.2?} s, install {install:.2?} s, ratio {ratio:.2}",
         bench.release.content.length / 1_000_000,
         bench.release.length / 1_000_000
     ));
-    assert!(ratio <= MOST, "installing takes {ratio:.2} times as long as tar and sync");
+    assert!(ratio <= MAX_RATIO, "installing takes {ratio:.2} times as long as tar and sync");
 }
 
 #[test]
@@ -199,13 +202,13 @@ fn memory_does_not_grow_with_the_artifact() {
         .into_iter()
         .map(|(files, bytes)| {
             let scratch = disk();
-            let bench = Bench::new(scratch.path(), files, bytes);
+            let bench = InstallBench::new(scratch.path(), files, bytes);
             peak_of(|| {
                 bench.install();
             })
         })
         .collect();
-    say(&format!("memory to install 8 MB: {} KiB, 80 MB: {} KiB", peaks[0] >> 10, peaks[1] >> 10));
+    print_note(&format!("memory to install 8 MB: {} KiB, 80 MB: {} KiB", peaks[0] >> 10, peaks[1] >> 10));
     assert!(peaks.iter().all(|peak| *peak < MEMORY_BYTES), "{peaks:?}");
 }
 
@@ -232,13 +235,13 @@ fn peer_peaks(bytes: usize) -> (u64, u64) {
     let (mut peer, _) = installing_peer(PROGRAM, scratch.path(), "peer", &seed.ticket(&[]));
     peer.until("the catalog", |status| !status.subscriptions.is_empty());
     let process = peer.process().pid().to_string();
-    std::thread::sleep(IDLE);
+    std::thread::sleep(IDLE_PERIOD);
     fs::write(format!("/proc/{process}/clear_refs"), "5").expect("Linux lets a user do this to his processes");
     let idle = memory(&process, "VmRSS:");
     seed.publish(&source, "1.0.0", &[]);
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
     let anonymous = memory(&process, "RssAnon:");
-    say(&format!(
+    print_note(&format!(
         "{} MB: idle {} KiB, at most {} KiB, in the end {} KiB ({} KiB of these anonymous)",
         bytes / 1_000_000,
         idle >> 10,
@@ -253,6 +256,6 @@ fn peer_peaks(bytes: usize) -> (u64, u64) {
 #[ignore = "a measurement: half a gigabyte goes from a seed to a peer"]
 fn the_memory_of_a_peer_does_not_grow_with_the_artifact() {
     let (small, large) = (peer_peaks(50_000_000), peer_peaks(500_000_000));
-    say(&format!("above idle: {} KiB for 50 MB, {} KiB for 500 MB", small.1 >> 10, large.1 >> 10));
+    print_note(&format!("above idle: {} KiB for 50 MB, {} KiB for 500 MB", small.1 >> 10, large.1 >> 10));
     assert!(small.1 < MEMORY_BYTES && large.1 < MEMORY_BYTES, "{small:?} {large:?}");
 }

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use updraft::engine::install::release_dir;
 use updraft::engine::io::PatchStep;
-use updraft::{Contents, InstallDir, PackOptions, make_patch, pack};
+use updraft::{ArtifactFiles, InstallDir, PackOptions, make_patch, pack};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
-use updraft_protocol::release::{Format, ManifestRef, Release};
+use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release};
 use updraft_tests::process::run_to_end;
 use updraft_tests::repository::release_of;
 
@@ -27,23 +27,24 @@ const CHANGED: usize = 20;
 const LEVEL: u8 = 3;
 
 /// Two releases, and a patch from one to the other.
-struct Update {
+struct UpdateBench {
     directory: PathBuf,
     artifacts: [PathBuf; 2],
     patch: PathBuf,
     step: PatchStep,
 }
 
-impl Update {
+impl UpdateBench {
     fn new(directory: &Path) -> Self {
         let tree = directory.join("tree");
         grow(&tree, FILES, BYTES);
         let pack = |version: &str| {
             let path = directory.join(version);
             let mut output = BufWriter::new(fs::File::create(&path).expect("writable"));
-            let options = PackOptions { level: LEVEL.into(), latest: None };
+            let options = PackOptions { level: LEVEL.into(), max_mtime: None };
             let packed = pack(&tree, &mut output, &options, &mut |_| ()).expect("packed");
-            let release = release_of("app", version, "app.tar.zst", Format::TarZst, &packed.manifest, packed.content);
+            let release =
+                release_of("app", version, "app.tar.zst", ArtifactFormat::TarZst, &packed.manifest, packed.content);
             (path, Arc::new(release))
         };
         let (old, from) = pack("1.0.0");
@@ -57,7 +58,7 @@ impl Update {
         fs::remove_dir_all(&tree).expect("removable");
         let read = |path: &Path, release: &Release| {
             let content = tempfile::tempfile_in(directory).expect("a file");
-            Contents::read(path, Format::TarZst, &release.content, content).expect("readable")
+            ArtifactFiles::read(path, ArtifactFormat::TarZst, &release.content, content).expect("readable")
         };
         let bytes = make_patch(&read(&old, &from), &read(&new, &to)).expect("a patch");
         let patch = directory.join("patch");
@@ -100,7 +101,7 @@ impl Update {
 #[ignore = "a measurement: run it in release, on a machine that does nothing else"]
 fn an_update_by_patch_touches_only_what_changed() {
     let scratch = disk();
-    let update = Update::new(scratch.path());
+    let update = UpdateBench::new(scratch.path());
     println!("{CHANGED} of {FILES} files changed; the patch has {} bytes", update.step.patch.length);
     let mut times: [Vec<Duration>; 2] = Default::default();
     for round in 1..=3 {

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use updraft_tests::cluster::has_installed;
-use updraft_tests::process::{Node, plain, seed, until, write};
+use updraft_tests::process::{NodeProcess, plain, seed, until, write};
 
 use crate::PROGRAM;
 
 /// A seed that has published 1.0.0 of these products.
-fn seed_with(scratch: &Path, products: &[&str]) -> Node {
+fn seed_with(scratch: &Path, products: &[&str]) -> NodeProcess {
     let seed = seed(PROGRAM, scratch);
     let tree = scratch.join("tree");
     for product in products {
@@ -31,18 +31,18 @@ fn a_machine_installs_what_is_assigned_to_its_label_and_keeps_what_was_written_w
     let settings =
         format!("labels = {{ site = \"berlin\" }}\n[assigned]\ndirectory = \"{}/{{product}}\"\n", apps.display());
     write(&data_dir.join("updraft.toml"), settings);
-    let mut peer = Node::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
+    let mut peer = NodeProcess::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
     write(&apps.join("app/current/notes"), "mine");
 
     // Whatever was installed before a restart is known after it.
     peer.kill();
-    peer.start_again();
+    peer.restart();
     peer.until("1.0.0 again", |status| has_installed(status, "1.0.0"));
     peer.kill();
     // It gets another name.
     seed.run(["assign", "tool", "--to", "site=berlin", "--instead-of", "app"]).succeeded();
-    peer.start_again();
+    peer.restart();
     until("the end of the old one in the history", || {
         let history = peer.json(["history", "app"]);
         let last = &history["entries"][0];
@@ -73,7 +73,7 @@ fn the_seed_sees_why_a_machine_does_not_take_what_is_assigned_to_it() {
     assert_eq!((assigned_to("tool"), assigned_to("updraft")), (Value::Null, json!(["all"])));
     seed.run(["assign", "tool", "--all"]).succeeded();
     let peer = ["peer", "--join", &seed.ticket(&[]), "--mirror", "app"];
-    let _peer = Node::start(PROGRAM, &scratch.path().join("peer"), peer);
+    let _peer = NodeProcess::start(PROGRAM, &scratch.path().join("peer"), peer);
     until("the reason", || {
         let fleet = seed.json(["fleet", "--why", "--product", "tool"]);
         let blocked = &fleet["nodes"][0]["products"][0];

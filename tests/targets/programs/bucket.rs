@@ -9,7 +9,7 @@ use std::time::Duration;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::noise;
 use updraft_tests::object_store::{IP, SeaweedFs, give_credentials, ports};
-use updraft_tests::process::{Node, installing_peer, plain, write};
+use updraft_tests::process::{NodeProcess, installing_peer, plain, write};
 
 use super::clients::clients;
 use crate::PROGRAM;
@@ -18,14 +18,14 @@ use crate::PROGRAM;
 const ALARMS: [&str; 3] = ["stole", "equivocation", "another seed runs"];
 
 /// Machines, and a bucket.
-struct Site {
+struct BucketFixture {
     scratch: tempfile::TempDir,
     store: SeaweedFs,
     /// Where the seeds on the machines `one` and `two` listen. A ticket names both.
     addresses: Vec<String>,
 }
 
-impl Site {
+impl BucketFixture {
     /// The machine `one` has a repository.
     fn open(init: &[&str]) -> Option<Self> {
         let weed = clients("conda/bin/weed")?.join("conda/bin/weed");
@@ -41,14 +41,14 @@ impl Site {
         self.scratch.path().join(name)
     }
 
-    fn seed(&self, name: &str, arguments: &[&str]) -> Node {
+    fn seed(&self, name: &str, arguments: &[&str]) -> NodeProcess {
         give_credentials(&self.directory(name));
         let (address, arguments) = (&self.addresses[usize::from(name == "two")], arguments.iter().copied());
         let arguments = ["seed", "--http", "127.0.0.1:0"].into_iter().chain(arguments);
-        Node::start_at(PROGRAM, &self.directory(name), address, arguments)
+        NodeProcess::start_at(PROGRAM, &self.directory(name), address, arguments)
     }
 
-    fn take_over(&self, name: &str) -> Node {
+    fn take_over(&self, name: &str) -> NodeProcess {
         let (bucket, key) = (self.store.bucket(), self.directory("one").join("bucket.key"));
         self.seed(name, &["--take-over", &bucket, "--bucket-key", plain(&key)])
     }
@@ -62,14 +62,14 @@ impl Site {
         words.map(str::to_owned).into()
     }
 
-    fn publish(&self, seed: &Node, version: &str) {
+    fn publish(&self, seed: &NodeProcess, version: &str) {
         seed.run(self.publication(version)).succeeded();
     }
 }
 
 #[test]
 fn machines_install_from_the_bucket_and_from_a_copy_in_it_while_there_is_no_seed() {
-    let Some(site) = Site::open(&["--guests"]) else { return };
+    let Some(site) = BucketFixture::open(&["--guests"]) else { return };
     let mut seed = site.seed("one", &["--bucket", &site.store.bucket()]);
     site.publish(&seed, "1.0.0");
     let copy = site.store.bucket().replace("updates?", "updates/copy?");
@@ -89,8 +89,8 @@ fn machines_install_from_the_bucket_and_from_a_copy_in_it_while_there_is_no_seed
 }
 
 /// Each time, the seed that was in charge is in the middle of a publication, and was killed or still runs.
-fn take_over_again_and_again(times: u64) {
-    let Some(site) = Site::open(&[]) else { return };
+fn fail_over_repeatedly(times: u64) {
+    let Some(site) = BucketFixture::open(&[]) else { return };
     let mut seed = site.seed("one", &["--bucket", &site.store.bucket()]);
     site.publish(&seed, "1.0.0");
     let mut published = vec!["1.0.0".to_owned()];
@@ -124,12 +124,12 @@ fn take_over_again_and_again(times: u64) {
 }
 
 #[test]
-fn seeds_take_over_from_each_other_and_nothing_is_lost() {
-    take_over_again_and_again(4);
+fn seeds_fail_over_and_nothing_is_lost() {
+    fail_over_repeatedly(4);
 }
 
 #[test]
 #[ignore = "takes minutes: the same fifty times"]
-fn seeds_take_over_from_each_other_fifty_times() {
-    take_over_again_and_again(50);
+fn seeds_fail_over_fifty_times() {
+    fail_over_repeatedly(50);
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use updraft_tests::process::{Ended, Node, installing_peer, plain, run_to_end, seed, until, write};
+use updraft_tests::process::{CommandRun, NodeProcess, installing_peer, plain, run_to_end, seed, until, write};
 
 use crate::{ERROR, NOTHING_TO_DO, OK, PROGRAM, USAGE, VERIFICATION_FAILED};
 
@@ -21,17 +21,17 @@ fn text(value: &Value) -> &str {
 }
 
 /// Somebody who holds keys in a directory of his own, and no repository.
-struct Holder {
+struct KeyHolder {
     keys: PathBuf,
     nowhere: PathBuf,
 }
 
-impl Holder {
+impl KeyHolder {
     fn new(scratch: &Path, name: &str) -> Self {
         Self { keys: scratch.join(name), nowhere: scratch.join("no-node-here") }
     }
 
-    fn run(&self, arguments: &[&str]) -> Ended {
+    fn run(&self, arguments: &[&str]) -> CommandRun {
         PROGRAM.run(&self.nowhere, arguments.iter().chain(&["--keys", plain(&self.keys)]))
     }
 
@@ -41,7 +41,7 @@ impl Holder {
         self.keys.join(format!("{name}.pub"))
     }
 
-    fn sign(&self, command: &str, file: &Path) -> Ended {
+    fn sign(&self, command: &str, file: &Path) -> CommandRun {
         self.run(&[command, "sign", plain(file), "--yes"])
     }
 }
@@ -59,7 +59,7 @@ fn tree(scratch: &Path) -> PathBuf {
     tree
 }
 
-fn publish(data_dir: &Path, tree: &Path, product: &str, version: &str) -> Ended {
+fn publish(data_dir: &Path, tree: &Path, product: &str, version: &str) -> CommandRun {
     PROGRAM.run(data_dir, ["publish", plain(tree), "--product", product, "--version", version])
 }
 
@@ -85,7 +85,7 @@ fn three_holders_take_over_the_root_and_two_of_them_renew_it() {
     let scratch = scratch();
     let data_dir = repository(scratch.path());
     let at = |name: &str| scratch.path().join(name);
-    let holders = ["alice", "bob", "carol"].map(|name| Holder::new(scratch.path(), name));
+    let holders = ["alice", "bob", "carol"].map(|name| KeyHolder::new(scratch.path(), name));
     let [alice, bob, carol] = &holders;
     let publics = [alice.generate("alice"), bob.generate("bob"), carol.generate("carol")];
     let old = key_ids(&data_dir, "root").remove(0);
@@ -131,8 +131,8 @@ fn three_holders_take_over_the_root_and_two_of_them_renew_it() {
 fn a_ceremony_file_that_somebody_altered_is_refused_by_everybody() {
     let scratch = scratch();
     let data_dir = repository(scratch.path());
-    let thief = Holder::new(scratch.path(), "thief");
-    let honest = Holder::new(scratch.path(), "honest");
+    let thief = KeyHolder::new(scratch.path(), "thief");
+    let honest = KeyHolder::new(scratch.path(), "honest");
     let (evil, good) = (thief.generate("evil"), honest.generate("good"));
     let file = scratch.path().join("rotation.json");
     let add = format!("timestamp={}", plain(&good));
@@ -205,7 +205,7 @@ fn a_new_root_outlives_restarts_of_the_seed() {
     let before = seed.status().repository.clone();
     assert_eq!(before.root_version, 3, "snapshot and targets are the root's to change, the others are not");
     seed.kill();
-    seed.start_again();
+    seed.restart();
     let after = seed.status().repository.clone();
     assert_eq!(after.root_version, 3);
     let version =
@@ -219,8 +219,8 @@ fn a_product_is_added_by_those_who_hold_the_targets_key() {
     let scratch = scratch();
     let data_dir = repository(scratch.path());
     let tree = tree(scratch.path());
-    let holder = Holder::new(scratch.path(), "holder");
-    let publisher = Holder::new(scratch.path(), "publisher");
+    let holder = KeyHolder::new(scratch.path(), "holder");
+    let publisher = KeyHolder::new(scratch.path(), "publisher");
     move_away(&data_dir, "targets", &holder.keys);
     publish(&data_dir, &tree, "tool", "1.0.0").failed(ERROR, "updraft targets draft --add-product tool=");
     let public = publisher.generate("tool-publisher");
@@ -249,7 +249,7 @@ fn a_publishers_key_is_replaced_and_what_it_signed_stays() {
     let data_dir = repository(scratch.path());
     let tree = tree(scratch.path());
     publish(&data_dir, &tree, "app", "1.0.0").succeeded();
-    let publisher = Holder::new(scratch.path(), "publisher");
+    let publisher = KeyHolder::new(scratch.path(), "publisher");
     let public = publisher.generate("new-publisher");
     let file = scratch.path().join("publisher.json");
     let rotate = ["key", "rotate", "releases-app", "--new", plain(&public), "--yes", "--output", plain(&file)];
@@ -260,7 +260,7 @@ fn a_publishers_key_is_replaced_and_what_it_signed_stays() {
     publish(&data_dir, &tree, "app", "1.0.1").failed(ERROR, "releases-app cannot be signed here");
     PROGRAM.run(&data_dir, ["key", "import", plain(&publisher.keys.join("new-publisher.pem"))]).succeeded();
     publish(&data_dir, &tree, "app", "1.0.1").succeeded();
-    let node = Node::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
+    let node = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
     assert_eq!(node.releases().releases.len(), 2, "the release of the old key is still there");
 }
 
@@ -290,7 +290,7 @@ fn a_seed_without_its_offline_keys_says_what_it_cannot_do_and_where_it_can_be_do
     let seed = seed(PROGRAM, scratch.path());
     let tree = tree(scratch.path());
     publish(&seed.data_dir, &tree, "app", "1.0.0").succeeded();
-    let warned = |node: &Node| node.status().warnings.iter().any(|warning| warning.contains("offline keys"));
+    let warned = |node: &NodeProcess| node.status().warnings.iter().any(|warning| warning.contains("offline keys"));
     assert!(warned(&seed));
     let safe = scratch.path().join("safe");
     for label in ["root", "targets", "releases-app"] {
@@ -361,7 +361,7 @@ fn openssl_reads_an_encrypted_key_and_writes_one() {
     if Command::new("openssl").arg("version").output().is_err() {
         return;
     }
-    let holder = Holder::new(scratch.path(), "holder");
+    let holder = KeyHolder::new(scratch.path(), "holder");
     let secret = scratch.path().join("secret");
     write(&secret, "correct horse\n");
     holder.run(&["key", "generate", "ours", "--passphrase-file", plain(&secret)]).succeeded();
@@ -399,7 +399,7 @@ fn a_seed_whose_online_key_is_encrypted_does_not_start_and_says_how_it_would() {
     PROGRAM.run(&data_dir, ["doctor"]).failed_quietly(ERROR, "timestamp");
     let unlock = ["key", "passphrase", "timestamp", "--remove", "--passphrase-file", plain(&secret)];
     PROGRAM.run(&data_dir, unlock).succeeded();
-    let node = Node::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
+    let node = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
     assert_eq!(node.json(["status"])["role"], "seed");
 }
 
@@ -410,7 +410,7 @@ trait FailedQuietly {
     fn failed_quietly(self, code: i32, part: &str);
 }
 
-impl FailedQuietly for Ended {
+impl FailedQuietly for CommandRun {
     fn failed_quietly(self, code: i32, part: &str) {
         assert_eq!(self.code, Some(code), "{self:#?}");
         assert!(self.stdout.contains(part), "'{part}' is not in {self:#?}");
@@ -432,7 +432,7 @@ fn the_doctor_finds_a_fresh_seed_worth_warnings_and_an_open_key_file_a_problem()
     for name in ["config", "control", "repository", "modes", "online_keys", "sizes", "clock"] {
         assert_eq!(check(&stopped, name), ["ok"], "{name}");
     }
-    let node = Node::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
+    let node = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
     assert_eq!(check(&node.json(["doctor"]), "control"), ["ok"]);
     drop(node);
     let key = data_dir.join("keys/root.pem");

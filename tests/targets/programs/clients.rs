@@ -8,7 +8,7 @@ use std::process::Command;
 
 use rustix::process::geteuid;
 use updraft_tests::http;
-use updraft_tests::process::{Node, plain, run_to_end, say, seed, write};
+use updraft_tests::process::{NodeProcess, plain, print_note, run_to_end, seed, write};
 
 use crate::PROGRAM;
 
@@ -16,11 +16,11 @@ pub(super) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/
 
 /// Where the clients are installed, if `needed` is there: a path below that place, or a command.
 pub(super) fn clients(needed: &str) -> Option<PathBuf> {
-    let place = std::env::var_os("UPDRAFT_TEST_CLIENTS").map(PathBuf::from);
+    let clients_dir = std::env::var_os("UPDRAFT_TEST_CLIENTS").map(PathBuf::from);
     let is_command = |name: &str| run_to_end(Command::new("which").arg(name), "which").code == Some(0);
-    let found = place.filter(|place| place.join(needed).exists() || is_command(needed));
+    let found = clients_dir.filter(|clients_dir| clients_dir.join(needed).exists() || is_command(needed));
     if found.is_none() {
-        say(&format!(
+        print_note(&format!(
             "skipped: there is no {needed}; run tests/clients/install DIR, and set UPDRAFT_TEST_CLIENTS to DIR"
         ));
     }
@@ -30,19 +30,19 @@ pub(super) fn clients(needed: &str) -> Option<PathBuf> {
 /// The same for clients that refuse to run for anybody but root.
 fn clients_for_root(needed: &[&str]) -> Option<PathBuf> {
     if !geteuid().is_root() {
-        say(&format!("skipped: only root can run {}", needed[0]));
+        print_note(&format!("skipped: only root can run {}", needed[0]));
         return None;
     }
     needed.iter().map(|name| clients(name)).collect::<Option<Vec<_>>>()?.pop()
 }
 
 /// A peer that has installed and serves a tree, and has lost its seed.
-struct Site {
-    peer: Node,
+struct ClientFixture {
+    peer: NodeProcess,
     scratch: tempfile::TempDir,
 }
 
-impl Site {
+impl ClientFixture {
     /// `make` writes the tree that is published.
     fn open(make: impl FnOnce(&Path)) -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -52,7 +52,7 @@ impl Site {
         let directory = directory.display();
         let row = format!("[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{directory}\"\nserve = true\n");
         write(&data_dir.join("updraft.toml"), format!("http = \"127.0.0.1:0\"\n{row}"));
-        let peer = Node::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
+        let peer = NodeProcess::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
         make(&tree);
         seed.publish(&tree, "1.0.0", &[]);
         peer.until("the install", |status| status.subscriptions[0].installed.as_deref() == Some("1.0.0"));
@@ -66,78 +66,78 @@ impl Site {
 }
 
 /// Publishes with one half of a script, and updates with the other. Returns what that said.
-fn update(interpreter: &str, script: &str, place: &Path) -> String {
+fn update(interpreter: &str, script: &str, clients_dir: &Path) -> String {
     let run = |arguments: &[&str]| {
         let mut command = Command::new(interpreter);
         command.arg(Path::new(SCRIPTS).join(script)).args(arguments);
-        command.env("NODE_PATH", place.join("npm/node_modules")).env("PYTHONPATH", place.join("python"));
+        command.env("NODE_PATH", clients_dir.join("npm/node_modules")).env("PYTHONPATH", clients_dir.join("python"));
         run_to_end(&mut command, script).succeeded().stdout
     };
-    let site = Site::open(|tree| drop(run(&["publish", plain(tree)])));
+    let site = ClientFixture::open(|tree| drop(run(&["publish", plain(tree)])));
     let tree = site.scratch.path().join("tree");
     run(&["update", &site.url(), plain(&tree)])
 }
 
 #[test]
 fn apt_get_installs_from_a_peer() {
-    let Some(place) = clients("apt-get").filter(|_| clients("gpg").is_some()) else { return };
-    let said = update("bash", "apt.sh", &place);
+    let Some(clients_dir) = clients("apt-get").filter(|_| clients("gpg").is_some()) else { return };
+    let said = update("bash", "apt.sh", &clients_dir);
     assert!(said.contains("updated to 2.0.0+b~1"), "{said}");
 }
 
 #[test]
 fn dnf_installs_from_a_peer() {
-    let Some(place) = clients_for_root(&["dnf", "rpmbuild", "createrepo_c"]) else { return };
-    let said = update("bash", "dnf.sh", &place);
+    let Some(clients_dir) = clients_for_root(&["dnf", "rpmbuild", "createrepo_c"]) else { return };
+    let said = update("bash", "dnf.sh", &clients_dir);
     assert!(said.contains("updated to demo-2.0.0-1"), "{said}");
 }
 
 #[test]
 fn pacman_installs_from_a_peer() {
-    let Some(place) = clients_for_root(&["pacman"]) else { return };
-    let said = update("bash", "pacman.sh", &place);
+    let Some(clients_dir) = clients_for_root(&["pacman"]) else { return };
+    let said = update("bash", "pacman.sh", &clients_dir);
     assert!(said.contains("updated to demo-2.0.0-1"), "{said}");
 }
 
 #[test]
 fn electron_updater_gets_the_changed_blocks_from_a_peer() {
-    let Some(place) = clients("npm/node_modules/electron-updater") else { return };
-    let said = update("node", "electron-app.js", &place);
+    let Some(clients_dir) = clients("npm/node_modules/electron-updater") else { return };
+    let said = update("node", "electron-app.js", &clients_dir);
     assert!(said.contains("updated to 2.0.0: demo-2.0.0.AppImage"), "{said}");
     assert!(said.contains("To download") && !said.contains("fallback"), "it asks for several ranges at once: {said}");
 }
 
 #[test]
 fn velopack_updates_from_a_peer() {
-    let Some(place) = clients("python/velopack") else { return };
-    let said = update("python3", "velopack-app.py", &place);
+    let Some(clients_dir) = clients("python/velopack") else { return };
+    let said = update("python3", "velopack-app.py", &clients_dir);
     assert!(said.contains("updated to 2.0.0"), "{said}");
 }
 
 #[test]
 fn skopeo_pulls_an_image_from_a_peer() {
-    let Some(place) = clients("skopeo") else { return };
-    let said = update("python3", "image.py", &place);
+    let Some(clients_dir) = clients("skopeo") else { return };
+    let said = update("python3", "image.py", &clients_dir);
     assert!(said.contains("updated to 2.0.0"), "{said}");
 }
 
 #[test]
 fn pip_and_npm_install_from_a_peer() {
-    let Some(place) = clients("npm") else { return };
-    let said = update("python3", "indexes.py", &place);
+    let Some(clients_dir) = clients("npm") else { return };
+    let said = update("python3", "indexes.py", &clients_dir);
     assert!(said.contains("pip installed version = '2.0.0'") && said.contains("npm installed 2.0.0"), "{said}");
 }
 
 #[test]
 fn python_tuf_downloads_from_a_peer() {
-    let Some(place) = clients("python/tuf") else { return };
-    let site = Site::open(|tree| write(&tree.join("bin/app"), "the program"));
+    let Some(clients_dir) = clients("python/tuf") else { return };
+    let site = ClientFixture::open(|tree| write(&tree.join("bin/app"), "the program"));
     let (address, path) = (site.peer.http(), |name: &str| site.scratch.path().join(name));
     write(&path("root.json"), http::get(&address, "/metadata/1.root.json", &[]).body);
     let releases = http::get(&address, "/update", &[]).json();
     let target = releases["releases"][0]["target"].as_str().expect("a release is offered").to_owned();
     let mut command = Command::new("python3");
-    command.env("PYTHONPATH", place.join("python")).arg(Path::new(SCRIPTS).join("../targets/tuf_client.py"));
+    command.env("PYTHONPATH", clients_dir.join("python")).arg(Path::new(SCRIPTS).join("../targets/tuf_client.py"));
     command.arg(format!("http://{address}")).arg(path("root.json")).arg(path("tuf")).arg(&target);
     let answer = run_to_end(&mut command, "python-tuf").succeeded().json();
     assert_eq!(answer["targets"][&target]["sha256"], releases["releases"][0]["sha256"]);
@@ -149,7 +149,7 @@ fn a_mirror_has_the_builds_of_other_platforms_and_formats() {
     let mut seed = seed(PROGRAM, scratch.path());
     let data_dir = scratch.path().join("peer");
     write(&data_dir.join("updraft.toml"), "[[subscriptions]]\nproduct = \"app\"\nplatforms = \"all\"\n");
-    let peer = Node::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
+    let peer = NodeProcess::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
     let platforms = ["linux-x86_64-deb", "macos-aarch64", "windows-x86_64"];
     for platform in platforms {
         let file = scratch.path().join(platform);

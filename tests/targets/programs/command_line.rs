@@ -4,16 +4,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
-use updraft_tests::process::{Ended, plain, write};
+use updraft_tests::process::{CommandRun, plain, write};
 
 use crate::{BLOCKED_BY_POLICY, ERROR, NODE_UNREACHABLE, NOTHING_TO_DO, PROGRAM, USAGE, VERIFICATION_FAILED};
 
 mod documents;
+mod environment;
 mod inspecting;
 mod publishing;
 mod releases;
 mod repository;
-mod surroundings;
 
 fn scratch() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
@@ -26,7 +26,7 @@ fn repository(scratch: &Path) -> PathBuf {
     data_dir
 }
 
-fn publish(data_dir: &Path, path: &Path, version: &str, more: &[&str]) -> Ended {
+fn publish(data_dir: &Path, path: &Path, version: &str, more: &[&str]) -> CommandRun {
     let arguments = ["publish", plain(path), "--product", "app", "--version", version];
     PROGRAM.run(data_dir, arguments.iter().chain(more))
 }
@@ -55,7 +55,7 @@ fn count(path: &Path) -> usize {
 }
 
 #[test]
-fn what_makes_no_sense_is_a_usage_error() {
+fn invalid_arguments_are_a_usage_error() {
     let scratch = scratch();
     for arguments in [
         &["explode"][..],

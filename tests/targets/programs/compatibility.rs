@@ -18,8 +18,8 @@ use updraft::control::views::StatusView;
 use updraft_protocol::ticket::Ticket;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::http;
-use updraft_tests::itself::until_status;
-use updraft_tests::process::{Running, plain, say, spawn, until, write};
+use updraft_tests::process::{ChildProcess, plain, print_note, spawn, until, write};
+use updraft_tests::self_update::until_status;
 
 use crate::PROGRAM;
 
@@ -38,12 +38,12 @@ pub(super) fn recordings() -> Vec<PathBuf> {
 }
 
 /// The recorded nodes, in a directory of their own.
-struct Site {
-    nodes: Vec<Running>,
+struct RecordedNodes {
+    nodes: Vec<ChildProcess>,
     scratch: TempDir,
 }
 
-impl Site {
+impl RecordedNodes {
     fn of(recording: &Path) -> Self {
         let data = File::open(recording.join("data.tar.xz")).expect("it was recorded");
         let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -70,7 +70,7 @@ impl Site {
 
     /// Starts both nodes. The machine installs what was published while it was away. Returns the recorded ticket, with the
     /// address at which the seed is now.
-    fn go_on(&mut self) -> String {
+    fn resume(&mut self) -> String {
         let seed = self.start(SEED, &["seed", "--http", "127.0.0.1:0"]);
         // The directory is a copy, and its signatures may have expired years ago.
         PROGRAM.json(&self.path(SEED), ["metadata", "trust"]);
@@ -87,9 +87,9 @@ impl Site {
     }
 
     /// Asks a node as somebody did then: by a command, at the HTTP server, or at the local API.
-    fn ask(&self, node: &str, question: &str, body: &Value) -> Value {
+    fn replay(&self, node: &str, request: &str, body: &Value) -> Value {
         let data_dir = self.path(node);
-        let (method, path) = question.split_once(' ').expect("a method and a path");
+        let (method, path) = request.split_once(' ').expect("a method and a path");
         if method == "updraft" {
             return PROGRAM.json(&data_dir, path.split(' '));
         }
@@ -110,15 +110,15 @@ impl Site {
         let mut answer = String::new();
         socket.read_to_string(&mut answer).expect("an answer");
         let json = answer.split("\r\n\r\n").nth(1).unwrap_or_default();
-        serde_json::from_str(json).unwrap_or_else(|error| panic!("{question}: {error}: {answer}"))
+        serde_json::from_str(json).unwrap_or_else(|error| panic!("{request}: {error}: {answer}"))
     }
 }
 
-impl Drop for Site {
+impl Drop for RecordedNodes {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for node in &self.nodes {
-                say(&format!("---- log of process {}\n{}", node.pid(), node.stderr()));
+                print_note(&format!("---- log of process {}\n{}", node.pid(), node.stderr()));
             }
         }
     }
@@ -146,19 +146,19 @@ fn lost(path: &str, then: &Value, now: &Value, is_kept: IsKept) -> Vec<String> {
 }
 
 #[test]
-fn a_seed_and_a_machine_go_on_where_they_stopped_and_answer_as_they_did() {
+fn a_seed_and_a_machine_resume_where_they_stopped_and_respond_as_they_did() {
     for recording in recordings() {
-        let mut site = Site::of(&recording);
-        let ticket = site.go_on();
+        let mut site = RecordedNodes::of(&recording);
+        let ticket = site.resume();
         let answers = fs::read_to_string(recording.join("answers.json")).expect("it was recorded");
         let answers: Vec<(String, String, Value, Value)> = serde_json::from_str(&answers).expect("JSON");
-        for (node, question, body, then) in answers {
-            let now = site.ask(&node, &question, &body);
+        for (node, request, body, then) in answers {
+            let now = site.replay(&node, &request, &body);
             // What was not known may be known now, and the other way round.
             let is_kept: IsKept =
                 |then, now| then.is_null() || now.is_null() || discriminant(then) == discriminant(now);
             let lost = lost("", &then, &now, is_kept);
-            assert!(lost.is_empty(), "{}: {node}: {question}: {lost:#?}", recording.display());
+            assert!(lost.is_empty(), "{}: {node}: {request}: {lost:#?}", recording.display());
         }
 
         let tree = site.path("tree");
@@ -186,11 +186,11 @@ const ADDED: &str = "
 #[test]
 fn what_a_later_version_has_added_stays_and_disturbs_nobody() {
     for recording in recordings() {
-        let mut site = Site::of(&recording);
+        let mut site = RecordedNodes::of(&recording);
         for name in [SEED, MACHINE] {
             site.database(name).execute_batch(ADDED).expect("added");
         }
-        let known = |site: &Site| -> Vec<(String, String, String)> {
+        let known = |site: &RecordedNodes| -> Vec<(String, String, String)> {
             let database = site.database(SEED);
             let query = "SELECT key, value ->> 'first_seen', later FROM facts WHERE key LIKE 'node %' ORDER BY key";
             let mut query = database.prepare(query).expect("valid");
@@ -198,7 +198,7 @@ fn what_a_later_version_has_added_stays_and_disturbs_nobody() {
             rows.collect::<Result<_, _>>().expect("readable")
         };
         let before = known(&site);
-        site.go_on();
+        site.resume();
         assert_eq!(known(&site), before, "the seed knows its machines");
         let query = "SELECT later FROM facts WHERE key LIKE 'journal %'";
         let later: String = site.database(MACHINE).query_row(query, [], |row| row.get(0)).expect("readable");

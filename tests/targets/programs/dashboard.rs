@@ -6,14 +6,14 @@ use std::time::Instant;
 use serde_json::json;
 use updraft_tests::browser::Browser;
 use updraft_tests::large_fleet;
-use updraft_tests::process::{Running, say, until};
+use updraft_tests::process::{ChildProcess, print_note, until};
 
 use crate::PROGRAM;
 
 const MACHINES: u32 = 10_000;
 
 /// The addresses that the command has shown so far.
-fn addresses(dashboard: &Running) -> Vec<String> {
+fn addresses(dashboard: &ChildProcess) -> Vec<String> {
     dashboard.stdout().lines().map(str::to_owned).collect()
 }
 
@@ -21,7 +21,7 @@ fn addresses(dashboard: &Running) -> Vec<String> {
 async fn a_browser_answers_five_questions_about_a_large_fleet() {
     let profiles = tempfile::tempdir().expect("a directory");
     let Some(mut browser) = Browser::start(&profiles.path().join("a")) else {
-        say("skipped: there is no Chromium here (apt-get install chromium)");
+        print_note("skipped: there is no Chromium here (apt-get install chromium)");
         return;
     };
     let (seed, data_dir) = large_fleet::start(MACHINES).await;
@@ -36,22 +36,22 @@ async fn a_browser_answers_five_questions_about_a_large_fleet() {
         // The browser itself needs seconds for its first page.
         let (page, _) = address.split_once('#').expect("a code");
         browser.open(&format!("{page}?ask=runs"));
-        browser.shows("This page needs a code");
+        browser.wait_for_text("This page needs a code");
         let started = Instant::now();
         browser.resize(1_440, 900);
         browser.open(&address);
-        browser.shows("4,316 of 9,950 machines run the newest release");
-        say(&format!("the first view of {MACHINES} machines took {} ms", started.elapsed().as_millis()));
+        browser.wait_for_text("4,316 of 9,950 machines run the newest release");
+        print_note(&format!("the first view of {MACHINES} machines took {} ms", started.elapsed().as_millis()));
         assert_eq!(browser.value("location.hash"), "", "the code stays out of the history");
         each_question_has_its_answer(&mut browser);
-        judges_well(&mut browser);
+        scripts_decide_correctly(&mut browser);
         fits_a_phone(&mut browser);
         changes_a_rollout(&mut browser);
 
         // The code was used. The terminal shows another one.
         let mut other = Browser::start(&profiles.path().join("b")).expect("as before");
         other.open(&address);
-        other.shows("This page needs a code");
+        other.wait_for_text("This page needs a code");
         until("another address", || addresses(&dashboard).get(1).filter(|next| **next != address).cloned());
     });
     drop(dashboard);
@@ -61,7 +61,7 @@ async fn a_browser_answers_five_questions_about_a_large_fleet() {
 /// Each question has its answer, by keyboard.
 fn each_question_has_its_answer(browser: &mut Browser) {
     // The text of a machine is text.
-    browser.shows("<img src=x onerror=alert(1)>");
+    browser.wait_for_text("<img src=x onerror=alert(1)>");
     assert_eq!(browser.value("document.querySelectorAll('main img').length"), 0);
     for (key, parts) in [
         ("2", ["Yes. app 1.1.0 is on its way", "The seed pauses the rollout at 20 %"]),
@@ -72,26 +72,26 @@ fn each_question_has_its_answer(browser: &mut Browser) {
     ] {
         browser.press(key);
         for part in parts {
-            browser.shows(part);
+            browser.wait_for_text(part);
         }
     }
     browser.press("/");
     browser.call("Input.insertText", &json!({ "text": "till-vienna-0004" }));
-    browser.shows("1 machine");
+    browser.wait_for_text("1 machine");
     assert_eq!(
         browser.value("location.search"),
         "?ask=runs&search=till-vienna-0004",
         "a view can be sent to a colleague"
     );
     browser.value("document.querySelector('tbody a').click()");
-    browser.shows("Not connected for a long time");
+    browser.wait_for_text("Not connected for a long time");
     browser.call("HeapProfiler.collectGarbage", &json!({}));
     let heap = browser.call("Runtime.getHeapUsage", &json!({}))["usedSize"].as_f64().expect("a number");
     assert!(heap < 100e6, "the page needs {heap} bytes");
 }
 
 /// Where the scripts of the page decide something, they are asked themselves.
-fn judges_well(browser: &mut Browser) {
+fn scripts_decide_correctly(browser: &mut Browser) {
     // A name is text of a stranger, and a command is copied into a shell.
     let machine = json!({ "id": "12D3KooW00000004", "name": "till-7;id>/tmp/x", "state": "gone", "product": "app" });
     let command = format!("import('/words.js').then(({{ explain }}) => explain({machine}).command)");
@@ -155,7 +155,7 @@ fn fits_a_phone(browser: &mut Browser) {
 
 fn changes_a_rollout(browser: &mut Browser) {
     browser.press("2");
-    is_told_why_not(browser);
+    shows_a_refusal(browser);
     for (button, question, text, result) in [
         ("Pause", "Pause: app stable?", "too slow", "too slow"),
         ("Resume", "The stages go on where they stopped", "", "Yes. app 1.1.0 is on its way"),
@@ -166,27 +166,27 @@ fn changes_a_rollout(browser: &mut Browser) {
         until(button, || {
             (browser.value(&format!("{found}.map((button) => button.click()).length")) == 1).then_some(())
         });
-        browser.shows(question);
+        browser.wait_for_text(question);
         if !text.is_empty() {
             browser.call("Input.insertText", &json!({ "text": text }));
         }
         browser.value("document.querySelector('dialog button[value=yes]').click()");
-        until("the end of the change", || (browser.value(IS_ASKING) == false).then_some(()));
-        browser.shows(result);
+        until("the end of the change", || (browser.value(IS_DIALOG_OPEN) == false).then_some(()));
+        browser.wait_for_text(result);
         if button == "Pause" {
             // On a phone, each view says so.
             browser.press("1");
-            browser.shows("Is the rollout healthy? No, 1 channel is paused");
+            browser.wait_for_text("Is the rollout healthy? No, 1 channel is paused");
             browser.press("2");
         }
     }
 }
 
-const IS_ASKING: &str = "document.querySelector('dialog').open";
+const IS_DIALOG_OPEN: &str = "document.querySelector('dialog').open";
 
 /// The reason stays until somebody has read it.
-fn is_told_why_not(browser: &mut Browser) {
-    browser.shows("Pause");
+fn shows_a_refusal(browser: &mut Browser) {
+    browser.wait_for_text("Pause");
     let change = json!({ "product": "nobody", "channel": "stable", "change": "pause" }).to_string();
     // A button of its own: one of the page would keep the change until the node has answered again.
     let button = "const button = document.body.appendChild(document.createElement('button'))";
@@ -194,7 +194,7 @@ fn is_told_why_not(browser: &mut Browser) {
     browser.value("document.querySelector('dialog button[value=yes]').click()");
     let said = "document.querySelector('dialog output').value";
     until("the reason", || browser.value(said).as_str().is_some_and(|said| !said.is_empty()).then_some(()));
-    assert_eq!(browser.value(IS_ASKING), true);
+    assert_eq!(browser.value(IS_DIALOG_OPEN), true);
     browser.value("document.querySelector('dialog button[value=\"\"]').click()");
 }
 
@@ -207,10 +207,10 @@ async fn show_a_large_fleet() {
     let mut shown = 0;
     while dashboard.ended().is_none() {
         for address in addresses(&dashboard).iter().skip(shown) {
-            say(address);
+            print_note(address);
             shown += 1;
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
-    say(&dashboard.stderr());
+    print_note(&dashboard.stderr());
 }

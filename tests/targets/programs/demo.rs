@@ -6,7 +6,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use serde_json::json;
 use updraft_tests::browser::Browser;
-use updraft_tests::process::{plain, say, until};
+use updraft_tests::process::{plain, print_note, until};
 
 use crate::PROGRAM;
 
@@ -44,7 +44,7 @@ fn the_demo_shows_what_it_promises_and_the_readme_has_a_true_picture_of_it() {
     });
     match browser {
         Some(mut browser) => the_page_is_as_in_the_picture(&mut browser, &address),
-        None => say("skipped: there is no Chromium here (apt-get install chromium)"),
+        None => print_note("skipped: there is no Chromium here (apt-get install chromium)"),
     }
 
     let said = demo.stdout();
@@ -67,7 +67,7 @@ fn the_page_is_as_in_the_picture(browser: &mut Browser, address: &str) {
     browser.resize(1_280, 640);
     browser.open(&address.replace("/#", "/?ask=rollout#"));
     for part in IN_PICTURE {
-        browser.shows(part);
+        browser.wait_for_text(part);
     }
     if std::env::var_os(NEW_PICTURE).is_some() {
         // A rollout that has just begun is no sight yet.

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use updraft::this_platform;
 use updraft_tests::http;
-use updraft_tests::process::{Node, plain, run_to_end, seed, until, write};
+use updraft_tests::process::{NodeProcess, plain, run_to_end, seed, until, write};
 
 use super::clients::{SCRIPTS, clients};
 use crate::PROGRAM;
@@ -14,15 +14,15 @@ use crate::PROGRAM;
 const DEVICES: [&str; 2] = ["device-1", "device-2"];
 
 /// A peer that has a release of `app` and lost its seed.
-struct Mirror {
-    peer: Node,
+struct FeedPeer {
+    peer: NodeProcess,
     /// Of each device.
     tokens: [String; 2],
     // Dropped last: the peer writes to it as long as it lives.
     scratch: tempfile::TempDir,
 }
 
-impl Mirror {
+impl FeedPeer {
     /// `make` returns the file that is published as 2.0.0, below the directory that it is given.
     fn of(make: impl FnOnce(&Path) -> PathBuf) -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -34,7 +34,7 @@ impl Mirror {
         seed.run(["publish", plain(&other), "--product", "other", "--version", "2.0.0"]).succeeded();
         let ticket = seed.ticket(&[]);
         let arguments = ["peer", "--join", &ticket, "--mirror", "app", "--http", "127.0.0.1:0"];
-        let peer = Node::start(PROGRAM, &scratch.path().join("peer"), arguments);
+        let peer = NodeProcess::start(PROGRAM, &scratch.path().join("peer"), arguments);
         peer.until("the release", |status| status.subscriptions[0].installed.as_deref() == Some("2.0.0"));
         let token = |name| seed.json(["token", name])["token"].as_str().expect("the contract says so").to_owned();
         let tokens = DEVICES.map(token);
@@ -42,55 +42,55 @@ impl Mirror {
         Self { peer, tokens, scratch }
     }
 
-    fn get(&self, path: &str) -> http::Answer {
+    fn get(&self, path: &str) -> http::TestResponse {
         http::get(&self.peer.http(), path, &[])
     }
 
     /// Has an installed program update itself from a path of the peer. Returns what it said.
-    fn update(&self, interpreter: &str, script: &str, path: &str, place: &Path) -> String {
+    fn update(&self, interpreter: &str, script: &str, path: &str, clients_dir: &Path) -> String {
         let url = format!("http://{}{path}", self.peer.http());
         let directory = self.scratch.path().join("files");
-        run(interpreter, script, place, &["update", &url, plain(&directory)])
+        run(interpreter, script, clients_dir, &["update", &url, plain(&directory)])
     }
 }
 
-fn run(interpreter: &str, script: &str, place: &Path, arguments: &[&str]) -> String {
+fn run(interpreter: &str, script: &str, clients_dir: &Path, arguments: &[&str]) -> String {
     let mut command = Command::new(interpreter);
-    let path = format!("{}:{}", place.join("bin").display(), std::env::var("PATH").unwrap_or_default());
+    let path = format!("{}:{}", clients_dir.join("bin").display(), std::env::var("PATH").unwrap_or_default());
     command.arg(Path::new(SCRIPTS).join(script)).args(arguments).env("PATH", path);
-    command.env("NODE_PATH", place.join("npm/node_modules")).env("PYTHONPATH", place.join("python"));
+    command.env("NODE_PATH", clients_dir.join("npm/node_modules")).env("PYTHONPATH", clients_dir.join("python"));
     run_to_end(&mut command, script).succeeded().stdout
 }
 
 /// What the first half of a script writes, by its name below the directory.
-fn written(interpreter: &str, script: &str, place: &Path, name: &str) -> impl FnOnce(&Path) -> PathBuf {
+fn written(interpreter: &str, script: &str, clients_dir: &Path, name: &str) -> impl FnOnce(&Path) -> PathBuf {
     move |directory| {
-        run(interpreter, script, place, &["publish", plain(directory)]);
+        run(interpreter, script, clients_dir, &["publish", plain(directory)]);
         directory.join(name)
     }
 }
 
 #[test]
 fn electron_updater_updates_from_a_feed_of_a_peer() {
-    let Some(place) = clients("npm/node_modules/electron-updater") else { return };
-    let mirror = Mirror::of(written("node", "electron-app.js", &place, "demo-2.0.0.AppImage"));
-    let said = mirror.update("node", "electron-app.js", "/feeds/electron/app", &place);
+    let Some(clients_dir) = clients("npm/node_modules/electron-updater") else { return };
+    let mirror = FeedPeer::of(written("node", "electron-app.js", &clients_dir, "demo-2.0.0.AppImage"));
+    let said = mirror.update("node", "electron-app.js", "/feeds/electron/app", &clients_dir);
     assert!(said.contains("updated to 2.0.0: demo-2.0.0.AppImage"), "{said}");
 }
 
 #[test]
 fn velopack_updates_from_a_feed_of_a_peer() {
-    let Some(place) = clients("python/velopack") else { return };
-    let mirror = Mirror::of(written("python3", "velopack-app.py", &place, "demo-2.0.0-full.nupkg"));
-    let said = mirror.update("python3", "velopack-app.py", "/feeds/velopack/app", &place);
+    let Some(clients_dir) = clients("python/velopack") else { return };
+    let mirror = FeedPeer::of(written("python3", "velopack-app.py", &clients_dir, "demo-2.0.0-full.nupkg"));
+    let said = mirror.update("python3", "velopack-app.py", "/feeds/velopack/app", &clients_dir);
     assert!(said.contains("updated to 2.0.0"), "{said}");
 }
 
 #[test]
 fn swupdate_installs_from_a_peer_and_reports() {
-    let Some(place) = clients("bin/swupdate") else { return };
-    let mirror = Mirror::of(written("python3", "device.py", &place, "update.swu"));
-    let said = mirror.update("python3", "device.py", &format!("/token/{}/app", mirror.tokens[0]), &place);
+    let Some(clients_dir) = clients("bin/swupdate") else { return };
+    let mirror = FeedPeer::of(written("python3", "device.py", &clients_dir, "update.swu"));
+    let said = mirror.update("python3", "device.py", &format!("/token/{}/app", mirror.tokens[0]), &clients_dir);
     assert!(said.contains("updated to 2.0.0"), "{said}");
 }
 
@@ -99,8 +99,8 @@ const SIGNATURE: &str = include_str!("../../clients/tauri/app.sig");
 const PUBLIC_KEY: &str = include_str!("../../clients/tauri/app.pub");
 const FOR_TAURI: &str = "the new version";
 
-fn signed_for_tauri() -> Mirror {
-    Mirror::of(|directory| {
+fn signed_for_tauri() -> FeedPeer {
+    FeedPeer::of(|directory| {
         write(&directory.join("app_2.0.0.AppImage.sig"), SIGNATURE);
         write(&directory.join("app_2.0.0.AppImage"), FOR_TAURI);
         directory.join("app_2.0.0.AppImage")
@@ -109,12 +109,12 @@ fn signed_for_tauri() -> Mirror {
 
 #[test]
 fn tauri_updates_from_a_feed_of_a_peer() {
-    let Some(place) = clients("bin/tauri-app") else { return };
+    let Some(clients_dir) = clients("bin/tauri-app") else { return };
     let mirror = signed_for_tauri();
     let path = "feeds/tauri/app/{{target}}/{{arch}}/{{current_version}}?bundle={{bundle_type}}";
     let endpoint = format!("http://{}/{path}", mirror.peer.http());
     let update = |version: &str| {
-        let mut app = Command::new(place.join("bin/tauri-app"));
+        let mut app = Command::new(clients_dir.join("bin/tauri-app"));
         app.args([&endpoint, PUBLIC_KEY.trim(), version]);
         run_to_end(&mut app, "the Tauri app").succeeded().stdout
     };
@@ -139,7 +139,7 @@ fn tauri_finds_a_signed_file_at_a_peer() {
 
 #[test]
 fn a_peer_offers_only_what_it_has() {
-    let mirror = Mirror::of(|directory| {
+    let mirror = FeedPeer::of(|directory| {
         write(&directory.join("app"), "the new version");
         directory.join("app")
     });
@@ -156,12 +156,12 @@ fn a_peer_offers_only_what_it_has() {
 
 #[test]
 fn a_device_is_not_offered_again_what_it_has_installed() {
-    let mut mirror = Mirror::of(|directory| {
+    let mut mirror = FeedPeer::of(|directory| {
         write(&directory.join("update.swu"), "the new firmware");
         directory.join("update.swu")
     });
-    let token = |mirror: &Mirror, device: usize| format!("TargetToken {}", mirror.tokens[device]);
-    let deployment = |mirror: &Mirror, device: usize| {
+    let token = |mirror: &FeedPeer, device: usize| format!("TargetToken {}", mirror.tokens[device]);
+    let deployment = |mirror: &FeedPeer, device: usize| {
         let path = format!("/app/controller/v1/{}", DEVICES[device]);
         let answer = http::get(&mirror.peer.http(), &path, &[("Authorization", &token(mirror, device))]).json();
         answer["_links"]["deploymentBase"]["href"].as_str().map(str::to_owned)
@@ -176,7 +176,7 @@ fn a_device_is_not_offered_again_what_it_has_installed() {
     assert_eq!((send(1), send(0)), (401, 200), "a device speaks for itself");
     assert_eq!(deployment(&mirror, 0), None);
     mirror.peer.kill();
-    mirror.peer.start_again();
+    mirror.peer.restart();
     until("a deployment for another device", || deployment(&mirror, 1));
     assert_eq!(deployment(&mirror, 0), None, "the peer has started again");
 }

@@ -5,21 +5,21 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use updraft_tests::cluster::has_installed;
-use updraft_tests::process::{Node, installing_peer, seed, write};
+use updraft_tests::process::{NodeProcess, installing_peer, seed, write};
 
 use crate::PROGRAM;
 
 /// A program that is started from a release, and killed at the end.
-struct Started(Child);
+struct StartedApp(Child);
 
-impl Drop for Started {
+impl Drop for StartedApp {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-fn publish(seed: &Node, scratch: &Path, version: &str) {
+fn publish(seed: &NodeProcess, scratch: &Path, version: &str) {
     let source = scratch.join(format!("source-{version}"));
     write(&source.join("VERSION"), version);
     fs::create_dir_all(source.join("bin")).expect("writable");
@@ -42,7 +42,7 @@ fn a_release_that_runs_is_spared_by_itself_and_by_hand_until_it_ends() {
     publish(&seed, scratch.path(), "1.0.0");
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
     let running = Command::new(directory.join("current/bin/wait")).arg("600").spawn().expect("it starts");
-    let running = Started(running);
+    let running = StartedApp(running);
     for version in ["1.1.0", "1.2.0", "1.3.0"] {
         publish(&seed, scratch.path(), version);
         peer.until(version, |status| has_installed(status, version));

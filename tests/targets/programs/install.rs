@@ -10,20 +10,20 @@ use std::process::Command;
 use tempfile::TempDir;
 use updraft::control::views::{GateVerdict, GateView, InstallState, StatusView, SubscriptionView};
 use updraft_tests::cluster::has_installed;
-use updraft_tests::process::{Node, Program, plain, say, script, seed, until, write};
+use updraft_tests::process::{NodeProcess, TestProgram, plain, print_note, script, seed, until, write};
 
 use crate::{BLOCKED_BY_POLICY, ERROR, NOTHING_TO_DO, OK, PROGRAM, ROLLED_BACK, VERIFICATION_FAILED};
 
 mod operator;
 
 /// A seed, and a place for a peer that installs `app`.
-struct Site {
+struct InstallFixture {
     scratch: TempDir,
-    seed: Node,
+    seed: NodeProcess,
     ticket: String,
 }
 
-impl Site {
+impl InstallFixture {
     fn new() -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let seed = seed(PROGRAM, scratch.path());
@@ -40,14 +40,14 @@ impl Site {
     }
 
     /// A peer whose subscription says this beside product and directory.
-    fn peer(&self, program: Program, general: &str, keys: &str) -> Node {
+    fn peer(&self, program: TestProgram, general: &str, keys: &str) -> NodeProcess {
         let directory = self.install_dir();
         let text = format!(
             "{general}\n[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\n{keys}\n",
             directory.display()
         );
         write(&self.path("peer/updraft.toml"), text);
-        Node::start(program, &self.path("peer"), ["peer", "--join", &self.ticket])
+        NodeProcess::start(program, &self.path("peer"), ["peer", "--join", &self.ticket])
     }
 
     /// Publishes a tree of these files, and one that names the version.
@@ -61,7 +61,7 @@ impl Site {
     }
 
     /// Which version runs.
-    fn runs(&self) -> String {
+    fn running_version(&self) -> String {
         fs::read_to_string(self.install_dir().join("current/version")).expect("current resolves")
     }
 
@@ -88,7 +88,7 @@ impl Site {
     }
 
     /// A starter that notes what it is told.
-    fn starter(&self) -> String {
+    fn activation(&self) -> String {
         let log = self.path("starts");
         format!(
             r#"activate = ["sh", "-c", "echo $UPDRAFT_PRODUCT ${{UPDRAFT_PREVIOUS_VERSION:-none}} $UPDRAFT_VERSION $(cat version) >> {}"]"#,
@@ -108,7 +108,7 @@ fn is_in(status: &StatusView, state: InstallState) -> bool {
     subscription(status).state == state
 }
 
-fn is_back(status: &StatusView, version: &str) -> bool {
+fn is_rolled_back(status: &StatusView, version: &str) -> bool {
     is_in(status, InstallState::Quarantined) && subscription(status).installed.as_deref() == Some(version)
 }
 
@@ -116,22 +116,22 @@ fn gate<'a>(status: &'a StatusView, name: &str) -> Option<&'a GateView> {
     subscription(status).gates.iter().flatten().find(|gate| gate.gate == name && gate.verdict != GateVerdict::Open)
 }
 
-fn kinds(node: &Node) -> Vec<String> {
+fn kinds(node: &NodeProcess) -> Vec<String> {
     let history = node.json(["history", "app"]);
     let entries = history["entries"].as_array().expect("the contract says so");
     entries.iter().rev().map(|entry| entry["kind"].as_str().unwrap_or_default().to_owned()).collect()
 }
 
 #[test]
-fn a_release_that_fails_its_health_check_goes_and_the_one_before_runs_again() {
-    let site = Site::new();
+fn a_release_that_fails_its_health_check_is_rolled_back() {
+    let site = InstallFixture::new();
     let health = r#"health = { command = ["sh", "-c", "test -e good || { echo all is lost; exit 9; }"], interval = "100ms", probation = "1s" }"#;
-    let peer = site.peer(PROGRAM, "", &format!("{}\n{health}", site.starter()));
+    let peer = site.peer(PROGRAM, "", &format!("{}\n{health}", site.activation()));
     site.publish("1.0.0", GOOD);
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
     site.publish("1.1.0", BAD);
-    let status = peer.until("the way back", |status| is_back(status, "1.0.0"));
-    assert_eq!(site.runs(), "1.0.0");
+    let status = peer.until("the way back", |status| is_rolled_back(status, "1.0.0"));
+    assert_eq!(site.running_version(), "1.0.0");
     assert_eq!(site.starts(), ["app none 1.0.0 1.0.0", "app 1.0.0 1.1.0 1.1.0", "app 1.1.0 1.0.0 1.0.0"]);
     let reason = &gate(&status, "quarantine").expect("the gate is closed").reason;
     assert!(reason.contains("not healthy within 1 s") && reason.contains("status 9"), "{reason}");
@@ -142,16 +142,16 @@ fn a_release_that_fails_its_health_check_goes_and_the_one_before_runs_again() {
     assert!(events.contains("all is lost"), "what the check said is in the events: {events}");
 
     peer.run(["install", "app"]).failed(ROLLED_BACK, "went back from 1.1.0 to 1.0.0");
-    assert_eq!(site.runs(), "1.0.0");
+    assert_eq!(site.running_version(), "1.0.0");
     site.publish("1.2.0", GOOD);
     peer.until("the release that repairs it", |status| has_installed(status, "1.2.0"));
-    assert_eq!(site.runs(), "1.2.0");
+    assert_eq!(site.running_version(), "1.2.0");
 }
 
 #[test]
 fn a_success_is_not_reported_before_probation_ended_and_a_node_killed_in_it_goes_on_or_gives_up() {
-    let site = Site::new();
-    let mut peer = site.peer(PROGRAM, "", &format!("{}\nmax_attempts = 2\n{}", site.starter(), site.health()));
+    let site = InstallFixture::new();
+    let mut peer = site.peer(PROGRAM, "", &format!("{}\nmax_attempts = 2\n{}", site.activation(), site.health()));
     site.publish("1.0.0", GOOD);
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
 
@@ -159,10 +159,10 @@ fn a_success_is_not_reported_before_probation_ended_and_a_node_killed_in_it_goes
     site.publish("1.1.0", GOOD);
     let status = peer.until("probation", |status| is_in(status, InstallState::Probation));
     assert_eq!(subscription(&status).installed.as_deref(), Some("1.0.0"), "it has not proved itself");
-    assert_eq!(site.runs(), "1.1.0");
+    assert_eq!(site.running_version(), "1.1.0");
     peer.kill();
     fs::remove_file(site.pause()).expect("our own file");
-    peer.start_again();
+    peer.restart();
     peer.until("1.1.0 after a kill in its probation", |status| has_installed(status, "1.1.0"));
     assert_eq!(site.starts().iter().filter(|line| line.starts_with("app 1.0.0 1.1.0")).count(), 2);
 
@@ -171,10 +171,10 @@ fn a_success_is_not_reported_before_probation_ended_and_a_node_killed_in_it_goes
     for _ in 0..2 {
         peer.until("probation", |status| is_in(status, InstallState::Probation));
         peer.kill();
-        peer.start_again();
+        peer.restart();
     }
-    let status = peer.until("the way back", |status| is_back(status, "1.1.0"));
-    assert_eq!(site.runs(), "1.1.0");
+    let status = peer.until("the way back", |status| is_rolled_back(status, "1.1.0"));
+    assert_eq!(site.running_version(), "1.1.0");
     let reason = &gate(&status, "quarantine").expect("the gate is closed").reason;
     assert!(reason.contains("started 2 times"), "{reason}");
 }
@@ -183,7 +183,7 @@ fn a_success_is_not_reported_before_probation_ended_and_a_node_killed_in_it_goes
 const SERVER: &str = r#"activate = ["sh", "-c", "./server >/dev/null 2>&1 </dev/null & echo $! > $UPDRAFT_DIRECTORY.pid"]
 health = { command = ["sh", "-c", "kill -0 $(cat $UPDRAFT_DIRECTORY.pid)"], interval = "200ms", probation = "1s" }"#;
 
-fn publish_server(site: &Site, version: &str, does: &str) {
+fn publish_server(site: &InstallFixture, version: &str, does: &str) {
     let tree = site.path(&format!("tree-{version}"));
     script(&tree.join("server"), does);
     site.publish(version, &[]);
@@ -191,24 +191,24 @@ fn publish_server(site: &Site, version: &str, does: &str) {
 
 #[test]
 fn the_first_process_of_a_container_leaves_no_zombie_that_looks_alive() {
-    let site = Site::new();
+    let site = InstallFixture::new();
     let start = format!("exec unshare --pid --fork --mount-proc --kill-child -- {} \"$@\"", PROGRAM.0);
     script(&site.path("contained"), &start);
     if !Command::new("unshare").args(["--pid", "--fork", "--mount-proc", "true"]).status().is_ok_and(|s| s.success()) {
-        say("skipped: no PID namespace can be made here");
+        print_note("skipped: no PID namespace can be made here");
         return;
     }
     let program = plain(&site.path("contained")).to_owned();
-    let peer = site.peer(Program(Box::leak(program.into_boxed_str())), "", SERVER);
+    let peer = site.peer(TestProgram(Box::leak(program.into_boxed_str())), "", SERVER);
     publish_server(&site, "1.0.0", "exec sleep 600");
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
     publish_server(&site, "1.1.0", "exit 1");
-    peer.until("the way back", |status| is_back(status, "1.0.0"));
+    peer.until("the way back", |status| is_rolled_back(status, "1.0.0"));
 }
 
 #[test]
 fn a_program_that_ended_is_reported_and_started_again_with_the_node() {
-    let site = Site::new();
+    let site = InstallFixture::new();
     let mut peer = site.peer(PROGRAM, "", SERVER);
     publish_server(&site, "1.0.0", "exec sleep 600");
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
@@ -223,7 +223,7 @@ fn a_program_that_ended_is_reported_and_started_again_with_the_node() {
         subscription(status).reason.as_ref().is_some_and(|reason| reason.contains("has ended"))
     });
     peer.terminate();
-    peer.start_again();
+    peer.restart();
     let second = until("another start", || pid().filter(|pid| *pid != first));
     rustix::process::kill_process(second, rustix::process::Signal::KILL).expect("it runs");
 }
@@ -247,8 +247,8 @@ fn health_server(current: PathBuf) -> String {
 }
 
 #[test]
-fn a_first_install_that_fails_stays_and_what_its_start_says_is_told() {
-    let site = Site::new();
+fn a_first_install_that_fails_stays_and_its_activation_output_is_reported() {
+    let site = InstallFixture::new();
     let url = health_server(site.install_dir().join("current"));
     let keys = format!(
         "activate = [\"sh\", \"start\"]\nhealth = {{ http = \"{url}\", interval = \"100ms\", probation = \"500ms\" }}"
@@ -257,16 +257,16 @@ fn a_first_install_that_fails_stays_and_what_its_start_says_is_told() {
     site.publish("1.0.0", &[("start", "exit 0")]);
     let status = peer.until("the end of the first try", |status| is_in(status, InstallState::Quarantined));
     assert_eq!(subscription(&status).installed, None, "it never worked");
-    assert_eq!(site.runs(), "1.0.0", "current does not dangle");
+    assert_eq!(site.running_version(), "1.0.0", "current does not dangle");
     assert!(gate(&status, "quarantine").expect("closed").reason.contains("answered 500"));
     peer.run(["install", "app"]).failed(ERROR, "no release to go back to");
 
     site.publish("1.1.0", &[("start", "exit 0"), ("good", "yes")]);
     peer.until("1.1.0", |status| has_installed(status, "1.1.0"));
     site.publish("1.2.0", &[("start", "echo no room; exit 3"), ("good", "yes")]);
-    let status = peer.until("the way back", |status| is_back(status, "1.1.0"));
+    let status = peer.until("the way back", |status| is_rolled_back(status, "1.1.0"));
     assert!(gate(&status, "quarantine").expect("closed").reason.contains("ended with status 3"));
-    assert_eq!(site.runs(), "1.1.0");
+    assert_eq!(site.running_version(), "1.1.0");
     let events = peer.run(["events", "--json"]).succeeded().stdout;
     assert!(
         events.contains("the activation of 1.2.0 said: no room"),
@@ -275,7 +275,7 @@ fn a_first_install_that_fails_stays_and_what_its_start_says_is_told() {
 }
 
 /// The program with a `systemctl` of our own before the machine's.
-fn with_systemctl(site: &Site) -> Program {
+fn with_systemctl(site: &InstallFixture) -> TestProgram {
     let bin = site.path("bin");
     let script = format!(
         "#!/bin/sh\necho \"$@\" >> {log}\ncase \"$1\" in\nrestart) if test -e {refuses}; then echo Failed to restart app.service: Access denied >&2; exit 4; fi;;\nshow) if test -e {refuses}; then echo LoadState=not-found; else echo LoadState=loaded; fi; if test -e good; then echo ActiveState=active; else echo ActiveState=failed; fi; if test -e crashes; then echo NRestarts=2; else echo NRestarts=0; fi;;\nesac\n",
@@ -289,12 +289,12 @@ fn with_systemctl(site: &Site) -> Program {
         fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755)).expect("our own file");
     }
     let path = plain(&bin.join("updraft")).to_owned();
-    Program(Box::leak(path.into_boxed_str()))
+    TestProgram(Box::leak(path.into_boxed_str()))
 }
 
 #[test]
 fn a_unit_that_this_node_may_not_restart_is_no_fault_of_the_release() {
-    let site = Site::new();
+    let site = InstallFixture::new();
     let program = with_systemctl(&site);
     let keys = "restart = \"app\"\nhealth = { unit = \"app\", interval = \"100ms\", probation = \"500ms\" }";
     let peer = site.peer(program, "", keys);
@@ -308,27 +308,27 @@ fn a_unit_that_this_node_may_not_restart_is_no_fault_of_the_release() {
     };
     let status = peer.until("a word about what is to be done", is_refused);
     assert!(gate(&status, "quarantine").is_none(), "{status:#?}");
-    assert_eq!(site.runs(), "1.0.0", "what runs is what current points at");
+    assert_eq!(site.running_version(), "1.0.0", "what runs is what current points at");
     peer.run(["install", "app"]).failed(BLOCKED_BY_POLICY, "may restart it");
-    let doctor = |node: &Node| node.run(["doctor"]).stdout;
+    let doctor = |node: &NodeProcess| node.run(["doctor"]).stdout;
     assert!(doctor(&peer).contains("app.service is not-found"), "{}", doctor(&peer));
     assert!(!kinds(&peer).iter().any(|kind| kind == "install_failed" || kind == "rolled_back"), "{:?}", kinds(&peer));
 
     fs::remove_file(site.path("refuses")).expect("it was there");
     peer.run(["install", "app"]).succeeded();
-    assert_eq!(site.runs(), "1.1.0");
+    assert_eq!(site.running_version(), "1.1.0");
 
     site.publish("1.2.0", &[("good", "yes"), ("crashes", "yes")]);
-    let status = peer.until("the way back", |status| is_back(status, "1.1.0"));
+    let status = peer.until("the way back", |status| is_rolled_back(status, "1.1.0"));
     let reason = &gate(&status, "quarantine").expect("closed").reason;
     assert!(reason.contains("systemd restarted it 2 times"), "active is not enough: {reason}");
     assert!(doctor(&peer).contains("app.service is there"), "{}", doctor(&peer));
 }
 
 /// A small file system that ends with the value.
-struct Small(PathBuf);
+struct SmallMount(PathBuf);
 
-impl Small {
+impl SmallMount {
     fn mount(path: &Path, options: &str) -> Option<Self> {
         fs::create_dir_all(path).expect("writable");
         let mount = Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(path).output();
@@ -345,7 +345,7 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallMount {
     fn drop(&mut self) {
         // Lazily: a node may still look at it.
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
@@ -354,9 +354,9 @@ impl Drop for Small {
 
 #[test]
 fn a_full_and_a_read_only_disk_are_a_closed_gate_that_opens_by_itself() {
-    let site = Site::new();
-    let Some(small) = Small::mount(&site.path("apps"), "size=4m,nr_inodes=1000") else {
-        say("skipped: this user may not mount a file system");
+    let site = InstallFixture::new();
+    let Some(small) = SmallMount::mount(&site.path("apps"), "size=4m,nr_inodes=1000") else {
+        print_note("skipped: this user may not mount a file system");
         return;
     };
     let peer = site.peer(PROGRAM, "", "");
@@ -381,7 +381,7 @@ fn a_full_and_a_read_only_disk_are_a_closed_gate_that_opens_by_itself() {
     site.publish("1.1.0", GOOD);
     let status = peer.until("the gate", |status| gate(status, "machine").is_some());
     assert!(gate(&status, "machine").expect("closed").reason.contains("ead-only"), "{status:#?}");
-    assert_eq!(site.runs(), "1.0.0");
+    assert_eq!(site.running_version(), "1.0.0");
     small.remount("rw");
     until("1.1.0", || {
         // An operator who has made room does not wait.
@@ -394,16 +394,16 @@ fn a_full_and_a_read_only_disk_are_a_closed_gate_that_opens_by_itself() {
     let back = ["rollback", "app", "--yes"];
     let mut rollback = PROGRAM.spawn(&site.path("peer"), back);
     until("what it waits for", || rollback.stderr().contains("ead-only").then_some(()));
-    assert_eq!(site.runs(), "1.1.0");
+    assert_eq!(site.running_version(), "1.1.0");
     small.remount("rw");
     assert!(rollback.wait("the way back").success(), "{}", rollback.stderr());
-    assert_eq!(site.runs(), "1.0.0");
+    assert_eq!(site.running_version(), "1.0.0");
 }
 
 #[test]
 fn what_is_gone_from_the_disk_is_restored_with_what_the_program_wrote() {
-    let site = Site::new();
-    let mut peer = site.peer(PROGRAM, "", &format!("{}\nshared = [\"data/\"]", site.starter()));
+    let site = InstallFixture::new();
+    let mut peer = site.peer(PROGRAM, "", &format!("{}\nshared = [\"data/\"]", site.activation()));
     site.publish("1.0.0", &[("bin/app", "program"), ("data/first", "shipped")]);
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
     let current = site.install_dir().join("current");
@@ -423,7 +423,7 @@ fn what_is_gone_from_the_disk_is_restored_with_what_the_program_wrote() {
     peer.terminate();
     fs::remove_dir_all(site.install_dir()).expect("ours");
     fs::remove_dir_all(site.path("peer/artifacts")).expect("ours");
-    let peer = site.peer(PROGRAM, "", &site.starter());
+    let peer = site.peer(PROGRAM, "", &site.activation());
     until("the whole release", || read("bin/app"));
     peer.until("its commit", |status| has_installed(status, "1.0.0"));
     peer.run(["verify", "app"]).succeeded();

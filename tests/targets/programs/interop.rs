@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
-use updraft_tests::http::{self, Answer};
-use updraft_tests::process::{Node, installing_peer, run_to_end, say, seed, spawn, until, write};
+use updraft_tests::http::{self, TestResponse};
+use updraft_tests::process::{NodeProcess, installing_peer, print_note, run_to_end, seed, spawn, until, write};
 
 use crate::PROGRAM;
 
 /// A seed of `app`, its HTTP address, and a directory for what is published.
-struct Shop {
-    seed: Node,
+struct InteropSeed {
+    seed: NodeProcess,
     http: String,
     // Dropped last: the seed writes to it as long as it lives.
     scratch: tempfile::TempDir,
 }
 
-impl Shop {
+impl InteropSeed {
     fn open() -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let seed = seed(PROGRAM, scratch.path());
@@ -38,7 +38,7 @@ impl Shop {
         self.seed.publish(&file, version, more)
     }
 
-    fn get(&self, path: &str) -> Answer {
+    fn get(&self, path: &str) -> TestResponse {
         http::get(&self.http, path, &[])
     }
 }
@@ -62,7 +62,7 @@ pub(super) fn has_python_tuf() -> bool {
         Ok(output) => String::from_utf8_lossy(&output.stderr).lines().next_back().unwrap_or_default().to_owned(),
         Err(error) => error.to_string(),
     };
-    say(&format!("skipped: python-tuf is not installed ({reason}); `pip install tuf` brings it"));
+    print_note(&format!("skipped: python-tuf is not installed ({reason}); `pip install tuf` brings it"));
     false
 }
 
@@ -74,12 +74,12 @@ pub(super) fn read_with_python_tuf(url: &str, root: &Path, memory: &Path, target
     run_to_end(&mut command, "python-tuf").succeeded().json()
 }
 
-fn python_tuf(shop: &Shop, root: &Path, targets: &[&str]) -> Value {
-    read_with_python_tuf(&format!("http://{}", shop.http), root, &shop.path("tuf client"), targets)
+fn python_tuf(fixture: &InteropSeed, root: &Path, targets: &[&str]) -> Value {
+    read_with_python_tuf(&format!("http://{}", fixture.http), root, &fixture.path("tuf client"), targets)
 }
 
-pub(super) fn downloaded(answer: &Value, target: &str) -> Vec<u8> {
-    fs::read(text(&answer["targets"][target], "file")).expect("downloaded")
+pub(super) fn downloaded(response: &Value, target: &str) -> Vec<u8> {
+    fs::read(text(&response["targets"][target], "file")).expect("downloaded")
 }
 
 #[test]
@@ -87,29 +87,29 @@ fn python_tuf_follows_the_repository_through_two_publications() {
     if !has_python_tuf() {
         return;
     }
-    let shop = Shop::open();
-    let root = shop.path("root.json");
-    write(&root, shop.get("/metadata/1.root.json").body);
+    let fixture = InteropSeed::open();
+    let root = fixture.path("root.json");
+    write(&root, fixture.get("/metadata/1.root.json").body);
 
     let first = content("first", 50_000);
-    let published = shop.publish("1.0.0", &first, &[]);
+    let published = fixture.publish("1.0.0", &first, &[]);
     let (target, channel) = (text(&published, "target"), "channels/app/stable.json");
-    let answer = python_tuf(&shop, &root, &[target, channel, "releases/app/9.9.9/any/nothing"]);
-    assert_eq!(downloaded(&answer, target), first);
-    let policy: Value = serde_json::from_slice(&downloaded(&answer, channel)).expect("JSON");
+    let response = python_tuf(&fixture, &root, &[target, channel, "releases/app/9.9.9/any/nothing"]);
+    assert_eq!(downloaded(&response, target), first);
+    let policy: Value = serde_json::from_slice(&downloaded(&response, channel)).expect("JSON");
     assert_eq!(policy["version"], "1.0.0");
-    assert!(answer["targets"]["releases/app/9.9.9/any/nothing"].is_null());
+    assert!(response["targets"]["releases/app/9.9.9/any/nothing"].is_null());
 
     let second = content("second", 60_000);
-    let published = shop.publish("1.1.0", &second, &[]);
+    let published = fixture.publish("1.1.0", &second, &[]);
     let newer = text(&published, "target");
-    let again = python_tuf(&shop, &root, &[target, newer, channel]);
+    let again = python_tuf(&fixture, &root, &[target, newer, channel]);
     assert_eq!(downloaded(&again, newer), second);
     assert_eq!(downloaded(&again, target), first, "old releases stay");
     let policy: Value = serde_json::from_slice(&downloaded(&again, channel)).expect("JSON");
     assert_eq!(policy["version"], "1.1.0");
     for role in ["timestamp", "snapshot"] {
-        let (before, after) = (&answer["versions"][role], &again["versions"][role]);
+        let (before, after) = (&response["versions"][role], &again["versions"][role]);
         assert!(after.as_u64() > before.as_u64(), "{role} stood still: {before} -> {after}");
     }
     assert_eq!(again["versions"]["timestamp"], published["timestamp_version"]);
@@ -118,19 +118,19 @@ fn python_tuf_follows_the_repository_through_two_publications() {
 // ---- numbers --------------------------------------------------------------------------------
 
 #[test]
-fn health_and_numbers_are_there_on_a_seed_and_on_a_peer_that_was_told_to() {
-    let shop = Shop::open();
-    shop.publish("1.0.0", b"release", &[]);
-    assert_eq!(shop.get("/healthz").status, 200);
-    let metrics = shop.get("/metrics");
+fn health_and_metrics_are_served_by_a_seed_and_by_a_peer_configured_to() {
+    let fixture = InteropSeed::open();
+    fixture.publish("1.0.0", b"release", &[]);
+    assert_eq!(fixture.get("/healthz").status, 200);
+    let metrics = fixture.get("/metrics");
     assert!(metrics.header("content-type").is_some_and(|kind| kind.starts_with("application/openmetrics-text")));
     assert!(metrics.text().ends_with("# EOF\n"), "{}", metrics.text());
 
-    let (plain, _) = installing_peer(PROGRAM, shop.scratch.path(), "plain", &shop.seed.ticket(&[]));
+    let (plain, _) = installing_peer(PROGRAM, fixture.scratch.path(), "plain", &fixture.seed.ticket(&[]));
     assert_eq!(plain.status().http, None, "off really is off");
-    let data_dir = shop.path("mirror");
-    let arguments = ["peer", "--join", &shop.seed.ticket(&[]), "--mirror", "app", "--http", "127.0.0.1:0"];
-    let mirror = Node::start(PROGRAM, &data_dir, arguments);
+    let data_dir = fixture.path("mirror");
+    let arguments = ["peer", "--join", &fixture.seed.ticket(&[]), "--mirror", "app", "--http", "127.0.0.1:0"];
+    let mirror = NodeProcess::start(PROGRAM, &data_dir, arguments);
     mirror.until("1.0.0 at the mirror", |status| status.subscriptions[0].installed.as_deref() == Some("1.0.0"));
     let offer = http::get(&mirror.http(), "/update?product=app&version=0.9.0", &[]);
     assert_eq!(offer.status, 200, "an app on the mirror's machine asks the mirror: {}", offer.text());
@@ -140,7 +140,7 @@ fn health_and_numbers_are_there_on_a_seed_and_on_a_peer_that_was_told_to() {
         metrics.contains("updraft_release_size_bytes{product=\"app\"").then_some(metrics)
     });
     let fleet = until("metrics of the fleet", || {
-        let metrics = shop.get("/metrics").text();
+        let metrics = fixture.get("/metrics").text();
         metrics.contains("updraft_fleet_nodes{").then_some(metrics)
     });
     is_documented(&format!("{fleet}{metrics}"));
@@ -152,20 +152,20 @@ const DASHBOARD: &str = include_str!("../../../docs/monitoring/updraft-dashboard
 #[test]
 fn prometheus_scrapes_a_seed_and_understands_the_alert_rules_and_the_dashboard() {
     if Command::new("prometheus").arg("--version").output().is_err() {
-        say("skipped: there is no Prometheus here (apt-get install prometheus)");
+        print_note("skipped: there is no Prometheus here (apt-get install prometheus)");
         return;
     }
-    let mut shop = Shop::open();
-    let (rules, settings) = (shop.path("alerts.yml"), shop.path("prometheus.yml"));
+    let mut fixture = InteropSeed::open();
+    let (rules, settings) = (fixture.path("alerts.yml"), fixture.path("prometheus.yml"));
     write(&rules, ALERTS);
-    let scraped = json!({ "job_name": "updraft", "static_configs": [{ "targets": [shop.http] }] });
+    let scraped = json!({ "job_name": "updraft", "static_configs": [{ "targets": [fixture.http] }] });
     let every = json!({ "scrape_interval": "1s", "evaluation_interval": "1s" });
     let scraping = json!({ "global": every, "rule_files": [rules], "scrape_configs": [scraped] });
     // JSON is YAML.
     write(&settings, scraping.to_string());
     let mut command = Command::new("prometheus");
     command.arg(format!("--config.file={}", settings.display()));
-    command.arg(format!("--storage.tsdb.path={}", shop.path("prometheus").display()));
+    command.arg(format!("--storage.tsdb.path={}", fixture.path("prometheus").display()));
     let mut prometheus = spawn(command.arg("--web.listen-address=127.0.0.1:0"), "Prometheus");
     let server = until("the address of Prometheus", || {
         let log = prometheus.stderr();
@@ -189,7 +189,7 @@ fn prometheus_scrapes_a_seed_and_understands_the_alert_rules_and_the_dashboard()
 
     let is_down = || query("ALERTS{alertname=\"UpdraftSeedDown\"}").stdout.contains("=> 1");
     until("no alert while the seed runs", || (!is_down()).then_some(()));
-    shop.seed.kill();
+    fixture.seed.kill();
     until("the alert of a dead seed", || is_down().then_some(()));
 }
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::Value;
 use tempfile::TempDir;
 use updraft::control::views::StatusView;
-use updraft_tests::process::{Node, until, write};
+use updraft_tests::process::{NodeProcess, until, write};
 use updraft_tests::{http, noise};
 
 use crate::PROGRAM;
@@ -23,21 +23,21 @@ fn scratch() -> TempDir {
 }
 
 /// A seed of the product `app`, with these lines in its configuration file and these flags.
-fn seed(scratch: &Path, file: &str, flags: &[&str]) -> Node {
+fn seed(scratch: &Path, file: &str, flags: &[&str]) -> NodeProcess {
     let data_dir = scratch.join("seed");
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
     write(&data_dir.join("updraft.toml"), file);
-    Node::start(PROGRAM, &data_dir, ["seed", "--http", "127.0.0.1:0"].iter().chain(flags))
+    NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "127.0.0.1:0"].iter().chain(flags))
 }
 
-fn mirror(scratch: &Path, seed: &Node, flags: &[&str]) -> Node {
+fn mirror(scratch: &Path, seed: &NodeProcess, flags: &[&str]) -> NodeProcess {
     let ticket = seed.ticket(&[]);
     let arguments = ["peer", "--join", &ticket, "--mirror", "app"];
-    Node::start(PROGRAM, &scratch.join("mirror"), arguments.iter().chain(flags))
+    NodeProcess::start(PROGRAM, &scratch.join("mirror"), arguments.iter().chain(flags))
 }
 
 /// Publishes a file that no compression makes smaller.
-fn publish(seed: &Node, scratch: &Path) {
+fn publish(seed: &NodeProcess, scratch: &Path) {
     let path = scratch.join("noise.bin");
     write(&path, noise("limits", SIZE));
     seed.publish(&path, "1.0.0", &[]);
@@ -48,7 +48,7 @@ fn is_held(status: &StatusView) -> bool {
 }
 
 /// Publishes, and watches what leaves the seed until the mirror holds everything.
-fn watch(seed: &Node, mirror: &Node, scratch: &Path) {
+fn watch(seed: &NodeProcess, mirror: &NodeProcess, scratch: &Path) {
     let started = Instant::now();
     publish(seed, scratch);
     until("the release at the mirror", || {
@@ -97,13 +97,13 @@ fn a_limited_seed_stays_under_its_limit_and_says_which_and_why() {
 }
 
 /// Asks for the release as an app does.
-fn download(seed: &str) -> http::Answer {
+fn download(seed: &str) -> http::TestResponse {
     let offer = http::get(seed, "/update?product=app&version=0.1.0", &[]).json();
     http::get(seed, offer["url"].as_str().expect("an offer"), &[])
 }
 
 #[test]
-fn a_paused_seed_tells_http_clients_to_come_later_and_what_there_is() {
+fn a_paused_seed_makes_http_clients_retry_later_and_still_serves_metadata() {
     let scratch = scratch();
     let seed = seed(scratch.path(), "upload_limit = \"0\"\n", &[]);
     publish(&seed, scratch.path());

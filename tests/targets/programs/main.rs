@@ -1,6 +1,6 @@
 //! The program as an operator runs it: real nodes and commands, on real files.
 
-use updraft_tests::process::Program;
+use updraft_tests::process::TestProgram;
 
 mod assigned;
 mod bucket;
@@ -26,7 +26,7 @@ mod self_update;
 mod systemd;
 mod update_path;
 
-const PROGRAM: Program = Program(env!("CARGO_BIN_EXE_updraft"));
+const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft"));
 
 // How commands end.
 const OK: i32 = 0;

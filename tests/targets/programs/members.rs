@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use updraft::control::views::Refusal;
-use updraft_tests::process::{Node, plain, seed, until, write};
+use updraft_tests::process::{NodeProcess, plain, seed, until, write};
 
 use crate::PROGRAM;
 
@@ -12,14 +12,14 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("no text: {value}"))
 }
 
-fn join(scratch: &Path, name: &str, ticket: &str) -> Node {
+fn join(scratch: &Path, name: &str, ticket: &str) -> NodeProcess {
     let data_dir = scratch.join(name);
     write(&data_dir.join("updraft.toml"), format!("name = \"{name}\"\n"));
-    Node::start(PROGRAM, &data_dir, ["peer", "--join", ticket, "--mirror", "app"])
+    NodeProcess::start(PROGRAM, &data_dir, ["peer", "--join", ticket, "--mirror", "app"])
 }
 
 #[test]
-fn a_stolen_machine_is_shut_out_by_its_name_and_its_ticket_gets_a_successor() {
+fn a_stolen_machine_is_revoked_by_its_name_and_its_ticket_gets_a_successor() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let seed = seed(PROGRAM, scratch.path());
     let ticket = || text(&seed.json(["ticket", "--name", "acme"])["ticket"]).to_owned();
@@ -45,7 +45,7 @@ fn a_stolen_machine_is_shut_out_by_its_name_and_its_ticket_gets_a_successor() {
 }
 
 #[test]
-fn a_machine_is_shut_out_at_any_other_one_while_the_seed_is_down() {
+fn a_machine_is_revoked_at_any_other_one_while_the_seed_is_down() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut seed = seed(PROGRAM, scratch.path());
     let ticket = seed.ticket(&[]);

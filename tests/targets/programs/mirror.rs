@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use updraft_tests::crash::trouble::{SmallDisk, fill};
+use updraft_tests::crash::fault::{SmallDisk, fill};
 use updraft_tests::http;
 use updraft_tests::noise;
-use updraft_tests::process::{Node, installing_peer, plain, seed, spawn, until, write};
+use updraft_tests::process::{NodeProcess, installing_peer, plain, seed, spawn, until, write};
 
 use super::interop::{downloaded, has_python_tuf, read_with_python_tuf};
 use crate::PROGRAM;
@@ -17,7 +17,7 @@ use crate::PROGRAM;
 const TIMESTAMP: &str = "metadata/timestamp.json";
 
 /// Publishes bytes that depend on the version. Returns the target path.
-fn publish(seed: &Node, scratch: &Path, version: &str, length: usize) -> String {
+fn publish(seed: &NodeProcess, scratch: &Path, version: &str, length: usize) -> String {
     let file = scratch.join("app.bin");
     write(&file, noise(version, length));
     let published = seed.publish(&file, version, &[]);
@@ -25,7 +25,7 @@ fn publish(seed: &Node, scratch: &Path, version: &str, length: usize) -> String 
 }
 
 #[test]
-fn a_machine_without_a_network_installs_from_a_stick_and_updates_from_the_next_copy() {
+fn an_air_gapped_machine_installs_from_a_stick_and_updates_from_the_next_copy() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, stick) = (seed(PROGRAM, scratch.path()), scratch.path().join("my stick"));
     publish(&seed, scratch.path(), "1.0.0", 100_000);
@@ -49,7 +49,7 @@ fn a_machine_without_a_network_installs_from_a_stick_and_updates_from_the_next_c
 }
 
 #[test]
-fn a_first_copy_for_machines_without_a_network_gets_a_ticket() {
+fn a_first_copy_for_air_gapped_machines_gets_a_ticket() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, stick) = (seed(PROGRAM, scratch.path()), scratch.path().join("stick"));
     fs::create_dir(&stick).expect("writable");
@@ -134,7 +134,7 @@ fn python_tuf_reads_a_copy_whenever_the_command_was_killed() {
 }
 
 #[test]
-fn a_full_stick_keeps_its_copy_and_takes_the_next_one_when_there_is_room() {
+fn a_full_stick_keeps_its_copy_and_takes_the_next_one_when_there_is_space() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(&scratch.path().join("stick"), 16) else { return };
     let seed = seed(PROGRAM, scratch.path());

@@ -12,9 +12,9 @@ use tempfile::TempDir;
 use updraft_tests::cluster::{has_installed, tree};
 use updraft_tests::noise;
 use updraft_tests::process::{
-    Ended, Node, Running, differences, installing_peer, plain, run_to_end, script, until, write,
+    ChildProcess, CommandRun, NodeProcess, differences, installing_peer, plain, run_to_end, script, until, write,
 };
-use updraft_tests::relay::Relay;
+use updraft_tests::relay::TcpRelay;
 
 use crate::PROGRAM;
 
@@ -24,13 +24,13 @@ const PIPELINE: &str = include_str!("../../../docs/how-to/publish-from-ci.md");
 const LARGE_BYTES: usize = 24 << 20;
 
 /// A seed without offline keys, and the publisher's key elsewhere.
-struct Bed {
+struct PushFixture {
     scratch: TempDir,
-    seed: Node,
+    seed: NodeProcess,
     key: PathBuf,
 }
 
-impl Bed {
+impl PushFixture {
     fn new() -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let data_dir = scratch.path().join("seed");
@@ -41,7 +41,7 @@ impl Bed {
         for offline in ["root", "targets"] {
             fs::remove_file(data_dir.join(format!("keys/{offline}.pem"))).expect("init makes it");
         }
-        let seed = Node::start(PROGRAM, &data_dir, ["seed", "--http", "127.0.0.1:0"]);
+        let seed = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "127.0.0.1:0"]);
         Self { scratch, seed, key }
     }
 
@@ -67,20 +67,20 @@ impl Bed {
         arguments
     }
 
-    fn push(&self, machine: &str, source: &Path, version: &str, more: &[&str]) -> Ended {
+    fn push(&self, machine: &str, source: &Path, version: &str, more: &[&str]) -> CommandRun {
         let ticket = self.seed.ticket(&[]);
         PROGRAM.run(&self.path(machine), self.arguments(source, version, &ticket, more))
     }
 
-    fn begin_push(&self, machine: &str, source: &Path, version: &str, ticket: &str, more: &[&str]) -> Running {
+    fn begin_push(&self, machine: &str, source: &Path, version: &str, ticket: &str, more: &[&str]) -> ChildProcess {
         PROGRAM.spawn(&self.path(machine), self.arguments(source, version, ticket, more))
     }
 
     /// A way to the seed that is slow, and ends before a large release has passed.
-    fn broken_way(&self) -> (Relay, String) {
+    fn stalling_relay(&self) -> (TcpRelay, String) {
         let status = self.seed.status();
         let port = status.listen.iter().find_map(|address| address.split('/').nth(4)?.parse().ok());
-        let relay = Relay::start(([127, 0, 0, 1], port.expect("it listens on TCP")).into());
+        let relay = TcpRelay::start(([127, 0, 0, 1], port.expect("it listens on TCP")).into());
         relay.limit_upload(LARGE_BYTES as u64 / 6);
         relay.let_upload_through(LARGE_BYTES as u64 * 3 / 4);
         let address = format!("/ip4/127.0.0.1/tcp/{}/p2p/{}", relay.address.port(), status.peer_id);
@@ -103,7 +103,7 @@ impl Bed {
 
 #[test]
 fn a_release_signed_elsewhere_is_published_by_a_seed_that_has_online_keys_only() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     let (peer, directory) = installing_peer(PROGRAM, bed.scratch.path(), "peer", &bed.seed.ticket(&[]));
     for (number, version) in ["1.0.0", "1.1.0"].into_iter().enumerate() {
         let source = bed.source(version, 3_000_000 + number);
@@ -136,7 +136,7 @@ fn a_release_signed_elsewhere_is_published_by_a_seed_that_has_online_keys_only()
 
 #[test]
 fn a_release_signed_elsewhere_has_patches() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     let (peer, directory) = installing_peer(PROGRAM, bed.scratch.path(), "peer", &bed.seed.ticket(&[]));
     let [old, between, new] = ["old", "between", "new"].map(|name| bed.source(name, 3_000_000));
     bed.push("ci", &old, "1.0.0", &[]).succeeded();
@@ -149,7 +149,7 @@ fn a_release_signed_elsewhere_has_patches() {
         let mut nodes = fleet["nodes"].as_array().expect("the contract says so").iter();
         nodes.any(|node| node["products"][0]["runs"] == "1.0.0").then_some(())
     });
-    let received = |node: &Node| node.status().transfer.bytes_in;
+    let received = |node: &NodeProcess| node.status().transfer.bytes_in;
     let before = [received(&peer), received(&bed.seed)];
     let answer = bed.push("ci", &new, "1.2.0", &["--json"]).succeeded().json();
     let from = answer["patches"].as_array().expect("a list").iter().map(|patch| &patch["from"]);
@@ -164,8 +164,8 @@ fn a_release_signed_elsewhere_has_patches() {
 
 #[test]
 fn the_seed_signs_with_a_key_from_elsewhere() {
-    let mut bed = Bed::new();
-    let publish = |bed: &Bed, version: &str| {
+    let mut bed = PushFixture::new();
+    let publish = |bed: &PushFixture, version: &str| {
         let source = bed.source(version, 1_000);
         let release = ["publish", plain(&source), "--product", "app", "--version", version, "--key", plain(&bed.key)];
         PROGRAM.run(&bed.seed.data_dir, release).succeeded();
@@ -174,13 +174,13 @@ fn the_seed_signs_with_a_key_from_elsewhere() {
     bed.seed.terminate();
     publish(&bed, "1.1.0");
     PROGRAM.run(&bed.seed.data_dir, ["retire", "app", "1.0.0", "--key", plain(&bed.key)]).succeeded();
-    bed.seed.start_again();
+    bed.seed.restart();
     assert_eq!(bed.versions(), ["1.1.0"]);
 }
 
 #[test]
 fn the_key_may_come_through_a_pipe_and_the_fleet_says_by_which_ticket_the_build_machine_came() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     let (pipe, pem) = (bed.path("pipe"), fs::read(&bed.key).expect("readable"));
     mknodat(CWD, &pipe, FileType::Fifo, Mode::from_raw_mode(0o600), 0).expect("a pipe");
     let (source, ticket) = (bed.source("1.0.0", 1_000), bed.seed.ticket(&[]));
@@ -205,7 +205,7 @@ fn step(name: &str) -> String {
 
 #[test]
 fn the_documented_pipeline_publishes_fails_with_a_refused_release_and_keeps_no_key() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     let (runner, programs) = (bed.path("runner"), bed.path("bin"));
     script(&programs.join("updraft"), &format!("exec '{}' \"$@\"", PROGRAM.0));
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
@@ -235,7 +235,7 @@ fn the_documented_pipeline_publishes_fails_with_a_refused_release_and_keeps_no_k
 
 #[test]
 fn a_push_without_a_seed_says_which_address_was_tried() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     let ticket = bed.seed.ticket(&["/ip4/127.0.0.1/tcp/1".to_owned()]);
     let mut push = bed.begin_push("ci", &bed.source("1.0.0", 1_000), "1.0.0", &ticket, &[]);
     until("the address", || push.stderr().contains("/ip4/127.0.0.1/tcp/1 did not answer").then_some(()));
@@ -243,8 +243,8 @@ fn a_push_without_a_seed_says_which_address_was_tried() {
 }
 
 #[test]
-fn a_build_machine_that_is_not_let_in_does_not_wait_for_a_seed() {
-    let bed = Bed::new();
+fn a_build_machine_that_is_not_admitted_does_not_wait_for_a_seed() {
+    let bed = PushFixture::new();
     let ticket = bed.seed.ticket(&[]);
     bed.seed.run(["revoke", "--ticket", "default", "--keep-machines"]).succeeded();
     let arguments = bed.arguments(&bed.source("1.0.0", 1_000), "1.0.0", &ticket, &[]);
@@ -253,7 +253,7 @@ fn a_build_machine_that_is_not_let_in_does_not_wait_for_a_seed() {
 
 #[test]
 fn old_releases_retire_and_their_versions_stay_taken() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     for version in ["1.0.0", "1.1.0", "1.2.0"] {
         bed.push("ci", &bed.source(version, 1_000), version, &[]).succeeded();
     }
@@ -272,8 +272,8 @@ fn old_releases_retire_and_their_versions_stay_taken() {
 }
 
 #[test]
-fn who_has_no_key_is_told_what_to_do() {
-    let bed = Bed::new();
+fn a_push_without_a_key_prints_what_to_do() {
+    let bed = PushFixture::new();
     let source = bed.source("1.0.0", 1_000);
     let arguments = ["publish", plain(&source), "--product", "app", "--version", "1.0.0", "--channel", "beta"];
     let ended = bed.seed.run(arguments).failed(1, "releases-app");
@@ -298,12 +298,12 @@ fn who_has_no_key_is_told_what_to_do() {
 
 #[test]
 fn a_push_goes_on_where_a_killed_one_stopped() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     // From another machine: one that has met the seed would go another way.
     bed.push("elsewhere", &bed.source("first", 1_000), "0.1.0", &[]).succeeded();
     let source = bed.source("1.0.0", LARGE_BYTES);
     let before = bed.received();
-    let (relay, broken) = bed.broken_way();
+    let (relay, broken) = bed.stalling_relay();
     let mut pushing = bed.begin_push("ci", &source, "1.0.0", &broken, &["--no-patches"]);
     until("the middle of the upload", || {
         assert!(pushing.ended().is_none(), "{}", pushing.stderr());
@@ -322,7 +322,7 @@ fn a_push_goes_on_where_a_killed_one_stopped() {
 
 #[test]
 fn an_encrypted_publishers_key_opens_with_its_passphrase() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     let (ticket, secret) = (bed.seed.ticket(&[]), bed.path("passphrase"));
     std::fs::write(&secret, "correct horse\n").expect("writable");
     let directory = bed.key.parent().expect("it is in a directory");
@@ -339,12 +339,12 @@ fn an_encrypted_publishers_key_opens_with_its_passphrase() {
 
 #[test]
 fn a_killed_seed_keeps_the_old_set_and_takes_the_same_push_again() {
-    let mut bed = Bed::new();
+    let mut bed = PushFixture::new();
     // From another machine: one that has met the seed would go another way.
     bed.push("elsewhere", &bed.source("first", 1_000), "0.1.0", &[]).succeeded();
     let source = bed.source("1.0.0", LARGE_BYTES);
     let before = bed.received();
-    let (_relay, broken) = bed.broken_way();
+    let (_relay, broken) = bed.stalling_relay();
     let mut pushing = bed.begin_push("ci", &source, "1.0.0", &broken, &["--no-patches"]);
     until("the middle of the upload", || {
         assert!(pushing.ended().is_none(), "{}", pushing.stderr());
@@ -352,7 +352,7 @@ fn a_killed_seed_keeps_the_old_set_and_takes_the_same_push_again() {
     });
     until("a word about the upload", || pushing.stderr().contains("uploading").then_some(()));
     bed.seed.kill();
-    bed.seed.start_again();
+    bed.seed.restart();
     assert_eq!(bed.versions(), ["0.1.0"], "the old set is in force");
     assert_eq!(pushing.terminate().code(), Some(1), "{}", pushing.stderr());
     assert!(pushing.stderr().contains("run the same command again"), "{}", pushing.stderr());
@@ -363,7 +363,7 @@ fn a_killed_seed_keeps_the_old_set_and_takes_the_same_push_again() {
 
 #[test]
 fn two_machines_that_push_at_once_both_succeed() {
-    let bed = Bed::new();
+    let bed = PushFixture::new();
     let (one, other) = (bed.source("one", 4_000_000), bed.source("other", 4_000_001));
     let ticket = bed.seed.ticket(&[]);
     let mut pushes = [

@@ -5,21 +5,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use updraft::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
-use updraft::control::fleet::{FleetRequest, FleetView, State};
-use updraft::control::messages::{ErrorBody, Request};
+use updraft::control::fleet::{FleetRequest, FleetView, MachineState};
+use updraft::control::messages::{ApiRequest, ErrorBody};
 use updraft::control::views::StatusView;
 use updraft::engine::install::gates::GateName;
-use updraft::engine::io::{Check, Health, Trial};
+use updraft::engine::io::{ActivationSettings, HealthPolicy, HealthProbe};
 use updraft::engine::publish::policy::{Change, Setting, Settings};
-use updraft::{NodeConfig, RunningNode, Subscription};
+use updraft::{NodeConfig, RunningNode, SubscriptionConfig};
 use updraft_protocol::names::Channel;
-use updraft_tests::cluster::{Cluster, DEADLINE, ask, has_installed, product, running, status, subscription, until};
-use updraft_tests::process::{self, Node, installing_peer, plain, seed, write};
+use updraft_tests::cluster::{Cluster, DEADLINE, call, has_installed, product, running, status, subscription, until};
+use updraft_tests::process::{self, NodeProcess, installing_peer, plain, seed, write};
 
 use crate::PROGRAM;
 
 /// Longer than a second: the times of a policy are whole seconds.
-const A_SECOND: Duration = Duration::from_millis(1_100);
+const POLICY_TICK: Duration = Duration::from_millis(1_100);
 
 fn make_tree(root: &Path, salt: &str) {
     write(&root.join("bin/app"), salt.repeat(1_000));
@@ -33,17 +33,17 @@ async fn publish(cluster: &Cluster, version: &str) {
 
 async fn change(node: &RunningNode, change: Change) -> Result<ChannelChangeView, ErrorBody> {
     let request = ChannelRequest { product: product(), channel: Channel::stable(), change, dry_run: false };
-    ask(node, Request::ChangeChannel(Box::new(request))).await
+    call(node, ApiRequest::ChangeChannel(Box::new(request))).await
 }
 
 async fn channel(node: &RunningNode) -> ChannelRow {
-    let asked = Request::Channels { product: Some(product()), channel: Some(Channel::stable()) };
-    let view: ChannelsView = ask(node, asked).await.expect("channels");
+    let asked = ApiRequest::Channels { product: Some(product()), channel: Some(Channel::stable()) };
+    let view: ChannelsView = call(node, asked).await.expect("channels");
     view.channels.into_iter().next().expect("the channel")
 }
 
 async fn fleet(node: &RunningNode) -> FleetView {
-    ask(node, Request::Fleet(FleetRequest { limit: 100, ..FleetRequest::default() })).await.expect("a fleet")
+    call(node, ApiRequest::Fleet(FleetRequest { limit: 100, ..FleetRequest::default() })).await.expect("a fleet")
 }
 
 /// Waits until the fleet is as wanted.
@@ -74,16 +74,16 @@ fn voters(view: &FleetView) -> usize {
 fn health_check(config: &mut NodeConfig) {
     let directory = config.data_dir.join("app");
     let is_broken = format!("test ! -e '{}'", directory.join("current/broken").display());
-    let health = Health {
-        check: Check::Command(vec!["/bin/sh".to_owned(), "-c".to_owned(), is_broken]),
+    let health = HealthPolicy {
+        check: HealthProbe::Command(vec!["/bin/sh".to_owned(), "-c".to_owned(), is_broken]),
         interval_ms: 50,
         timeout_ms: 30_000,
         successes: 1,
         failures: 1,
         probation_ms: 200,
     };
-    let trial = Trial { health: Some(health), ..Trial::default() };
-    config.subscriptions = vec![Subscription { trial, ..subscription(Some(directory)) }];
+    let trial = ActivationSettings { health: Some(health), ..ActivationSettings::default() };
+    config.subscriptions = vec![SubscriptionConfig { trial, ..subscription(Some(directory)) }];
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,7 +106,7 @@ async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_someb
     cluster.publish(&source, "1.1.0").await.expect("published");
     assert_eq!(channel(seed).await.outcomes.expect("it is the seed").installed, 0, "that was the release before");
     // A machine says that it is downloading until a moment after its failure.
-    let all_failed = |view: &FleetView| view.states.get(&State::Failed) == Some(&3);
+    let all_failed = |view: &FleetView| view.states.get(&MachineState::Failed) == Some(&3);
     let view = until_fleet(seed, "the halt", |view| !view.paused.is_empty() && all_failed(view)).await;
     let reason = view.paused[0].reason.clone().expect("it says why");
     assert!(reason.contains("1.1.0 failed on 3 of 3 nodes"), "{reason}");
@@ -126,7 +126,7 @@ async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_someb
     let gates = waiting.subscriptions[0].gates.clone().expect("asked for");
     assert!(gates.iter().any(|gate| gate.gate == "pause" && gate.reason.contains("3 of 3 nodes")), "{gates:#?}");
     // Meanwhile the stage would have begun, if a pause did not stop its clock.
-    tokio::time::sleep(A_SECOND).await;
+    tokio::time::sleep(POLICY_TICK).await;
     let resumed = change(seed, Change::Resume {}).await.expect("granted").changes;
     assert!(resumed[1].starts_with("1.2.0 goes to all machines from "), "{resumed:?}");
     for peer in &cluster.peers {
@@ -153,41 +153,41 @@ fn closed_hours(directory: &Path) -> String {
 }
 
 #[test]
-fn an_operator_in_a_hurry_and_the_way_back_wait_for_no_maintenance() {
+fn an_urgent_install_and_a_rollback_wait_for_no_maintenance_window() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, data_dir) = (seed(PROGRAM, scratch.path()), scratch.path().join("peer"));
     write(&data_dir.join("updraft.toml"), closed_hours(&scratch.path().join("apps/app")));
-    let peer = Node::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
+    let peer = NodeProcess::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
     let publish = |version: &str| {
         let source = scratch.path().join(version);
         make_tree(&source, version);
         seed.run(["publish", plain(&source), "--product", "app", "--version", version]).succeeded()
     };
     publish("1.0.0");
-    waits_unless_somebody_hurries(&seed, &peer);
+    waits_unless_urgent(&seed, &peer);
     publish("1.1.0");
     peer.until("1.1.0", |status| status.subscriptions[0].offered.as_deref() == Some("1.1.0"));
     peer.run(["install", "app", "--now"]).succeeded();
-    goes_back(&seed, &peer);
+    rolls_back(&seed, &peer);
 
     seed.run(["channel", "set", "app", "--plan", "0@now,100@+1d"]).succeeded();
     let ended = publish("1.2.0");
     assert!(ended.stdout.contains("goes to all machines from"), "{ended:#?}");
     // The stage begins before the next window does.
-    until_kept_back_by(&seed, "window");
+    until_blocked_by(&seed, "window");
     let (newcomer, _) = installing_peer(PROGRAM, scratch.path(), "newcomer", &seed.ticket(&[]));
     newcomer.until("the last good release", |status| has_installed(status, "1.0.0"));
 }
 
 /// Waits until the seed knows that this gate keeps the machine from running what its channel is at.
-fn until_kept_back_by(seed: &Node, gate: &str) {
+fn until_blocked_by(seed: &NodeProcess, gate: &str) {
     process::until(gate, || {
         let behind = seed.json(["fleet", "--why"]);
         (behind["nodes"][0]["products"][0]["gate"] == gate).then_some(())
     });
 }
 
-fn waits_unless_somebody_hurries(seed: &Node, peer: &Node) {
+fn waits_unless_urgent(seed: &NodeProcess, peer: &NodeProcess) {
     let waiting = peer.until("the artifact is here and waits", |status| {
         status.subscriptions[0].progress.is_some_and(|progress| progress.bytes_done == progress.bytes_total)
     });
@@ -214,12 +214,12 @@ fn waits_unless_somebody_hurries(seed: &Node, peer: &Node) {
     assert!(shown.contains(env!("CARGO_PKG_VERSION")), "it shows which Updraft runs there: {shown}");
 }
 
-fn goes_back(seed: &Node, peer: &Node) {
+fn rolls_back(seed: &NodeProcess, peer: &NodeProcess) {
     peer.run(["hold", "app"]).succeeded();
     let ended = seed.run(["channel", "back", "app"]).succeeded();
     assert!(ended.stdout.contains("release: 1.1.0 -> 1.0.0"), "{ended:#?}");
     // Who runs a newer release than that of the channel is not up to date.
-    until_kept_back_by(seed, "hold");
+    until_blocked_by(seed, "hold");
     peer.run(["unhold", "app"]).succeeded();
     peer.until("it goes back by itself", |status| has_installed(status, "1.0.0"));
     seed.run(["channel", "back", "app"]).failed(3, "already");

@@ -8,8 +8,8 @@ use std::time::Instant;
 use serde_json::Value;
 use updraft::control::views::StatusView;
 use updraft_tests::noise;
-use updraft_tests::process::{Node, say, until, write};
-use updraft_tests::routers::{Internet, Protocol, Router, find_miniupnpd};
+use updraft_tests::process::{NodeProcess, print_note, until, write};
+use updraft_tests::routers::{ForwardingProtocol, RouterKind, TestInternet, find_miniupnpd};
 
 use crate::PROGRAM;
 
@@ -17,38 +17,39 @@ use crate::PROGRAM;
 const REQUIRED: &str = "UPDRAFT_TEST_ROUTERS";
 
 /// Routers that let each other's machines connect.
-const ROUTERS: [Router; 4] = [Router::SamePort, Router::OtherPort, Router::Firewall, Router::Double];
+const ROUTERS: [RouterKind; 4] =
+    [RouterKind::SamePort, RouterKind::OtherPort, RouterKind::Firewall, RouterKind::Double];
 
 /// The value, or the reason why a test is skipped.
 fn unless_skipped<T>(found: Result<T, String>) -> Option<T> {
     let skipped = |reason: String| {
         assert!(std::env::var_os(REQUIRED).is_none(), "{REQUIRED} is set, but {reason}");
-        say(&format!("skipped: {reason}"));
+        print_note(&format!("skipped: {reason}"));
     };
     found.map_err(skipped).ok()
 }
 
-fn internet() -> Option<Internet> {
-    unless_skipped(Internet::new())
+fn internet() -> Option<TestInternet> {
+    unless_skipped(TestInternet::new())
 }
 
 /// The same, with routers that can forward ports.
-fn internet_with_ports() -> Option<Internet> {
+fn internet_with_ports() -> Option<TestInternet> {
     unless_skipped(find_miniupnpd())?;
     internet()
 }
 
 /// A seed that everybody reaches, and its ticket.
-fn seed(internet: &mut Internet, scratch: &Path) -> (Node, String) {
+fn seed(internet: &mut TestInternet, scratch: &Path) -> (NodeProcess, String) {
     let data_dir = scratch.join("seed");
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
-    let site = internet.site(Router::Open);
+    let site = internet.site(RouterKind::Open);
     let seed = internet.start(site, PROGRAM, &data_dir, ["seed"]);
     let ticket = seed.ticket(&[]);
     (seed, ticket)
 }
 
-fn peer(internet: &mut Internet, site: usize, data_dir: &Path, ticket: &str) -> Node {
+fn peer(internet: &mut TestInternet, site: usize, data_dir: &Path, ticket: &str) -> NodeProcess {
     internet.start(site, PROGRAM, data_dir, ["peer", "--join", ticket, "--mirror", "app"])
 }
 
@@ -56,11 +57,11 @@ fn peer(internet: &mut Internet, site: usize, data_dir: &Path, ticket: &str) -> 
 fn nodes_of_one_link_find_each_other_though_nobody_answers_where_the_ticket_says() {
     let Some(mut internet) = internet() else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (site, data_dir) = (internet.site(Router::SamePort), scratch.path().join("seed"));
+    let (site, data_dir) = (internet.site(RouterKind::SamePort), scratch.path().join("seed"));
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
     let seed = internet.start(site, PROGRAM, &data_dir, ["seed", "--mdns", "--listen", "/ip6/::/tcp/0"]);
     if internet.run(site, 0, "ip addr add fd00::2/64 dev eth0 nodad").code != Some(0) {
-        say("skipped: this system has no IPv6");
+        print_note("skipped: this system has no IPv6");
         return;
     }
     let ticket = seed.ticket(&["/ip4/203.0.113.1/tcp/4880".to_owned()]);
@@ -95,7 +96,7 @@ fn a_peer_whose_address_changes_is_back_at_once() {
 fn a_seed_is_reached_at_an_address_that_it_got_after_its_start() {
     let Some(mut internet) = internet() else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (site, data_dir) = (internet.site(Router::Open), scratch.path().join("seed"));
+    let (site, data_dir) = (internet.site(RouterKind::Open), scratch.path().join("seed"));
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
     let late = "/ip4/11.19.0.77/tcp/4880";
     let seed = internet.start(site, PROGRAM, &data_dir, ["seed", "--listen", late]);
@@ -105,7 +106,7 @@ fn a_seed_is_reached_at_an_address_that_it_got_after_its_start() {
 }
 
 /// Publishes 1.0.0 of `app`.
-fn publish(seed: &Node, scratch: &Path, content: &[u8]) {
+fn publish(seed: &NodeProcess, scratch: &Path, content: &[u8]) {
     let release = scratch.join("release.bin");
     write(&release, content);
     seed.publish(&release, "1.0.0", &[]);
@@ -121,10 +122,10 @@ fn peers_behind_routers_connect_and_exchange_pieces() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, ticket) = seed(&mut internet, scratch.path());
     // The first peer is one that everybody reaches. It sees the others at ports that lead nowhere.
-    let sites: Vec<usize> = [Router::Open].iter().chain(&ROUTERS).map(|router| internet.site(*router)).collect();
+    let sites: Vec<usize> = [RouterKind::Open].iter().chain(&ROUTERS).map(|router| internet.site(*router)).collect();
     // One site has a second machine. The first one has taken the port, so that the router gives another one to the second.
     let sites = sites.iter().chain(&sites[1..2]).enumerate();
-    let peers: Vec<Node> = sites
+    let peers: Vec<NodeProcess> = sites
         .map(|(number, site)| peer(&mut internet, *site, &scratch.path().join(format!("peer-{number}")), &ticket))
         .collect();
     for peer in &peers {
@@ -139,15 +140,16 @@ fn peers_behind_routers_connect_and_exchange_pieces() {
 }
 
 #[test]
-fn a_public_peer_introduces_machines_while_the_seed_is_down() {
+fn a_public_peer_is_the_rendezvous_while_the_seed_is_down() {
     let Some(mut internet) = internet() else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (mut seed, ticket) = seed(&mut internet, scratch.path());
     // These routers change the port. Only a peer that was dialled from the listening port sees the right one.
-    let sites = [Router::Open, Router::OtherPort, Router::OtherPort, Router::OtherPort].map(|one| internet.site(one));
+    let sites = [RouterKind::Open, RouterKind::OtherPort, RouterKind::OtherPort, RouterKind::OtherPort]
+        .map(|one| internet.site(one));
     let mut start =
         |number: usize| peer(&mut internet, sites[number], &scratch.path().join(number.to_string()), &ticket);
-    let mut peers: Vec<Node> = (0..sites.len()).map(&mut start).collect();
+    let mut peers: Vec<NodeProcess> = (0..sites.len()).map(&mut start).collect();
     for peer in &peers {
         peer.until("sessions with the seed and all others", |status| status.connected_peers == 4);
     }
@@ -162,18 +164,19 @@ fn a_public_peer_introduces_machines_while_the_seed_is_down() {
 }
 
 #[test]
-fn a_forwarded_port_helps_where_introductions_do_not() {
+fn a_forwarded_port_helps_where_hole_punching_does_not() {
     let Some(mut internet) = internet_with_ports() else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (_seed, ticket) = seed(&mut internet, scratch.path());
-    let sites = [Protocol::Pcp, Protocol::NatPmp, Protocol::Upnp].map(|protocol| {
-        let site = internet.site(Router::Symmetric);
+    let sites = [ForwardingProtocol::Pcp, ForwardingProtocol::NatPmp, ForwardingProtocol::Upnp].map(|protocol| {
+        let site = internet.site(RouterKind::Symmetric);
         internet.forward_ports(site, protocol);
         site
     });
     let arguments = ["peer", "--join", &ticket, "--mirror", "app", "--map-port"];
     let mut start = |site, name| internet.start(site, PROGRAM, &scratch.path().join(name), arguments);
-    let mut peers: Vec<Node> = sites.iter().zip(["a", "b", "c"]).map(|(site, name)| start(*site, name)).collect();
+    let mut peers: Vec<NodeProcess> =
+        sites.iter().zip(["a", "b", "c"]).map(|(site, name)| start(*site, name)).collect();
     // All of them listen on port 4880, so that the second one of a site needs another outer port.
     peers.extend(sites.iter().zip(["d", "e", "f"]).map(|(site, name)| start(*site, name)));
     let mut addresses: Vec<String> = Vec::new();
@@ -198,8 +201,8 @@ fn a_port_of_a_router_behind_another_one_does_not_help() {
     let Some(mut internet) = internet_with_ports() else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (_seed, ticket) = seed(&mut internet, scratch.path());
-    let site = internet.site(Router::Double);
-    internet.forward_ports(site, Protocol::Upnp);
+    let site = internet.site(RouterKind::Double);
+    internet.forward_ports(site, ForwardingProtocol::Upnp);
     let arguments = ["peer", "--join", &ticket, "--mirror", "app", "--map-port"];
     let peer = internet.start(site, PROGRAM, &scratch.path().join("peer"), arguments);
     peer.until("the reason", |status| {
@@ -209,15 +212,15 @@ fn a_port_of_a_router_behind_another_one_does_not_help() {
 }
 
 #[test]
-fn routers_that_lie_send_nobody_to_a_victim_and_keep_nobody_apart() {
+fn forged_port_mappings_send_nobody_to_a_victim_and_keep_nobody_apart() {
     let Some(mut internet) = internet() else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let site = internet.site(Router::Open);
+    let site = internet.site(RouterKind::Open);
     let victim = internet.bystander(site);
     let Ok(SocketAddr::V4(address)) = victim.local_addr() else { panic!("it listens over IPv4") };
-    let sites = [Router::Open, Router::SamePort, Router::OtherPort].map(|router| {
+    let sites = [RouterKind::Open, RouterKind::SamePort, RouterKind::OtherPort].map(|router| {
         let site = internet.site(router);
-        internet.lie(site, address);
+        internet.forge_mappings(site, address);
         site
     });
     let data_dir = scratch.path().join("seed");
@@ -235,7 +238,7 @@ fn routers_that_lie_send_nobody_to_a_victim_and_keep_nobody_apart() {
         });
     }
     seed.terminate();
-    seed.start_again();
+    seed.restart();
     // Their routers let no dial in. So they dial the seed, at all addresses at which they know it.
     seed.until("its peers", |status| status.connected_peers == 2);
     publish(&seed, scratch.path(), b"new");
@@ -248,7 +251,7 @@ fn routers_that_lie_send_nobody_to_a_victim_and_keep_nobody_apart() {
 }
 
 /// Milliseconds from the session with the seed until there are sessions with all `others`.
-fn milliseconds_to_meet(peer: &Node, others: usize) -> i64 {
+fn milliseconds_to_connect(peer: &NodeProcess, others: usize) -> i64 {
     until("sessions with the other peers", || {
         let answer = peer.json(["peers"]);
         let (seeds, peers): (Vec<_>, Vec<_>) =
@@ -260,7 +263,7 @@ fn milliseconds_to_meet(peer: &Node, others: usize) -> i64 {
 }
 
 /// Connects new machines beside `beside` others, and with one behind another router.
-fn measure(one: Router, other: Router, beside: usize) {
+fn measure(one: RouterKind, other: RouterKind, beside: usize) {
     const ATTEMPTS: usize = 10;
     let Some(mut internet) = internet() else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -271,9 +274,9 @@ fn measure(one: Router, other: Router, beside: usize) {
     others.extend((0..beside).map(|number| start(1, &format!("beside-{number}"))));
     let attempts = 0..ATTEMPTS;
     let mut times: Vec<i64> =
-        attempts.map(|attempt| milliseconds_to_meet(&start(1, &format!("peer-{attempt}")), others.len())).collect();
+        attempts.map(|attempt| milliseconds_to_connect(&start(1, &format!("peer-{attempt}")), others.len())).collect();
     times.sort_unstable();
-    say(&format!("{one:?} and {other:?} with {beside} beside: {times:?} ms"));
+    print_note(&format!("{one:?} and {other:?} with {beside} beside: {times:?} ms"));
     assert!(times[ATTEMPTS - 2] < 1_000, "{one:?} and {other:?} with {beside} beside: {times:?} ms");
 }
 
@@ -290,7 +293,7 @@ fn every_pair_of_routers_connects_at_the_first_attempt() {
 
 /// Publishes 64 MiB for two sites with four peers each. Compares the time with what the link of the seed needs for one
 /// copy. With these links, nothing can be faster.
-fn share(one: Router, other: Router) {
+fn share(one: RouterKind, other: RouterKind) {
     const BYTES: u32 = 64 << 20;
     /// Mbit/s.
     const UPLOAD: u32 = 20;
@@ -301,7 +304,7 @@ fn share(one: Router, other: Router) {
     let sites = [internet.site(one), internet.site(other)];
     let mut start =
         |number: usize| peer(&mut internet, sites[number % 2], &scratch.path().join(format!("peer-{number}")), &ticket);
-    let peers: Vec<Node> = (0..8).map(&mut start).collect();
+    let peers: Vec<NodeProcess> = (0..8).map(&mut start).collect();
     for peer in &peers {
         peer.until("sessions with the seed and all others", |status| status.connected_peers == peers.len() as u64);
     }
@@ -314,7 +317,7 @@ fn share(one: Router, other: Router) {
     let least_seconds = f64::from(BYTES) * 8.0 / f64::from(UPLOAD * 1_000_000);
     let time = began.elapsed().as_secs_f64() / least_seconds;
     let copies = seed.status().transfer.bytes_out * 100 / u64::from(BYTES);
-    say(&format!("{one:?} and {other:?}: {time:.2} T*, {copies} % of a copy from the seed"));
+    print_note(&format!("{one:?} and {other:?}: {time:.2} T*, {copies} % of a copy from the seed"));
     assert!(time < 1.3 && copies < 130, "{one:?} and {other:?}: {time:.2} T*, {copies} % of a copy from the seed");
 }
 

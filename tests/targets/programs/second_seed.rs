@@ -4,7 +4,7 @@ use std::process::Command;
 
 use updraft_tests::cluster::head_version;
 use updraft_tests::http;
-use updraft_tests::process::{Node, run_to_end, until, write};
+use updraft_tests::process::{NodeProcess, run_to_end, until, write};
 
 use crate::PROGRAM;
 
@@ -13,15 +13,15 @@ use crate::PROGRAM;
 const SMALL_ID: &str = "4f";
 
 #[test]
-fn both_seeds_say_where_the_other_one_is_before_one_of_them_signs() {
+fn both_seeds_report_the_duplicate_identity_before_one_of_them_signs() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (data_dir, restored) = (scratch.path().join("seed"), scratch.path().join("restored"));
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
     write(&data_dir.join("node.key"), format!("{} -\n", SMALL_ID.repeat(32)));
     let start = ["seed", "--http", "off"];
-    let mut old = Node::start(PROGRAM, &data_dir, start);
+    let mut old = NodeProcess::start(PROGRAM, &data_dir, start);
     let machine = ["peer", "--join", &old.ticket(&[]), "--mirror", "app"];
-    let machine = Node::start(PROGRAM, &scratch.path().join("machine"), machine);
+    let machine = NodeProcess::start(PROGRAM, &scratch.path().join("machine"), machine);
     // By then, the seed has written down where the machine is.
     machine.until("the head", |status| status.repository.head.is_some());
     let signed = head_version(&old.status());
@@ -30,8 +30,8 @@ fn both_seeds_say_where_the_other_one_is_before_one_of_them_signs() {
     for (directory, name) in [(&data_dir, "attic"), (&restored, "office")] {
         write(&directory.join("updraft.toml"), format!("name = \"{name}\"\n"));
     }
-    let new = Node::start(PROGRAM, &restored, start);
-    old.start_again();
+    let new = NodeProcess::start(PROGRAM, &restored, start);
+    old.restart();
 
     for (seed, other) in [(&old, "office"), (&new, "attic")] {
         let alarm = format!("another seed runs with the keys of this one: {other} at /ip4/127.0.0.1/tcp/");
@@ -47,7 +47,7 @@ fn both_seeds_say_where_the_other_one_is_before_one_of_them_signs() {
 }
 
 /// What the dashboard finds to be done soon.
-fn dashboard(node: &Node) -> String {
+fn dashboard(node: &NodeProcess) -> String {
     let dashboard = PROGRAM.spawn(&node.data_dir, ["dashboard", "--port", "0"]);
     let url = until("the address", || dashboard.stdout().lines().next().map(str::to_owned));
     let (origin, code) = url.split_once("/#code=").expect("a code");

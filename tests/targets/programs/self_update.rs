@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use updraft::control::fleet::{FleetProduct, FleetRequest, FleetView};
-use updraft::control::messages::Request;
+use updraft::control::messages::ApiRequest;
 use updraft::control::views::{InstallState, StatusView, SubscriptionView};
-use updraft_protocol::outcome::Outcome;
+use updraft_protocol::outcome::InstallOutcome;
 use updraft_tests::cluster::has_installed;
-use updraft_tests::itself::{Own, ask, children_of, program_of, publish, stripped, until_status};
-use updraft_tests::process::{Node, Running, plain, say, seed, until, write};
+use updraft_tests::process::{ChildProcess, NodeProcess, plain, print_note, seed, until, write};
+use updraft_tests::self_update::{ReleaseBinary, call, children_of, program_of, publish, stripped, until_status};
 
 use crate::PROGRAM;
 
@@ -22,16 +22,16 @@ use crate::PROGRAM;
 const START_AGAIN: i32 = 9;
 
 /// A seed, and a peer that follows the program that it is itself.
-struct Site {
+struct SelfUpdateFixture {
     scratch: TempDir,
-    seed: Node,
+    seed: NodeProcess,
     /// What is published.
     program: PathBuf,
-    launcher: Option<Running>,
+    launcher: Option<ChildProcess>,
     flags: Vec<&'static str>,
 }
 
-impl Site {
+impl SelfUpdateFixture {
     /// With 1.0.0 installed, and started by a launcher with these flags.
     fn new(probation: &str, flags: &[&'static str]) -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -50,7 +50,7 @@ impl Site {
             directory.display()
         );
         write(&data.join("updraft.toml"), text);
-        site.publish("1.0.0", Own::Program, &["good"]);
+        site.publish("1.0.0", ReleaseBinary::Program, &["good"]);
         // Any copy of the program installs the first release, and makes way for it: its supervisor starts it again.
         let ticket = site.seed.ticket(&[]);
         let status = PROGRAM.spawn(&data, ["peer", "--join", &ticket]).wait("the node that is to be replaced");
@@ -74,8 +74,8 @@ impl Site {
         self.scratch.path().join("pause")
     }
 
-    fn publish(&self, version: &str, own: Own<'_>, files: &[&str]) {
-        publish(&self.seed, &self.program, &self.scratch.path().join("tree"), version, own, files);
+    fn publish(&self, version: &str, binary: ReleaseBinary<'_>, files: &[&str]) {
+        publish(&self.seed, &self.program, &self.scratch.path().join("tree"), version, binary, files);
     }
 
     fn launch(&mut self) {
@@ -88,7 +88,7 @@ impl Site {
         self.launcher = Some(PROGRAM.spawn(&self.data(), arguments));
     }
 
-    fn launcher(&self) -> &Running {
+    fn launcher(&self) -> &ChildProcess {
         self.launcher.as_ref().expect("the launcher runs")
     }
 
@@ -135,10 +135,10 @@ impl Site {
     }
 
     /// What the seed knows of the peer's last install.
-    fn until_told(&self, version: &str, outcome: Outcome) -> FleetProduct {
+    fn until_reported(&self, version: &str, outcome: InstallOutcome) -> FleetProduct {
         until(&format!("word of {version}: {outcome}"), || {
             let fleet: FleetView =
-                ask(&self.seed.data_dir, &Request::Fleet(FleetRequest { limit: 10, ..FleetRequest::default() }))?;
+                call(&self.seed.data_dir, &ApiRequest::Fleet(FleetRequest { limit: 10, ..FleetRequest::default() }))?;
             let product = fleet.nodes.first()?.products.first()?.clone();
             let last = product.last.as_ref()?;
             let is_told = last.version.to_string() == version && last.outcome == outcome;
@@ -147,24 +147,24 @@ impl Site {
     }
 
     /// 1.0.0 runs again, and everybody knows that `bad` was no good.
-    fn is_back_from(&self, bad: &str) -> String {
+    fn rolled_back_from(&self, bad: &str) -> String {
         let status = self.until("the way back", |status| {
             let reason = subscription(status).reason.as_deref().unwrap_or_default();
             is_in(status, InstallState::Quarantined) && reason.contains(bad) && self.runs("1.0.0")
         });
         assert_eq!(subscription(&status).installed.as_deref(), Some("1.0.0"));
         assert_eq!(self.current(), "1.0.0");
-        let told = self.until_told(bad, Outcome::Failed);
+        let told = self.until_reported(bad, InstallOutcome::Failed);
         assert_eq!(told.runs, "1.0.0".parse().ok(), "{told:?}");
         told.last.expect("it was told").text
     }
 }
 
-impl Drop for Site {
+impl Drop for SelfUpdateFixture {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = self.launcher.as_ref().map(Running::stderr).unwrap_or_default();
-            say(&format!("---- the launcher and its nodes\n{log}"));
+            let log = self.launcher.as_ref().map(ChildProcess::stderr).unwrap_or_default();
+            print_note(&format!("---- the launcher and its nodes\n{log}"));
         }
     }
 }
@@ -186,13 +186,13 @@ fn is_in(status: &StatusView, state: InstallState) -> bool {
 const GOOD: &[&str] = &["good"];
 
 #[test]
-fn a_node_is_replaced_by_the_release_that_it_installed_and_tells_the_seed() {
-    let mut site = Site::new("500ms", &["--settle-ms", "300"]);
+fn a_node_is_replaced_by_the_release_that_it_installed_and_reports_to_the_seed() {
+    let mut site = SelfUpdateFixture::new("500ms", &["--settle-ms", "300"]);
     let (before, runs) = site.node().expect("it runs");
     assert_eq!(runs, "1.0.0");
     let started_by = site.launcher().pid();
     write(&site.pause(), "");
-    site.publish("1.1.0", Own::Program, GOOD);
+    site.publish("1.1.0", ReleaseBinary::Program, GOOD);
     let status = site.until("probation", |status| is_in(status, InstallState::Probation));
     assert_eq!(subscription(&status).installed.as_deref(), Some("1.0.0"), "it has not proved itself");
     let (after, runs) = site.node().expect("it runs");
@@ -201,7 +201,7 @@ fn a_node_is_replaced_by_the_release_that_it_installed_and_tells_the_seed() {
     fs::remove_file(site.pause()).expect("our own file");
     site.until("1.1.0", |status| has_installed(status, "1.1.0"));
     assert_eq!(site.node(), Some((after, "1.1.0".to_owned())), "nothing is started twice");
-    let told = site.until_told("1.1.0", Outcome::Installed);
+    let told = site.until_reported("1.1.0", InstallOutcome::Installed);
     assert_eq!(told.runs, "1.1.0".parse().ok());
     assert_eq!(site.launcher().pid(), started_by);
 
@@ -211,22 +211,22 @@ fn a_node_is_replaced_by_the_release_that_it_installed_and_tells_the_seed() {
 }
 
 #[test]
-fn programs_that_do_not_start_give_way_are_reported_and_the_next_one_is_installed() {
-    let site = Site::new("1s", &["--settle-ms", "300", "--tries", "2"]);
+fn programs_that_do_not_start_are_rolled_back_and_reported_and_the_next_one_is_installed() {
+    let site = SelfUpdateFixture::new("1s", &["--settle-ms", "300", "--tries", "2"]);
     let broken = [("1.1.0", "exit 3"), ("1.2.0", "exit 0")];
     for (version, script) in broken {
-        site.publish(version, Own::Script(script), GOOD);
-        let words = site.is_back_from(version);
+        site.publish(version, ReleaseBinary::Script(script), GOOD);
+        let words = site.rolled_back_from(version);
         assert!(words.contains("put back while the node did not run: the node "), "{words}");
     }
     let log = site.launcher().stderr();
     assert_eq!(log.matches("failed 2 times; going back to 1.0.0").count(), 2, "{log}");
     assert!(log.contains("exit status: 3"), "{log}");
 
-    site.publish("1.4.0", Own::Program, GOOD);
+    site.publish("1.4.0", ReleaseBinary::Program, GOOD);
     site.until("the release that repairs it", |status| has_installed(status, "1.4.0"));
     assert!(site.runs("1.4.0"));
-    site.until_told("1.4.0", Outcome::Installed);
+    site.until_reported("1.4.0", InstallOutcome::Installed);
     // What the releases before wrote down is there.
     until("all of it in the history", || {
         let history = PROGRAM.json(&site.data(), ["history", "app"]);
@@ -237,8 +237,8 @@ fn programs_that_do_not_start_give_way_are_reported_and_the_next_one_is_installe
 }
 
 #[test]
-fn a_version_that_runs_and_then_hangs_is_left_by_its_launcher_and_the_reason_is_told() {
-    let mut site = Site::new("500ms", &["--settle-ms", "300"]);
+fn a_version_that_runs_and_then_hangs_is_rolled_back_and_the_reason_is_reported() {
+    let mut site = SelfUpdateFixture::new("500ms", &["--settle-ms", "300"]);
     // However slowly it starts, the next version does not count as good before it hangs.
     site.kill_launcher();
     site.flags = vec!["--settle-ms", "3600000", "--tries", "1", "--hung-ms", "8000"];
@@ -251,29 +251,29 @@ fn a_version_that_runs_and_then_hangs_is_left_by_its_launcher_and_the_reason_is_
     // It has to answer its launcher before it hangs, which asks ten times a second.
     let hangs = "real=$(dirname \"$(readlink -f \"$0\")\")/real\n(while kill -0 $$; do $real status && sleep 3 && kill -STOP $$ && exit; sleep 0.05; done) >/dev/null 2>&1 &\nexec $real \"$@\"";
     write(&site.pause(), "");
-    site.publish("1.1.0", Own::Script(hangs), GOOD);
-    let words = site.is_back_from("1.1.0");
+    site.publish("1.1.0", ReleaseBinary::Script(hangs), GOOD);
+    let words = site.rolled_back_from("1.1.0");
     assert!(words.contains("did not answer on its control socket for 8 s"), "{words}");
 }
 
 #[test]
 fn a_launcher_and_a_node_that_are_killed_at_any_moment_end_in_a_good_state() {
-    let mut site = Site::new("2s", &["--settle-ms", "300", "--tries", "3"]);
-    let arrives = |site: &Site, version: &str| {
+    let mut site = SelfUpdateFixture::new("2s", &["--settle-ms", "300", "--tries", "3"]);
+    let arrives = |site: &SelfUpdateFixture, version: &str| {
         site.until(version, |status| has_installed(status, version));
         assert!(site.runs(version), "{:?}", site.node());
         assert_eq!(site.current(), version);
     };
 
     // At the switch: the node that made it may still be there.
-    site.publish("1.1.0", Own::Program, GOOD);
+    site.publish("1.1.0", ReleaseBinary::Program, GOOD);
     until("the switch", || (site.current() == "1.1.0").then_some(()));
     site.kill_launcher();
     site.launch();
     arrives(&site, "1.1.0");
 
     // Between the end of the old one and the start of the new one.
-    site.publish("1.2.0", Own::Program, GOOD);
+    site.publish("1.2.0", ReleaseBinary::Program, GOOD);
     until("the gap", || {
         let is_over = site.node().is_none_or(|(_, runs)| runs == "1.2.0");
         (site.current() == "1.2.0" && is_over).then_some(())
@@ -283,7 +283,7 @@ fn a_launcher_and_a_node_that_are_killed_at_any_moment_end_in_a_good_state() {
     arrives(&site, "1.2.0");
 
     // In probation, first the node alone, then both.
-    site.publish("1.3.0", Own::Program, GOOD);
+    site.publish("1.3.0", ReleaseBinary::Program, GOOD);
     // On a busy machine it may be over before it is seen.
     let is_on_trial = |status: &StatusView| is_in(status, InstallState::Probation) || has_installed(status, "1.3.0");
     site.until("probation", is_on_trial);
@@ -297,7 +297,7 @@ fn a_launcher_and_a_node_that_are_killed_at_any_moment_end_in_a_good_state() {
 
     // Between the failed starts of one that is no good: they stay counted.
     site.until_good("1.3.0");
-    site.publish("1.4.0", Own::Script("exit 3"), GOOD);
+    site.publish("1.4.0", ReleaseBinary::Script("exit 3"), GOOD);
     until("a failed start", || site.launcher().stderr().contains("exit status: 3").then_some(()));
     site.kill_launcher();
     site.launch();
@@ -307,17 +307,17 @@ fn a_launcher_and_a_node_that_are_killed_at_any_moment_end_in_a_good_state() {
     assert!(site.runs("1.3.0"));
     let failed = site.launcher().stderr().matches("updraft: the node ended (exit status: 3)").count();
     assert!(failed < 3, "counted across launchers: {failed}");
-    site.publish("1.5.0", Own::Program, GOOD);
+    site.publish("1.5.0", ReleaseBinary::Program, GOOD);
     arrives(&site, "1.5.0");
-    until_no_litter(&site.directory());
+    until_no_leftovers(&site.directory());
 }
 
 /// An install directory of two releases that are scripts: 1.0.0 stays up, and 1.1.0 does this.
-struct Scripts {
+struct ScriptReleases {
     scratch: TempDir,
 }
 
-impl Scripts {
+impl ScriptReleases {
     fn new(does: &str) -> Self {
         let scripts = Self { scratch: tempfile::tempdir().expect("a temporary directory") };
         for (name, does) in [("1.0.0-aa", "exec sleep 600"), ("1.1.0-bb", does)] {
@@ -338,7 +338,7 @@ impl Scripts {
         fs::rename(&next, self.root().join("current")).expect("writable");
     }
 
-    fn until_back(&self) {
+    fn until_rolled_back(&self) {
         let current = || fs::read_link(self.root().join("current")).expect("a link");
         until("the way back", || (current() == Path::new("releases/1.0.0-aa")).then_some(()));
     }
@@ -348,7 +348,7 @@ impl Scripts {
         self.scratch.path().join("supervisor")
     }
 
-    fn launch(&self, ready_ms: &str) -> Running {
+    fn launch(&self, ready_ms: &str) -> ChildProcess {
         let root = self.root();
         let root = plain(&root);
         let flags = ["launch", "--dir", root, "--settle-ms", "4000", "--ready-ms", ready_ms, "--tries", "2", "--", "x"];
@@ -358,16 +358,16 @@ impl Scripts {
 }
 
 /// The program that a launcher has started.
-fn until_started(launcher: &Running) -> u32 {
+fn until_started(launcher: &ChildProcess) -> u32 {
     // Before it is that program it is the launcher's own.
-    let own = fs::canonicalize(PROGRAM.0).expect("it exists");
-    let is_another = |pid: &u32| program_of(*pid).is_some_and(|program| program != own);
+    let binary = fs::canonicalize(PROGRAM.0).expect("it exists");
+    let is_another = |pid: &u32| program_of(*pid).is_some_and(|program| program != binary);
     until("the program", || children_of(launcher.pid()).into_iter().find(is_another))
 }
 
 #[test]
 fn starts_are_counted_where_nothing_can_be_written_down() {
-    let scripts = Scripts::new("exit 1");
+    let scripts = ScriptReleases::new("exit 1");
     scripts.point("1.0.0-aa");
     // No file takes the place of a directory.
     fs::create_dir_all(scripts.root().join("launch.json/in the way")).expect("writable");
@@ -377,12 +377,12 @@ fn starts_are_counted_where_nothing_can_be_written_down() {
     until("a first good start", || (warnings() >= 2).then_some(()));
     scripts.point("1.1.0-bb");
     kill(until_started(&launcher));
-    scripts.until_back();
+    scripts.until_rolled_back();
 }
 
 #[test]
-fn a_program_that_hangs_is_not_forgiven_because_somebody_lost_patience_with_its_launcher() {
-    let scripts = Scripts::new("exec sleep 600");
+fn a_hanging_start_still_counts_when_a_timeout_stops_the_launcher() {
+    let scripts = ScriptReleases::new("exec sleep 600");
     scripts.point("1.1.0-bb");
     write(&scripts.root().join("launch.json"), r#"{"good":"1.0.0-aa"}"#);
     for _ in 0..2 {
@@ -392,17 +392,17 @@ fn a_program_that_hangs_is_not_forgiven_because_somebody_lost_patience_with_its_
         launcher.terminate();
     }
     let _launcher = scripts.launch("600000");
-    scripts.until_back();
+    scripts.until_rolled_back();
 }
 
 #[test]
-fn a_program_that_never_answers_gives_way() {
-    let scripts = Scripts::new("exec sleep 600");
+fn a_program_that_never_responds_is_rolled_back() {
+    let scripts = ScriptReleases::new("exec sleep 600");
     let supervisor = UnixDatagram::bind(scripts.supervisor()).expect("a socket");
     scripts.point("1.1.0-bb");
     write(&scripts.root().join("launch.json"), r#"{"good":"1.0.0-aa"}"#);
     let launcher = scripts.launch("500");
-    scripts.until_back();
+    scripts.until_rolled_back();
     let log = launcher.stderr();
     assert!(log.matches("did not answer on its control socket for 0.5 s").count() >= 2, "{log}");
     supervisor.set_nonblocking(true).expect("a socket");
@@ -411,7 +411,7 @@ fn a_program_that_never_answers_gives_way() {
 
 #[test]
 fn a_program_has_no_socket_on_which_others_could_say_that_it_is_ready() {
-    let scripts = Scripts::new("echo \"socket: $NOTIFY_SOCKET\" > \"$0.told\"\nexec sleep 600");
+    let scripts = ScriptReleases::new("echo \"socket: $NOTIFY_SOCKET\" > \"$0.told\"\nexec sleep 600");
     scripts.point("1.1.0-bb");
     let _launcher = scripts.launch("600000");
     let told = scripts.root().join("releases/1.1.0-bb/updraft.told");
@@ -420,7 +420,7 @@ fn a_program_has_no_socket_on_which_others_could_say_that_it_is_ready() {
 }
 
 /// Nothing of the switches and kills stays in the install directory: it is tidied after each install.
-fn until_no_litter(directory: &Path) {
+fn until_no_leftovers(directory: &Path) {
     until("a tidy directory", || {
         let mut names: Vec<String> = fs::read_dir(directory)
             .expect("readable")

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 use updraft::control::views::{InstallState, StatusView, SubscriptionView};
 use updraft_tests::cluster::has_installed;
-use updraft_tests::itself::{self, Own, program_of, stripped, until_status};
-use updraft_tests::machine::Machine;
-use updraft_tests::process::{Node, say, script, seed, until, write};
+use updraft_tests::machine::SystemdMachine;
+use updraft_tests::process::{NodeProcess, print_note, script, seed, until, write};
+use updraft_tests::self_update::{self, ReleaseBinary, program_of, stripped, until_status};
 
 use crate::PROGRAM;
 
@@ -23,13 +23,13 @@ const NODE: &str = "node.service";
 const STAYS: &str = "exec sleep 600";
 
 /// A seed on this machine, and what a peer on the other one needs.
-struct Site {
+struct SystemdFixture {
     scratch: TempDir,
-    seed: Node,
+    seed: NodeProcess,
     ticket: String,
 }
 
-impl Site {
+impl SystemdFixture {
     fn new() -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let seed = seed(PROGRAM, scratch.path());
@@ -50,7 +50,7 @@ impl Site {
     }
 
     /// A machine with the node as a unit, and these units. None where there can be none.
-    fn boot(&self, keys: &str, start: &str, units: &[(&str, String)]) -> Option<Machine> {
+    fn boot(&self, keys: &str, start: &str, units: &[(&str, String)]) -> Option<SystemdMachine> {
         let text = format!(
             "ticket = \"{}\"\nlisten = [\"/ip4/127.0.0.1/tcp/0\"]\n[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\n{keys}\n",
             self.ticket,
@@ -67,10 +67,10 @@ impl Site {
         );
         let mut all = vec![(NODE, node)];
         all.extend(units.iter().cloned());
-        let machine = match Machine::boot(&self.path("machine"), &all) {
+        let machine = match SystemdMachine::boot(&self.path("machine"), &all) {
             Ok(machine) => machine,
             Err(reason) => {
-                say(&format!("skipped: {reason}"));
+                print_note(&format!("skipped: {reason}"));
                 return None;
             }
         };
@@ -101,7 +101,7 @@ impl Site {
         lines
     }
 
-    /// Waits until [`Site::started`] is this: systemd calls a service active before that has said its version.
+    /// Waits until [`SystemdFixture::started`] is this: systemd calls a service active before that has said its version.
     fn until_started(&self, versions: &[&str]) {
         until(&format!("the starts of {versions:?}"), || (self.started() == versions).then_some(()));
     }
@@ -115,7 +115,7 @@ impl Site {
     }
 
     /// Waits for the way back from `bad` to `good`; says why it was taken.
-    fn until_back_at(&self, good: &str, bad: &str) -> String {
+    fn until_rolled_back(&self, good: &str, bad: &str) -> String {
         let status = self.until("the way back", |status| {
             let reason = subscription(status).reason.as_deref().unwrap_or_default();
             is_in(status, InstallState::Quarantined) && reason.contains(bad)
@@ -129,10 +129,10 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for SystemdFixture {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            say(&format!("---- the node\n{}---- started: {:?}", self.log(), self.started()));
+            print_note(&format!("---- the node\n{}---- started: {:?}", self.log(), self.started()));
         }
     }
 }
@@ -150,13 +150,13 @@ fn plain() -> String {
     format!("exec {} peer", PROGRAM.0)
 }
 
-const TRIAL: &str =
+const ACTIVATION: &str =
     "restart = \"app\"\nhealth = { unit = \"app\", interval = \"200ms\", probation = \"1500ms\", timeout = \"60s\" }";
 
 #[test]
 fn a_unit_is_restarted_by_a_job_of_systemd_and_proves_itself_by_staying_active() {
-    let site = Site::new();
-    let Some(machine) = site.boot(TRIAL, &plain(), &[site.app("Restart=on-failure")]) else { return };
+    let site = SystemdFixture::new();
+    let Some(machine) = site.boot(ACTIVATION, &plain(), &[site.app("Restart=on-failure")]) else { return };
     site.publish("1.0.0", STAYS);
     site.until_installed("1.0.0");
     let first = machine.property(APP, "InvocationID");
@@ -174,7 +174,7 @@ fn a_unit_is_restarted_by_a_job_of_systemd_and_proves_itself_by_staying_active()
 
 #[test]
 fn a_unit_that_systemd_has_given_up_starts_again_with_the_release_before() {
-    let site = Site::new();
+    let site = SystemdFixture::new();
     let unit = site.app("Restart=always\nRestartSec=20ms\n[Unit]\nStartLimitBurst=2\nStartLimitIntervalSec=600s");
     let keys =
         "restart = \"app\"\nhealth = { unit = \"app\", interval = \"1s\", probation = \"6s\", timeout = \"60s\" }";
@@ -182,7 +182,7 @@ fn a_unit_that_systemd_has_given_up_starts_again_with_the_release_before() {
     site.publish("1.0.0", STAYS);
     site.until_installed("1.0.0");
     site.publish("1.1.0", "exit 1");
-    let reason = site.until_back_at("1.0.0", "1.1.0");
+    let reason = site.until_rolled_back("1.0.0", "1.1.0");
     assert!(reason.contains("app.service is"), "{reason}");
     machine.until(APP, "ActiveState", "active");
     assert_eq!(machine.property(APP, "NRestarts"), "0", "it was started anew");
@@ -193,10 +193,10 @@ fn a_unit_that_systemd_has_given_up_starts_again_with_the_release_before() {
 
 #[test]
 fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
-    let site = Site::new();
+    let site = SystemdFixture::new();
     let program = stripped(PROGRAM, site.scratch.path());
-    let publish = |version: &str, own: Own<'_>| {
-        itself::publish(&site.seed, &program, &site.path("tree"), version, own, &[]);
+    let publish = |version: &str, own: ReleaseBinary<'_>| {
+        self_update::publish(&site.seed, &program, &site.path("tree"), version, own, &[]);
     };
     // The packaged program installs the first release, and launches it from then on.
     let directory = site.directory();
@@ -212,11 +212,11 @@ fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
         let inside = all.filter_map(|path| Some(path.strip_prefix(directory.join("releases")).ok()?.to_owned()));
         inside.map(|path| path.display().to_string().split('-').next().unwrap_or_default().to_owned()).collect()
     };
-    publish("1.0.0", Own::Program);
+    publish("1.0.0", ReleaseBinary::Program);
     site.until_installed("1.0.0");
     assert_eq!(runs(), ["1.0.0"]);
     let before = machine.property(NODE, "InvocationID");
-    publish("1.1.0", Own::Program);
+    publish("1.1.0", ReleaseBinary::Program);
     site.until_installed("1.1.0");
     assert_eq!(runs(), ["1.1.0"]);
     assert_ne!(machine.property(NODE, "InvocationID"), before, "systemd started it");
@@ -227,23 +227,23 @@ fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
         let record = fs::read_to_string(directory.join("launch.json")).unwrap_or_default();
         record.contains(r#""good":"1.1.0-"#).then_some(())
     });
-    publish("1.2.0", Own::Script("exit 3"));
-    let reason = site.until_back_at("1.1.0", "1.2.0");
+    publish("1.2.0", ReleaseBinary::Script("exit 3"));
+    let reason = site.until_rolled_back("1.1.0", "1.2.0");
     assert!(reason.contains("put back while the node did not run"), "{reason}");
     machine.until(NODE, "ActiveState", "active");
     assert_eq!(runs(), ["1.1.0"]);
-    publish("1.3.0", Own::Program);
+    publish("1.3.0", ReleaseBinary::Program);
     site.until_installed("1.3.0");
     assert_eq!(runs(), ["1.3.0"]);
 }
 
 #[test]
 fn a_node_that_is_stopped_in_the_middle_of_an_activation_goes_on_with_it() {
-    let site = Site::new();
+    let site = SystemdFixture::new();
     let gate = site.path("gate");
     // Each start waits for its gate.
     let wait = format!("ExecStartPre=/bin/sh -c 'while ! test -e {}; do sleep 0.05; done'", gate.display());
-    let Some(machine) = site.boot(TRIAL, &plain(), &[site.app(&wait)]) else { return };
+    let Some(machine) = site.boot(ACTIVATION, &plain(), &[site.app(&wait)]) else { return };
     write(&gate, "open");
     site.publish("1.0.0", STAYS);
     site.until_installed("1.0.0");

@@ -9,8 +9,8 @@ use std::time::Instant;
 use updraft::control::views::{StatusView, SubscriptionView, TransferProgress};
 use updraft_tests::cluster::{has_installed, tree};
 use updraft_tests::noise;
-use updraft_tests::process::{Node, differences, installing_peer, say, seed, until, write};
-use updraft_tests::relay::Relay;
+use updraft_tests::process::{NodeProcess, differences, installing_peer, print_note, seed, until, write};
+use updraft_tests::relay::TcpRelay;
 
 use crate::PROGRAM;
 
@@ -24,17 +24,17 @@ const SECONDS_PER_COPY: u64 = 3;
 const LOST_BY_KILL_BYTES: u64 = 8 << 20;
 
 /// Peers that install, by name and install directory.
-struct Peers(Vec<(Node, PathBuf)>);
+struct InstallingPeers(Vec<(NodeProcess, PathBuf)>);
 
-impl Peers {
-    fn node(&mut self, name: &str) -> &mut Node {
+impl InstallingPeers {
+    fn node(&mut self, name: &str) -> &mut NodeProcess {
         let found = self.0.iter_mut().find(|(node, _)| node.name == name);
         &mut found.unwrap_or_else(|| panic!("no peer {name}")).0
     }
 
     fn assert_all_run(&self, version: &str, source: &Path) {
         let expected = tree(source);
-        for (node, directory) in self.0.iter().filter(|(node, _)| node.runs()) {
+        for (node, directory) in self.0.iter().filter(|(node, _)| node.is_running()) {
             node.until(&format!("the installation of {version}"), |status| has_installed(status, version));
             let wrong = differences(&expected, &tree(&directory.join("current")));
             assert!(wrong.is_empty(), "{} runs something else than what was published: {wrong:#?}", node.name);
@@ -43,7 +43,7 @@ impl Peers {
 }
 
 /// Publishes a release of which every second file is new.
-fn publish(seed: &Node, source: &Path, version: &str) -> u64 {
+fn publish(seed: &NodeProcess, source: &Path, version: &str) -> u64 {
     for number in (0..FILES).filter(|number| number % 2 == 0 || version == "1.0.0") {
         write(&source.join(format!("part-{}/{number}", number % 5)), noise(&format!("{version} {number}"), 1 << 20));
     }
@@ -60,7 +60,7 @@ fn progress(status: &StatusView, version: &str) -> Option<TransferProgress> {
     subscription.progress.filter(|_| subscription.offered.as_deref() == Some(version))
 }
 
-fn holds(node: &Node, version: &str) -> bool {
+fn holds(node: &NodeProcess, version: &str) -> bool {
     node.releases()
         .releases
         .iter()
@@ -72,10 +72,10 @@ fn is_held(status: &StatusView, version: &str) -> bool {
 }
 
 /// The address of a node behind a relay.
-fn relayed(node: &Node) -> (Relay, String) {
+fn relayed(node: &NodeProcess) -> (TcpRelay, String) {
     let status = node.status();
     let port = status.listen.iter().find_map(|address| address.split('/').nth(4)?.parse().ok());
-    let relay = Relay::start(([127, 0, 0, 1], port.expect("it listens on TCP")).into());
+    let relay = TcpRelay::start(([127, 0, 0, 1], port.expect("it listens on TCP")).into());
     let address = format!("/ip4/127.0.0.1/tcp/{}/p2p/{}", relay.address.port(), status.peer_id);
     (relay, address)
 }
@@ -91,13 +91,14 @@ fn a_release_reaches_every_peer_though_the_seed_dies_and_peers_fail() {
     let ticket = seed.ticket(&[address]);
     let names = ["steady", "other", "killed", "off"];
     let peers = names.map(|name| installing_peer(PROGRAM, scratch.path(), name, &ticket));
-    let mut peers = Peers(peers.into());
-    let mirror = Node::start(PROGRAM, &scratch.path().join("mirror"), ["peer", "--join", &ticket, "--mirror", "app"]);
+    let mut peers = InstallingPeers(peers.into());
+    let mirror =
+        NodeProcess::start(PROGRAM, &scratch.path().join("mirror"), ["peer", "--join", &ticket, "--mirror", "app"]);
 
     let size = publish(&seed, &source, "1.0.0");
     peers.assert_all_run("1.0.0", &source);
     mirror.until("1.0.0 at the mirror", |status| is_held(status, "1.0.0"));
-    say(&format!("1.0.0: {} MiB packed, everywhere after {:.1} s", size >> 20, started.elapsed().as_secs_f64()));
+    print_note(&format!("1.0.0: {} MiB packed, everywhere after {:.1} s", size >> 20, started.elapsed().as_secs_f64()));
 
     peers.node("off").terminate();
     link.limit(size / SECONDS_PER_COPY);
@@ -117,16 +118,18 @@ fn a_release_reaches_every_peer_though_the_seed_dies_and_peers_fail() {
     // proof of that, and the earliest moment at which there is proof: with fewer bytes outside, the
     // rest would be lost with the seed and nobody could finish. The killed peer still lacks half.
     until("a first complete copy among the peers", || {
-        let steady = peers.0.iter().filter(|(node, _)| node.runs()).any(|(node, _)| holds(node, "1.1.0"));
+        let steady = peers.0.iter().filter(|(node, _)| node.is_running()).any(|(node, _)| holds(node, "1.1.0"));
         (steady || holds(&mirror, "1.1.0")).then_some(())
     });
     let uploaded = seed.status().transfer.bytes_out;
     seed.kill();
-    let complete = peers.0.iter().filter(|(node, _)| node.runs() && holds(node, "1.1.0")).count();
-    say(&format!("the seed died after {uploaded} bytes; {complete} of the running installing peers were complete"));
+    let complete = peers.0.iter().filter(|(node, _)| node.is_running() && holds(node, "1.1.0")).count();
+    print_note(&format!(
+        "the seed died after {uploaded} bytes; {complete} of the running installing peers were complete"
+    ));
 
     let killed = peers.node("killed");
-    killed.start_again();
+    killed.restart();
     killed.until("the installation after a kill", |status| has_installed(status, "1.1.0"));
     let after = progress(&killed.status(), "1.1.0").expect("its transfer is remembered");
     assert!(after.bytes_reused > 0, "it began anew: {after:?}");
@@ -139,8 +142,8 @@ fn a_release_reaches_every_peer_though_the_seed_dies_and_peers_fail() {
     assert_eq!(after.bytes_reused + after.bytes_from_peers, size, "nothing was fetched twice: {after:?}");
 
     mirror.until("1.1.0 at the mirror", |status| is_held(status, "1.1.0"));
-    peers.node("off").start_again();
+    peers.node("off").restart();
     peers.assert_all_run("1.1.0", &source);
     let took = started.elapsed();
-    say(&format!("1.1.0: {} MiB packed, everywhere after {:.1} s", size >> 20, took.as_secs_f64()));
+    print_note(&format!("1.1.0: {} MiB packed, everywhere after {:.1} s", size >> 20, took.as_secs_f64()));
 }

@@ -8,10 +8,10 @@ use updraft_protocol::manifest::Manifest;
 
 use super::Engine;
 use crate::io::{Effect, EventKind, Now, StoreEffect};
-use crate::transfer::wanted::Stage;
+use crate::transfer::wanted::DownloadStage;
 
 /// Milliseconds until an artifact with an unreadable block may be checked again.
-const CHECK_AGAIN_MS: u64 = 60_000;
+const RECHECK_INTERVAL_MS: u64 = 60_000;
 
 impl Engine {
     /// The store holds all of an artifact that was packed here. It is served, and stays for a while even if no metadata
@@ -19,7 +19,7 @@ impl Engine {
     pub(super) fn add_artifact(&mut self, manifest: &Arc<Manifest>, now: Now) {
         self.keep_fresh(manifest.artifact(), now);
         let have = Bitmap::full(manifest.piece_count());
-        if !self.track(manifest, have.clone()) && self.make_room() {
+        if !self.track(manifest, have.clone()) && self.untrack_oldest() {
             self.track(manifest, have);
         }
     }
@@ -30,7 +30,7 @@ impl Engine {
         let artifact = *manifest.artifact();
         let is_tracked = self.fetch.add(artifact, manifest.clone(), have);
         self.find_products_of(&artifact);
-        self.effects.extend(self.fetch.tell_of(&artifact).effects.into_iter().map(Effect::Swarm));
+        self.effects.extend(self.fetch.announce(&artifact).effects.into_iter().map(Effect::Swarm));
         is_tracked
     }
 
@@ -47,9 +47,9 @@ impl Engine {
         self.checks.retain(|_, again_ms| now.mono_ms < *again_ms);
         let hash = !self.checks.contains_key(&artifact);
         if hash {
-            self.checks.insert(artifact, now.mono_ms + CHECK_AGAIN_MS);
+            self.checks.insert(artifact, now.mono_ms + RECHECK_INTERVAL_MS);
             let text = format!("a stored block cannot be read: {reason}; the artifact {} is checked", artifact.short());
-            self.tell(EventKind::Alarm, None, text);
+            self.emit(EventKind::Alarm, None, text);
         }
         let have = self.fetch.have(&artifact).cloned().unwrap_or_else(|| Bitmap::empty(0));
         self.push(StoreEffect::Check { artifact, have, hash });
@@ -57,14 +57,14 @@ impl Engine {
 
     /// The store checked an artifact, and may have lost pieces of it.
     pub(super) fn artifact_checked(&mut self, artifact: &Digest, lost: &[u32], now: Now) {
-        let was_whole = self.fetch.is_complete(artifact);
+        let was_complete = self.fetch.is_complete(artifact);
         let Some(outcome) = self.fetch.lose(artifact, lost) else { return };
-        self.absorb(outcome, now);
-        if was_whole {
-            self.remember_damage(artifact);
+        self.apply_outcome(outcome, now);
+        if was_complete {
+            self.mark_damaged(artifact);
         }
-        self.wanted.set_stage(artifact, Stage::NeedManifest);
-        self.review(now);
+        self.wanted.set_stage(artifact, DownloadStage::NeedManifest);
+        self.reconcile(now);
     }
 
     pub(super) fn artifact_opened(&mut self, manifest: &Arc<Manifest>, result: Result<Bitmap, String>, now: Now) {
@@ -72,22 +72,22 @@ impl Engine {
         self.wanted.opened(&artifact);
         match result {
             Ok(have) => {
-                let is_whole = have.is_full();
+                let is_complete = have.is_full();
                 if !self.track(manifest, have) {
                     let reason = "this node holds too many artifacts; remove some and restart it";
                     return self.artifact_refused(&artifact, reason, now);
                 }
                 if self.wanted.get(&artifact).is_some() {
-                    self.wanted.set_stage(&artifact, Stage::Fetching);
+                    self.wanted.set_stage(&artifact, DownloadStage::Fetching);
                     let outcome = self.fetch.want(artifact, now.mono_ms);
-                    self.absorb(outcome, now);
-                } else if self.config.is_seed && !is_whole {
+                    self.apply_outcome(outcome, now);
+                } else if self.config.is_seed && !is_complete {
                     // It had all of what it lists when that was published.
-                    self.remember_damage(&artifact);
+                    self.mark_damaged(&artifact);
                 }
             }
             // The disk has more room by now.
-            Err(_) if std::mem::take(&mut self.retention.has_made_room) && self.wanted.get(&artifact).is_some() => {
+            Err(_) if std::mem::take(&mut self.retention.has_evicted) && self.wanted.get(&artifact).is_some() => {
                 self.open(manifest);
             }
             Err(reason) => self.artifact_refused(&artifact, &reason, now),
@@ -96,30 +96,30 @@ impl Engine {
 
     /// An artifact cannot be stored now.
     pub(super) fn artifact_refused(&mut self, artifact: &Digest, reason: &str, now: Now) {
-        self.tell(EventKind::FetchStopped, None, format!("{}: {reason}", artifact.short()));
+        self.emit(EventKind::FetchStopped, None, format!("{}: {reason}", artifact.short()));
         self.patch_failed(artifact, reason);
         self.pushed_artifact_failed(artifact, reason, now);
         self.wanted.refused(artifact, reason.to_owned(), now.mono_ms);
     }
 
     pub(super) fn artifact_complete(&mut self, artifact: &Digest, now: Now) {
-        self.wanted.set_stage(artifact, Stage::Complete);
-        self.repaired(artifact);
+        self.wanted.set_stage(artifact, DownloadStage::Complete);
+        self.mark_repaired(artifact);
         if self.requested.remove(artifact) {
             self.pin(artifact, now);
         }
         if let Some(release) = self.catalog.view().and_then(|view| view.release_of(artifact)).cloned() {
             let how = self.patches.applied(artifact).map(|step| format!(", made with a {step}")).unwrap_or_default();
             let text = format!("{} is complete and verified{how}", release.id);
-            self.tell_of(&release, EventKind::FetchComplete, text);
+            self.emit_for(&release, EventKind::FetchComplete, text);
         }
-        self.install_complete(&[*artifact]);
+        self.notify_complete(&[*artifact]);
         self.pushed_artifact_complete(artifact, now);
-        self.review(now);
+        self.reconcile(now);
     }
 
     /// Subscriptions that wait for these artifacts go on.
-    pub(super) fn install_complete(&mut self, artifacts: &[Digest]) {
+    pub(super) fn notify_complete(&mut self, artifacts: &[Digest]) {
         self.each_subscription(|subscription| {
             for artifact in artifacts {
                 subscription.artifact_complete(artifact);

@@ -1,7 +1,7 @@
 //! Products that are assigned to this machine at the seed, by its labels.
 //!
 //! Signed data names a product and a channel, and nothing else. Where the product goes and how it is started, this machine's
-//! own settings say, which the engine does not know: it asks ([`Effect::Follow`]). What these settings name themselves is not
+//! own settings say, which the engine does not know: it asks ([`Effect::Subscribe`]). What these settings name themselves is not
 //! touched.
 //!
 //! A product that is no longer assigned is stopped and removed. That needs a signed set that is whole, fresh and undisputed.
@@ -16,46 +16,46 @@ use updraft_protocol::tuf::{Freshness, RoleName};
 
 use super::Engine;
 use crate::install::{Recovered, Subscription, SubscriptionSpec};
-use crate::io::{Activation, Effect, Event, EventKind, InstallEffect, InstallState, Now};
+use crate::io::{Activation, Effect, EventKind, InstallEffect, InstallState, NodeEvent, Now};
 use crate::metadata::catalog::CatalogView;
 use crate::publish::policy::replaced;
 
 /// Milliseconds until this machine is asked again to take a product, or to remove one.
-const AGAIN_MS: u64 = 60_000;
+const RETRY_DELAY_MS: u64 = 60_000;
 
 /// A product that this machine was asked to take.
 #[derive(Debug)]
-struct Asked {
+struct PendingAssignment {
     channel: Channel,
-    again_ms: u64,
+    retry_ms: u64,
     /// Why it does not.
     reason: Option<String>,
 }
 
 /// A product that is being removed.
 #[derive(Debug)]
-struct Leaving {
+struct PendingRemoval {
     product: Product,
     channel: Channel,
     installed: Option<Version>,
     activation: Option<Activation>,
     /// `None` while it is under way.
-    again_ms: Option<u64>,
+    retry_ms: Option<u64>,
     /// Why it is still there.
     reason: Option<String>,
 }
 
 /// What is assigned and not followed yet, and what is followed no longer and still there.
 #[derive(Debug, Default)]
-pub(super) struct Assigned {
-    asked: BTreeMap<Product, Asked>,
+pub(super) struct AssignmentState {
+    pending: BTreeMap<Product, PendingAssignment>,
     /// By its directory.
-    leaving: BTreeMap<String, Leaving>,
+    removals: BTreeMap<String, PendingRemoval>,
     /// What this machine's own settings name and the node does not follow, and why.
     refused: Vec<(Product, Channel, String)>,
 }
 
-impl Assigned {
+impl AssignmentState {
     /// Whether there is a product that this machine should have, in its own words, and does not follow.
     pub(super) fn has_refused(&self) -> bool {
         !self.refused.is_empty()
@@ -86,63 +86,63 @@ fn instead_of(view: &CatalogView, channels: &BTreeMap<Product, Channel>, product
 
 impl Engine {
     /// Follows what is assigned to this machine now, and leaves what is not any more.
-    pub(super) fn follow_assigned(&mut self, view: &CatalogView, now: Now) {
-        if self.config.is_seed || self.is_visitor() {
+    pub(super) fn reconcile_assigned(&mut self, view: &CatalogView, now: Now) {
+        if self.config.is_seed || self.is_transient() {
             return;
         }
         let mut wanted = assigned(view, &self.config.settings.labels);
         let is_own =
             |product: &Product| self.subscriptions.iter().any(|s| !s.is_assigned && s.spec.product == *product);
         wanted.retain(|product, _| !is_own(product));
-        self.make_way(view, &mut wanted);
+        self.drop_replaced(view, &mut wanted);
         // What could not be removed, and is wanted again, need not go first.
-        let has_failed = |leaving: &Leaving| leaving.reason.is_some() && leaving.again_ms.is_some();
-        self.assigned.leaving.retain(|_, leaving| !(has_failed(leaving) && wanted.contains_key(&leaving.product)));
-        self.leave(&wanted, now);
-        self.assigned.asked.retain(|product, _| wanted.contains_key(product));
+        let has_failed = |removal: &PendingRemoval| removal.reason.is_some() && removal.retry_ms.is_some();
+        self.assigned.removals.retain(|_, removal| !(has_failed(removal) && wanted.contains_key(&removal.product)));
+        self.remove_unassigned(&wanted, now);
+        self.assigned.pending.retain(|product, _| wanted.contains_key(product));
         for (product, channel) in wanted {
             let followed = self.subscriptions.iter_mut().find(|subscription| subscription.spec.product == product);
             if let Some(subscription) = followed {
-                self.assigned.asked.remove(&product);
+                self.assigned.pending.remove(&product);
                 if !subscription.is_busy() {
                     subscription.spec.channel = channel;
                 }
                 continue;
             }
-            if self.assigned.leaving.values().any(|leaving| leaving.product == product) {
+            if self.assigned.removals.values().any(|removal| removal.product == product) {
                 continue;
             }
-            let new = Asked { channel: channel.clone(), again_ms: now.mono_ms, reason: None };
-            let asked = self.assigned.asked.entry(product.clone()).or_insert(new);
-            if now.mono_ms >= asked.again_ms {
-                asked.again_ms = now.mono_ms + AGAIN_MS;
-                asked.channel.clone_from(&channel);
-                self.push(Effect::Follow { product, channel });
+            let new = PendingAssignment { channel: channel.clone(), retry_ms: now.mono_ms, reason: None };
+            let pending = self.assigned.pending.entry(product.clone()).or_insert(new);
+            if now.mono_ms >= pending.retry_ms {
+                pending.retry_ms = now.mono_ms + RETRY_DELAY_MS;
+                pending.channel.clone_from(&channel);
+                self.push(Effect::Subscribe { product, channel });
             }
         }
     }
 
-    /// The answer to [`Effect::Follow`]: how this machine installs the product, and how far that is. An error says why it
+    /// The answer to [`Effect::Subscribe`]: how this machine installs the product, and how far that is. An error says why it
     /// does not.
     #[must_use]
-    pub fn followed(
+    pub fn on_subscribed(
         &mut self,
         product: &Product,
-        found: Result<(SubscriptionSpec, Recovered), String>,
+        result: Result<(SubscriptionSpec, Recovered), String>,
         now: Now,
     ) -> Vec<Effect> {
-        match found {
+        match result {
             Ok((spec, recovered)) if self.subscriptions.iter().all(|one| one.spec.product != *product) => {
                 let mut subscription = Subscription::restore(spec, recovered, now.mono_ms);
                 self.effects.extend(subscription.take_effects());
                 self.subscriptions.push(subscription);
-                self.review(now);
+                self.reconcile(now);
             }
             // It was asked twice.
             Ok(_) => {}
             Err(reason) => {
-                if let Some(asked) = self.assigned.asked.get_mut(product) {
-                    asked.reason = Some(reason);
+                if let Some(pending) = self.assigned.pending.get_mut(product) {
+                    pending.reason = Some(reason);
                 }
             }
         }
@@ -151,7 +151,7 @@ impl Engine {
 
     /// Leaves out the products whose place another one takes that is assigned as well. What is installed stays until the
     /// other one may start: nobody there minds, and it is the turn of this machine.
-    fn make_way(&self, view: &CatalogView, wanted: &mut BTreeMap<Product, Channel>) {
+    fn drop_replaced(&self, view: &CatalogView, wanted: &mut BTreeMap<Product, Channel>) {
         let followed =
             |product: &Product| self.subscriptions.iter().find(|s| s.is_assigned && s.spec.product == *product);
         let is_installed = |product: &Product| followed(product).is_some_and(|s| s.installed.is_some());
@@ -160,52 +160,52 @@ impl Engine {
         };
         let (channels, mut gone) = (wanted.clone(), BTreeSet::new());
         for next in channels.keys() {
-            let goes = |old: &Product| may_start(next) || !is_installed(old);
-            gone.extend(replaced(next, |name| instead_of(view, &channels, name)).into_iter().filter(goes));
+            let is_obsolete = |old: &Product| may_start(next) || !is_installed(old);
+            gone.extend(replaced(next, |name| instead_of(view, &channels, name)).into_iter().filter(is_obsolete));
         }
         wanted.retain(|product, _| !gone.contains(product));
     }
 
     /// Products that do not start yet, because what they take the place of is still there.
-    pub(super) fn kept_waiting(&self, view: &CatalogView) -> BTreeSet<Product> {
-        let is_there = |old: &Product| {
+    pub(super) fn pending_replacements(&self, view: &CatalogView) -> BTreeSet<Product> {
+        let is_present = |old: &Product| {
             self.subscriptions.iter().any(|s| s.is_assigned && s.spec.product == *old)
-                || self.assigned.leaving.values().any(|leaving| leaving.product == *old)
+                || self.assigned.removals.values().any(|removal| removal.product == *old)
         };
         let followed = || self.subscriptions.iter().filter(|subscription| subscription.is_assigned);
         let mut channels = assigned(view, &self.config.settings.labels);
         channels.extend(followed().map(|one| (one.spec.product.clone(), one.spec.channel.clone())));
         let new = followed().filter(|subscription| subscription.installed.is_none()).map(|one| &one.spec.product);
-        let waits = |new: &&Product| replaced(new, |name| instead_of(view, &channels, name)).iter().any(is_there);
+        let waits = |new: &&Product| replaced(new, |name| instead_of(view, &channels, name)).iter().any(is_present);
         new.filter(waits).cloned().collect()
     }
 
     /// Has those products removed that are not wanted any more. An install that cannot be broken off ends first.
-    fn leave(&mut self, wanted: &BTreeMap<Product, Channel>, now: Now) {
-        let goes = |subscription: &Subscription| {
-            let is_at_rest = !subscription.is_busy() || subscription.state == InstallState::Probation;
-            subscription.is_assigned && !wanted.contains_key(&subscription.spec.product) && is_at_rest
+    fn remove_unassigned(&mut self, wanted: &BTreeMap<Product, Channel>, now: Now) {
+        let is_obsolete = |subscription: &Subscription| {
+            let is_idle = !subscription.is_busy() || subscription.state == InstallState::Probation;
+            subscription.is_assigned && !wanted.contains_key(&subscription.spec.product) && is_idle
         };
-        if self.subscriptions.iter().any(goes) && self.may_remove(now) {
-            let gone: Vec<Subscription> = self.subscriptions.extract_if(.., |one| goes(one)).collect();
+        if self.subscriptions.iter().any(is_obsolete) && self.may_remove(now) {
+            let gone: Vec<Subscription> = self.subscriptions.extract_if(.., |one| is_obsolete(one)).collect();
             for mut subscription in gone {
                 subscription.abandon();
                 self.effects.extend(subscription.take_effects());
                 let Subscription { spec, installed, trial, .. } = subscription;
-                let leaving = Leaving {
+                let removal = PendingRemoval {
                     product: spec.product,
                     channel: spec.channel,
                     installed: installed.map(|installed| installed.version),
                     activation: trial.activation,
-                    again_ms: Some(now.mono_ms),
+                    retry_ms: Some(now.mono_ms),
                     reason: None,
                 };
-                self.assigned.leaving.extend(spec.directory.map(|directory| (directory, leaving)));
+                self.assigned.removals.extend(spec.directory.map(|directory| (directory, removal)));
             }
         }
-        for (directory, leaving) in &mut self.assigned.leaving {
-            if leaving.again_ms.take_if(|again_ms| now.mono_ms >= *again_ms).is_some() {
-                let effect = InstallEffect::Remove { activation: leaving.activation.clone() };
+        for (directory, removal) in &mut self.assigned.removals {
+            if removal.retry_ms.take_if(|retry_ms| now.mono_ms >= *retry_ms).is_some() {
+                let effect = InstallEffect::Remove { activation: removal.activation.clone() };
                 self.effects.push(Effect::Install { directory: directory.clone(), effect });
             }
         }
@@ -222,46 +222,53 @@ impl Engine {
     }
 
     /// A product is gone from its directory, or is not. `result`: where the files are that stay.
-    pub(super) fn removed(&mut self, directory: &str, result: Result<Vec<String>, String>, now: Now) {
-        let Some(mut leaving) = self.assigned.leaving.remove(directory) else { return };
+    pub(super) fn on_removed(&mut self, directory: &str, result: Result<Vec<String>, String>, now: Now) {
+        let Some(mut removal) = self.assigned.removals.remove(directory) else { return };
         match result {
             Ok(left) => {
-                if let Some(version) = leaving.installed {
-                    let product = leaving.product;
+                if let Some(version) = removal.installed {
+                    let product = removal.product;
                     let mut text = format!("removed {product} {version}: it is not assigned to this machine any more");
                     if !left.is_empty() {
                         text = format!("{text}; what was written there stays in {}", left.join(" and "));
                     }
                     let (product, version) = (Some(product), Some(version));
-                    self.push(Effect::Event(Event { kind: EventKind::Removed, product, version, peer: None, text }));
+                    self.push(Effect::Event(NodeEvent {
+                        kind: EventKind::Removed,
+                        product,
+                        version,
+                        peer: None,
+                        text,
+                    }));
                 }
-                self.review(now);
+                self.reconcile(now);
             }
             Err(reason) => {
-                (leaving.reason, leaving.again_ms) = (Some(reason), Some(now.mono_ms + AGAIN_MS));
-                self.assigned.leaving.insert(directory.to_owned(), leaving);
+                (removal.reason, removal.retry_ms) = (Some(reason), Some(now.mono_ms + RETRY_DELAY_MS));
+                self.assigned.removals.insert(directory.to_owned(), removal);
             }
         }
     }
 
     /// Products that are assigned and that this machine does not take, or that should be gone and are not; each with the
     /// reason.
-    pub fn unsettled(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
-        let asked = self.assigned.asked.iter();
-        let coming = asked.filter_map(|(product, asked)| Some((product, &asked.channel, asked.reason.as_deref()?)));
-        let leaving = self.assigned.leaving.values();
-        let going = leaving.filter_map(|one| Some((&one.product, &one.channel, one.reason.as_deref()?)));
+    pub fn assignment_errors(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
+        let pending = self.assigned.pending.iter();
+        let coming =
+            pending.filter_map(|(product, pending)| Some((product, &pending.channel, pending.reason.as_deref()?)));
+        let removal = self.assigned.removals.values();
+        let going = removal.filter_map(|one| Some((&one.product, &one.channel, one.reason.as_deref()?)));
         coming.chain(going)
     }
 
     /// The node does not follow a product that this machine's own settings name. The seed hears of it, too.
-    pub fn refuse(&mut self, product: Product, channel: Channel, reason: String) {
+    pub fn refuse_product(&mut self, product: Product, channel: Channel, reason: String) {
         self.assigned.refused.push((product, channel, reason));
     }
 
     /// Every product that should be here or gone, and is not, as the seed hears of it.
-    pub(super) fn troubles(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
+    pub(super) fn product_errors(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
         let refused = self.assigned.refused.iter();
-        self.unsettled().chain(refused.map(|(product, channel, reason)| (product, channel, reason.as_str())))
+        self.assignment_errors().chain(refused.map(|(product, channel, reason)| (product, channel, reason.as_str())))
     }
 }

@@ -3,53 +3,53 @@
 use updraft_protocol::peer::PeerId;
 
 use super::Engine;
-use crate::io::{Ban, EventKind, Now, Refusal, StoreEffect, SwarmEffect};
-use crate::peers::bans::Banned;
+use crate::io::{CommandRefusal, EventKind, Now, PeerBan, StoreEffect, SwarmEffect};
+use crate::peers::bans::NewBan;
 
 impl Engine {
     /// Every ban in force.
-    pub fn bans(&self) -> impl Iterator<Item = &Ban> {
+    pub fn bans(&self) -> impl Iterator<Item = &PeerBan> {
         self.bans.active()
     }
 
     /// Bans a peer that sent provably wrong data, and ends its session.
-    pub(super) fn ban(&mut self, peer: &PeerId, why: &str, now: Now) {
-        let Some(Banned { ban, let_in }) = self.bans.ban(peer, why, now.wall) else { return };
-        if let Some(first) = let_in {
-            self.let_in(&first, "too many others were banned after it");
+    pub(super) fn ban(&mut self, peer: &PeerId, reason: &str, now: Now) {
+        let Some(NewBan { ban, evicted }) = self.bans.ban(peer, reason, now.wall) else { return };
+        if let Some(first) = evicted {
+            self.lift_ban(&first, "too many others were banned after it");
         }
-        self.tell(EventKind::PeerBlamed, Some(peer), format!("banned until {}: it {why}", ban.ends_at));
-        self.push(StoreEffect::RememberBan(ban));
-        self.shut_out(peer);
+        self.emit(EventKind::PeerBlamed, Some(peer), format!("banned until {}: it {reason}", ban.ends_at));
+        self.push(StoreEffect::SaveBan(ban));
+        self.enforce_ban(peer);
     }
 
     /// Begins and ends bans whose time has come.
-    pub(super) fn review_bans(&mut self, now: Now) {
-        let (begun, over) = self.bans.review(now.wall);
+    pub(super) fn update_bans(&mut self, now: Now) {
+        let (begun, expired) = self.bans.reconcile(now.wall);
         for peer in begun {
-            self.shut_out(&peer);
+            self.enforce_ban(&peer);
         }
-        for peer in over {
-            self.let_in(&peer, "its ban is over");
+        for peer in expired {
+            self.lift_ban(&peer, "its ban is over");
         }
     }
 
-    fn shut_out(&mut self, peer: &PeerId) {
+    fn enforce_ban(&mut self, peer: &PeerId) {
         self.peers.ban(peer);
         self.push(SwarmEffect::Ban { peer: peer.clone() });
     }
 
-    fn let_in(&mut self, peer: &PeerId, why: &str) {
+    fn lift_ban(&mut self, peer: &PeerId, reason: &str) {
         self.peers.unban(peer);
         self.push(SwarmEffect::Unban { peer: peer.clone() });
-        self.tell(EventKind::PeerUnbanned, Some(peer), why.to_owned());
+        self.emit(EventKind::PeerUnbanned, Some(peer), reason.to_owned());
     }
 
-    pub(super) fn unban(&mut self, peer: &PeerId) -> Result<(), Refusal> {
-        if !self.bans.forgive(peer) {
-            return Err(Refusal::NothingToDo(format!("{peer} is not banned")));
+    pub(super) fn unban(&mut self, peer: &PeerId) -> Result<(), CommandRefusal> {
+        if !self.bans.unban(peer) {
+            return Err(CommandRefusal::NothingToDo(format!("{peer} is not banned")));
         }
-        self.let_in(peer, "an operator lifted its ban");
+        self.lift_ban(peer, "an operator lifted its ban");
         self.push(StoreEffect::ForgetBan { peer: peer.clone() });
         Ok(())
     }

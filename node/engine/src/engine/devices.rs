@@ -3,30 +3,30 @@
 use std::collections::BTreeMap;
 
 use super::Engine;
-use crate::io::{Device, DeviceRecord, DeviceReport, Now, StoreEffect};
+use crate::io::{DeviceKey, DeviceRecord, DeviceReport, Now, StoreEffect};
 
 impl Engine {
     /// What devices behind this node have installed.
-    pub fn devices(&self) -> &BTreeMap<Device, DeviceRecord> {
+    pub fn devices(&self) -> &BTreeMap<DeviceKey, DeviceRecord> {
         self.devices.records()
     }
 
     /// Remembers when a device was here last.
-    pub(super) fn device_asked(&mut self, device: Device, now: Now) {
-        if let Some(record) = self.devices.see(&device, now.wall).cloned() {
-            self.push(StoreEffect::KeepDevice(device, record));
+    pub(super) fn device_polled(&mut self, device: DeviceKey, now: Now) {
+        if let Some(record) = self.devices.touch(&device, now.wall).cloned() {
+            self.push(StoreEffect::SaveDevice(device, record));
         }
     }
 
     /// Remembers how an install went. Seeds hear of it in what this node says about itself, so all its devices together have
     /// one vote.
-    pub(super) fn device_reported(&mut self, told: &DeviceReport, now: Now) {
-        let device = &told.device;
-        if let Some(forgotten) = self.devices.make_room(device, now.wall) {
+    pub(super) fn device_reported(&mut self, report: &DeviceReport, now: Now) {
+        let device = &report.device;
+        if let Some(forgotten) = self.devices.evict_for(device, now.wall) {
             self.push(StoreEffect::ForgetDevice(forgotten));
         }
-        if let Some(record) = self.devices.take(told, now.wall).cloned() {
-            self.push(StoreEffect::KeepDevice(device.clone(), record));
+        if let Some(record) = self.devices.apply(report, now.wall).cloned() {
+            self.push(StoreEffect::SaveDevice(device.clone(), record));
         }
     }
 }

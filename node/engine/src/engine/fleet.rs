@@ -11,49 +11,49 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::members::Standing;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::NodeStatus;
-use updraft_protocol::outcome::{Attempt, Outcome};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::duration_text;
 
 use super::Engine;
-use super::node_status::CHECK_IN_S;
-use super::signing::Signing;
-use crate::fleet::census::Census;
-use crate::fleet::halt::{self, Tally};
-use crate::fleet::ledger::{Ledger, Told};
+use super::node_status::CHECK_IN_INTERVAL_S;
+use super::signing::SigningReadiness;
+use crate::fleet::counters::FleetCounters;
+use crate::fleet::halt::{self, InstallTally};
 use crate::fleet::listener_uptime::ListenerUptime;
-use crate::fleet::standing::Contact;
-use crate::io::token_bucket::{Rate, TokenBucket};
-use crate::io::{Effect, Event, EventKind, NodeRecord, Now, Refusal, StoreEffect};
+use crate::fleet::machine_status::MachinePresence;
+use crate::fleet::registry::{NodeRegistry, ReportedAttempt};
+use crate::io::token_bucket::{TokenBucket, TokenRate};
+use crate::io::{CommandRefusal, Effect, EventKind, NodeEvent, NodeRecord, Now, StoreEffect};
 
 /// What one machine may say to a seed: how it is, and that it asks for its turn.
-const WORDS: Rate = Rate { per_second: 1, burst: 96 };
+const REPORT_RATE: TokenRate = TokenRate { per_second: 1, burst: 96 };
 /// Milliseconds between two looks at the fleet.
-const LOOK_MS: u64 = 2_000;
+const SCAN_INTERVAL_MS: u64 = 2_000;
 /// Nodes that are written at once.
-const WRITE_NODES: usize = 512;
+const WRITE_BATCH_NODES: usize = 512;
 /// Milliseconds until a failed automatic pause is tried again, doubled each time. So a locked key does not fill the
 /// log.
-const HALT_AGAIN_MS: u64 = 60_000;
+const HALT_BACKOFF_MS: u64 = 60_000;
 /// Longest such pause.
-const MAX_HALT_AGAIN_MS: u64 = 6 * 3_600_000;
+const MAX_HALT_BACKOFF_MS: u64 = 6 * 3_600_000;
 /// Seconds that machines have to connect again after the seed slept.
-const RETURN_S: i64 = 3_600;
+const RECONNECT_GRACE_S: i64 = 3_600;
 /// Machines that an alarm names.
-const MAX_NAMED: usize = 10;
+const MAX_NAMED_MACHINES: usize = 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Fleet {
-    pub(super) ledger: Ledger,
-    census: Census,
+pub(super) struct FleetTracker {
+    pub(super) registry: NodeRegistry,
+    counters: FleetCounters,
     uptime: ListenerUptime,
     /// How much is heard of each machine that is here.
     pub(super) rates: BTreeMap<PeerId, TokenBucket>,
-    look_at_ms: u64,
+    scan_at_ms: u64,
     /// Pauses that were asked for and are not in force yet: when they are asked for again, and how long after that.
-    halts_asked: BTreeMap<(Product, Channel), (u64, u64)>,
+    pending_halts: BTreeMap<(Product, Channel), (u64, u64)>,
     /// Published releases that failed on a machine since the start. The operator had an alarm for each.
     failed: BTreeSet<(Product, Version)>,
     /// How many machines have begun to install an artifact since the start.
@@ -61,40 +61,40 @@ pub(super) struct Fleet {
 }
 
 /// The first of some machines, for an alarm.
-pub(super) fn first_of(names: impl ExactSizeIterator<Item = String>) -> String {
-    let more = if names.len() > MAX_NAMED { ", ..." } else { "" };
-    format!("{}{more}", names.take(MAX_NAMED).collect::<Vec<_>>().join(", "))
+pub(super) fn truncated_list(names: impl ExactSizeIterator<Item = String>) -> String {
+    let more = if names.len() > MAX_NAMED_MACHINES { ", ..." } else { "" };
+    format!("{}{more}", names.take(MAX_NAMED_MACHINES).collect::<Vec<_>>().join(", "))
 }
 
 impl Engine {
     /// What the seed knows of the nodes of its fleet. Empty at other nodes.
     pub fn fleet(&self) -> &BTreeMap<PeerId, NodeRecord> {
-        self.fleet.ledger.nodes()
+        self.fleet.registry.nodes()
     }
 
     /// The numbers of the fleet, as [`Engine::count_machines`] left them.
-    pub fn census(&self) -> &Census {
-        &self.fleet.census
+    pub fn fleet_counters(&self) -> &FleetCounters {
+        &self.fleet.counters
     }
 
     /// What became of the release that a channel points to, as the nodes say.
-    pub fn tally(&self, followed: &(Product, Channel)) -> Tally {
-        self.fleet.census.tally(followed)
+    pub fn tally(&self, followed: &(Product, Channel)) -> InstallTally {
+        self.fleet.counters.tally(followed)
     }
 
     /// How many machines have begun to install an artifact since the start. Each had to get it from somewhere.
-    pub fn begun(&self) -> &BTreeMap<Digest, u64> {
+    pub fn installs_begun(&self) -> &BTreeMap<Digest, u64> {
         &self.fleet.begun
     }
 
     /// Whether a machine is in touch with this node.
-    pub fn contact(&self, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> Contact {
+    pub fn presence(&self, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> MachinePresence {
         if *peer == self.config.me || self.peers.is_ready(peer) {
-            Contact::Connected
+            MachinePresence::Connected
         } else if now.seconds_since(node.last_seen) >= self.config.settings.gone_after_s {
-            Contact::Gone
+            MachinePresence::Gone
         } else {
-            Contact::Away
+            MachinePresence::Away
         }
     }
 
@@ -105,12 +105,12 @@ impl Engine {
     }
 
     /// Removes a node from the fleet. It is added again when it connects again.
-    pub(super) fn forget_node(&mut self, peer: &PeerId) -> Result<(), Refusal> {
-        if self.fleet.ledger.forget(peer) {
-            self.free_turn(peer);
+    pub(super) fn forget_node(&mut self, peer: &PeerId) -> Result<(), CommandRefusal> {
+        if self.fleet.registry.forget(peer) {
+            self.release_turn(peer);
             return Ok(());
         }
-        Err(Refusal::NothingToDo(format!("no node {peer} is known here")))
+        Err(CommandRefusal::NothingToDo(format!("no node {peer} is known here")))
     }
 
     // ---- what machines say ------------------------------------------------------------------
@@ -121,21 +121,21 @@ impl Engine {
             return;
         }
         let Some(session) = self.peers.sessions().get(peer) else { return };
-        self.fleet.rates.insert(peer.clone(), TokenBucket::full(WORDS, now.mono_ms));
-        let ledger = &mut self.fleet.ledger;
+        self.fleet.rates.insert(peer.clone(), TokenBucket::full(REPORT_RATE, now.mono_ms));
+        let registry = &mut self.fleet.registry;
         // A build machine is no part of the fleet, but for the ticket by which it came.
         if session.hello.as_ref().is_some_and(|hello| !hello.visitor) {
-            ledger.seen(peer, now.wall);
+            registry.mark_seen(peer, now.wall);
         }
         if let Some(grant) = session.member.grant.as_ref().filter(|grant| grant.standing == Standing::Member) {
-            ledger.note_ticket(peer, &grant.terms);
+            registry.note_ticket(peer, &grant.terms);
         }
-        ledger.count_again(peer);
+        registry.mark_uncounted(peer);
     }
 
     pub(super) fn machine_disconnected(&mut self, peer: &PeerId) {
         if self.fleet.rates.remove(peer).is_some() {
-            self.fleet.ledger.count_again(peer);
+            self.fleet.registry.mark_uncounted(peer);
         }
     }
 
@@ -146,76 +146,83 @@ impl Engine {
             if let Some(grant) = self.peers.member(peer).and_then(|member| member.grant.as_ref()) {
                 status.products.retain(|(product, _), _| grant.terms.covers(product));
             }
-            self.note_status(peer, status, now);
+            self.record_status(peer, status, now);
         }
     }
 
     /// Notes how a machine is, this one included.
-    pub(super) fn note_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
-        for Told { product, attempt, is_other } in self.fleet.ledger.describe(peer, status, now.wall) {
-            let is_it = |release: &Arc<Release>| {
+    pub(super) fn record_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
+        for ReportedAttempt { product, attempt, is_new_artifact } in
+            self.fleet.registry.apply_status(peer, status, now.wall)
+        {
+            let is_attempted = |release: &Arc<Release>| {
                 release.artifact == attempt.artifact
                     && release.id.product == product
                     && release.id.version == attempt.version
             };
             // Anybody can invent releases.
-            if !self.catalog.view().is_some_and(|view| view.releases.iter().any(is_it)) {
+            if !self.catalog.view().is_some_and(|view| view.releases.iter().any(is_attempted)) {
                 continue;
             }
-            if is_other {
+            if is_new_artifact {
                 *self.fleet.begun.entry(attempt.artifact).or_default() += 1;
             }
-            if attempt.outcome == Outcome::Failed {
-                self.tell_first_failure(peer, product, attempt);
+            if attempt.outcome == InstallOutcome::Failed {
+                self.emit_first_failure(peer, product, attempt);
             }
         }
-        self.count_group_again(peer);
+        self.invalidate_results(peer);
     }
 
     /// Raises one alarm for each release that fails, however many machines say so.
-    fn tell_first_failure(&mut self, peer: &PeerId, product: Product, Attempt { version, text, .. }: Attempt) {
+    fn emit_first_failure(
+        &mut self,
+        peer: &PeerId,
+        product: Product,
+        InstallReport { version, text, .. }: InstallReport,
+    ) {
         if !self.fleet.failed.insert((product.clone(), version.clone())) {
             return;
         }
-        let words = if text.is_empty() { String::new() } else { format!("; it said: {text}") };
+        let detail = if text.is_empty() { String::new() } else { format!("; it said: {text}") };
         let text = format!(
-            "{product} {version} failed on {}, the first machine to report this; `updraft fleet --state failed` lists all{words}",
+            "{product} {version} failed on {}, the first machine to report this; `updraft fleet --state failed` lists all{detail}",
             self.machine_name(peer)
         );
         let (product, version, peer) = (Some(product), Some(version), Some(peer.clone()));
-        self.push(Effect::Event(Event { kind: EventKind::ReleaseFailed, product, version, peer, text }));
+        self.push(Effect::Event(NodeEvent { kind: EventKind::ReleaseFailed, product, version, peer, text }));
     }
 
     // ---- what follows with the time ---------------------------------------------------------
 
-    pub(super) fn look_at_fleet(&mut self, now: Now) {
-        if now.mono_ms < self.fleet.look_at_ms {
+    pub(super) fn scan_fleet(&mut self, now: Now) {
+        if now.mono_ms < self.fleet.scan_at_ms {
             return;
         }
-        self.fleet.look_at_ms = now.mono_ms + LOOK_MS;
+        self.fleet.scan_at_ms = now.mono_ms + SCAN_INTERVAL_MS;
         self.send_status(now);
         if self.config.is_seed {
-            let mut here = self.peers.ready();
-            self.fleet.uptime.update(!here.is_empty(), now);
-            here.push(self.config.me.clone());
-            self.fleet.ledger.update(&here, now.wall);
+            let mut connected = self.peers.ready();
+            self.fleet.uptime.update(!connected.is_empty(), now);
+            connected.push(self.config.me.clone());
+            self.fleet.registry.update(&connected, now.wall);
         }
         self.count_machines(now);
-        self.tell_obstacles();
+        self.emit_blockers();
         if self.config.is_seed {
-            self.miss_machines(now);
-            let changes = self.fleet.ledger.take_changes(WRITE_NODES);
+            self.check_missing(now);
+            let changes = self.fleet.registry.take_changes(WRITE_BATCH_NODES);
             self.save_nodes(changes);
-            self.halt_what_fails(now);
+            self.halt_failing(now);
         }
     }
 
     /// Brings the numbers of the fleet up to date with all that was said.
     pub fn count_machines(&mut self, now: Now) {
         let view = self.catalog.view().cloned();
-        let is_new = view.is_some_and(|view| self.fleet.census.follow(&view));
+        let is_new = view.is_some_and(|view| self.fleet.counters.set_view(&view));
         let own = (!self.config.is_seed).then(|| self.own_record(now));
-        let mut uncounted = self.fleet.ledger.take_uncounted();
+        let mut uncounted = self.fleet.registry.take_uncounted();
         if own.is_some() {
             uncounted.insert(self.config.me.clone());
         } else if is_new {
@@ -223,64 +230,64 @@ impl Engine {
         }
         let listening_since = self.fleet.uptime.since();
         for peer in uncounted {
-            let node = own.as_ref().or_else(|| self.fleet.ledger.nodes().get(&peer));
-            let node = node.map(|node| (node, self.contact(&peer, node, now.wall)));
-            self.obstacles.note(&peer, node.map(|(node, _)| node), now);
-            self.fleet.census.count(&peer, node, listening_since, now.wall);
+            let node = own.as_ref().or_else(|| self.fleet.registry.nodes().get(&peer));
+            let node = node.map(|node| (node, self.presence(&peer, node, now.wall)));
+            self.blockers.update(&peer, node.map(|(node, _)| node), now);
+            self.fleet.counters.count(&peer, node, listening_since, now.wall);
         }
     }
 
     /// Tells the operator of a seed which machines do not connect any more. After a start or a sleep, the seed
     /// first waits until each machine has had time to connect.
-    fn miss_machines(&mut self, now: Now) {
+    fn check_missing(&mut self, now: Now) {
         let gone_after_s = self.config.settings.gone_after_s;
         let awake_ms = now.mono_ms.saturating_sub(self.jumped_ms);
-        let is_before = |passed_ms: u64, most_s: i64| passed_ms < gone_after_s.min(most_s).unsigned_abs() * 1_000;
-        if is_before(now.mono_ms, CHECK_IN_S.1) || is_before(awake_ms, RETURN_S) {
+        let is_before = |passed_ms: u64, max_s: i64| passed_ms < gone_after_s.min(max_s).unsigned_abs() * 1_000;
+        if is_before(now.mono_ms, CHECK_IN_INTERVAL_S.1) || is_before(awake_ms, RECONNECT_GRACE_S) {
             return;
         }
-        let missed = self.fleet.ledger.missed(gone_after_s, now.wall);
-        if missed.is_empty() {
+        let missing = self.fleet.registry.take_missing(gone_after_s, now.wall);
+        if missing.is_empty() {
             return;
         }
         let text = format!(
             "{} did not connect for {}: {}; `updraft fleet --state gone` lists them",
-            if missed.len() == 1 { "1 machine".to_owned() } else { format!("{} machines", missed.len()) },
+            if missing.len() == 1 { "1 machine".to_owned() } else { format!("{} machines", missing.len()) },
             duration_text(gone_after_s.unsigned_abs()),
-            first_of(missed.iter().map(|peer| self.machine_name(peer)))
+            truncated_list(missing.iter().map(|peer| self.machine_name(peer)))
         );
-        self.tell(EventKind::MachinesGone, None, text);
+        self.emit(EventKind::MachinesGone, None, text);
     }
 
     /// The node stops: saves everything about the fleet that is not saved yet.
     pub(super) fn save_fleet(&mut self) {
-        let changes = self.fleet.ledger.take_all();
+        let changes = self.fleet.registry.take_all();
         self.save_nodes(changes);
     }
 
     fn save_nodes(&mut self, (kept, forgotten): (Vec<(PeerId, NodeRecord)>, Vec<PeerId>)) {
         if !kept.is_empty() || !forgotten.is_empty() {
-            self.push(StoreEffect::Nodes { kept, forgotten });
+            self.push(StoreEffect::SaveNodes { kept, forgotten });
         }
     }
 
-    fn halt_what_fails(&mut self, now: Now) {
+    fn halt_failing(&mut self, now: Now) {
         let Some(view) = self.catalog.view().cloned() else { return };
-        if self.signing(now) != Signing::Ready {
+        if self.signing(now) != SigningReadiness::Ready {
             return;
         }
         for (key, policy) in &view.channels {
             let tally = self.tally(key);
-            let (Some(reason), Some(version)) = (halt::judge(policy, &tally), &policy.version) else {
-                self.fleet.halts_asked.remove(key);
+            let (Some(reason), Some(version)) = (halt::evaluate(policy, &tally), &policy.version) else {
+                self.fleet.pending_halts.remove(key);
                 continue;
             };
-            let (at_ms, pause_ms) = self.fleet.halts_asked.get(key).copied().unwrap_or((0, HALT_AGAIN_MS));
+            let (at_ms, backoff_ms) = self.fleet.pending_halts.get(key).copied().unwrap_or((0, HALT_BACKOFF_MS));
             if now.mono_ms < at_ms {
                 continue;
             }
-            let next = (now.mono_ms + pause_ms, (2 * pause_ms).min(MAX_HALT_AGAIN_MS));
-            self.fleet.halts_asked.insert(key.clone(), next);
+            let next = (now.mono_ms + backoff_ms, (2 * backoff_ms).min(MAX_HALT_BACKOFF_MS));
+            self.fleet.pending_halts.insert(key.clone(), next);
             let ((product, channel), version) = (key.clone(), version.clone());
             self.push(Effect::Halt { product, channel, version, reason });
         }

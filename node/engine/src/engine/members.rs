@@ -17,12 +17,12 @@ use updraft_protocol::members::{
 };
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 use self::revocations::Lists;
 use super::Engine;
-use crate::io::{Effect, EventKind, Membership, Now, StoreEffect, SwarmEffect};
-use crate::peers::{Session, peer_of};
+use crate::io::{Effect, EventKind, MembershipRecord, Now, StoreEffect, SwarmEffect};
+use crate::peers::{PeerSession, peer_of};
 
 mod grants;
 mod revocations;
@@ -134,7 +134,7 @@ impl Engine {
         for (file, product) in releases.chain(patches) {
             if self.fetch.add_product(file, product) {
                 // Some neighbours may have it only from now on, and have asked before.
-                self.effects.extend(self.fetch.tell_of(file).effects.into_iter().map(Effect::Swarm));
+                self.effects.extend(self.fetch.announce(file).effects.into_iter().map(Effect::Swarm));
             }
         }
     }
@@ -150,7 +150,7 @@ impl Engine {
     }
 
     /// Goes on with what an earlier run knew. The first effect is the door.
-    pub(super) fn restore_members(&mut self, before: Membership, now: Now) {
+    pub(super) fn restore_members(&mut self, before: MembershipRecord, now: Now) {
         let ticket = self.config.ticket.as_ref();
         let addresses = ticket.into_iter().flat_map(|ticket| &ticket.addresses);
         self.members.seeds = addresses.filter_map(|address| peer_of(address)).collect();
@@ -197,8 +197,9 @@ impl Engine {
     pub(super) fn keep_membership(&mut self) {
         let members = &self.members;
         let revoked = members.revoked.signed().cloned().collect();
-        let membership = Membership { grant: members.signed.clone(), revoked, used: BTreeMap::clone(&members.used) };
-        self.push(StoreEffect::KeepMembership(membership));
+        let membership =
+            MembershipRecord { grant: members.signed.clone(), revoked, used: BTreeMap::clone(&members.used) };
+        self.push(StoreEffect::SaveMembership(membership));
     }
 
     /// Tells the network shell whom to let in, and what to show, if any of it has changed.
@@ -213,7 +214,7 @@ impl Engine {
         };
         let claim = members.claim.as_ref().filter(|_| grant.is_none_or(needs_ticket)).cloned();
         let register = || Register {
-            members: self.fleet.ledger.terms(),
+            members: self.fleet.registry.terms(),
             used: members.used.clone(),
             is_up_to_date: members.lists.are_known(),
         };
@@ -231,12 +232,12 @@ impl Engine {
         // Others know a seed by their tickets, too.
         let has_grant = grant.is_some() || self.config.is_seed;
         if self.members.shown.replace((standing, has_grant)) != Some((standing, has_grant)) {
-            self.peers.set_own_standing(standing, has_grant);
+            self.peers.set_own_role(standing, has_grant);
         }
         if self.members.door.as_deref() != Some(&door) {
             let door = Arc::new(door);
             self.members.door = Some(door.clone());
-            self.push(SwarmEffect::LetIn(door));
+            self.push(SwarmEffect::SetAdmission(door));
         }
     }
 
@@ -267,7 +268,7 @@ impl Engine {
     /// Ends the sessions that would not begin any more.
     fn end_sessions(&mut self, now: Now) {
         let (time, mut ending) = (self.time_of_grants(now), Vec::new());
-        for (peer, Session { member, .. }) in self.peers.sessions() {
+        for (peer, PeerSession { member, .. }) in self.peers.sessions() {
             let is_shut_out = self.is_shut_out(peer, member);
             let is_expired = member.grant.as_ref().is_some_and(|grant| grant.is_over(time));
             if is_shut_out || is_expired || (member.standing == Standing::Guest && !self.members.admits_guests) {
@@ -291,11 +292,11 @@ impl Engine {
         if now.mono_ms < replaced_ms + REPLACED_MS {
             return;
         }
-        let is_old = |(peer, session): &(&PeerId, &Session)| {
+        let is_old = |(peer, session): &(&PeerId, &PeerSession)| {
             let may_stay = match session.member.standing {
                 Standing::Seed => self.members.seeds.contains(*peer),
                 // It has a new grant.
-                Standing::Member => self.fleet.ledger.terms().contains_key(*peer),
+                Standing::Member => self.fleet.registry.terms().contains_key(*peer),
                 Standing::Guest => true,
             };
             !may_stay && session.since_ms < replaced_ms + HALF_OPEN_MS
@@ -310,7 +311,7 @@ impl Engine {
     /// Ends a session. What the peer still says does not count.
     pub(super) fn part_from(&mut self, peer: &PeerId, reason: String) {
         self.machine_disconnected(peer);
-        self.push(SwarmEffect::Control { peer: peer.clone(), message: Control::Goodbye { reason } });
+        self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Goodbye { reason } });
         self.push(SwarmEffect::Disconnect { peer: peer.clone() });
     }
 
@@ -318,7 +319,7 @@ impl Engine {
     pub(super) fn dial_refused(&mut self, peer: &PeerId, refusal: Refusal) {
         let has_seed = || self.peers.sessions().keys().any(|peer| self.peers.is_seed(peer));
         let is_by_this_node = self.is_revoked(peer);
-        if !self.peers.is_of_ticket(peer) || is_by_this_node || has_seed() {
+        if !self.peers.is_bootstrap(peer) || is_by_this_node || has_seed() {
             return;
         }
         let is_news = !self.members.refusals.contains(&refusal);
@@ -326,7 +327,7 @@ impl Engine {
         self.members.refusals.push(refusal);
         // A seed that has just started is ready within seconds.
         if is_news && refusal != Refusal::NotYet {
-            self.tell(EventKind::Refused, Some(peer), format!("the seed does not let this node in: {refusal}"));
+            self.emit(EventKind::Refused, Some(peer), format!("the seed does not let this node in: {refusal}"));
         }
     }
 }

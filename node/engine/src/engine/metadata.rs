@@ -6,14 +6,14 @@ use rand::seq::SliceRandom as _;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 use super::Engine;
 use crate::io::{Effect, EventKind, Now, StoreEffect, SwarmEffect};
-use crate::metadata::catalog::Blame;
-use crate::metadata::startup_sync::Versions;
+use crate::metadata::catalog::SenderFault;
+use crate::metadata::startup_sync::HeadVersions;
 use crate::metadata::{catalog, evidence};
-use crate::peers::Session;
+use crate::peers::PeerSession;
 use crate::peers::bans::is_wrong_file;
 
 /// Neighbours that get a new head unasked. The others ask for it. If a seed sent it to thousands at once, it would have no
@@ -21,22 +21,22 @@ use crate::peers::bans::is_wrong_file;
 const MAX_HEADS_SENT: usize = 64;
 
 impl Engine {
-    pub(super) fn meta_asked(&mut self, channel: u64, peer: &PeerId, request: MetaRequest, now: Now) {
+    pub(super) fn on_meta_request(&mut self, channel: u64, peer: &PeerId, request: MetaRequest, now: Now) {
         let foreign = request.repository != self.config.repository;
         if foreign || !self.peers.sessions().contains_key(peer) {
             let reason = "this node does not serve that repository to you".to_owned();
-            self.push(SwarmEffect::MetaAnswer { channel, response: MetaResponse::Refused { reason } });
+            self.push(SwarmEffect::RespondMeta { channel, response: MetaResponse::Refused { reason } });
             return;
         }
         let granted = self.peers.session_mut(peer).is_some_and(|session| session.requests.take(1, now.mono_ms));
         if !granted {
             self.limited.requests += 1;
             let reason = "too many requests; ask others, or again in a moment".to_owned();
-            self.push(SwarmEffect::MetaAnswer { channel, response: MetaResponse::Refused { reason } });
+            self.push(SwarmEffect::RespondMeta { channel, response: MetaResponse::Refused { reason } });
             return;
         }
         if let Some(file) = self.pushed_role(peer, &request.file) {
-            self.push(SwarmEffect::MetaAnswer { channel, response: MetaResponse::File(file) });
+            self.push(SwarmEffect::RespondMeta { channel, response: MetaResponse::File(file) });
             return;
         }
         let known = match request.file {
@@ -44,36 +44,36 @@ impl Engine {
             MetaFile::Evidence { sha256 } => self.catalog.evidence().bytes(&sha256),
             MetaFile::Push(push) => return self.on_push(channel, peer, push, now),
             file if !self.may_have_file(peer, &file) => None,
-            file => return self.push(Effect::AnswerFromStore { channel, file }),
+            file => return self.push(Effect::RespondFromStore { channel, file }),
         };
         let response = known.cloned().map_or(MetaResponse::NotFound, MetaResponse::File);
-        self.push(SwarmEffect::MetaAnswer { channel, response });
+        self.push(SwarmEffect::RespondMeta { channel, response });
     }
 
-    pub(super) fn meta_answered(
+    pub(super) fn on_meta_response(
         &mut self,
         request_id: u64,
         peer: &PeerId,
         result: Result<MetaResponse, String>,
         now: Now,
     ) {
-        if self.push_answered(request_id, peer, &result, now) {
+        if self.on_push_response(request_id, peer, &result, now) {
             return;
         }
-        let Some(file) = self.requests.answered(request_id, peer) else { return };
-        self.web_seed_answered(peer, &file, &result, now);
+        let Some(file) = self.requests.on_response(request_id, peer) else { return };
+        self.on_web_seed_response(peer, &file, &result, now);
         let bytes = match result {
             Ok(MetaResponse::File(bytes)) => bytes,
             // Only a peer that claimed to have a newer root or head must have it.
-            Ok(answer) => {
+            Ok(response) => {
                 if matches!(file, MetaFile::Root { .. } | MetaFile::Head | MetaFile::Evidence { .. }) {
                     self.give_up(&file, peer);
                 }
                 if let MetaFile::Root { version } = file
-                    && answer == MetaResponse::NotFound
+                    && response == MetaResponse::NotFound
                     && self.peers.claims_root(peer, version)
                 {
-                    self.fault(peer, &format!("claims to check with root {version} and does not have it"), now);
+                    self.record_fault(peer, &format!("claims to check with root {version} and does not have it"), now);
                 }
                 return;
             }
@@ -81,32 +81,36 @@ impl Engine {
             Err(_) => return,
         };
         let is_wrong = is_wrong_file(&file, &bytes);
-        if let Err(blame) = self.take_file(&file, &bytes, Some(peer), now) {
-            let reason = format!("answered with a wrong file: {}", blame.reason);
-            self.blame(peer, &Blame { reason, is_lie: blame.is_lie || is_wrong }, now);
+        if let Err(error) = self.accept_file(&file, &bytes, Some(peer), now) {
+            let reason = format!("answered with a wrong file: {}", error.reason);
+            self.penalise(peer, &SenderFault { reason, is_malicious: error.is_malicious || is_wrong }, now);
         }
     }
 
-    pub(super) fn take_file(
+    pub(super) fn accept_file(
         &mut self,
         file: &MetaFile,
         bytes: &[u8],
         peer: Option<&PeerId>,
         now: Now,
-    ) -> Result<(), Blame> {
+    ) -> Result<(), SenderFault> {
         if let MetaFile::Manifest { sha256 } = file {
             let manifest = self.wanted.manifest_arrived(sha256, bytes)?;
             self.requests.remove(file);
             self.open(&manifest);
             return Ok(());
         }
-        let change = self.catalog.file(file, bytes, now.wall)?;
+        let change = self.catalog.on_file(file, bytes, now.wall)?;
         if let Some(peer) = peer.filter(|_| *file == MetaFile::Head && change.head_verified.is_none()) {
             // Others may have the newer one that they claim to have.
             self.give_up(file, peer);
             // Without a rest, a web seed would be asked for what this node lacks again and again.
-            if change.claimed_root.is_none() && self.catalog.needs().contains(file) {
-                self.web_seed_rests(peer, "its metadata has expired, or is older than the ticket of this machine", now);
+            if change.claimed_root.is_none() && self.catalog.needed_files().contains(file) {
+                self.back_off_web_seed(
+                    peer,
+                    "its metadata has expired, or is older than the ticket of this machine",
+                    now,
+                );
             }
         } else {
             self.requests.remove(file);
@@ -117,12 +121,12 @@ impl Engine {
 
     /// A peer does not have a file that it need not have. What this node lacks it goes on asking for, and of others.
     fn give_up(&mut self, file: &MetaFile, peer: &PeerId) {
-        if self.catalog.view().is_some() && !self.catalog.needs().contains(file) {
+        if self.catalog.view().is_some() && !self.catalog.needed_files().contains(file) {
             self.requests.give_up(file, peer);
         }
     }
 
-    pub(super) fn catalog_changed(&mut self, change: catalog::Change, peer: Option<&PeerId>, now: Now) {
+    pub(super) fn catalog_changed(&mut self, change: catalog::CatalogUpdate, peer: Option<&PeerId>, now: Now) {
         if !change.save.is_empty() {
             self.push(StoreEffect::Save(change.save));
         }
@@ -130,32 +134,32 @@ impl Engine {
             self.requests.add(file, peer);
         }
         for contradiction in &change.contradictions {
-            self.tell(EventKind::Equivocation, peer, evidence::alarm(contradiction));
+            self.emit(EventKind::Equivocation, peer, evidence::alarm(contradiction));
         }
         for role in &change.cleared {
             let text = format!("the {role} key was replaced: what was signed twice with the old one no longer matters");
-            self.tell(EventKind::EquivocationCleared, peer, text);
+            self.emit(EventKind::EquivocationCleared, peer, text);
         }
         if !change.contradictions.is_empty() {
-            self.spread_evidence(None);
-            self.review(now);
+            self.gossip_evidence(None);
+            self.reconcile(now);
         }
         if let (Some(peer), Some(version)) = (peer, change.claimed_root) {
-            self.on_head(peer, Versions { root: version, timestamp: 0 }, None, now);
+            self.on_head(peer, HeadVersions { root: version, timestamp: 0 }, None, now);
         }
         for (kind, text) in change.notices {
-            self.tell(kind, None, text);
+            self.emit(kind, None, text);
         }
         if let Some(version) = change.head_verified {
-            self.tell(EventKind::HeadVerified, peer, format!("head {version} verified"));
+            self.emit(EventKind::HeadVerified, peer, format!("head {version} verified"));
             if peer.is_some() && self.config.is_seed && self.startup_sync.is_done() {
                 let text = format!(
                     "head {version} is validly signed and was not signed here: another seed runs with these keys, or somebody stole them; replace the online keys (updraft key rotate) unless this seed was just restored from a backup"
                 );
                 let alarm = self.event(EventKind::Alarm, peer, text);
-                self.push(Effect::SecondSeed { alarm, head: Some(version) });
+                self.push(Effect::DuplicateSeed { alarm, head: Some(version) });
             }
-            self.resign_asked_ms = None;
+            self.resign_requested_ms = None;
         }
         if change.replaced {
             self.catalog_replaced(peer, now);
@@ -163,7 +167,7 @@ impl Engine {
     }
 
     fn catalog_replaced(&mut self, peer: Option<&PeerId>, now: Now) {
-        let needs: BTreeSet<MetaFile> = self.catalog.needs().into_iter().collect();
+        let needs: BTreeSet<MetaFile> = self.catalog.needed_files().into_iter().collect();
         self.requests.retain(|file| match file {
             MetaFile::Role { .. } | MetaFile::Target { .. } => needs.contains(file),
             MetaFile::Head
@@ -174,68 +178,68 @@ impl Engine {
         });
         let version = self.catalog.timestamp_version();
         if version > 0 {
-            self.tell(EventKind::CatalogUpdated, peer, format!("catalog of head {version} in force"));
+            self.emit(EventKind::CatalogUpdated, peer, format!("catalog of head {version} in force"));
         }
-        self.spread_head(peer);
+        self.gossip_head(peer);
         self.find_products();
         self.follow_members_role(now);
-        self.review(now);
+        self.reconcile(now);
     }
 
     pub(super) fn published(&mut self, head: &[u8], files: &[(MetaFile, Vec<u8>)], now: Now) {
         for (file, bytes) in files.iter().filter(|(file, _)| matches!(file, MetaFile::Root { .. })) {
-            self.take_signed(file, bytes, now);
+            self.accept_signed(file, bytes, now);
         }
-        self.take_signed(&MetaFile::Head, head, now);
+        self.accept_signed(&MetaFile::Head, head, now);
         // Files that the head carried inline are there already. What else is needed shows as delegators
         // arrive, so that no order of `files` is asked for.
-        let mut taken = BTreeSet::new();
+        let mut accepted = BTreeSet::new();
         loop {
-            let needs = self.catalog.needs();
-            let next = files.iter().find(|(file, _)| needs.contains(file) && !taken.contains(file));
+            let needs = self.catalog.needed_files();
+            let next = files.iter().find(|(file, _)| needs.contains(file) && !accepted.contains(file));
             let Some((file, bytes)) = next else { break };
-            taken.insert(file.clone());
-            self.take_signed(file, bytes, now);
+            accepted.insert(file.clone());
+            self.accept_signed(file, bytes, now);
         }
     }
 
-    fn take_signed(&mut self, file: &MetaFile, bytes: &[u8], now: Now) {
-        if let Err(blame) = self.take_file(file, bytes, None, now) {
-            let text = format!("a file that was just signed does not verify: {}", blame.reason);
-            self.tell(EventKind::Alarm, None, text);
+    fn accept_signed(&mut self, file: &MetaFile, bytes: &[u8], now: Now) {
+        if let Err(error) = self.accept_file(file, bytes, None, now) {
+            let text = format!("a file that was just signed does not verify: {}", error.reason);
+            self.emit(EventKind::Alarm, None, text);
         }
     }
 
     /// Sends a new head to neighbours that may lack it, and tells all that this node has it. Those that have not greeted yet
     /// were told of an older one in the hello of this node.
-    fn spread_head(&mut self, from: Option<&PeerId>) {
-        let mut behind = self.behind();
-        behind.retain(|peer| Some(peer) != from);
-        let (chosen, _) = behind.partial_shuffle(&mut self.rng, MAX_HEADS_SENT);
+    fn gossip_head(&mut self, from: Option<&PeerId>) {
+        let mut stale = self.stale_peers();
+        stale.retain(|peer| Some(peer) != from);
+        let (chosen, _) = stale.partial_shuffle(&mut self.rng, MAX_HEADS_SENT);
         let (hint, head) = (self.head_hint(), self.catalog.head().cloned());
         let neighbours: Vec<PeerId> = self.peers.sessions().keys().cloned().collect();
         for peer in neighbours {
             if let Some(head) = head.as_ref().filter(|_| chosen.contains(&peer)) {
-                self.push(SwarmEffect::Control { peer: peer.clone(), message: Control::NewHead(head.clone()) });
+                self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::NewHead(head.clone()) });
             }
             self.push(SwarmEffect::Control { peer, message: hint.clone() });
         }
     }
 
     /// Neighbours with older metadata than this node, as far as they said.
-    pub(super) fn behind(&self) -> Vec<PeerId> {
+    pub(super) fn stale_peers(&self) -> Vec<PeerId> {
         // A new root may start the timestamp versions anew.
         let own = (self.catalog.root_version(), self.catalog.timestamp_version());
-        let is_behind = |session: &Session| {
+        let is_stale = |session: &PeerSession| {
             session.hello.as_ref().is_some_and(|hello| (hello.root_version, hello.timestamp_version) < own)
         };
-        let sessions = self.peers.sessions().iter().filter(|(_, session)| is_behind(session));
+        let sessions = self.peers.sessions().iter().filter(|(_, session)| is_stale(session));
         sessions.map(|(peer, _)| peer.clone()).collect()
     }
 
     /// What this node has, for a neighbour that may lack it.
-    pub(super) fn head_hint(&self) -> Control {
-        Control::Head {
+    pub(super) fn head_hint(&self) -> ControlMessage {
+        ControlMessage::Head {
             root_version: self.catalog.root_version(),
             timestamp_version: self.catalog.timestamp_version(),
             timestamp_sha256: self.catalog.timestamp_sha256(),
@@ -244,14 +248,14 @@ impl Engine {
 
     /// Announces the known evidence to one neighbour or to all. They fetch what they lack, check it, and announce it,
     /// too.
-    pub(super) fn spread_evidence(&mut self, to: Option<&PeerId>) {
+    pub(super) fn gossip_evidence(&mut self, to: Option<&PeerId>) {
         let sha256 = self.catalog.evidence().ids();
         if sha256.is_empty() {
             return;
         }
         let to = to.map_or_else(|| self.peers.ready(), |peer| vec![peer.clone()]);
         for peer in to {
-            let message = Control::Evidence { sha256: sha256.clone() };
+            let message = ControlMessage::Evidence { sha256: sha256.clone() };
             self.push(SwarmEffect::Control { peer, message });
         }
     }
@@ -266,16 +270,16 @@ impl Engine {
     }
 
     /// Sends the requests for wanted files that are due.
-    pub(super) fn ask(&mut self, now: Now) {
+    pub(super) fn send_requests(&mut self, now: Now) {
         if self.requests.is_empty() {
             return;
         }
         // Web seeds come last: their bytes are paid for.
         let mut ready = self.peers.ready_by_trust();
-        ready.extend(self.web_seeds_to_ask(now).cloned());
-        for ask in self.requests.asks(&ready, now.mono_ms) {
-            let request = MetaRequest { repository: self.config.repository, file: ask.file, limit: None };
-            self.push(SwarmEffect::MetaAsk { request_id: ask.request_id, peer: ask.peer, request });
+        ready.extend(self.available_web_seeds(now).cloned());
+        for due in self.requests.due_requests(&ready, now.mono_ms) {
+            let request = MetaRequest { repository: self.config.repository, file: due.file, limit: None };
+            self.push(SwarmEffect::RequestMeta { request_id: due.request_id, peer: due.peer, request });
         }
     }
 }

@@ -9,64 +9,64 @@ use std::collections::BTreeMap;
 
 use rand::RngExt as _;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::limits::{MAX_CLOSED_GATES, MAX_FOLLOWED};
+use updraft_protocol::limits::{MAX_CLOSED_GATES, MAX_REPORTED_PRODUCTS};
 use updraft_protocol::members::Standing;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
-use updraft_protocol::outcome::{Attempt, Outcome, fitting};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport, truncate_message};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 use super::Engine;
-use crate::fleet::standing::DOWNLOADING;
+use crate::fleet::machine_status::DOWNLOADING;
 use crate::install::Subscription;
 use crate::install::gates::{GateName, Verdict};
-use crate::io::token_bucket::{Rate, TokenBucket};
-use crate::io::{Effect, LongPause, NodeRecord, Now, StoreEffect, SwarmEffect};
-use crate::transfer::wanted::Stage;
+use crate::io::token_bucket::{TokenBucket, TokenRate};
+use crate::io::{Effect, NodeRecord, Now, StoreEffect, SwarmEffect, WallTimer};
+use crate::transfer::wanted::DownloadStage;
 
 /// Least and most milliseconds until a node connects to its seed because of an install.
-const INSTALL_MS: (u64, u64) = (2_000, 60_000);
+const INSTALL_DELAY_MS: (u64, u64) = (2_000, 60_000);
 /// The same because something else changed.
-const NEWS_MS: (u64, u64) = (60_000, 1_800_000);
+const CHANGE_DELAY_MS: (u64, u64) = (60_000, 1_800_000);
 /// Least and most seconds until a node connects to its seed although nothing changed.
-pub(super) const CHECK_IN_S: (i64, i64) = (18 * 3_600, 24 * 3_600);
+pub(super) const CHECK_IN_INTERVAL_S: (i64, i64) = (18 * 3_600, 24 * 3_600);
 /// A seed with a crowd at its door cuts sessions off that are shorter. If those machines came back soon, the crowd would stay.
 const SHORT_SESSION_MS: u64 = 10_000;
 /// Messages to seeds. A seed listens to more, and what exceeds its rate is lost. Here it waits, and is part of the next one.
-const MESSAGES: Rate = Rate { per_second: 1, burst: 32 };
+const SEND_RATE: TokenRate = TokenRate { per_second: 1, burst: 32 };
 /// If a gate opens at another time than the seed was told, the node reports it only from this many seconds on.
-const OPENS_AGAIN_S: i64 = 60;
+const OPENS_AT_TOLERANCE_S: i64 = 60;
 
 /// What seeds were told.
 #[derive(Debug)]
-pub(super) struct StatusReport {
+pub(super) struct StatusReporter {
     sent: Option<NodeStatus>,
     /// When to connect to a seed because of news.
     seek_at_ms: Option<u64>,
     /// Until this is over, the machine connects to a seed only if it has news.
-    silence: Option<LongPause>,
+    check_in: Option<WallTimer>,
     /// Messages that may be sent now.
-    messages: TokenBucket,
+    rate: TokenBucket,
 }
 
-impl Default for StatusReport {
+impl Default for StatusReporter {
     fn default() -> Self {
-        Self { sent: None, seek_at_ms: None, silence: None, messages: TokenBucket::full(MESSAGES, 0) }
+        Self { sent: None, seek_at_ms: None, check_in: None, rate: TokenBucket::full(SEND_RATE, 0) }
     }
 }
 
 /// Whether a seed should know. Reasons alone change all the time: some contain an age.
-fn is_news(old: &NodeStatus, new: &NodeStatus) -> bool {
+fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
     let is_same = |old: &ClosedGate, new: &ClosedGate| {
-        let opens_again = match (old.opens_at, new.opens_at) {
-            (Some(old), Some(new)) => new.seconds_since(old).abs() < OPENS_AGAIN_S,
+        let same_opening = match (old.opens_at, new.opens_at) {
+            (Some(old), Some(new)) => new.seconds_since(old).abs() < OPENS_AT_TOLERANCE_S,
             (old, new) => old == new,
         };
         // This one names the machine whose turn it is.
         let is_other_turn = new.gate == GateName::Turn.to_string() && old.reason != new.reason;
         (&old.product, &old.channel, &old.gate) == (&new.product, &new.channel, &new.gate)
-            && opens_again
+            && same_opening
             && !is_other_turn
     };
     (&old.name, &old.labels, &old.products, old.closed.len())
@@ -77,15 +77,15 @@ fn is_news(old: &NodeStatus, new: &NodeStatus) -> bool {
 impl Engine {
     fn node_status(&self) -> NodeStatus {
         let installs = || self.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_some());
-        let troubles = self.troubles().map(|(product, channel, reason)| ClosedGate {
+        let errors = self.product_errors().map(|(product, channel, reason)| ClosedGate {
             product: product.clone(),
             channel: channel.clone(),
             gate: GateName::Machine.to_string(),
-            reason: fitting(reason),
+            reason: truncate_message(reason),
             opens_at: None,
         });
         let closed: Vec<ClosedGate> =
-            installs().filter_map(|install| self.closed_gate(install)).chain(troubles).take(MAX_CLOSED_GATES).collect();
+            installs().filter_map(|install| self.closed_gate(install)).chain(errors).take(MAX_CLOSED_GATES).collect();
         let mut products: BTreeMap<(Product, Channel), ProductRecord> = installs()
             .map(|Subscription { spec, installed, last, .. }| {
                 let runs = installed.as_ref().map(|installed| installed.version.clone());
@@ -105,7 +105,7 @@ impl Engine {
             labels: settings.labels.clone(),
             agent: self.config.agent.parse().ok(),
             closed,
-            products: products.into_iter().take(MAX_FOLLOWED).collect(),
+            products: products.into_iter().take(MAX_REPORTED_PRODUCTS).collect(),
         }
     }
 
@@ -117,10 +117,10 @@ impl Engine {
             // A release that is newer than the channel's is installed.
             Verdict::UpToDate | Verdict::Blocked | Verdict::Nothing => {
                 let gate = decision.blocked_by()?;
-                (gate.name.to_string(), fitting(&gate.reason), gate.opens_at)
+                (gate.name.to_string(), truncate_message(&gate.reason), gate.opens_at)
             }
             Verdict::Install => match self.storage_error(&decision.offered.as_ref()?.artifact) {
-                Some(reason) => (GateName::Machine.to_string(), fitting(&reason), None),
+                Some(reason) => (GateName::Machine.to_string(), truncate_message(&reason), None),
                 None => (DOWNLOADING.to_owned(), "it is being downloaded".to_owned(), None),
             },
         };
@@ -135,12 +135,12 @@ impl Engine {
             // Only a seed has noted when it was installed.
             *last = last
                 .take()
-                .filter(|last| last.outcome != Outcome::Installed)
-                .map(|last| Attempt { at: now.wall, ..last });
+                .filter(|last| last.outcome != InstallOutcome::Installed)
+                .map(|last| InstallReport { at: now.wall, ..last });
         }
         for mirror in self.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_none()) {
             let offered = mirror.decision.as_ref().and_then(|decision| decision.offered.as_ref());
-            let complete = offered.filter(|release| self.holds(&release.artifact));
+            let complete = offered.filter(|release| self.has_artifact(&release.artifact));
             let followed = (mirror.spec.product.clone(), mirror.spec.channel.clone());
             status.products.entry(followed).or_default().runs = complete.map(|release| release.id.version.clone());
             status.closed.extend(self.closed_gate(mirror));
@@ -151,10 +151,10 @@ impl Engine {
 
     /// Why the store does not take an artifact, or the patch to it.
     fn storage_error(&self, artifact: &Digest) -> Option<String> {
-        let fetched = self.patches.under_way(artifact).map_or(artifact, |step| &step.patch.sha256);
+        let fetched = self.patches.active(artifact).map_or(artifact, |step| &step.patch.sha256);
         match &self.wanted.get(fetched)?.stage {
-            Stage::Refused { reason, .. } => Some(reason.clone()),
-            Stage::Fetching => self.fetch.view(fetched)?.stopped,
+            DownloadStage::Refused { reason, .. } => Some(reason.clone()),
+            DownloadStage::Fetching => self.fetch.view(fetched)?.stopped,
             _ => None,
         }
     }
@@ -167,10 +167,10 @@ impl Engine {
     }
 
     /// A session with a seed has begun: it hears everything. It may have forgotten what it knew.
-    pub(super) fn greet_seed(&mut self, now: Now) {
+    pub(super) fn resend_status(&mut self, now: Now) {
         self.status.sent = None;
         // The seed counts anew, too.
-        self.status.messages = TokenBucket::full(MESSAGES, now.mono_ms);
+        self.status.rate = TokenBucket::full(SEND_RATE, now.mono_ms);
         self.send_status(now);
     }
 
@@ -179,69 +179,70 @@ impl Engine {
         if self.config.is_seed || !self.peers.is_seed(peer) {
             return;
         }
-        self.begin_silence(now);
+        self.schedule_check_in(now);
         let since_ms = self.peers.sessions().get(peer).map_or(now.mono_ms, |session| session.since_ms);
         let was_short = now.mono_ms.saturating_sub(since_ms) < SHORT_SESSION_MS;
         if !self.peers.is_pruned(peer) {
-            let (least_ms, most_ms) = if was_short { NEWS_MS } else { INSTALL_MS };
+            let (min_ms, max_ms) = if was_short { CHANGE_DELAY_MS } else { INSTALL_DELAY_MS };
             self.status.sent = None;
-            self.status.seek_at_ms = Some(now.mono_ms + self.rng.random_range(least_ms..=most_ms));
+            self.status.seek_at_ms = Some(now.mono_ms + self.rng.random_range(min_ms..=max_ms));
         }
     }
 
     /// Sends what follows from the current effects, if they are about installs.
     pub(super) fn report_installs(&mut self, now: Now) {
-        if self.is_install_news() {
+        if self.has_install_effects() {
             self.send_status(now);
         }
     }
 
-    fn is_install_news(&self) -> bool {
-        let is_news =
-            |effect: &Effect| matches!(effect, Effect::Journal(_) | Effect::Store(StoreEffect::KeepDevice(..)));
-        self.effects.iter().any(is_news)
+    fn has_install_effects(&self) -> bool {
+        let is_install =
+            |effect: &Effect| matches!(effect, Effect::Journal(_) | Effect::Store(StoreEffect::SaveDevice(..)));
+        self.effects.iter().any(is_install)
     }
 
     /// Tells the seeds what they do not know yet.
     pub(super) fn send_status(&mut self, now: Now) {
         let status = self.node_status();
-        if self.status.sent.as_ref().is_some_and(|sent| !is_news(sent, &status)) {
+        if self.status.sent.as_ref().is_some_and(|sent| !has_changed(sent, &status)) {
             return;
         }
         let seeds = self.seeds();
         if self.config.is_seed {
             let me = self.config.me.clone();
             if !status.products.is_empty() {
-                self.fleet.ledger.seen(&me, now.wall);
+                self.fleet.registry.mark_seen(&me, now.wall);
             }
-            self.note_status(&me, status.clone(), now);
+            self.record_status(&me, status.clone(), now);
         } else if seeds.is_empty() {
-            let (least_ms, most_ms) = if self.is_install_news() { INSTALL_MS } else { NEWS_MS };
-            if self.status.seek_at_ms.is_none_or(|at_ms| at_ms > now.mono_ms + most_ms) {
-                self.status.seek_at_ms = Some(now.mono_ms + self.rng.random_range(least_ms..=most_ms));
+            let (min_ms, max_ms) = if self.has_install_effects() { INSTALL_DELAY_MS } else { CHANGE_DELAY_MS };
+            if self.status.seek_at_ms.is_none_or(|at_ms| at_ms > now.mono_ms + max_ms) {
+                self.status.seek_at_ms = Some(now.mono_ms + self.rng.random_range(min_ms..=max_ms));
             }
             return;
-        } else if !self.status.messages.take(1, now.mono_ms) {
+        } else if !self.status.rate.take(1, now.mono_ms) {
             return;
         }
         for peer in seeds {
-            self.push(SwarmEffect::Control { peer, message: Control::Status(Box::new(status.clone())) });
+            self.push(SwarmEffect::Control { peer, message: ControlMessage::Status(Box::new(status.clone())) });
         }
         self.status.sent = Some(status);
         self.status.seek_at_ms = None;
-        self.begin_silence(now);
+        self.schedule_check_in(now);
     }
 
     /// For about a day, the machine connects to a seed only if it has news.
-    pub(super) fn begin_silence(&mut self, now: Now) {
-        self.status.silence = Some(LongPause::new(now.wall, self.rng.random_range(CHECK_IN_S.0..=CHECK_IN_S.1)));
+    pub(super) fn schedule_check_in(&mut self, now: Now) {
+        self.status.check_in =
+            Some(WallTimer::new(now.wall, self.rng.random_range(CHECK_IN_INTERVAL_S.0..=CHECK_IN_INTERVAL_S.1)));
     }
 
     /// Whether a seed is looked for because of this. Whoever follows nothing has nothing to say.
     pub(super) fn status_needs_seed(&self, now: Now) -> bool {
-        let has_news = self.status.seek_at_ms.is_some_and(|at_ms| now.mono_ms >= at_ms);
-        let is_missed = self.status.silence.is_some_and(|silence| silence.until(now.wall).is_none());
-        !self.is_visitor() && (has_news || is_missed)
+        let has_change = self.status.seek_at_ms.is_some_and(|at_ms| now.mono_ms >= at_ms);
+        let is_overdue = self.status.check_in.is_some_and(|timer| timer.until(now.wall).is_none());
+        !self.is_transient() && (has_change || is_overdue)
     }
 }
 
@@ -252,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_an_operator_would_notice_is_news() {
+    fn only_changes_that_an_operator_would_notice_are_reported() {
         let status = |gate: &str, reason: &str, opens_at: i64| NodeStatus {
             closed: vec![ClosedGate {
                 product: "app".parse().expect("a name"),
@@ -264,11 +265,11 @@ mod tests {
             ..NodeStatus::default()
         };
         let old = status("freshness", "the head is 90000 s old", 1_000);
-        assert!(!is_news(&old, &status("freshness", "the head is 90002 s old", 1_030)));
-        assert!(is_news(&old, &status("freshness", "the head is 90002 s old", 1_060)), "it opens later");
-        assert!(is_news(&old, &status("hold", "inventory week", 1_000)));
-        assert!(is_news(&old, &NodeStatus::default()), "nothing is closed any more");
+        assert!(!has_changed(&old, &status("freshness", "the head is 90002 s old", 1_030)));
+        assert!(has_changed(&old, &status("freshness", "the head is 90002 s old", 1_060)), "it opens later");
+        assert!(has_changed(&old, &status("hold", "inventory week", 1_000)));
+        assert!(has_changed(&old, &NodeStatus::default()), "nothing is closed any more");
         let renamed = NodeStatus { name: Some("kiosk-4".parse().expect("a name")), ..old.clone() };
-        assert!(is_news(&old, &renamed));
+        assert!(has_changed(&old, &renamed));
     }
 }

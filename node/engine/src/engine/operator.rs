@@ -7,48 +7,56 @@ use updraft_protocol::names::Product;
 
 use super::Engine;
 use crate::install::Subscription;
-use crate::io::{Command, Now, Refusal};
+use crate::io::{CommandRefusal, Now, OperatorCommand};
 
 impl Engine {
     /// Does what an operator asks for. An error says why not.
-    pub(super) fn command(&mut self, command: Command, now: Now) -> Result<(), Refusal> {
+    pub(super) fn handle_command(&mut self, command: OperatorCommand, now: Now) -> Result<(), CommandRefusal> {
         match command {
-            Command::Fetch(release) => self.request(&release.artifact, now),
-            Command::Install { product, version, skip_rollout, wish } => {
+            OperatorCommand::Fetch(release) => self.request_artifact(&release.artifact, now),
+            OperatorCommand::Install { product, version, skip_rollout, request_id } => {
                 self.poll_web_seeds_now(now);
-                self.ask_installs(&product, |subscription, _| {
-                    subscription.install_now(version.as_ref(), skip_rollout, wish)
+                self.for_each_install(&product, |subscription, _| {
+                    subscription.install_now(version.as_ref(), skip_rollout, request_id)
                 })?;
             }
-            Command::RollBack { product, to, hold, kept, wish } => {
-                self.ask_installs(&product, |subscription, transaction| {
+            OperatorCommand::RollBack { product, to, hold, kept, request_id } => {
+                self.for_each_install(&product, |subscription, transaction| {
                     let kept = subscription.spec.directory.as_ref().and_then(|directory| kept.get(directory));
-                    subscription.roll_back_to(to.as_ref(), kept.map_or(&[], Vec::as_slice), hold, transaction, wish)
+                    subscription.roll_back_to(
+                        to.as_ref(),
+                        kept.map_or(&[], Vec::as_slice),
+                        hold,
+                        transaction,
+                        request_id,
+                    )
                 })?;
             }
-            Command::Hold { product, version, reason } => self.ask_installs(&product, |subscription, _| {
-                subscription.hold(version.as_ref(), &reason);
-                Err(nothing_to_do(&product, version.as_ref(), "is held already, for that reason"))
-            })?,
-            Command::Unhold { product, version } => self.ask_installs(&product, |subscription, _| {
+            OperatorCommand::Hold { product, version, reason } => {
+                self.for_each_install(&product, |subscription, _| {
+                    subscription.hold(version.as_ref(), &reason);
+                    Err(nothing_to_do(&product, version.as_ref(), "is held already, for that reason"))
+                })?
+            }
+            OperatorCommand::Unhold { product, version } => self.for_each_install(&product, |subscription, _| {
                 subscription.unhold(version.as_ref());
                 Err(nothing_to_do(&product, version.as_ref(), "is not held"))
             })?,
-            Command::TrustClock => self.trust_clock(now)?,
-            Command::TrustMetadata => self.trust_metadata()?,
-            Command::Unban(peer) => self.unban(&peer)?,
-            Command::ForgetNode(peer) => self.forget_node(&peer)?,
-            Command::EndTurn(peer) => self.end_turn(&peer)?,
+            OperatorCommand::TrustClock => self.trust_clock(now)?,
+            OperatorCommand::TrustMetadata => self.trust_metadata()?,
+            OperatorCommand::Unban(peer) => self.unban(&peer)?,
+            OperatorCommand::ForgetNode(peer) => self.forget_node(&peer)?,
+            OperatorCommand::EndTurn(peer) => self.end_turn(&peer)?,
             // Without waiting for a second look.
-            Command::CollectGarbage => self.remove_artifacts(self.unneeded()),
-            Command::Push(role) => self.begin_push(*role, now),
-            Command::EndPush => self.pushes.outgoing = None,
-            Command::DropPushed(artifact) => self.remove_artifacts(vec![artifact]),
+            OperatorCommand::CollectGarbage => self.remove_artifacts(self.unneeded()),
+            OperatorCommand::Push(role) => self.begin_push(*role, now),
+            OperatorCommand::EndPush => self.pushes.outgoing = None,
+            OperatorCommand::DropPushed(artifact) => self.remove_artifacts(vec![artifact]),
         }
         Ok(())
     }
 
-    fn request(&mut self, artifact: &Digest, now: Now) {
+    fn request_artifact(&mut self, artifact: &Digest, now: Now) {
         if self.fetch.is_complete(artifact) {
             self.pin(artifact, now);
         } else {
@@ -58,21 +66,21 @@ impl Engine {
 
     /// Asks every subscription that installs `product`; each gets a name for an attempt. What one of them refuses is an error
     /// only if nothing changes.
-    fn ask_installs(
+    fn for_each_install(
         &mut self,
         product: &Product,
-        mut ask: impl FnMut(&mut Subscription, String) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
+        mut action: impl FnMut(&mut Subscription, String) -> Result<(), CommandRefusal>,
+    ) -> Result<(), CommandRefusal> {
         let (mut found, mut refused, before) = (false, None, self.effects.len());
         let installs = self.subscriptions.iter_mut().filter(|s| s.spec.product == *product);
         for subscription in installs.filter(|subscription| subscription.spec.directory.is_some()) {
             found = true;
-            let answer = ask(subscription, format!("{:016x}", self.rng.random::<u64>()));
-            refused = answer.err().or(refused);
+            let result = action(subscription, format!("{:016x}", self.rng.random::<u64>()));
+            refused = result.err().or(refused);
             self.effects.extend(subscription.take_effects());
         }
         match refused {
-            _ if !found => Err(Refusal::from(format!(
+            _ if !found => Err(CommandRefusal::from(format!(
                 "this node does not install {product}; subscriptions are listed by `updraft status`"
             ))),
             Some(refusal) if self.effects.len() == before => Err(refusal),
@@ -81,7 +89,7 @@ impl Engine {
     }
 }
 
-fn nothing_to_do(product: &Product, version: Option<&Version>, why: &str) -> Refusal {
+fn nothing_to_do(product: &Product, version: Option<&Version>, reason: &str) -> CommandRefusal {
     let what = version.map_or_else(|| product.to_string(), |version| format!("{product} {version}"));
-    Refusal::NothingToDo(format!("{what} {why}"))
+    CommandRefusal::NothingToDo(format!("{what} {reason}"))
 }

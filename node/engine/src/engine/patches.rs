@@ -9,34 +9,39 @@ use updraft_protocol::release::Release;
 
 use super::Engine;
 use crate::install::Subscription;
-use crate::io::{Effect, Event, EventKind, Fault, InstallState, Now, PatchStep, StepFailure, StoreEffect};
-use crate::metadata::catalog::{CatalogView, Download};
+use crate::io::{Effect, EventKind, FailureCause, InstallState, NodeEvent, Now, PatchStep, StepFailure, StoreEffect};
+use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
 impl Engine {
     /// What is to be fetched for a release: patches, or the artifact.
-    pub(super) fn downloads_for(&mut self, release: &Arc<Release>, view: &CatalogView, now: Now) -> Vec<Download> {
-        if self.patches.is_put_off(&release.artifact, now.mono_ms) && self.is_for_others(&release.artifact) {
+    pub(super) fn downloads_for(
+        &mut self,
+        release: &Arc<Release>,
+        view: &CatalogView,
+        now: Now,
+    ) -> Vec<DownloadTarget> {
+        if self.patches.is_deferred(&release.artifact, now.mono_ms) && self.is_for_others(&release.artifact) {
             return Vec::new();
         }
         let mut installed = self.subscriptions.iter().filter_map(Subscription::in_place);
         let installed = installed.find(|installed| **installed == release.artifact);
         let Some(step) = self.patches.choose(release, installed, view, &self.fetch, now.mono_ms) else {
-            return vec![Download::from(&**release)];
+            return vec![DownloadTarget::from(&**release)];
         };
         // An artifact between two patches stays until the second is applied.
         let is_made = |step: &PatchStep| self.fetch.is_complete(&step.to.artifact);
         let download = |step: &PatchStep| {
-            if is_made(step) { Download::from(&*step.to) } else { Download::from(&*step.patch) }
+            if is_made(step) { DownloadTarget::from(&*step.to) } else { DownloadTarget::from(&*step.patch) }
         };
         step.chain().map(download).collect()
     }
 
     /// Installed releases that came as patches, and whose artifacts are still to be made: other nodes may need them.
-    pub(super) fn to_make(&self, view: &CatalogView) -> Vec<Arc<Release>> {
-        let is_here = |file: &Digest| self.fetch.is_complete(file);
+    pub(super) fn to_reconstruct(&self, view: &CatalogView) -> Vec<Arc<Release>> {
+        let is_stored = |file: &Digest| self.fetch.is_complete(file);
         let came_as_patch = |release: &&Arc<Release>| {
             let mut patches = view.patches.iter().filter(|patch| patch.to == release.artifact);
-            !is_here(&release.artifact) && patches.any(|patch| is_here(&patch.sha256))
+            !is_stored(&release.artifact) && patches.any(|patch| is_stored(&patch.sha256))
         };
         let installed = self.subscriptions.iter().filter_map(|subscription| subscription.installed.as_ref());
         installed.filter_map(|installed| view.release_of(&installed.artifact)).filter(came_as_patch).cloned().collect()
@@ -44,10 +49,10 @@ impl Engine {
 
     /// Gives up patches of which nothing arrives, and uses those that are complete: first to install, then to make the
     /// artifact.
-    pub(super) fn tend_patches(&mut self, view: &CatalogView, now: Now) {
-        self.patches.tidy(|artifact| view.release_of(artifact).is_some() || self.pushes.keeps(artifact));
+    pub(super) fn reconcile_patches(&mut self, view: &CatalogView, now: Now) {
+        self.patches.prune(|artifact| view.release_of(artifact).is_some() || self.pushes.keeps(artifact));
         let is_idle = self.peers.ready().is_empty() || self.download_pause().is_some();
-        for artifact in self.patches.silent(&self.fetch, is_idle, now.mono_ms) {
+        for artifact in self.patches.stalled(&self.fetch, is_idle, now.mono_ms) {
             self.patch_failed(&artifact, "no peer sends it");
         }
         let complete: Vec<PatchStep> = self.patches.complete(&self.fetch).cloned().collect();
@@ -83,7 +88,7 @@ impl Engine {
                 "the patch from {} to {} cannot be used: {reason}; fetching the whole release",
                 from.id.version, to.id
             );
-            self.tell_of(&to, EventKind::FetchStopped, text);
+            self.emit_for(&to, EventKind::FetchStopped, text);
         }
     }
 
@@ -100,17 +105,17 @@ impl Engine {
                 }
                 self.patch_failed(artifact, "this node holds too many artifacts");
             }
-            Err(failure) if failure.fault == Fault::Environment && self.is_for_others(artifact) => {
-                self.patches.put_off(artifact, now.mono_ms);
+            Err(failure) if failure.cause == FailureCause::Environment && self.is_for_others(artifact) => {
+                self.patches.defer(artifact, now.mono_ms);
             }
             Err(failure) => self.patch_failed(artifact, &failure.reason),
         }
-        self.review(now);
+        self.reconcile(now);
     }
 
     /// The patch that is fetched or applied instead of fetching `artifact`.
     pub fn patch_under_way(&self, artifact: &Digest) -> Option<&PatchStep> {
-        self.patches.under_way(artifact)
+        self.patches.active(artifact)
     }
 
     /// The patch that made `artifact` since the node started.
@@ -119,14 +124,14 @@ impl Engine {
     }
 
     /// How an artifact came since the node started, as the end of a sentence. `None`: there was no older release.
-    pub fn how_fetched(&self, artifact: &Digest) -> Option<String> {
+    pub fn describe_fetch(&self, artifact: &Digest) -> Option<String> {
         let step = self.patches.used(artifact);
-        let whole = || Some(format!("fetched as a whole: {}", self.patches.why_whole(artifact)?));
+        let whole = || Some(format!("fetched as a whole: {}", self.patches.full_fetch_reason(artifact)?));
         step.map(|step| format!("fetched as a {step}")).or_else(whole)
     }
 
-    pub(super) fn tell_of(&mut self, release: &Release, kind: EventKind, text: String) {
+    pub(super) fn emit_for(&mut self, release: &Release, kind: EventKind, text: String) {
         let (product, version) = (Some(release.id.product.clone()), Some(release.id.version.clone()));
-        self.push(Effect::Event(Event { kind, product, version, peer: None, text }));
+        self.push(Effect::Event(NodeEvent { kind, product, version, peer: None, text }));
     }
 }

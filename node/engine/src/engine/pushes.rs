@@ -9,35 +9,35 @@ use std::collections::BTreeMap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::push::{Push, PushAnswer};
+use updraft_protocol::push::{PushRequest, PushResponse};
 
 use super::Engine;
 use crate::io::{EventKind, Now, PushInput, PushedRole, SwarmEffect};
-use crate::metadata::catalog::{CatalogView, Download};
-use crate::publish::incoming_pushes::{IncomingPushes, Step};
+use crate::metadata::catalog::{CatalogView, DownloadTarget};
+use crate::publish::incoming_pushes::{IncomingPushes, PushAction};
 use crate::publish::outgoing_push::{OutgoingPush, PushView};
 use crate::publish::patch_bases::patch_bases;
 use crate::publish::push_rule;
-use crate::transfer::fetch::Fetch;
+use crate::transfer::fetch::PieceScheduler;
 
 /// Milliseconds after which a seed that cannot say anything yet may be asked again.
-const NOT_READY_MS: u32 = 2_000;
+const NOT_READY_RETRY_MS: u32 = 2_000;
 
 /// Whether this node may begin to push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Readiness {
+pub struct PushReadiness {
     pub peers: usize,
     /// Those that are seeds.
     pub seeds: usize,
     /// The signed set is whole.
-    pub is_whole: bool,
+    pub is_complete: bool,
     /// Some seed says that it has a newer one.
     pub is_behind: bool,
 }
 
 /// Both sides of one node. A seed takes, everybody else makes.
 #[derive(Debug, Default)]
-pub(super) struct Pushes {
+pub(super) struct PushState {
     pub(super) incoming: IncomingPushes,
     pub(super) outgoing: Option<OutgoingPush>,
     next_id: u64,
@@ -45,7 +45,7 @@ pub(super) struct Pushes {
     manifests: BTreeMap<Digest, MetaFile>,
 }
 
-impl Pushes {
+impl PushState {
     /// Whether an artifact is here for a push, made or taken.
     pub(super) fn keeps(&self, artifact: &Digest) -> bool {
         let pushed = self.outgoing.as_ref().map(|outgoing| &outgoing.pushed);
@@ -58,19 +58,19 @@ impl Pushes {
 }
 
 /// Requests on account of pushes have numbers of their own kind.
-const PUSH_IDS: u64 = 1 << 63;
+const PUSH_ID_BIT: u64 = 1 << 63;
 
 fn next_id(counter: &mut u64) -> u64 {
     *counter += 1;
-    *counter | PUSH_IDS
+    *counter | PUSH_ID_BIT
 }
 
-fn held(fetch: &Fetch, artifact: &Digest) -> (u64, bool) {
+fn verified_bytes(fetch: &PieceScheduler, artifact: &Digest) -> (u64, bool) {
     (fetch.view(artifact).map_or(0, |view| view.bytes_done), fetch.is_complete(artifact))
 }
 
 /// Bytes that came in, verified or not yet: shows life long before a large piece is whole.
-fn arrived(fetch: &Fetch, artifact: &Digest) -> (u64, bool) {
+fn received_bytes(fetch: &PieceScheduler, artifact: &Digest) -> (u64, bool) {
     let counts = fetch.view(artifact).map(|view| view.counts).unwrap_or_default();
     (counts.received(), false)
 }
@@ -78,56 +78,56 @@ fn arrived(fetch: &Fetch, artifact: &Digest) -> (u64, bool) {
 impl Engine {
     // ---- the seed's side --------------------------------------------------------------------
 
-    pub(super) fn on_push(&mut self, channel: u64, peer: &PeerId, push: Push, now: Now) {
-        let answer = self.judge_push(peer, push, now);
-        self.push(SwarmEffect::MetaAnswer { channel, response: MetaResponse::Push(answer) });
-        self.push_steps(now);
+    pub(super) fn on_push(&mut self, channel: u64, peer: &PeerId, push: PushRequest, now: Now) {
+        let response = self.evaluate_push(peer, push, now);
+        self.push(SwarmEffect::RespondMeta { channel, response: MetaResponse::Push(response) });
+        self.drain_push_actions(now);
     }
 
     /// What is wanted for pushes though no set names it yet. If a patch makes a new artifact, that is not downloaded.
-    pub(super) fn pushed_downloads(&mut self, view: &CatalogView, now: Now) -> Vec<Download> {
+    pub(super) fn pushed_downloads(&mut self, view: &CatalogView, now: Now) -> Vec<DownloadTarget> {
         let incoming = &self.pushes.incoming;
         for (release, patches) in incoming.releases() {
             self.patches.choose_pushed(release, patches, view, &self.fetch, now.mono_ms);
         }
-        incoming.wanted().filter(|file| self.patches.under_way(&file.sha256).is_none()).collect()
+        incoming.wanted().filter(|file| self.patches.active(&file.sha256).is_none()).collect()
     }
 
-    fn judge_push(&mut self, peer: &PeerId, push: Push, now: Now) -> PushAnswer {
+    fn evaluate_push(&mut self, peer: &PeerId, push: PushRequest, now: Now) -> PushResponse {
         if !self.config.is_seed {
             let reason = "this node cannot publish: it is a peer; pushes are for the seed, which holds the online keys";
-            return PushAnswer::refused(reason);
+            return PushResponse::refused(reason);
         }
         if self.is_guest(peer) {
-            return PushAnswer::refused("guests cannot publish; join with a ticket (`updraft ticket` at the seed)");
+            return PushResponse::refused("guests cannot publish; join with a ticket (`updraft ticket` at the seed)");
         }
         let Some(view) = self.catalog.view().filter(|view| view.trusted.is_complete()).cloned() else {
-            return PushAnswer::busy("the seed's own set is not complete yet", NOT_READY_MS);
+            return PushResponse::busy("the seed's own set is not complete yet", NOT_READY_RETRY_MS);
         };
         // A restored seed learns from its peers what was published after the backup. Until then, it may be wrong.
         if let Some(reason) = self.startup_sync.reason(self.versions())
             && push_rule::check(&push, &view).is_err()
         {
-            return PushAnswer::busy(&reason, NOT_READY_MS);
+            return PushResponse::busy(&reason, NOT_READY_RETRY_MS);
         }
-        if let Some(new) = self.pushes.incoming.asks_bases(peer, &push) {
+        if let Some(new) = self.pushes.incoming.bases_query(peer, &push) {
             let bases = patch_bases(&new.id, new.min_from.as_ref(), &[], &view, self.fleet());
-            return PushAnswer::Bases { artifacts: bases.iter().map(|base| base.artifact).collect() };
+            return PushResponse::Bases { artifacts: bases.iter().map(|base| base.artifact).collect() };
         }
         let fetch = &self.fetch;
         let id = next_id(&mut self.pushes.next_id);
-        self.pushes.incoming.on_push(peer, push, &view, &|artifact| held(fetch, artifact), id, now)
+        self.pushes.incoming.on_push(peer, push, &view, &|artifact| verified_bytes(fetch, artifact), id, now)
     }
 
     pub(super) fn push_input(&mut self, input: PushInput, now: Now) {
         match input {
             PushInput::Admitted { number, result } => {
                 let fetch = &self.fetch;
-                self.pushes.incoming.admitted(number, result, &|artifact| held(fetch, artifact), now);
+                self.pushes.incoming.admitted(number, result, &|artifact| verified_bytes(fetch, artifact), now);
             }
             PushInput::Signed { number, outcome } => self.pushes.incoming.signed(number, outcome, now),
         }
-        self.push_steps(now);
+        self.drain_push_actions(now);
     }
 
     pub(super) fn pushed_artifact_complete(&mut self, artifact: &Digest, now: Now) {
@@ -135,28 +135,28 @@ impl Engine {
             self.fetch.pushed_by(artifact, &publisher);
         }
         let fetch = &self.fetch;
-        self.pushes.incoming.complete(artifact, &|file| held(fetch, file));
-        self.push_steps(now);
+        self.pushes.incoming.complete(artifact, &|file| verified_bytes(fetch, file));
+        self.drain_push_actions(now);
     }
 
     pub(super) fn pushed_artifact_failed(&mut self, artifact: &Digest, reason: &str, now: Now) {
         self.pushes.incoming.failed(artifact, reason, now);
-        self.push_steps(now);
+        self.drain_push_actions(now);
     }
 
-    fn push_steps(&mut self, now: Now) {
-        let steps = self.pushes.incoming.take_steps();
-        if steps.is_empty() {
+    fn drain_push_actions(&mut self, now: Now) {
+        let actions = self.pushes.incoming.take_actions();
+        if actions.is_empty() {
             return;
         }
-        for step in steps {
-            match step {
-                Step::AskRole { request_id, peer, file, length } => {
+        for action in actions {
+            match action {
+                PushAction::RequestRole { request_id, peer, file, length } => {
                     let request = MetaRequest { repository: self.config.repository, file, limit: Some(length) };
-                    self.push(SwarmEffect::MetaAsk { request_id, peer, request });
+                    self.push(SwarmEffect::RequestMeta { request_id, peer, request });
                 }
-                Step::Effect(effect) => self.push(effect),
-                Step::Fetch { download, peer } => {
+                PushAction::Effect(effect) => self.push(effect),
+                PushAction::Fetch { download, peer } => {
                     // A part of it may be here, since a push that was interrupted.
                     self.find_products_of(&download.sha256);
                     let file = MetaFile::Manifest { sha256: download.manifest.sha256 };
@@ -165,9 +165,9 @@ impl Engine {
                         self.pushes.manifests.insert(download.sha256, file);
                     }
                 }
-                Step::Keep { artifact } => self.keep_fresh(&artifact, now),
-                Step::Fault { peer, what } => self.fault(&peer, &what, now),
-                Step::Refused { peer, text } => self.tell(EventKind::PushRefused, Some(&peer), text),
+                PushAction::Retain { artifact } => self.keep_fresh(&artifact, now),
+                PushAction::Fault { peer, reason } => self.record_fault(&peer, &reason, now),
+                PushAction::Refused { peer, text } => self.emit(EventKind::PushRefused, Some(&peer), text),
             }
         }
         let Some(view) = self.catalog.view().cloned() else { return };
@@ -180,22 +180,22 @@ impl Engine {
             }
             wanted
         });
-        self.review(now);
+        self.reconcile(now);
     }
 
     // ---- the publisher's side ---------------------------------------------------------------
 
     /// Whether a push may be begun: there is a seed, and nothing newer to build on.
-    pub fn readiness(&self) -> Readiness {
+    pub fn push_readiness(&self) -> PushReadiness {
         let hellos =
             || self.peers.sessions().iter().filter_map(|(peer, session)| Some((peer, session.hello.as_ref()?)));
         let seeds = hellos().filter(|(peer, _)| self.peers.is_seed(peer));
         let version = self.catalog.timestamp_version();
         let is_complete = self.catalog.view().is_some_and(|view| view.trusted.is_complete());
-        Readiness {
+        PushReadiness {
             peers: hellos().count(),
             seeds: seeds.clone().count(),
-            is_whole: is_complete && self.catalog.needs().is_empty(),
+            is_complete: is_complete && self.catalog.needed_files().is_empty(),
             is_behind: seeds.clone().any(|(_, hello)| hello.timestamp_version > version),
         }
     }
@@ -207,20 +207,20 @@ impl Engine {
     }
 
     /// Where the push stands; `None` where nothing is pushed.
-    pub fn pushing(&self, now: Now) -> Option<PushView> {
-        let making = self.pushes.outgoing.as_ref()?;
-        Some(making.view(self.catalog.view().map(AsRef::as_ref), now.mono_ms))
+    pub fn push_status(&self, now: Now) -> Option<PushView> {
+        let outgoing = self.pushes.outgoing.as_ref()?;
+        Some(outgoing.view(self.catalog.view().map(AsRef::as_ref), now.mono_ms))
     }
 
     /// The pushed role, for a seed that asks for it.
     pub(super) fn pushed_role(&self, peer: &PeerId, file: &MetaFile) -> Option<Vec<u8>> {
         let MetaFile::Role { name, version } = file else { return None };
-        let making = self.pushes.outgoing.as_ref()?;
-        making.serves(peer, name, *version).map(<[u8]>::to_vec)
+        let outgoing = self.pushes.outgoing.as_ref()?;
+        outgoing.serves(peer, name, *version).map(<[u8]>::to_vec)
     }
 
-    fn make_pushes(&mut self, now: Now) {
-        let Pushes { outgoing: Some(outgoing), next_id: counter, .. } = &mut self.pushes else { return };
+    fn poll_outgoing_push(&mut self, now: Now) {
+        let PushState { outgoing: Some(outgoing), next_id: counter, .. } = &mut self.pushes else { return };
         // Its files stay in the store until the push ends: patches may still be made.
         let push = &outgoing.pushed.push;
         if self.catalog.view().is_some_and(|view| push_rule::current_version(view, &push.role) >= push.version) {
@@ -231,31 +231,31 @@ impl Engine {
         let patches = patches.iter().map(|patch| &patch.sha256);
         let files = release.iter().map(|release| &release.artifact).chain(patches);
         let sent = files.filter_map(|file| self.fetch.view(file)).map(|view| view.counts.sent).sum();
-        outgoing.sent(sent, now.mono_ms);
-        let asks = outgoing.asks(&seeds, &mut || next_id(counter), now.mono_ms);
+        outgoing.set_sent(sent, now.mono_ms);
+        let due = outgoing.due_requests(&seeds, &mut || next_id(counter), now.mono_ms);
         let push = outgoing.pushed.push.clone();
-        for (request_id, peer) in asks {
+        for (request_id, peer) in due {
             let request =
                 MetaRequest { repository: self.config.repository, file: MetaFile::Push(push.clone()), limit: None };
-            self.push(SwarmEffect::MetaAsk { request_id, peer, request });
+            self.push(SwarmEffect::RequestMeta { request_id, peer, request });
         }
     }
 
     // ---- both -------------------------------------------------------------------------------
 
     /// Takes an answer to a request on account of a push; false where it was another request.
-    pub(super) fn push_answered(
+    pub(super) fn on_push_response(
         &mut self,
         request_id: u64,
         peer: &PeerId,
         result: &Result<MetaResponse, String>,
         now: Now,
     ) -> bool {
-        if request_id & PUSH_IDS == 0 {
+        if request_id & PUSH_ID_BIT == 0 {
             return false;
         }
-        if let Some(making) = &mut self.pushes.outgoing {
-            if making.answered(request_id, peer, result.clone(), now.mono_ms) {
+        if let Some(outgoing) = &mut self.pushes.outgoing {
+            if outgoing.on_response(request_id, peer, result.clone(), now.mono_ms) {
                 self.requests.add(MetaFile::Head, Some(peer));
             }
             return true;
@@ -268,7 +268,7 @@ impl Engine {
         if let Some(view) = self.catalog.view().cloned() {
             let terms = self.peers.member(peer).and_then(|member| Some(&member.grant.as_ref()?.terms));
             self.pushes.incoming.role_arrived(request_id, peer, file, terms, &view, now);
-            self.push_steps(now);
+            self.drain_push_actions(now);
         }
         true
     }
@@ -276,9 +276,9 @@ impl Engine {
     pub(super) fn pushes_tick(&mut self, now: Now) {
         let (fetch, patches) = (&self.fetch, &self.patches);
         let is_being_made =
-            |file: &Digest| patches.under_way(file).is_some_and(|step| fetch.is_complete(&step.patch.sha256));
-        self.pushes.incoming.tick(&|file| arrived(fetch, file), &is_being_made, now);
-        self.push_steps(now);
-        self.make_pushes(now);
+            |file: &Digest| patches.active(file).is_some_and(|step| fetch.is_complete(&step.patch.sha256));
+        self.pushes.incoming.tick(&|file| received_bytes(fetch, file), &is_being_made, now);
+        self.drain_push_actions(now);
+        self.poll_outgoing_push(now);
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::release::{Notes, Release};
+use updraft_protocol::release::{Release, ReleaseNotes};
 use updraft_protocol::time::UtcTime;
 
 use super::Engine;
@@ -26,20 +26,20 @@ use crate::metadata::catalog::CatalogView;
 
 /// Milliseconds between two looks at what may go. An artifact goes at the second look that finds it of no
 /// use: one that a policy drops and takes up again at once stays.
-const LOOK_MS: u64 = 5_000;
+const SCAN_INTERVAL_MS: u64 = 5_000;
 /// Milliseconds for which an artifact that was packed or pushed here stays, signed or not.
-const FRESH_MS: u64 = 600_000;
+const FRESH_TTL_MS: u64 = 600_000;
 /// Seconds for which an artifact that an operator asked for stays.
-const PIN_S: i64 = 7 * 24 * 3_600;
+const PIN_TTL_S: i64 = 7 * 24 * 3_600;
 /// Artifacts that operators asked for and that stay; beyond it the oldest goes. Bounds disk and memory.
 const MAX_PINS: usize = 256;
 
 /// What is remembered between two looks.
 #[derive(Debug, Default)]
-pub(super) struct Retention {
-    look_at_ms: u64,
+pub(super) struct RetentionState {
+    scan_at_ms: u64,
     /// Of no use at the last look.
-    suspects: BTreeSet<Digest>,
+    candidates: BTreeSet<Digest>,
     /// Asked for by an operator, and until when each stays.
     pub(super) pins: BTreeMap<Digest, UtcTime>,
     /// Packed or pushed here, and until when each stays.
@@ -48,14 +48,14 @@ pub(super) struct Retention {
     /// that each takes.
     damaged: BTreeMap<Digest, u64>,
     /// Version of the timestamp by which small files were tidied last.
-    tidied: u64,
+    pruned_version: u64,
     /// Copies went because the disk had no room for something that is wanted.
-    pub(super) has_made_room: bool,
+    pub(super) has_evicted: bool,
 }
 
 /// An artifact that is here, and why it stays.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Held {
+pub struct InventoryEntry {
     pub artifact: Digest,
     /// Its bytes when whole.
     pub length: u64,
@@ -75,19 +75,19 @@ impl Engine {
             let is_partial = |artifact: &&Digest| self.fetch.have(artifact).is_some_and(|have| !have.is_full());
             let partial: Vec<Digest> = self.wanted.known().filter(is_partial).copied().collect();
             for artifact in partial {
-                self.remember_damage(&artifact);
+                self.mark_damaged(&artifact);
             }
         }
     }
 
     /// An artifact lost pieces that it had.
-    pub(super) fn remember_damage(&mut self, artifact: &Digest) {
+    pub(super) fn mark_damaged(&mut self, artifact: &Digest) {
         let length = self.fetch.view(artifact).map_or(0, |transfer| transfer.bytes_total);
         self.retention.damaged.insert(*artifact, length);
     }
 
     /// An artifact is whole.
-    pub(super) fn repaired(&mut self, artifact: &Digest) {
+    pub(super) fn mark_repaired(&mut self, artifact: &Digest) {
         self.retention.damaged.remove(artifact);
     }
 
@@ -96,22 +96,23 @@ impl Engine {
         if self.retention.damaged.is_empty() {
             return Vec::new();
         }
-        let is_needed = |held: &Held| held.need.is_some_and(|need| !matches!(need, Need::Fetched | Need::Doubt));
-        let is_damaged = |held: &Held| {
-            self.retention.damaged.contains_key(&held.artifact) && !self.fetch.is_complete(&held.artifact)
+        let is_needed =
+            |stored: &InventoryEntry| stored.need.is_some_and(|need| !matches!(need, Need::Fetched | Need::Doubt));
+        let is_damaged = |stored: &InventoryEntry| {
+            self.retention.damaged.contains_key(&stored.artifact) && !self.fetch.is_complete(&stored.artifact)
         };
         let damaged = self.inventory().into_iter().filter(is_damaged);
-        damaged.filter(is_needed).filter_map(|held| view.release_of(&held.artifact).cloned()).collect()
+        damaged.filter(is_needed).filter_map(|stored| view.release_of(&stored.artifact).cloned()).collect()
     }
 
     /// An artifact was packed or pushed here: it stays for a while, whether or not anything names it yet.
     pub(super) fn keep_fresh(&mut self, artifact: &Digest, now: Now) {
-        self.retention.fresh.insert(*artifact, now.mono_ms + FRESH_MS);
+        self.retention.fresh.insert(*artifact, now.mono_ms + FRESH_TTL_MS);
     }
 
     /// An operator asked for an artifact: it stays where it can be found.
     pub(super) fn pin(&mut self, artifact: &Digest, now: Now) {
-        let until = now.wall.plus_seconds(PIN_S);
+        let until = now.wall.plus_seconds(PIN_TTL_S);
         self.retention.pins.insert(*artifact, until);
         self.push(StoreEffect::Pin { artifact: *artifact, until });
         if self.retention.pins.len() > MAX_PINS
@@ -129,21 +130,21 @@ impl Engine {
 
     /// Artifacts here that nothing needs. Empty while the set in force is not one to remove anything by.
     pub(super) fn unneeded(&self) -> Vec<Digest> {
-        self.inventory().into_iter().filter(|held| held.need.is_none()).map(|held| held.artifact).collect()
+        self.inventory().into_iter().filter(|stored| stored.need.is_none()).map(|stored| stored.artifact).collect()
     }
 
     /// The set in force, if it is one to remove anything by.
     pub(super) fn sound_catalog(&self) -> Option<&Arc<CatalogView>> {
         // A seed may have the only copy of a release that a later version lists.
-        let is_read = |view: &CatalogView| !self.config.is_seed || view.refused.is_empty();
+        let is_readable = |view: &CatalogView| !self.config.is_seed || view.refused.is_empty();
         let is_sound = |view: &&Arc<CatalogView>| {
-            view.trusted.is_complete() && view.contradictions.is_empty() && view.altered.is_empty() && is_read(view)
+            view.trusted.is_complete() && view.contradictions.is_empty() && view.altered.is_empty() && is_readable(view)
         };
-        self.catalog.view().filter(is_sound).filter(|_| self.catalog.needs().is_empty())
+        self.catalog.view().filter(is_sound).filter(|_| self.catalog.needed_files().is_empty())
     }
 
     /// Every artifact here, and why it stays.
-    pub fn inventory(&self) -> Vec<Held> {
+    pub fn inventory(&self) -> Vec<InventoryEntry> {
         let view = self.sound_catalog();
         // What is about to be repaired is as good as whole: it stays for what it stayed for before.
         let is_whole =
@@ -157,7 +158,7 @@ impl Engine {
             is_whole: &is_whole,
         };
         let needed = view.map(|view| needed(view, &keeper));
-        let why = |artifact: &Digest| {
+        let need_of = |artifact: &Digest| {
             let Some(needed) = &needed else { return Some(Need::Doubt) };
             let otherwise = [
                 (self.wanted.get(artifact).is_some() || self.requested.contains(artifact), Need::Fetched),
@@ -168,39 +169,39 @@ impl Engine {
             let found = otherwise.into_iter().find_map(|(holds, need)| holds.then_some(need));
             needed.get(artifact).copied().or(found)
         };
-        let held = |artifact: &Digest| {
+        let stored = |artifact: &Digest| {
             let transfer = self.fetch.view(artifact)?;
             let (length, bytes_done) = (transfer.bytes_total, transfer.bytes_done);
-            Some(Held { artifact: *artifact, length, bytes_done, need: why(artifact) })
+            Some(InventoryEntry { artifact: *artifact, length, bytes_done, need: need_of(artifact) })
         };
         let damaged = self.retention.damaged.iter().filter(|(artifact, _)| self.fetch.view(artifact).is_none());
-        let damaged = damaged.map(|(artifact, bytes)| Held {
+        let damaged = damaged.map(|(artifact, bytes)| InventoryEntry {
             artifact: *artifact,
             length: *bytes,
             bytes_done: *bytes,
-            need: why(artifact),
+            need: need_of(artifact),
         });
-        self.wanted.known().filter_map(held).chain(damaged).collect()
+        self.wanted.known().filter_map(stored).chain(damaged).collect()
     }
 
     /// Removes artifacts that only other nodes need, the oldest first, because the disk lacks `bytes` for what is wanted.
     /// A seed keeps what is listed.
-    pub(super) fn remove_copies(&mut self, bytes: u64) {
-        let is_copy = |held: &Held| {
-            matches!(held.need, None | Some(Need::Installed | Need::Previous | Need::Spare | Need::Patch))
-                && self.wanted.get(&held.artifact).is_none()
+    pub(super) fn evict_copies(&mut self, bytes: u64) {
+        let is_copy = |stored: &InventoryEntry| {
+            matches!(stored.need, None | Some(Need::Installed | Need::Previous | Need::Spare | Need::Patch))
+                && self.wanted.get(&stored.artifact).is_none()
         };
         let mut copies = if self.config.is_seed { Vec::new() } else { self.inventory() };
         copies.retain(is_copy);
-        copies.sort_by_key(|held| self.age_rank(&held.artifact));
+        copies.sort_by_key(|stored| self.age_rank(&stored.artifact));
         let mut left = bytes;
-        let gone = copies.iter().take_while(|held| {
+        let gone = copies.iter().take_while(|stored| {
             let is_enough = left == 0;
-            left = left.saturating_sub(held.length);
+            left = left.saturating_sub(stored.length);
             !is_enough
         });
-        let gone: Vec<Digest> = gone.map(|held| held.artifact).collect();
-        self.retention.has_made_room |= !gone.is_empty();
+        let gone: Vec<Digest> = gone.map(|stored| stored.artifact).collect();
+        self.retention.has_evicted |= !gone.is_empty();
         self.remove_artifacts(gone);
     }
 
@@ -210,7 +211,7 @@ impl Engine {
     }
 
     /// Artifacts that any channel is at.
-    fn pointed(&self) -> BTreeSet<Digest> {
+    fn offered_artifacts(&self) -> BTreeSet<Digest> {
         let Some(view) = self.catalog.view() else { return BTreeSet::new() };
         view.releases.iter().filter(|release| view.offers(release)).map(|release| release.artifact).collect()
     }
@@ -218,9 +219,9 @@ impl Engine {
     /// Takes up the artifacts of a store. If there are more than a node can serve, those that no channel points to are
     /// left out.
     pub(super) fn track_stored(&mut self, artifacts: Vec<(Arc<Manifest>, Option<Bitmap>)>, now: Now) {
-        let pointed = self.pointed();
+        let offered = self.offered_artifacts();
         let (first, others): (Vec<_>, Vec<_>) =
-            artifacts.into_iter().partition(|(manifest, _)| pointed.contains(manifest.artifact()));
+            artifacts.into_iter().partition(|(manifest, _)| offered.contains(manifest.artifact()));
         for (manifest, have) in first.into_iter().chain(others) {
             if self.config.is_seed {
                 // A push may have been under way, and goes on soon.
@@ -232,7 +233,7 @@ impl Engine {
             };
             if !self.track(&manifest, have) {
                 let text = "there are more artifacts in the store than a node can serve; remove some".to_owned();
-                self.tell(EventKind::Alarm, None, text);
+                self.emit(EventKind::Alarm, None, text);
                 break;
             }
         }
@@ -240,10 +241,10 @@ impl Engine {
 
     /// Stops speaking of one artifact that no channel is at, for one that was just packed. It stays in the
     /// store. False where there is none.
-    pub(super) fn make_room(&mut self) -> bool {
-        let pointed = self.pointed();
+    pub(super) fn untrack_oldest(&mut self) -> bool {
+        let offered = self.offered_artifacts();
         let can_go = |artifact: &&Digest| {
-            !pointed.contains(artifact) && self.wanted.get(artifact).is_none() && self.fetch.contains(artifact)
+            !offered.contains(artifact) && self.wanted.get(artifact).is_none() && self.fetch.contains(artifact)
         };
         // What is to stay for a while comes last.
         let age = |artifact: &&Digest| (self.retention.fresh.get(artifact), self.age_rank(artifact));
@@ -254,23 +255,23 @@ impl Engine {
     }
 
     /// Looks at what may go, now and then.
-    pub(super) fn collect(&mut self, now: Now) {
-        if now.mono_ms < self.retention.look_at_ms {
+    pub(super) fn collect_garbage(&mut self, now: Now) {
+        if now.mono_ms < self.retention.scan_at_ms {
             return;
         }
-        self.retention.look_at_ms = now.mono_ms + LOOK_MS;
+        self.retention.scan_at_ms = now.mono_ms + SCAN_INTERVAL_MS;
         // Once its release was listed, an artifact stays for that, and goes when the release retires.
         let view = self.catalog.view();
         let is_listed = |artifact: &Digest| view.is_some_and(|view| view.release_of(artifact).is_some());
         self.retention.fresh.retain(|artifact, until_ms| now.mono_ms < *until_ms && !is_listed(artifact));
-        let over: Vec<Digest> =
+        let expired: Vec<Digest> =
             self.retention.pins.iter().filter(|(_, until)| now.wall >= **until).map(|(pinned, _)| *pinned).collect();
-        for artifact in over {
+        for artifact in expired {
             self.unpin(&artifact);
         }
-        let (gone, suspects): (Vec<Digest>, Vec<Digest>) =
-            self.unneeded().into_iter().partition(|artifact| self.retention.suspects.contains(artifact));
-        self.retention.suspects = suspects.into_iter().collect();
+        let (gone, candidates): (Vec<Digest>, Vec<Digest>) =
+            self.unneeded().into_iter().partition(|artifact| self.retention.candidates.contains(artifact));
+        self.retention.candidates = candidates.into_iter().collect();
         self.remove_artifacts(gone);
         // Manifests that came for what is not wanted any more, and that the store never opened.
         let is_stray = |artifact: &&Digest| {
@@ -280,7 +281,7 @@ impl Engine {
         for artifact in strays {
             self.wanted.forget(&artifact);
         }
-        self.tidy_small_files();
+        self.prune_small_files();
     }
 
     pub(super) fn remove_artifacts(&mut self, artifacts: Vec<Digest>) {
@@ -297,23 +298,23 @@ impl Engine {
         let outcome = self.fetch.remove(artifact);
         self.effects.extend(outcome.effects.into_iter().map(Effect::Swarm));
         self.wanted.forget(artifact);
-        self.retention.suspects.remove(artifact);
+        self.retention.candidates.remove(artifact);
         self.retention.damaged.remove(artifact);
     }
 
     /// Old channel policies and notes are named by nothing once a newer set is in force.
-    fn tidy_small_files(&mut self) {
+    fn prune_small_files(&mut self) {
         let version = self.catalog.timestamp_version();
         let Some(view) = self.catalog.view().filter(|view| view.trusted.is_complete()) else { return };
-        if version == self.retention.tidied {
+        if version == self.retention.pruned_version {
             return;
         }
         let notes = view.releases.iter().filter_map(|release| match release.notes {
-            Notes::File { sha256, .. } => Some(sha256),
-            Notes::Text(_) | Notes::None => None,
+            ReleaseNotes::File { sha256, .. } => Some(sha256),
+            ReleaseNotes::Text(_) | ReleaseNotes::None => None,
         });
-        let named = notes.chain(self.catalog.small_files().copied()).collect();
-        self.retention.tidied = version;
-        self.push(StoreEffect::KeepSmallFiles { named });
+        let named = notes.chain(self.catalog.channel_files().copied()).collect();
+        self.retention.pruned_version = version;
+        self.push(StoreEffect::PruneSmallFiles { named });
     }
 }

@@ -6,14 +6,14 @@ use updraft_protocol::tuf::{Freshness, RoleName};
 
 use super::Engine;
 use crate::install::Subscription;
-use crate::io::{EventKind, Now, Refusal, Save, StoreEffect, SwarmEffect};
-use crate::metadata::clock::{ClockState, after_expiry};
-use crate::metadata::memory::Memory;
-use crate::metadata::startup_sync::{Ended, StartupSync, Versions};
+use crate::io::{CommandRefusal, EventKind, Now, SaveItem, StoreEffect, SwarmEffect};
+use crate::metadata::clock::{ClockState, expiry_advice};
+use crate::metadata::memory::MetadataMemory;
+use crate::metadata::startup_sync::{HeadVersions, StartupSync, SyncOutcome};
 
 /// Whether a seed may sign now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Signing {
+pub enum SigningReadiness {
     Ready,
     /// Not yet: the sentence says what it waits for. Ends by itself.
     Waiting(String),
@@ -29,21 +29,21 @@ const COPY_HINT: &str =
     "let the seed reach a peer that is up to date; if nothing newer was ever signed, say so: updraft metadata trust";
 
 #[derive(Debug, Default)]
-pub(super) struct Reported {
+pub(super) struct ReportedConditions {
     clock_is_bad: bool,
     expired: Option<RoleName>,
 }
 
 impl Engine {
     /// What is remembered beyond the set in force.
-    pub fn memory(&self) -> &Memory {
+    pub fn memory(&self) -> &MetadataMemory {
         self.catalog.memory()
     }
 
     /// Whether the wall clock can be believed.
     pub fn clock(&self, now: Now) -> ClockState {
         let clock = self.catalog.view().map_or(self.memory().clock, |view| view.clock);
-        clock.judge(now.wall)
+        clock.check(now.wall)
     }
 
     /// The first role whose age keeps this node from installing, and since when.
@@ -62,26 +62,29 @@ impl Engine {
     }
 
     /// Whether this seed may sign now. Whoever signs asks first.
-    pub fn signing(&self, now: Now) -> Signing {
+    pub fn signing(&self, now: Now) -> SigningReadiness {
         let own = self.versions();
         if let Some(reason) = self.startup_sync.reason(own) {
             if self.startup_sync.is_stuck(own, now.mono_ms) {
-                return Signing::Refused { reason: format!("this seed signs nothing: {reason}"), hint: COPY_HINT };
+                return SigningReadiness::Refused {
+                    reason: format!("this seed signs nothing: {reason}"),
+                    hint: COPY_HINT,
+                };
             }
-            return Signing::Waiting(reason);
+            return SigningReadiness::Waiting(reason);
         }
         let clock = self.clock(now);
         if clock.may_sign() {
-            Signing::Ready
+            SigningReadiness::Ready
         } else {
             let reason = format!("this seed does not sign: {}", clock.reason(now.wall));
-            Signing::Refused { reason, hint: CLOCK_HINT }
+            SigningReadiness::Refused { reason, hint: CLOCK_HINT }
         }
     }
 
-    pub(super) fn trust_clock(&mut self, now: Now) -> Result<(), Refusal> {
+    pub(super) fn trust_clock(&mut self, now: Now) -> Result<(), CommandRefusal> {
         if let state @ ClockState::BeforeBuild = self.clock(now) {
-            return Err(Refusal::ClockIsWrong(state.reason(now.wall)));
+            return Err(CommandRefusal::ClockIsWrong(state.reason(now.wall)));
         }
         self.catalog.trust_clock();
         Ok(())
@@ -92,28 +95,28 @@ impl Engine {
     pub(super) fn distrust_metadata(&mut self, now: Now) {
         let own = self.versions();
         self.distrust_revoked();
-        self.startup_sync.distrust(own, self.config.adopt_wait_ms, now.mono_ms);
+        self.startup_sync.mark_restored(own, self.config.adopt_wait_ms, now.mono_ms);
         let text = format!(
             "this data directory is a restored copy: the seed signs nothing on top of head {} until a peer has said whether a newer one exists",
             own.timestamp
         );
-        self.tell(EventKind::MetadataDistrusted, None, text);
+        self.emit(EventKind::MetadataDistrusted, None, text);
     }
 
-    pub(super) fn trust_metadata(&mut self) -> Result<(), Refusal> {
+    pub(super) fn trust_metadata(&mut self) -> Result<(), CommandRefusal> {
         if self.startup_sync.is_done() {
             let text = "the metadata of this seed is trusted already";
-            return Err(Refusal::NothingToDo(text.to_owned()));
+            return Err(CommandRefusal::NothingToDo(text.to_owned()));
         }
         self.startup_sync = StartupSync::Done;
-        self.push(StoreEffect::Save(vec![Save::Original]));
+        self.push(StoreEffect::Save(vec![SaveItem::Original]));
         Ok(())
     }
 
     /// What is whole and in force here.
-    pub(super) fn versions(&self) -> Versions {
+    pub(super) fn versions(&self) -> HeadVersions {
         let timestamp = self.catalog.view().map_or(0, |view| view.timestamp_version());
-        Versions { root: self.catalog.root_version(), timestamp }
+        HeadVersions { root: self.catalog.root_version(), timestamp }
     }
 
     pub(super) fn check_clock(&mut self, now: Now) {
@@ -121,11 +124,11 @@ impl Engine {
         if state.is_trusted() == self.reported.clock_is_bad {
             self.reported.clock_is_bad = !state.is_trusted();
             if state.is_trusted() {
-                self.tell(EventKind::ClockTrusted, None, state.reason(now.wall));
+                self.emit(EventKind::ClockTrusted, None, state.reason(now.wall));
             } else {
                 let what = if self.config.is_seed { "installed or signed" } else { "installed" };
                 let text = format!("{}; nothing is {what} until then", state.reason(now.wall));
-                self.tell(EventKind::ClockUntrusted, None, text);
+                self.emit(EventKind::ClockUntrusted, None, text);
             }
         }
     }
@@ -141,11 +144,11 @@ impl Engine {
             Some((role, since)) => {
                 let text = format!(
                     "{role} metadata expired at {since}: this node runs and serves what it has, and installs nothing new; {}",
-                    after_expiry(now.wall)
+                    expiry_advice(now.wall)
                 );
-                self.tell(EventKind::MetadataExpired, None, text);
+                self.emit(EventKind::MetadataExpired, None, text);
             }
-            None => self.tell(EventKind::MetadataFresh, None, "the metadata is fresh again".to_owned()),
+            None => self.emit(EventKind::MetadataFresh, None, "the metadata is fresh again".to_owned()),
         }
     }
 
@@ -156,7 +159,7 @@ impl Engine {
             // A device without a battery for its clock begins in 1970. Once the clock is set, its sessions go on, and pauses
             // of hours are not over.
             self.each_subscription(Subscription::begin_pause_again);
-            self.begin_silence(now);
+            self.schedule_check_in(now);
         } else if now.has_slept(before) {
             self.wake_up(now);
         }
@@ -170,7 +173,7 @@ impl Engine {
             self.push(SwarmEffect::Disconnect { peer });
         }
         if self.config.is_seed && self.startup_sync.is_done() {
-            let (known, own) = (self.peers.met(), self.versions());
+            let (known, own) = (self.peers.seen_peers(), self.versions());
             self.startup_sync = StartupSync::start(known.iter(), own, self.config.adopt_wait_ms, now.mono_ms);
             self.distrust_revoked();
         }
@@ -179,12 +182,12 @@ impl Engine {
     /// Asks the peers for newer metadata, until the seed may sign.
     pub(super) fn sync_before_signing(&mut self, now: Now) {
         // A seed continues from what it signed last, however long ago that was.
-        self.catalog.takes_expired = !self.startup_sync.is_done();
+        self.catalog.accepts_expired = !self.startup_sync.is_done();
         if self.startup_sync.is_done() {
             return;
         }
         let own = self.versions();
-        let mut claims = self.peers.claims(self.woke_ms);
+        let mut claims = self.peers.claimed_versions(self.woke_ms);
         for (peer, claimed) in claims.iter().filter(|(_, claimed)| claimed.exceed(own)) {
             if claimed.root > own.root {
                 self.requests.add(MetaFile::Root { version: own.root + 1 }, Some(peer));
@@ -193,7 +196,7 @@ impl Engine {
                 self.requests.add(MetaFile::Head, Some(peer));
             }
         }
-        let is_copy = self.startup_sync.is_of_copy();
+        let is_copy = self.startup_sync.is_restored();
         // A guest is asked for what it has, like others. But its word alone delays nothing, and does not end the wait of a
         // restored copy for members that may know more.
         claims.retain(|peer, _| !(is_copy && self.is_guest(peer)));
@@ -203,22 +206,24 @@ impl Engine {
         let ended = self.startup_sync.poll(&claims, &|peer| self.peers.has_failed(peer), own, now.mono_ms);
         if is_copy && ended.is_some() {
             // After what was taken over: the next start finds both.
-            self.push(StoreEffect::Save(vec![Save::Original]));
+            self.push(StoreEffect::Save(vec![SaveItem::Original]));
         }
         let (kind, text) = match ended {
-            Some(Ended::Current) if is_copy => (EventKind::HeadAdopted, "the peers hold nothing newer".to_owned()),
-            Some(Ended::Adopted) => (EventKind::HeadAdopted, "took over the newest head of the peers".to_owned()),
-            Some(Ended::Withheld(claimed)) => {
+            Some(SyncOutcome::Current) if is_copy => {
+                (EventKind::HeadAdopted, "the peers hold nothing newer".to_owned())
+            }
+            Some(SyncOutcome::Adopted) => (EventKind::HeadAdopted, "took over the newest head of the peers".to_owned()),
+            Some(SyncOutcome::Withheld(claimed)) => {
                 let (head, root) = (claimed.timestamp, claimed.root);
                 let text = format!("peers claim head {head} (root {root}), and none of them delivered it");
                 (EventKind::HeadWithheld, text)
             }
-            Some(Ended::Alone) => {
+            Some(SyncOutcome::Unreachable) => {
                 let text = "none of the peers that this seed knew could be reached".to_owned();
                 (EventKind::PeersUnreachable, text)
             }
-            Some(Ended::Current) | None => return,
+            Some(SyncOutcome::Current) | None => return,
         };
-        self.tell(kind, None, format!("{text}; signing goes on from head {}", own.timestamp));
+        self.emit(kind, None, format!("{text}; signing goes on from head {}", own.timestamp));
     }
 }

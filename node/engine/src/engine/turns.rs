@@ -15,66 +15,66 @@ use semver::Version;
 use updraft_protocol::members::Standing;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{Label, Labels};
-use updraft_protocol::outcome::{Outcome, fitting};
+use updraft_protocol::outcome::{InstallOutcome, truncate_message};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::{ChannelPolicy, Halt, Turns as Group};
-use updraft_protocol::transfer::Control;
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, RollingGroup as Group};
+use updraft_protocol::transfer::ControlMessage;
 use updraft_protocol::units::duration_text;
 
 use super::Engine;
 use crate::fleet::halt::is_forgiven;
-use crate::io::{EventKind, NodeRecord, Now, Refusal, StoreEffect, SwarmEffect, Turn};
+use crate::io::{CommandRefusal, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, TurnRecord};
 use crate::metadata::catalog::CatalogView;
 
 /// Least and most milliseconds until a machine asks again whose turn it is not.
-const ASK_AGAIN_MS: (u64, u64) = (2_000, 4_000);
+const RETRY_DELAY_MS: (u64, u64) = (2_000, 4_000);
 /// Milliseconds after that time until it connects to its seed to ask. A seed cannot have the whole group as neighbours.
-const SEEK_MS: u64 = 30_000;
+const SEEK_DELAY_MS: u64 = 30_000;
 /// Seconds after which an operator hears of a machine that has the turn and is not connected.
-const MISSED_S: u32 = 900;
+const MISSING_TIMEOUT_S: u32 = 900;
 /// Milliseconds for which it is remembered how a release fared in a group.
-const FARED_MS: u64 = 2_000;
+const RESULTS_TTL_MS: u64 = 2_000;
 
 /// How this machine stands with its seed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-enum Own {
+enum OwnTurn {
     /// It said nothing since the start. It may have a turn from before.
     #[default]
-    Unsaid,
+    Initial,
     /// The session with the seed ended while it asked, or had the turn.
     Unknown,
     /// It has no turn. The reason is empty if it needs none.
-    NotYet(String),
+    NotGranted(String),
     Granted,
 }
 
 /// Whose turn it is.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct TurnState {
     /// Any channel names a group.
-    are_taken: bool,
-    own: Own,
+    has_groups: bool,
+    own: OwnTurn,
     /// The seed has not answered yet.
-    is_awaited: bool,
-    ask_at_ms: u64,
+    is_pending: bool,
+    retry_at_ms: u64,
     /// On a seed: the machines that may install now.
-    pub(super) given: BTreeMap<PeerId, Turn>,
+    pub(super) granted: BTreeMap<PeerId, TurnRecord>,
     /// How often that changed.
-    changes: u64,
+    sequence: u64,
     /// Machines that hear of their turn once the change with this number is on disk.
-    unanswered: BTreeMap<u64, PeerId>,
+    awaiting_save: BTreeMap<u64, PeerId>,
     /// Until when this counts; on how many machines a release failed, and on how many it ended. To count them takes a look at
     /// the whole fleet, and a group that waits asks all the time.
-    fared: BTreeMap<InGroup, (u64, [u64; 2])>,
+    results: BTreeMap<GroupRelease, (u64, [u64; 2])>,
 }
 
 /// A release of a channel, on machines with a label.
-type InGroup = (Label, Label, Product, Channel, Version);
+type GroupRelease = (Label, Label, Product, Channel, Version);
 
-impl Turns {
+impl TurnState {
     /// Whether it is the turn of a machine, as this seed knows.
     pub(super) fn has(&self, peer: &PeerId) -> bool {
-        self.given.contains_key(peer)
+        self.granted.contains_key(peer)
     }
 }
 
@@ -84,7 +84,7 @@ fn outcome(
     followed: &(Product, Channel),
     version: &Version,
     policy: &ChannelPolicy,
-) -> Option<Outcome> {
+) -> Option<InstallOutcome> {
     let last = node.product(followed)?.last.as_ref()?;
     let counts = last.version == *version && Some(last.at) >= policy.since && !is_forgiven(policy, last);
     counts.then_some(last.outcome)
@@ -99,18 +99,18 @@ impl Engine {
     // ---- a machine --------------------------------------------------------------------------
 
     /// Looks which groups there are, and returns whether this machine is in one. Nobody counts guests.
-    pub(super) fn follow_groups(&mut self, view: &CatalogView) -> bool {
-        self.turns.are_taken = view.channels.values().any(|policy| !policy.turns.is_empty());
+    pub(super) fn update_groups(&mut self, view: &CatalogView) -> bool {
+        self.turns.has_groups = view.channels.values().any(|policy| !policy.turns.is_empty());
         self.standing() != Standing::Guest && groups(view, &self.config.settings.labels).next().is_some()
     }
 
     /// Whether it is the turn of this machine; an error says why not.
     pub(super) fn own_turn(&self, now: Now) -> Result<(), String> {
-        let is_late = || now.mono_ms >= self.turns.ask_at_ms + SEEK_MS && self.turn_seed().is_none();
+        let is_late = || now.mono_ms >= self.turns.retry_at_ms + SEEK_DELAY_MS && self.turn_seed().is_none();
         match &self.turns.own {
-            Own::Granted => Ok(()),
+            OwnTurn::Granted => Ok(()),
             _ if is_late() => Err("this machine installs in turn with others, and no seed is connected".to_owned()),
-            Own::NotYet(reason) if !reason.is_empty() => Err(reason.clone()),
+            OwnTurn::NotGranted(reason) if !reason.is_empty() => Err(reason.clone()),
             _ => Err("the seed is asked whether it is the turn of this machine".to_owned()),
         }
     }
@@ -121,35 +121,35 @@ impl Engine {
     }
 
     /// What a seed should hear from this machine now.
-    fn turn_message(&self, now: Now) -> Option<Control> {
+    fn turn_message(&self, now: Now) -> Option<ControlMessage> {
         let needs = self.subscriptions.iter().filter_map(|subscription| {
             let (version, has_begun) = subscription.needs_turn()?;
             Some((has_begun, &subscription.spec, version))
         });
         match (needs.max_by_key(|(has_begun, ..)| *has_begun), &self.turns.own) {
-            (Some(_), Own::Granted) | (None, Own::NotYet(_)) => None,
-            (Some(_), Own::NotYet(_)) if now.mono_ms < self.turns.ask_at_ms => None,
+            (Some(_), OwnTurn::Granted) | (None, OwnTurn::NotGranted(_)) => None,
+            (Some(_), OwnTurn::NotGranted(_)) if now.mono_ms < self.turns.retry_at_ms => None,
             (Some((has_begun, spec, version)), _) => {
                 let (product, channel) = (spec.product.clone(), spec.channel.clone());
-                Some(Control::AskTurn { product, channel, version: version.clone(), has_begun })
+                Some(ControlMessage::AskTurn { product, channel, version: version.clone(), has_begun })
             }
-            (None, Own::Unsaid) if !self.turns.are_taken => None,
-            (None, _) => Some(Control::Turn { granted: false, reason: String::new() }),
+            (None, OwnTurn::Initial) if !self.turns.has_groups => None,
+            (None, _) => Some(ControlMessage::Turn { granted: false, reason: String::new() }),
         }
     }
 
     /// Tells the seed how this machine stands, if that is news. Called after every input.
-    pub(super) fn tend_turn(&mut self, now: Now) {
-        if self.turns.is_awaited {
+    pub(super) fn reconcile_turn(&mut self, now: Now) {
+        if self.turns.is_pending {
             return;
         }
         let Some(message) = self.turn_message(now) else { return };
-        if self.turns.own == Own::Granted {
+        if self.turns.own == OwnTurn::Granted {
             // It is over, even if nobody hears of it yet.
-            self.turns.own = Own::Unknown;
+            self.turns.own = OwnTurn::Unknown;
         }
         let Some(seed) = self.turn_seed() else { return };
-        self.turns.is_awaited = true;
+        self.turns.is_pending = true;
         if self.config.is_seed {
             self.on_turn(&seed, message, now);
         } else {
@@ -162,34 +162,34 @@ impl Engine {
         let needs_one = || self.subscriptions.iter().any(|subscription| subscription.needs_turn().is_some());
         match self.turns.own {
             _ if self.config.is_seed => false,
-            Own::Unsaid => needs_one(),
+            OwnTurn::Initial => needs_one(),
             // A machine that is away for long is taken for lost.
-            Own::Unknown | Own::Granted => true,
-            Own::NotYet(_) => now.mono_ms >= self.turns.ask_at_ms + SEEK_MS && needs_one(),
+            OwnTurn::Unknown | OwnTurn::Granted => true,
+            OwnTurn::NotGranted(_) => now.mono_ms >= self.turns.retry_at_ms + SEEK_DELAY_MS && needs_one(),
         }
     }
 
-    fn turn_answered(&mut self, granted: bool, reason: String, now: Now) {
-        if !std::mem::take(&mut self.turns.is_awaited) {
+    fn on_turn_response(&mut self, granted: bool, reason: String, now: Now) {
+        if !std::mem::take(&mut self.turns.is_pending) {
             return;
         }
         if granted {
-            self.turns.own = Own::Granted;
-            return self.review(now);
+            self.turns.own = OwnTurn::Granted;
+            return self.reconcile(now);
         }
         if !reason.is_empty() {
-            self.turns.ask_at_ms = now.mono_ms + self.rng.random_range(ASK_AGAIN_MS.0..=ASK_AGAIN_MS.1);
+            self.turns.retry_at_ms = now.mono_ms + self.rng.random_range(RETRY_DELAY_MS.0..=RETRY_DELAY_MS.1);
         }
-        self.turns.own = Own::NotYet(reason);
+        self.turns.own = OwnTurn::NotGranted(reason);
     }
 
     /// A session ended. What was not answered in it will not be, and the seed may forget what it knew.
     pub(super) fn turn_disconnected(&mut self, peer: &PeerId) {
-        self.turns.unanswered.retain(|_, waiting| waiting != peer);
+        self.turns.awaiting_save.retain(|_, waiting| waiting != peer);
         if !self.config.is_seed && self.peers.is_seed(peer) {
-            let was_awaited = std::mem::take(&mut self.turns.is_awaited);
-            if was_awaited || self.turns.own == Own::Granted {
-                self.turns.own = Own::Unknown;
+            let was_pending = std::mem::take(&mut self.turns.is_pending);
+            if was_pending || self.turns.own == OwnTurn::Granted {
+                self.turns.own = OwnTurn::Unknown;
             }
         }
     }
@@ -197,24 +197,24 @@ impl Engine {
     // ---- the seed ---------------------------------------------------------------------------
 
     /// A machine says how it stands, or the seed answers that.
-    pub(super) fn on_turn(&mut self, peer: &PeerId, message: Control, now: Now) {
+    pub(super) fn on_turn(&mut self, peer: &PeerId, message: ControlMessage, now: Now) {
         match message {
-            Control::Turn { granted, reason } if !self.config.is_seed && self.peers.is_seed(peer) => {
-                self.turn_answered(granted, reason, now);
+            ControlMessage::Turn { granted, reason } if !self.config.is_seed && self.peers.is_seed(peer) => {
+                self.on_turn_response(granted, reason, now);
             }
             _ if !self.config.is_seed || self.is_guest(peer) => {}
-            Control::AskTurn { product, channel, version, has_begun } => {
-                self.turn_asked(peer, &(product, channel), version, has_begun, now);
+            ControlMessage::AskTurn { product, channel, version, has_begun } => {
+                self.on_turn_request(peer, &(product, channel), version, has_begun, now);
             }
             // It gives its turn back.
             _ => {
-                self.free_turn(peer);
-                self.answer_turn(peer, false, String::new(), now);
+                self.release_turn(peer);
+                self.send_turn(peer, false, String::new(), now);
             }
         }
     }
 
-    fn turn_asked(
+    fn on_turn_request(
         &mut self,
         peer: &PeerId,
         followed: &(Product, Channel),
@@ -223,49 +223,49 @@ impl Engine {
         now: Now,
     ) {
         let rate = self.fleet.rates.get_mut(peer);
-        let before = self.turns.given.get(peer).map(|turn| turn.since);
-        let judged = if rate.is_some_and(|rate| !rate.take(1, now.mono_ms)) {
+        let before = self.turns.granted.get(peer).map(|turn| turn.since);
+        let result = if rate.is_some_and(|rate| !rate.take(1, now.mono_ms)) {
             Err("this machine says too much to the seed".to_owned())
         } else if has_begun || before.is_some() {
             Ok(())
         } else {
-            self.judge_turn(peer, followed, &version, now)
+            self.evaluate_turn(peer, followed, &version, now)
         };
-        if let Err(reason) = judged {
-            return self.answer_turn(peer, false, fitting(&reason), now);
+        if let Err(reason) = result {
+            return self.send_turn(peer, false, truncate_message(&reason), now);
         }
         let (since, labels) = (before.unwrap_or(now.wall), self.labels_of(peer).cloned().unwrap_or_default());
-        let turn = Turn { product: followed.0.clone(), version, labels, since, is_missed: false };
-        self.turns.given.insert(peer.clone(), turn);
-        self.keep_turn(peer);
-        self.turns.unanswered.insert(self.turns.changes, peer.clone());
+        let turn = TurnRecord { product: followed.0.clone(), version, labels, since, is_missed: false };
+        self.turns.granted.insert(peer.clone(), turn);
+        self.save_turn(peer);
+        self.turns.awaiting_save.insert(self.turns.sequence, peer.clone());
     }
 
     /// Whether it is the turn of a machine has changed.
-    fn keep_turn(&mut self, peer: &PeerId) {
-        self.turns.changes += 1;
-        let (turn, number) = (self.turns.given.get(peer).cloned(), self.turns.changes);
-        self.push(StoreEffect::KeepTurn { peer: peer.clone(), turn, number });
+    fn save_turn(&mut self, peer: &PeerId) {
+        self.turns.sequence += 1;
+        let (turn, number) = (self.turns.granted.get(peer).cloned(), self.turns.sequence);
+        self.push(StoreEffect::SaveTurn { peer: peer.clone(), turn, number });
     }
 
     /// The change with this number is on disk: the machine may hear of its turn.
-    pub(super) fn turn_kept(&mut self, number: u64, now: Now) {
-        let Some(peer) = self.turns.unanswered.remove(&number) else { return };
+    pub(super) fn turn_saved(&mut self, number: u64, now: Now) {
+        let Some(peer) = self.turns.awaiting_save.remove(&number) else { return };
         let granted = self.turns.has(&peer);
         let reason = if granted { "" } else { "an operator ended the turn of this machine" };
-        self.answer_turn(&peer, granted, reason.to_owned(), now);
+        self.send_turn(&peer, granted, reason.to_owned(), now);
     }
 
-    fn answer_turn(&mut self, peer: &PeerId, granted: bool, reason: String, now: Now) {
+    fn send_turn(&mut self, peer: &PeerId, granted: bool, reason: String, now: Now) {
         if *peer == self.config.me {
-            self.turn_answered(granted, reason, now);
+            self.on_turn_response(granted, reason, now);
         } else {
-            self.push(SwarmEffect::Control { peer: peer.clone(), message: Control::Turn { granted, reason } });
+            self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Turn { granted, reason } });
         }
     }
 
     /// Whether it is the turn of a machine now; an error says why not.
-    fn judge_turn(
+    fn evaluate_turn(
         &mut self,
         peer: &PeerId,
         followed: &(Product, Channel),
@@ -287,12 +287,12 @@ impl Engine {
         // The fault may have been elsewhere: a machine on which it failed may try again.
         let has_failed = policy.is_some_and(|policy| {
             let outcome = self.fleet().get(peer).and_then(|node| outcome(node, followed, version, policy));
-            outcome.is_some_and(Outcome::is_failure)
+            outcome.is_some_and(InstallOutcome::is_failure)
         });
         for group in groups(&view, &labels) {
-            self.is_free(group)?;
+            self.check_capacity(group)?;
             if let Some(policy) = policy.filter(|_| !has_failed) {
-                self.has_not_failed(group, followed, version, policy, now)?;
+                self.check_failures(group, followed, version, policy, now)?;
             }
         }
         Ok(())
@@ -306,19 +306,19 @@ impl Engine {
     }
 
     /// Whether one more machine of a group may install.
-    fn is_free(&self, group: &Group) -> Result<(), String> {
-        let is_in_it = |(peer, turn): &(&PeerId, &Turn)| {
+    fn check_capacity(&self, group: &Group) -> Result<(), String> {
+        let is_in_group = |(peer, turn): &(&PeerId, &TurnRecord)| {
             group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels))
         };
-        let given: Vec<(&PeerId, &Turn)> = self.turns.given.iter().filter(is_in_it).collect();
-        if (given.len() as u64) < u64::from(group.at_once) {
+        let granted: Vec<(&PeerId, &TurnRecord)> = self.turns.granted.iter().filter(is_in_group).collect();
+        if (granted.len() as u64) < u64::from(group.at_once) {
             return Ok(());
         }
-        let is_here = |peer: &PeerId| *peer == self.config.me || self.peers.is_ready(peer);
+        let is_connected = |peer: &PeerId| *peer == self.config.me || self.peers.is_ready(peer);
         // Somebody must do something about one that is away.
-        let Some((peer, turn)) = given.iter().min_by_key(|(peer, _)| is_here(peer)) else { return Ok(()) };
-        let more = if given.len() > 1 { format!(" and {} more", given.len() - 1) } else { String::new() };
-        let away = if is_here(peer) {
+        let Some((peer, turn)) = granted.iter().min_by_key(|(peer, _)| is_connected(peer)) else { return Ok(()) };
+        let more = if granted.len() > 1 { format!(" and {} more", granted.len() - 1) } else { String::new() };
+        let away = if is_connected(peer) {
             String::new()
         } else {
             format!("; it is not connected: `updraft fleet end-turn {}` at the seed lets others go on", peer.short())
@@ -337,7 +337,7 @@ impl Engine {
 
     /// Where too many failures pause a channel, the same part of a group is too much for the others of it. They go one by one,
     /// so nobody waits for a number of reports.
-    fn has_not_failed(
+    fn check_failures(
         &mut self,
         group: &Group,
         followed: &(Product, Channel),
@@ -345,23 +345,23 @@ impl Engine {
         policy: &ChannelPolicy,
         now: Now,
     ) -> Result<(), String> {
-        let Some(halt) = policy.halt.map(|halt| Halt { min_reports: 1, ..halt }) else { return Ok(()) };
+        let Some(halt) = policy.halt.map(|halt| HaltThreshold { min_reports: 1, ..halt }) else { return Ok(()) };
         let (product, channel) = followed;
         let key = (group.key.clone(), group.value.clone(), product.clone(), channel.clone(), version.clone());
-        self.turns.fared.retain(|_, (until_ms, _)| now.mono_ms < *until_ms);
-        let known = self.turns.fared.get(&key).map(|(_, fared)| *fared);
+        self.turns.results.retain(|_, (until_ms, _)| now.mono_ms < *until_ms);
+        let known = self.turns.results.get(&key).map(|(_, counts)| *counts);
         let [failed, ended] = known.unwrap_or_else(|| {
             let nodes = self.fleet().values().filter(|node| group.covers(&node.status.labels));
             let outcomes = nodes.filter_map(|node| outcome(node, followed, version, policy));
             outcomes.fold([0, 0], |[failed, ended], outcome| {
                 let has_failed = outcome.is_failure();
-                [failed + u64::from(has_failed), ended + u64::from(has_failed || outcome == Outcome::Installed)]
+                [failed + u64::from(has_failed), ended + u64::from(has_failed || outcome == InstallOutcome::Installed)]
             })
         });
         if known.is_none() {
-            self.turns.fared.insert(key, (now.mono_ms + FARED_MS, [failed, ended]));
+            self.turns.results.insert(key, (now.mono_ms + RESULTS_TTL_MS, [failed, ended]));
         }
-        if !halt.is_passed(failed, ended) {
+        if !halt.is_reached(failed, ended) {
             return Ok(());
         }
         Err(format!(
@@ -371,37 +371,37 @@ impl Engine {
     }
 
     /// A machine reported how an install ended.
-    pub(super) fn count_group_again(&mut self, peer: &PeerId) {
-        if let Some(node) = self.fleet.ledger.nodes().get(peer) {
-            self.turns.fared.retain(|(key, value, ..), _| node.status.labels.get(key) != Some(value));
+    pub(super) fn invalidate_results(&mut self, peer: &PeerId) {
+        if let Some(node) = self.fleet.registry.nodes().get(peer) {
+            self.turns.results.retain(|(key, value, ..), _| node.status.labels.get(key) != Some(value));
         }
     }
 
     /// Ends the turns of machines that were removed from the fleet, and tells of those that do not come back.
-    pub(super) fn watch_turns(&mut self, now: Now) {
-        if !self.config.is_seed || self.turns.given.is_empty() {
+    pub(super) fn check_turns(&mut self, now: Now) {
+        if !self.config.is_seed || self.turns.granted.is_empty() {
             return;
         }
         // After a start or a sleep, each machine first has time to connect.
-        if now.mono_ms.saturating_sub(self.jumped_ms) < u64::from(MISSED_S) * 1_000 {
+        if now.mono_ms.saturating_sub(self.jumped_ms) < u64::from(MISSING_TIMEOUT_S) * 1_000 {
             return;
         }
-        let is_gone = |node: &NodeRecord| now.wall.seconds_since(node.last_seen) >= i64::from(MISSED_S);
-        for (peer, turn) in self.turns.given.clone() {
+        let is_gone = |node: &NodeRecord| now.wall.seconds_since(node.last_seen) >= i64::from(MISSING_TIMEOUT_S);
+        for (peer, turn) in self.turns.granted.clone() {
             match self.fleet().get(&peer) {
-                None if peer != self.config.me => _ = self.free_turn(&peer),
+                None if peer != self.config.me => _ = self.release_turn(&peer),
                 Some(node) if is_gone(node) && !turn.is_missed => {
                     let text = format!(
                         "it is the turn of {} to install {} {}, and it has not been connected for {}: the others of its group wait; if it does not come back, `updraft fleet end-turn {}` lets them go on",
                         self.machine_name(&peer),
                         turn.product,
                         turn.version,
-                        duration_text(MISSED_S.into()),
+                        duration_text(MISSING_TIMEOUT_S.into()),
                         peer.short()
                     );
-                    self.tell(EventKind::MachinesGone, Some(&peer), text);
-                    self.turns.given.insert(peer.clone(), Turn { is_missed: true, ..turn });
-                    self.keep_turn(&peer);
+                    self.emit(EventKind::MachinesGone, Some(&peer), text);
+                    self.turns.granted.insert(peer.clone(), TurnRecord { is_missed: true, ..turn });
+                    self.save_turn(&peer);
                 }
                 _ => {}
             }
@@ -409,19 +409,19 @@ impl Engine {
     }
 
     /// Others go on in place of a machine: it needs no turn any more, or is not in the fleet any more. False if it had none.
-    pub(super) fn free_turn(&mut self, peer: &PeerId) -> bool {
-        let had_one = self.turns.given.remove(peer).is_some();
+    pub(super) fn release_turn(&mut self, peer: &PeerId) -> bool {
+        let had_one = self.turns.granted.remove(peer).is_some();
         if had_one {
-            self.keep_turn(peer);
+            self.save_turn(peer);
         }
         had_one
     }
 
     /// An operator lets others go on in place of a machine.
-    pub(super) fn end_turn(&mut self, peer: &PeerId) -> Result<(), Refusal> {
-        if self.free_turn(peer) {
+    pub(super) fn end_turn(&mut self, peer: &PeerId) -> Result<(), CommandRefusal> {
+        if self.release_turn(peer) {
             return Ok(());
         }
-        Err(Refusal::NothingToDo(format!("it is not the turn of {}", self.machine_name(peer))))
+        Err(CommandRefusal::NothingToDo(format!("it is not the turn of {}", self.machine_name(peer))))
     }
 }

@@ -9,22 +9,22 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 
-use super::{Engine, RateLimited};
+use super::{Engine, RateLimitCounts};
 use crate::install::Subscription;
 use crate::install::gates::{Facts, Gate, GateName, ROLLOUT_HEAD_AGE_S, Verdict, plan};
-use crate::io::{InstallState, Now, Settings};
+use crate::io::{InstallState, LiveSettings, Now};
 use crate::metadata::catalog::CatalogView;
-use crate::peers::Session;
-use crate::peers::introductions::IntroductionCounts;
+use crate::peers::PeerSession;
+use crate::peers::hole_punching::HolePunchCounts;
 use crate::peers::reachability::Reachability;
-use crate::transfer::fetch::{Fetch, LinkView};
-use crate::transfer::limits::InForce;
-use crate::transfer::wanted::Stage;
+use crate::transfer::fetch::{LinkView, PieceScheduler};
+use crate::transfer::limits::EffectiveLimits;
+use crate::transfer::wanted::DownloadStage;
 
 #[derive(Debug, Clone)]
 pub struct PeerView {
     pub peer: PeerId,
-    pub session: Session,
+    pub session: PeerSession,
     /// Dialable addresses.
     pub addresses: Vec<String>,
     /// Bytes and artifacts.
@@ -89,7 +89,7 @@ impl Engine {
     }
 
     /// What neighbours asked too much of.
-    pub fn rate_limited(&self) -> RateLimited {
+    pub fn rate_limited(&self) -> RateLimitCounts {
         self.limited
     }
 
@@ -104,18 +104,18 @@ impl Engine {
     }
 
     /// Where a router forwards a port to this node, or why none does. `None` if it was not asked.
-    pub fn forwarded(&self) -> Option<Result<&str, &str>> {
+    pub fn port_mapping(&self) -> Option<Result<&str, &str>> {
         self.peers.forwarded()
     }
 
     /// How introductions of this node ended.
-    pub fn introductions(&self) -> IntroductionCounts {
-        self.peers.introduction_counts()
+    pub fn hole_punches(&self) -> HolePunchCounts {
+        self.peers.punch_counts()
     }
 
     /// Where this node looked for peers in vain, and why; `None` while a peer is connected.
-    pub fn unreached(&self) -> Option<&str> {
-        self.unreached.as_deref().filter(|_| self.connected_peers() == 0)
+    pub fn dial_error(&self) -> Option<&str> {
+        self.dial_error.as_deref().filter(|_| self.connected_peers() == 0)
     }
 
     /// Who has a session whose hello was accepted.
@@ -124,28 +124,28 @@ impl Engine {
     }
 
     /// All transfers, and the bytes of each.
-    pub fn fetch(&self) -> &Fetch {
+    pub fn fetch(&self) -> &PieceScheduler {
         &self.fetch
     }
 
     /// The settings that hold now.
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &LiveSettings {
         &self.config.settings
     }
 
     /// The limits on rates that hold now.
-    pub fn limits_in_force(&self) -> &InForce {
-        self.limits.in_force()
+    pub fn current_limits(&self) -> &EffectiveLimits {
+        self.limits.current()
     }
 
     /// Whether every piece of an artifact is here and verified.
-    pub fn holds(&self, artifact: &Digest) -> bool {
+    pub fn has_artifact(&self, artifact: &Digest) -> bool {
         self.fetch.is_complete(artifact)
     }
 
     /// Why a wanted artifact is not on its way, in words; `None` while it is, or is not wanted.
     pub fn waiting_for(&self, artifact: &Digest) -> Option<String> {
-        if let Some(step) = self.patches.under_way(artifact) {
+        if let Some(step) = self.patches.active(artifact) {
             let is_applying = self.patches.is_applying(artifact);
             return if is_applying {
                 Some(format!("applying the {step}"))
@@ -156,27 +156,27 @@ impl Engine {
         let supply = self.wanted.get(artifact)?;
         let peers = self.connected_peers();
         match &supply.stage {
-            _ if peers == 0 && self.is_on_its_way(artifact) => None,
+            _ if peers == 0 && self.is_downloading(artifact) => None,
             _ if peers == 0 => {
-                let unreached = self.unreached().map(|reason| format!(": {reason}")).unwrap_or_default();
+                let dial_error = self.dial_error().map(|reason| format!(": {reason}")).unwrap_or_default();
                 // A machine that can only make HTTP requests reads here why it gets nothing.
                 let web_seed = self.web_seed_error().map(|reason| format!("; {reason}")).unwrap_or_default();
-                Some(format!("no peer is connected{unreached}{web_seed}"))
+                Some(format!("no peer is connected{dial_error}{web_seed}"))
             }
-            Stage::NeedManifest if !self.is_covered(artifact) => {
+            DownloadStage::NeedManifest if !self.is_covered(artifact) => {
                 Some("the ticket of this machine is not for this product; ask for another one".to_owned())
             }
-            Stage::NeedManifest => {
+            DownloadStage::NeedManifest => {
                 Some(format!("asking {peers} {} for the piece list", if peers == 1 { "peer" } else { "peers" }))
             }
-            Stage::Opening => Some("making room in the store".to_owned()),
-            Stage::Refused { reason, retry_at_ms: _ } => Some(format!("it cannot be stored: {reason}")),
-            Stage::Fetching => {
+            DownloadStage::Opening => Some("making room in the store".to_owned()),
+            DownloadStage::Refused { reason, retry_at_ms: _ } => Some(format!("it cannot be stored: {reason}")),
+            DownloadStage::Fetching => {
                 let view = self.fetch.view(artifact)?;
                 if let Some(reason) = view.stopped {
                     return Some(format!("it cannot be stored: {reason}"));
                 }
-                if view.holders == 0 && !self.is_on_its_way(artifact) {
+                if view.holders == 0 && !self.is_downloading(artifact) {
                     return Some(format!("none of {peers} connected peers has a piece of it yet"));
                 }
                 let silence =
@@ -184,24 +184,24 @@ impl Engine {
                 let is_silent = view.is_silent && view.rate_bytes_per_second == 0;
                 self.download_pause().or_else(|| is_silent.then(silence))
             }
-            Stage::Complete => None,
+            DownloadStage::Complete => None,
         }
     }
 
     /// Whether bytes of an artifact come in, from neighbours or from a web seed.
-    fn is_on_its_way(&self, artifact: &Digest) -> bool {
+    fn is_downloading(&self, artifact: &Digest) -> bool {
         self.fetch.view(artifact).is_some_and(|view| view.active && view.rate_bytes_per_second > 0)
     }
 
     /// Which release a caller of `GET /update` may have now: the same gates as for a subscriber. An error says why this
     /// node does not know whether there is one.
-    pub fn offer(view: &CatalogView, caller: &Caller<'_>, now: UtcTime) -> Result<Option<Arc<Release>>, String> {
+    pub fn offer(view: &CatalogView, client: &UpdateClient<'_>, now: UtcTime) -> Result<Option<Arc<Release>>, String> {
         let facts = Facts {
-            product: caller.product,
-            channel: caller.channel,
-            platform: caller.platform,
-            installed: caller.version,
-            node_id: caller.id,
+            product: client.product,
+            channel: client.channel,
+            platform: client.platform,
+            installed: client.version,
+            node_id: client.id,
             labels: &Labels::new(),
             quarantine: None,
             skip_rollout: None,
@@ -234,7 +234,7 @@ impl Engine {
 
 /// Somebody who asks for an update over HTTP.
 #[derive(Debug, Clone, Copy)]
-pub struct Caller<'a> {
+pub struct UpdateClient<'a> {
     pub product: &'a Product,
     pub channel: &'a Channel,
     /// What the caller runs on.

@@ -17,28 +17,28 @@ use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::BlockRange;
 
 use super::Engine;
-use super::review::seconds_until;
+use super::reconcile::seconds_until;
 use crate::io::{EventKind, Now};
 use crate::transfer::web_seeds::id_of;
 
 /// Milliseconds for which a web seed that failed is not asked; doubled with each failure in a row.
-const FIRST_REST_MS: u64 = 15_000;
-const MAX_REST_MS: u64 = 600_000;
+const INITIAL_BACKOFF_MS: u64 = 15_000;
+const MAX_BACKOFF_MS: u64 = 600_000;
 /// The longest rest while nobody else can be asked.
-const MAX_REST_ALONE_MS: u64 = 60_000;
+const MAX_ISOLATED_BACKOFF_MS: u64 = 60_000;
 /// Milliseconds for which one that sent wrong bytes is not asked. Some machines have no other source.
-const BARRED_MS: u64 = 3_600_000;
+const BAN_PERIOD_MS: u64 = 3_600_000;
 /// Least and most milliseconds between two requests for the newest metadata by a node without neighbours. Somebody pays for
 /// each request, and there may be a million such machines. With neighbours it waits longer by as many times as there are
 /// neighbours: whoever learns of something tells the others, so that a site asks about as often as one machine.
-const POLL_MS: (u64, u64) = (300_000, 600_000);
+const POLL_INTERVAL_MS: (u64, u64) = (300_000, 600_000);
 /// The same for a directory.
-const POLL_DIRECTORY_MS: (u64, u64) = (30_000, 60_000);
+const DIRECTORY_INTERVAL_MS: (u64, u64) = (30_000, 60_000);
 /// Least and most milliseconds before the first of them: neighbours bring the news sooner if there are any.
-const FIRST_POLL_MS: (u64, u64) = (500, 2_000);
+const FIRST_DELAY_MS: (u64, u64) = (500, 2_000);
 
 /// The answer to a request for a metadata file; an error is for people.
-type FileAnswer = Result<MetaResponse, String>;
+type FileResponse = Result<MetaResponse, String>;
 
 /// What is known of one web seed.
 #[derive(Debug, Default)]
@@ -48,16 +48,16 @@ pub(super) struct WebSeed {
     bytes_in: u64,
     /// Failures in a row.
     failures: u32,
-    rest_until_ms: u64,
+    retry_at_ms: u64,
     /// Why it failed last, where it has brought nothing since.
     error: Option<String>,
     /// It sent wrong bytes, and is no neighbour until its rest is over.
-    is_barred: bool,
+    is_banned: bool,
 }
 
 impl WebSeed {
-    fn may_be_asked(&self, now_ms: u64) -> bool {
-        !self.is_barred && now_ms >= self.rest_until_ms
+    fn is_available(&self, now_ms: u64) -> bool {
+        !self.is_banned && now_ms >= self.retry_at_ms
     }
 }
 
@@ -76,7 +76,7 @@ pub struct WebSeedView {
 
 impl Engine {
     /// Base URLs of HTTP servers to fall back on.
-    pub(super) fn set_web_seeds(&mut self) {
+    pub(super) fn register_web_seeds(&mut self) {
         for url in &self.config.web_seeds {
             let id = id_of(url);
             self.fetch.add_web_seed(&id);
@@ -87,12 +87,12 @@ impl Engine {
     /// Every web seed, as it was named.
     pub fn web_seeds(&self, now: Now) -> Vec<WebSeedView> {
         let view = |seed: &WebSeed| {
-            let rests = seed.error.is_some() && now.mono_ms < seed.rest_until_ms;
+            let backs_off = seed.error.is_some() && now.mono_ms < seed.retry_at_ms;
             WebSeedView {
                 url: seed.url.clone(),
                 bytes_in: seed.bytes_in,
                 error: seed.error.clone(),
-                rests_until: rests.then(|| now.wall.plus_seconds(seconds_until(seed.rest_until_ms, now.mono_ms))),
+                rests_until: backs_off.then(|| now.wall.plus_seconds(seconds_until(seed.retry_at_ms, now.mono_ms))),
             }
         };
         self.web_seeds.values().map(view).collect()
@@ -109,31 +109,31 @@ impl Engine {
     }
 
     /// Web seeds that may be asked now. Only a peer learns from them: a seed signs the news itself.
-    pub(super) fn web_seeds_to_ask(&self, now: Now) -> impl Iterator<Item = &PeerId> {
+    pub(super) fn available_web_seeds(&self, now: Now) -> impl Iterator<Item = &PeerId> {
         let is_peer = !self.config.is_seed;
-        self.web_seeds.iter().filter(move |(_, seed)| is_peer && seed.may_be_asked(now.mono_ms)).map(|(id, _)| id)
+        self.web_seeds.iter().filter(move |(_, seed)| is_peer && seed.is_available(now.mono_ms)).map(|(id, _)| id)
     }
 
     /// Asks one web seed for the newest metadata, where it is time for that.
     pub(super) fn poll_web_seeds(&mut self, now: Now) {
         for (id, seed) in &mut self.web_seeds {
-            if now.mono_ms >= seed.rest_until_ms && std::mem::take(&mut seed.is_barred) {
+            if now.mono_ms >= seed.retry_at_ms && std::mem::take(&mut seed.is_banned) {
                 self.fetch.add_web_seed(id);
             }
         }
         let Some(poll_at_ms) = self.poll_at_ms else {
-            self.poll_at_ms = Some(now.mono_ms + self.rng.random_range(FIRST_POLL_MS.0..=FIRST_POLL_MS.1));
+            self.poll_at_ms = Some(now.mono_ms + self.rng.random_range(FIRST_DELAY_MS.0..=FIRST_DELAY_MS.1));
             return;
         };
         if now.mono_ms < poll_at_ms {
             return;
         }
         let mut rng = SmallRng::seed_from_u64(self.rng.random());
-        let Some(seed) = self.web_seeds_to_ask(now).choose(&mut rng).cloned() else { return };
+        let Some(seed) = self.available_web_seeds(now).choose(&mut rng).cloned() else { return };
         let is_directory = self.web_seeds.get(&seed).is_some_and(|seed| seed.url.starts_with('/'));
-        let (least_ms, most_ms) = if is_directory { POLL_DIRECTORY_MS } else { POLL_MS };
+        let (min_ms, max_ms) = if is_directory { DIRECTORY_INTERVAL_MS } else { POLL_INTERVAL_MS };
         let sharers = 1 + self.peers.sessions().len() as u64;
-        self.poll_at_ms = Some(now.mono_ms + sharers * self.rng.random_range(least_ms..=most_ms));
+        self.poll_at_ms = Some(now.mono_ms + sharers * self.rng.random_range(min_ms..=max_ms));
         let file = if self.catalog.view().is_some() {
             MetaFile::Head
         } else {
@@ -147,32 +147,32 @@ impl Engine {
     pub(super) fn poll_web_seeds_now(&mut self, now: Now) {
         self.poll_at_ms = self.poll_at_ms.map(|at_ms| at_ms.min(now.mono_ms));
         for seed in self.web_seeds.values_mut() {
-            seed.rest_until_ms = now.mono_ms;
+            seed.retry_at_ms = now.mono_ms;
         }
     }
 
     /// A web seed did something: it works.
-    fn web_seed_works(&mut self, id: &PeerId) {
-        if let Some(seed) = self.web_seeds.get_mut(id).filter(|seed| !seed.is_barred) {
+    fn reset_backoff(&mut self, id: &PeerId) {
+        if let Some(seed) = self.web_seeds.get_mut(id).filter(|seed| !seed.is_banned) {
             (seed.failures, seed.error) = (0, None);
         }
     }
 
     /// A web seed failed, and is left alone for a while. Of requests that fail together only the first counts. False
     /// where it is no web seed.
-    pub(super) fn web_seed_rests(&mut self, id: &PeerId, reason: &str, now: Now) -> bool {
-        let is_alone = self.peers.sessions().is_empty();
+    pub(super) fn back_off_web_seed(&mut self, id: &PeerId, reason: &str, now: Now) -> bool {
+        let is_isolated = self.peers.sessions().is_empty();
         let Some(seed) = self.web_seeds.get_mut(id) else { return false };
-        if now.mono_ms >= seed.rest_until_ms {
-            let most_ms = if is_alone { MAX_REST_ALONE_MS } else { MAX_REST_MS };
-            let rest_ms = (FIRST_REST_MS << seed.failures.min(16)).min(most_ms);
-            let rest_ms = self.rng.random_range(rest_ms / 2..=rest_ms);
+        if now.mono_ms >= seed.retry_at_ms {
+            let max_ms = if is_isolated { MAX_ISOLATED_BACKOFF_MS } else { MAX_BACKOFF_MS };
+            let backoff_ms = (INITIAL_BACKOFF_MS << seed.failures.min(16)).min(max_ms);
+            let backoff_ms = self.rng.random_range(backoff_ms / 2..=backoff_ms);
             seed.failures += 1;
-            seed.rest_until_ms = now.mono_ms + rest_ms;
-            let is_news = seed.error.replace(reason.to_owned()).is_none_or(|before| before != reason);
-            if is_news {
-                let text = format!("{}: {reason}; it is asked again in {} s", seed.url, rest_ms / 1_000);
-                self.tell(EventKind::WebSeedFailed, None, text);
+            seed.retry_at_ms = now.mono_ms + backoff_ms;
+            let is_new = seed.error.replace(reason.to_owned()).is_none_or(|before| before != reason);
+            if is_new {
+                let text = format!("{}: {reason}; it is asked again in {} s", seed.url, backoff_ms / 1_000);
+                self.emit(EventKind::WebSeedFailed, None, text);
             }
         }
         true
@@ -180,27 +180,27 @@ impl Engine {
 
     /// A web seed answered a request for a metadata file, or did not. What it does not have, and this node needs, is a
     /// failure: without a rest it would be asked again and again.
-    pub(super) fn web_seed_answered(&mut self, id: &PeerId, file: &MetaFile, answer: &FileAnswer, now: Now) {
+    pub(super) fn on_web_seed_response(&mut self, id: &PeerId, file: &MetaFile, response: &FileResponse, now: Now) {
         if !self.web_seeds.contains_key(id) {
             return;
         }
-        match answer {
+        match response {
             // Whether a head that this node lacks is of use shows later.
-            Ok(MetaResponse::File(_)) if *file == MetaFile::Head && self.catalog.needs().contains(file) => {}
-            Ok(MetaResponse::File(_)) => self.web_seed_works(id),
+            Ok(MetaResponse::File(_)) if *file == MetaFile::Head && self.catalog.needed_files().contains(file) => {}
+            Ok(MetaResponse::File(_)) => self.reset_backoff(id),
             Err(reason) => {
-                self.web_seed_rests(id, reason, now);
+                self.back_off_web_seed(id, reason, now);
             }
             // Copies of a repository may have releases only.
             Ok(_) if self.lacks_patch(file) => {}
             Ok(other) => {
                 let is_needed = matches!(file, MetaFile::Head | MetaFile::Manifest { .. });
-                if is_needed || self.catalog.needs().contains(file) {
+                if is_needed || self.catalog.needed_files().contains(file) {
                     let reason: &str = match other {
                         MetaResponse::Refused { reason } => reason,
                         _ => "it does not have what was asked for",
                     };
-                    self.web_seed_rests(id, reason, now);
+                    self.back_off_web_seed(id, reason, now);
                 }
             }
         }
@@ -218,7 +218,7 @@ impl Engine {
     pub(super) fn web_seed_delivered(&mut self, id: &PeerId, block: BlockRange) {
         let Some(seed) = self.web_seeds.get_mut(id) else { return };
         seed.bytes_in += u64::from(block.length);
-        self.web_seed_works(id);
+        self.reset_backoff(id);
     }
 
     /// A web seed did not deliver a block.
@@ -230,31 +230,31 @@ impl Engine {
         reason: &str,
         now: Now,
     ) {
-        if !self.web_seed_rests(id, reason, now) {
+        if !self.back_off_web_seed(id, reason, now) {
             return;
         }
-        let until_ms = self.web_seeds.get(id).map_or(0, |seed| seed.rest_until_ms);
+        let until_ms = self.web_seeds.get(id).map_or(0, |seed| seed.retry_at_ms);
         let outcome = self.fetch.web_seed_failed(id, artifact, block, until_ms, now.mono_ms);
-        self.absorb(outcome, now);
+        self.apply_outcome(outcome, now);
     }
 
     /// It is proven that a web seed sent wrong bytes. True where it is one.
-    pub(super) fn web_seed_lied(&mut self, id: &PeerId, piece: u32, now: Now) -> bool {
+    pub(super) fn ban_web_seed(&mut self, id: &PeerId, piece: u32, now: Now) -> bool {
         let Some(seed) = self.web_seeds.get_mut(id) else { return false };
-        if !std::mem::replace(&mut seed.is_barred, true) {
+        if !std::mem::replace(&mut seed.is_banned, true) {
             let reason = format!("it sent piece {piece}, or a part of it, which is not what was signed");
             let text = format!(
                 "{}: {reason}; remove the release there, and copy it again; this node asks again in an hour, or after `updraft install`",
                 seed.url
             );
-            (seed.error, seed.rest_until_ms) = (Some(reason), now.mono_ms + BARRED_MS);
-            self.tell(EventKind::Alarm, None, text);
+            (seed.error, seed.retry_at_ms) = (Some(reason), now.mono_ms + BAN_PERIOD_MS);
+            self.emit(EventKind::Alarm, None, text);
             let outcome = self.fetch.remove_web_seed(id, now.mono_ms);
-            self.absorb(outcome, now);
+            self.apply_outcome(outcome, now);
         }
         true
     }
 }
 
 /// Web seeds by the id that the scheduler knows them by.
-pub(super) type WebSeeds = BTreeMap<PeerId, WebSeed>;
+pub(super) type WebSeedTable = BTreeMap<PeerId, WebSeed>;

@@ -11,10 +11,10 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
-use updraft_protocol::outcome::{Attempt, Outcome};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{ChannelPolicy, Halt, Opens, bucket};
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, RolloutOpening, percentile_of};
 use updraft_protocol::time::UtcTime;
 
 use crate::io::NodeRecord;
@@ -22,7 +22,7 @@ use crate::metadata::catalog::CatalogView;
 
 /// The results of installs of a release, as nodes have reported them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Tally {
+pub struct InstallTally {
     /// Nodes that run it.
     pub installed: u64,
     /// Nodes where the install failed or was rolled back.
@@ -41,56 +41,56 @@ pub struct Tally {
 /// The artifacts whose installs count for a release: its own builds, and those of the releases that older nodes must
 /// install on the way there.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Builds {
+pub struct CountedBuilds {
     /// Of the release itself.
     pub own: BTreeSet<Digest>,
     /// Of the way there, each with the builds of the release that it leads to: the turn of one of them is its own.
     pub intermediate: BTreeMap<Digest, BTreeSet<Digest>>,
 }
 
-impl Builds {
+impl CountedBuilds {
     /// Of the release that a channel points to.
     pub fn of(view: &CatalogView, (product, channel): &(Product, Channel), target: &Version) -> Self {
         let offered = || view.releases_of(product).iter().filter(|release| release.channels.contains(channel));
         let targets: Vec<&Arc<Release>> = offered().filter(|release| release.id.version == *target).collect();
         let own: BTreeSet<Digest> = targets.iter().map(|release| release.artifact).collect();
         let mut intermediate = BTreeMap::new();
-        for release_between in offered().filter(|release| release.id.version < *target) {
+        for step in offered().filter(|release| release.id.version < *target) {
             let leads_to = |target: &&&Arc<Release>| {
-                let platforms = [&release_between.id.platform, &target.id.platform];
+                let platforms = [&step.id.platform, &target.id.platform];
                 target.min_from.is_some() && (platforms[0] == platforms[1] || platforms.contains(&&Platform::any()))
             };
             let builds: BTreeSet<Digest> = targets.iter().filter(leads_to).map(|target| target.artifact).collect();
-            if !builds.is_empty() && !own.contains(&release_between.artifact) {
-                intermediate.insert(release_between.artifact, builds);
+            if !builds.is_empty() && !own.contains(&step.artifact) {
+                intermediate.insert(step.artifact, builds);
             }
         }
         Self { own, intermediate }
     }
 
     /// Whether the turn has come that a word on this artifact is about; none: it tells nothing of the release.
-    fn turn_of(&self, artifact: &Digest, has_come: impl Fn(&Digest) -> bool) -> Option<bool> {
+    fn is_reached(&self, artifact: &Digest, is_open: impl Fn(&Digest) -> bool) -> Option<bool> {
         if self.own.contains(artifact) {
-            return Some(has_come(artifact));
+            return Some(is_open(artifact));
         }
-        self.intermediate.get(artifact).map(|targets| targets.iter().any(has_come))
+        self.intermediate.get(artifact).map(|targets| targets.iter().any(is_open))
     }
 }
 
 /// What is asked about: the release that a channel points to.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Question<'a> {
+pub(super) struct TallyQuery<'a> {
     pub(super) followed: &'a (Product, Channel),
     pub(super) policy: &'a ChannelPolicy,
     /// The artifacts whose installs tell how the release fares.
-    pub(super) builds: &'a Builds,
+    pub(super) builds: &'a CountedBuilds,
     /// Since when the seed could receive reports. `None`: it cannot, so silence proves nothing.
     pub(super) listening_since: Option<UtcTime>,
 }
 
-impl Tally {
+impl InstallTally {
     /// Adds what one node says, or takes it away.
-    pub(super) fn change(&mut self, one: &Self, is_more: bool) {
+    pub(super) fn adjust(&mut self, one: &Self, is_added: bool) {
         for (sum, one) in [
             (&mut self.installed, one.installed),
             (&mut self.failed, one.failed),
@@ -99,49 +99,54 @@ impl Tally {
             (&mut self.votes_failed, one.votes_failed),
             (&mut self.votes_silent, one.votes_silent),
         ] {
-            *sum = if is_more { *sum + one } else { sum.saturating_sub(one) };
+            *sum = if is_added { *sum + one } else { sum.saturating_sub(one) };
         }
     }
 }
 
 /// Whether a node runs the release, and what it says of installing it (all its builds) since the channel points there. What it
 /// said of other channels, and earlier, does not count.
-pub(super) fn count(question: Question<'_>, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> Tally {
-    let Question { followed, policy, builds, listening_since } = question;
-    let Some(record) = node.product(followed) else { return Tally::default() };
+pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> InstallTally {
+    let TallyQuery { followed, policy, builds, listening_since } = query;
+    let Some(record) = node.product(followed) else { return InstallTally::default() };
     let runs_it = record.runs.is_some() && record.runs == policy.version;
-    let mut tally = Tally { installed: u64::from(runs_it), ..Tally::default() };
+    let mut tally = InstallTally { installed: u64::from(runs_it), ..InstallTally::default() };
     let Some(last) = &record.last else { return tally };
-    let clock = policy.clock(now);
-    let has_come = |artifact: &Digest| {
+    let clock = policy.rollout_time(now);
+    let is_open = |artifact: &Digest| {
         // Then nobody's place is needed, which takes a hash.
         policy.rollout.is_full_at(clock) || {
-            let place = bucket(artifact, peer.as_bytes());
-            policy.rollout.opens_at(place, &node.status.labels, clock) == Opens::Now
+            let percentile = percentile_of(artifact, peer.as_bytes());
+            policy.rollout.opens_at(percentile, &node.status.labels, clock) == RolloutOpening::Now
         }
     };
     let is_earlier = policy.since.is_some_and(|since| last.at < since);
-    let Some(turn) = builds.turn_of(&last.artifact, has_come).filter(|_| !is_earlier) else { return tally };
+    let Some(is_reached) = builds.is_reached(&last.artifact, is_open).filter(|_| !is_earlier) else { return tally };
     match last.outcome {
-        Outcome::Installed => {}
-        Outcome::Failed | Outcome::RolledBack => tally.failed = 1,
-        Outcome::Began => tally.pending = 1,
+        InstallOutcome::Installed => {}
+        InstallOutcome::Failed | InstallOutcome::RolledBack => tally.failed = 1,
+        InstallOutcome::Began => tally.pending = 1,
     }
     let verdict = verdict(policy, last, listening_since, now);
-    if let Some(failed) = verdict.filter(|_| turn && has_vote(node, policy, last)) {
+    if let Some(failed) = verdict.filter(|_| is_reached && has_vote(node, policy, last)) {
         (tally.votes, tally.votes_failed) = (1, u64::from(failed));
-        tally.votes_silent = u64::from(failed && last.outcome == Outcome::Began);
+        tally.votes_silent = u64::from(failed && last.outcome == InstallOutcome::Began);
     }
     tally
 }
 
 /// Whether the release failed on this node; `None` while that is open. Silence counts from the time at which the
 /// release could have broken the node.
-fn verdict(policy: &ChannelPolicy, last: &Attempt, listening_since: Option<UtcTime>, now: UtcTime) -> Option<bool> {
+fn verdict(
+    policy: &ChannelPolicy,
+    last: &InstallReport,
+    listening_since: Option<UtcTime>,
+    now: UtcTime,
+) -> Option<bool> {
     match last.outcome {
-        Outcome::Installed => Some(false),
-        Outcome::Failed | Outcome::RolledBack => Some(true),
-        Outcome::Began => {
+        InstallOutcome::Installed => Some(false),
+        InstallOutcome::Failed | InstallOutcome::RolledBack => Some(true),
+        InstallOutcome::Began => {
             let silence_s = i64::try_from(policy.halt?.silence_s?).unwrap_or(i64::MAX);
             let since = listening_since?.max(last.at);
             (now.seconds_since(since) >= silence_s).then_some(true)
@@ -149,7 +154,7 @@ fn verdict(policy: &ChannelPolicy, last: &Attempt, listening_since: Option<UtcTi
     }
 }
 
-fn has_vote(node: &NodeRecord, policy: &ChannelPolicy, last: &Attempt) -> bool {
+fn has_vote(node: &NodeRecord, policy: &ChannelPolicy, last: &InstallReport) -> bool {
     let Some(since) = policy.since else { return false };
     let was_known = node.may_vote_since.is_some_and(|granted| granted <= since);
     was_known && !is_forgiven(policy, last)
@@ -157,19 +162,19 @@ fn has_vote(node: &NodeRecord, policy: &ChannelPolicy, last: &Attempt) -> bool {
 
 /// Whoever resumes a release forgives its failures so far. Machines on which it works still count beside those that fail
 /// again.
-pub(crate) fn is_forgiven(policy: &ChannelPolicy, last: &Attempt) -> bool {
-    last.outcome != Outcome::Installed && policy.resumed_at.is_some_and(|resumed_at| last.at <= resumed_at)
+pub(crate) fn is_forgiven(policy: &ChannelPolicy, last: &InstallReport) -> bool {
+    last.outcome != InstallOutcome::Installed && policy.resumed_at.is_some_and(|resumed_at| last.at <= resumed_at)
 }
 
 /// A limit of every channel, whatever its own is: what failed on every machine is not for new ones.
-pub const FAILED_EVERYWHERE: Halt = Halt { failures_percent: 100, min_reports: 3, silence_s: None };
+pub const FAILED_EVERYWHERE: HaltThreshold = HaltThreshold { failures_percent: 100, min_reports: 3, silence_s: None };
 
 /// Why the channel is to pause; `None` if it continues. The reason has numbers only: everybody can read it, but what
 /// nodes report is for their seed.
-pub fn judge(policy: &ChannelPolicy, tally: &Tally) -> Option<String> {
+pub fn evaluate(policy: &ChannelPolicy, tally: &InstallTally) -> Option<String> {
     let version = policy.version.as_ref().filter(|_| !policy.paused)?;
     let limits = [policy.halt, Some(FAILED_EVERYWHERE)];
-    let halt = limits.into_iter().flatten().find(|halt| halt.is_passed(tally.votes_failed, tally.votes))?;
+    let halt = limits.into_iter().flatten().find(|halt| halt.is_reached(tally.votes_failed, tally.votes))?;
     let silent = match tally.votes_silent {
         0 => String::new(),
         silent => format!("; {silent} of these began to install it and never reported the end"),
@@ -184,11 +189,11 @@ pub fn judge(policy: &ChannelPolicy, tally: &Tally) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ledger::Ledger;
+    use super::super::registry::NodeRegistry;
     use super::*;
     use proptest::prelude::*;
     use updraft_protocol::node_status::{Label, NodeStatus, ProductRecord};
-    use updraft_protocol::rollout::{Rollout, Schedule, Stage};
+    use updraft_protocol::rollout::{PercentStage, Rollout, RolloutSchedule};
 
     fn at(seconds: i64) -> UtcTime {
         UtcTime::from_unix(1_800_000_000 + seconds)
@@ -209,14 +214,14 @@ mod tests {
     fn policy() -> ChannelPolicy {
         ChannelPolicy {
             since: Some(at(0)),
-            halt: Some(Halt { failures_percent: 20, min_reports: 5, silence_s: Some(600) }),
+            halt: Some(HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: Some(600) }),
             version: Some(Version::new(1, 1, 0)),
             ..ChannelPolicy::default()
         }
     }
 
-    fn node(known: i64, outcome: Outcome, reported: i64) -> NodeRecord {
-        let attempt = Attempt {
+    fn node(known: i64, outcome: InstallOutcome, reported: i64) -> NodeRecord {
+        let attempt = InstallReport {
             number: 1,
             version: Version::new(1, 1, 0),
             artifact: artifact(),
@@ -234,9 +239,9 @@ mod tests {
     }
 
     /// One build, and a stone on the way to it.
-    fn builds() -> Builds {
+    fn builds() -> CountedBuilds {
         let intermediate = BTreeMap::from([(release_between(), BTreeSet::from([artifact()]))]);
-        Builds { own: BTreeSet::from([artifact()]), intermediate }
+        CountedBuilds { own: BTreeSet::from([artifact()]), intermediate }
     }
 
     fn release_between() -> Digest {
@@ -244,32 +249,32 @@ mod tests {
     }
 
     /// What all nodes say to a seed that has listened since then.
-    fn tally_since(since: Option<i64>, policy: &ChannelPolicy, nodes: &[NodeRecord], now: i64) -> Tally {
+    fn tally_since(since: Option<i64>, policy: &ChannelPolicy, nodes: &[NodeRecord], now: i64) -> InstallTally {
         let (followed, builds) = (app(), builds());
-        let question = Question { followed: &followed, policy, builds: &builds, listening_since: since.map(at) };
-        let mut all = Tally::default();
+        let query = TallyQuery { followed: &followed, policy, builds: &builds, listening_since: since.map(at) };
+        let mut all = InstallTally::default();
         for (number, node) in (0..).zip(nodes) {
-            all.change(&count(question, &peer(number), node, at(now)), true);
+            all.adjust(&count(query, &peer(number), node, at(now)), true);
         }
         all
     }
 
-    fn tally(policy: &ChannelPolicy, nodes: &[NodeRecord], now: i64) -> Tally {
+    fn tally(policy: &ChannelPolicy, nodes: &[NodeRecord], now: i64) -> InstallTally {
         tally_since(Some(0), policy, nodes, now)
     }
 
     fn halts(policy: &ChannelPolicy, nodes: &[NodeRecord], now: i64) -> bool {
-        judge(policy, &tally(policy, nodes, now)).is_some()
+        evaluate(policy, &tally(policy, nodes, now)).is_some()
     }
 
     #[test]
-    fn failures_beyond_the_threshold_halt_and_everybody_reads_counts_and_no_words() {
-        let mut nodes = vec![node(-10, Outcome::Installed, 5); 8];
-        nodes.push(node(-10, Outcome::RolledBack, 5));
+    fn failures_beyond_the_threshold_halt_and_the_public_reason_has_only_counts() {
+        let mut nodes = vec![node(-10, InstallOutcome::Installed, 5); 8];
+        nodes.push(node(-10, InstallOutcome::RolledBack, 5));
         assert!(!halts(&policy(), &nodes, 10), "1 of 9");
-        nodes.push(node(-10, Outcome::Failed, 5));
+        nodes.push(node(-10, InstallOutcome::Failed, 5));
         let tally = tally(&policy(), &nodes, 10);
-        let reason = judge(&policy(), &tally).expect("2 of 10");
+        let reason = evaluate(&policy(), &tally).expect("2 of 10");
         assert!(reason.contains("2 of 10 nodes") && !reason.contains("it broke"), "{reason}");
         assert!(!halts(&ChannelPolicy { halt: None, ..policy() }, &nodes, 10));
         assert!(!halts(&ChannelPolicy { paused: true, ..policy() }, &nodes, 10), "there is nothing left to halt");
@@ -277,38 +282,38 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_everywhere_is_not_for_new_machines() {
+    fn a_release_that_failed_everywhere_always_halts() {
         for policy in [ChannelPolicy { halt: None, ..policy() }, policy()] {
-            let mut nodes = vec![node(-10, Outcome::Failed, 5); 2];
+            let mut nodes = vec![node(-10, InstallOutcome::Failed, 5); 2];
             assert!(!halts(&policy, &nodes, 10), "two machines may share a fault of their own");
-            nodes.push(node(-10, Outcome::RolledBack, 5));
+            nodes.push(node(-10, InstallOutcome::RolledBack, 5));
             assert!(halts(&policy, &nodes, 10));
-            nodes.push(node(-10, Outcome::Installed, 5));
+            nodes.push(node(-10, InstallOutcome::Installed, 5));
             assert!(!halts(&policy, &nodes, 10), "it works somewhere");
         }
     }
 
     #[test]
-    fn a_minimum_must_have_ended() {
-        let mut nodes = vec![node(-10, Outcome::Failed, 5); 3];
-        nodes.push(node(-10, Outcome::Installed, 5));
+    fn a_halt_needs_a_minimum_of_ended_installs() {
+        let mut nodes = vec![node(-10, InstallOutcome::Failed, 5); 3];
+        nodes.push(node(-10, InstallOutcome::Installed, 5));
         assert!(!halts(&policy(), &nodes, 10), "three of four");
-        nodes.push(node(-10, Outcome::Installed, 5));
+        nodes.push(node(-10, InstallOutcome::Installed, 5));
         assert!(halts(&policy(), &nodes, 10), "three of five");
     }
 
     #[test]
     fn silence_is_a_failure_in_the_end() {
-        let silent = vec![node(-10, Outcome::Began, 5); 5];
+        let silent = vec![node(-10, InstallOutcome::Began, 5); 5];
         assert!(!halts(&policy(), &silent, 604));
         assert!(halts(&policy(), &silent, 605));
-        let halt = Halt { silence_s: None, ..policy().halt.expect("set") };
+        let halt = HaltThreshold { silence_s: None, ..policy().halt.expect("set") };
         assert!(!halts(&ChannelPolicy { halt: Some(halt), ..policy() }, &silent, 100_000));
     }
 
     #[test]
-    fn nobody_is_silent_while_nobody_listens() {
-        let began = vec![node(-10, Outcome::Began, 5); 5];
+    fn silence_does_not_count_while_the_seed_is_not_listening() {
+        let began = vec![node(-10, InstallOutcome::Began, 5); 5];
         let votes = |since, now| tally_since(since, &policy(), &began, now).votes;
         assert_eq!(votes(None, 100_000), 0, "there is no session at all");
         assert_eq!(votes(Some(3_600), 4_199), 0, "the seed was away for an hour, and came back just now");
@@ -316,59 +321,59 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reported_before_the_pause_ended_is_forgiven() {
-        let failed = vec![node(-10, Outcome::Failed, 5); 5];
+    fn failures_before_a_resume_are_forgiven() {
+        let failed = vec![node(-10, InstallOutcome::Failed, 5); 5];
         let resumed = ChannelPolicy { resumed_at: Some(at(20)), ..policy() };
         assert!(!halts(&resumed, &failed, 30));
-        let again = vec![node(-10, Outcome::Failed, 21); 5];
+        let again = vec![node(-10, InstallOutcome::Failed, 21); 5];
         assert!(halts(&resumed, &again, 30));
-        let works = vec![node(-10, Outcome::Installed, 5); 21];
+        let works = vec![node(-10, InstallOutcome::Installed, 5); 21];
         assert!(!halts(&resumed, &[again, works].concat(), 30), "5 of 26");
     }
 
     #[test]
-    fn what_a_node_ended_with_before_the_channel_pointed_there_is_no_vote() {
-        let tried_on_beta = vec![node(-10, Outcome::Failed, -1); 5];
-        assert_eq!(tally(&policy(), &tried_on_beta, 10), Tally::default());
-        assert!(halts(&policy(), &vec![node(-10, Outcome::Failed, 0); 5], 10), "from that second on it is");
+    fn a_result_from_before_the_channel_offered_the_release_is_no_vote() {
+        let tried_on_beta = vec![node(-10, InstallOutcome::Failed, -1); 5];
+        assert_eq!(tally(&policy(), &tried_on_beta, 10), InstallTally::default());
+        assert!(halts(&policy(), &vec![node(-10, InstallOutcome::Failed, 0); 5], 10), "from that second on it is");
     }
 
     #[test]
-    fn who_never_left_the_release_runs_it_and_has_no_vote_on_it() {
-        let mut node = node(-10, Outcome::Installed, -5);
+    fn a_node_that_never_left_the_release_runs_it_and_has_no_vote_on_it() {
+        let mut node = node(-10, InstallOutcome::Installed, -5);
         node.products[0].1.runs = Some(Version::new(1, 1, 0));
-        assert_eq!(tally(&policy(), &[node], 10), Tally { installed: 1, ..Tally::default() });
+        assert_eq!(tally(&policy(), &[node], 10), InstallTally { installed: 1, ..InstallTally::default() });
     }
 
     #[test]
-    fn who_follows_another_channel_has_no_vote_and_dilutes_none() {
-        let mut nodes = vec![node(-10, Outcome::Installed, 5); 50];
+    fn a_node_on_another_channel_has_no_vote_and_dilutes_none() {
+        let mut nodes = vec![node(-10, InstallOutcome::Installed, 5); 50];
         for node in &mut nodes {
             node.products[0].0.1 = "beta".parse().expect("a name");
         }
-        nodes.extend(vec![node(-10, Outcome::Failed, 5); 10]);
+        nodes.extend(vec![node(-10, InstallOutcome::Failed, 5); 10]);
         let tally = tally(&policy(), &nodes, 10);
         assert_eq!((tally.installed, tally.votes, tally.votes_failed), (0, 10, 10));
     }
 
     /// A node that says this of another release.
-    fn of_another(artifact: Digest, outcome: Outcome) -> NodeRecord {
+    fn of_another(artifact: Digest, outcome: InstallOutcome) -> NodeRecord {
         let mut node = node(-10, outcome, 5);
         node.products[0].1.last.as_mut().expect("an install").artifact = artifact;
         node
     }
 
-    fn on_the_stone(outcome: Outcome) -> NodeRecord {
+    fn on_intermediate(outcome: InstallOutcome) -> NodeRecord {
         of_another(release_between(), outcome)
     }
 
     #[test]
-    fn a_stepping_stone_that_breaks_machines_halts_the_way_to_its_target() {
-        let failed = vec![on_the_stone(Outcome::Failed); 5];
+    fn a_stepping_stone_that_breaks_machines_halts_the_rollout_of_its_target() {
+        let failed = vec![on_intermediate(InstallOutcome::Failed); 5];
         assert!(halts(&policy(), &failed, 10));
-        let stepped = tally(&policy(), &vec![on_the_stone(Outcome::Installed); 5], 10);
+        let stepped = tally(&policy(), &vec![on_intermediate(InstallOutcome::Installed); 5], 10);
         assert_eq!((stepped.installed, stepped.votes, stepped.votes_failed), (0, 5, 0), "they do not run the release");
-        let nobody_yet = vec![Stage { percent: 0, at: at(0) }];
+        let nobody_yet = vec![PercentStage { percent: 0, at: at(0) }];
         let staged =
             ChannelPolicy { rollout: Rollout { start: at(0), stages: nobody_yet, ..Rollout::full() }, ..policy() };
         assert_eq!(tally(&staged, &failed, 10).votes, 0, "whose turn for the target has not come has no vote");
@@ -376,15 +381,15 @@ mod tests {
 
     #[test]
     fn only_the_builds_of_the_release_count() {
-        let others = vec![of_another(Digest::of(b"another"), Outcome::Failed); 5];
-        assert_eq!(tally(&policy(), &others, 10), Tally::default());
+        let others = vec![of_another(Digest::of(b"another"), InstallOutcome::Failed); 5];
+        assert_eq!(tally(&policy(), &others, 10), InstallTally::default());
     }
 
     #[test]
-    fn nodes_whose_turn_has_not_come_have_no_vote() {
-        let stages = vec![Stage { percent: 10, at: at(0) }];
+    fn nodes_that_the_rollout_has_not_reached_have_no_vote() {
+        let stages = vec![PercentStage { percent: 10, at: at(0) }];
         let in_stages = ChannelPolicy { rollout: Rollout { start: at(0), stages, ..Rollout::full() }, ..policy() };
-        let nodes = vec![node(-10, Outcome::Failed, 5); 1_000];
+        let nodes = vec![node(-10, InstallOutcome::Failed, 5); 1_000];
         let counted = tally(&in_stages, &nodes, 10);
         assert_eq!(counted.failed, 1_000, "all of them are shown");
         assert!((50..150).contains(&counted.votes), "{counted:?}");
@@ -393,9 +398,9 @@ mod tests {
     #[test]
     fn nodes_whose_label_comes_first_have_a_vote() {
         let label = |text: &str| text.parse::<Label>().expect("a label");
-        let first: Schedule = "ring=lab@now,100@+1d".parse().expect("a schedule");
-        let lab_first = ChannelPolicy { rollout: first.starting(at(0)).expect("in order"), ..policy() };
-        let mut nodes = vec![node(-10, Outcome::Failed, 5); 20];
+        let first: RolloutSchedule = "ring=lab@now,100@+1d".parse().expect("a schedule");
+        let lab_first = ChannelPolicy { rollout: first.resolve(at(0)).expect("in order"), ..policy() };
+        let mut nodes = vec![node(-10, InstallOutcome::Failed, 5); 20];
         for node in nodes.iter_mut().take(5) {
             node.status.labels.insert(label("ring"), label("lab"));
         }
@@ -410,10 +415,10 @@ mod tests {
             honest in prop::collection::vec(any::<bool>(), 0..30),
             later in prop::collection::vec((1..1_000_i64, 0..3_u8), 0..300),
         ) {
-            let outcome = |kind| [Outcome::Failed, Outcome::Began, Outcome::RolledBack][usize::from(kind)];
+            let outcome = |kind| [InstallOutcome::Failed, InstallOutcome::Began, InstallOutcome::RolledBack][usize::from(kind)];
             let mut nodes: Vec<NodeRecord> = honest
                 .iter()
-                .map(|works| node(-10, if *works { Outcome::Installed } else { Outcome::Failed }, 5))
+                .map(|works| node(-10, if *works { InstallOutcome::Installed } else { InstallOutcome::Failed }, 5))
                 .collect();
             let without = halts(&policy(), &nodes, 5_000);
             nodes.extend(later.into_iter().map(|(known, kind)| node(known, outcome(kind), known + 1)));
@@ -423,19 +428,19 @@ mod tests {
         /// However often one node reports, it has one vote.
         #[test]
         fn a_node_that_reports_a_thousand_times_counts_once(others in 0..20_u32, failing in 1..1_000_u64) {
-            let mut ledger = Ledger::default();
+            let mut ledger = NodeRegistry::default();
             let status = |outcome, number| {
                 let mut record = node(0, outcome, 0).products[0].1.clone();
                 record.last.as_mut().expect("an install").number = number;
                 NodeStatus { products: [(app(), record)].into(), ..NodeStatus::default() }
             };
             for number in 0..=others {
-                ledger.seen(&peer(number), at(-10));
-                ledger.describe(&peer(number), status(Outcome::Installed, 0), at(-10));
-                ledger.describe(&peer(number), status(Outcome::Installed, 1), at(1));
+                ledger.mark_seen(&peer(number), at(-10));
+                ledger.apply_status(&peer(number), status(InstallOutcome::Installed, 0), at(-10));
+                ledger.apply_status(&peer(number), status(InstallOutcome::Installed, 1), at(1));
             }
             for number in 2..2 + failing {
-                ledger.describe(&peer(0), status(Outcome::Failed, number), at(2));
+                ledger.apply_status(&peer(0), status(InstallOutcome::Failed, number), at(2));
             }
             let nodes: Vec<NodeRecord> = ledger.nodes().values().cloned().collect();
             let tally = tally(&policy(), &nodes, 3);

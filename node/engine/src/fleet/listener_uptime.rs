@@ -15,9 +15,9 @@ pub(crate) struct ListenerUptime {
 impl ListenerUptime {
     /// Notes whether any node is connected. Called regularly.
     pub(crate) fn update(&mut self, has_sessions: bool, now: Now) {
-        let went_on = self.last.is_some_and(|last| now.follows(last));
+        let is_continuous = self.last.is_some_and(|last| now.follows(last));
         self.last = Some(now);
-        self.since = match self.since.filter(|_| went_on) {
+        self.since = match self.since.filter(|_| is_continuous) {
             _ if !has_sessions => None,
             Some(since) => Some(since),
             None => Some(now.wall),
@@ -38,9 +38,9 @@ mod tests {
         Now { wall: UtcTime::from_unix(1_800_000_000 + wall_s), mono_ms: mono_s * 1_000 }
     }
 
-    fn listening(looks: &[(bool, i64, u64)]) -> Option<i64> {
+    fn listening(samples: &[(bool, i64, u64)]) -> Option<i64> {
         let mut uptime = ListenerUptime::default();
-        for (has_sessions, wall_s, mono_s) in looks {
+        for (has_sessions, wall_s, mono_s) in samples {
             uptime.update(*has_sessions, now(*wall_s, *mono_s));
         }
         uptime.since().map(|since| since.unix() - 1_800_000_000)
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_makes_nobody_silent() {
+    fn setting_the_clock_makes_no_node_silent() {
         assert_eq!(listening(&[(true, 0, 0), (true, 86_400, 2)]), Some(86_400));
         assert_eq!(listening(&[(true, 86_400, 0), (true, 0, 2)]), Some(0));
         assert_eq!(listening(&[(true, 0, 0), (true, 1, 2)]), Some(0), "a second is nothing");

@@ -9,7 +9,7 @@ use updraft_protocol::time::UtcTime;
 use super::gates::{Asked, Decision, Gate, GateName, NotYet};
 use super::probation::WATCHDOG_MS;
 use super::{Goal, Phase, Subscription, WishEnd};
-use crate::io::{Ask, InstallEffect, NotNow, Now};
+use crate::io::{HookDeferral, InstallEffect, Now, PreInstallHook};
 
 /// Milliseconds until the program is asked again. So a yes is hardly older than that when the release starts.
 const AGAIN_MS: u64 = 15_000;
@@ -21,7 +21,7 @@ const PATIENCE_MS: u64 = 5_000;
 pub(super) struct Ready {
     since_ms: u64,
     /// None: nothing yet.
-    answer: Option<Result<(), NotNow>>,
+    answer: Option<Result<(), HookDeferral>>,
     is_asked: bool,
     /// When the program was asked or answered last.
     at_ms: u64,
@@ -35,19 +35,19 @@ impl Ready {
     }
 
     /// Whether the program is to be asked now. `is_needed`: the release waits for its answer.
-    fn is_due(&self, ask: &Ask, is_needed: bool, now: Now) -> bool {
+    fn is_due(&self, ask: &PreInstallHook, is_needed: bool, now: Now) -> bool {
         let waited_ms = now.mono_ms.saturating_sub(self.at_ms);
         match &self.answer {
             // An answer can be lost.
             _ if self.is_asked => waited_ms >= ask.timeout_ms.saturating_add(WATCHDOG_MS),
             None => is_needed,
-            Some(Err(NotNow { until: Some(until), .. })) if now.wall < *until => false,
+            Some(Err(HookDeferral { until: Some(until), .. })) if now.wall < *until => false,
             Some(_) => waited_ms >= AGAIN_MS,
         }
     }
 
     /// Whether the machine may be disturbed.
-    fn consent(&self, ask: &Ask, now: UtcTime) -> Result<(), NotYet> {
+    fn consent(&self, ask: &PreInstallHook, now: UtcTime) -> Result<(), NotYet> {
         let not_now = match &self.answer {
             Some(Ok(())) => return Ok(()),
             Some(Err(not_now)) => not_now,
@@ -56,7 +56,7 @@ impl Ready {
                 return Err(NotYet { reason, opens_at: None });
             }
         };
-        let latest = not_now.since.plus_seconds(ask.at_most_s.into());
+        let latest = not_now.since.plus_seconds(ask.max_defer_s.into());
         if now >= latest {
             return Ok(());
         }
@@ -72,8 +72,8 @@ impl Subscription {
     }
 
     /// The program that is asked. If nothing runs there is nothing to disturb.
-    fn program(&self) -> Option<&Ask> {
-        self.trial.ask.as_ref().filter(|_| self.installed.is_some() || self.replaces)
+    fn program(&self) -> Option<&PreInstallHook> {
+        self.trial.hook.as_ref().filter(|_| self.installed.is_some() || self.replaces)
     }
 
     /// Whether only the product whose place it takes keeps it from starting.
@@ -141,12 +141,12 @@ impl Subscription {
         if ready.is_due(&ask, is_needed, now) {
             (ready.is_asked, ready.at_ms) = (true, now.mono_ms);
             let (transaction, release_dir) = (transaction.clone(), to.release_dir.clone());
-            self.install(InstallEffect::Ask { transaction, release_dir, ask, subject });
+            self.install(InstallEffect::RunHook { transaction, release_dir, hook: ask, context: subject });
         }
     }
 
     /// The program answered.
-    pub(super) fn consented(&mut self, transaction: &str, answer: Result<(), NotNow>, now_ms: u64) {
+    pub(super) fn consented(&mut self, transaction: &str, answer: Result<(), HookDeferral>, now_ms: u64) {
         if !self.is_current(transaction) {
             return;
         }

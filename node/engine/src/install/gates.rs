@@ -12,7 +12,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{BUCKETS, ChannelPolicy, Opens, Rollout, bucket};
+use updraft_protocol::rollout::{ChannelPolicy, PERCENTILE_STEPS, Rollout, RolloutOpening, percentile_of};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{Freshness, RoleName};
 use updraft_protocol::units::duration_text;
@@ -23,7 +23,7 @@ pub use self::name::{GateName, OpenedBy};
 use super::maintenance::OwnWindows;
 use super::{Holds, Retry};
 use crate::metadata::catalog::CatalogView;
-use crate::metadata::clock::after_expiry;
+use crate::metadata::clock::expiry_advice;
 
 mod machine;
 mod name;
@@ -216,8 +216,8 @@ fn judge(view: &CatalogView, policy: Option<&ChannelPolicy>, facts: &Facts<'_>, 
 
 /// Why a node that has just joined knows no release.
 fn missing_metadata(view: &CatalogView, now: UtcTime) -> String {
-    match view.too_old(now) {
-        Some(found) => format!("{found}; {}", after_expiry(now)),
+    match view.expiry_note(now) {
+        Some(found) => format!("{found}; {}", expiry_advice(now)),
         None => "the signed metadata is not here yet: no peer has sent any".to_owned(),
     }
 }
@@ -346,7 +346,7 @@ fn remaining_gates(
     };
     decision.gate(GateName::Pause, !policy.paused, reason, None);
     // Before the gates that ask what time it is.
-    let clock = view.clock.judge(now);
+    let clock = view.clock.check(now);
     decision.gate(GateName::Clock, clock.is_trusted(), clock.reason(now), None);
     rollout_gate(decision, policy, facts, step, now);
     window_gate(decision, policy, facts, step, now);
@@ -362,16 +362,16 @@ fn remaining_gates(
 
 /// A node that steps over another release waits for its turn for the target.
 fn rollout_gate(decision: &mut Decision, policy: &ChannelPolicy, facts: &Facts<'_>, step: &Step<'_>, now: UtcTime) {
-    let now = policy.clock(now);
+    let now = policy.rollout_time(now);
     let percent = policy.rollout.percent_at(now);
     // A caller without an id comes last.
-    let place = facts.node_id.map_or(BUCKETS - 1, |id| bucket(&step.target.artifact, id));
+    let place = facts.node_id.map_or(PERCENTILE_STEPS - 1, |id| percentile_of(&step.target.artifact, id));
     let opens = policy.rollout.opens_at(place, facts.labels, now);
     let (open, opens_at) = match opens {
-        Opens::Now => (true, None),
-        Opens::At(time) if !policy.paused => (false, Some(time)),
+        RolloutOpening::Now => (true, None),
+        RolloutOpening::At(time) if !policy.paused => (false, Some(time)),
         // Nobody knows how long the pause lasts.
-        Opens::At(_) | Opens::Never => (false, None),
+        RolloutOpening::At(_) | RolloutOpening::Never => (false, None),
     };
     let share = format!("{percent} % of the machines may install now");
     if !open && facts.skip_rollout == Some(&step.next.artifact) {
@@ -385,9 +385,9 @@ fn rollout_gate(decision: &mut Decision, policy: &ChannelPolicy, facts: &Facts<'
         Some(label) => format!("{share}, those with {label} later"),
         None if percent == 100 => "all machines may install now".to_owned(),
         None if open => format!("{share}, this one too"),
-        None => format!("{share}, this one when {} % may", place / (BUCKETS / 100) + 1),
+        None => format!("{share}, this one when {} % may", place / (PERCENTILE_STEPS / 100) + 1),
     };
-    if opens == Opens::Never {
+    if opens == RolloutOpening::Never {
         let (product, channel) = (facts.product, facts.channel);
         let way_on = format!(
             ", which no stage reaches: `updraft channel set {product}:{channel} --rollout ...` at the seed goes on; `updraft install {product} --now` on the machine does not wait"
@@ -429,15 +429,15 @@ fn freshness_gate(
         match verdict {
             Freshness::Fresh { .. } => continue,
             Freshness::Expired { role, since } => {
-                let found = view.too_old(now).map(|found| format!("; {found}")).unwrap_or_default();
-                reason = format!("{role} metadata expired at {since}{found}; {}", after_expiry(now));
+                let found = view.expiry_note(now).map(|found| format!("; {found}")).unwrap_or_default();
+                reason = format!("{role} metadata expired at {since}{found}; {}", expiry_advice(now));
             }
             Freshness::Incomplete { missing } => reason = format!("{missing} metadata is still missing"),
         }
         open = false;
         break;
     }
-    let rolling = policy.rollout.percent_at(policy.clock(now)) < 100;
+    let rolling = policy.rollout.percent_at(policy.rollout_time(now)) < 100;
     let limit_s = policy
         .max_head_age_s
         .map(|seconds| i64::try_from(seconds).unwrap_or(i64::MAX))

@@ -4,7 +4,7 @@
 //! else as it is. What somebody changed is no damage.
 
 use super::Subscription;
-use crate::io::{Damage, EventKind, Inspection, InstallEffect, Installed};
+use crate::io::{EventKind, InstallEffect, InstalledRelease, TreeDamage, TreeInspection};
 
 /// Least milliseconds between two checks of an installed tree.
 const LOOK_MS: u64 = 5_000;
@@ -23,7 +23,7 @@ pub(super) struct LastLook {
     is_answer: bool,
     /// The tree that was looked at.
     release_dir: String,
-    found: Inspection,
+    found: TreeInspection,
 }
 
 impl Subscription {
@@ -41,7 +41,7 @@ impl Subscription {
     }
 
     /// The installed tree was looked at.
-    pub(crate) fn inspected(&mut self, release_dir: &str, found: Inspection, now_ms: u64) {
+    pub(crate) fn inspected(&mut self, release_dir: &str, found: TreeInspection, now_ms: u64) {
         self.look.is_under_way = false;
         self.look.is_asked &= !std::mem::take(&mut self.look.is_answer);
         let pause_ms = found.duration_ms.saturating_mul(PAUSE_FACTOR).max(LOOK_MS);
@@ -66,7 +66,7 @@ impl Subscription {
     }
 
     /// The installed release, if its tree has to be restored.
-    pub(crate) fn damaged(&self) -> Option<(&Installed, &Damage)> {
+    pub(crate) fn damaged(&self) -> Option<(&InstalledRelease, &TreeDamage)> {
         let installed = self.installed.as_ref().filter(|installed| installed.release_dir == self.look.release_dir)?;
         Some((installed, self.look.found.damage.as_ref()?))
     }
@@ -79,7 +79,7 @@ impl Subscription {
     /// What the next update leaves behind, in a sentence.
     pub fn left_behind(&self) -> Option<String> {
         let installed = self.installed.as_ref().filter(|installed| installed.release_dir == self.look.release_dir)?;
-        let Inspection { changed, foreign, .. } = &self.look.found;
+        let TreeInspection { changed, foreign, .. } = &self.look.found;
         let what = match (changed, foreign) {
             (Some(changed), Some(foreign)) => format!("changed {changed} and added {foreign}"),
             (Some(changed), None) => format!("changed {changed}"),

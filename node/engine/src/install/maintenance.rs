@@ -7,7 +7,7 @@ use updraft_protocol::digest::Hasher;
 use updraft_protocol::time::UtcTime;
 
 use crate::io::window::first_boundary;
-use crate::io::{Maintenance, Window, Zone};
+use crate::io::{MaintenanceSchedule, TimeWindow, ZoneOffsets};
 
 /// The farthest into a window that a node begins.
 const MAX_JITTER_MINUTES: u16 = 60;
@@ -15,9 +15,9 @@ const MAX_JITTER_MINUTES: u16 = 60;
 /// The windows of one node: those that were configured, each begun a while later.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OwnWindows {
-    configured: Vec<Window>,
-    own: Vec<Window>,
-    zone: Zone,
+    configured: Vec<TimeWindow>,
+    own: Vec<TimeWindow>,
+    zone: ZoneOffsets,
 }
 
 /// Whether installs may begin.
@@ -28,7 +28,7 @@ pub struct WindowState {
     pub opens_at: Option<UtcTime>,
 }
 
-fn jitter_minutes(node: &[u8], window: &Window) -> u16 {
+fn jitter_minutes(node: &[u8], window: &TimeWindow) -> u16 {
     let length = window.length_minutes();
     if window.is_whole_day() {
         return 0;
@@ -71,7 +71,7 @@ impl OwnWindows {
     }
 }
 
-impl Maintenance {
+impl MaintenanceSchedule {
     /// The windows of the node with this id.
     pub fn of_node(&self, node: &[u8]) -> OwnWindows {
         let own = self.windows.iter().map(|window| window.later_by(jitter_minutes(node, window)));
@@ -86,13 +86,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn window(days: &str, from: &str, to: &str) -> Window {
+    fn window(days: &str, from: &str, to: &str) -> TimeWindow {
         let time = |text: &str| text.parse().expect("a time");
-        Window::open_hours(days.parse().expect("days"), time(from), time(to)).expect("a window")
+        TimeWindow::open_hours(days.parse().expect("days"), time(from), time(to)).expect("a window")
     }
 
-    fn own(windows: Vec<Window>, node: &[u8]) -> OwnWindows {
-        Maintenance { windows, zone: Zone::default() }.of_node(node)
+    fn own(windows: Vec<TimeWindow>, node: &[u8]) -> OwnWindows {
+        MaintenanceSchedule { windows, zone: ZoneOffsets::default() }.of_node(node)
     }
 
     /// An hour of a day of the week of Monday, 2026-11-23, in UTC.
@@ -145,8 +145,8 @@ mod tests {
     fn a_window_that_summer_time_skips_opens_a_week_later() {
         // Clocks go from 02:00 to 03:00 on this Sunday.
         let skipped = at(6, 2, 0).unix();
-        let zone = Zone::new("there", 0, [(skipped, 3_600)]).expect("a zone");
-        let windows = Maintenance { windows: vec![window("sun", "02:00", "03:00")], zone }.of_node(b"node");
+        let zone = ZoneOffsets::new("there", 0, [(skipped, 3_600)]).expect("a zone");
+        let windows = MaintenanceSchedule { windows: vec![window("sun", "02:00", "03:00")], zone }.of_node(b"node");
         let opens_at = windows.at(at(5, 0, 0)).opens_at.expect("the week after");
         assert!(opens_at >= at(13, 1, 0), "{opens_at}");
     }
@@ -161,7 +161,7 @@ mod tests {
             let names = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
             let days: Vec<&str> = (0..7).filter(|day| days & (1 << day) != 0).map(|day| names[day]).collect();
             let days = days.join(",").parse().expect("days");
-            let configured = Window::open_hours(days, time(from), time(to)).expect("a window");
+            let configured = TimeWindow::open_hours(days, time(from), time(to)).expect("a window");
             let windows = own(vec![configured.clone()], &node);
             let now = at(0, 0, 0).plus_seconds(now);
             let state = windows.at(now);

@@ -7,7 +7,9 @@ use updraft_protocol::release::same_precedence;
 
 use super::gates::{Decision, Verdict};
 use super::{Goal, MAX_HELD_VERSIONS, Phase, Subscription};
-use crate::io::{Direction, Effect, Event, EventKind, Hold, InstallState, Installed, Refusal};
+use crate::io::{
+    CommandRefusal, Effect, EventKind, HoldChange, InstallDirection, InstallState, InstalledRelease, NodeEvent,
+};
 
 /// An operator waits for an install or a rollback.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,7 +64,7 @@ impl Subscription {
     }
 
     /// The new release from which an operator can go back before it has proved itself.
-    pub fn on_trial(&self) -> Option<&Installed> {
+    pub fn on_trial(&self) -> Option<&InstalledRelease> {
         // What is just being started is not pulled away under its starter: that ends soon, by its deadline. What is
         // repaired is no other release.
         let is_on_trial = |goal: &&Goal| {
@@ -77,11 +79,11 @@ impl Subscription {
     pub(crate) fn roll_back_to(
         &mut self,
         to: Option<&Version>,
-        kept: &[Installed],
+        kept: &[InstalledRelease],
         hold: bool,
         transaction: String,
         wish: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let product = self.spec.product.clone();
         let on_trial = self.on_trial();
         if self.is_busy() && on_trial.is_none() {
@@ -89,19 +91,19 @@ impl Subscription {
             return Err(format!("{product} is being installed right now ({state}); try again in a moment").into());
         }
         let no_previous = || {
-            Refusal::from(format!(
+            CommandRefusal::from(format!(
                 "no older release of {product} is on this machine; to replace what runs, publish a newer one, or run `updraft channel back {product}` at the seed"
             ))
         };
         let runs = on_trial.or(self.installed.as_ref()).cloned().ok_or_else(no_previous)?;
-        let is_other = |other: &&Installed| runs != **other;
+        let is_other = |other: &&InstalledRelease| runs != **other;
         let others = self.installed.iter().chain(&self.previous).chain(kept).filter(is_other);
         // After a rollback, the release before is the bad one.
-        let is_way_back = |other: &&Installed| on_trial.is_some() || other.version < runs.version;
+        let is_way_back = |other: &&InstalledRelease| on_trial.is_some() || other.version < runs.version;
         let back = match to {
             None => others.clone().find(is_way_back).ok_or_else(no_previous)?,
             Some(wanted) if same_precedence(&runs.version, wanted) => {
-                return Err(Refusal::NothingToDo(format!("{product} {wanted} is what runs here")));
+                return Err(CommandRefusal::NothingToDo(format!("{product} {wanted} is what runs here")));
             }
             Some(wanted) => others.clone().find(|other| same_precedence(&other.version, wanted)).ok_or_else(|| {
                 let kept: BTreeSet<&Version> = others.map(|other| &other.version).collect();
@@ -111,7 +113,7 @@ impl Subscription {
                 } else {
                     format!("these are: {}", kept.join(", "))
                 };
-                Refusal::from(format!("{product} {wanted} is not kept here; {kept}"))
+                CommandRefusal::from(format!("{product} {wanted} is not kept here; {kept}"))
             })?,
         };
         let back = back.clone();
@@ -120,7 +122,7 @@ impl Subscription {
         }
         self.wish(wish);
         self.abandon();
-        self.go_back(transaction, runs, back, Direction::BackByOperator, "an operator asked for it", false);
+        self.go_back(transaction, runs, back, InstallDirection::BackByOperator, "an operator asked for it", false);
         Ok(())
     }
 
@@ -157,14 +159,14 @@ impl Subscription {
     fn held(&mut self, version: Option<Version>, reason: Option<String>, text: String) {
         let Some(directory) = self.spec.directory.clone() else { return };
         let product = self.spec.product.clone();
-        let event = Event {
+        let event = NodeEvent {
             kind: EventKind::HoldChanged,
             product: Some(product.clone()),
             version: version.clone(),
             peer: None,
             text,
         };
-        self.effects.extend([Effect::Hold(Hold { directory, product, version, reason }), Effect::Event(event)]);
+        self.effects.extend([Effect::Hold(HoldChange { directory, product, version, reason }), Effect::Event(event)]);
     }
 
     /// Installs the offered release now, which must be `version` if one is named: what only the machine, or a hold on that
@@ -174,12 +176,12 @@ impl Subscription {
         version: Option<&Version>,
         skip_rollout: bool,
         wish: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let offered = self.decision.as_ref().and_then(|decision| decision.offered.clone());
         let offered_version = offered.as_ref().map(|release| &release.id.version);
         if let Some(wanted) = version.filter(|wanted| Some(*wanted) != offered_version) {
             let offered = offered_version.map_or_else(|| "nothing".to_owned(), ToString::to_string);
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "the channel offers {offered} of {}, not {wanted}; `updraft fetch` gets any release without installing it",
                 self.spec.product
             )));

@@ -5,7 +5,7 @@
 //! the machine may have restarted too. Only time in which the node was watching counts: not sleep, not a stopped
 //! node, not a changed clock.
 
-use crate::io::Health;
+use crate::io::HealthPolicy;
 
 /// Most milliseconds that count between two calls. If more passed, nobody was watching.
 const MAX_STEP_MS: u64 = 5_000;
@@ -35,7 +35,7 @@ struct Asked {
 /// A probation that is under way.
 #[derive(Debug, Clone)]
 pub(super) struct Probation {
-    health: Health,
+    health: HealthPolicy,
     remaining_ms: u64,
     /// Time that is left to become healthy in.
     patience_ms: u64,
@@ -54,7 +54,7 @@ pub(super) struct Probation {
 
 impl Probation {
     /// Begins a probation, or continues one of an earlier run of the node.
-    pub(super) fn new(health: Health, left_ms: Option<u64>, now_ms: u64) -> Self {
+    pub(super) fn new(health: HealthPolicy, left_ms: Option<u64>, now_ms: u64) -> Self {
         // After a restart, the release needs enough time to become healthy again.
         let row_ms = health.interval_ms.saturating_mul(u64::from(health.successes)).saturating_add(health.timeout_ms);
         let remaining_ms = left_ms.map_or(health.probation_ms, |left| left.max(row_ms).min(health.probation_ms));
@@ -80,7 +80,7 @@ impl Probation {
         self.remaining_ms
     }
 
-    pub(super) fn health(&self) -> &Health {
+    pub(super) fn health(&self) -> &HealthPolicy {
         &self.health
     }
 
@@ -172,11 +172,11 @@ impl Probation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::Check;
+    use crate::io::HealthProbe;
 
-    fn health() -> Health {
-        Health {
-            check: Check::Unit("app.service".to_owned()),
+    fn health() -> HealthPolicy {
+        HealthPolicy {
+            check: HealthProbe::Unit("app.service".to_owned()),
             interval_ms: 1_000,
             timeout_ms: 500,
             successes: 2,

@@ -9,7 +9,7 @@ use updraft_protocol::digest::Digest;
 
 use super::inspection::LastLook;
 use super::{FAILURES_BEFORE, Goal, Holds, Subscription, SubscriptionSpec};
-use crate::io::{Direction, InstallState, Installed, JournalEntry, Starter, Trial};
+use crate::io::{ActivationSettings, InstallDirection, InstallState, InstalledRelease, JournalEntry, StartMethod};
 
 impl Subscription {
     /// A subscription as a node finds it at start.
@@ -68,9 +68,9 @@ impl Subscription {
 
     /// While the node was down, a launcher that counted failed starts put `current` back to `stands`, or a
     /// person had enough of what ran.
-    fn put_back(&mut self, transaction: String, left: Installed, stands: Installed, found: &Recovered) {
+    fn put_back(&mut self, transaction: String, left: InstalledRelease, stands: InstalledRelease, found: &Recovered) {
         let reason = format!("`current` was put back while the node did not run{}", found.why_failed(&left));
-        self.go_back(transaction, left, stands, Direction::Back, &reason, found.runs);
+        self.go_back(transaction, left, stands, InstallDirection::Back, &reason, found.runs);
     }
 
     /// Goes on with an attempt that stood at `was`.
@@ -95,8 +95,10 @@ impl Subscription {
         if was != InstallState::Armed && found.current.is_none() && !why.is_empty() {
             // Before the first release there was only the program that installed it.
             self.goal = Some(goal);
-            return self
-                .roll_back(Direction::Back, &format!("`current` was taken away while the node did not run{why}"));
+            return self.roll_back(
+                InstallDirection::Back,
+                &format!("`current` was taken away while the node did not run{why}"),
+            );
         }
         self.state = was;
         // If starting the release means starting this node, the first start after the switch was counted already.
@@ -107,7 +109,7 @@ impl Subscription {
             let why = found.why_failed(&goal.to);
             self.goal = Some(goal);
             let reason = format!("it was started {started} times and did not prove itself{why}");
-            return self.roll_back(Direction::Back, &reason);
+            return self.roll_back(InstallDirection::Back, &reason);
         }
         if !is_switched {
             goal.attempts = started;
@@ -124,7 +126,7 @@ impl Subscription {
         } else {
             self.enter(InstallState::Switched);
         }
-        let is_unit = matches!(self.trial.activation.as_ref().map(|a| &a.starter), Some(Starter::Unit(_)));
+        let is_unit = matches!(self.trial.activation.as_ref().map(|a| &a.starter), Some(StartMethod::Unit(_)));
         // systemd keeps a unit up by itself.
         if runs || (is_unit && was == InstallState::Probation) { self.started(now_ms) } else { self.start(now_ms) }
     }
@@ -136,19 +138,19 @@ pub struct Recovered {
     /// The last journal line.
     pub journal: Option<JournalEntry>,
     /// What was committed last.
-    pub installed: Option<Installed>,
+    pub installed: Option<InstalledRelease>,
     /// What was committed before that.
-    pub previous: Option<Installed>,
+    pub previous: Option<InstalledRelease>,
     /// What `current` points at, below `releases/`.
     pub current: Option<String>,
     /// The same release, if it is there and was installed in this directory before.
-    pub stands: Option<Installed>,
+    pub stands: Option<InstalledRelease>,
     /// Artifacts that failed here, and what went wrong.
     pub quarantine: BTreeMap<Digest, String>,
     /// What an operator keeps from being installed.
     pub holds: Holds,
     /// How a release is started and checked, by the current configuration.
-    pub trial: Trial,
+    pub trial: ActivationSettings,
     /// This process is what the subscription starts, and it was started after the last switch. So the release has
     /// started.
     pub runs: bool,
@@ -160,12 +162,12 @@ pub struct Recovered {
 
 impl Recovered {
     /// How the launcher saw this release fail, as the end of a sentence.
-    fn why_failed(&self, release: &Installed) -> String {
+    fn why_failed(&self, release: &InstalledRelease) -> String {
         let failure = self.launch_failure.as_ref().filter(|(failed, _)| *failed == release.release_dir);
         failure.map(|(_, reason)| format!(": {reason}")).unwrap_or_default()
     }
 
-    fn is_at(&self, release: &Installed) -> bool {
+    fn is_at(&self, release: &InstalledRelease) -> bool {
         self.current.as_deref() == Some(&release.release_dir)
     }
 }

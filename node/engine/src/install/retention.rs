@@ -132,7 +132,7 @@ pub(crate) fn needed(view: &CatalogView, keeper: &Keeper<'_>) -> BTreeMap<Digest
 
 /// Whether a mirror may fall back on a release: it is whole here, and belongs to the channel.
 fn is_spare(release: &Release, subscription: &Subscription, policy: &ChannelPolicy, keeper: &Keeper<'_>) -> bool {
-    release.id.platform.serves(subscription.spec.platform(keeper.platform))
+    release.id.platform.runs_on(subscription.spec.platform(keeper.platform))
         && release.channels.contains(&subscription.spec.channel)
         && !policy.yanked.contains(&release.id.version)
         && (keeper.is_whole)(&release.artifact)

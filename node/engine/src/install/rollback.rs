@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use semver::Version;
 
 use super::{Goal, Subscription};
-use crate::io::{AttemptOutcome, Direction, EventKind, Fault, InstallState, Installed, StepFailure};
+use crate::io::{
+    AttemptOutcome, EventKind, FailureCause, InstallDirection, InstallState, InstalledRelease, StepFailure,
+};
 
 /// Separates the name of an attempt from what its rollback adds.
 const BACK: &str = "-back-";
@@ -22,17 +24,17 @@ pub(super) fn name(transaction: &str, attempts: u32) -> String {
 
 impl Subscription {
     /// Leaves the release that is on trial for the one that is installed.
-    pub(super) fn roll_back(&mut self, direction: Direction, reason: &str) {
+    pub(super) fn roll_back(&mut self, direction: InstallDirection, reason: &str) {
         let Some(goal) = self.goal.take() else { return };
         // From a release that is repaired, nothing leads back.
         match self.installed.clone().filter(|installed| *installed != goal.to) {
             Some(back) => {
                 // What nobody could be asked to start did not end what ran before.
-                let runs = direction == Direction::BackUntried;
+                let runs = direction == InstallDirection::BackUntried;
                 self.go_back(goal.transaction, goal.to, back, direction, reason, runs);
             }
             // The link must not dangle.
-            None if direction == Direction::BackUntried => {
+            None if direction == InstallDirection::BackUntried => {
                 self.goal = Some(goal);
                 self.drop_goal();
             }
@@ -46,7 +48,7 @@ impl Subscription {
         let is_withdrawn =
             |goal: &Goal| withdrawn.contains(&goal.to.version) && self.installed.as_ref() != Some(&goal.to);
         if self.state == InstallState::Probation && self.goal.as_ref().is_some_and(is_withdrawn) {
-            self.roll_back(Direction::BackByOperator, "it was withdrawn");
+            self.roll_back(InstallDirection::BackByOperator, "it was withdrawn");
         }
     }
 
@@ -54,9 +56,9 @@ impl Subscription {
     pub(super) fn go_back(
         &mut self,
         transaction: String,
-        left: Installed,
-        back: Installed,
-        direction: Direction,
+        left: InstalledRelease,
+        back: InstalledRelease,
+        direction: InstallDirection,
         reason: &str,
         runs: bool,
     ) {
@@ -65,7 +67,7 @@ impl Subscription {
         let way = Goal::new(transaction, Some(left.clone()), back);
         self.goal = Some(Goal { direction, why: Some(reason.to_owned()), runs, ..way });
         // A rollback by an operator says nothing about the release; a hold keeps it from coming back.
-        if direction == Direction::Back {
+        if direction == InstallDirection::Back {
             let text = format!("{} failed: {reason}; going back to {to}", left.version);
             let outcome = self.failure(&left, reason, text.clone());
             self.write_line(Some(outcome));
@@ -75,7 +77,7 @@ impl Subscription {
     }
 
     /// `bad` is not tried again for some time.
-    pub(super) fn failure(&mut self, bad: &Installed, reason: &str, text: String) -> AttemptOutcome {
+    pub(super) fn failure(&mut self, bad: &InstalledRelease, reason: &str, text: String) -> AttemptOutcome {
         let has_failed_before = self.quarantine.insert(bad.artifact, reason.to_owned()).is_some();
         self.failures = if has_failed_before { self.failures.saturating_add(1) } else { 1 };
         self.barred = None;
@@ -89,9 +91,9 @@ impl Subscription {
     }
 
     /// Nothing to go back to.
-    fn stay(&mut self, goal: Goal, direction: Direction, reason: &str) {
+    fn stay(&mut self, goal: Goal, direction: InstallDirection, reason: &str) {
         let version = goal.to.version.clone();
-        let outcome = if direction == Direction::Back {
+        let outcome = if direction == InstallDirection::Back {
             let text = format!(
                 "{version} failed: {reason}; there is no release to go back to; `updraft install {}` tries it again",
                 self.spec.product
@@ -130,7 +132,7 @@ impl Subscription {
     /// The release that is back could not be started: once more, until it was tried often enough.
     pub(super) fn back_not_started(&mut self, failure: &StepFailure, now_ms: u64) {
         let Some(goal) = &self.goal else { return };
-        if goal.direction == Direction::BackUntried && failure.fault == Fault::Starter {
+        if goal.direction == InstallDirection::BackUntried && failure.cause == FailureCause::Starter {
             // The machine may have been started anew from the link meanwhile, else what ran before runs on.
             self.finish_rollback(None);
         } else if goal.attempts >= self.trial.max_attempts {
@@ -158,7 +160,7 @@ impl Subscription {
         }
         let outcome = AttemptOutcome {
             // No vote against the release, which was never started.
-            kind: if goal.direction == Direction::BackUntried {
+            kind: if goal.direction == InstallDirection::BackUntried {
                 EventKind::InstallPostponed
             } else {
                 EventKind::RolledBack

@@ -6,34 +6,34 @@ use super::asking::Ready;
 use super::probation::{Probation, ProbationStatus, WATCHDOG_MS};
 use super::{Goal, Phase, Subscription, rollback};
 use crate::io::{
-    AttemptOutcome, Direction, EventKind, Fault, InstallAnswer, InstallEffect, InstallState, PatchStep, StepFailure,
-    Subject,
+    AttemptOutcome, EventKind, FailureCause, HookContext, InstallDirection, InstallEffect, InstallResponse,
+    InstallState, PatchStep, StepFailure,
 };
 
 impl Subscription {
     /// A step that the installer shell was told to take ended.
-    pub(crate) fn answered(&mut self, answer: InstallAnswer, now_ms: u64) {
+    pub(crate) fn answered(&mut self, answer: InstallResponse, now_ms: u64) {
         match answer {
-            InstallAnswer::Staged { transaction, result } => self.staged(&transaction, result, now_ms),
-            InstallAnswer::Asked { transaction, result, output } => {
+            InstallResponse::Staged { transaction, result } => self.staged(&transaction, result, now_ms),
+            InstallResponse::HookEnded { transaction, result, output } => {
                 self.said(&transaction, "the program of `ask`", &output);
                 self.consented(&transaction, result, now_ms);
             }
-            InstallAnswer::Switched { transaction, result } => self.switch_ended(&transaction, result, now_ms),
-            InstallAnswer::Activated { transaction, result, output } => {
+            InstallResponse::Switched { transaction, result } => self.switch_ended(&transaction, result, now_ms),
+            InstallResponse::Activated { transaction, result, output } => {
                 self.said(&transaction, "the activation", &output);
                 self.activated(&transaction, result, now_ms);
             }
-            InstallAnswer::Checked { transaction, number, result, output } => {
+            InstallResponse::Checked { transaction, number, result, output } => {
                 // A healthy release need not be listened to.
                 if result.is_err() {
                     self.said(&transaction, "the health check", &output);
                 }
                 self.checked(&transaction, number, result, now_ms);
             }
-            InstallAnswer::Inspected { release_dir, found } => self.inspected(&release_dir, found, now_ms),
+            InstallResponse::Inspected { release_dir, found } => self.inspected(&release_dir, found, now_ms),
             // Then it is not followed any more.
-            InstallAnswer::Removed { .. } => {}
+            InstallResponse::Removed { .. } => {}
         }
     }
 
@@ -116,10 +116,12 @@ impl Subscription {
         }
         let note = match result {
             Ok(note) => note.map(|note| format!("; {note}")).unwrap_or_default(),
-            Err(failure) if failure.fault != Fault::Room && self.goal.as_ref().is_some_and(|goal| goal.is_patched) => {
+            Err(failure)
+                if failure.cause != FailureCause::NoSpace && self.goal.as_ref().is_some_and(|goal| goal.is_patched) =>
+            {
                 return self.wait_for_artifact(failure.reason);
             }
-            Err(failure) if failure.fault == Fault::Release => return self.refuse(&failure.reason),
+            Err(failure) if failure.cause == FailureCause::Release => return self.refuse(&failure.reason),
             Err(failure) => return self.retry_later(&failure.reason, now_ms),
         };
         if let Some(Goal { to, .. }) = &self.goal {
@@ -139,11 +141,11 @@ impl Subscription {
         let Some(goal) = &mut self.goal else { return };
         goal.attempts = goal.attempts.saturating_add(1);
         goal.phase = Phase::Working;
-        if goal.direction.is_back() {
+        if goal.direction.is_rollback() {
             goal.transaction = rollback::name(&goal.transaction, goal.attempts);
         }
         let (transaction, release_dir) = (goal.transaction.clone(), goal.to.release_dir.clone());
-        let is_new = !goal.direction.is_back();
+        let is_new = !goal.direction.is_rollback();
         self.enter(if is_new { InstallState::Armed } else { InstallState::RollingBack });
         self.install(InstallEffect::Switch { transaction, release_dir, is_new });
     }
@@ -167,7 +169,9 @@ impl Subscription {
                     self.start(now_ms);
                 }
             }
-            (InstallState::RollingBack, Err(failure)) if failure.fault == Fault::Release => self.lost(&failure.reason),
+            (InstallState::RollingBack, Err(failure)) if failure.cause == FailureCause::Release => {
+                self.lost(&failure.reason)
+            }
             (InstallState::RollingBack, Err(failure)) => self.step_again_later(&failure.reason, now_ms),
             (InstallState::Armed, Err(failure)) => self.retry_later(&failure.reason, now_ms),
             _ => {}
@@ -188,19 +192,19 @@ impl Subscription {
         self.reason = format!("starting {}", goal.to.version);
         let transaction = goal.transaction.clone();
         if let Some(subject) = subject {
-            self.install(InstallEffect::Activate { transaction, activation, subject, is_first });
+            self.install(InstallEffect::Activate { transaction, activation, context: subject, is_first });
         }
     }
 
     /// Whether the release that is started is neither repaired nor gone back to.
     fn is_first(&self) -> bool {
-        let is_first = |goal: &Goal| !goal.direction.is_back() && self.installed.as_ref() != Some(&goal.to);
+        let is_first = |goal: &Goal| !goal.direction.is_rollback() && self.installed.as_ref() != Some(&goal.to);
         self.goal.as_ref().is_some_and(is_first)
     }
 
-    pub(super) fn subject(&self) -> Option<Subject> {
+    pub(super) fn subject(&self) -> Option<HookContext> {
         let goal = self.goal.as_ref()?;
-        Some(Subject {
+        Some(HookContext {
             product: self.spec.product.clone(),
             version: goal.to.version.clone(),
             previous: goal.from.as_ref().map(|from| from.version.clone()),
@@ -216,12 +220,14 @@ impl Subscription {
         match (self.state, result) {
             (_, Ok(())) => self.started(now_ms),
             // It was not tried: its line could not be written.
-            (_, Err(failure)) if failure.fault == Fault::Environment => self.step_again_later(&failure.reason, now_ms),
-            (InstallState::Switched, Err(failure)) if failure.fault == Fault::Starter => {
-                self.retry_later(&failure.reason, now_ms);
-                self.roll_back(Direction::BackUntried, &failure.reason);
+            (_, Err(failure)) if failure.cause == FailureCause::Environment => {
+                self.step_again_later(&failure.reason, now_ms)
             }
-            (InstallState::Switched, Err(failure)) => self.roll_back(Direction::Back, &failure.reason),
+            (InstallState::Switched, Err(failure)) if failure.cause == FailureCause::Starter => {
+                self.retry_later(&failure.reason, now_ms);
+                self.roll_back(InstallDirection::BackUntried, &failure.reason);
+            }
+            (InstallState::Switched, Err(failure)) => self.roll_back(InstallDirection::Back, &failure.reason),
             (_, Err(failure)) => self.back_not_started(&failure, now_ms),
         }
     }
@@ -237,7 +243,7 @@ impl Subscription {
     /// What `current` points at was started, or needs no start.
     pub(super) fn started(&mut self, now_ms: u64) {
         let Some(goal) = &mut self.goal else { return };
-        if goal.direction.is_back() {
+        if goal.direction.is_rollback() {
             return self.finish_rollback(None);
         }
         let Some(health) = self.trial.health.clone() else { return self.commit() };
@@ -265,12 +271,19 @@ impl Subscription {
         let Some(Goal { phase: Phase::Watched(probation), transaction, .. }) = &mut self.goal else { return };
         match probation.poll(now_ms) {
             ProbationStatus::Passed => self.commit(),
-            ProbationStatus::Failed(reason) => self.roll_back(Direction::Back, &reason),
+            ProbationStatus::Failed(reason) => self.roll_back(InstallDirection::Back, &reason),
             ProbationStatus::Check(number) => {
                 let Some(subject) = subject else { return };
                 let health = probation.health().clone();
                 let (transaction, check, timeout_ms) = (transaction.clone(), health.check, health.timeout_ms);
-                self.install(InstallEffect::Check { transaction, number, check, timeout_ms, subject, is_first });
+                self.install(InstallEffect::Check {
+                    transaction,
+                    number,
+                    check,
+                    timeout_ms,
+                    context: subject,
+                    is_first,
+                });
             }
             ProbationStatus::Wait if probation.is_journal_due() => self.write_line(None),
             ProbationStatus::Wait => {}
@@ -286,7 +299,8 @@ impl Subscription {
             Phase::Starting { since_ms } => {
                 let timeout_ms = self.trial.activation.as_ref().map_or(0, |activation| activation.timeout_ms);
                 if now_ms.saturating_sub(since_ms) >= timeout_ms.saturating_add(WATCHDOG_MS) {
-                    let failure = StepFailure { reason: "its start did not end".to_owned(), fault: Fault::Release };
+                    let failure =
+                        StepFailure { reason: "its start did not end".to_owned(), cause: FailureCause::Release };
                     self.activated(&goal.transaction.clone(), Err(failure), now_ms);
                 }
             }

@@ -9,7 +9,7 @@ use updraft_protocol::names::Channel;
 use super::probation::WATCHDOG_MS;
 use super::*;
 use crate::io::samples::release;
-use crate::io::{Activation, Check, Fault, Health, Starter, StepFailure};
+use crate::io::{Activation, FailureCause, HealthPolicy, HealthProbe, StartMethod, StepFailure};
 
 mod any_order;
 mod asking;
@@ -29,18 +29,18 @@ fn spec() -> SubscriptionSpec {
     }
 }
 
-fn trial() -> Trial {
-    let health = Health {
-        check: Check::Http("http://127.0.0.1:1/".to_owned()),
+fn trial() -> ActivationSettings {
+    let health = HealthPolicy {
+        check: HealthProbe::Http("http://127.0.0.1:1/".to_owned()),
         interval_ms: 1_000,
         timeout_ms: 500,
         successes: 2,
         failures: 2,
         probation_ms: 10_000,
     };
-    let starter = Starter::Command(vec!["/bin/start".to_owned()]);
-    Trial {
-        ask: None,
+    let starter = StartMethod::Command(vec!["/bin/start".to_owned()]);
+    ActivationSettings {
+        hook: None,
         activation: Some(Activation { starter, timeout_ms: 5_000 }),
         health: Some(health),
         max_attempts: 3,
@@ -73,7 +73,7 @@ enum Answer {
 /// A disk, a planner that always wants the newest release, and shells that answer when they are told to.
 struct World {
     subscription: Subscription,
-    trial: Trial,
+    trial: ActivationSettings,
     newest: u64,
     now_ms: u64,
     open: Vec<Open>,
@@ -85,8 +85,8 @@ struct World {
     unwritten: Vec<JournalEntry>,
     current: Option<String>,
     journal: Option<JournalEntry>,
-    installed: Option<Installed>,
-    previous: Option<Installed>,
+    installed: Option<InstalledRelease>,
+    previous: Option<InstalledRelease>,
     quarantine: BTreeMap<Digest, String>,
     /// Time that passed in probation since a transaction entered it, as far as anybody watched.
     watched_ms: u64,
@@ -95,7 +95,7 @@ struct World {
     /// Starts of each transaction on its way forward.
     starts: BTreeMap<String, u32>,
     /// What was installed once, and is there still.
-    proved: Vec<Installed>,
+    proved: Vec<InstalledRelease>,
     ends: Vec<EventKind>,
     last_check: Option<bool>,
     transactions: u64,
@@ -103,7 +103,7 @@ struct World {
 }
 
 impl World {
-    fn new(trial: Trial) -> Self {
+    fn new(trial: ActivationSettings) -> Self {
         let found = Recovered { trial: trial.clone(), ..Recovered::default() };
         let subscription = Subscription::restore(spec(), found, 0);
         Self {
@@ -268,11 +268,11 @@ impl World {
             Open::Refused(open) => (*open, Answer::Place, false),
             open => (open, answer, true),
         };
-        let failure = |fault| Err(StepFailure { reason: "it broke".to_owned(), fault });
+        let failure = |fault| Err(StepFailure { reason: "it broke".to_owned(), cause: fault });
         let result = match answer {
-            Answer::Bad => failure(Fault::Release),
-            Answer::Place => failure(Fault::Environment),
-            Answer::Starter if matches!(open, Open::Activate(..)) => failure(Fault::Starter),
+            Answer::Bad => failure(FailureCause::Release),
+            Answer::Place => failure(FailureCause::Environment),
+            Answer::Starter if matches!(open, Open::Activate(..)) => failure(FailureCause::Starter),
             // Steps on disk need nobody.
             Answer::Good | Answer::Starter => Ok(()),
         };
@@ -280,7 +280,7 @@ impl World {
             Open::Stage(transaction) => self.subscription.staged(&transaction, result.map(|()| None), self.now_ms),
             Open::Switch(transaction, release_dir) => {
                 // A tree that was unpacked is there.
-                let result = if answer == Answer::Bad { failure(Fault::Environment) } else { result };
+                let result = if answer == Answer::Bad { failure(FailureCause::Environment) } else { result };
                 if result.is_ok() {
                     self.current = Some(release_dir);
                 }
@@ -366,7 +366,8 @@ impl World {
             runs: self.is_own && self.current.is_some(),
             is_assigned: false,
         };
-        let on_trial = found.journal.as_ref().filter(|line| !line.direction.is_back() && line.state.is_committed_to());
+        let on_trial =
+            found.journal.as_ref().filter(|line| !line.direction.is_rollback() && line.state.is_committed_to());
         let starts = on_trial.filter(|line| line.to.as_ref().map(|to| &to.release_dir) == found.current.as_ref());
         if let Some(line) = starts.filter(|_| found.runs && was_noted) {
             *self.starts.entry(line.transaction.clone()).or_default() += 1;
@@ -414,8 +415,8 @@ impl World {
 
 /// A world in which the node is what is installed.
 fn own_world(max_attempts: u32) -> World {
-    let activation = Some(Activation { starter: Starter::Node, timeout_ms: 5_000 });
-    let mut world = World::new(Trial { activation, max_attempts, ..trial() });
+    let activation = Some(Activation { starter: StartMethod::Node, timeout_ms: 5_000 });
+    let mut world = World::new(ActivationSettings { activation, max_attempts, ..trial() });
     world.is_own = true;
     world
 }

@@ -7,7 +7,7 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::collections::BTreeSet;
 
 /// Own addresses that are remembered. Bounds what interfaces that come and go may leave behind.
-pub(crate) const MAX_OWN: usize = 64;
+pub(crate) const MAX_OWN_ADDRESSES: usize = 64;
 
 /// The IP address that a multiaddress begins with.
 pub fn ip_of(address: &str) -> Option<IpAddr> {
@@ -29,7 +29,7 @@ pub(crate) fn is_tcp(address: &str) -> bool {
 }
 
 /// Whether an own address tells which others are local. A loopback or link-local one does not: all of its kind are.
-pub fn is_of_network(own: IpAddr) -> bool {
+pub fn identifies_network(own: IpAddr) -> bool {
     match own {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local()),
         IpAddr::V6(ip) => !(ip.is_loopback() || ip.is_unicast_link_local()),
@@ -45,8 +45,8 @@ pub(crate) fn is_lan(address: &str, own: &BTreeSet<IpAddr>) -> bool {
 /// The same for an IP address that was seen itself.
 pub fn is_local(ip: IpAddr, own: &BTreeSet<IpAddr>) -> bool {
     match ip {
-        IpAddr::V4(ip) => is_local_v4(ip) || own.iter().any(|own| is_next_to_v4(*own, ip)),
-        IpAddr::V6(ip) => is_local_v6(ip) || own.iter().any(|own| is_next_to_v6(*own, ip)),
+        IpAddr::V4(ip) => is_local_v4(ip) || own.iter().any(|own| is_subnet_v4(*own, ip)),
+        IpAddr::V6(ip) => is_local_v6(ip) || own.iter().any(|own| is_subnet_v6(*own, ip)),
     }
 }
 
@@ -70,12 +70,12 @@ pub fn is_near(address: &str, own: &BTreeSet<IpAddr>) -> bool {
 /// every third byte may be another site.
 fn is_site_v4(own: IpAddr, ip: Ipv4Addr) -> bool {
     let large = |ip: Ipv4Addr| ip.is_private() && ip.octets()[0] != 192;
-    is_next_to_v4(own, ip) || matches!(own, IpAddr::V4(own) if large(ip) && own.octets()[..2] == ip.octets()[..2])
+    is_subnet_v4(own, ip) || matches!(own, IpAddr::V4(own) if large(ip) && own.octets()[..2] == ip.octets()[..2])
 }
 
 /// The first 48 bits of a unique local address are one site (RFC 4193 3.2).
 fn is_site_v6(own: IpAddr, ip: Ipv6Addr) -> bool {
-    is_next_to_v6(own, ip)
+    is_subnet_v6(own, ip)
         || matches!(own, IpAddr::V6(own) if ip.is_unique_local() && own.octets()[..6] == ip.octets()[..6])
 }
 
@@ -88,12 +88,12 @@ fn is_local_v6(ip: Ipv6Addr) -> bool {
 }
 
 /// The first three bytes: nobody tells how large an IPv4 subnet is, and smaller ones are rare.
-fn is_next_to_v4(own: IpAddr, ip: Ipv4Addr) -> bool {
+fn is_subnet_v4(own: IpAddr, ip: Ipv4Addr) -> bool {
     matches!(own, IpAddr::V4(own) if own.octets()[..3] == ip.octets()[..3])
 }
 
 /// An IPv6 subnet has 64 bits (RFC 4291 2.5.1).
-fn is_next_to_v6(own: IpAddr, ip: Ipv6Addr) -> bool {
+fn is_subnet_v6(own: IpAddr, ip: Ipv6Addr) -> bool {
     matches!(own, IpAddr::V6(own) if own.octets()[..8] == ip.octets()[..8])
 }
 
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_of_an_own_address_are_local() {
+    fn the_subnet_of_an_own_address_is_local() {
         let own = own(&["198.51.100.1", "2001:db8:1:2::1"]);
         assert!(is_lan("/ip4/198.51.100.200/tcp/1", &own));
         assert!(!is_lan("/ip4/198.51.101.1/tcp/1", &own));

@@ -9,11 +9,11 @@ use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 
-use super::{Installed, PushedRole};
+use super::{InstalledRelease, PushedRole};
 
 /// A request of an operator. If it is refused, the only effect is [`super::Effect::Refused`].
 #[derive(Debug, Clone)]
-pub enum Command {
+pub enum OperatorCommand {
     /// Download an artifact, installed or not.
     Fetch(Arc<Release>),
     /// Install the offered release now, even if it failed here before.
@@ -24,7 +24,7 @@ pub enum Command {
         /// Do not wait for the rollout or for maintenance.
         skip_rollout: bool,
         /// A number of its own, under which a subscription says how it ended.
-        wish: u64,
+        request_id: u64,
     },
     /// Go back to an earlier release.
     RollBack {
@@ -34,9 +34,9 @@ pub enum Command {
         /// Keep the version that is left from being installed again.
         hold: bool,
         /// The releases that each install directory still has.
-        kept: BTreeMap<String, Vec<Installed>>,
+        kept: BTreeMap<String, Vec<InstalledRelease>>,
         /// As for `Install`.
-        wish: u64,
+        request_id: u64,
     },
     /// Keep a version from being installed; `None` for all versions.
     Hold {

@@ -4,12 +4,12 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::outcome::{Attempt, Outcome, if_understood};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport, if_understood};
 use updraft_protocol::time::UtcTime;
 
 /// A device, and what it follows.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Device {
+pub struct DeviceKey {
     pub product: Product,
     pub channel: Channel,
     /// The device's name for itself.
@@ -19,7 +19,7 @@ pub struct Device {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeviceInput {
     /// It asks for an update.
-    Asked(Device),
+    Polled(DeviceKey),
     /// It says how an install went.
     Reported(DeviceReport),
 }
@@ -27,12 +27,12 @@ pub enum DeviceInput {
 /// What a device says about an install.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceReport {
-    pub device: Device,
+    pub device: DeviceKey,
     /// The version of the release, and its artifact.
     pub version: Version,
     pub artifact: Digest,
     /// How far the install came.
-    pub outcome: Outcome,
+    pub outcome: InstallOutcome,
     /// The device's words.
     pub text: String,
 }
@@ -46,7 +46,7 @@ pub struct DeviceRecord {
     pub ended: Vec<Version>,
     /// Its last install.
     #[serde(default, deserialize_with = "if_understood")]
-    pub last: Option<Attempt>,
+    pub last: Option<InstallReport>,
     /// When it last asked for an update or reported one, within half a day.
     pub seen: Option<UtcTime>,
 }

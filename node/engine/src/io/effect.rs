@@ -15,13 +15,13 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
 use super::{
-    Device, DeviceRecord, Event, Hold, InstallEffect, JournalEntry, NodeRecord, PatchStep, PushEffect, Refusal,
-    SwarmEffect, Turn,
+    CommandRefusal, DeviceKey, DeviceRecord, HoldChange, InstallEffect, JournalEntry, NodeEvent, NodeRecord, PatchStep,
+    PushEffect, SwarmEffect, TurnRecord,
 };
 
 /// A file to be kept. Saved in the order given; a crash between any two does no harm.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Save {
+pub enum SaveItem {
     /// Metadata, by file name.
     Metadata {
         /// File name, for example `7.snapshot.json`.
@@ -37,7 +37,7 @@ pub enum Save {
         bytes: Vec<u8>,
     },
     /// What the set that follows teaches for good.
-    Memory(Learned),
+    Memory(LearnedFacts),
     /// This directory holds the newest metadata that was signed: it is the original, and no restored copy.
     Original,
 }
@@ -50,8 +50,8 @@ pub enum Effect {
     /// For the thread that keeps files and the database.
     Store(StoreEffect),
     /// Answer a metadata request from the store.
-    AnswerFromStore {
-        /// From [`super::SwarmInput::MetaAsked`].
+    RespondFromStore {
+        /// From [`super::SwarmInput::MetaRequested`].
         channel: u64,
         file: MetaFile,
     },
@@ -60,9 +60,9 @@ pub enum Effect {
     /// For the installer shell.
     Install { directory: String, effect: InstallEffect },
     /// A product is assigned to this machine: look where it goes, and what is there. `Engine::followed` takes the answer.
-    Follow { product: Product, channel: Channel },
+    Subscribe { product: Product, channel: Channel },
     /// To be remembered before what follows is begun.
-    Hold(Hold),
+    Hold(HoldChange),
     /// For a pushed release.
     Push(PushEffect),
     /// Sign a pause, unless the channel points to another version by now.
@@ -81,18 +81,18 @@ pub enum Effect {
     /// Another running machine has this node's key: start again with a new one.
     RenewIdentity,
     /// Another seed seems to have the keys of this one: an alarm, unless that one is in charge by now. `head`: it signed this.
-    SecondSeed { alarm: Event, head: Option<u64> },
+    DuplicateSeed { alarm: NodeEvent, head: Option<u64> },
     /// A command of the operator is refused. The only effect of that command.
-    Refused(Refusal),
+    Refused(CommandRefusal),
     /// Tell people.
-    Event(Event),
+    Event(NodeEvent),
 }
 
 /// What is to be kept or removed on disk. Done in the order given.
 #[derive(Debug, Clone)]
 pub enum StoreEffect {
     /// Keep these files, in order.
-    Save(Vec<Save>),
+    Save(Vec<SaveItem>),
     /// Open or create an artifact in the store. Answered by `ArtifactOpened`.
     Open {
         manifest: Arc<Manifest>,
@@ -113,14 +113,14 @@ pub enum StoreEffect {
         tree: Option<(String, String)>,
     },
     /// Remember where a peer was reached.
-    RememberPeer {
+    SavePeer {
         peer: PeerId,
         /// Its dialable addresses.
         addresses: Vec<String>,
         /// Everybody who is connected now, and must not be forgotten for it.
         connected: Vec<PeerId>,
     },
-    RememberBan(Ban),
+    SaveBan(PeerBan),
     ForgetBan {
         peer: PeerId,
     },
@@ -139,24 +139,24 @@ pub enum StoreEffect {
         artifact: Digest,
     },
     /// Remove small files that nothing names any more, but for the last of them.
-    KeepSmallFiles {
+    PruneSmallFiles {
         /// Those that stay.
         named: BTreeSet<Digest>,
     },
     /// In place of what was kept before.
-    KeepMembership(Membership),
-    /// Keep that it is the turn of a machine to install, or is not any more. Answered by [`super::Input::TurnKept`] when it is
+    SaveMembership(MembershipRecord),
+    /// Keep that it is the turn of a machine to install, or is not any more. Answered by [`super::Input::TurnSaved`] when it is
     /// on disk.
-    KeepTurn {
+    SaveTurn {
         peer: PeerId,
-        turn: Option<Turn>,
+        turn: Option<TurnRecord>,
         /// Grows with every change.
         number: u64,
     },
-    KeepDevice(Device, DeviceRecord),
-    ForgetDevice(Device),
+    SaveDevice(DeviceKey, DeviceRecord),
+    ForgetDevice(DeviceKey),
     /// Keep what is known of nodes.
-    Nodes {
+    SaveNodes {
         /// New or changed.
         kept: Vec<(PeerId, NodeRecord)>,
         /// Not remembered any more.
@@ -166,7 +166,7 @@ pub enum StoreEffect {
 
 /// What a node keeps of who belongs to the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Membership {
+pub struct MembershipRecord {
     /// Its own grant.
     pub grant: Option<Signed>,
     /// All that was shut out.
@@ -188,7 +188,7 @@ impl From<SwarmEffect> for Effect {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ban {
+pub struct PeerBan {
     #[serde(rename = "peer_id")]
     pub peer: PeerId,
     /// What the peer did, such as "sent a wrong piece".
@@ -203,16 +203,16 @@ pub struct Ban {
 
 /// What must be on disk before the set that taught it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Learned {
+pub struct LearnedFacts {
     /// Releases seen for the first time: target path, SHA-256 of the signed entry.
     pub targets: Vec<(String, Digest)>,
     /// Floors that are new or higher.
-    pub floors: Vec<(Product, Floor)>,
+    pub floors: Vec<(Product, SecurityFloor)>,
     /// When the newest believable head was signed.
     pub signed_at: Option<UtcTime>,
 }
 
-impl Learned {
+impl LearnedFacts {
     /// Whether there is nothing to keep.
     pub fn is_empty(&self) -> bool {
         self.targets.is_empty() && self.floors.is_empty() && self.signed_at.is_none()
@@ -221,7 +221,7 @@ impl Learned {
 
 /// A security floor and where it comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Floor {
+pub struct SecurityFloor {
     /// No version below may be installed.
     pub version: Version,
     /// The root under whose targets key it was signed. Once a later root takes that key away, the

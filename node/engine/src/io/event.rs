@@ -8,7 +8,7 @@ use updraft_protocol::time::UtcTime;
 
 /// What a node tells people: its log, `updraft events`, `updraft history`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
+pub struct NodeEvent {
     /// What happened, one word in snake case.
     pub kind: EventKind,
     pub product: Option<Product>,

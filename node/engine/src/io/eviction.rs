@@ -19,10 +19,10 @@ const V6_SITE_BITS: u32 = 48;
 const V6_SUBNET_BITS: u32 = 64;
 
 /// The networks of a remote address, the widest first; two unspecified addresses where there is none.
-pub type Networks = [IpAddr; 2];
+pub type NetworkPrefixes = [IpAddr; 2];
 
 /// The networks that an address belongs to.
-pub fn networks(ip: Option<IpAddr>) -> Networks {
+pub fn networks(ip: Option<IpAddr>) -> NetworkPrefixes {
     let v6 = |bits: u128, kept: u32| IpAddr::V6((bits >> (128 - kept) << (128 - kept)).into());
     match ip.map(|ip| ip.to_canonical()) {
         Some(IpAddr::V4(ip)) => {
@@ -36,7 +36,7 @@ pub fn networks(ip: Option<IpAddr>) -> Networks {
 
 /// The entry to drop: of the largest group the one with the lowest `idle` value, which is a time of last use or
 /// anything else that orders entries by how little they would be missed. `None` if there are no entries.
-pub fn to_drop<K, G: Ord + Copy, I: Ord, const LEVELS: usize>(
+pub fn to_evict<K, G: Ord + Copy, I: Ord, const LEVELS: usize>(
     entries: impl IntoIterator<Item = (K, [G; LEVELS], I)>,
 ) -> Option<K> {
     let mut left: Vec<(K, [G; LEVELS], I)> = entries.into_iter().collect();
@@ -55,15 +55,15 @@ pub fn to_drop<K, G: Ord + Copy, I: Ord, const LEVELS: usize>(
 mod tests {
     use super::*;
 
-    fn of(ip: &str) -> Networks {
+    fn of(ip: &str) -> NetworkPrefixes {
         networks(Some(ip.parse().expect("an address")))
     }
 
     #[test]
-    fn the_largest_group_gives_way_and_in_it_the_entry_that_was_idle_longest() {
+    fn the_longest_idle_entry_of_the_largest_group_is_evicted() {
         let entries = [("fleet", 'a', 1), ("old", 'b', 3), ("older", 'b', 2), ("new", 'b', 4)];
         let drop = |entries: &[(&'static str, char, u64)]| {
-            to_drop(entries.iter().map(|(name, group, since)| (*name, [*group], *since)))
+            to_evict(entries.iter().map(|(name, group, since)| (*name, [*group], *since)))
         };
         assert_eq!(drop(&entries), Some("older"));
         assert_eq!(drop(&entries[..2]), Some("fleet"), "of equal groups the idlest");
@@ -74,15 +74,15 @@ mod tests {
     fn a_machine_with_many_addresses_of_one_subnet_is_one_network() {
         let crowd = (0..200).map(|host| (host, of(&format!("198.51.100.{host}")), 1_000 + host));
         let honest = [(900, of("192.0.2.1"), 0), (901, of("203.0.113.7"), 1)];
-        assert_eq!(to_drop(crowd.chain(honest)), Some(0));
+        assert_eq!(to_evict(crowd.chain(honest)), Some(0));
         let site = (0..200).map(|subnet| (subnet, of(&format!("2001:db8:1:{subnet:x}::1")), 1_000 + subnet));
-        assert_eq!(to_drop(site.chain(honest)), Some(0));
+        assert_eq!(to_evict(site.chain(honest)), Some(0));
     }
 
     #[test]
-    fn a_neighbour_in_the_subnet_of_a_crowd_keeps_its_place() {
+    fn a_neighbour_in_a_crowded_subnet_keeps_its_slot() {
         let crowd = (0..50).map(|number| (number, of("198.51.100.66"), 100 + number));
-        assert_eq!(to_drop(crowd.chain([(900, of("198.51.100.7"), 0)])), Some(0));
+        assert_eq!(to_evict(crowd.chain([(900, of("198.51.100.7"), 0)])), Some(0));
     }
 
     #[test]

@@ -13,8 +13,8 @@ use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::BlockRange;
 
 use super::{
-    Command, Device, DeviceInput, DeviceRecord, InstallAnswer, NodeRecord, PushInput, Settings, StepFailure,
-    SwarmInput, Turn,
+    DeviceInput, DeviceKey, DeviceRecord, InstallResponse, LiveSettings, NodeRecord, OperatorCommand, PushInput,
+    StepFailure, SwarmInput, TurnRecord,
 };
 
 /// Milliseconds between two looks at the clocks after which this process or the machine must have slept. Also how far the two
@@ -50,15 +50,15 @@ impl Now {
     }
 }
 
-/// What an earlier run of the node left, beside what [`crate::Restored`] needs.
+/// What an earlier run of the node left, beside what [`crate::RestoredState`] needs.
 #[derive(Debug, Clone, Default)]
-pub struct Remembered {
+pub struct SavedState {
     /// The nodes of the fleet.
     pub nodes: Vec<(PeerId, NodeRecord)>,
     /// The machines whose turn it is to install.
-    pub turns: BTreeMap<PeerId, Turn>,
+    pub turns: BTreeMap<PeerId, TurnRecord>,
     /// Devices that take their updates from this node.
-    pub devices: Vec<(Device, DeviceRecord)>,
+    pub devices: Vec<(DeviceKey, DeviceRecord)>,
     /// Artifacts that an operator asked for, and until when each stays.
     pub pins: Vec<(Digest, UtcTime)>,
     /// Artifacts that the store cannot open because their manifests are damaged, and their bytes.
@@ -72,11 +72,11 @@ pub struct Remembered {
 pub enum Input {
     Tick,
     /// An operator asks for something.
-    Operator(Command),
+    Operator(OperatorCommand),
     /// Other settings hold from now on.
-    Configure(Box<Settings>),
+    Configure(Box<LiveSettings>),
     /// What an earlier run of the node left. Given once, right after the start.
-    Remembered(Box<Remembered>),
+    Restore(Box<SavedState>),
     /// The node stops: everything that is not saved yet is to be saved.
     Stopping,
     /// The HTTP server sent this many bytes that count against the upload limit.
@@ -98,7 +98,7 @@ pub enum Input {
         result: Result<Bitmap, String>,
     },
     /// The disk of the store lacks so many bytes for something that is wanted.
-    NoRoom {
+    NoSpace {
         bytes: u64,
     },
     /// An artifact was packed here. It stays for a while, even if no metadata names it.
@@ -146,12 +146,12 @@ pub enum Input {
     /// signed.
     Revoked(Vec<Signed>),
     /// It is on disk whose turn it is, as of the change with this number.
-    TurnKept(u64),
+    TurnSaved(u64),
     /// Something that a push waited for.
     Push(PushInput),
     /// The installer shell took a step.
     Install {
         directory: String,
-        answer: InstallAnswer,
+        response: InstallResponse,
     },
 }

@@ -7,9 +7,9 @@ use updraft_protocol::names::Product;
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 
-use super::{Activation, Ask, Check, PatchStep};
+use super::{Activation, HealthProbe, PatchStep, PreInstallHook};
 
-/// One step of an install, for the installer. After a crash the same step may come again. Some have an [`InstallAnswer`].
+/// One step of an install, for the installer. After a crash the same step may come again. Some have an [`InstallResponse`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InstallEffect {
     /// Unpack into `staging/<transaction>` and rename it to `releases/<release_dir>`.
@@ -24,13 +24,13 @@ pub enum InstallEffect {
         allow_setuid: bool,
     },
     /// Ask a program of the machine whether what runs may be replaced now.
-    Ask {
+    RunHook {
         transaction: String,
         /// What would replace it, below `releases/`.
         release_dir: String,
-        ask: Ask,
+        hook: PreInstallHook,
         /// With the new version.
-        subject: Subject,
+        context: HookContext,
     },
     /// Point `current` at `releases/<release_dir>`.
     Switch {
@@ -44,7 +44,7 @@ pub enum InstallEffect {
     Activate {
         transaction: String,
         activation: Activation,
-        subject: Subject,
+        context: HookContext,
         /// It was not installed until now: what its starter changes in it belongs to it.
         is_first: bool,
     },
@@ -53,10 +53,10 @@ pub enum InstallEffect {
         transaction: String,
         /// Tells the answer to this check from another's.
         number: u32,
-        check: Check,
+        check: HealthProbe,
         /// Milliseconds that it may take.
         timeout_ms: u64,
-        subject: Subject,
+        context: HookContext,
         /// As for `Activate`.
         is_first: bool,
     },
@@ -78,7 +78,7 @@ pub enum InstallEffect {
 
 /// How a step that the installer shell was told to take ended.
 #[derive(Debug, Clone)]
-pub enum InstallAnswer {
+pub enum InstallResponse {
     /// Unpacking ended.
     Staged {
         transaction: String,
@@ -86,9 +86,9 @@ pub enum InstallAnswer {
         result: Result<Option<String>, StepFailure>,
     },
     /// The program was asked.
-    Asked {
+    HookEnded {
         transaction: String,
-        result: Result<(), NotNow>,
+        result: Result<(), HookDeferral>,
         /// The end of what it said.
         output: String,
     },
@@ -113,7 +113,7 @@ pub enum InstallAnswer {
     Inspected {
         /// The tree, below `releases/`.
         release_dir: String,
-        found: Inspection,
+        found: TreeInspection,
     },
     /// The product is gone from the directory.
     Removed {
@@ -124,7 +124,7 @@ pub enum InstallAnswer {
 
 /// What a command of the operator is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Subject {
+pub struct HookContext {
     pub product: Product,
     /// The version that `current` points at.
     pub version: Version,
@@ -133,7 +133,7 @@ pub struct Subject {
 
 /// A program of the machine does not want to be disturbed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NotNow {
+pub struct HookDeferral {
     /// How it said so, or why it gave no answer.
     pub reason: String,
     /// Since when it has said so of this release.
@@ -145,7 +145,7 @@ pub struct NotNow {
 /// A version, or everything, is kept from being installed in a directory, or not any more. A person waits for
 /// it, and it must not wait for what is being unpacked; but what follows from it does wait for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hold {
+pub struct HoldChange {
     pub directory: String,
     pub product: Product,
     /// Which version; everything where there is none.
@@ -156,7 +156,7 @@ pub struct Hold {
 
 /// What is wrong with an installed tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Damage {
+pub struct TreeDamage {
     /// Nothing can be started from it.
     pub is_gone: bool,
     /// What is missing or damaged, for people.
@@ -165,9 +165,9 @@ pub struct Damage {
 
 /// What was found in an installed tree.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Inspection {
+pub struct TreeInspection {
     /// None: nothing is missing, and nothing was changed but by somebody.
-    pub damage: Option<Damage>,
+    pub damage: Option<TreeDamage>,
     /// Files of the release that somebody changed, for people.
     pub changed: Option<String>,
     /// Files in the tree that the release did not bring, for people.
@@ -181,18 +181,18 @@ pub struct Inspection {
 pub struct StepFailure {
     /// The sentence for people.
     pub reason: String,
-    pub fault: Fault,
+    pub cause: FailureCause,
 }
 
 /// What is at fault when a step failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum FailureCause {
     /// What was to be installed: trying again cannot help.
     Release,
     /// Something on the machine: no permission, a file that changed meanwhile. It is tried again.
     Environment,
     /// A disk without room. It is tried again, too, and a patch is not given up for it: a whole release needs more.
-    Room,
+    NoSpace,
     /// What starts releases here: it could not even be asked, so that nothing was started and nothing ended.
     /// It says nothing about the release.
     Starter,

@@ -4,13 +4,13 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
-use updraft_protocol::outcome::{Attempt, if_understood};
+use updraft_protocol::outcome::{InstallReport, if_understood};
 
 use super::EventKind;
 
 /// A release that is on disk, unpacked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Installed {
+pub struct InstalledRelease {
     pub version: Version,
     pub artifact: Digest,
     /// Its name below `releases/`.
@@ -20,7 +20,7 @@ pub struct Installed {
 /// Which way an attempt goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Direction {
+pub enum InstallDirection {
     /// To a release that the channel offers.
     Forward,
     /// Back from a release that did not prove itself.
@@ -31,9 +31,9 @@ pub enum Direction {
     BackUntried,
 }
 
-impl Direction {
+impl InstallDirection {
     /// Going back, not forward.
-    pub fn is_back(self) -> bool {
+    pub fn is_rollback(self) -> bool {
         self != Self::Forward
     }
 }
@@ -47,13 +47,13 @@ pub struct JournalEntry {
     pub state: InstallState,
     pub transaction: String,
     /// What is left.
-    pub from: Option<Installed>,
+    pub from: Option<InstalledRelease>,
     /// What is being installed, or comes back.
-    pub to: Option<Installed>,
+    pub to: Option<InstalledRelease>,
     /// Starts of `to` that were tried, this one included.
     pub attempts: u32,
     /// Which way it goes.
-    pub direction: Direction,
+    pub direction: InstallDirection,
     /// Milliseconds of probation that are left, in probation. Counted down by elapsed time and not by the
     /// wall clock, so that setting the clock neither ends nor prolongs it.
     pub remaining_ms: Option<u64>,
@@ -61,7 +61,7 @@ pub struct JournalEntry {
     pub reason: Option<String>,
     /// What a seed hears of installs in this directory.
     #[serde(default, deserialize_with = "if_understood")]
-    pub last: Option<Attempt>,
+    pub last: Option<InstallReport>,
     /// What changes together with this line.
     #[serde(skip)]
     pub outcome: Option<AttemptOutcome>,
@@ -70,14 +70,14 @@ pub struct JournalEntry {
 /// What an attempt, or a part of it, came to. Written in one transaction with its journal line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttemptOutcome {
-    /// `Installed`, `RolledBack` or `InstallFailed`.
+    /// `InstalledRelease`, `RolledBack` or `InstallFailed`.
     pub kind: EventKind,
     /// About which version: the one that runs now, or the one that failed.
     pub version: Version,
     /// In a sentence, for people.
     pub text: String,
     /// What runs from now on, and what there is to go back to; `None` leaves that as it was.
-    pub installed: Option<(Installed, Option<Installed>)>,
+    pub installed: Option<(InstalledRelease, Option<InstalledRelease>)>,
     /// An artifact that failed, and what it did.
     pub quarantine: Option<(Digest, String)>,
 }

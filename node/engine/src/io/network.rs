@@ -6,7 +6,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{Door, Member, Refusal};
 use updraft_protocol::meta::{MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::{BlockRange, Control};
+use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
 /// What the network shell reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,17 +48,17 @@ pub enum SwarmInput {
         source: DiscoverySource,
     },
     /// A peer told at which address it sees the listening port of this node.
-    SeenAt { peer: PeerId, address: String },
+    ObservedAt { peer: PeerId, address: String },
     /// A dial found another peer at an address than the one that was expected. [`SwarmInput::DialFailed`] follows if no
     /// other address works.
-    FoundInstead {
+    WrongPeer {
         expected: PeerId,
         /// Who answered.
         found: PeerId,
         address: String,
     },
     /// A control message arrived.
-    Control { peer: PeerId, message: Control },
+    Control { peer: PeerId, message: ControlMessage },
     /// A block that was asked for arrived and went to the store.
     BlockArrived {
         peer: PeerId,
@@ -68,7 +68,7 @@ pub enum SwarmInput {
         outcome: BlockOutcome,
     },
     /// The store has proof that a peer sent wrong bytes: they are not those of the piece as it was signed.
-    Lied { peer: PeerId, piece: u32 },
+    CorruptPiece { peer: PeerId, piece: u32 },
     /// A block arrived that nobody wants; it was read and dropped.
     BlockUnwanted {
         peer: PeerId,
@@ -87,14 +87,14 @@ pub enum SwarmInput {
         reason: String,
     },
     /// A peer asks for a metadata file.
-    MetaAsked {
-        /// Identifies the stream in [`super::SwarmEffect::MetaAnswer`].
+    MetaRequested {
+        /// Identifies the stream in [`super::SwarmEffect::RespondMeta`].
         channel: u64,
         peer: PeerId,
         request: MetaRequest,
     },
     /// An answer to a metadata request of ours, or why there is none.
-    MetaAnswered {
+    MetaResponded {
         /// The number that the request had.
         request_id: u64,
         peer: PeerId,
@@ -109,7 +109,7 @@ pub enum DiscoverySource {
     /// Multicast DNS on a local link.
     Mdns,
     /// Its own word.
-    Itself {
+    Identify {
         /// The remote end's multiaddress.
         remote: String,
     },
@@ -130,7 +130,7 @@ pub enum BlockOutcome {
     /// It was already there; nothing changed.
     Duplicate,
     /// The same, and all of this piece is there and right.
-    Held(u32),
+    AlreadyVerified(u32),
     /// The disk refused it.
     Failed(String),
 }
@@ -139,7 +139,7 @@ pub enum BlockOutcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwarmEffect {
     /// From now on, let nodes in by these rules. Connections that are open stay.
-    LetIn(Arc<Door>),
+    SetAdmission(Arc<Door>),
     /// Dial a peer at these multiaddresses (concurrently). Answered by `Connected` or `DialFailed`.
     Dial {
         /// Checked against the remote's key.
@@ -149,12 +149,12 @@ pub enum SwarmEffect {
     },
     /// Dial a peer that dials this node at the same moment, from the port that this node listens on. Answered by
     /// `Connected`, or not at all.
-    Meet {
+    HolePunch {
         peer: PeerId,
         /// Multiaddresses of TCP.
         addresses: Vec<String>,
         /// This node is the client of the connection, although both dial.
-        leads: bool,
+        is_client: bool,
     },
     /// Tell all peers that others reach this node at an address, or that they do not any more.
     Announce { address: String, is_valid: bool },
@@ -165,7 +165,7 @@ pub enum SwarmEffect {
     /// Let a banned peer back in.
     Unban { peer: PeerId },
     /// Send a control message other than `Request` and `Cancel`.
-    Control { peer: PeerId, message: Control },
+    Control { peer: PeerId, message: ControlMessage },
     /// Ask for a block, and accept it from that peer until it arrives or is cancelled. The peer may be a web seed.
     Request {
         peer: PeerId,
@@ -201,15 +201,15 @@ pub enum SwarmEffect {
         block: BlockRange,
     },
     /// Ask a peer for a metadata file.
-    MetaAsk {
+    RequestMeta {
         /// Our number for the request.
         request_id: u64,
         peer: PeerId,
         request: MetaRequest,
     },
     /// Answer a peer's metadata request.
-    MetaAnswer {
-        /// From [`super::SwarmInput::MetaAsked`].
+    RespondMeta {
+        /// From [`super::SwarmInput::MetaRequested`].
         channel: u64,
         response: MetaResponse,
     },

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::push::Push;
+use updraft_protocol::push::PushRequest;
 use updraft_protocol::release::Release;
 
 /// A signed role that a publisher pushes to the seeds.
 #[derive(Debug, Clone)]
 pub struct PushedRole {
-    pub push: Push,
+    pub push: PushRequest,
     /// The role: the exact bytes that the push describes.
     pub file: Vec<u8>,
     /// The release that is new in it.
@@ -38,7 +38,7 @@ pub enum PushEffect {
         number: u64,
         /// Who pushed it, for people.
         peer: PeerId,
-        push: Push,
+        push: PushRequest,
         /// The role, exact bytes.
         file: Vec<u8>,
     },

@@ -2,7 +2,7 @@
 
 /// The texts are for people.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum CommandRefusal {
     /// It is as the operator wants it already.
     #[error("{0}")]
     NothingToDo(String),
@@ -13,7 +13,7 @@ pub enum Refusal {
     Other(String),
 }
 
-impl From<String> for Refusal {
+impl From<String> for CommandRefusal {
     fn from(text: String) -> Self {
         Self::Other(text)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, ReleaseId};
-use updraft_protocol::release::{Content, Format, ManifestRef, Notes, Release};
+use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release, ReleaseContent, ReleaseNotes};
 
 /// Release 1.`minor`.0 of the product `app`.
 pub(crate) fn release(minor: u64) -> Arc<Release> {
@@ -18,12 +18,12 @@ pub(crate) fn release(minor: u64) -> Arc<Release> {
         path,
         artifact: digest("artifact"),
         length: 8,
-        format: Format::TarZst,
-        content: Content { sha256: digest("content"), length: 100, entries: 3 },
+        format: ArtifactFormat::TarZst,
+        content: ReleaseContent { sha256: digest("content"), length: 100, entries: 3 },
         manifest: ManifestRef { sha256: digest("manifest"), length: 64 },
         channels: [Channel::stable()].into(),
         min_from: None,
-        notes: Notes::None,
+        notes: ReleaseNotes::None,
         critical: false,
         attributes: BTreeMap::new(),
     })

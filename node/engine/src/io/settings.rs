@@ -2,20 +2,20 @@
 
 use updraft_protocol::node_status::{Label, Labels};
 
-use super::{Window, Zone};
+use super::{TimeWindow, ZoneOffsets};
 
 /// Connections that a node may have by default.
-const MAX_PEERS: usize = 64;
+const DEFAULT_MAX_PEERS: usize = 64;
 /// Releases of a channel that a mirror keeps by default: the current one and the one before it.
-const KEPT_RELEASES: u32 = 2;
+const DEFAULT_KEEP_RELEASES: u32 = 2;
 /// Seconds after which a machine counts as gone by default: a week. Each connects at least once a day.
-const GONE_S: i64 = 7 * 86_400;
+const DEFAULT_GONE_AFTER_S: i64 = 7 * 86_400;
 
 /// Settings that need no restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct LiveSettings {
     /// How fast the node may send and receive, and when.
-    pub limits: Limits,
+    pub limits: BandwidthLimits,
     /// Percent of one copy of each artifact that may leave this node; `None` for no limit.
     pub egress_budget_percent: Option<u32>,
     /// Bytes of artifacts beyond which a mirror keeps fewer old releases. It always keeps the current release, the one
@@ -24,7 +24,7 @@ pub struct Settings {
     /// Releases that a mirror keeps of each channel, at least one.
     pub keep_releases: u32,
     /// When installs may begin.
-    pub maintenance: Maintenance,
+    pub maintenance: MaintenanceSchedule,
     /// Connections that the node may have.
     pub max_peers: usize,
     /// The name of the place where the machine is, if addresses do not tell who else is there.
@@ -37,17 +37,17 @@ pub struct Settings {
     pub labels: Labels,
 }
 
-impl Default for Settings {
+impl Default for LiveSettings {
     fn default() -> Self {
         Self {
-            limits: Limits::default(),
+            limits: BandwidthLimits::default(),
             egress_budget_percent: None,
             cache_limit_bytes: None,
-            keep_releases: KEPT_RELEASES,
-            maintenance: Maintenance::default(),
-            max_peers: MAX_PEERS,
+            keep_releases: DEFAULT_KEEP_RELEASES,
+            maintenance: MaintenanceSchedule::default(),
+            max_peers: DEFAULT_MAX_PEERS,
             site: None,
-            gone_after_s: GONE_S,
+            gone_after_s: DEFAULT_GONE_AFTER_S,
             name: None,
             labels: Labels::new(),
         }
@@ -56,29 +56,29 @@ impl Default for Settings {
 
 /// What may pass in a second. None: no cap. 0: nothing passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Caps {
+pub struct RateCaps {
     pub upload_bytes_per_second: Option<u64>,
     pub download_bytes_per_second: Option<u64>,
 }
 
 /// What an operator said about rates.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Limits {
+pub struct BandwidthLimits {
     /// Caps that always hold.
-    pub always: Caps,
+    pub always: RateCaps,
     /// Hours in which lower ones hold. The lowest of all that hold at a time is in force.
-    pub windows: Vec<Window>,
+    pub windows: Vec<TimeWindow>,
     /// By whose clock the windows open.
-    pub zone: Zone,
+    pub zone: ZoneOffsets,
     /// Peers of the local network are not held back, and what passes between them does not count.
     pub lan_exempt: bool,
 }
 
 /// What an operator said about maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Maintenance {
+pub struct MaintenanceSchedule {
     /// Hours in which installs may begin; empty: at any time.
-    pub windows: Vec<Window>,
+    pub windows: Vec<TimeWindow>,
     /// By whose clock.
-    pub zone: Zone,
+    pub zone: ZoneOffsets,
 }

@@ -4,89 +4,89 @@
 //! blamed for it.
 
 /// Thousandths of a token: what one token a second comes to in a millisecond.
-const PARTS: i128 = 1_000;
+const MILLIS_PER_TOKEN: i128 = 1_000;
 
-fn parts(tokens: u64) -> i128 {
-    i128::from(tokens) * PARTS
+fn millitokens(tokens: u64) -> i128 {
+    i128::from(tokens) * MILLIS_PER_TOKEN
 }
 
 /// What a bucket holds and how fast it fills.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rate {
+pub struct TokenRate {
     /// Tokens that come every second.
     pub per_second: u64,
     /// Tokens of a full bucket: what may pass at once.
     pub burst: u64,
 }
 
-impl Rate {
-    /// So many bytes a second, for blocks that [`TokenBucket::pass`]: a fifth of a second's at once. Of nothing,
+impl TokenRate {
+    /// So many bytes a second, for blocks that [`TokenBucket::overdraw`]: a fifth of a second's at once. Of nothing,
     /// nothing passes.
     pub fn bytes(per_second: u64) -> Self {
         Self { per_second, burst: per_second.div_ceil(5) }
     }
 
     /// Parts of a full bucket.
-    fn most(&self) -> i128 {
-        parts(self.burst)
+    fn capacity(&self) -> i128 {
+        millitokens(self.burst)
     }
 }
 
 /// Tokens that are left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TokenBucket {
-    rate: Rate,
+    rate: TokenRate,
     /// In thousandths, so that a millisecond at one token a second counts. Less than nothing where more was taken.
-    parts: i128,
+    balance: i128,
     filled_ms: u64,
 }
 
 impl TokenBucket {
-    pub fn full(rate: Rate, now_ms: u64) -> Self {
-        Self { rate, parts: rate.most(), filled_ms: now_ms }
+    pub fn full(rate: TokenRate, now_ms: u64) -> Self {
+        Self { rate, balance: rate.capacity(), filled_ms: now_ms }
     }
 
     /// Takes `count` tokens; false, and takes none, where there are fewer.
     pub fn take(&mut self, count: u64, now_ms: u64) -> bool {
-        self.fill(now_ms);
-        let left = self.parts - parts(count);
+        self.refill(now_ms);
+        let left = self.balance - millitokens(count);
         if left >= 0 {
-            self.parts = left;
+            self.balance = left;
         }
         left >= 0
     }
 
     /// Whether anything is left.
-    pub fn is_open(&mut self, now_ms: u64) -> bool {
-        self.fill(now_ms);
-        self.parts > 0
+    pub fn has_tokens(&mut self, now_ms: u64) -> bool {
+        self.refill(now_ms);
+        self.balance > 0
     }
 
     /// Takes `count` tokens where anything is left; what is missing is taken from those that come. So whoever needs
     /// many waits no longer than those who need few.
-    pub fn pass(&mut self, count: u64, now_ms: u64) -> bool {
-        let is_open = self.is_open(now_ms);
-        if is_open {
-            self.owe(count, now_ms);
+    pub fn overdraw(&mut self, count: u64, now_ms: u64) -> bool {
+        let has_tokens = self.has_tokens(now_ms);
+        if has_tokens {
+            self.charge(count, now_ms);
         }
-        is_open
+        has_tokens
     }
 
     /// Puts back `count` tokens that were taken for nothing.
-    pub fn put_back(&mut self, count: u64) {
-        self.parts = self.parts.saturating_add(parts(count)).min(self.rate.most());
+    pub fn refund(&mut self, count: u64) {
+        self.balance = self.balance.saturating_add(millitokens(count)).min(self.rate.capacity());
     }
 
     /// Takes `count` tokens, there or not: what is missing is taken from those that come.
-    pub fn owe(&mut self, count: u64, now_ms: u64) {
-        self.fill(now_ms);
-        self.parts = self.parts.saturating_sub(parts(count));
+    pub fn charge(&mut self, count: u64, now_ms: u64) {
+        self.refill(now_ms);
+        self.balance = self.balance.saturating_sub(millitokens(count));
     }
 
     /// The first millisecond at which [`Self::take`] gives `count` tokens, as far as is known now; `None`
     /// where it never will: more than a full bucket, or a bucket that is not filled any more.
     pub fn next_ms(&self, count: u64) -> Option<u64> {
-        let missing = u128::try_from(parts(count).saturating_sub(self.parts)).unwrap_or(0);
+        let missing = u128::try_from(millitokens(count).saturating_sub(self.balance)).unwrap_or(0);
         if missing == 0 {
             return Some(self.filled_ms);
         }
@@ -98,16 +98,16 @@ impl TokenBucket {
     }
 
     /// Goes on with another rate. What is in the bucket stays, as far as the new one holds it.
-    pub fn set_rate(&mut self, rate: Rate, now_ms: u64) {
-        self.fill(now_ms);
+    pub fn set_rate(&mut self, rate: TokenRate, now_ms: u64) {
+        self.refill(now_ms);
         self.rate = rate;
-        self.parts = self.parts.min(rate.most());
+        self.balance = self.balance.min(rate.capacity());
     }
 
-    fn fill(&mut self, now_ms: u64) {
+    fn refill(&mut self, now_ms: u64) {
         let elapsed_ms = now_ms.saturating_sub(self.filled_ms);
-        let come = i128::from(elapsed_ms).saturating_mul(i128::from(self.rate.per_second));
-        self.parts = self.parts.saturating_add(come).min(self.rate.most());
+        let added = i128::from(elapsed_ms).saturating_mul(i128::from(self.rate.per_second));
+        self.balance = self.balance.saturating_add(added).min(self.rate.capacity());
         self.filled_ms = self.filled_ms.max(now_ms);
     }
 }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const RATE: Rate = Rate { per_second: 100, burst: 3 };
+    const RATE: TokenRate = TokenRate { per_second: 100, burst: 3 };
 
     #[test]
     fn a_burst_passes_then_the_rate_holds() {
@@ -127,34 +127,34 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_the_rate_is_lost_to_looking_often() {
+    fn frequent_polling_loses_no_tokens() {
         // 333 tokens a second are a third of one in each millisecond.
-        let mut bucket = TokenBucket::full(Rate { per_second: 333, burst: 10 }, 0);
+        let mut bucket = TokenBucket::full(TokenRate { per_second: 333, burst: 10 }, 0);
         assert!(bucket.take(10, 0));
         let taken = (1..=30_000).filter(|now_ms| bucket.take(1, *now_ms)).count();
         assert_eq!(taken, 9_990);
     }
 
     #[test]
-    fn a_rate_of_nothing_lets_the_burst_through_and_then_nothing() {
-        let mut bucket = TokenBucket::full(Rate { per_second: 0, burst: 1 }, 0);
+    fn a_rate_of_zero_lets_only_the_burst_through() {
+        let mut bucket = TokenBucket::full(TokenRate { per_second: 0, burst: 1 }, 0);
         assert!(bucket.take(1, 0));
         assert!(!bucket.take(1, u64::MAX));
         assert_eq!(bucket.next_ms(1), None);
     }
 
     #[test]
-    fn what_was_taken_in_advance_is_paid_before_anything_else_passes() {
-        let mut bucket = TokenBucket::full(Rate { per_second: 100, burst: 10 }, 0);
-        bucket.owe(20, 0);
+    fn debt_is_paid_before_anything_else_passes() {
+        let mut bucket = TokenBucket::full(TokenRate { per_second: 100, burst: 10 }, 0);
+        bucket.charge(20, 0);
         assert_eq!((bucket.next_ms(0), bucket.next_ms(1)), (Some(100), Some(110)));
         assert!(!bucket.take(1, 109) && bucket.take(1, 110));
     }
 
     #[test]
-    fn another_rate_keeps_what_was_saved_but_no_more_than_it_holds() {
-        let mut bucket = TokenBucket::full(Rate { per_second: 1, burst: 1_000 }, 0);
-        bucket.set_rate(Rate { per_second: 10, burst: 20 }, 0);
+    fn a_new_rate_keeps_the_balance_up_to_its_capacity() {
+        let mut bucket = TokenBucket::full(TokenRate { per_second: 1, burst: 1_000 }, 0);
+        bucket.set_rate(TokenRate { per_second: 10, burst: 20 }, 0);
         assert!(!bucket.take(21, 0));
         assert!(bucket.take(20, 0));
         assert_eq!(bucket.next_ms(1), Some(100));
@@ -163,20 +163,20 @@ mod tests {
     #[test]
     fn a_cap_in_bytes_lets_every_block_through_in_time() {
         for per_second in [1, 16 * 1024, 1 << 20, 1 << 40] {
-            let mut bucket = TokenBucket::full(Rate::bytes(per_second), 0);
-            assert!(bucket.pass(1 << 20, 0), "{per_second}");
+            let mut bucket = TokenBucket::full(TokenRate::bytes(per_second), 0);
+            assert!(bucket.overdraw(1 << 20, 0), "{per_second}");
             let paid_ms = (1 << 30) / per_second + 1;
-            assert!(bucket.pass(1 << 20, paid_ms), "{per_second}");
+            assert!(bucket.overdraw(1 << 20, paid_ms), "{per_second}");
         }
-        assert!(!TokenBucket::full(Rate::bytes(0), 0).pass(1, 0), "paused is paused");
+        assert!(!TokenBucket::full(TokenRate::bytes(0), 0).overdraw(1, 0), "paused is paused");
     }
 
     #[test]
-    fn what_was_taken_for_nothing_is_put_back_and_no_more_than_fits() {
+    fn unused_tokens_are_refunded_up_to_the_capacity() {
         let mut bucket = TokenBucket::full(RATE, 0);
-        assert!(bucket.pass(10, 0) && !bucket.is_open(70));
-        bucket.put_back(10);
-        assert!(bucket.take(3, 70) && !bucket.is_open(70));
+        assert!(bucket.overdraw(10, 0) && !bucket.has_tokens(70));
+        bucket.refund(10);
+        assert!(bucket.take(3, 70) && !bucket.has_tokens(70));
     }
 
     proptest! {
@@ -184,12 +184,12 @@ mod tests {
         fn no_schedule_gets_more_than_the_burst_and_the_rate(
             per_second in 0..5_000_000_u64,
             burst in 1..2_000_000_u64,
-            mut asks in prop::collection::vec((0..100_000_u64, 0..1_500_000_u64), 0..400),
+            mut requests in prop::collection::vec((0..100_000_u64, 0..1_500_000_u64), 0..400),
         ) {
-            asks.sort_unstable();
-            let mut bucket = TokenBucket::full(Rate { per_second, burst }, 0);
+            requests.sort_unstable();
+            let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 0);
             let mut passed = 0;
-            for (now_ms, count) in asks {
+            for (now_ms, count) in requests {
                 if bucket.take(count, now_ms) {
                     passed += count;
                 }
@@ -198,15 +198,15 @@ mod tests {
         }
 
         #[test]
-        fn what_passes_exceeds_the_burst_and_the_rate_by_less_than_itself(
+        fn an_overdraft_exceeds_the_burst_and_the_rate_by_less_than_one_request(
             per_second in 1..5_000_000_u64,
-            mut asks in prop::collection::vec((0..100_000_u64, 1..1_500_000_u64), 0..400),
+            mut requests in prop::collection::vec((0..100_000_u64, 1..1_500_000_u64), 0..400),
         ) {
-            asks.sort_unstable();
-            let mut bucket = TokenBucket::full(Rate::bytes(per_second), 0);
+            requests.sort_unstable();
+            let mut bucket = TokenBucket::full(TokenRate::bytes(per_second), 0);
             let (mut passed, burst) = (0, per_second.div_ceil(5));
-            for (now_ms, count) in asks {
-                if bucket.pass(count, now_ms) {
+            for (now_ms, count) in requests {
+                if bucket.overdraw(count, now_ms) {
                     prop_assert!(passed * 1_000 < burst * 1_000 + per_second * now_ms);
                     passed += count;
                 }
@@ -220,7 +220,7 @@ mod tests {
             before in 0..2_000_000_u64,
             count in 1..2_500_000_u64,
         ) {
-            let mut bucket = TokenBucket::full(Rate { per_second, burst }, 7);
+            let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 7);
             bucket.take(before, 7);
             match bucket.next_ms(count) {
                 None => prop_assert!(count > burst),
@@ -234,15 +234,15 @@ mod tests {
         }
 
         #[test]
-        fn no_number_makes_it_overflow(per_second: u64, burst: u64, asks in prop::collection::vec((any::<u64>(), any::<u64>()), 0..20)) {
-            let mut bucket = TokenBucket::full(Rate { per_second, burst }, 0);
-            for (now_ms, count) in asks {
+        fn no_number_makes_it_overflow(per_second: u64, burst: u64, requests in prop::collection::vec((any::<u64>(), any::<u64>()), 0..20)) {
+            let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 0);
+            for (now_ms, count) in requests {
                 let _ = bucket.take(count, now_ms);
                 let _ = bucket.next_ms(count);
-                bucket.owe(count, now_ms);
-                let _ = bucket.pass(count, now_ms);
-                bucket.put_back(count);
-                bucket.set_rate(Rate { per_second: count, burst: now_ms }, now_ms);
+                bucket.charge(count, now_ms);
+                let _ = bucket.overdraw(count, now_ms);
+                bucket.refund(count);
+                bucket.set_rate(TokenRate { per_second: count, burst: now_ms }, now_ms);
             }
         }
     }

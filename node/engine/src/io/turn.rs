@@ -8,7 +8,7 @@ use updraft_protocol::time::UtcTime;
 
 /// What a seed stores of the turn of a machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Turn {
+pub struct TurnRecord {
     /// What it installs. It may install more in the same turn.
     pub product: Product,
     pub version: Version,

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use updraft_protocol::text::quote;
 
-use super::{Caps, Zone};
+use super::{RateCaps, ZoneOffsets};
 
 /// Seconds of a day by the wall clock.
 pub(crate) const DAY_S: i64 = 86_400;
@@ -24,14 +24,14 @@ const DAY_MINUTES: u16 = 24 * 60;
 
 /// Days of the week; at least one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Days(u8);
+pub struct Weekdays(u8);
 
 /// A text that names no days.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' names no days; write 'daily', or days such as 'mon-fri' or 'mon,wed,sat-sun'")]
 pub struct InvalidDays(String);
 
-impl Days {
+impl Weekdays {
     /// Every day.
     pub const DAILY: Self = Self(ALL);
 
@@ -45,7 +45,7 @@ impl Days {
     }
 }
 
-impl FromStr for Days {
+impl FromStr for Weekdays {
     type Err = InvalidDays;
 
     fn from_str(text: &str) -> Result<Self, InvalidDays> {
@@ -68,7 +68,7 @@ impl FromStr for Days {
     }
 }
 
-impl fmt::Display for Days {
+impl fmt::Display for Weekdays {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if *self == Self::DAILY {
             return f.write_str("daily");
@@ -123,12 +123,12 @@ impl fmt::Display for TimeOfDay {
 /// Hours in which caps hold. Those that end before they begin go on over midnight, and belong to
 /// the day on which they begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Window {
-    days: Days,
+pub struct TimeWindow {
+    days: Weekdays,
     from: TimeOfDay,
     to: TimeOfDay,
     /// What holds while it is open.
-    pub caps: Caps,
+    pub caps: RateCaps,
 }
 
 /// Hours that make no sense.
@@ -143,25 +143,25 @@ pub enum InvalidWindow {
     LimitsNothing(String),
 }
 
-impl Window {
+impl TimeWindow {
     /// The hours from `from` to `to`, `to` not included, that begin on `days`.
-    pub fn new(days: Days, from: TimeOfDay, to: TimeOfDay, caps: Caps) -> Result<Self, InvalidWindow> {
+    pub fn new(days: Weekdays, from: TimeOfDay, to: TimeOfDay, caps: RateCaps) -> Result<Self, InvalidWindow> {
         let window = Self { caps, ..Self::open_hours(days, from, to)? };
-        if caps == Caps::default() {
+        if caps == RateCaps::default() {
             return Err(InvalidWindow::LimitsNothing(window.hours()));
         }
         Ok(window)
     }
 
     /// Hours in which something may be done, and no caps.
-    pub fn open_hours(days: Days, from: TimeOfDay, to: TimeOfDay) -> Result<Self, InvalidWindow> {
+    pub fn open_hours(days: Weekdays, from: TimeOfDay, to: TimeOfDay) -> Result<Self, InvalidWindow> {
         if from == to {
             return Err(InvalidWindow::Empty(from));
         }
         if from.0 == DAY_MINUTES {
             return Err(InvalidWindow::BeginsAtTheEnd);
         }
-        Ok(Self { days, from, to, caps: Caps::default() })
+        Ok(Self { days, from, to, caps: RateCaps::default() })
     }
 
     /// From 00:00 to 24:00.
@@ -184,7 +184,7 @@ impl Window {
     }
 
     /// The days on which it begins.
-    pub fn days(&self) -> Days {
+    pub fn days(&self) -> Weekdays {
         self.days
     }
 
@@ -218,7 +218,7 @@ impl Window {
     }
 }
 
-impl fmt::Display for Window {
+impl fmt::Display for TimeWindow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "window {}", self.hours())
     }
@@ -226,24 +226,24 @@ impl fmt::Display for Window {
 
 /// The first time after `now` at which a window opens or closes and `holds` is true, if that is soon.
 pub(crate) fn first_boundary<'a>(
-    zone: &Zone,
-    windows: impl Iterator<Item = &'a Window>,
+    zone: &ZoneOffsets,
+    windows: impl Iterator<Item = &'a TimeWindow>,
     now: i64,
     holds: impl Fn(i64) -> bool,
 ) -> Option<i64> {
-    let minutes: Vec<u16> = windows.flat_map(Window::boundaries).collect();
+    let minutes: Vec<u16> = windows.flat_map(TimeWindow::boundaries).collect();
     let next = |at: &i64| next_boundary(zone, &minutes, *at).filter(|next| *next - now <= LOOK_AHEAD_S);
     std::iter::successors(next(&now), next).find(|at| holds(*at))
 }
 
 /// The first time after `at` at which the wall clock of `zone` shows one of `minutes`, or is set.
-fn next_boundary(zone: &Zone, minutes: &[u16], at: i64) -> Option<i64> {
+fn next_boundary(zone: &ZoneOffsets, minutes: &[u16], at: i64) -> Option<i64> {
     let local = zone.local(at);
     let into_day = local.rem_euclid(DAY_S);
     let starts = minutes.iter().map(|minute| i64::from(*minute) * 60);
     let next = starts.map(|start| if start > into_day { start - into_day } else { start - into_day + DAY_S }).min();
-    let set = zone.next_set(at);
-    next.map(|wait| set.map_or(at + wait, |set| set.min(at + wait)))
+    let transition = zone.next_transition(at);
+    next.map(|wait| transition.map_or(at + wait, |transition| transition.min(at + wait)))
 }
 
 #[cfg(test)]
@@ -251,11 +251,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const CAPS: Caps = Caps { upload_bytes_per_second: Some(1), download_bytes_per_second: None };
+    const CAPS: RateCaps = RateCaps { upload_bytes_per_second: Some(1), download_bytes_per_second: None };
 
-    fn window(days: &str, from: &str, to: &str) -> Result<Window, InvalidWindow> {
+    fn window(days: &str, from: &str, to: &str) -> Result<TimeWindow, InvalidWindow> {
         let time = |text: &str| text.parse().expect("a time");
-        Window::new(days.parse().expect("days"), time(from), time(to), CAPS)
+        TimeWindow::new(days.parse().expect("days"), time(from), time(to), CAPS)
     }
 
     /// Seconds of the wall clock at an hour of a day of the week of Monday, 2026-11-23.
@@ -274,10 +274,10 @@ mod tests {
             ("sun", "sun"),
             ("mon, wed", "mon,wed"),
         ] {
-            assert_eq!(text.parse::<Days>().expect(text).to_string(), shown);
+            assert_eq!(text.parse::<Weekdays>().expect(text).to_string(), shown);
         }
         for bad in ["", "monday", "Mon", "mon-", "mon;tue", "8-18"] {
-            assert!(bad.parse::<Days>().is_err(), "{bad}");
+            assert!(bad.parse::<Weekdays>().is_err(), "{bad}");
         }
     }
 
@@ -332,24 +332,24 @@ mod tests {
     }
 
     #[test]
-    fn windows_that_make_no_sense_are_refused_with_what_to_write() {
+    fn invalid_windows_are_refused_with_a_hint() {
         assert!(window("daily", "08:00", "08:00").expect_err("empty").to_string().contains("\"24:00\""));
         assert_eq!(window("daily", "24:00", "08:00"), Err(InvalidWindow::BeginsAtTheEnd));
         let [from, to] = ["08:00", "09:00"].map(|text| text.parse().expect("a time"));
-        let refused = Window::new(Days::DAILY, from, to, Caps::default()).expect_err("limits nothing");
+        let refused = TimeWindow::new(Weekdays::DAILY, from, to, RateCaps::default()).expect_err("limits nothing");
         assert!(refused.to_string().contains("08:00-09:00 daily limits nothing"), "{refused}");
     }
 
     proptest! {
         #[test]
         fn days_survive_their_text(bits in 1..=ALL) {
-            let days = Days(bits);
+            let days = Weekdays(bits);
             prop_assert_eq!(days.to_string().parse(), Ok(days));
         }
 
         #[test]
         fn no_text_makes_the_parsers_panic(text in ".{0,12}") {
-            let _ = text.parse::<Days>();
+            let _ = text.parse::<Weekdays>();
             let _ = text.parse::<TimeOfDay>();
         }
     }

@@ -8,23 +8,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::head::{self, Contradiction, Evidence, Ignored, Rejected, Verdict};
+use updraft_protocol::head::{self, Evidence, EvidenceSummary, HeadVerdict, IgnoreReason, RejectReason};
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::limits::MAX_EVIDENCE;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Channel;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{Expiry, RoleName, Timestamp, TopRole, Trusted, TufError, Verified};
+use updraft_protocol::tuf::{ExpiryCheck, RoleName, Timestamp, TopRole, TrustedMetadata, TufError, Verified};
 
 pub use self::restore::{CatalogError, load_view};
-pub use self::sets::carry_roles;
-use self::sets::{CHANNELS, channel_digests, save_set};
+pub use self::sets::reuse_roles;
+use self::sets::{CHANNELS_PREFIX, channel_digests, save_set};
 use self::view::encode_head;
-pub use self::view::{CatalogView, Download};
-use super::clock::Clock;
-use super::evidence::EvidenceBook;
-use super::memory::{MAX_TOLD, Memory, tell_altered, tell_lowered};
-use crate::io::{EventKind, Save};
+pub use self::view::{CatalogView, DownloadTarget};
+use super::clock::ClockBounds;
+use super::evidence::EvidenceStore;
+use super::memory::{MAX_EVENTS, MetadataMemory, altered_event, lowered_event};
+use crate::io::{EventKind, SaveItem};
 
 mod restore;
 mod sets;
@@ -32,9 +32,9 @@ mod view;
 
 #[derive(Debug, Default)]
 #[must_use]
-pub(crate) struct Change {
+pub(crate) struct CatalogUpdate {
     /// To be saved, in this order.
-    pub(crate) save: Vec<Save>,
+    pub(crate) save: Vec<SaveItem>,
     /// Files to ask for, and who is likely to have them.
     pub(crate) wants: Vec<MetaFile>,
     /// A newer head passed verification.
@@ -44,7 +44,7 @@ pub(crate) struct Change {
     /// The sender checks with a root of this version, which is newer than the one here.
     pub(crate) claimed_root: Option<u64>,
     /// Proof that a key is in wrong hands, not known before.
-    pub(crate) contradictions: Vec<Contradiction>,
+    pub(crate) contradictions: Vec<EvidenceSummary>,
     /// Roles against which nothing is held any more.
     pub(crate) cleared: Vec<RoleName>,
     /// What memory found in a set that is in force now.
@@ -53,34 +53,34 @@ pub(crate) struct Change {
 
 /// What a sender did.
 #[derive(Debug)]
-pub(crate) struct Blame {
+pub(crate) struct SenderFault {
     pub(crate) reason: String,
     /// No honest node would have sent it. Otherwise the sender may be behind.
-    pub(crate) is_lie: bool,
+    pub(crate) is_malicious: bool,
 }
 
-impl From<String> for Blame {
+impl From<String> for SenderFault {
     /// A fault, not a lie.
     fn from(reason: String) -> Self {
-        Self { reason, is_lie: false }
+        Self { reason, is_malicious: false }
     }
 }
 
 /// Whether nobody who judges heads as this node does would have sent a head that is rejected for this.
 /// Metadata that does not hold together may have been signed so, and its sender may know less.
-fn is_lie(reason: &Rejected) -> bool {
+fn is_malicious(reason: &RejectReason) -> bool {
     match reason {
-        Rejected::Encoding(_)
-        | Rejected::NotCanonical { .. }
-        | Rejected::Signatures { .. }
-        | Rejected::InlineTarget { .. } => true,
-        Rejected::Metadata(_) => false,
+        RejectReason::Encoding(_)
+        | RejectReason::NotCanonical { .. }
+        | RejectReason::Signatures { .. }
+        | RejectReason::InlineTarget { .. } => true,
+        RejectReason::Metadata(_) => false,
     }
 }
 
 /// What a joiner must meet.
 #[derive(Debug, Clone, Default)]
-struct Pin {
+struct TicketPin {
     root_version: u64,
     root_sha256: Option<Digest>,
     min_timestamp_version: u64,
@@ -90,29 +90,29 @@ struct Pin {
 #[derive(Debug)]
 pub(crate) struct Catalog {
     repository: Digest,
-    pin: Pin,
+    pin: TicketPin,
     /// Roots only, until the pinned root is reached.
-    joining: Option<Trusted>,
+    joining: Option<TrustedMetadata>,
     current: Option<Arc<CatalogView>>,
-    candidate: Option<Trusted>,
+    candidate: Option<TrustedMetadata>,
     /// The set before a new root, until a set under the new root is complete. Files that the new keys sign again need
     /// no second download.
-    former: Option<Trusted>,
+    previous: Option<TrustedMetadata>,
     /// Channel files, by digest.
     files: BTreeMap<Digest, Arc<Vec<u8>>>,
     head: Option<Vec<u8>>,
-    evidence: EvidenceBook,
+    evidence: EvidenceStore,
     /// Evidence that came before the root to check it with.
-    unchecked: Vec<Evidence>,
-    memory: Memory,
+    unverified: Vec<Evidence>,
+    memory: MetadataMemory,
     /// The last root that took a targets key away.
     rotated_at: u64,
     /// Expired heads are accepted, because a seed signs the next one on top of them.
-    pub(crate) takes_expired: bool,
+    pub(crate) accepts_expired: bool,
 }
 
 /// Takes the next root; returns whether it took a targets key away.
-fn take_root(trusted: &mut Trusted, bytes: &[u8]) -> Result<bool, TufError> {
+fn apply_root(trusted: &mut TrustedMetadata, bytes: &[u8]) -> Result<bool, TufError> {
     let before = trusted.root().clone();
     trusted.update_root(bytes)?;
     Ok(before.is_rotated_by(trusted.root(), TopRole::Targets))
@@ -120,7 +120,7 @@ fn take_root(trusted: &mut Trusted, bytes: &[u8]) -> Result<bool, TufError> {
 
 impl Catalog {
     /// Whether the chain reached the root that the ticket pins; an error where it is another root.
-    fn meets_pin(&self, trusted: &Trusted) -> Result<bool, String> {
+    fn meets_pin(&self, trusted: &TrustedMetadata) -> Result<bool, String> {
         let root = trusted.root();
         if root.version < self.pin.root_version {
             return Ok(false);
@@ -134,29 +134,29 @@ impl Catalog {
     }
 
     /// Puts a set in force: what it teaches is saved before the set itself is.
-    fn install_view(&mut self, trusted: &Trusted, now: UtcTime, change: &mut Change) {
+    fn set_current(&mut self, trusted: &TrustedMetadata, now: UtcTime, change: &mut CatalogUpdate) {
         for role in self.evidence.drop_outdated(trusted) {
             change.save.push(self.evidence.save(&role));
             change.cleared.push(role);
         }
         // Looking up a path costs: it is done once for both.
         let targets = trusted.all_targets();
-        let mut view = CatalogView::of_targets(trusted, &targets, &self.files);
+        let mut view = CatalogView::from_targets(trusted, &targets, &self.files);
         view.contradictions = self.evidence.contradictions();
         let seen = self.memory.observe(trusted, &targets, self.rotated_at, now);
         let known = self.current.as_ref().map(|current| &current.altered);
         let altered = seen.altered.iter().filter(|path| known.is_none_or(|known| !known.contains(*path)));
-        change.notices.extend(altered.take(MAX_TOLD).map(|path| tell_altered(path)));
+        change.notices.extend(altered.take(MAX_EVENTS).map(|path| altered_event(path)));
         // Told when it begins to be so, not with every head.
         if trusted.role(&RoleName::targets()).map(|top| top.version) != self.targets_version() {
-            change.notices.extend(seen.lowered.iter().take(MAX_TOLD).map(tell_lowered));
+            change.notices.extend(seen.lowered.iter().take(MAX_EVENTS).map(lowered_event));
         }
         if !seen.learned.is_empty() {
-            change.save.push(Save::Memory(seen.learned));
+            change.save.push(SaveItem::Memory(seen.learned));
         }
         self.memory.apply(&mut view, seen.altered);
-        let of_former = self.former.as_ref().map(channel_digests).unwrap_or_default();
-        let needed: BTreeSet<Digest> = channel_digests(&view.trusted).into_iter().chain(of_former).collect();
+        let previous = self.previous.as_ref().map(channel_digests).unwrap_or_default();
+        let needed: BTreeSet<Digest> = channel_digests(&view.trusted).into_iter().chain(previous).collect();
         self.files.retain(|sha256, _| needed.contains(sha256));
         self.head = encode_head(&view);
         self.current = Some(Arc::new(view));
@@ -164,23 +164,23 @@ impl Catalog {
     }
 
     /// Puts a set in force in place of another.
-    fn replace_view(&mut self, trusted: &Trusted, now: UtcTime, change: &mut Change) {
-        self.install_view(trusted, now, change);
-        for evidence in std::mem::take(&mut self.unchecked) {
-            self.take_evidence(&evidence, change);
+    fn replace_current(&mut self, trusted: &TrustedMetadata, now: UtcTime, change: &mut CatalogUpdate) {
+        self.set_current(trusted, now, change);
+        for evidence in std::mem::take(&mut self.unverified) {
+            self.add_evidence(&evidence, change);
         }
         change.replaced = true;
     }
 
     /// Takes evidence, found here or brought by a peer. What proves nothing here may do so under the sender's root.
-    fn take_evidence(&mut self, evidence: &Evidence, change: &mut Change) {
+    fn add_evidence(&mut self, evidence: &Evidence, change: &mut CatalogUpdate) {
         let Some(view) = &mut self.current else {
-            if self.unchecked.len() < MAX_EVIDENCE {
-                self.unchecked.push(evidence.clone());
+            if self.unverified.len() < MAX_EVIDENCE {
+                self.unverified.push(evidence.clone());
             }
             return;
         };
-        if let Some(contradiction) = self.evidence.take(evidence, &view.trusted) {
+        if let Some(contradiction) = self.evidence.add(evidence, &view.trusted) {
             Arc::make_mut(view).contradictions = self.evidence.contradictions();
             change.save.push(self.evidence.save(&evidence.role));
             change.contradictions.push(contradiction);
@@ -188,17 +188,17 @@ impl Catalog {
     }
 
     /// Digests of the channel files in memory: those of the set in force, and of one that is being collected.
-    pub(crate) fn small_files(&self) -> impl Iterator<Item = &Digest> {
+    pub(crate) fn channel_files(&self) -> impl Iterator<Item = &Digest> {
         self.files.keys()
     }
 
-    pub(crate) fn evidence(&self) -> &EvidenceBook {
+    pub(crate) fn evidence(&self) -> &EvidenceStore {
         &self.evidence
     }
 
     /// Whether a piece of evidence is worth fetching: it was not looked at yet.
     pub(crate) fn wants_evidence(&self, id: &Digest) -> bool {
-        self.evidence.wants(id) && self.unchecked.iter().all(|evidence| evidence.id() != *id)
+        self.evidence.wants(id) && self.unverified.iter().all(|evidence| evidence.id() != *id)
     }
 
     /// The current set; `None` until the pinned root was reached.
@@ -209,9 +209,9 @@ impl Catalog {
     /// The keys that say who belongs to the repository, and whether guests are admitted. After a new root, both stay as
     /// they were until a set below it is whole.
     pub(crate) fn members(&self) -> Option<(Vec<PublicKey>, bool)> {
-        let mut sets = self.current.iter().map(|view| &view.trusted).chain(&self.former);
-        let whole = sets.find(|trusted| trusted.role(&RoleName::members()).is_some())?;
-        Some((whole.members_keys(), whole.admits_guests()))
+        let mut sets = self.current.iter().map(|view| &view.trusted).chain(&self.previous);
+        let complete = sets.find(|trusted| trusted.role(&RoleName::members()).is_some())?;
+        Some((complete.members_keys(), complete.admits_guests()))
     }
 
     fn targets_version(&self) -> Option<u64> {
@@ -219,15 +219,15 @@ impl Catalog {
     }
 
     /// What is remembered beyond the set in force.
-    pub(crate) fn memory(&self) -> &Memory {
+    pub(crate) fn memory(&self) -> &MetadataMemory {
         &self.memory
     }
 
     /// An operator vouches for the clock: times of signing say nothing against it, until another head is in force.
     pub(crate) fn trust_clock(&mut self) {
-        self.memory.clock = Clock::default();
+        self.memory.clock = ClockBounds::default();
         if let Some(view) = &mut self.current {
-            Arc::make_mut(view).clock = Clock::default();
+            Arc::make_mut(view).clock = ClockBounds::default();
         }
     }
 
@@ -263,7 +263,7 @@ impl Catalog {
 
     /// Whether somebody who holds this timestamp was told another history than this node, and nothing is
     /// known against the timestamp key yet.
-    pub(crate) fn tells_otherwise(&self, version: u64, sha256: &Digest) -> bool {
+    pub(crate) fn is_new_fork(&self, version: u64, sha256: &Digest) -> bool {
         let Some(mine) = self.newest_timestamp() else { return false };
         let stated = if mine.version == version { Some(mine.signed_digest()) } else { mine.ancestor(version) };
         let known = self.current.as_ref().is_some_and(|view| {
@@ -273,7 +273,7 @@ impl Catalog {
     }
 
     /// Files that are needed now.
-    pub(crate) fn needs(&self) -> Vec<MetaFile> {
+    pub(crate) fn needed_files(&self) -> Vec<MetaFile> {
         let Some(view) = &self.current else {
             return vec![MetaFile::Root { version: self.root_version().saturating_add(1) }];
         };
@@ -286,12 +286,12 @@ impl Catalog {
         self.missing(&view.trusted)
     }
 
-    fn missing(&self, trusted: &Trusted) -> Vec<MetaFile> {
+    fn missing(&self, trusted: &TrustedMetadata) -> Vec<MetaFile> {
         let roles = trusted
             .missing_roles()
             .into_iter()
             .map(|request| MetaFile::Role { name: request.role.as_str().to_owned(), version: request.version });
-        let files = trusted.targets_below(CHANNELS).into_iter().filter_map(|(path, target, _)| {
+        let files = trusted.targets_below(CHANNELS_PREFIX).into_iter().filter_map(|(path, target, _)| {
             Channel::from_path(path).ok()?;
             let sha256 = target.sha256()?;
             (!self.files.contains_key(&sha256)).then(|| MetaFile::Target { path: path.to_owned(), sha256 })
@@ -300,15 +300,15 @@ impl Catalog {
     }
 
     /// Judges a head, and keeps it if it is newer.
-    fn judge(&mut self, payload: &[u8], now: UtcTime, change: &mut Change) -> Result<(), Blame> {
+    fn on_head(&mut self, payload: &[u8], now: UtcTime, change: &mut CatalogUpdate) -> Result<(), SenderFault> {
         let Some(view) = &self.current else {
-            change.wants = self.needs();
+            change.wants = self.needed_files();
             return Ok(());
         };
         let newest = self.candidate.as_ref().unwrap_or(&view.trusted);
-        let expiry = if self.takes_expired { Expiry::Deferred } else { Expiry::Enforce(now) };
-        match head::judge(payload, newest, expiry) {
-            Verdict::Accept(accepted) => {
+        let expiry = if self.accepts_expired { ExpiryCheck::Deferred } else { ExpiryCheck::Enforce(now) };
+        match head::evaluate(payload, newest, expiry) {
+            HeadVerdict::Accept(accepted) => {
                 let version = accepted.trusted.timestamp().map_or(0, |timestamp| timestamp.version);
                 let pin_holds = accepted.trusted.timestamp_keys_since() <= self.pin.root_version;
                 if pin_holds && version < self.pin.min_timestamp_version {
@@ -325,31 +325,38 @@ impl Catalog {
                 self.candidate = Some(accepted.trusted);
                 self.advance(now, change);
             }
-            Verdict::Ignore(Ignored::NewerRoot { version }) => change.claimed_root = Some(version),
-            Verdict::Ignore(Ignored::Expired { since }) => {
-                if let Some(view) = self.current.as_mut().filter(|view| view.ignores_expired < Some(since)) {
-                    Arc::make_mut(view).ignores_expired = Some(since);
+            HeadVerdict::Ignore(IgnoreReason::NewerRoot { version }) => change.claimed_root = Some(version),
+            HeadVerdict::Ignore(IgnoreReason::Expired { since }) => {
+                if let Some(view) = self.current.as_mut().filter(|view| view.ignored_expiry < Some(since)) {
+                    Arc::make_mut(view).ignored_expiry = Some(since);
                 }
             }
-            Verdict::Ignore(Ignored::Same | Ignored::Older { .. } | Ignored::OlderRoot | Ignored::GoesBack(_)) => {}
-            Verdict::Reject(reason) => {
-                return Err(Blame { is_lie: is_lie(&reason), reason: reason.to_string() });
+            HeadVerdict::Ignore(
+                IgnoreReason::Same | IgnoreReason::Older { .. } | IgnoreReason::OlderRoot | IgnoreReason::Rollback(_),
+            ) => {}
+            HeadVerdict::Reject(reason) => {
+                return Err(SenderFault { is_malicious: is_malicious(&reason), reason: reason.to_string() });
             }
-            Verdict::Equivocation(evidence) => {
+            HeadVerdict::Equivocation(evidence) => {
                 // Under a newer candidate's metadata the pair may not verify here any more; then it
                 // has no weight.
-                self.take_evidence(&evidence, change);
+                self.add_evidence(&evidence, change);
             }
         }
         Ok(())
     }
 
     /// A file that was asked for. `Err` says why it is of no use: ask another peer.
-    pub(crate) fn file(&mut self, file: &MetaFile, bytes: &[u8], now: UtcTime) -> Result<Change, Blame> {
-        let mut change = Change::default();
+    pub(crate) fn on_file(
+        &mut self,
+        file: &MetaFile,
+        bytes: &[u8],
+        now: UtcTime,
+    ) -> Result<CatalogUpdate, SenderFault> {
+        let mut change = CatalogUpdate::default();
         match file {
-            MetaFile::Head => self.judge(bytes, now, &mut change)?,
-            MetaFile::Root { version } => self.root(*version, bytes, now, &mut change)?,
+            MetaFile::Head => self.on_head(bytes, now, &mut change)?,
+            MetaFile::Root { version } => self.on_root(*version, bytes, now, &mut change)?,
             MetaFile::Role { name, version } => {
                 let role = name.parse::<RoleName>().map_err(|error| error.to_string())?;
                 let current = || self.current.as_ref().map(|view| view.trusted.clone());
@@ -358,7 +365,7 @@ impl Catalog {
                 // An expired role is no fault of the peer that handed it on: the set is completed with
                 // it, and the freshness gate keeps anything from being installed.
                 let _same_or_new =
-                    trusted.update_targets(&role, bytes, Expiry::Deferred).map_err(|error| error.to_string())?;
+                    trusted.update_targets(&role, bytes, ExpiryCheck::Deferred).map_err(|error| error.to_string())?;
                 if trusted.role(&role).is_none_or(|role| role.version != *version) {
                     return Err(format!("{name} has another version than {version}").into());
                 }
@@ -380,7 +387,7 @@ impl Catalog {
                     return Err("the evidence is not the piece that was asked for".to_owned().into());
                 }
                 let evidence = Evidence::decode(bytes).map_err(|error| error.to_string())?;
-                self.take_evidence(&evidence, &mut change);
+                self.add_evidence(&evidence, &mut change);
             }
             MetaFile::Manifest { .. } => return Err("manifests do not belong to the catalog".to_owned().into()),
             MetaFile::Push(_) => return Err("a push is not a file".to_owned().into()),
@@ -388,7 +395,7 @@ impl Catalog {
         Ok(change)
     }
 
-    fn root(&mut self, version: u64, bytes: &[u8], now: UtcTime, change: &mut Change) -> Result<(), String> {
+    fn on_root(&mut self, version: u64, bytes: &[u8], now: UtcTime, change: &mut CatalogUpdate) -> Result<(), String> {
         if version != self.root_version().saturating_add(1) {
             return Ok(());
         }
@@ -398,23 +405,23 @@ impl Catalog {
         let trusted = match before {
             Some(before) => {
                 let mut trusted = before.clone();
-                rotates = take_root(&mut trusted, bytes).map_err(|error| error.to_string())?;
+                rotates = apply_root(&mut trusted, bytes).map_err(|error| error.to_string())?;
                 trusted
             }
-            None => Trusted::from_first_root(bytes, &self.repository).map_err(|error| error.to_string())?,
+            None => TrustedMetadata::from_first_root(bytes, &self.repository).map_err(|error| error.to_string())?,
         };
-        let arrived = self.meets_pin(&trusted)?;
+        let is_pinned = self.meets_pin(&trusted)?;
         if rotates {
             self.rotated_at = version;
         }
-        change.save.push(Save::Metadata { name, bytes: bytes.to_vec() });
+        change.save.push(SaveItem::Metadata { name, bytes: bytes.to_vec() });
         change.wants.push(MetaFile::Root { version: version.saturating_add(1) });
-        if arrived {
+        if is_pinned {
             // A new root re-verifies everything below it: a candidate under the old one is void.
             self.candidate = None;
             let current = self.current.as_ref().map(|view| view.trusted.clone());
-            self.former = self.former.take().or(current);
-            self.replace_view(&trusted, now, change);
+            self.previous = self.previous.take().or(current);
+            self.replace_current(&trusted, now, change);
             change.wants.push(MetaFile::Head);
         } else {
             self.joining = Some(trusted);
@@ -423,10 +430,10 @@ impl Catalog {
     }
 
     /// Makes the candidate current if it is whole; else asks for what it lacks.
-    fn advance(&mut self, now: UtcTime, change: &mut Change) {
+    fn advance(&mut self, now: UtcTime, change: &mut CatalogUpdate) {
         let Some(mut trusted) = self.candidate.take() else { return };
-        for known in self.current.iter().map(|view| &view.trusted).chain(&self.former) {
-            carry_roles(&mut trusted, known);
+        for known in self.current.iter().map(|view| &view.trusted).chain(&self.previous) {
+            reuse_roles(&mut trusted, known);
         }
         let missing = self.missing(&trusted);
         if !missing.is_empty() {
@@ -434,8 +441,8 @@ impl Catalog {
             self.candidate = Some(trusted);
             return;
         }
-        self.former = None;
-        self.replace_view(&trusted, now, change);
+        self.previous = None;
+        self.replace_current(&trusted, now, change);
         save_set(&trusted, &self.files, &mut change.save);
     }
 }

@@ -15,15 +15,15 @@ pub const BUILD_DATE_UNIX: i64 = 1_795_305_600;
 
 /// Seconds by which a clock may be behind a signature. Machines that are set by the network differ by
 /// less than a second, ones that are set by hand or drift for months by minutes.
-pub const SKEW_S: i64 = 300;
+pub const MAX_SKEW_S: i64 = 300;
 
 /// Seconds by which a signature may be ahead of the clock and still be remembered: more than any mistake
 /// of time zones (14 h), and the longest for which a wrong time outlives the head that stated it.
-pub const AHEAD_S: i64 = 86_400;
+pub const MAX_AHEAD_S: i64 = 86_400;
 
 /// What the clock is judged by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Clock {
+pub struct ClockBounds {
     /// The latest time of signing that was verified and near this clock; survives restarts.
     pub remembered: Option<UtcTime>,
     /// When the head in force was signed.
@@ -51,10 +51,10 @@ pub fn build_date() -> UtcTime {
     UtcTime::from_unix(BUILD_DATE_UNIX)
 }
 
-impl Clock {
+impl ClockBounds {
     /// Judges the clock that says `now`.
-    pub fn judge(&self, now: UtcTime) -> ClockState {
-        let latest_possible = now.plus_seconds(SKEW_S);
+    pub fn check(&self, now: UtcTime) -> ClockState {
+        let latest_possible = now.plus_seconds(MAX_SKEW_S);
         if latest_possible < build_date() {
             return ClockState::BeforeBuild;
         }
@@ -62,7 +62,7 @@ impl Clock {
             return ClockState::BeforeSigned { signed_at };
         }
         match self.head.filter(|signed_at| latest_possible < *signed_at) {
-            Some(signed_at) if signed_at <= now.plus_seconds(AHEAD_S) => ClockState::BeforeSigned { signed_at },
+            Some(signed_at) if signed_at <= now.plus_seconds(MAX_AHEAD_S) => ClockState::BeforeSigned { signed_at },
             Some(signed_at) => ClockState::Contradicted { signed_at },
             None => ClockState::Trusted,
         }
@@ -77,7 +77,7 @@ impl Clock {
     pub(crate) fn observe(&mut self, signed_at: Option<UtcTime>, now: UtcTime) -> bool {
         self.head = signed_at;
         let Some(signed_at) = signed_at else { return false };
-        let near = signed_at <= now.plus_seconds(AHEAD_S) && now.plus_seconds(SKEW_S) >= build_date();
+        let near = signed_at <= now.plus_seconds(MAX_AHEAD_S) && now.plus_seconds(MAX_SKEW_S) >= build_date();
         let later = self.remembered.is_none_or(|remembered| signed_at > remembered);
         if near && later {
             self.remembered = Some(signed_at);
@@ -87,7 +87,7 @@ impl Clock {
 }
 
 /// What to do about metadata that has expired by the clock that says `now`. By a clock that is ahead, all of it has.
-pub fn after_expiry(now: UtcTime) -> String {
+pub fn expiry_advice(now: UtcTime) -> String {
     // Without the time of the day, which differs each time and on each machine.
     let now = now.to_string();
     let today = now.split('T').next().unwrap_or_default();
@@ -134,81 +134,81 @@ mod tests {
         build_date().plus_seconds(1_000_000 + seconds)
     }
 
-    fn after(signed_at: UtcTime, now: UtcTime) -> Clock {
-        let mut clock = Clock::default();
+    fn after(signed_at: UtcTime, now: UtcTime) -> ClockBounds {
+        let mut clock = ClockBounds::default();
         let _remembered = clock.observe(Some(signed_at), now);
         clock
     }
 
     #[test]
-    fn what_has_expired_may_be_the_fault_of_a_clock_that_is_ahead() {
-        let text = after_expiry(UtcTime::from_unix(1_900_000_000));
+    fn expiry_may_be_caused_by_a_clock_that_is_ahead() {
+        let text = expiry_advice(UtcTime::from_unix(1_900_000_000));
         assert!(text.contains("says 2030-03-17: if it is ahead, set it"), "{text}");
     }
 
     #[test]
-    fn a_clock_below_the_build_date_is_not_believed() {
-        let clock = Clock::default();
-        assert_eq!(clock.judge(UtcTime::from_unix(0)), ClockState::BeforeBuild);
-        assert_eq!(clock.judge(build_date().plus_seconds(-SKEW_S - 1)), ClockState::BeforeBuild);
-        assert!(clock.judge(build_date()).is_trusted());
+    fn a_clock_before_the_build_date_is_not_trusted() {
+        let clock = ClockBounds::default();
+        assert_eq!(clock.check(UtcTime::from_unix(0)), ClockState::BeforeBuild);
+        assert_eq!(clock.check(build_date().plus_seconds(-MAX_SKEW_S - 1)), ClockState::BeforeBuild);
+        assert!(clock.check(build_date()).is_trusted());
     }
 
     #[test]
-    fn a_clock_below_the_last_signature_is_not_believed_until_it_is_put_right() {
+    fn a_clock_before_the_last_signature_is_not_trusted_until_it_is_corrected() {
         let clock = after(at(0), at(10));
-        assert!(clock.judge(at(-SKEW_S)).is_trusted(), "a little skew is no lie");
-        assert_eq!(clock.judge(at(-SKEW_S - 1)), ClockState::BeforeSigned { signed_at: at(0) });
-        assert!(clock.judge(at(1)).is_trusted());
+        assert!(clock.check(at(-MAX_SKEW_S)).is_trusted(), "a little skew is no lie");
+        assert_eq!(clock.check(at(-MAX_SKEW_S - 1)), ClockState::BeforeSigned { signed_at: at(0) });
+        assert!(clock.check(at(1)).is_trusted());
     }
 
     #[test]
-    fn a_signature_from_the_far_future_leaves_no_trace_once_another_head_is_in_force() {
+    fn a_signature_from_the_far_future_leaves_no_trace_once_another_head_is_current() {
         let mut clock = after(at(0), at(0));
         let future = at(0).plus_days(3_650);
         assert!(!clock.observe(Some(future), at(10)));
-        assert_eq!(clock.judge(at(10)), ClockState::Contradicted { signed_at: future });
-        assert!(clock.judge(at(10)).may_sign(), "the seed that stated it can put it right");
+        assert_eq!(clock.check(at(10)), ClockState::Contradicted { signed_at: future });
+        assert!(clock.check(at(10)).may_sign(), "the seed that stated it can put it right");
         assert!(clock.observe(Some(at(20)), at(20)));
-        assert!(clock.judge(at(20)).is_trusted());
+        assert!(clock.check(at(20)).is_trusted());
     }
 
     #[test]
     fn a_clock_that_is_hours_behind_is_caught_and_remembered() {
         let clock = after(at(0), at(-14 * 3_600));
-        assert_eq!(clock.judge(at(-14 * 3_600)), ClockState::BeforeSigned { signed_at: at(0) });
-        assert!(!clock.judge(at(-14 * 3_600)).may_sign());
+        assert_eq!(clock.check(at(-14 * 3_600)), ClockState::BeforeSigned { signed_at: at(0) });
+        assert!(!clock.check(at(-14 * 3_600)).may_sign());
     }
 
     #[test]
     fn a_clock_that_was_reset_remembers_nothing_of_what_it_sees() {
         let clock = after(at(0), UtcTime::from_unix(0));
         assert_eq!(clock.remembered, None);
-        assert_eq!(clock.judge(UtcTime::from_unix(0)), ClockState::BeforeBuild);
+        assert_eq!(clock.check(UtcTime::from_unix(0)), ClockState::BeforeBuild);
     }
 
     proptest! {
         #[test]
-        fn a_right_clock_is_stopped_by_what_was_remembered_for_a_day_at_most(
+        fn a_remembered_time_blocks_a_correct_clock_for_a_day_at_most(
             signatures in prop::collection::vec(-400_000_000..400_000_000_i64, 0..8),
         ) {
             // Whatever times were stated while the clock was right, what is remembered of them has passed a
             // day later.
-            let mut clock = Clock::default();
+            let mut clock = ClockBounds::default();
             for signed_at in signatures {
                 let _remembered = clock.observe(Some(at(signed_at)), at(0));
             }
-            let _remembered = clock.observe(Some(at(AHEAD_S)), at(AHEAD_S));
-            prop_assert!(clock.judge(at(AHEAD_S)).is_trusted());
+            let _remembered = clock.observe(Some(at(MAX_AHEAD_S)), at(MAX_AHEAD_S));
+            prop_assert!(clock.check(at(MAX_AHEAD_S)).is_trusted());
         }
 
         #[test]
         fn a_clock_above_every_signature_is_trusted(signatures in prop::collection::vec(0..1_000_000_i64, 0..8)) {
-            let mut clock = Clock::default();
+            let mut clock = ClockBounds::default();
             for signed_at in signatures {
                 let _remembered = clock.observe(Some(at(signed_at)), at(signed_at));
             }
-            prop_assert!(clock.judge(at(1_000_000)).is_trusted());
+            prop_assert!(clock.check(at(1_000_000)).is_trusted());
         }
     }
 }

@@ -6,110 +6,111 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::head::{Contradiction, Evidence};
+use updraft_protocol::head::{Evidence, EvidenceSummary};
 use updraft_protocol::limits::MAX_EVIDENCE;
-use updraft_protocol::tuf::{RoleName, Trusted};
+use updraft_protocol::tuf::{RoleName, TrustedMetadata};
 
-use crate::io::Save;
+use crate::io::SaveItem;
 
 /// Ids of useless evidence that are remembered, so that nobody makes this node fetch it for ever.
-const MAX_USELESS: usize = 64;
+const MAX_INVALID: usize = 64;
 
 #[derive(Debug, Clone)]
-struct Held {
+struct VerifiedEvidence {
     id: Digest,
     /// `None` where it is too large to be handed on.
     bytes: Option<Vec<u8>>,
-    contradiction: Contradiction,
+    contradiction: EvidenceSummary,
 }
 
 /// All evidence that holds under the metadata in force.
 #[derive(Debug, Default)]
-pub(crate) struct EvidenceBook {
-    held: BTreeMap<RoleName, Held>,
-    useless: BTreeSet<Digest>,
+pub(crate) struct EvidenceStore {
+    by_role: BTreeMap<RoleName, VerifiedEvidence>,
+    invalid: BTreeSet<Digest>,
 }
 
 fn file_name(role: &RoleName) -> String {
     format!("evidence.{}.bin", role.file_stem())
 }
 
-impl EvidenceBook {
+impl EvidenceStore {
     /// Evidence that was kept, as far as it still holds.
-    pub(crate) fn restore(&mut self, trusted: &Trusted, read: &dyn Fn(&str) -> Option<Vec<u8>>) {
+    pub(crate) fn restore(&mut self, trusted: &TrustedMetadata, read: &dyn Fn(&str) -> Option<Vec<u8>>) {
         for role in [RoleName::timestamp(), RoleName::snapshot()] {
-            let kept = read(&file_name(&role)).and_then(|bytes| Evidence::decode(&bytes).ok());
-            if let Some(evidence) = kept {
-                self.take(&evidence, trusted);
+            let saved = read(&file_name(&role)).and_then(|bytes| Evidence::decode(&bytes).ok());
+            if let Some(evidence) = saved {
+                self.add(&evidence, trusted);
             }
         }
     }
 
     /// Takes evidence from wherever it came. Returns what it proves, if nothing was known against that role.
-    pub(crate) fn take(&mut self, evidence: &Evidence, trusted: &Trusted) -> Option<Contradiction> {
-        if self.held.contains_key(&evidence.role) {
+    pub(crate) fn add(&mut self, evidence: &Evidence, trusted: &TrustedMetadata) -> Option<EvidenceSummary> {
+        if self.by_role.contains_key(&evidence.role) {
             return None;
         }
         let id = evidence.id();
         let Ok(contradiction) = evidence.verify(trusted) else {
-            if self.useless.len() < MAX_USELESS {
-                self.useless.insert(id);
+            if self.invalid.len() < MAX_INVALID {
+                self.invalid.insert(id);
             }
             return None;
         };
         let bytes = evidence.fits().then(|| evidence.encode());
-        self.held.insert(evidence.role.clone(), Held { id, bytes, contradiction: contradiction.clone() });
+        self.by_role
+            .insert(evidence.role.clone(), VerifiedEvidence { id, bytes, contradiction: contradiction.clone() });
         Some(contradiction)
     }
 
     /// Drops what no longer holds, because the role's key was replaced. Returns the roles cleared.
-    pub(crate) fn drop_outdated(&mut self, trusted: &Trusted) -> Vec<RoleName> {
+    pub(crate) fn drop_outdated(&mut self, trusted: &TrustedMetadata) -> Vec<RoleName> {
         // Under another root, what was useless may hold.
-        self.useless.clear();
-        let lapsed = |held: &Held| {
+        self.invalid.clear();
+        let lapsed = |held: &VerifiedEvidence| {
             // What is too large to keep as bytes is dropped with the first new set; the fork that it
             // showed is found again at the next honest peer.
             let evidence = held.bytes.as_ref().and_then(|bytes| Evidence::decode(bytes).ok());
             evidence.is_none_or(|evidence| evidence.verify(trusted).is_err())
         };
         let cleared: Vec<RoleName> =
-            self.held.iter().filter(|(_, held)| lapsed(held)).map(|(role, _)| role.clone()).collect();
+            self.by_role.iter().filter(|(_, held)| lapsed(held)).map(|(role, _)| role.clone()).collect();
         for role in &cleared {
-            self.held.remove(role);
+            self.by_role.remove(role);
         }
         cleared
     }
 
     /// What to write so that the evidence about `role`, or that there is none any more, is remembered.
-    pub(crate) fn save(&self, role: &RoleName) -> Save {
-        let bytes = self.held.get(role).and_then(|held| held.bytes.clone()).unwrap_or_default();
-        Save::Metadata { name: file_name(role), bytes }
+    pub(crate) fn save(&self, role: &RoleName) -> SaveItem {
+        let bytes = self.by_role.get(role).and_then(|held| held.bytes.clone()).unwrap_or_default();
+        SaveItem::Metadata { name: file_name(role), bytes }
     }
 
     /// The ids of all that can be handed on.
     pub(crate) fn ids(&self) -> Vec<Digest> {
-        let shareable = self.held.values().filter(|held| held.bytes.is_some());
+        let shareable = self.by_role.values().filter(|held| held.bytes.is_some());
         shareable.map(|held| held.id).take(MAX_EVIDENCE).collect()
     }
 
     /// The bytes of a piece of evidence.
     pub(crate) fn bytes(&self, id: &Digest) -> Option<&Vec<u8>> {
-        self.held.values().find(|held| held.id == *id)?.bytes.as_ref()
+        self.by_role.values().find(|held| held.id == *id)?.bytes.as_ref()
     }
 
     /// Whether there is any use in fetching this piece.
     pub(crate) fn wants(&self, id: &Digest) -> bool {
-        !self.useless.contains(id) && self.held.values().all(|held| held.id != *id)
+        !self.invalid.contains(id) && self.by_role.values().all(|held| held.id != *id)
     }
 
     /// What is known, by role.
-    pub(crate) fn contradictions(&self) -> Vec<Contradiction> {
-        self.held.values().map(|held| held.contradiction.clone()).collect()
+    pub(crate) fn contradictions(&self) -> Vec<EvidenceSummary> {
+        self.by_role.values().map(|held| held.contradiction.clone()).collect()
     }
 }
 
 /// What people are told.
-pub fn alarm(contradiction: &Contradiction) -> String {
+pub fn alarm(contradiction: &EvidenceSummary) -> String {
     let role = &contradiction.role;
     format!(
         "{contradiction}: the {role} key is stolen, or a seed was restored from a backup and signed anew; nothing is installed until the {role} key is replaced"

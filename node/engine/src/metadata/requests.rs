@@ -16,25 +16,25 @@ use updraft_protocol::peer::PeerId;
 
 /// Milliseconds after which a second peer is asked for the same file. A neighbour that is silent on purpose delays an
 /// update by this much.
-const FIRST_ANSWER_MS: u64 = 2_000;
+const FIRST_TIMEOUT_MS: u64 = 2_000;
 /// Milliseconds after which each further peer is asked.
-const ANSWER_MS: u64 = 5_000;
+const NEXT_TIMEOUT_MS: u64 = 5_000;
 /// Milliseconds of pause once every peer was asked in vain.
-const ROUND_MS: u64 = 2_000;
+const ROUND_BACKOFF_MS: u64 = 2_000;
 /// Needed files asked for at once, and claimed ones. Bounds memory and the load on neighbours.
-const MAX_ASKED: usize = 16;
+const MAX_IN_FLIGHT: usize = 16;
 /// Late requests for one file that may still be answered. The network gives up each after a while.
 const MAX_LATE: usize = 8;
 /// Peers remembered as having a file. Bounds what false claims cost.
 const MAX_HINTS: usize = 64;
 
 #[derive(Debug, Default)]
-struct Want {
+struct PendingFile {
     tried: BTreeSet<PeerId>,
-    asked: Option<(u64, PeerId, u64)>,
+    in_flight: Option<(u64, PeerId, u64)>,
     /// Earlier requests without an answer: a large file takes its time on a thin link.
     late: BTreeSet<(u64, PeerId)>,
-    pause_until_ms: u64,
+    retry_at_ms: u64,
     /// Peers that claimed to have the file. They are asked first, in turn, so that repeated claims of one do not keep
     /// the others from being asked.
     hints: BTreeSet<PeerId>,
@@ -46,10 +46,10 @@ fn is_claimed(file: &MetaFile) -> bool {
     matches!(file, MetaFile::Evidence { .. })
 }
 
-impl Want {
+impl PendingFile {
     /// The peer to ask next, of `peers` with the most trusted first. A peer that left a request unanswered is asked
     /// only if nobody else is left.
-    fn next(&self, peers: &[PeerId], silent: &BTreeSet<PeerId>, hinted_only: bool) -> Option<PeerId> {
+    fn next_peer(&self, peers: &[PeerId], silent: &BTreeSet<PeerId>, hinted_only: bool) -> Option<PeerId> {
         let among = |is_silent: bool| {
             let fits = move |peer: &&PeerId| silent.contains(*peer) == is_silent && !self.tried.contains(*peer);
             let hinted = || self.hints.iter().filter(|hint| peers.contains(hint)).filter(fits);
@@ -63,10 +63,10 @@ impl Want {
     }
 
     /// Stops waiting for a late answer. Returns the peer that did not send it.
-    fn is_late(&mut self, now_ms: u64) -> Option<PeerId> {
-        let patience_ms = if self.late.is_empty() { FIRST_ANSWER_MS } else { ANSWER_MS };
-        let is_late = |(_, _, since_ms): &mut (u64, PeerId, u64)| now_ms.saturating_sub(*since_ms) > patience_ms;
-        let (request_id, peer, _) = self.asked.take_if(is_late)?;
+    fn check_timeout(&mut self, now_ms: u64) -> Option<PeerId> {
+        let timeout_ms = if self.late.is_empty() { FIRST_TIMEOUT_MS } else { NEXT_TIMEOUT_MS };
+        let is_late = |(_, _, since_ms): &mut (u64, PeerId, u64)| now_ms.saturating_sub(*since_ms) > timeout_ms;
+        let (request_id, peer, _) = self.in_flight.take_if(is_late)?;
         self.late.insert((request_id, peer.clone()));
         if self.late.len() > MAX_LATE {
             self.late.pop_first();
@@ -78,7 +78,7 @@ impl Want {
 /// The wanted files and the requests for them.
 #[derive(Debug, Default)]
 pub(crate) struct MetadataRequests {
-    files: BTreeMap<MetaFile, Want>,
+    files: BTreeMap<MetaFile, PendingFile>,
     /// Peers that did not answer their last request in time.
     silent: BTreeSet<PeerId>,
     next_id: u64,
@@ -86,7 +86,7 @@ pub(crate) struct MetadataRequests {
 
 /// A request to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ask {
+pub(crate) struct FileRequest {
     pub(crate) request_id: u64,
     pub(crate) peer: PeerId,
     pub(crate) file: MetaFile,
@@ -104,7 +104,7 @@ impl MetadataRequests {
         {
             want.hints.insert(hint.clone());
             want.tried.remove(hint);
-            want.pause_until_ms = 0;
+            want.retry_at_ms = 0;
         }
     }
 
@@ -123,8 +123,8 @@ impl MetadataRequests {
     pub(crate) fn give_up(&mut self, file: &MetaFile, peer: &PeerId) {
         let Some(want) = self.files.get_mut(file) else { return };
         want.hints.remove(peer);
-        let asked = want.asked.as_ref().map(|(_, asked, _)| asked);
-        if want.hints.iter().all(|hint| want.tried.contains(hint) && asked != Some(hint)) {
+        let target = want.in_flight.as_ref().map(|(_, target, _)| target);
+        if want.hints.iter().all(|hint| want.tried.contains(hint) && target != Some(hint)) {
             self.files.remove(file);
         }
     }
@@ -139,12 +139,12 @@ impl MetadataRequests {
     }
 
     /// The file that request `request_id` to `peer` was for, if it is still wanted.
-    pub(crate) fn answered(&mut self, request_id: u64, peer: &PeerId) -> Option<MetaFile> {
+    pub(crate) fn on_response(&mut self, request_id: u64, peer: &PeerId) -> Option<MetaFile> {
         self.silent.remove(peer);
         let request = (request_id, peer.clone());
-        self.files.iter_mut().find_map(|(file, want)| match &want.asked {
-            Some((id, asked, _)) if *id == request_id && asked == peer => {
-                want.asked = None;
+        self.files.iter_mut().find_map(|(file, want)| match &want.in_flight {
+            Some((id, target, _)) if *id == request_id && target == peer => {
+                want.in_flight = None;
                 Some(file.clone())
             }
             _ => want.late.remove(&request).then(|| file.clone()),
@@ -157,38 +157,38 @@ impl MetadataRequests {
         for want in self.files.values_mut() {
             want.tried.remove(peer);
             want.hints.remove(peer);
-            want.late.retain(|(_, asked)| asked != peer);
-            if want.asked.as_ref().is_some_and(|(_, asked, _)| asked == peer) {
-                want.asked = None;
+            want.late.retain(|(_, target)| target != peer);
+            if want.in_flight.as_ref().is_some_and(|(_, target, _)| target == peer) {
+                want.in_flight = None;
             }
         }
         self.files.retain(|file, want| !is_claimed(file) || !want.hints.is_empty());
     }
 
     /// What to ask now, of the connected `peers`, the most trusted first.
-    pub(crate) fn asks(&mut self, peers: &[PeerId], now_ms: u64) -> Vec<Ask> {
+    pub(crate) fn due_requests(&mut self, peers: &[PeerId], now_ms: u64) -> Vec<FileRequest> {
         for want in self.files.values_mut() {
-            self.silent.extend(want.is_late(now_ms));
+            self.silent.extend(want.check_timeout(now_ms));
         }
         let open = |is_claim: bool| {
             let wants = self.files.iter().filter(move |(file, _)| is_claimed(file) == is_claim);
-            wants.filter_map(|(_, want)| want.asked.as_ref().map(|(_, peer, _)| peer.clone()))
+            wants.filter_map(|(_, want)| want.in_flight.as_ref().map(|(_, peer, _)| peer.clone()))
         };
         let mut needed = open(false).count();
         let mut claimants: BTreeSet<PeerId> = open(true).collect();
-        let mut asks = Vec::new();
+        let mut requests = Vec::new();
         for (file, want) in &mut self.files {
-            if want.asked.is_some() || now_ms < want.pause_until_ms {
+            if want.in_flight.is_some() || now_ms < want.retry_at_ms {
                 continue;
             }
             let is_claim = is_claimed(file);
-            if (if is_claim { claimants.len() } else { needed }) >= MAX_ASKED {
+            if (if is_claim { claimants.len() } else { needed }) >= MAX_IN_FLIGHT {
                 continue;
             }
-            let Some(peer) = want.next(peers, &self.silent, is_claim) else {
+            let Some(peer) = want.next_peer(peers, &self.silent, is_claim) else {
                 if !want.tried.is_empty() {
                     want.tried.clear();
-                    want.pause_until_ms = now_ms + ROUND_MS;
+                    want.retry_at_ms = now_ms + ROUND_BACKOFF_MS;
                 }
                 continue;
             };
@@ -199,10 +199,10 @@ impl MetadataRequests {
             self.next_id += 1;
             want.tried.insert(peer.clone());
             want.last = Some(peer.clone());
-            want.asked = Some((self.next_id, peer.clone(), now_ms));
-            asks.push(Ask { request_id: self.next_id, peer, file: file.clone() });
+            want.in_flight = Some((self.next_id, peer.clone(), now_ms));
+            requests.push(FileRequest { request_id: self.next_id, peer, file: file.clone() });
         }
-        asks
+        requests
     }
 }
 
@@ -217,62 +217,62 @@ mod tests {
     }
 
     #[test]
-    fn a_want_goes_from_peer_to_peer_and_pauses_after_a_round() {
+    fn a_request_goes_from_peer_to_peer_and_backs_off_after_a_round() {
         let peers = peers(2);
         let mut wants = MetadataRequests::default();
         wants.add(MetaFile::Head, Some(&peers[1]));
-        let first = wants.asks(&peers, 0);
+        let first = wants.due_requests(&peers, 0);
         assert_eq!(first[0].peer, peers[1]);
-        assert!(wants.asks(&peers, 10).is_empty(), "one request at a time");
-        assert_eq!(wants.answered(first[0].request_id, &peers[1]), Some(MetaFile::Head));
-        let second = wants.asks(&peers, 20);
+        assert!(wants.due_requests(&peers, 10).is_empty(), "one request at a time");
+        assert_eq!(wants.on_response(first[0].request_id, &peers[1]), Some(MetaFile::Head));
+        let second = wants.due_requests(&peers, 20);
         assert_eq!(second[0].peer, peers[0]);
-        wants.answered(second[0].request_id, &peers[0]);
-        assert!(wants.asks(&peers, 30).is_empty());
-        assert!(wants.asks(&peers, 100).is_empty(), "pausing");
-        assert_eq!(wants.asks(&peers, 30 + ROUND_MS).len(), 1);
+        wants.on_response(second[0].request_id, &peers[0]);
+        assert!(wants.due_requests(&peers, 30).is_empty());
+        assert!(wants.due_requests(&peers, 100).is_empty(), "pausing");
+        assert_eq!(wants.due_requests(&peers, 30 + ROUND_BACKOFF_MS).len(), 1);
     }
 
     #[test]
-    fn who_sends_an_old_file_unasked_does_not_stop_a_request_to_another() {
+    fn an_unsolicited_old_file_does_not_stop_a_request_to_another_peer() {
         let peers = peers(2);
         let mut wants = MetadataRequests::default();
         wants.add(MetaFile::Head, Some(&peers[0]));
-        let request_id = wants.asks(&peers, 0)[0].request_id;
+        let request_id = wants.due_requests(&peers, 0)[0].request_id;
         wants.give_up(&MetaFile::Head, &peers[1]);
-        assert_eq!(wants.answered(request_id, &peers[0]), Some(MetaFile::Head));
+        assert_eq!(wants.on_response(request_id, &peers[0]), Some(MetaFile::Head));
         wants.give_up(&MetaFile::Head, &peers[0]);
         assert!(wants.is_empty());
     }
 
     #[test]
-    fn who_boasts_again_and_again_keeps_nobody_else_from_being_asked() {
+    fn repeated_claims_of_one_peer_do_not_starve_the_others() {
         let peers = peers(3);
         let mut wants = MetadataRequests::default();
         wants.add(MetaFile::Head, Some(&peers[1]));
         wants.add(MetaFile::Head, Some(&peers[2]));
-        let first = wants.asks(&peers, 0);
+        let first = wants.due_requests(&peers, 0);
         assert_eq!(first[0].peer, peers[1]);
-        assert_eq!(wants.answered(first[0].request_id, &peers[1]), Some(MetaFile::Head));
+        assert_eq!(wants.on_response(first[0].request_id, &peers[1]), Some(MetaFile::Head));
         wants.give_up(&MetaFile::Head, &peers[1]);
         wants.add(MetaFile::Head, Some(&peers[1]));
-        let second = wants.asks(&peers, 10);
+        let second = wants.due_requests(&peers, 10);
         assert_eq!(second[0].peer, peers[2]);
-        assert_eq!(wants.answered(second[0].request_id, &peers[2]), Some(MetaFile::Head));
+        assert_eq!(wants.on_response(second[0].request_id, &peers[2]), Some(MetaFile::Head));
         wants.give_up(&MetaFile::Head, &peers[2]);
         wants.give_up(&MetaFile::Head, &peers[1]);
         assert!(wants.is_empty(), "nobody has it after all");
     }
 
     #[test]
-    fn a_silent_peer_is_given_up_after_the_deadline_and_asked_last_from_then_on() {
+    fn a_silent_peer_times_out_and_is_tried_last_from_then_on() {
         let peers = peers(2);
         let mut wants = MetadataRequests::default();
         wants.add(MetaFile::Head, None);
-        assert_eq!(wants.asks(&peers, 0)[0].peer, peers[0]);
-        assert_eq!(wants.asks(&peers, FIRST_ANSWER_MS + 1)[0].peer, peers[1]);
+        assert_eq!(wants.due_requests(&peers, 0)[0].peer, peers[0]);
+        assert_eq!(wants.due_requests(&peers, FIRST_TIMEOUT_MS + 1)[0].peer, peers[1]);
         wants.add(role(1), Some(&peers[0]));
-        assert_eq!(wants.asks(&peers, FIRST_ANSWER_MS + 2)[0].peer, peers[1]);
+        assert_eq!(wants.due_requests(&peers, FIRST_TIMEOUT_MS + 2)[0].peer, peers[1]);
     }
 
     fn role(version: u64) -> MetaFile {
@@ -284,28 +284,31 @@ mod tests {
     }
 
     #[test]
-    fn claims_without_end_keep_no_needed_file_from_being_asked_for() {
+    fn endless_claims_do_not_block_requests_for_needed_files() {
         let peers = peers(3);
         let mut wants = MetadataRequests::default();
         for number in 0..10_000 {
             wants.add(evidence(number), Some(&peers[0]));
             wants.add(evidence(number + 10_000), Some(&peers[1]));
-            let _ = wants.asks(&peers, u64::from(number));
+            let _ = wants.due_requests(&peers, u64::from(number));
         }
         assert_eq!(wants.files.len(), 2 * MAX_EVIDENCE);
         for version in 0..5_000 {
             wants.add(role(version), None);
         }
-        let asks = wants.asks(&peers, 60_000);
-        assert_eq!(asks.iter().filter(|ask| matches!(ask.file, MetaFile::Role { .. })).count(), MAX_ASKED);
-        assert!(asks.iter().filter(|ask| is_claimed(&ask.file)).all(|ask| ask.peer != peers[2]), "it claimed nothing");
+        let requests = wants.due_requests(&peers, 60_000);
+        assert_eq!(requests.iter().filter(|ask| matches!(ask.file, MetaFile::Role { .. })).count(), MAX_IN_FLIGHT);
+        assert!(
+            requests.iter().filter(|ask| is_claimed(&ask.file)).all(|ask| ask.peer != peers[2]),
+            "it claimed nothing"
+        );
         wants.disconnected(&peers[0]);
         wants.disconnected(&peers[1]);
         assert!(wants.files.keys().all(|file| !is_claimed(file)), "what they claimed goes with them");
     }
 
     #[test]
-    fn a_crowd_of_silent_boasters_delays_a_file_by_two_seconds() {
+    fn many_silent_claimants_delay_a_file_by_two_seconds() {
         let peers = peers(40);
         let honest = &peers[0];
         let mut wants = MetadataRequests::default();
@@ -313,23 +316,23 @@ mod tests {
         for boaster in &peers[1..] {
             wants.add(MetaFile::Head, Some(boaster));
         }
-        assert_ne!(wants.asks(&peers, 0)[0].peer, *honest);
-        assert_eq!(wants.asks(&peers, FIRST_ANSWER_MS + 1)[0].peer, *honest, "the most trusted is asked next");
+        assert_ne!(wants.due_requests(&peers, 0)[0].peer, *honest);
+        assert_eq!(wants.due_requests(&peers, FIRST_TIMEOUT_MS + 1)[0].peer, *honest, "the most trusted is asked next");
     }
 
     #[test]
-    fn a_late_answer_is_as_good_as_any() {
+    fn a_late_response_is_accepted() {
         let peers = peers(1);
         let mut wants = MetadataRequests::default();
         wants.add(MetaFile::Head, None);
-        let first = wants.asks(&peers, 0)[0].request_id;
-        assert!(wants.asks(&peers, FIRST_ANSWER_MS + 1).is_empty(), "nobody else is there");
-        let second = wants.asks(&peers, FIRST_ANSWER_MS + 1 + ROUND_MS)[0].request_id;
-        assert_eq!(wants.answered(first, &peers[0]), Some(MetaFile::Head));
-        assert_eq!(wants.answered(first, &peers[0]), None, "once");
-        assert_eq!(wants.answered(second, &peers[0]), Some(MetaFile::Head));
+        let first = wants.due_requests(&peers, 0)[0].request_id;
+        assert!(wants.due_requests(&peers, FIRST_TIMEOUT_MS + 1).is_empty(), "nobody else is there");
+        let second = wants.due_requests(&peers, FIRST_TIMEOUT_MS + 1 + ROUND_BACKOFF_MS)[0].request_id;
+        assert_eq!(wants.on_response(first, &peers[0]), Some(MetaFile::Head));
+        assert_eq!(wants.on_response(first, &peers[0]), None, "once");
+        assert_eq!(wants.on_response(second, &peers[0]), Some(MetaFile::Head));
         for round in 1..100 {
-            let _ = wants.asks(&peers, round * 10 * ANSWER_MS);
+            let _ = wants.due_requests(&peers, round * 10 * NEXT_TIMEOUT_MS);
         }
         assert!(wants.files[&MetaFile::Head].late.len() <= MAX_LATE);
     }

@@ -13,41 +13,41 @@ use std::collections::{BTreeMap, BTreeSet};
 use updraft_protocol::peer::PeerId;
 
 /// Answers that are enough. Heads reach all peers, so that this many are not all behind.
-const ENOUGH: usize = 8;
+const QUORUM: usize = 8;
 
 /// Whether a seed still waits for its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StartupSync {
     /// It may sign.
     Done,
-    Waiting(Waiting),
+    Waiting(SyncWait),
 }
 
 /// What the seed knows while it waits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Waiting {
+pub(crate) struct SyncWait {
     known: BTreeSet<PeerId>,
-    answered: BTreeSet<PeerId>,
+    responded: BTreeSet<PeerId>,
     unreachable: BTreeSet<PeerId>,
     wait_ms: u64,
     deadline_ms: u64,
-    started_at: Versions,
-    claimed: Versions,
+    initial: HeadVersions,
+    claimed: HeadVersions,
     /// The data directory is a copy. Time alone does not end the waiting.
-    is_copy: bool,
+    is_restored: bool,
     /// Peers that knew as much as this seed or more when they connected, and what each knew. A newcomer learns
     /// everything from this seed and can confirm nothing.
-    informed: BTreeMap<PeerId, Versions>,
+    informed: BTreeMap<PeerId, HeadVersions>,
 }
 
 /// Versions of the signed metadata that a node holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Versions {
+pub(crate) struct HeadVersions {
     pub(crate) root: u64,
     pub(crate) timestamp: u64,
 }
 
-impl Versions {
+impl HeadVersions {
     pub(crate) fn exceed(self, other: Self) -> bool {
         self.root > other.root || self.timestamp > other.timestamp
     }
@@ -55,41 +55,46 @@ impl Versions {
 
 /// How the waiting ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum SyncOutcome {
     /// Nobody holds anything newer.
     Current,
     /// A newer head was taken over.
     Adopted,
     /// Somebody claims a newer one, and nobody delivered it in time.
-    Withheld(Versions),
+    Withheld(HeadVersions),
     /// None of the known peers could be reached in time.
-    Alone,
+    Unreachable,
 }
 
 impl StartupSync {
     /// A seed that starts at `now_ms` with `own` metadata and knew these peers; `wait_ms` is the longest
     /// it waits for them.
-    pub(crate) fn start<'a>(known: impl Iterator<Item = &'a PeerId>, own: Versions, wait_ms: u64, now_ms: u64) -> Self {
+    pub(crate) fn start<'a>(
+        known: impl Iterator<Item = &'a PeerId>,
+        own: HeadVersions,
+        wait_ms: u64,
+        now_ms: u64,
+    ) -> Self {
         let known: BTreeSet<PeerId> = known.cloned().collect();
         if known.is_empty() || wait_ms == 0 {
             return Self::Done;
         }
-        Self::Waiting(Waiting::new(known, own, wait_ms, now_ms, false))
+        Self::Waiting(SyncWait::new(known, own, wait_ms, now_ms, false))
     }
 
     /// The data directory is a restored copy: the seed waits until a peer has answered, known before or not.
-    pub(crate) fn distrust(&mut self, own: Versions, wait_ms: u64, now_ms: u64) {
+    pub(crate) fn mark_restored(&mut self, own: HeadVersions, wait_ms: u64, now_ms: u64) {
         if let Self::Waiting(waiting) = self {
-            waiting.is_copy = true;
+            waiting.is_restored = true;
             return;
         }
-        *self = Self::Waiting(Waiting::new(BTreeSet::new(), own, wait_ms, now_ms, true));
+        *self = Self::Waiting(SyncWait::new(BTreeSet::new(), own, wait_ms, now_ms, true));
     }
 
     /// A peer said what it holds when it connected.
-    pub(crate) fn greeted(&mut self, peer: &PeerId, versions: Versions, now_ms: u64) {
+    pub(crate) fn on_hello(&mut self, peer: &PeerId, versions: HeadVersions, now_ms: u64) {
         let Self::Waiting(waiting) = self else { return };
-        if waiting.is_copy && !waiting.started_at.exceed(versions) {
+        if waiting.is_restored && !waiting.initial.exceed(versions) {
             if waiting.informed.is_empty() {
                 // Others may know more, and follow within a moment.
                 waiting.deadline_ms = now_ms.saturating_add(waiting.wait_ms);
@@ -99,14 +104,14 @@ impl StartupSync {
     }
 
     /// Whether it waits because the data directory is a restored copy.
-    pub(crate) fn is_of_copy(&self) -> bool {
-        matches!(self, Self::Waiting(waiting) if waiting.is_copy)
+    pub(crate) fn is_restored(&self) -> bool {
+        matches!(self, Self::Waiting(waiting) if waiting.is_restored)
     }
 
     /// Whether only a peer or the operator can end the waiting.
-    pub(crate) fn is_stuck(&self, own: Versions, now_ms: u64) -> bool {
+    pub(crate) fn is_stuck(&self, own: HeadVersions, now_ms: u64) -> bool {
         matches!(self, Self::Waiting(waiting)
-            if waiting.is_copy && !waiting.is_confirmed(own) && now_ms >= waiting.deadline_ms)
+            if waiting.is_restored && !waiting.is_confirmed(own) && now_ms >= waiting.deadline_ms)
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -114,82 +119,82 @@ impl StartupSync {
     }
 
     /// What it waits for, for people; `None` once it may sign.
-    pub(crate) fn reason(&self, own: Versions) -> Option<String> {
+    pub(crate) fn reason(&self, own: HeadVersions) -> Option<String> {
         let Self::Waiting(waiting) = self else { return None };
         if waiting.claimed.exceed(own) {
             let version = waiting.claimed.timestamp.max(own.timestamp);
             return Some(format!("downloading metadata version {version} from peers before signing the next"));
         }
-        if waiting.is_copy && !waiting.is_confirmed(own) {
+        if waiting.is_restored && !waiting.is_confirmed(own) {
             return Some(
                 "this data directory is a restored copy, and no peer has confirmed yet that nothing newer was signed"
                     .to_owned(),
             );
         }
-        let (answered, known) = (waiting.answered.intersection(&waiting.known).count(), waiting.known.len());
-        Some(format!("waiting for peers before signing: {answered} of {known} have answered"))
+        let (responded, known) = (waiting.responded.intersection(&waiting.known).count(), waiting.known.len());
+        Some(format!("waiting for peers before signing: {responded} of {known} have answered"))
     }
 
     /// Whether the waiting has ended, and how; told once. `claims` are the versions that the connected peers report,
     /// `own` those of the complete set in force here.
     pub(crate) fn poll(
         &mut self,
-        claims: &BTreeMap<PeerId, Versions>,
+        claims: &BTreeMap<PeerId, HeadVersions>,
         is_unreachable: &dyn Fn(&PeerId) -> bool,
-        own: Versions,
+        own: HeadVersions,
         now_ms: u64,
-    ) -> Option<Ended> {
+    ) -> Option<SyncOutcome> {
         let Self::Waiting(waiting) = self else { return None };
         waiting.unreachable.extend(waiting.known.iter().filter(|peer| is_unreachable(peer)).cloned());
-        let ended = waiting.poll(claims, own, now_ms)?;
+        let outcome = waiting.poll(claims, own, now_ms)?;
         *self = Self::Done;
-        Some(ended)
+        Some(outcome)
     }
 }
 
-impl Waiting {
-    fn new(known: BTreeSet<PeerId>, started_at: Versions, wait_ms: u64, now_ms: u64, is_copy: bool) -> Self {
+impl SyncWait {
+    fn new(known: BTreeSet<PeerId>, initial: HeadVersions, wait_ms: u64, now_ms: u64, is_restored: bool) -> Self {
         Self {
             known,
-            answered: BTreeSet::new(),
+            responded: BTreeSet::new(),
             unreachable: BTreeSet::new(),
             wait_ms,
             deadline_ms: now_ms.saturating_add(wait_ms),
-            started_at,
-            claimed: Versions::default(),
-            is_copy,
+            initial,
+            claimed: HeadVersions::default(),
+            is_restored,
             informed: BTreeMap::new(),
         }
     }
 
     /// Whether a peer that knew enough knew nothing that this seed lacks now.
-    fn is_confirmed(&self, own: Versions) -> bool {
+    fn is_confirmed(&self, own: HeadVersions) -> bool {
         self.informed.values().any(|versions| !versions.exceed(own))
     }
 
-    fn poll(&mut self, claims: &BTreeMap<PeerId, Versions>, own: Versions, now_ms: u64) -> Option<Ended> {
-        self.claimed = Versions::default();
+    fn poll(&mut self, claims: &BTreeMap<PeerId, HeadVersions>, own: HeadVersions, now_ms: u64) -> Option<SyncOutcome> {
+        self.claimed = HeadVersions::default();
         for (peer, versions) in claims {
-            self.answered.insert(peer.clone());
+            self.responded.insert(peer.clone());
             self.claimed.root = self.claimed.root.max(versions.root);
             self.claimed.timestamp = self.claimed.timestamp.max(versions.timestamp);
         }
-        let adopted = own.exceed(self.started_at);
-        if self.is_copy && !self.is_confirmed(own) {
+        let adopted = own.exceed(self.initial);
+        if self.is_restored && !self.is_confirmed(own) {
             return None;
         }
         if self.claimed.exceed(own) {
-            return (now_ms >= self.deadline_ms).then_some(Ended::Withheld(self.claimed));
+            return (now_ms >= self.deadline_ms).then_some(SyncOutcome::Withheld(self.claimed));
         }
         // With nobody reached the network may not be up yet: only then the whole time passes.
-        let is_done = |peer| self.answered.contains(peer) || (!self.is_copy && self.unreachable.contains(peer));
+        let is_done = |peer| self.responded.contains(peer) || (!self.is_restored && self.unreachable.contains(peer));
         let all = !self.known.is_empty() && self.known.iter().all(is_done);
-        let enough = !self.answered.is_empty() && (all || self.answered.len() >= ENOUGH);
-        match (enough || now_ms >= self.deadline_ms, adopted, self.answered.is_empty()) {
+        let enough = !self.responded.is_empty() && (all || self.responded.len() >= QUORUM);
+        match (enough || now_ms >= self.deadline_ms, adopted, self.responded.is_empty()) {
             (false, ..) => None,
-            (true, true, _) => Some(Ended::Adopted),
-            (true, false, true) => Some(Ended::Alone),
-            (true, false, false) => Some(Ended::Current),
+            (true, true, _) => Some(SyncOutcome::Adopted),
+            (true, false, true) => Some(SyncOutcome::Unreachable),
+            (true, false, false) => Some(SyncOutcome::Current),
         }
     }
 }
@@ -199,7 +204,7 @@ mod tests {
     use super::*;
 
     const WAIT_MS: u64 = 10_000;
-    const OWN: Versions = Versions { root: 1, timestamp: 5 };
+    const OWN: HeadVersions = HeadVersions { root: 1, timestamp: 5 };
 
     fn peer(n: u8) -> PeerId {
         PeerId::from_bytes(&[n; 8]).expect("in bounds")
@@ -207,113 +212,113 @@ mod tests {
 
     /// What the seed sees of its peers.
     #[derive(Default)]
-    struct Peers {
-        claims: BTreeMap<PeerId, Versions>,
+    struct FakePeers {
+        claims: BTreeMap<PeerId, HeadVersions>,
         unreachable: BTreeSet<PeerId>,
     }
 
-    fn says(peers: &mut Peers, n: u8, timestamp: u64) {
-        peers.claims.insert(peer(n), Versions { root: 1, timestamp });
+    fn claim(peers: &mut FakePeers, n: u8, timestamp: u64) {
+        peers.claims.insert(peer(n), HeadVersions { root: 1, timestamp });
     }
 
-    fn poll(sync: &mut StartupSync, peers: &Peers, own: Versions, now_ms: u64) -> Option<Ended> {
+    fn poll(sync: &mut StartupSync, peers: &FakePeers, own: HeadVersions, now_ms: u64) -> Option<SyncOutcome> {
         sync.poll(&peers.claims, &|peer| peers.unreachable.contains(peer), own, now_ms)
     }
 
-    fn waiting(known: &[u8]) -> (StartupSync, Peers) {
+    fn waiting(known: &[u8]) -> (StartupSync, FakePeers) {
         let known: Vec<PeerId> = known.iter().map(|n| peer(*n)).collect();
-        (StartupSync::start(known.iter(), OWN, WAIT_MS, 0), Peers::default())
+        (StartupSync::start(known.iter(), OWN, WAIT_MS, 0), FakePeers::default())
     }
 
     #[test]
-    fn a_seed_that_knows_nobody_signs_at_once() {
+    fn a_seed_without_known_peers_signs_at_once() {
         assert!(waiting(&[]).0.is_done());
         assert!(StartupSync::start([peer(1)].iter(), OWN, 0, 0).is_done());
     }
 
     #[test]
-    fn it_waits_until_everybody_answered_or_could_not_be_reached() {
+    fn a_seed_waits_until_every_peer_responded_or_was_unreachable() {
         let (mut sync, mut peers) = waiting(&[1, 2]);
         assert_eq!(poll(&mut sync, &peers, OWN, 100), None);
-        says(&mut peers, 1, 5);
+        claim(&mut peers, 1, 5);
         assert_eq!(poll(&mut sync, &peers, OWN, 200), None);
         assert!(sync.reason(OWN).is_some_and(|reason| reason.contains("1 of 2")), "{sync:?}");
         peers.unreachable.insert(peer(2));
-        assert_eq!(poll(&mut sync, &peers, OWN, 400), Some(Ended::Current));
+        assert_eq!(poll(&mut sync, &peers, OWN, 400), Some(SyncOutcome::Current));
         assert!(sync.is_done());
     }
 
     #[test]
-    fn it_waits_for_the_newer_head_to_be_whole() {
+    fn a_seed_waits_for_the_newer_set_to_be_complete() {
         let (mut sync, mut peers) = waiting(&[1]);
-        says(&mut peers, 1, 7);
+        claim(&mut peers, 1, 7);
         assert_eq!(poll(&mut sync, &peers, OWN, 100), None);
         assert!(sync.reason(OWN).is_some_and(|reason| reason.contains("version 7")));
-        let whole = Versions { timestamp: 7, ..OWN };
-        assert_eq!(poll(&mut sync, &peers, whole, 200), Some(Ended::Adopted));
+        let whole = HeadVersions { timestamp: 7, ..OWN };
+        assert_eq!(poll(&mut sync, &peers, whole, 200), Some(SyncOutcome::Adopted));
     }
 
     #[test]
-    fn a_liar_delays_it_until_the_deadline() {
+    fn a_false_claim_delays_signing_until_the_deadline() {
         let (mut sync, mut peers) = waiting(&[1]);
-        says(&mut peers, 1, u64::MAX);
+        claim(&mut peers, 1, u64::MAX);
         assert_eq!(poll(&mut sync, &peers, OWN, WAIT_MS - 1), None);
-        let claimed = Versions { root: 1, timestamp: u64::MAX };
-        assert_eq!(poll(&mut sync, &peers, OWN, WAIT_MS), Some(Ended::Withheld(claimed)));
+        let claimed = HeadVersions { root: 1, timestamp: u64::MAX };
+        assert_eq!(poll(&mut sync, &peers, OWN, WAIT_MS), Some(SyncOutcome::Withheld(claimed)));
     }
 
     #[test]
-    fn with_nobody_in_reach_the_whole_time_passes() {
+    fn without_reachable_peers_the_full_timeout_passes() {
         let (mut sync, mut peers) = waiting(&[1]);
         peers.unreachable.insert(peer(1));
         assert_eq!(poll(&mut sync, &peers, OWN, WAIT_MS - 1), None);
-        assert_eq!(poll(&mut sync, &peers, OWN, WAIT_MS), Some(Ended::Alone));
+        assert_eq!(poll(&mut sync, &peers, OWN, WAIT_MS), Some(SyncOutcome::Unreachable));
     }
 
-    fn greets(sync: &mut StartupSync, peers: &mut Peers, n: u8, timestamp: u64, now_ms: u64) {
-        says(peers, n, timestamp);
-        sync.greeted(&peer(n), Versions { root: 1, timestamp }, now_ms);
+    fn send_hello(sync: &mut StartupSync, peers: &mut FakePeers, n: u8, timestamp: u64, now_ms: u64) {
+        claim(peers, n, timestamp);
+        sync.on_hello(&peer(n), HeadVersions { root: 1, timestamp }, now_ms);
     }
 
     #[test]
     fn a_restored_copy_waits_for_a_peer_however_long_that_takes() {
         for known in [&[][..], &[1]] {
             let (mut sync, mut peers) = waiting(known);
-            sync.distrust(OWN, WAIT_MS, 0);
+            sync.mark_restored(OWN, WAIT_MS, 0);
             assert!(!sync.is_stuck(OWN, 1));
             assert_eq!(poll(&mut sync, &peers, OWN, 100 * WAIT_MS), None);
             assert!(sync.is_stuck(OWN, 100 * WAIT_MS));
             // Somebody who has just joined learned all that it knows from here.
-            greets(&mut sync, &mut peers, 7, 0, 100 * WAIT_MS);
-            says(&mut peers, 7, OWN.timestamp);
+            send_hello(&mut sync, &mut peers, 7, 0, 100 * WAIT_MS);
+            claim(&mut peers, 7, OWN.timestamp);
             assert_eq!(poll(&mut sync, &peers, OWN, 200 * WAIT_MS), None);
-            greets(&mut sync, &mut peers, 1, 9, 200 * WAIT_MS);
+            send_hello(&mut sync, &mut peers, 1, 9, 200 * WAIT_MS);
             assert_eq!(poll(&mut sync, &peers, OWN, 200 * WAIT_MS + 1), None);
             assert!(!sync.is_stuck(OWN, 200 * WAIT_MS + 1));
-            let whole = Versions { timestamp: 9, ..OWN };
-            assert_eq!(poll(&mut sync, &peers, whole, 201 * WAIT_MS), Some(Ended::Adopted));
+            let whole = HeadVersions { timestamp: 9, ..OWN };
+            assert_eq!(poll(&mut sync, &peers, whole, 201 * WAIT_MS), Some(SyncOutcome::Adopted));
         }
     }
 
     #[test]
-    fn a_restored_copy_does_not_go_on_because_a_peer_keeps_what_it_claims() {
+    fn a_restored_copy_keeps_waiting_if_a_peer_withholds_what_it_claims() {
         let (mut sync, mut peers) = waiting(&[1]);
-        sync.distrust(OWN, WAIT_MS, 0);
-        greets(&mut sync, &mut peers, 1, 7, 10);
+        sync.mark_restored(OWN, WAIT_MS, 0);
+        send_hello(&mut sync, &mut peers, 1, 7, 10);
         assert_eq!(poll(&mut sync, &peers, OWN, 50 * WAIT_MS), None);
         // Another peer knows of nothing newer: the claim alone does not hold the seed up for ever.
-        greets(&mut sync, &mut peers, 2, OWN.timestamp, 50 * WAIT_MS);
-        let claimed = Versions { root: 1, timestamp: 7 };
-        assert_eq!(poll(&mut sync, &peers, OWN, 51 * WAIT_MS), Some(Ended::Withheld(claimed)));
+        send_hello(&mut sync, &mut peers, 2, OWN.timestamp, 50 * WAIT_MS);
+        let claimed = HeadVersions { root: 1, timestamp: 7 };
+        assert_eq!(poll(&mut sync, &peers, OWN, 51 * WAIT_MS), Some(SyncOutcome::Withheld(claimed)));
     }
 
     #[test]
-    fn eight_answers_are_enough() {
+    fn eight_responses_are_enough() {
         let known: Vec<u8> = (1..=30).collect();
         let (mut sync, mut peers) = waiting(&known);
         for n in 1..=8 {
-            says(&mut peers, n, 5);
+            claim(&mut peers, n, 5);
         }
-        assert_eq!(poll(&mut sync, &peers, OWN, 50), Some(Ended::Current));
+        assert_eq!(poll(&mut sync, &peers, OWN, 50), Some(SyncOutcome::Current));
     }
 }

@@ -7,22 +7,22 @@ use rand::rngs::SmallRng;
 use updraft_protocol::members::Standing;
 use updraft_protocol::peer::PeerId;
 
-use super::addresses::Addresses;
-use super::{MAX_HEARSAY, MAX_KNOWN, NEWCOMER_MS, Peers, YOUNG_MS, peer_of};
+use super::addresses::PeerAddresses;
+use super::{MAX_KNOWN, MAX_UNVERIFIED, NEWCOMER_DELAY_MS, NEWCOMER_PERIOD_MS, PeerManager, peer_of};
 use crate::io::addresses::ip_of;
-use crate::io::reach::{self, Reach};
+use crate::io::scope::{self, AddressScope};
 
 /// Private addresses of one peer that are kept for those behind the same router.
 const MAX_PRIVATE: usize = 4;
 
-impl Peers {
+impl PeerManager {
     /// Addresses of the ticket: dialled whenever there is nobody to talk to.
     pub(crate) fn add_ticket_addresses(&mut self, addresses: &[String]) {
         for address in addresses {
             if let Some(peer) = peer_of(address).filter(|peer| *peer != self.me) {
                 let known = self.known.entry(peer).or_default();
-                known.from_ticket = true;
-                known.addresses.named(address);
+                known.is_bootstrap = true;
+                known.addresses.add_configured(address);
             }
         }
     }
@@ -42,84 +42,88 @@ impl Peers {
         if !session.records.take(1, now_ms) {
             return;
         }
-        let (remote, is_young) = (session.address.clone(), now_ms.saturating_sub(session.since_ms) < YOUNG_MS);
-        let standing = session.member.standing;
+        let (remote, is_young) =
+            (session.address.clone(), now_ms.saturating_sub(session.since_ms) < NEWCOMER_PERIOD_MS);
+        let role = session.member.standing;
         if let Some(known) = self.known.get_mut(peer) {
-            if known.standing.is_some_and(|of_peer| !of_peer.meets(standing)) {
+            if known.role.is_some_and(|of_peer| !of_peer.meets(role)) {
                 return;
             }
-            known.add_teller(from);
+            known.add_reporter(from);
         }
         let known = self.known.get(peer);
         let is_new = known.is_none();
-        if known.is_some_and(|known| known.told_by.is_none() && known.failures == 0) {
+        if known.is_some_and(|known| known.reported_by.is_none() && known.failures == 0) {
             return;
         }
-        let told = || self.known.values().filter(|known| known.told_by.as_ref() == Some(from)).count();
-        if is_new && told() >= MAX_HEARSAY {
+        let reported = || self.known.values().filter(|known| known.reported_by.as_ref() == Some(from)).count();
+        if is_new && reported() >= MAX_UNVERIFIED {
             return;
         }
-        let addresses = self.believable(addresses, &remote);
+        let addresses = self.plausible(addresses, &remote);
         if addresses.is_empty() {
             return;
         }
-        self.learn(peer, |known, rng| known.others_say(&addresses, rng));
+        self.update_addresses(peer, |known, rng| known.add_unverified(&addresses, rng));
         // Of two that came at the same time, one goes ahead.
         let waits = alone && !(is_young && self.me < *peer);
         if let Some(known) = self.known.get_mut(peer).filter(|_| is_new) {
-            known.told_by = Some(from.clone());
-            known.add_teller(from);
+            known.reported_by = Some(from.clone());
+            known.add_reporter(from);
             if waits {
-                known.next_dial_ms = now_ms + self.rng.random_range(NEWCOMER_MS.0..=NEWCOMER_MS.1);
+                known.next_dial_ms = now_ms + self.rng.random_range(NEWCOMER_DELAY_MS.0..=NEWCOMER_DELAY_MS.1);
             }
         }
     }
 
     /// Those addresses that a peer at `remote` is believed.
-    pub(super) fn believable(&self, addresses: &[String], remote: &str) -> Vec<String> {
-        addresses.iter().filter(|address| reach::is_believable(address, remote, &self.own)).cloned().collect()
+    pub(super) fn plausible(&self, addresses: &[String], remote: &str) -> Vec<String> {
+        addresses.iter().filter(|address| scope::is_plausible(address, remote, &self.own_ips)).cloned().collect()
     }
 
     /// Makes room for one more peer. Of those that are away, guests and those that were never here go first: the one that was
     /// dialled in vain most often, else the one that was here longest ago.
-    pub(super) fn make_room(&mut self) -> bool {
+    pub(super) fn free_slot(&mut self) -> bool {
         if self.known.len() < MAX_KNOWN {
             return true;
         }
         let away = |peer: &PeerId| !self.sessions.contains_key(peer) && !self.dialing.contains_key(peer);
-        let absent = self.known.iter().filter(|(peer, known)| !known.from_ticket && away(peer));
-        let worst = absent.min_by_key(|(_, known)| {
-            (known.standing == Some(Standing::Member), Reverse(known.failures), known.seen_ms)
-        });
+        let absent = self.known.iter().filter(|(peer, known)| !known.is_bootstrap && away(peer));
+        let worst = absent
+            .min_by_key(|(_, known)| (known.role == Some(Standing::Member), Reverse(known.failures), known.seen_ms));
         let worst = worst.map(|(peer, _)| peer.clone());
         worst.is_some_and(|worst| self.known.remove(&worst).is_some())
     }
 
     /// Learns something of a peer's addresses, where there is room; `learn` tells whether it should be dialled at once.
-    pub(super) fn learn(&mut self, peer: &PeerId, learn: impl FnOnce(&mut Addresses, &mut SmallRng) -> bool) {
+    pub(super) fn update_addresses(
+        &mut self,
+        peer: &PeerId,
+        update: impl FnOnce(&mut PeerAddresses, &mut SmallRng) -> bool,
+    ) {
         if *peer == self.me || self.banned.contains(peer) {
             return;
         }
-        if !self.known.contains_key(peer) && !self.make_room() {
+        if !self.known.contains_key(peer) && !self.free_slot() {
             return;
         }
         let known = self.known.entry(peer.clone()).or_default();
-        if learn(&mut known.addresses, &mut self.rng) {
+        if update(&mut known.addresses, &mut self.rng) {
             known.next_dial_ms = 0;
         }
-        self.neighbourhood.review_soon();
+        self.degree.rescan();
     }
 
     /// A peer that was here before the node started, and where it was then.
     pub(crate) fn restored(&mut self, peer: &PeerId, addresses: &[String]) {
-        self.learn(peer, |known, _| known.says(addresses.iter(), None));
+        self.update_addresses(peer, |known, _| known.set_advertised(addresses.iter(), None));
     }
 
     /// A peer was found on a local link.
     pub(crate) fn discovered(&mut self, peer: &PeerId, addresses: &[String]) {
-        let addresses = self.believable(addresses, "/ip4/127.0.0.1");
+        let addresses = self.plausible(addresses, "/ip4/127.0.0.1");
         if !addresses.is_empty() {
-            self.learn(peer, |known, rng| known.others_say(&addresses, rng));
+            self.update_addresses(peer, |known, rng| known.add_unverified(&addresses, rng));
         }
     }
 
@@ -127,42 +131,45 @@ impl Peers {
     /// judge of where it is in its own network and at the address where it was seen; anything else may be somebody
     /// else's address. A peer of the ticket may have a new name.
     pub(crate) fn identified(&mut self, peer: &PeerId, addresses: &[String], remote: &str) {
-        let is_named = self.is_of_ticket(peer);
-        let believable = |address: &&String| {
-            reach::is_believable(address, remote, &self.own) || (is_named && reach::reach(address) == Reach::Wide)
+        let is_bootstrap = self.is_bootstrap(peer);
+        let is_plausible = |address: &&String| {
+            scope::is_plausible(address, remote, &self.own_ips)
+                || (is_bootstrap && scope::scope_of(address) == AddressScope::Global)
         };
-        let is_its_own =
-            |address: &&String| is_named || ip_of(address) == ip_of(remote) || reach::reach(address) != Reach::Wide;
-        let (own, others): (Vec<&String>, Vec<&String>) = addresses.iter().filter(believable).partition(is_its_own);
+        let is_own = |address: &&String| {
+            is_bootstrap || ip_of(address) == ip_of(remote) || scope::scope_of(address) != AddressScope::Global
+        };
+        let (own, others): (Vec<&String>, Vec<&String>) = addresses.iter().filter(is_plausible).partition(is_own);
         let others: Vec<String> = others.into_iter().cloned().collect();
-        let session = self.sessions.get(peer).filter(|session| session.outbound && !session.is_introduced);
+        let session = self.sessions.get(peer).filter(|session| session.outbound && !session.is_punched);
         let dialled = session.map(|session| session.address.clone());
         let mut is_new = false;
-        self.learn(peer, |known, rng| {
-            is_new = known.says(own.into_iter(), dialled.as_ref());
-            known.others_say(&others, rng);
+        self.update_addresses(peer, |known, rng| {
+            is_new = known.set_advertised(own.into_iter(), dialled.as_ref());
+            known.add_unverified(&others, rng);
             is_new
         });
         if let Some(session) = self.sessions.get_mut(peer).filter(|_| is_new) {
             // Others are told again: they may not reach it at the old addresses.
-            session.made_known = false;
+            session.is_advertised = false;
         }
         if let Some(known) = self.known.get_mut(peer) {
-            let is_private =
-                |address: &&String| reach::reach(remote) == Reach::Wide && reach::reach(address) == Reach::Site;
-            known.behind_router = addresses.iter().filter(is_private).take(MAX_PRIVATE).cloned().collect();
+            let is_private = |address: &&String| {
+                scope::scope_of(remote) == AddressScope::Global && scope::scope_of(address) == AddressScope::Site
+            };
+            known.private_addresses = addresses.iter().filter(is_private).take(MAX_PRIVATE).cloned().collect();
         }
     }
 
     /// Another peer than `expected` answered at an address. It may be the same machine with a new key, such as a seed that
     /// was restored from a backup: it is dialled under its own name.
-    pub(crate) fn found_instead(&mut self, expected: &PeerId, found: &PeerId, address: &str) {
-        let is_named = self.is_of_ticket(expected);
-        self.learn(found, |known, _| {
-            if is_named {
-                known.named(address);
+    pub(crate) fn on_wrong_peer(&mut self, expected: &PeerId, found: &PeerId, address: &str) {
+        let is_bootstrap = self.is_bootstrap(expected);
+        self.update_addresses(found, |known, _| {
+            if is_bootstrap {
+                known.add_configured(address);
             } else {
-                known.found_at(address);
+                known.add_own(address);
             }
             true
         });

@@ -13,125 +13,132 @@ use rand::seq::{IteratorRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use updraft_protocol::members::Standing;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::{Control, site_mark};
+use updraft_protocol::transfer::{ControlMessage, site_hash};
 
-use super::{Known, Peers, Session};
+use super::{KnownPeer, PeerManager, PeerSession};
 use crate::io::addresses::is_near;
 use crate::io::{Effect, SwarmEffect};
 
 /// Sessions that a node dials by itself. As many again come to it on average.
-const DIALLED: usize = 6;
+const TARGET_OUTBOUND: usize = 6;
 /// Sessions that a node has dialled itself however many dial it. Whoever takes every place by connecting
 /// first must not cut a node off from everybody else.
-const DIALLED_AT_LEAST: usize = 4;
+const MIN_OUTBOUND: usize = 4;
 /// With fewer sessions a node dials more, once it has waited for others to dial it.
-const FEW: usize = 10;
-/// With so many, [`DIALLED_AT_LEAST`] of its own will do.
-const ENOUGH: usize = 12;
+const LOW_DEGREE: usize = 10;
+/// With so many, [`MIN_OUTBOUND`] of its own will do.
+const TARGET_DEGREE: usize = 12;
 /// With more, a node lets go of some. Every session costs both ends memory, and each piece a message.
-const MANY: usize = 16;
+const HIGH_DEGREE: usize = 16;
 /// Of the sessions that a seed may have, the part above which it lets go of some: what is left is for
 /// newcomers.
-const SEED_SHARE: usize = 2;
+const SEED_LIMIT_DIVISOR: usize = 2;
 /// With fewer a node dials even those that pruned it: it has no choice.
-const LONELY: usize = 3;
-/// Dials at once that are younger than [`PATIENCE_MS`]. Bounds half-open connections, and what one message about many peers
+const CRITICAL_DEGREE: usize = 3;
+/// Dials at once that are younger than [`DIAL_GRACE_MS`]. Bounds half-open connections, and what one message about many peers
 /// can cause.
 const MAX_DIALS: usize = 8;
 /// Another peer is dialled in place of one that has not answered after this time, by itself or after an introduction.
-const PATIENCE_MS: u64 = 2_000;
+const DIAL_GRACE_MS: u64 = 2_000;
 /// A dial without any answer is over after this.
 const DIAL_DEADLINE_MS: u64 = 30_000;
 /// Milliseconds after which peers are looked at again that may not be dialled yet, because too many were dialled on the
 /// word of others.
-const HEARSAY_WAIT_MS: u64 = 500;
+const UNVERIFIED_RETRY_MS: u64 = 500;
 /// Least and most milliseconds that a node with few neighbours waits to be dialled.
-const SETTLE_MS: (u64, u64) = (1_000, 2_000);
+const SETTLE_DELAY_MS: (u64, u64) = (1_000, 2_000);
 /// Milliseconds for which a neighbour is not let go of: it came to find others, and needs time for that.
-const VISIT_MS: u64 = 10_000;
+const PRUNE_GRACE_MS: u64 = 10_000;
 /// The same while there is a crowd at the door: two dials and a round trip.
-const SHORT_VISIT_MS: u64 = 500;
+const OVERLOAD_GRACE_MS: u64 = 500;
 /// The same for one that has not said hello.
-const MUTE_VISIT_MS: u64 = 2_000;
+const NO_HELLO_GRACE_MS: u64 = 2_000;
 /// Of a crowd, those that came first stay. Each wave of newcomers learns of them, or it would not find the waves before it.
 /// They get a quarter of the places at most.
-const FIRST_STAY: usize = 4;
+const PROTECTED_SESSIONS: usize = 4;
 /// Milliseconds after a block for which a transfer counts as under way: there are pauses between blocks.
-const PAUSE_MS: u64 = 2_000;
+const TRANSFER_GRACE_MS: u64 = 2_000;
 /// Least and most milliseconds for which a pruned peer is not dialled.
-const PRUNED_MS: (u64, u64) = (180_000, 360_000);
+const PRUNE_BACKOFF_MS: (u64, u64) = (180_000, 360_000);
 /// The same for a node that has hardly anybody else.
-const PRUNED_LONELY_MS: u64 = 2_000;
+const CRITICAL_BACKOFF_MS: u64 = 2_000;
 /// Least and most milliseconds between two replacements of a neighbour.
-const ROTATE_MS: (u64, u64) = (300_000, 900_000);
+const ROTATE_INTERVAL_MS: (u64, u64) = (300_000, 900_000);
 /// A replacement is from the ticket once in so many times, where none of its peers is a neighbour: halves
 /// of a fleet that know nothing of each other meet there. More often, and a large fleet would besiege it.
-const TICKET_TURN: u32 = 8;
+const BOOTSTRAP_ODDS: u32 = 8;
 
 /// What a session is needed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Tie {
+pub(crate) enum SessionUse {
     /// Nothing at the moment.
     Idle,
     /// Blocks are under way; others could bring them.
     Busy,
     /// Something that would be lost with it.
-    Bound,
+    Essential,
 }
 
 /// What is known and planned about the number of neighbours.
 #[derive(Debug)]
-pub(super) struct Neighbourhood {
+pub(super) struct DegreeControl {
     /// With more sessions some are let go.
-    many: usize,
+    high: usize,
     /// With more there is a crowd.
-    most: usize,
+    max: usize,
     /// When a node with few neighbours dials more; `None` while it has enough.
-    hungry_at_ms: Option<u64>,
+    top_up_at_ms: Option<u64>,
     /// Nobody is due for a dial before this.
-    look_at_ms: u64,
+    scan_at_ms: u64,
     /// When a neighbour is replaced next; 0 before the first look.
     rotate_at_ms: u64,
     /// Who comes in place of another.
     replacement: Option<PeerId>,
 }
 
-impl Default for Neighbourhood {
+impl Default for DegreeControl {
     fn default() -> Self {
-        Self { many: MANY, most: MANY, hungry_at_ms: None, look_at_ms: 0, rotate_at_ms: 0, replacement: None }
+        Self {
+            high: HIGH_DEGREE,
+            max: HIGH_DEGREE,
+            top_up_at_ms: None,
+            scan_at_ms: 0,
+            rotate_at_ms: 0,
+            replacement: None,
+        }
     }
 }
 
-impl Neighbourhood {
+impl DegreeControl {
     /// Something changed about whom to dial.
-    pub(super) fn review_soon(&mut self) {
-        self.look_at_ms = 0;
+    pub(super) fn rescan(&mut self) {
+        self.scan_at_ms = 0;
     }
 }
 
-impl Known {
+impl KnownPeer {
     /// From when on the peer may be dialled.
-    fn due_ms(&self, lonely: bool) -> u64 {
+    fn due_ms(&self, is_critical: bool) -> u64 {
         let pruned_ms = match self.pruned {
-            Some((since_ms, _)) if lonely => since_ms + PRUNED_LONELY_MS,
+            Some((since_ms, _)) if is_critical => since_ms + CRITICAL_BACKOFF_MS,
             Some((_, until_ms)) => until_ms,
             None => 0,
         };
-        self.next_dial_ms.max(self.rest_until_ms).max(pruned_ms)
+        self.next_dial_ms.max(self.penalty_until_ms).max(pruned_ms)
     }
 }
 
-impl Peers {
+impl PeerManager {
     /// How many sessions this node may have, and whether it is the one that newcomers ask first.
-    pub(crate) fn set_limits(&mut self, most: usize, is_seed: bool) {
-        let most = most.max(1);
-        let many = if is_seed { MANY.max(most / SEED_SHARE) } else { MANY };
-        self.neighbourhood.most = most;
-        self.neighbourhood.many = many.min(most);
+    pub(crate) fn set_limits(&mut self, max: usize, is_seed: bool) {
+        let max = max.max(1);
+        let high = if is_seed { HIGH_DEGREE.max(max / SEED_LIMIT_DIVISOR) } else { HIGH_DEGREE };
+        self.degree.max = max;
+        self.degree.high = high.min(max);
     }
 
     /// A source of chance for use while parts of `self` are looked at.
-    fn fork(&mut self) -> SmallRng {
+    fn fork_rng(&mut self) -> SmallRng {
         SmallRng::seed_from_u64(self.rng.random())
     }
 
@@ -139,8 +146,8 @@ impl Peers {
     pub(crate) fn is_near(&self, peer: &PeerId, site: Option<&str>) -> bool {
         let Some(session) = self.sessions.get(peer) else { return false };
         match (site, session.hello.as_ref().and_then(|hello| hello.site)) {
-            (Some(site), Some(mark)) => site_mark(site, peer) == mark,
-            _ => is_near(&session.address, &self.own),
+            (Some(site), Some(mark)) => site_hash(site, peer) == mark,
+            _ => is_near(&session.address, &self.own_ips),
         }
     }
 
@@ -150,25 +157,25 @@ impl Peers {
 
     /// Whether this node has all the sessions that it may have.
     pub(super) fn is_full(&self) -> bool {
-        self.sessions.len() >= self.neighbourhood.most
+        self.sessions.len() >= self.degree.max
     }
 
     /// How many peers to dial now.
-    fn room(&mut self, now_ms: u64) -> usize {
-        let dialing = self.dialing.values().filter(|since_ms| now_ms < **since_ms + PATIENCE_MS).count();
+    fn dial_slots(&mut self, now_ms: u64) -> usize {
+        let dialing = self.dialing.values().filter(|since_ms| now_ms < **since_ms + DIAL_GRACE_MS).count();
         let total = self.sessions.len() + dialing;
-        let few = FEW.min(self.neighbourhood.most);
-        let hungry = if total < few {
-            let wait_ms = self.rng.random_range(SETTLE_MS.0..=SETTLE_MS.1);
-            now_ms >= *self.neighbourhood.hungry_at_ms.get_or_insert(now_ms + wait_ms)
+        let low = LOW_DEGREE.min(self.degree.max);
+        let is_low = if total < low {
+            let wait_ms = self.rng.random_range(SETTLE_DELAY_MS.0..=SETTLE_DELAY_MS.1);
+            now_ms >= *self.degree.top_up_at_ms.get_or_insert(now_ms + wait_ms)
         } else {
-            self.neighbourhood.hungry_at_ms = None;
+            self.degree.top_up_at_ms = None;
             false
         };
-        let own = if total < ENOUGH { DIALLED } else { DIALLED_AT_LEAST }.min(self.neighbourhood.most);
-        let room = own.saturating_sub(self.outbound() + dialing);
-        let room = if hungry { room.max(few - total) } else { room };
-        room.min(MAX_DIALS.saturating_sub(dialing))
+        let target = if total < TARGET_DEGREE { TARGET_OUTBOUND } else { MIN_OUTBOUND }.min(self.degree.max);
+        let slots = target.saturating_sub(self.outbound() + dialing);
+        let slots = if is_low { slots.max(low - total) } else { slots };
+        slots.min(MAX_DIALS.saturating_sub(dialing))
     }
 
     /// Dials peers that are due. Called with every tick and after every message that names peers.
@@ -176,23 +183,23 @@ impl Peers {
         let before = self.dialing.len();
         self.dialing.retain(|_, since_ms| now_ms.saturating_sub(*since_ms) <= DIAL_DEADLINE_MS);
         if self.dialing.len() < before {
-            self.neighbourhood.review_soon();
+            self.degree.rescan();
         }
-        let mut room = self.room(now_ms);
-        if room > 0 && now_ms >= self.neighbourhood.look_at_ms {
-            let (order, next_ms) = self.in_order(now_ms);
+        let mut slots = self.dial_slots(now_ms);
+        if slots > 0 && now_ms >= self.degree.scan_at_ms {
+            let (order, next_ms) = self.dial_order(now_ms);
             let (mut order, mut waits) = (order.into_iter(), false);
             // A peer whose addresses may not be dialled yet stays due. So the first peer in the order gets the next dial, not the
             // one that happens to ask at the right moment.
-            while room > 0
+            while slots > 0
                 && let Some(peer) = order.next()
             {
                 let is_dialled = self.dial(peer, now_ms, effects);
-                room -= usize::from(is_dialled);
+                slots -= usize::from(is_dialled);
                 waits |= !is_dialled;
             }
             if order.len() == 0 {
-                self.neighbourhood.look_at_ms = if waits { next_ms.min(now_ms + HEARSAY_WAIT_MS) } else { next_ms };
+                self.degree.scan_at_ms = if waits { next_ms.min(now_ms + UNVERIFIED_RETRY_MS) } else { next_ms };
             }
         }
     }
@@ -201,21 +208,21 @@ impl Peers {
     fn dial(&mut self, peer: PeerId, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         let Some(known) = self.known.get(&peer) else { return false };
         let mut addresses = known.addresses.to_dial(&mut self.rng);
-        addresses.retain(|address| !known.addresses.is_hearsay(address) || self.hearsay.take(1, now_ms));
+        addresses.retain(|address| !known.addresses.is_unverified(address) || self.unverified_dials.take(1, now_ms));
         if addresses.is_empty() {
             return false;
         }
         self.dialing.insert(peer.clone(), now_ms);
-        self.introductions.dialled(&peer, now_ms);
+        self.punches.dialled(&peer, now_ms);
         effects.push(SwarmEffect::Dial { peer, addresses }.into());
         true
     }
 
     /// Peers that could be dialled, now or later.
-    fn candidates(&self) -> impl Iterator<Item = (&PeerId, &Known)> {
+    fn candidates(&self) -> impl Iterator<Item = (&PeerId, &KnownPeer)> {
         self.known.iter().filter(|(peer, known)| {
             !known.addresses.is_empty()
-                && (!self.needs_grant || known.addresses.are_named())
+                && (!self.needs_grant || known.addresses.has_configured())
                 && !self.sessions.contains_key(*peer)
                 && !self.dialing.contains_key(*peer)
                 && !self.banned.contains(*peer)
@@ -225,13 +232,13 @@ impl Peers {
     /// Those that are due, in the order to dial them, and when the next one is due. First the ticket's peers, then those
     /// that failed least; and the first peer that each neighbour told of before the second of any. So nobody's word counts
     /// more for being long. Otherwise by chance, or all nodes of a fleet would dial the same few.
-    fn in_order(&mut self, now_ms: u64) -> (Vec<PeerId>, u64) {
-        let mut rng = self.fork();
-        let lonely = self.sessions.len() < LONELY;
-        let mut due: Vec<(&PeerId, &Known)> = Vec::new();
+    fn dial_order(&mut self, now_ms: u64) -> (Vec<PeerId>, u64) {
+        let mut rng = self.fork_rng();
+        let is_critical = self.sessions.len() < CRITICAL_DEGREE;
+        let mut due: Vec<(&PeerId, &KnownPeer)> = Vec::new();
         let mut next_ms = u64::MAX;
         for (peer, known) in self.candidates() {
-            let due_ms = known.due_ms(lonely);
+            let due_ms = known.due_ms(is_critical);
             if now_ms >= due_ms {
                 due.push((peer, known));
             } else {
@@ -239,88 +246,89 @@ impl Peers {
             }
         }
         due.shuffle(&mut rng);
-        let mut tellers: BTreeMap<(&PeerId, u32), usize> = BTreeMap::new();
+        let mut reporters: BTreeMap<(&PeerId, u32), usize> = BTreeMap::new();
         due.sort_by_cached_key(|(_, known)| {
-            let turn = known.told_by.as_ref().map_or(0, |teller| {
-                let told = tellers.entry((teller, known.failures)).or_default();
-                *told += 1;
-                *told - 1
+            let round = known.reported_by.as_ref().map_or(0, |reporter| {
+                let count = reporters.entry((reporter, known.failures)).or_default();
+                *count += 1;
+                *count - 1
             });
             // Of two first ones, that of a neighbour that told of many would else be in front nearly always.
-            (!known.from_ticket, known.failures, turn, rng.random::<u32>())
+            (!known.is_bootstrap, known.failures, round, rng.random::<u32>())
         });
         (due.into_iter().map(|(peer, _)| peer.clone()).collect(), next_ms)
     }
 
     /// Ends sessions if there are more than needed, or if a neighbour was replaced. `tie` tells of sessions that would be
     /// missed.
-    pub(crate) fn let_go(&mut self, now_ms: u64, tie: impl Fn(&PeerId) -> Tie, effects: &mut Vec<Effect>) {
-        let moves = |session: &Session| session.moved_ms.is_some_and(|moved_ms| now_ms < moved_ms + PAUSE_MS);
-        let moving: BTreeSet<PeerId> =
-            self.sessions.iter().filter(|(_, session)| moves(session)).map(|(peer, _)| peer.clone()).collect();
-        let tie = |peer: &PeerId| if moving.contains(peer) { tie(peer).max(Tie::Busy) } else { tie(peer) };
-        let mut leaving = self.let_go_of_surplus(now_ms, &tie);
+    pub(crate) fn prune(&mut self, now_ms: u64, usage: impl Fn(&PeerId) -> SessionUse, effects: &mut Vec<Effect>) {
+        let is_active =
+            |session: &PeerSession| session.last_block_ms.is_some_and(|block_ms| now_ms < block_ms + TRANSFER_GRACE_MS);
+        let active: BTreeSet<PeerId> =
+            self.sessions.iter().filter(|(_, session)| is_active(session)).map(|(peer, _)| peer.clone()).collect();
+        let usage = |peer: &PeerId| if active.contains(peer) { usage(peer).max(SessionUse::Busy) } else { usage(peer) };
+        let mut leaving = self.pick_surplus(now_ms, &usage);
         if leaving.is_empty() {
-            leaving.extend(self.let_go_of_replaced(&tie));
+            leaving.extend(self.pick_replaced(&usage));
         }
         for peer in leaving {
             self.pruned(&peer, now_ms);
-            let message = Control::Goodbye { reason: "this node has enough neighbours".to_owned() };
+            let message = ControlMessage::Goodbye { reason: "this node has enough neighbours".to_owned() };
             effects.push(SwarmEffect::Control { peer: peer.clone(), message }.into());
             effects.push(SwarmEffect::Disconnect { peer }.into());
         }
     }
 
-    fn let_go_of_surplus(&mut self, now_ms: u64, tie: &impl Fn(&PeerId) -> Tie) -> Vec<PeerId> {
+    fn pick_surplus(&mut self, now_ms: u64, usage: &impl Fn(&PeerId) -> SessionUse) -> Vec<PeerId> {
         let total = self.sessions.len();
-        let surplus = total.saturating_sub(self.neighbourhood.many);
+        let surplus = total.saturating_sub(self.degree.high);
         if surplus == 0 {
             return Vec::new();
         }
         // With a crowd at the door, who comes next needs the place more than who has been here.
-        let crowd = total > self.neighbourhood.most;
-        let visit_ms = if crowd { SHORT_VISIT_MS } else { VISIT_MS };
-        let served = self.sessions.iter().filter(|(_, session)| crowd && session.told_others);
-        let mut first: Vec<(u64, &PeerId)> = served.map(|(peer, session)| (session.since_ms, peer)).collect();
-        first.sort_unstable();
-        first.truncate(FIRST_STAY.min(self.neighbourhood.most / 4));
+        let overloaded = total > self.degree.max;
+        let grace_ms = if overloaded { OVERLOAD_GRACE_MS } else { PRUNE_GRACE_MS };
+        let served = self.sessions.iter().filter(|(_, session)| overloaded && session.sent_peers);
+        let mut protected: Vec<(u64, &PeerId)> = served.map(|(peer, session)| (session.since_ms, peer)).collect();
+        protected.sort_unstable();
+        protected.truncate(PROTECTED_SESSIONS.min(self.degree.max / 4));
         let candidates = self
             .sessions
             .iter()
-            .filter(|(peer, session)| !first.contains(&(session.since_ms, *peer)))
+            .filter(|(peer, session)| !protected.contains(&(session.since_ms, *peer)))
             .filter(|(peer, session)| {
-                let stayed_ms = now_ms.saturating_sub(session.since_ms);
+                let age_ms = now_ms.saturating_sub(session.since_ms);
                 // Whoever does not even greet has no claim to a place that others wait for.
-                let served = session.told_others || (crowd && stayed_ms >= MUTE_VISIT_MS);
-                !session.outbound && served && stayed_ms >= visit_ms && !self.is_of_ticket(peer)
+                let served = session.sent_peers || (overloaded && age_ms >= NO_HELLO_GRACE_MS);
+                !session.outbound && served && age_ms >= grace_ms && !self.is_bootstrap(peer)
             })
-            .map(|(peer, session)| (session.member.standing != Standing::Guest, tie(peer), peer.clone()))
-            .filter(|(_, tie, _)| *tie == Tie::Idle || (crowd && *tie == Tie::Busy));
-        let mut candidates: Vec<(bool, Tie, PeerId)> = candidates.collect();
+            .map(|(peer, session)| (session.member.standing != Standing::Guest, usage(peer), peer.clone()))
+            .filter(|(_, usage, _)| *usage == SessionUse::Idle || (overloaded && *usage == SessionUse::Busy));
+        let mut candidates: Vec<(bool, SessionUse, PeerId)> = candidates.collect();
         candidates.shuffle(&mut self.rng);
-        candidates.sort_by_key(|(is_member, tie, _)| (*is_member, *tie));
+        candidates.sort_by_key(|(is_member, usage, _)| (*is_member, *usage));
         // Not all at once: each of them may have to look for another.
-        let most = if crowd { total - self.neighbourhood.most } else { surplus.div_ceil(16) };
-        candidates.into_iter().take(most).map(|(.., peer)| peer).collect()
+        let max = if overloaded { total - self.degree.max } else { surplus.div_ceil(16) };
+        candidates.into_iter().take(max).map(|(.., peer)| peer).collect()
     }
 
     /// The neighbour whose place was taken by a replacement that is here now.
-    fn let_go_of_replaced(&mut self, tie: &impl Fn(&PeerId) -> Tie) -> Option<PeerId> {
-        let replacement = self.neighbourhood.replacement.clone().filter(|peer| self.is_ready(peer))?;
-        self.neighbourhood.replacement = None;
-        if self.sessions.len() <= FEW {
+    fn pick_replaced(&mut self, usage: &impl Fn(&PeerId) -> SessionUse) -> Option<PeerId> {
+        let replacement = self.degree.replacement.clone().filter(|peer| self.is_ready(peer))?;
+        self.degree.replacement = None;
+        if self.sessions.len() <= LOW_DEGREE {
             return None;
         }
-        let mut rng = self.fork();
+        let mut rng = self.fork_rng();
         let old = self.sessions.iter().filter(|(peer, session)| {
-            session.outbound && **peer != replacement && tie(peer) == Tie::Idle && !self.is_of_ticket(peer)
+            session.outbound && **peer != replacement && usage(peer) == SessionUse::Idle && !self.is_bootstrap(peer)
         });
         old.map(|(peer, _)| peer).choose(&mut rng).cloned()
     }
 
     /// This node or the peer ended the session because it has enough neighbours.
     pub(crate) fn pruned(&mut self, peer: &PeerId, now_ms: u64) {
-        let until_ms = now_ms + self.rng.random_range(PRUNED_MS.0..=PRUNED_MS.1);
+        let until_ms = now_ms + self.rng.random_range(PRUNE_BACKOFF_MS.0..=PRUNE_BACKOFF_MS.1);
         if let Some(known) = self.known.get_mut(peer) {
             known.pruned = Some((now_ms, until_ms));
         }
@@ -333,11 +341,11 @@ impl Peers {
 
     /// Dials the ticket's peers if a seed is needed and none is a neighbour: what is to be published can be pushed to nobody
     /// else. Returns whether any is dialled.
-    pub(crate) fn seek_seed(&mut self, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
+    pub(crate) fn dial_seeds(&mut self, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         if self.sessions.keys().any(|peer| self.is_seed(peer)) {
             return false;
         }
-        let is_due = |known: &Known| known.from_ticket && now_ms >= known.due_ms(true);
+        let is_due = |known: &KnownPeer| known.is_bootstrap && now_ms >= known.due_ms(true);
         let due: Vec<PeerId> =
             self.candidates().filter(|(_, known)| is_due(known)).map(|(peer, _)| peer.clone()).collect();
         let mut is_any = false;
@@ -349,21 +357,21 @@ impl Peers {
 
     /// Every few minutes, dials a new peer. It replaces a neighbour that this node dialled earlier.
     pub(crate) fn rotate(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
-        let first = self.neighbourhood.rotate_at_ms == 0;
-        if now_ms < self.neighbourhood.rotate_at_ms {
+        let first = self.degree.rotate_at_ms == 0;
+        if now_ms < self.degree.rotate_at_ms {
             return;
         }
-        self.neighbourhood.rotate_at_ms = now_ms + self.rng.random_range(ROTATE_MS.0..=ROTATE_MS.1);
-        if first || self.sessions.len() < FEW {
+        self.degree.rotate_at_ms = now_ms + self.rng.random_range(ROTATE_INTERVAL_MS.0..=ROTATE_INTERVAL_MS.1);
+        if first || self.sessions.len() < LOW_DEGREE {
             return;
         }
-        let mut rng = self.fork();
+        let mut rng = self.fork_rng();
         let due = || self.candidates().filter(|(_, known)| known.failures == 0 && now_ms >= known.due_ms(false));
-        let sees_ticket = self.sessions.keys().any(|peer| self.is_of_ticket(peer));
-        let of_ticket = !sees_ticket && rng.random_ratio(1, TICKET_TURN);
-        let turn = due().filter(|(_, known)| known.from_ticket == of_ticket).choose(&mut rng);
-        if let Some(peer) = turn.map(|(peer, _)| peer.clone()) {
-            self.neighbourhood.replacement = Some(peer.clone());
+        let has_bootstrap = self.sessions.keys().any(|peer| self.is_bootstrap(peer));
+        let bootstrap = !has_bootstrap && rng.random_ratio(1, BOOTSTRAP_ODDS);
+        let chosen = due().filter(|(_, known)| known.is_bootstrap == bootstrap).choose(&mut rng);
+        if let Some(peer) = chosen.map(|(peer, _)| peer.clone()) {
+            self.degree.replacement = Some(peer.clone());
             self.dial(peer, now_ms, effects);
         }
     }

@@ -1,15 +1,15 @@
 //! What a node knows of peers and whom it dials, in one node and (`fleet`) in whole fleets.
 
 mod fleet;
-mod introductions;
+mod hole_punching;
 mod members;
 mod reachability;
 
-use super::back_off::NEAR_BACK_OFF_MS;
-use super::session::ROOT_CLAIM_MS;
+use super::backoff::URGENT_BACKOFF_MS;
+use super::session::ROOT_RETRY_MS;
 use super::*;
 use rand::SeedableRng as _;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 fn peer(n: u8) -> PeerId {
     PeerId::from_bytes(&[n; 8]).expect("in bounds")
@@ -19,13 +19,13 @@ fn member() -> Member {
     Member { standing: Standing::Member, grant: None, is_new: false }
 }
 
-fn peers() -> Peers {
-    Peers::new(peer(0), SmallRng::seed_from_u64(1))
+fn peers() -> PeerManager {
+    PeerManager::new(peer(0), SmallRng::seed_from_u64(1))
 }
 
-fn ready(peers: &mut Peers, n: u8, address: &str) {
+fn ready(peers: &mut PeerManager, n: u8, address: &str) {
     peers.connected(&peer(n), address.to_owned(), true, member(), 0);
-    peers.hello(&peer(n), Hello::default()).expect("its first hello");
+    peers.on_hello(&peer(n), Hello::default()).expect("its first hello");
 }
 
 /// What `call` wants done.
@@ -42,21 +42,21 @@ fn dialled_by(call: impl FnOnce(&mut Vec<Effect>)) -> Vec<PeerId> {
     effects_of(call).into_iter().map(whom).collect()
 }
 
-fn dials(peers: &mut Peers, now_ms: u64) -> Vec<PeerId> {
+fn dials(peers: &mut PeerManager, now_ms: u64) -> Vec<PeerId> {
     dialled_by(|effects| peers.dial_due(now_ms, effects))
 }
 
 /// Whom a node dials that needs a seed.
-fn sought(peers: &mut Peers, now_ms: u64) -> Vec<PeerId> {
+fn seed_dials(peers: &mut PeerManager, now_ms: u64) -> Vec<PeerId> {
     dialled_by(|effects| {
-        peers.seek_seed(now_ms, effects);
+        peers.dial_seeds(now_ms, effects);
     })
 }
 
 /// Whom a node parts from.
-fn let_go(peers: &mut Peers, now_ms: u64, tie: impl Fn(&PeerId) -> Tie) -> Vec<PeerId> {
+fn prune(peers: &mut PeerManager, now_ms: u64, usage: impl Fn(&PeerId) -> SessionUse) -> Vec<PeerId> {
     let whom = |effect| if let SwarmEffect::Disconnect { peer } = effect { Some(peer) } else { None };
-    effects_of(|effects| peers.let_go(now_ms, tie, effects)).into_iter().filter_map(whom).collect()
+    effects_of(|effects| peers.prune(now_ms, usage, effects)).into_iter().filter_map(whom).collect()
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_dead_ticket_address_is_tried_again_within_seconds_and_never_twice_at_once()
     let address = format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1));
     peers.add_ticket_addresses(&[address]);
     for round in 0..20_u64 {
-        let now_ms = round * NEAR_BACK_OFF_MS;
+        let now_ms = round * URGENT_BACKOFF_MS;
         assert_eq!(dials(&mut peers, now_ms).len(), 1, "round {round}");
         assert_eq!(dials(&mut peers, now_ms).len(), 0, "already dialling");
         peers.dial_failed(&peer(1), now_ms);
@@ -73,15 +73,15 @@ fn a_dead_ticket_address_is_tried_again_within_seconds_and_never_twice_at_once()
 }
 
 #[test]
-fn loopback_addresses_are_told_to_neighbours_on_this_host_only() {
+fn loopback_addresses_are_shared_with_neighbours_on_this_host_only() {
     let mut peers = peers();
     ready(&mut peers, 1, "/ip4/127.0.0.1/tcp/10");
     ready(&mut peers, 2, "/ip4/127.0.0.1/tcp/20");
     ready(&mut peers, 3, "/ip4/192.0.2.7/tcp/30");
-    let told: Vec<PeerId> = effects_of(|effects| peers.make_known(&peer(1), 0, effects))
+    let told: Vec<PeerId> = effects_of(|effects| peers.advertise(&peer(1), 0, effects))
         .into_iter()
         .filter_map(|effect| match effect {
-            SwarmEffect::Control { peer: to, message: Control::Peers(records) } => {
+            SwarmEffect::Control { peer: to, message: ControlMessage::Peers(records) } => {
                 records.iter().any(|record| record.peer == peer(1)).then_some(to)
             }
             _ => None,
@@ -91,16 +91,16 @@ fn loopback_addresses_are_told_to_neighbours_on_this_host_only() {
 }
 
 #[test]
-fn a_claimed_root_is_asked_for_once_in_a_while_and_remembered() {
+fn a_claimed_root_is_requested_once_in_a_while_and_remembered() {
     let mut peers = peers();
     ready(&mut peers, 1, "/ip4/10.0.0.1/tcp/1");
     peers.on_head(&peer(1), 5, 0);
     assert!(peers.claims_root(&peer(1), 5) && !peers.claims_root(&peer(1), 6));
-    assert!(peers.may_be_asked_for_root(&peer(1), 2, 0));
-    assert!(!peers.may_be_asked_for_root(&peer(1), 2, ROOT_CLAIM_MS - 1));
-    assert!(peers.may_be_asked_for_root(&peer(1), 3, 1), "the next root of a chain is not delayed");
-    assert!(peers.may_be_asked_for_root(&peer(1), 3, ROOT_CLAIM_MS + 1));
-    assert!(!peers.may_be_asked_for_root(&peer(2), 2, 0), "there is no session");
+    assert!(peers.try_request_root(&peer(1), 2, 0));
+    assert!(!peers.try_request_root(&peer(1), 2, ROOT_RETRY_MS - 1));
+    assert!(peers.try_request_root(&peer(1), 3, 1), "the next root of a chain is not delayed");
+    assert!(peers.try_request_root(&peer(1), 3, ROOT_RETRY_MS + 1));
+    assert!(!peers.try_request_root(&peer(2), 2, 0), "there is no session");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn under_a_new_root_a_peer_may_have_a_lower_timestamp_version() {
     for (root, timestamp) in [(1, u64::MAX), (2, 1), (1, 5)] {
         peers.on_head(&peer(1), root, timestamp);
     }
-    assert_eq!(peers.claims(0)[&peer(1)], Versions { root: 2, timestamp: 1 });
+    assert_eq!(peers.claimed_versions(0)[&peer(1)], HeadVersions { root: 2, timestamp: 1 });
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_full_neighbourhood_dials_nobody() {
 }
 
 #[test]
-fn those_who_connect_first_do_not_decide_whom_a_node_dials() {
+fn inbound_peers_do_not_decide_whom_a_node_dials() {
     let mut peers = peers();
     for n in 1..=40 {
         peers.connected(&peer(n), format!("/ip4/192.0.2.{n}/tcp/1"), false, member(), 0);
@@ -134,7 +134,7 @@ fn those_who_connect_first_do_not_decide_whom_a_node_dials() {
 }
 
 #[test]
-fn a_neighbour_that_invents_peers_crowds_out_nobody_elses_word() {
+fn a_neighbour_that_invents_peers_does_not_crowd_out_other_reports() {
     let mut peers = peers();
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
     ready(&mut peers, 2, "/ip4/192.0.2.2/tcp/1");
@@ -143,14 +143,14 @@ fn a_neighbour_that_invents_peers_crowds_out_nobody_elses_word() {
         let invented = PeerId::from_bytes(&[&[0_u8][..], &number.to_be_bytes()].concat()).expect("in bounds");
         peers.on_exchanged_peer(&peer(1), &invented, &address, false, 0);
     }
-    assert!(peers.known.len() <= MAX_HEARSAY + 2);
+    assert!(peers.known.len() <= MAX_UNVERIFIED + 2);
     peers.on_exchanged_peer(&peer(2), &peer(77), &address, false, 0);
     let dialled = dials(&mut peers, 0);
     assert!(dialled.contains(&peer(77)), "{dialled:?}");
 }
 
 #[test]
-fn a_neighbour_that_always_says_something_else_of_itself_does_not_flood_the_others() {
+fn a_neighbour_that_keeps_changing_its_addresses_does_not_flood_the_others() {
     let mut peers = peers();
     for n in 1..=8 {
         ready(&mut peers, n, &format!("/ip4/192.0.2.{n}/tcp/1"));
@@ -159,19 +159,19 @@ fn a_neighbour_that_always_says_something_else_of_itself_does_not_flood_the_othe
     for port in 2..=10_000 {
         let address = format!("/ip4/192.0.2.1/tcp/{port}");
         peers.identified(&peer(1), std::slice::from_ref(&address), &address);
-        told += effects_of(|effects| peers.make_known(&peer(1), 0, effects)).len();
+        told += effects_of(|effects| peers.advertise(&peer(1), 0, effects)).len();
     }
     assert!(told < 300, "{told}");
 }
 
-fn visits(peers: &mut Peers, n: u8, now_ms: u64) {
+fn connect_inbound(peers: &mut PeerManager, n: u8, now_ms: u64) {
     peers.connected(&peer(n), format!("/ip4/192.0.2.{n}/tcp/1"), false, member(), now_ms);
-    peers.hello(&peer(n), Hello::default()).expect("its first hello");
-    peers.make_known(&peer(n), now_ms, &mut Vec::new());
+    peers.on_hello(&peer(n), Hello::default()).expect("its first hello");
+    peers.advertise(&peer(n), now_ms, &mut Vec::new());
 }
 
 #[test]
-fn visitors_without_end_do_not_fill_the_memory() {
+fn endless_transient_connections_do_not_fill_the_memory() {
     let mut peers = peers();
     peers.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     for number in 0..3_000_u32 {
@@ -181,7 +181,7 @@ fn visitors_without_end_do_not_fill_the_memory() {
         peers.disconnected(&visitor, 1);
     }
     assert!(peers.known.len() <= MAX_KNOWN);
-    assert!(peers.is_of_ticket(&peer(1)), "the ticket is never forgotten");
+    assert!(peers.is_bootstrap(&peer(1)), "the ticket is never forgotten");
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn a_neighbour_cannot_make_a_node_dial_its_own_machine() {
 }
 
 #[test]
-fn what_others_say_does_not_replace_where_a_peer_was_reached() {
+fn unverified_addresses_do_not_replace_a_verified_one() {
     let mut peers = peers();
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
     ready(&mut peers, 2, "/ip4/192.0.2.2/tcp/1");
@@ -217,19 +217,20 @@ fn what_others_say_does_not_replace_where_a_peer_was_reached() {
 }
 
 #[test]
-fn a_node_with_many_neighbours_lets_go_of_visitors_it_does_not_need() {
+fn a_node_with_many_neighbours_prunes_idle_inbound_sessions() {
     let mut peers = peers();
     peers.set_limits(64, false);
     ready(&mut peers, 200, "/ip4/192.0.2.200/tcp/1");
     for n in 1..=40 {
-        visits(&mut peers, n, 0);
+        connect_inbound(&mut peers, n, 0);
     }
-    assert_eq!(let_go(&mut peers, 1_000, |_| Tie::Idle), [], "they have just come");
-    assert_eq!(let_go(&mut peers, 20_000, |_| Tie::Busy), [], "they are at work");
+    assert_eq!(prune(&mut peers, 1_000, |_| SessionUse::Idle), [], "they have just come");
+    assert_eq!(prune(&mut peers, 20_000, |_| SessionUse::Busy), [], "they are at work");
     let mut left = 41;
     for step in 0..100 {
-        let leaving =
-            let_go(&mut peers, 20_000 + step * 100, |who| if *who == peer(7) { Tie::Bound } else { Tie::Idle });
+        let leaving = prune(&mut peers, 20_000 + step * 100, |who| {
+            if *who == peer(7) { SessionUse::Essential } else { SessionUse::Idle }
+        });
         assert!(!leaving.contains(&peer(7)) && !leaving.contains(&peer(200)), "{leaving:?}");
         left -= leaving.len();
         for gone in leaving {
@@ -241,31 +242,32 @@ fn a_node_with_many_neighbours_lets_go_of_visitors_it_does_not_need() {
 }
 
 #[test]
-fn in_a_crowd_newcomers_go_before_those_that_are_at_work_or_silent() {
+fn under_overload_newcomers_are_pruned_before_busy_or_silent_peers() {
     let mut peers = peers();
     peers.set_limits(32, true);
     for n in 1..=40 {
-        visits(&mut peers, n, 0);
+        connect_inbound(&mut peers, n, 0);
     }
     for n in 101..=104 {
         peers.connected(&peer(n), format!("/ip4/192.0.2.{n}/tcp/1"), false, member(), 0);
     }
-    assert_eq!(let_go(&mut peers, 400, |_| Tie::Busy), []);
-    let leaving = let_go(&mut peers, 600, |who| if *who <= peer(20) { Tie::Idle } else { Tie::Busy });
+    assert_eq!(prune(&mut peers, 400, |_| SessionUse::Busy), []);
+    let leaving = prune(&mut peers, 600, |who| if *who <= peer(20) { SessionUse::Idle } else { SessionUse::Busy });
     assert_eq!(leaving.len(), 12, "down to what a node may have");
     assert!(leaving.iter().all(|who| *who <= peer(20)), "the idle ones first: {leaving:?}");
-    let silent = let_go(&mut peers, 2_500, |who| if *who > peer(100) { Tie::Idle } else { Tie::Bound });
+    let silent =
+        prune(&mut peers, 2_500, |who| if *who > peer(100) { SessionUse::Idle } else { SessionUse::Essential });
     assert_eq!(silent.len(), 4, "{silent:?}");
 }
 
 #[test]
-fn the_first_visitors_of_a_small_node_do_not_keep_its_places() {
+fn the_first_inbound_peers_of_a_small_node_do_not_keep_its_slots() {
     let mut peers = peers();
     peers.set_limits(4, true);
     for n in 1..=100 {
         let now_ms = u64::from(n) * 1_000;
-        visits(&mut peers, n, now_ms);
-        for gone in let_go(&mut peers, now_ms + 600, |_| Tie::Idle) {
+        connect_inbound(&mut peers, n, now_ms);
+        for gone in prune(&mut peers, now_ms + 600, |_| SessionUse::Idle) {
             peers.disconnected(&gone, now_ms + 600);
         }
     }
@@ -274,22 +276,22 @@ fn the_first_visitors_of_a_small_node_do_not_keep_its_places() {
 }
 
 #[test]
-fn in_a_crowd_a_download_is_not_ended_between_two_blocks() {
+fn under_overload_a_download_is_not_ended_between_two_blocks() {
     let mut peers = peers();
     peers.set_limits(32, true);
     for n in 1..=40 {
-        visits(&mut peers, n, 0);
+        connect_inbound(&mut peers, n, 0);
         if n <= 10 {
-            peers.moved(&peer(n), 500);
+            peers.on_block(&peer(n), 500);
         }
     }
-    let leaving = let_go(&mut peers, 600, |_| Tie::Idle);
+    let leaving = prune(&mut peers, 600, |_| SessionUse::Idle);
     assert_eq!(leaving.len(), 8);
     assert!(leaving.iter().all(|who| *who > peer(10)), "{leaving:?}");
 }
 
 #[test]
-fn who_has_something_to_publish_dials_the_seed_though_it_was_pruned() {
+fn a_publisher_dials_the_seed_though_it_was_pruned() {
     let mut peers = peers();
     peers.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     for n in 2..=14 {
@@ -299,41 +301,41 @@ fn who_has_something_to_publish_dials_the_seed_though_it_was_pruned() {
     peers.pruned(&peer(1), 10_000);
     peers.disconnected(&peer(1), 10_000);
     assert_eq!(dials(&mut peers, 20_000), []);
-    assert_eq!(sought(&mut peers, 10_500), [], "not at once");
-    assert_eq!(sought(&mut peers, 13_000), [peer(1)]);
-    assert_eq!(sought(&mut peers, 13_000), [], "already dialling");
+    assert_eq!(seed_dials(&mut peers, 10_500), [], "not at once");
+    assert_eq!(seed_dials(&mut peers, 13_000), [peer(1)]);
+    assert_eq!(seed_dials(&mut peers, 13_000), [], "already dialling");
 }
 
 #[test]
-fn who_needs_a_seed_looks_for_one_for_as_long_as_it_takes() {
+fn a_node_that_needs_a_seed_keeps_dialling_one() {
     let mut peers = peers();
     peers.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     for n in 2..=14 {
         ready(&mut peers, n, &format!("/ip4/192.0.2.{n}/tcp/1"));
     }
-    assert_eq!(sought(&mut peers, 1_000), [peer(1)]);
+    assert_eq!(seed_dials(&mut peers, 1_000), [peer(1)]);
     peers.dial_failed(&peer(1), 2_000);
-    assert_eq!(sought(&mut peers, 2_100), [], "not at once");
-    assert_eq!(sought(&mut peers, 2_000 + NEAR_BACK_OFF_MS), [peer(1)]);
+    assert_eq!(seed_dials(&mut peers, 2_100), [], "not at once");
+    assert_eq!(seed_dials(&mut peers, 2_000 + URGENT_BACKOFF_MS), [peer(1)]);
     peers.dial_failed(&peer(1), 11_000);
     peers.connected(&peer(20), "/ip4/192.0.2.20/tcp/1".to_owned(), false, Member::seed(), 11_000);
-    assert_eq!(sought(&mut peers, 60_000), [], "another one is here");
+    assert_eq!(seed_dials(&mut peers, 60_000), [], "another one is here");
 }
 
 #[test]
-fn a_neighbour_is_written_down_once_in_a_session_and_again_where_it_is_found_elsewhere() {
+fn a_neighbour_is_saved_once_in_a_session_and_again_if_its_address_changes() {
     let mut peers = peers();
-    assert_eq!(peers.write_down(&peer(1), 0), None, "there is no session");
+    assert_eq!(peers.addresses_to_save(&peer(1), 0), None, "there is no session");
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
     let first = vec!["/ip4/192.0.2.1/tcp/1".to_owned()];
-    assert_eq!(peers.write_down(&peer(1), 0), Some(first.clone()));
+    assert_eq!(peers.addresses_to_save(&peer(1), 0), Some(first.clone()));
     peers.identified(&peer(1), &first, &first[0]);
-    assert_eq!(peers.write_down(&peer(1), 0), None);
+    assert_eq!(peers.addresses_to_save(&peer(1), 0), None);
     peers.identified(&peer(1), &["/ip4/192.0.2.1/tcp/2".to_owned()], &first[0]);
-    assert_eq!(peers.write_down(&peer(1), 0).map(|addresses| addresses.len()), Some(2));
+    assert_eq!(peers.addresses_to_save(&peer(1), 0).map(|addresses| addresses.len()), Some(2));
     peers.disconnected(&peer(1), 0);
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
-    assert!(peers.write_down(&peer(1), 0).is_some(), "it was here again");
+    assert!(peers.addresses_to_save(&peer(1), 0).is_some(), "it was here again");
 }
 
 #[test]
@@ -386,17 +388,17 @@ fn a_neighbour_cannot_send_a_node_to_third_parties() {
 }
 
 #[test]
-fn a_visitor_is_not_introduced_at_the_address_of_somebody_else() {
+fn an_inbound_peer_is_not_advertised_at_the_address_of_another() {
     let mut peers = peers();
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
     peers.connected(&peer(2), "/ip4/198.51.100.2/tcp/50000".to_owned(), false, member(), 0);
     let own = "/ip4/198.51.100.2/tcp/1".to_owned();
-    let told = [own.clone(), "/ip4/203.0.113.9/tcp/1".to_owned(), "/dns4/example.org/tcp/1".to_owned()];
-    peers.identified(&peer(2), &told, "/ip4/198.51.100.2/tcp/50000");
-    peers.hello(&peer(2), Hello::default()).expect("its first hello");
-    let effects = effects_of(|effects| peers.make_known(&peer(2), 0, effects));
+    let advertised = [own.clone(), "/ip4/203.0.113.9/tcp/1".to_owned(), "/dns4/example.org/tcp/1".to_owned()];
+    peers.identified(&peer(2), &advertised, "/ip4/198.51.100.2/tcp/50000");
+    peers.on_hello(&peer(2), Hello::default()).expect("its first hello");
+    let effects = effects_of(|effects| peers.advertise(&peer(2), 0, effects));
     let introduced = effects.into_iter().find_map(|effect| match effect {
-        SwarmEffect::Control { peer: to, message: Control::Peers(records) } if to == peer(1) => Some(records),
+        SwarmEffect::Control { peer: to, message: ControlMessage::Peers(records) } if to == peer(1) => Some(records),
         _ => None,
     });
     assert_eq!(introduced.expect("others hear of it")[0].addresses, [own]);
@@ -404,19 +406,19 @@ fn a_visitor_is_not_introduced_at_the_address_of_somebody_else() {
 }
 
 #[test]
-fn a_seed_with_a_new_key_is_found_at_its_old_address_and_the_old_key_is_hardly_looked_for() {
+fn a_seed_with_a_new_key_is_found_at_its_old_address_and_the_old_key_is_rarely_dialled() {
     let mut peers = peers();
-    peers.set_own_standing(Standing::Member, false);
+    peers.set_own_role(Standing::Member, false);
     peers.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     assert_eq!(dials(&mut peers, 0).len(), 1);
-    peers.found_instead(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1");
+    peers.on_wrong_peer(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1");
     peers.dial_failed(&peer(1), 0);
     assert_eq!(dials(&mut peers, 100), [peer(2)]);
-    assert!(!peers.is_of_ticket(&peer(2)), "it has proved nothing yet");
+    assert!(!peers.is_bootstrap(&peer(2)), "it has proved nothing yet");
     peers.connected(&peer(2), "/ip4/192.0.2.1/tcp/1".to_owned(), true, Member::seed(), 100);
-    assert!(peers.is_of_ticket(&peer(2)) && peers.is_seed(&peer(2)));
+    assert!(peers.is_bootstrap(&peer(2)) && peers.is_seed(&peer(2)));
     assert_eq!(dials(&mut peers, 10_000), [peer(1)], "it may be elsewhere");
-    peers.found_instead(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1");
+    peers.on_wrong_peer(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1");
     peers.dial_failed(&peer(1), 10_000);
     for now_ms in (10_000..600_000).step_by(1_000) {
         assert_eq!(dials(&mut peers, now_ms), [], "at {now_ms} ms");
@@ -429,14 +431,14 @@ fn two_running_machines_with_one_identity_are_noticed_and_a_restart_is_not() {
     let mut peers = peers();
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
     for instance in [7, 7, 8, 8, 9] {
-        assert_eq!(peers.shared_identity(&peer(1), instance), None, "{instance}");
+        assert_eq!(peers.detect_duplicate(&peer(1), instance), None, "{instance}");
     }
     let other = Some("a machine at /ip4/192.0.2.1/tcp/1".to_owned());
-    assert_eq!(peers.shared_identity(&peer(1), 7), other, "it is back, and 9 was here since");
-    assert_eq!(peers.shared_identity(&peer(1), 8), other);
-    assert_eq!(peers.shared_identity(&peer(1), 9), None, "the others have left: the last one keeps the identity");
+    assert_eq!(peers.detect_duplicate(&peer(1), 7), other, "it is back, and 9 was here since");
+    assert_eq!(peers.detect_duplicate(&peer(1), 8), other);
+    assert_eq!(peers.detect_duplicate(&peer(1), 9), None, "the others have left: the last one keeps the identity");
     for instance in 100..100 + 10 * MAX_INSTANCES as u64 {
-        assert_eq!(peers.shared_identity(&peer(1), instance), None);
+        assert_eq!(peers.detect_duplicate(&peer(1), instance), None);
     }
     assert_eq!(peers.known[&peer(1)].instances.len(), MAX_INSTANCES);
 }
@@ -447,7 +449,7 @@ fn a_neighbour_that_uses_up_the_dials_delays_the_next_newcomer_by_a_few() {
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
     ready(&mut peers, 2, "/ip4/192.0.2.2/tcp/1");
     let addresses = [8, 9].map(|port| format!("/ip4/192.0.2.9/tcp/{port}"));
-    let dialled = |peers: &mut Peers, now_ms| -> Vec<PeerId> {
+    let dialled = |peers: &mut PeerManager, now_ms| -> Vec<PeerId> {
         let dialled = dials(peers, now_ms);
         for peer in &dialled {
             peers.dial_failed(peer, now_ms);

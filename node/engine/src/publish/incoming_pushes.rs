@@ -19,13 +19,13 @@ use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Product;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::push::{Push, PushAnswer};
+use updraft_protocol::push::{PushRequest, PushResponse};
 use updraft_protocol::release::Release;
 
-use self::pending::{Pending, Stage, taken};
-use super::push_rule::{self, Judged};
+use self::pending::{IncomingStage, PendingPush, accepted};
+use super::push_rule::{self, ValidatedPush};
 use crate::io::{Effect, Now, PushEffect, SignOutcome};
-use crate::metadata::catalog::{CatalogView, Download};
+use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
 mod pending;
 
@@ -35,33 +35,33 @@ const MAX_VERIFIED: usize = 8;
 /// that the node can still ask for what it needs itself.
 const MAX_CHECKING: usize = 256;
 /// Milliseconds between two different pushes of one peer.
-const NEW_PUSH_MS: u64 = 1_000;
+const PUSH_INTERVAL_MS: u64 = 1_000;
 /// Milliseconds until a requested role must have arrived, or the push loses its place.
-const ROLE_MS: u64 = 20_000;
+const ROLE_TIMEOUT_MS: u64 = 20_000;
 /// Milliseconds after which a push that was not repeated may lose its place.
-const SILENT_MS: u64 = 15_000;
+const IDLE_TIMEOUT_MS: u64 = 15_000;
 /// Milliseconds after which a push is given up if its artifact does not grow.
-const STALL_MS: u64 = 120_000;
+const STALL_TIMEOUT_MS: u64 = 120_000;
 /// Refusals remembered, so that repeating a push costs nothing.
 const MAX_REFUSALS: usize = 64;
 /// Milliseconds for which a refusal is remembered. It is short, because the reason may be fixed soon.
-const REFUSAL_MS: u64 = 30_000;
+const REFUSAL_TTL_MS: u64 = 30_000;
 /// Milliseconds after which the publisher asks again if there was no place.
 const RETRY_MS: u32 = 2_000;
 
 /// What must be done for a push.
 #[derive(Debug, Clone)]
-pub(crate) enum Step {
+pub(crate) enum PushAction {
     /// For the shells.
     Effect(Effect),
     /// The role is not here yet: the peer is asked for it.
-    AskRole { request_id: u64, peer: PeerId, file: MetaFile, length: u64 },
+    RequestRole { request_id: u64, peer: PeerId, file: MetaFile, length: u64 },
     /// The file is wanted; the peer is asked for its manifest first.
-    Fetch { download: Download, peer: PeerId },
+    Fetch { download: DownloadTarget, peer: PeerId },
     /// A push was given up. What is here of its artifact stays for a while, for a retry.
-    Keep { artifact: Digest },
+    Retain { artifact: Digest },
     /// The peer did what no honest node does.
-    Fault { peer: PeerId, what: String },
+    Fault { peer: PeerId, reason: String },
     /// The operator may want to know.
     Refused { peer: PeerId, text: String },
 }
@@ -69,32 +69,32 @@ pub(crate) enum Step {
 /// Every push that this seed hears of.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingPushes {
-    pending: Vec<Pending>,
+    pending: Vec<PendingPush>,
     next_number: u64,
     /// When each peer last pushed something new.
     new_at_ms: BTreeMap<PeerId, u64>,
-    refusals: VecDeque<(PeerId, Push, PushAnswer, u64)>,
+    refusals: VecDeque<(PeerId, PushRequest, PushResponse, u64)>,
     /// What is to be done next.
-    steps: Vec<Step>,
+    actions: Vec<PushAction>,
 }
 
 /// How many verified bytes of an artifact are here, and whether it is whole.
-pub(crate) type Progress<'a> = &'a dyn Fn(&Digest) -> (u64, bool);
+pub(crate) type ProgressFn<'a> = &'a dyn Fn(&Digest) -> (u64, bool);
 
 impl IncomingPushes {
     /// What follows from the calls before.
-    pub(crate) fn take_steps(&mut self) -> Vec<Step> {
-        std::mem::take(&mut self.steps)
+    pub(crate) fn take_actions(&mut self) -> Vec<PushAction> {
+        std::mem::take(&mut self.actions)
     }
 
     /// Artifacts and patches that are wanted here before any signed set names them.
-    pub(crate) fn wanted(&self) -> impl Iterator<Item = Download> {
-        self.pending.iter().filter(|pending| pending.stage == Stage::Fetching).flat_map(Pending::files)
+    pub(crate) fn wanted(&self) -> impl Iterator<Item = DownloadTarget> {
+        self.pending.iter().filter(|pending| pending.stage == IncomingStage::Fetching).flat_map(PendingPush::files)
     }
 
     /// New releases that are being fetched, and the patches that are pushed with them.
     pub(crate) fn releases(&self) -> impl Iterator<Item = (&Arc<Release>, &[Arc<Patch>])> {
-        let fetching = self.pending.iter().filter(|pending| pending.stage == Stage::Fetching);
+        let fetching = self.pending.iter().filter(|pending| pending.stage == IncomingStage::Fetching);
         fetching.filter_map(|pending| Some((pending.release.as_ref()?, &pending.patches[..])))
     }
 
@@ -117,75 +117,78 @@ impl IncomingPushes {
     }
 
     /// Whether a push of this peer is being looked at.
-    pub(crate) fn concerns(&self, peer: &PeerId) -> bool {
+    pub(crate) fn has_peer(&self, peer: &PeerId) -> bool {
         self.pending.iter().any(|pending| pending.peer == *peer)
     }
 
     /// The new release, if this push only asks from which others to make patches to it, and its role is verified. What the
     /// fleet runs is not for strangers.
-    pub(crate) fn asks_bases(&self, peer: &PeerId, push: &Push) -> Option<&Release> {
-        let is_it =
-            |pending: &&Pending| pending.stage == Stage::Answering && pending.peer == *peer && pending.push == *push;
-        self.pending.iter().find(is_it)?.release.as_deref()
+    pub(crate) fn bases_query(&self, peer: &PeerId, push: &PushRequest) -> Option<&Release> {
+        let is_query = |pending: &&PendingPush| {
+            pending.stage == IncomingStage::Querying && pending.peer == *peer && pending.push == *push
+        };
+        self.pending.iter().find(is_query)?.release.as_deref()
     }
 
     /// A peer pushes something, for the first time or again.
     pub(crate) fn on_push(
         &mut self,
         peer: &PeerId,
-        push: Push,
+        push: PushRequest,
         view: &CatalogView,
-        progress: Progress<'_>,
+        progress: ProgressFn<'_>,
         request_id: u64,
         now: Now,
-    ) -> PushAnswer {
+    ) -> PushResponse {
         let current = push_rule::current_version(view, &push.role);
         if current >= push.version {
-            return in_force(&push, current, view);
+            return already_published(&push, current, view);
         }
         if let Some(pending) = self.pending.iter_mut().find(|pending| pending.peer == *peer && pending.push == push) {
             pending.pushed_ms = now.mono_ms;
-            return taken(pending, progress);
+            return accepted(pending, progress);
         }
-        self.refusals.retain(|(.., at_ms)| now.mono_ms.saturating_sub(*at_ms) < REFUSAL_MS);
-        if let Some((.., answer, _)) = self.refusals.iter().find(|(who, what, ..)| who == peer && *what == push) {
-            return answer.clone();
+        self.refusals.retain(|(.., at_ms)| now.mono_ms.saturating_sub(*at_ms) < REFUSAL_TTL_MS);
+        if let Some((.., response, _)) =
+            self.refusals.iter().find(|(sender, refused, ..)| sender == peer && *refused == push)
+        {
+            return response.clone();
         }
         let last_ms = self.new_at_ms.insert(peer.clone(), now.mono_ms);
-        if last_ms.is_some_and(|last_ms| now.mono_ms.saturating_sub(last_ms) < NEW_PUSH_MS) {
-            return PushAnswer::busy("pushes come too fast", RETRY_MS);
+        if last_ms.is_some_and(|last_ms| now.mono_ms.saturating_sub(last_ms) < PUSH_INTERVAL_MS) {
+            return PushResponse::busy("pushes come too fast", RETRY_MS);
         }
         if let Err(error) = push_rule::check(&push, view) {
             let reason = error.to_string();
-            self.remember(peer, &push, &reason, now);
-            return PushAnswer::refused(&reason);
+            self.cache_refusal(peer, &push, &reason, now);
+            return PushResponse::refused(&reason);
         }
-        if let Some(reason) = self.make_place(peer, &push, now) {
-            return PushAnswer::busy(&reason, RETRY_MS);
+        if let Some(reason) = self.free_slot(peer, &push, now) {
+            return PushResponse::busy(&reason, RETRY_MS);
         }
         let file = MetaFile::Role { name: push.role.as_str().to_owned(), version: push.version };
-        self.steps.push(Step::AskRole { request_id, peer: peer.clone(), file, length: push.length });
+        self.actions.push(PushAction::RequestRole { request_id, peer: peer.clone(), file, length: push.length });
         self.next_number += 1;
-        let pending = Pending {
+        let pending = PendingPush {
             number: self.next_number,
             peer: peer.clone(),
             push,
-            stage: Stage::Checking { request_id },
+            stage: IncomingStage::Checking { request_id },
             began_ms: now.mono_ms,
             pushed_ms: now.mono_ms,
-            moved_ms: now.mono_ms,
+            progress_ms: now.mono_ms,
             bytes: 0,
             file: Vec::new(),
             release: None,
             patches: Vec::new(),
         };
-        let answer = taken(&pending, progress);
+        let response = accepted(&pending, progress);
         self.pending.push(pending);
-        answer
+        response
     }
 
     /// Makes room for a push, or says why there is none.
-    fn make_place(&mut self, peer: &PeerId, push: &Push, now: Now) -> Option<String> {
+    fn free_slot(&mut self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<String> {
         if let Some(other) = self.rival(peer, push, now) {
             return Some(format!(
                 "another push of {} {} is under way and goes first",
@@ -195,16 +198,18 @@ impl IncomingPushes {
         // One push a peer: the newer one is what it means now.
         if let Some(index) = self.pending.iter().position(|pending| pending.peer == *peer) {
             match self.pending[index].stage {
-                Stage::Signing => return Some("the push before it is being signed".to_owned()),
+                IncomingStage::Signing => return Some("the push before it is being signed".to_owned()),
                 // Only one role of each peer is checked at a time, however many it pushes.
-                Stage::Checking { .. } => return Some("the role that was pushed before has not arrived".to_owned()),
-                Stage::Answering | Stage::Admitting | Stage::Fetching => self.give_up(index),
+                IncomingStage::Checking { .. } => {
+                    return Some("the role that was pushed before has not arrived".to_owned());
+                }
+                IncomingStage::Querying | IncomingStage::Admitting | IncomingStage::Fetching => self.abandon(index),
             }
         }
-        if let Some(reason) = self.make_verified_place(now) {
+        if let Some(reason) = self.free_verified_slot(now) {
             return Some(reason);
         }
-        let is_checking = |pending: &Pending| !pending.is_verified();
+        let is_checking = |pending: &PendingPush| !pending.is_verified();
         if self.pending.iter().filter(|pending| is_checking(pending)).count() >= MAX_CHECKING
             && let Some(oldest) = self.pending.iter().position(is_checking)
         {
@@ -215,15 +220,15 @@ impl IncomingPushes {
     }
 
     /// Makes room for a verified push, or says why there is none.
-    fn make_verified_place(&mut self, now: Now) -> Option<String> {
+    fn free_verified_slot(&mut self, now: Now) -> Option<String> {
         let verified: Vec<usize> = (0..self.pending.len()).filter(|index| self.pending[*index].is_verified()).collect();
         if verified.len() < MAX_VERIFIED {
             return None;
         }
-        let quietest = verified.into_iter().min_by_key(|index| self.pending[*index].pushed_ms);
-        match quietest.filter(|index| self.pending[*index].is_silent(now)) {
+        let idlest = verified.into_iter().min_by_key(|index| self.pending[*index].pushed_ms);
+        match idlest.filter(|index| self.pending[*index].is_idle(now)) {
             Some(index) => {
-                self.give_up(index);
+                self.abandon(index);
                 None
             }
             None => Some(format!("{MAX_VERIFIED} pushes are under way already")),
@@ -231,14 +236,14 @@ impl IncomingPushes {
     }
 
     /// Another verified push for the same role, whose publisher is still connected.
-    fn rival(&self, peer: &PeerId, push: &Push, now: Now) -> Option<&Pending> {
+    fn rival(&self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<&PendingPush> {
         self.pending.iter().find(|other| {
             other.peer != *peer
                 && other.is_verified()
                 && other.push.role == push.role
                 && other.push.version == push.version
                 && other.push.sha256 != push.sha256
-                && (other.stage == Stage::Signing || !other.is_silent(now))
+                && (other.stage == IncomingStage::Signing || !other.is_idle(now))
         })
     }
 
@@ -255,7 +260,7 @@ impl IncomingPushes {
         let Some(index) = self
             .pending
             .iter()
-            .position(|pending| pending.stage == Stage::Checking { request_id } && pending.peer == *peer)
+            .position(|pending| pending.stage == IncomingStage::Checking { request_id } && pending.peer == *peer)
         else {
             return;
         };
@@ -264,61 +269,63 @@ impl IncomingPushes {
             self.pending.remove(index);
             return;
         };
-        let judged = push_rule::judge(&self.pending[index].push, &bytes, view, now.wall).and_then(|judged| {
-            terms.map_or(Ok(()), |terms| push_rule::check_files(&judged, terms, view))?;
-            Ok(judged)
+        let validated = push_rule::validate(&self.pending[index].push, &bytes, view, now.wall).and_then(|validated| {
+            terms.map_or(Ok(()), |terms| push_rule::check_files(&validated, terms, view))?;
+            Ok(validated)
         });
-        match judged {
-            Ok(judged) if self.pending[index].push.asks_bases => {
-                self.pending[index].stage = Stage::Answering;
-                self.pending[index].release = judged.release;
+        match validated {
+            Ok(validated) if self.pending[index].push.asks_bases => {
+                self.pending[index].stage = IncomingStage::Querying;
+                self.pending[index].release = validated.release;
             }
-            Ok(judged) => self.verified(index, bytes, judged, now),
+            Ok(validated) => self.verified(index, bytes, validated, now),
             Err(error) => {
                 if error.is_fault() {
-                    let what = format!("pushed a role that is not valid: {error}");
-                    self.steps.push(Step::Fault { peer: peer.clone(), what });
+                    let reason = format!("pushed a role that is not valid: {error}");
+                    self.actions.push(PushAction::Fault { peer: peer.clone(), reason });
                 }
                 self.refuse(index, &error, now);
             }
         }
     }
 
-    fn verified(&mut self, index: usize, bytes: Vec<u8>, judged: Judged, now: Now) {
+    fn verified(&mut self, index: usize, bytes: Vec<u8>, validated: ValidatedPush, now: Now) {
         let (peer, push) = (self.pending[index].peer.clone(), self.pending[index].push.clone());
         let number = self.pending[index].number;
-        if self.rival(&peer, &push, now).is_some() || self.make_verified_place(now).is_some() {
+        if self.rival(&peer, &push, now).is_some() || self.free_verified_slot(now).is_some() {
             // Others were verified first. This one is made again.
             self.pending.retain(|pending| pending.number != number);
             return;
         }
         let Some(index) = self.pending.iter().position(|pending| pending.number == number) else { return };
         let pending = &mut self.pending[index];
-        pending.stage = Stage::Admitting;
+        pending.stage = IncomingStage::Admitting;
         pending.file = bytes;
-        pending.moved_ms = now.mono_ms;
-        pending.release = judged.release;
-        pending.patches = judged.patches;
+        pending.progress_ms = now.mono_ms;
+        pending.release = validated.release;
+        pending.patches = validated.patches;
         let length = pending.files().map(|file| file.length).sum();
         let artifact = pending.artifact().copied();
         // Silent pushes of another file give way now, not before.
-        let gives_way = |other: &Pending| {
+        let is_superseded = |other: &PendingPush| {
             other.number != number
                 && other.is_verified()
                 && other.push.role == push.role
                 && other.push.sha256 != push.sha256
         };
-        while let Some(silent) = self.pending.iter().position(gives_way) {
-            self.give_up(silent);
+        while let Some(idle) = self.pending.iter().position(is_superseded) {
+            self.abandon(idle);
         }
         let admit = PushEffect::Admit { number, artifact, length };
-        self.steps.push(Step::Effect(Effect::Push(admit)));
+        self.actions.push(PushAction::Effect(Effect::Push(admit)));
     }
 
     /// Whether there is room for a push.
-    pub(crate) fn admitted(&mut self, number: u64, result: Result<(), String>, progress: Progress<'_>, now: Now) {
-        let Some(index) =
-            self.pending.iter().position(|pending| pending.number == number && pending.stage == Stage::Admitting)
+    pub(crate) fn admitted(&mut self, number: u64, result: Result<(), String>, progress: ProgressFn<'_>, now: Now) {
+        let Some(index) = self
+            .pending
+            .iter()
+            .position(|pending| pending.number == number && pending.stage == IncomingStage::Admitting)
         else {
             return;
         };
@@ -327,32 +334,32 @@ impl IncomingPushes {
             return;
         }
         let pending = &mut self.pending[index];
-        pending.moved_ms = now.mono_ms;
+        pending.progress_ms = now.mono_ms;
         if pending.progress(progress).1 {
-            return sign(pending, &mut self.steps);
+            return sign(pending, &mut self.actions);
         }
-        pending.stage = Stage::Fetching;
+        pending.stage = IncomingStage::Fetching;
         let missing = pending.files().filter(|file| !progress(&file.sha256).1);
-        self.steps.extend(missing.map(|download| Step::Fetch { download, peer: pending.peer.clone() }));
+        self.actions.extend(missing.map(|download| PushAction::Fetch { download, peer: pending.peer.clone() }));
     }
 
     /// An artifact or a patch is whole and verified.
-    pub(crate) fn complete(&mut self, file: &Digest, progress: Progress<'_>) {
+    pub(crate) fn complete(&mut self, file: &Digest, progress: ProgressFn<'_>) {
         // One signature is enough: others who push the same file find it published.
         let waiting = self
             .pending
             .iter_mut()
-            .filter(|pending| pending.stage == Stage::Fetching)
+            .filter(|pending| pending.stage == IncomingStage::Fetching)
             .find(|pending| pending.has(file) && pending.progress(progress).1);
         if let Some(pending) = waiting {
-            sign(pending, &mut self.steps);
+            sign(pending, &mut self.actions);
         }
     }
 
     /// The store refused an artifact.
     pub(crate) fn failed(&mut self, artifact: &Digest, reason: &str, now: Now) {
         while let Some(index) =
-            self.pending.iter().position(|pending| pending.stage == Stage::Fetching && pending.has(artifact))
+            self.pending.iter().position(|pending| pending.stage == IncomingStage::Fetching && pending.has(artifact))
         {
             let reason = format!("the seed cannot store the artifact: {reason}");
             self.refuse(index, &reason, now);
@@ -365,7 +372,7 @@ impl IncomingPushes {
         match outcome {
             SignOutcome::Done => {}
             SignOutcome::Overtaken => {
-                self.give_up(index);
+                self.abandon(index);
                 return;
             }
             SignOutcome::Failed(reason) => {
@@ -376,7 +383,7 @@ impl IncomingPushes {
         let done = self.pending.remove(index);
         // This version of the role is taken now, so its publisher must sign the next one.
         while let Some(index) = self.pending.iter().position(|pending| pending.push.role == done.push.role) {
-            self.give_up(index);
+            self.abandon(index);
         }
     }
 
@@ -385,74 +392,78 @@ impl IncomingPushes {
         self.pending.retain(|pending| pending.peer != *peer || pending.is_verified());
     }
 
-    pub(crate) fn tick(&mut self, progress: Progress<'_>, is_being_made: &dyn Fn(&Digest) -> bool, now: Now) {
+    pub(crate) fn tick(&mut self, progress: ProgressFn<'_>, is_being_made: &dyn Fn(&Digest) -> bool, now: Now) {
         for pending in &mut self.pending {
             let bytes = pending.progress(progress).0;
             // To make an artifact from a patch may take minutes, in which nothing arrives.
             if bytes != pending.bytes || pending.files().any(|file| is_being_made(&file.sha256)) {
-                (pending.bytes, pending.moved_ms) = (bytes, now.mono_ms);
+                (pending.bytes, pending.progress_ms) = (bytes, now.mono_ms);
             }
         }
         // Older entries do not hold anybody back.
-        self.new_at_ms.retain(|_, at_ms| now.mono_ms.saturating_sub(*at_ms) < NEW_PUSH_MS);
-        let overdue = |pending: &Pending| match pending.stage {
-            Stage::Checking { .. } | Stage::Answering => now.mono_ms.saturating_sub(pending.began_ms) > ROLE_MS,
-            Stage::Admitting | Stage::Fetching => now.mono_ms.saturating_sub(pending.moved_ms) > STALL_MS,
-            Stage::Signing => false,
+        self.new_at_ms.retain(|_, at_ms| now.mono_ms.saturating_sub(*at_ms) < PUSH_INTERVAL_MS);
+        let overdue = |pending: &PendingPush| match pending.stage {
+            IncomingStage::Checking { .. } | IncomingStage::Querying => {
+                now.mono_ms.saturating_sub(pending.began_ms) > ROLE_TIMEOUT_MS
+            }
+            IncomingStage::Admitting | IncomingStage::Fetching => {
+                now.mono_ms.saturating_sub(pending.progress_ms) > STALL_TIMEOUT_MS
+            }
+            IncomingStage::Signing => false,
         };
         while let Some(index) = self.pending.iter().position(overdue) {
             let pending = &self.pending[index];
-            if pending.is_verified() && !pending.is_silent(now) {
-                let reason = format!("nothing arrived for {} s", STALL_MS / 1_000);
+            if pending.is_verified() && !pending.is_idle(now) {
+                let reason = format!("nothing arrived for {} s", STALL_TIMEOUT_MS / 1_000);
                 let (peer, push) = (pending.peer.clone(), pending.push.clone());
-                self.steps.push(refused(pending, &reason));
-                self.remember(&peer, &push, &reason, now);
+                self.actions.push(refused(pending, &reason));
+                self.cache_refusal(&peer, &push, &reason, now);
             }
-            self.give_up(index);
+            self.abandon(index);
         }
     }
 
-    fn give_up(&mut self, index: usize) {
+    fn abandon(&mut self, index: usize) {
         let pending = self.pending.remove(index);
         if let Some(artifact) = pending.artifact().filter(|_| pending.is_verified()) {
-            self.steps.push(Step::Keep { artifact: *artifact });
+            self.actions.push(PushAction::Retain { artifact: *artifact });
         }
     }
 
     /// Ends a push for good.
     fn refuse(&mut self, index: usize, reason: &dyn std::fmt::Display, now: Now) {
         let pending = self.pending.remove(index);
-        self.remember(&pending.peer, &pending.push, &reason.to_string(), now);
-        self.steps.push(refused(&pending, reason));
+        self.cache_refusal(&pending.peer, &pending.push, &reason.to_string(), now);
+        self.actions.push(refused(&pending, reason));
     }
 
-    fn remember(&mut self, peer: &PeerId, push: &Push, reason: &str, now: Now) {
+    fn cache_refusal(&mut self, peer: &PeerId, push: &PushRequest, reason: &str, now: Now) {
         if self.refusals.len() >= MAX_REFUSALS {
             self.refusals.pop_front();
         }
-        self.refusals.push_back((peer.clone(), push.clone(), PushAnswer::refused(reason), now.mono_ms));
+        self.refusals.push_back((peer.clone(), push.clone(), PushResponse::refused(reason), now.mono_ms));
     }
 }
 
-fn refused(pending: &Pending, reason: &dyn std::fmt::Display) -> Step {
+fn refused(pending: &PendingPush, reason: &dyn std::fmt::Display) -> PushAction {
     let push = &pending.push;
     let text = format!("a push of {} {} was refused: {reason}", push.role, push.version);
-    Step::Refused { peer: pending.peer.clone(), text }
+    PushAction::Refused { peer: pending.peer.clone(), text }
 }
 
-fn sign(pending: &mut Pending, steps: &mut Vec<Step>) {
-    pending.stage = Stage::Signing;
+fn sign(pending: &mut PendingPush, actions: &mut Vec<PushAction>) {
+    pending.stage = IncomingStage::Signing;
     let (number, peer) = (pending.number, pending.peer.clone());
     let (push, file) = (pending.push.clone(), pending.file.clone());
-    steps.push(Step::Effect(Effect::Push(PushEffect::Sign { number, peer, push, file })));
+    actions.push(PushAction::Effect(Effect::Push(PushEffect::Sign { number, peer, push, file })));
 }
 
 /// The answer to a push of a version that is in force already.
-fn in_force(push: &Push, current: u64, view: &CatalogView) -> PushAnswer {
+fn already_published(push: &PushRequest, current: u64, view: &CatalogView) -> PushResponse {
     let held = view.trusted.role(&push.role);
     if held.is_some_and(|held| held.version == push.version && Digest::of(held.bytes()) == push.sha256) {
-        PushAnswer::Published { timestamp_version: view.timestamp_version() }
+        PushResponse::Published { timestamp_version: view.timestamp_version() }
     } else {
-        PushAnswer::Overtaken { version: current }
+        PushResponse::Overtaken { version: current }
     }
 }

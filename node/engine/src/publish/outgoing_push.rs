@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::MetaResponse;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::push::{PushAnswer, PushStage};
+use updraft_protocol::push::{PushResponse, PushStage};
 use updraft_protocol::tuf::TargetInfo;
 
 use super::push_rule;
@@ -14,19 +14,19 @@ use crate::io::PushedRole;
 use crate::metadata::catalog::CatalogView;
 
 /// Milliseconds between two askings.
-const POLL_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 1_000;
 /// Milliseconds after which a seed that did not answer is asked again.
 const RETRY_MS: u64 = 2_000;
 /// Longest pause that a seed may ask for.
 const MAX_RETRY_MS: u64 = 10_000;
 /// An asking without any answer is over after this.
-const ANSWER_MS: u64 = 20_000;
+const RESPONSE_TIMEOUT_MS: u64 = 20_000;
 
 /// Where the push stands, and since when.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PushView {
     /// What the set in force shows, or else a seed says; none: nothing yet.
-    pub status: Option<PushAnswer>,
+    pub status: Option<PushResponse>,
     /// Milliseconds since any seed last answered.
     pub silent_ms: u64,
     /// Bytes of the artifact and its patches that have left.
@@ -34,17 +34,17 @@ pub struct PushView {
 }
 
 #[derive(Debug, Default)]
-struct Asked {
+struct SeedPoll {
     due_ms: u64,
-    open: Option<(u64, u64)>,
-    answer: Option<PushAnswer>,
+    in_flight: Option<(u64, u64)>,
+    response: Option<PushResponse>,
 }
 
-impl Asked {
+impl SeedPoll {
     /// Something is wrong with an answer. What was said before still counts.
     fn fail(&mut self, reason: String) {
-        if matches!(self.answer, None | Some(PushAnswer::Busy { .. })) {
-            self.answer = Some(PushAnswer::Busy { reason, retry_after_ms: 0 });
+        if matches!(self.response, None | Some(PushResponse::Busy { .. })) {
+            self.response = Some(PushResponse::Busy { reason, retry_after_ms: 0 });
         }
     }
 }
@@ -53,76 +53,77 @@ impl Asked {
 #[derive(Debug)]
 pub(crate) struct OutgoingPush {
     pub(crate) pushed: PushedRole,
-    asked: BTreeMap<PeerId, Asked>,
-    answered_ms: u64,
+    polls: BTreeMap<PeerId, SeedPoll>,
+    responded_ms: u64,
     /// Bytes of the artifact that have left.
     sent: u64,
 }
 
 impl OutgoingPush {
     pub(crate) fn new(pushed: PushedRole, now_ms: u64) -> Self {
-        Self { pushed, asked: BTreeMap::new(), answered_ms: now_ms, sent: 0 }
+        Self { pushed, polls: BTreeMap::new(), responded_ms: now_ms, sent: 0 }
     }
 
     /// A seed that takes data of the artifact is alive, even if its answers wait behind other data.
-    pub(crate) fn sent(&mut self, bytes: u64, now_ms: u64) {
+    pub(crate) fn set_sent(&mut self, bytes: u64, now_ms: u64) {
         if bytes != self.sent {
-            (self.sent, self.answered_ms) = (bytes, now_ms);
+            (self.sent, self.responded_ms) = (bytes, now_ms);
         }
     }
 
     /// Which of the connected `seeds` to ask now. Request numbers come from `next_id`.
-    pub(crate) fn asks(
+    pub(crate) fn due_requests(
         &mut self,
         seeds: &[PeerId],
         next_id: &mut dyn FnMut() -> u64,
         now_ms: u64,
     ) -> Vec<(u64, PeerId)> {
-        self.asked.retain(|peer, _| seeds.contains(peer));
-        let mut asks = Vec::new();
+        self.polls.retain(|peer, _| seeds.contains(peer));
+        let mut requests = Vec::new();
         for seed in seeds {
-            let asked = self.asked.entry(seed.clone()).or_default();
-            if asked.open.is_some_and(|(_, since_ms)| now_ms.saturating_sub(since_ms) > ANSWER_MS) {
-                asked.open = None;
-                asked.fail("no answer".to_owned());
+            let poll = self.polls.entry(seed.clone()).or_default();
+            if poll.in_flight.is_some_and(|(_, since_ms)| now_ms.saturating_sub(since_ms) > RESPONSE_TIMEOUT_MS) {
+                poll.in_flight = None;
+                poll.fail("no answer".to_owned());
             }
-            if asked.open.is_none() && now_ms >= asked.due_ms {
+            if poll.in_flight.is_none() && now_ms >= poll.due_ms {
                 let id = next_id();
-                asked.open = Some((id, now_ms));
-                asks.push((id, seed.clone()));
+                poll.in_flight = Some((id, now_ms));
+                requests.push((id, seed.clone()));
             }
         }
-        asks
+        requests
     }
 
     /// Takes the answer of a seed. True if this node's metadata is outdated.
-    pub(crate) fn answered(
+    pub(crate) fn on_response(
         &mut self,
         request_id: u64,
         peer: &PeerId,
         result: Result<MetaResponse, String>,
         now_ms: u64,
     ) -> bool {
-        let Some(asked) = self.asked.get_mut(peer) else { return false };
-        if asked.open.is_none_or(|(id, _)| id != request_id) {
+        let Some(poll) = self.polls.get_mut(peer) else { return false };
+        if poll.in_flight.is_none_or(|(id, _)| id != request_id) {
             return false;
         }
-        asked.open = None;
-        asked.due_ms = now_ms + RETRY_MS;
+        poll.in_flight = None;
+        poll.due_ms = now_ms + RETRY_MS;
         match result {
-            Ok(MetaResponse::Push(answer)) => {
-                self.answered_ms = now_ms;
-                let pause_ms = if let PushAnswer::Busy { retry_after_ms, .. } = &answer { *retry_after_ms } else { 0 };
-                asked.due_ms = now_ms + u64::from(pause_ms).clamp(POLL_MS, MAX_RETRY_MS);
-                let is_newer = matches!(answer, PushAnswer::Published { .. } | PushAnswer::Overtaken { .. });
-                asked.answer = Some(answer);
+            Ok(MetaResponse::Push(response)) => {
+                self.responded_ms = now_ms;
+                let delay_ms =
+                    if let PushResponse::Busy { retry_after_ms, .. } = &response { *retry_after_ms } else { 0 };
+                poll.due_ms = now_ms + u64::from(delay_ms).clamp(POLL_INTERVAL_MS, MAX_RETRY_MS);
+                let is_newer = matches!(response, PushResponse::Published { .. } | PushResponse::Overtaken { .. });
+                poll.response = Some(response);
                 return is_newer;
             }
-            Ok(MetaResponse::Refused { reason }) => asked.fail(reason),
+            Ok(MetaResponse::Refused { reason }) => poll.fail(reason),
             Ok(MetaResponse::File(_) | MetaResponse::NotFound) => {
-                asked.fail("it does not understand pushes".to_owned());
+                poll.fail("it does not understand pushes".to_owned());
             }
-            Err(reason) => asked.fail(format!("it did not answer a push: {reason}")),
+            Err(reason) => poll.fail(format!("it did not answer a push: {reason}")),
         }
         false
     }
@@ -130,18 +131,18 @@ impl OutgoingPush {
     /// The pushed role, for whom it was pushed to.
     pub(crate) fn serves(&self, peer: &PeerId, name: &str, version: u64) -> Option<&[u8]> {
         let push = &self.pushed.push;
-        let is_it = push.role.as_str() == name && push.version == version && self.asked.contains_key(peer);
-        is_it.then_some(self.pushed.file.as_slice())
+        let is_pushed = push.role.as_str() == name && push.version == version && self.polls.contains_key(peer);
+        is_pushed.then_some(self.pushed.file.as_slice())
     }
 
     /// Where the push stands by the set in force and by what was answered.
     pub(crate) fn view(&self, view: Option<&CatalogView>, now_ms: u64) -> PushView {
-        let status = view.and_then(|view| self.in_force(view)).or_else(|| self.best_answer());
-        PushView { status, silent_ms: now_ms.saturating_sub(self.answered_ms), sent: self.sent }
+        let status = view.and_then(|view| self.final_status(view)).or_else(|| self.best_response());
+        PushView { status, silent_ms: now_ms.saturating_sub(self.responded_ms), sent: self.sent }
     }
 
     /// Where the push stands if this version of the role, or a later one, is in force.
-    fn in_force(&self, view: &CatalogView) -> Option<PushAnswer> {
+    fn final_status(&self, view: &CatalogView) -> Option<PushResponse> {
         let PushedRole { push, release, .. } = &self.pushed;
         let version = push_rule::current_version(view, &push.role);
         if version < push.version {
@@ -155,36 +156,36 @@ impl OutgoingPush {
             target.and_then(TargetInfo::sha256) == Some(release.artifact)
         });
         Some(if same || listed {
-            PushAnswer::Published { timestamp_version: view.timestamp_version() }
+            PushResponse::Published { timestamp_version: view.timestamp_version() }
         } else {
-            PushAnswer::Overtaken { version }
+            PushResponse::Overtaken { version }
         })
     }
 
     /// The answer that matters most.
-    fn best_answer(&self) -> Option<PushAnswer> {
-        let rank = |answer: &&PushAnswer| match answer {
-            PushAnswer::Bases { .. } => (4, 0),
-            PushAnswer::Taken { bytes_done, .. } => (3, *bytes_done),
-            PushAnswer::Published { .. } | PushAnswer::Overtaken { .. } => (2, 0),
-            PushAnswer::Busy { .. } => (1, 0),
-            PushAnswer::Refused { .. } => (0, 0),
+    fn best_response(&self) -> Option<PushResponse> {
+        let rank = |response: &&PushResponse| match response {
+            PushResponse::Bases { .. } => (4, 0),
+            PushResponse::Taken { bytes_done, .. } => (3, *bytes_done),
+            PushResponse::Published { .. } | PushResponse::Overtaken { .. } => (2, 0),
+            PushResponse::Busy { .. } => (1, 0),
+            PushResponse::Refused { .. } => (0, 0),
         };
-        match self.asked.values().filter_map(|asked| asked.answer.as_ref()).max_by_key(rank)? {
+        match self.polls.values().filter_map(|poll| poll.response.as_ref()).max_by_key(rank)? {
             // A seed says that it has signed the role; the new metadata is on its way.
-            PushAnswer::Published { .. } | PushAnswer::Overtaken { .. } => {
-                Some(PushAnswer::Taken { stage: PushStage::Signing, bytes_done: 0, bytes_total: 0 })
+            PushResponse::Published { .. } | PushResponse::Overtaken { .. } => {
+                Some(PushResponse::Taken { stage: PushStage::Signing, bytes_done: 0, bytes_total: 0 })
             }
             // Another seed may take it.
-            PushAnswer::Refused { .. } if self.asked.values().any(|asked| asked.answer.is_none()) => None,
-            answer => Some(answer.clone()),
+            PushResponse::Refused { .. } if self.polls.values().any(|poll| poll.response.is_none()) => None,
+            response => Some(response.clone()),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use updraft_protocol::push::Push;
+    use updraft_protocol::push::PushRequest;
 
     use super::*;
 
@@ -192,9 +193,9 @@ mod tests {
         PeerId::from_bytes(&[n; 8]).expect("in bounds")
     }
 
-    fn making() -> OutgoingPush {
+    fn outgoing_push() -> OutgoingPush {
         let file = b"a role".to_vec();
-        let push = Push {
+        let push = PushRequest {
             role: "releases-app".parse().expect("a role name"),
             version: 2,
             sha256: Digest::of(&file),
@@ -205,77 +206,77 @@ mod tests {
         OutgoingPush::new(PushedRole { push, file, release: None, patches: Vec::new() }, 0)
     }
 
-    fn ask(making: &mut OutgoingPush, seeds: &[PeerId], now_ms: u64) -> Vec<(u64, PeerId)> {
+    fn send_due(outgoing: &mut OutgoingPush, seeds: &[PeerId], now_ms: u64) -> Vec<(u64, PeerId)> {
         let mut id = now_ms * 100;
         let mut next = || {
             id += 1;
             id
         };
-        making.asks(seeds, &mut next, now_ms)
+        outgoing.due_requests(seeds, &mut next, now_ms)
     }
 
-    fn status(making: &OutgoingPush) -> Option<PushAnswer> {
-        making.view(None, 0).status
+    fn status(outgoing: &OutgoingPush) -> Option<PushResponse> {
+        outgoing.view(None, 0).status
     }
 
     #[test]
-    fn a_push_is_repeated_and_never_asked_twice_at_once() {
-        let (mut making, seed) = (making(), peer(1));
-        let (id, who) = ask(&mut making, std::slice::from_ref(&seed), 0)[0].clone();
+    fn a_push_is_repeated_with_one_request_in_flight() {
+        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        let (id, who) = send_due(&mut outgoing, std::slice::from_ref(&seed), 0)[0].clone();
         assert_eq!(who, seed);
-        assert!(ask(&mut making, std::slice::from_ref(&seed), 5_000).is_empty());
-        let taken = PushAnswer::Taken { stage: PushStage::Fetching, bytes_done: 3, bytes_total: 9 };
-        making.answered(id, &seed, Ok(MetaResponse::Push(taken.clone())), 5_000);
-        assert_eq!(status(&making), Some(taken));
-        assert!(ask(&mut making, std::slice::from_ref(&seed), 5_000 + POLL_MS - 1).is_empty());
-        assert_eq!(ask(&mut making, std::slice::from_ref(&seed), 5_000 + POLL_MS).len(), 1);
+        assert!(send_due(&mut outgoing, std::slice::from_ref(&seed), 5_000).is_empty());
+        let taken = PushResponse::Taken { stage: PushStage::Fetching, bytes_done: 3, bytes_total: 9 };
+        outgoing.on_response(id, &seed, Ok(MetaResponse::Push(taken.clone())), 5_000);
+        assert_eq!(status(&outgoing), Some(taken));
+        assert!(send_due(&mut outgoing, std::slice::from_ref(&seed), 5_000 + POLL_INTERVAL_MS - 1).is_empty());
+        assert_eq!(send_due(&mut outgoing, std::slice::from_ref(&seed), 5_000 + POLL_INTERVAL_MS).len(), 1);
     }
 
     #[test]
     fn one_refusal_is_not_the_end_while_another_seed_may_take_it() {
-        let (mut making, seeds) = (making(), [peer(1), peer(2)]);
-        let asks = ask(&mut making, &seeds, 0);
-        let refused = || Ok(MetaResponse::Push(PushAnswer::refused("no room")));
-        making.answered(asks[0].0, &seeds[0], refused(), 10);
-        assert_eq!(status(&making), None);
-        making.answered(asks[1].0, &seeds[1], refused(), 10);
-        assert_eq!(status(&making), Some(PushAnswer::refused("no room")));
+        let (mut outgoing, seeds) = (outgoing_push(), [peer(1), peer(2)]);
+        let requests = send_due(&mut outgoing, &seeds, 0);
+        let refused = || Ok(MetaResponse::Push(PushResponse::refused("no room")));
+        outgoing.on_response(requests[0].0, &seeds[0], refused(), 10);
+        assert_eq!(status(&outgoing), None);
+        outgoing.on_response(requests[1].0, &seeds[1], refused(), 10);
+        assert_eq!(status(&outgoing), Some(PushResponse::refused("no room")));
     }
 
     #[test]
-    fn an_answer_that_was_not_asked_for_changes_nothing() {
-        let (mut making, seed) = (making(), peer(1));
-        let (id, _) = ask(&mut making, std::slice::from_ref(&seed), 0)[0].clone();
-        let refused = || Ok(MetaResponse::Push(PushAnswer::refused("no room")));
-        making.answered(id + 1, &seed, refused(), 10);
-        making.answered(id, &peer(2), refused(), 10);
-        assert_eq!(status(&making), None);
+    fn an_unsolicited_response_changes_nothing() {
+        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        let (id, _) = send_due(&mut outgoing, std::slice::from_ref(&seed), 0)[0].clone();
+        let refused = || Ok(MetaResponse::Push(PushResponse::refused("no room")));
+        outgoing.on_response(id + 1, &seed, refused(), 10);
+        outgoing.on_response(id, &peer(2), refused(), 10);
+        assert_eq!(status(&outgoing), None);
     }
 
     #[test]
-    fn what_a_seed_says_of_being_published_is_not_believed_without_the_set() {
-        let (mut making, seed) = (making(), peer(1));
-        let (id, _) = ask(&mut making, std::slice::from_ref(&seed), 0)[0].clone();
-        let published = PushAnswer::Published { timestamp_version: 9 };
-        assert!(making.answered(id, &seed, Ok(MetaResponse::Push(published)), 10), "there is something newer");
-        assert!(matches!(status(&making), Some(PushAnswer::Taken { stage: PushStage::Signing, .. })));
+    fn a_claim_of_publication_is_not_trusted_without_the_metadata() {
+        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        let (id, _) = send_due(&mut outgoing, std::slice::from_ref(&seed), 0)[0].clone();
+        let published = PushResponse::Published { timestamp_version: 9 };
+        assert!(outgoing.on_response(id, &seed, Ok(MetaResponse::Push(published)), 10), "there is something newer");
+        assert!(matches!(status(&outgoing), Some(PushResponse::Taken { stage: PushStage::Signing, .. })));
     }
 
     #[test]
-    fn the_role_is_served_to_those_only_whom_it_was_pushed_to() {
-        let (mut making, seed) = (making(), peer(1));
-        assert_eq!(making.serves(&seed, "releases-app", 2), None);
-        ask(&mut making, std::slice::from_ref(&seed), 0);
-        assert_eq!(making.serves(&seed, "releases-app", 2), Some(&b"a role"[..]));
-        assert_eq!(making.serves(&seed, "releases-app", 1), None);
-        assert_eq!(making.serves(&peer(2), "releases-app", 2), None);
+    fn the_role_is_served_only_to_seeds_that_it_was_pushed_to() {
+        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        assert_eq!(outgoing.serves(&seed, "releases-app", 2), None);
+        send_due(&mut outgoing, std::slice::from_ref(&seed), 0);
+        assert_eq!(outgoing.serves(&seed, "releases-app", 2), Some(&b"a role"[..]));
+        assert_eq!(outgoing.serves(&seed, "releases-app", 1), None);
+        assert_eq!(outgoing.serves(&peer(2), "releases-app", 2), None);
     }
 
     #[test]
-    fn a_seed_that_does_not_answer_is_asked_again() {
-        let (mut making, seed) = (making(), peer(1));
-        ask(&mut making, std::slice::from_ref(&seed), 0);
-        assert_eq!(ask(&mut making, std::slice::from_ref(&seed), ANSWER_MS + 1).len(), 1);
-        assert_eq!(making.view(None, ANSWER_MS + 1).silent_ms, ANSWER_MS + 1);
+    fn a_seed_that_does_not_respond_is_retried() {
+        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        send_due(&mut outgoing, std::slice::from_ref(&seed), 0);
+        assert_eq!(send_due(&mut outgoing, std::slice::from_ref(&seed), RESPONSE_TIMEOUT_MS + 1).len(), 1);
+        assert_eq!(outgoing.view(None, RESPONSE_TIMEOUT_MS + 1).silent_ms, RESPONSE_TIMEOUT_MS + 1);
     }
 }

@@ -16,7 +16,7 @@ use crate::metadata::catalog::CatalogView;
 
 /// Patches of one release if the publisher names none. Bounds the time that publishing takes, and what every node reads
 /// about them.
-const CHOSEN_PATCHES: usize = 3;
+const DEFAULT_PATCHES: usize = 3;
 
 /// The releases of the versions that the publisher has `named`, else those that machines of the `fleet` run or that a
 /// channel points to. The one that most machines run comes first. Only those that can update to the `new` release.
@@ -27,8 +27,9 @@ pub fn patch_bases(
     view: &CatalogView,
     fleet: &BTreeMap<PeerId, NodeRecord>,
 ) -> Vec<Arc<Release>> {
-    let here = || fleet.values().filter(|node| !node.is_missed);
-    let records = || here().flat_map(|node| node.products.iter()).filter(|((product, _), _)| *product == new.product);
+    let present = || fleet.values().filter(|node| !node.is_missed);
+    let records =
+        || present().flat_map(|node| node.products.iter()).filter(|((product, _), _)| *product == new.product);
     let machines =
         |release: &Release| records().filter(|(_, record)| record.runs.as_ref() == Some(&release.id.version)).count();
     let is_base = |release: &Release| {
@@ -46,8 +47,8 @@ pub fn patch_bases(
         })
         .collect();
     bases.sort_by(|(machines, release), (other, than)| (other, &than.id.version).cmp(&(machines, &release.id.version)));
-    let most = if named.is_empty() { CHOSEN_PATCHES } else { MAX_PATCHES };
-    bases.into_iter().take(most).map(|(_, release)| release.clone()).collect()
+    let limit = if named.is_empty() { DEFAULT_PATCHES } else { MAX_PATCHES };
+    bases.into_iter().take(limit).map(|(_, release)| release.clone()).collect()
 }
 
 /// The patches that nodes need if `versions` are offered, by the artifacts that each connects: those that lead to an offered

@@ -10,7 +10,7 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{Assignee, ChannelPolicy, Halt, Rollout, Schedule, Turns};
+use updraft_protocol::rollout::{Assignee, ChannelPolicy, HaltThreshold, RollingGroup, Rollout, RolloutSchedule};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::duration_text;
 
@@ -20,7 +20,7 @@ pub(crate) use self::assign::replaced;
 use self::next_release::DEFAULT_HALT;
 pub use self::next_release::{new_channel, point_to, rollout_of, way_back};
 pub use self::words::{halt_text, rollout_text};
-use crate::io::Refusal;
+use crate::io::CommandRefusal;
 use crate::metadata::catalog::CatalogView;
 
 mod assign;
@@ -100,9 +100,9 @@ pub enum Change {
 pub struct Settings {
     /// The release that the channel points to.
     pub release: Option<Version>,
-    pub rollout: Option<Schedule>,
+    pub rollout: Option<RolloutSchedule>,
     /// The stages of every later release that has none of its own.
-    pub plan: Option<Setting<Schedule>>,
+    pub plan: Option<Setting<RolloutSchedule>>,
     /// How far nodes may go back.
     pub allow_downgrade: Option<Setting<Version>>,
     /// The product's security floor. It is signed by the targets key, and never lowered here.
@@ -116,7 +116,7 @@ pub struct Settings {
     /// Seconds after which a head is too old to install by.
     pub max_head_age_s: Option<Setting<u64>>,
     /// Groups of machines that install in turns; an empty list ends that.
-    pub turns: Option<Vec<Turns>>,
+    pub turns: Option<Vec<RollingGroup>>,
 }
 
 /// What a wish comes to.
@@ -138,7 +138,7 @@ pub fn apply(
     channel: &Channel,
     change: &Change,
     now: UtcTime,
-) -> Result<Changed, Refusal> {
+) -> Result<Changed, CommandRefusal> {
     let known = view.products();
     if !known.contains(product) {
         let known: Vec<&str> = known.iter().map(|product| product.as_str()).collect();
@@ -152,7 +152,7 @@ pub fn apply(
         Some(policy) => ChannelPolicy::clone(policy),
         None if matches!(change, Change::Set(Settings { release: Some(_), .. })) => new_channel(product, channel),
         None => {
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "{product} has no channel '{channel}' yet; `updraft publish` and `updraft channel set --release` make one"
             )));
         }
@@ -166,7 +166,7 @@ pub fn apply(
         Change::Pause { reason } => next.pause(reason.as_deref())?,
         Change::Halt { version, reason } => {
             if next.policy.paused || next.policy.version.as_ref() != Some(version) {
-                return Err(Refusal::NothingToDo(format!("{product}:{channel} has changed since")));
+                return Err(CommandRefusal::NothingToDo(format!("{product}:{channel} has changed since")));
             }
             next.pause(Some(reason))?;
             next.policy.is_halted = true;
@@ -177,7 +177,7 @@ pub fn apply(
         Change::Unassign { from } => next.unassign(from),
     }
     if next.changes.is_empty() {
-        return Err(Refusal::NothingToDo(format!("{product}:{channel} is like that already")));
+        return Err(CommandRefusal::NothingToDo(format!("{product}:{channel} is like that already")));
     }
     next.make_room();
     next.policy.validate().map_err(|error| error.to_string())?;
@@ -209,7 +209,7 @@ impl Next<'_> {
         }
     }
 
-    fn set(&mut self, settings: &Settings) -> Result<(), Refusal> {
+    fn set(&mut self, settings: &Settings) -> Result<(), CommandRefusal> {
         if let Some(allow) = &settings.allow_downgrade {
             self.policy.allow_downgrade_to = allow.clone().into_option();
             if let Some(version) = self.policy.allow_downgrade_to.clone() {
@@ -248,11 +248,11 @@ impl Next<'_> {
         }
     }
 
-    fn set_halt(&mut self, settings: &Settings) -> Result<(), Refusal> {
+    fn set_halt(&mut self, settings: &Settings) -> Result<(), CommandRefusal> {
         let halt = &mut self.policy.halt;
         if let Some(percent) = settings.halt_percent {
             let before = halt.unwrap_or(DEFAULT_HALT);
-            *halt = percent.into_option().map(|failures_percent| Halt { failures_percent, ..before });
+            *halt = percent.into_option().map(|failures_percent| HaltThreshold { failures_percent, ..before });
         }
         if settings.halt_min_reports.is_some() || settings.halt_silence_s.is_some() {
             let set = halt.as_mut().ok_or_else(|| {
@@ -267,13 +267,13 @@ impl Next<'_> {
         Ok(())
     }
 
-    fn not_listed(&self, version: &Version) -> Refusal {
+    fn not_listed(&self, version: &Version) -> CommandRefusal {
         let product = self.product;
         format!("there is no release {version} of {product}; `updraft releases {product}` lists what there is").into()
     }
 
     /// The builds of a version that this channel may offer.
-    fn permitted(&mut self, version: &Version) -> Result<Vec<Arc<Release>>, Refusal> {
+    fn permitted(&mut self, version: &Version) -> Result<Vec<Arc<Release>>, CommandRefusal> {
         let (product, channel) = (self.product, self.channel);
         let all: Vec<&Arc<Release>> =
             self.view.releases_of(product).iter().filter(|release| release.id.version == *version).collect();
@@ -283,17 +283,17 @@ impl Next<'_> {
         if fitting.is_empty() {
             let permitted: BTreeSet<&Channel> = all.iter().flat_map(|r| &r.channels).collect();
             let (permitted, first) = (list(permitted), first.channels.first().map_or("", Channel::as_str));
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "{product} {version} was signed for {permitted} and not for '{channel}'; releases never change: publish the next version for both, with `updraft publish --channel {first} --also-on {channel}`"
             )));
         }
         if let Some(floor) = self.view.floors.get(product).filter(|floor| version < floor) {
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "{version} is below the security floor of {product}, which is {floor}; no node installs it: name {floor} or newer (`updraft releases {product}` lists them), or publish what is in {version} again as a newer version"
             )));
         }
         if self.policy.yanked.contains(version) {
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "{version} was yanked on this channel; `updraft channel yank {product}:{channel} {version} --undo` takes that back"
             )));
         }
@@ -307,7 +307,7 @@ impl Next<'_> {
         Ok(fitting.into_iter().cloned().collect())
     }
 
-    fn point(&mut self, version: &Version, rollout: Option<&Schedule>) -> Result<(), Refusal> {
+    fn point(&mut self, version: &Version, rollout: Option<&RolloutSchedule>) -> Result<(), CommandRefusal> {
         self.permitted(version)?;
         let current = self.policy.version.clone();
         if current.as_ref() == Some(version) {
@@ -316,7 +316,7 @@ impl Next<'_> {
         if let Some(current) = current.filter(|current| version < current)
             && self.policy.allow_downgrade_to.as_ref() != Some(version)
         {
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "the channel is at {current}; {version} is older, and nodes do not go back by themselves. If they are to: add --allow-downgrade {version}"
             )));
         }
@@ -336,12 +336,12 @@ impl Next<'_> {
         Ok(())
     }
 
-    fn stage(&mut self, schedule: &Schedule) -> Result<(), Refusal> {
+    fn stage(&mut self, schedule: &RolloutSchedule) -> Result<(), CommandRefusal> {
         if self.policy.version.is_none() {
             return Err(NO_TARGET.to_owned().into());
         }
         let next = self.rollout_of(Some(schedule))?;
-        let clock = self.policy.clock(self.now);
+        let clock = self.policy.rollout_time(self.now);
         let (had, has) = (self.policy.rollout.percent_at(clock), next.percent_at(clock));
         if has < had {
             self.warnings.push(format!(
@@ -356,7 +356,7 @@ impl Next<'_> {
         Ok(())
     }
 
-    fn rollout_of(&self, own: Option<&Schedule>) -> Result<Rollout, Refusal> {
+    fn rollout_of(&self, own: Option<&RolloutSchedule>) -> Result<Rollout, CommandRefusal> {
         rollout_of(&self.policy, own, self.now).map_err(|error| format!("the rollout: {error}").into())
     }
 
@@ -367,11 +367,11 @@ impl Next<'_> {
         }
     }
 
-    fn pause(&mut self, reason: Option<&str>) -> Result<(), Refusal> {
+    fn pause(&mut self, reason: Option<&str>) -> Result<(), CommandRefusal> {
         if self.policy.paused && reason.is_none_or(|reason| self.policy.pause_reason.as_deref() == Some(reason)) {
-            return Err(Refusal::NothingToDo(format!("{}:{} is paused already", self.product, self.channel)));
+            return Err(CommandRefusal::NothingToDo(format!("{}:{} is paused already", self.product, self.channel)));
         }
-        self.policy.paused_at = Some(self.policy.clock(self.now));
+        self.policy.paused_at = Some(self.policy.rollout_time(self.now));
         self.policy.paused = true;
         self.policy.pause_reason = reason.map(str::to_owned);
         let why = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
@@ -379,11 +379,11 @@ impl Next<'_> {
         Ok(())
     }
 
-    fn resume(&mut self) -> Result<(), Refusal> {
+    fn resume(&mut self) -> Result<(), CommandRefusal> {
         if !self.policy.paused {
-            return Err(Refusal::NothingToDo(format!("{}:{} is not paused", self.product, self.channel)));
+            return Err(CommandRefusal::NothingToDo(format!("{}:{} is not paused", self.product, self.channel)));
         }
-        let clock = self.policy.clock(self.now);
+        let clock = self.policy.rollout_time(self.now);
         self.policy.rollout.shift(clock, self.now.seconds_since(clock));
         self.end_pause();
         self.changes.push("resumed".to_owned());
@@ -404,16 +404,16 @@ impl Next<'_> {
         self.policy.is_halted = false;
     }
 
-    fn raise_floor(&mut self, wanted: &Version) -> Result<(), Refusal> {
+    fn raise_floor(&mut self, wanted: &Version) -> Result<(), CommandRefusal> {
         let floor = self.view.floors.get(self.product);
         if let Some(floor) = floor.filter(|floor| wanted < floor) {
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "the security floor of {} is {floor}, and every node remembers it; it cannot be lowered to {wanted}. To offer what is in {wanted} again, publish it as a version newer than {floor}",
                 self.product
             )));
         }
         if let Some(version) = self.policy.version.as_ref().filter(|version| *version < wanted) {
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "a floor of {wanted} would shut out {version}, which the channel points to; point the channel to {wanted} or newer first"
             )));
         }

@@ -9,9 +9,9 @@ use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::{MAX_PATCHES, MAX_TARGETS_BYTES};
 use updraft_protocol::members::Terms;
-use updraft_protocol::names::{Channel, Product, ReleaseId, why_older};
+use updraft_protocol::names::{Channel, Product, ReleaseId, explain_order};
 use updraft_protocol::patch::Patch;
-use updraft_protocol::push::Push;
+use updraft_protocol::push::PushRequest;
 use updraft_protocol::release::{Release, same_precedence};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TargetInfo, Targets, TufError, Verified};
@@ -40,7 +40,7 @@ pub enum RuleError {
     /// Another release has that place.
     #[error("{wanted} cannot be published: {existing} exists for the same platform, and releases are immutable")]
     Exists { wanted: Version, existing: Version },
-    #[error("channel '{channel}' is at {current}; {wanted} would move it back{}", why_older(wanted, current))]
+    #[error("channel '{channel}' is at {current}; {wanted} would move it back{}", explain_order(wanted, current))]
     MovesBack { channel: Channel, current: Version, wanted: Version },
     /// The file is not the one that the push describes.
     #[error("the file that came is not the one that was pushed")]
@@ -72,7 +72,7 @@ impl RuleError {
 
 /// A pushed role that may be published.
 #[derive(Debug, Clone)]
-pub struct Judged {
+pub struct ValidatedPush {
     /// The role, verified under its delegation.
     pub file: Verified<Targets>,
     /// The release that is new in it.
@@ -91,7 +91,7 @@ pub fn existing<'a>(view: &'a CatalogView, id: &ReleaseId) -> Option<&'a Arc<Rel
 
 /// Refuses a release whose version exists, or was yanked on its channel, or would move that back, or that no machine would
 /// install.
-pub fn check_place(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> Result<(), RuleError> {
+pub fn check_version(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> Result<(), RuleError> {
     let wanted = id.version.clone();
     if let Some(existing) = existing(view, id) {
         return Err(RuleError::Exists { wanted, existing: existing.id.version.clone() });
@@ -154,7 +154,7 @@ pub fn product_of(role: &RoleName) -> Option<Product> {
 }
 
 /// What can be said before the file is here.
-pub fn check(push: &Push, view: &CatalogView) -> Result<(), RuleError> {
+pub fn check(push: &PushRequest, view: &CatalogView) -> Result<(), RuleError> {
     let role = &push.role;
     let product =
         product_of(role).ok_or_else(|| format!("only roles of releases are taken from elsewhere; {role} is none"))?;
@@ -187,11 +187,16 @@ pub fn check(push: &Push, view: &CatalogView) -> Result<(), RuleError> {
     if !delegated.covers(path) {
         return Err(format!("{role} may not sign {path}").into());
     }
-    check_place(view, &id, &release.channel)
+    check_version(view, &id, &release.channel)
 }
 
 /// Judges the file of a push against the set in force.
-pub fn judge(push: &Push, bytes: &[u8], view: &CatalogView, now: UtcTime) -> Result<Judged, RuleError> {
+pub fn validate(
+    push: &PushRequest,
+    bytes: &[u8],
+    view: &CatalogView,
+    now: UtcTime,
+) -> Result<ValidatedPush, RuleError> {
     check(push, view)?;
     if bytes.len() as u64 != push.length || Digest::of(bytes) != push.sha256 {
         return Err(RuleError::OtherFile);
@@ -226,37 +231,37 @@ pub fn judge(push: &Push, bytes: &[u8], view: &CatalogView, now: UtcTime) -> Res
             }
         }
     }
-    let Some(wish) = &push.release else {
+    let Some(announced) = &push.release else {
         if retired.is_empty() && held.is_some_and(|held| file.expires < held.expires) {
             return Err(format!("{} would expire sooner than it does now", push.role).into());
         }
         check_retired(&retired, &push.role, view, None)?;
-        return Ok(Judged { file, release: None, patches, retired });
+        return Ok(ValidatedPush { file, release: None, patches, retired });
     };
-    let path = &wish.path;
+    let path = &announced.path;
     let target = file.targets.get(path).ok_or_else(|| format!("{path} was pushed and is not in the file"))?;
     let release = Release::from_target(path, target).map_err(|error| format!("{path}: {error}"))?;
     if release.length == 0 {
         return Err(format!("{path} is empty, so nobody could download it").into());
     }
-    if !release.channels.contains(&wish.channel) {
+    if !release.channels.contains(&announced.channel) {
         let permitted: Vec<&str> = release.channels.iter().map(Channel::as_str).collect();
-        let (channel, permitted) = (&wish.channel, permitted.join(", "));
+        let (channel, permitted) = (&announced.channel, permitted.join(", "));
         return Err(format!("the release is not signed for channel '{channel}', only for: {permitted}").into());
     }
-    check_retired(&retired, &push.role, view, Some((&release, &wish.channel)))?;
-    Ok(Judged { file, release: Some(Arc::new(release)), patches, retired })
+    check_retired(&retired, &push.role, view, Some((&release, &announced.channel)))?;
+    Ok(ValidatedPush { file, release: Some(Arc::new(release)), patches, retired })
 }
 
 /// Refuses a release of a product that the ticket of the publisher does not permit: its files would never arrive. And a file
 /// that only such products have. A publisher may know the hash of a file that it does not have: this seed would add the file,
 /// and the publisher could fetch it from here.
-pub(crate) fn check_files(judged: &Judged, terms: &Terms, view: &CatalogView) -> Result<(), RuleError> {
-    let Some(release) = &judged.release else { return Ok(()) };
+pub(crate) fn check_files(validated: &ValidatedPush, terms: &Terms, view: &CatalogView) -> Result<(), RuleError> {
+    let Some(release) = &validated.release else { return Ok(()) };
     if !terms.covers(&release.id.product) {
         return Err(format!("the ticket of this machine does not permit {}", release.id.product).into());
     }
-    for file in judged.patches.iter().map(|patch| &patch.sha256).chain([&release.artifact]) {
+    for file in validated.patches.iter().map(|patch| &patch.sha256).chain([&release.artifact]) {
         let products: Vec<&Product> = view.products_of(file).collect();
         if let Some(other) = products.first().filter(|_| !products.iter().any(|product| terms.covers(product))) {
             return Err(format!("{other} has this file, and the ticket of this machine does not permit {other}").into());

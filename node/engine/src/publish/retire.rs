@@ -33,7 +33,7 @@ pub fn needed(view: &CatalogView, product: &Product, new: Option<(&Release, &Cha
     for (version, channel) in pointed {
         needed.insert(version.clone());
         for platform in &platforms {
-            let serves = |release: &&&Release| release.id.platform.serves(platform);
+            let serves = |release: &&&Release| release.id.platform.runs_on(platform);
             let mut target = listed.iter().filter(serves).find(|release| release.id.version == *version).copied();
             while let Some(next) = target.and_then(|target| step_to(target, channel, platform, &steps)) {
                 needed.insert(next.id.version.clone());
@@ -53,7 +53,7 @@ fn step_to<'a>(target: &Release, channel: &Channel, platform: &Platform, steps: 
         version >= from
             && *version < target.id.version
             && release.channels.contains(channel)
-            && release.id.platform.serves(platform)
+            && release.id.platform.runs_on(platform)
     };
     let order = |a: &&&Release, b: &&&Release| (&a.min_from, &b.id.version).cmp(&(&b.min_from, &a.id.version));
     steps.iter().filter(leads_there).min_by(order).copied()

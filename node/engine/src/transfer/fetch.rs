@@ -17,13 +17,13 @@ use updraft_protocol::limits::{MAX_HAVE_PIECES, MAX_QUEUED_REQUESTS, MAX_SESSION
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::{BlockRange, Control};
+use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
 use self::locality::PeerClass;
 use self::rate_limiter::RateLimiter;
-use self::super_seeding::Uplink;
-use self::transfer::{Ask, Transfer};
-use self::uploads::Uploads;
+use self::super_seeding::UplinkState;
+use self::transfer::{ArtifactTransfer, BlockPick};
+use self::uploads::UploadScheduler;
 use crate::io::SwarmEffect;
 
 mod arrivals;
@@ -49,44 +49,44 @@ mod views;
 mod web_seeds;
 
 pub use self::byte_counts::ByteCounts;
-pub use self::views::{FetchEvent, LinkView, Outcome, PeerArtifact, TransferView};
+pub use self::views::{FetchEvent, FetchOutcome, LinkView, PeerArtifact, TransferView};
 
 /// One session, as the fetcher sees it.
 #[derive(Debug, Default)]
-struct Link {
+struct TransferLink {
     class: PeerClass,
     /// The products that it gets; empty: all.
     products: BTreeSet<Product>,
     /// The numbers that the neighbour uses for artifacts.
-    theirs: BTreeMap<u32, Digest>,
+    handles: BTreeMap<u32, Digest>,
     announced: BTreeSet<Digest>,
     /// Rate limits do not apply to it.
     lan_exempt: bool,
     /// Bytes so far.
     view: LinkView,
-    rate_in: rate::Rate,
-    rate_out: rate::Rate,
+    rate_in: rate::RateEstimator,
+    rate_out: rate::RateEstimator,
 }
 
 /// All transfers of a node.
 #[derive(Debug)]
-pub struct Fetch {
+pub struct PieceScheduler {
     me: PeerId,
     /// A seed reveals what it has piece by piece.
     is_seed: bool,
     budget_percent: Option<u32>,
-    transfers: BTreeMap<Digest, Transfer>,
-    links: BTreeMap<PeerId, Link>,
-    uploads: Uploads,
+    transfers: BTreeMap<Digest, ArtifactTransfer>,
+    links: BTreeMap<PeerId, TransferLink>,
+    uploads: UploadScheduler,
     /// Bytes of artifacts that were removed.
-    gone: ByteCounts,
+    removed: ByteCounts,
     limiter: RateLimiter,
     /// The number that the next artifact gets, if it is free.
     next_handle: u32,
     rng: SmallRng,
 }
 
-impl Fetch {
+impl PieceScheduler {
     /// The scheduler of the node `me`, without any artifacts.
     pub fn new(me: PeerId, is_seed: bool, rng: SmallRng) -> Self {
         Self {
@@ -95,8 +95,8 @@ impl Fetch {
             budget_percent: None,
             transfers: BTreeMap::new(),
             links: BTreeMap::new(),
-            uploads: Uploads::default(),
-            gone: ByteCounts::default(),
+            uploads: UploadScheduler::default(),
+            removed: ByteCounts::default(),
             limiter: RateLimiter::default(),
             next_handle: 0,
             rng,
@@ -133,8 +133,8 @@ impl Fetch {
         self.transfers.get(artifact).map(|transfer| transfer.bytes.sources.clone()).unwrap_or_default()
     }
 
-    fn uplink(&self, now_ms: u64) -> Uplink {
-        Uplink {
+    fn uplink(&self, now_ms: u64) -> UplinkState {
+        UplinkState {
             rate_bytes_per_second: self.uploads.rate_bytes_per_second(),
             budget_percent: self.budget_percent,
             now_ms,
@@ -142,7 +142,7 @@ impl Fetch {
     }
 
     /// A block was dropped when it arrived: its request was `cancelled`, or there never was one.
-    pub(crate) fn unwanted(&mut self, peer: &PeerId, cancelled: Option<Digest>, block: BlockRange, now_ms: u64) {
+    pub(crate) fn block_dropped(&mut self, peer: &PeerId, cancelled: Option<Digest>, block: BlockRange, now_ms: u64) {
         let bytes = u64::from(block.length);
         let Some(artifact) = cancelled else {
             if let Some(link) = self.links.get_mut(peer) {
@@ -155,10 +155,10 @@ impl Fetch {
             link.view.bytes_duplicate += bytes;
             if !link.lan_exempt {
                 // Others may have been asked for as much since.
-                self.limiter.asked(block, now_ms);
+                self.limiter.count_request(block, now_ms);
             }
         }
-        let counts = self.transfers.get_mut(&artifact).map_or(&mut self.gone, |transfer| &mut transfer.bytes.counts);
+        let counts = self.transfers.get_mut(&artifact).map_or(&mut self.removed, |transfer| &mut transfer.bytes.counts);
         counts.duplicate += bytes;
     }
 
@@ -169,12 +169,12 @@ impl Fetch {
         }
         let used: BTreeSet<u32> = self.transfers.values().map(|transfer| transfer.handle).collect();
         // A number that was given up is used again as late as possible: blocks may still be under way.
-        let numbers = (0..MAX_SESSION_ARTIFACTS).map(|step| (self.next_handle + step) % MAX_SESSION_ARTIFACTS);
-        let Some(handle) = numbers.into_iter().find(|handle| !used.contains(handle)) else {
+        let handles = (0..MAX_SESSION_ARTIFACTS).map(|step| (self.next_handle + step) % MAX_SESSION_ARTIFACTS);
+        let Some(handle) = handles.into_iter().find(|handle| !used.contains(handle)) else {
             return false;
         };
         self.next_handle = (handle + 1) % MAX_SESSION_ARTIFACTS;
-        let mut transfer = Transfer::new(&self.me, artifact, manifest, handle, have);
+        let mut transfer = ArtifactTransfer::new(&self.me, artifact, manifest, handle, have);
         if self.is_seed {
             transfer.super_seed();
         }
@@ -194,14 +194,14 @@ impl Fetch {
     }
 
     /// Some pieces are no longer in the store. Neighbours are told. `None` if that was known.
-    pub fn lose(&mut self, artifact: &Digest, lost: &[u32]) -> Option<Outcome> {
+    pub fn lose(&mut self, artifact: &Digest, lost: &[u32]) -> Option<FetchOutcome> {
         let transfer = self.transfers.get_mut(artifact)?;
         if !transfer.lose(lost) {
             return None;
         }
-        let told = self.links.iter().filter(|(_, link)| link.announced.contains(artifact));
-        let effects = told.map(|(peer, link)| announcement(peer, link, transfer)).collect();
-        Some(Outcome { effects, ..Outcome::default() })
+        let notified = self.links.iter().filter(|(_, link)| link.announced.contains(artifact));
+        let effects = notified.map(|(peer, link)| announcement(peer, link, transfer)).collect();
+        Some(FetchOutcome { effects, ..FetchOutcome::default() })
     }
 
     /// The pieces of an artifact that are here.
@@ -211,7 +211,7 @@ impl Fetch {
 
     /// Whether anything is being downloaded.
     pub fn is_active(&self) -> bool {
-        self.transfers.values().any(Transfer::is_active)
+        self.transfers.values().any(ArtifactTransfer::is_active)
     }
 
     /// Whether every piece of the artifact is here.
@@ -220,11 +220,11 @@ impl Fetch {
     }
 
     /// Starts or resumes the download of an artifact that was added.
-    pub fn want(&mut self, artifact: Digest, now_ms: u64) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub fn want(&mut self, artifact: Digest, now_ms: u64) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         let Some(transfer) = self.transfers.get_mut(&artifact) else { return outcome };
         if transfer.stopped.take().is_some() {
-            transfer.excuse(now_ms);
+            transfer.reset_silence(now_ms);
         }
         if transfer.have.is_full() {
             outcome.events.push(FetchEvent::Complete(artifact));
@@ -236,35 +236,35 @@ impl Fetch {
         transfer.want(now_ms, &mut self.rng);
         for (peer, link) in &mut self.links {
             if link.class.is_web_seed {
-                transfer.join_web_seed(peer);
-            } else if link.gets(transfer) {
+                transfer.add_web_seed(peer);
+            } else if link.has_access(transfer) {
                 link.announced.insert(artifact);
                 outcome.effects.push(announcement(peer, link, transfer));
             }
         }
-        self.fill_all(now_ms, &mut outcome);
-        self.give_back_cancelled(outcome)
+        self.request_from_all(now_ms, &mut outcome);
+        self.refund_cancelled(outcome)
     }
 
     /// Stops the download of an artifact. Its pieces stay and are served.
-    pub(crate) fn unwant(&mut self, artifact: &Digest) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub(crate) fn unwant(&mut self, artifact: &Digest) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         if let Some(transfer) = self.transfers.get_mut(artifact) {
             transfer.wanted = false;
             cancel_all(transfer, &mut outcome);
         }
-        self.give_back_cancelled(outcome)
+        self.refund_cancelled(outcome)
     }
 
     /// The store no longer has an artifact: it is neither requested nor served any more.
-    pub fn remove(&mut self, artifact: &Digest) -> Outcome {
+    pub fn remove(&mut self, artifact: &Digest) -> FetchOutcome {
         let mut outcome = self.unwant(artifact);
         let Some(transfer) = self.transfers.remove(artifact) else { return outcome };
         self.uploads.forget_artifact(artifact);
-        self.gone = self.gone.plus(transfer.bytes.counts);
+        self.removed = self.removed.plus(transfer.bytes.counts);
         for (peer, link) in &mut self.links {
             if link.announced.remove(artifact) {
-                let message = Control::Forget { handle: transfer.handle };
+                let message = ControlMessage::Forget { handle: transfer.handle };
                 outcome.effects.push(SwarmEffect::Control { peer: peer.clone(), message });
             }
         }
@@ -272,12 +272,12 @@ impl Fetch {
     }
 
     /// A session is up and both sides said hello.
-    pub fn connected(&mut self, peer: &PeerId, seed: bool) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub fn connected(&mut self, peer: &PeerId, seed: bool) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         let link = self.links.entry(peer.clone()).or_default();
         link.class.is_seed = seed;
         for transfer in self.transfers.values().filter(|transfer| transfer.is_active()) {
-            if link.gets(transfer) {
+            if link.has_access(transfer) {
                 link.announced.insert(transfer.artifact);
                 outcome.effects.push(announcement(peer, link, transfer));
             }
@@ -285,21 +285,21 @@ impl Fetch {
         outcome
     }
 
-    pub fn disconnected(&mut self, peer: &PeerId, now_ms: u64) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub fn disconnected(&mut self, peer: &PeerId, now_ms: u64) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         let open: Vec<BlockRange> = self.transfers.values_mut().flat_map(|transfer| transfer.forget(peer)).collect();
-        self.given_up(peer, &open);
+        self.refund(peer, &open);
         self.links.remove(peer);
         self.uploads.forget(peer);
         self.reveal_all(now_ms, &mut outcome);
         self.serve(now_ms, &mut outcome);
-        self.fill_all(now_ms, &mut outcome);
-        self.give_back_cancelled(outcome)
+        self.request_from_all(now_ms, &mut outcome);
+        self.refund_cancelled(outcome)
     }
 
     /// Time passed: late blocks are requested from others, and idle neighbours get requests.
-    pub fn tick(&mut self, now_ms: u64) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub fn tick(&mut self, now_ms: u64) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         for link in self.links.values_mut() {
             link.rate_in.update(now_ms);
             link.rate_out.update(now_ms);
@@ -321,39 +321,41 @@ impl Fetch {
         }
         self.reveal_all(now_ms, &mut outcome);
         self.serve(now_ms, &mut outcome);
-        self.fill_all(now_ms, &mut outcome);
-        self.give_back_cancelled(outcome)
+        self.request_from_all(now_ms, &mut outcome);
+        self.refund_cancelled(outcome)
     }
 
     /// Whether anything moves, so that the time matters. A pause stops everything but transfers without rate limits.
     pub fn is_busy(&self) -> bool {
         let is_open = |cap: Option<u64>| cap != Some(0) || self.links.values().any(|link| link.lan_exempt);
-        let is_giving = || !self.uploads.is_idle() || self.transfers.values().any(Transfer::is_revealing);
+        let is_uploading = || !self.uploads.is_idle() || self.transfers.values().any(ArtifactTransfer::is_revealing);
         let caps = self.limiter.caps;
         (self.is_active() && is_open(caps.download_bytes_per_second))
-            || (is_giving() && is_open(caps.upload_bytes_per_second))
+            || (is_uploading() && is_open(caps.upload_bytes_per_second))
     }
 
-    fn fill_all(&mut self, now_ms: u64, outcome: &mut Outcome) {
+    fn request_from_all(&mut self, now_ms: u64, outcome: &mut FetchOutcome) {
         if self.is_active() {
             let peers: Vec<PeerId> = self.links.keys().cloned().collect();
             for peer in peers {
-                self.fill(&peer, now_ms, outcome);
+                self.request_from(&peer, now_ms, outcome);
             }
         }
     }
 
-    fn fill(&mut self, peer: &PeerId, now_ms: u64, outcome: &mut Outcome) {
+    fn request_from(&mut self, peer: &PeerId, now_ms: u64, outcome: &mut FetchOutcome) {
         let exempt = self.links.get(peer).is_some_and(|link| link.lan_exempt);
         let states = self.transfers.values().filter_map(|transfer| transfer.peers.get(peer));
         // Half of what a neighbour allows: it counts a block until its network has taken it, and so more than this node.
-        let mut room = (MAX_QUEUED_REQUESTS / 2).saturating_sub(states.map(|state| state.outstanding.len()).sum());
+        let mut slots = (MAX_QUEUED_REQUESTS / 2).saturating_sub(states.map(|state| state.outstanding.len()).sum());
         for transfer in self.transfers.values_mut().filter(|transfer| transfer.is_active()) {
             let before = outcome.effects.len();
-            while room > 0 && (exempt || self.limiter.may_ask(now_ms)) {
-                let Some(Ask { block, instead_of }) = transfer.next_request(peer, now_ms, &mut self.rng) else { break };
+            while slots > 0 && (exempt || self.limiter.may_request(now_ms)) {
+                let Some(BlockPick { block, instead_of }) = transfer.next_request(peer, now_ms, &mut self.rng) else {
+                    break;
+                };
                 if !exempt {
-                    self.limiter.asked(block, now_ms);
+                    self.limiter.count_request(block, now_ms);
                 }
                 if let Some(other) = instead_of {
                     outcome.effects.push(SwarmEffect::Cancel { peer: other, handle: transfer.handle, block });
@@ -364,7 +366,7 @@ impl Fetch {
                     artifact: transfer.artifact,
                     block,
                 });
-                room -= 1;
+                slots -= 1;
             }
             if outcome.effects.len() > before {
                 // The requests wake the neighbour anyway.
@@ -376,44 +378,45 @@ impl Fetch {
     }
 
     /// Whether blocks are under way to or from a neighbour.
-    pub(crate) fn carries(&self, peer: &PeerId) -> bool {
-        let asked = |transfer: &Transfer| transfer.peers.get(peer).is_some_and(|h| !h.outstanding.is_empty());
-        self.uploads.has_any(peer) || self.transfers.values().any(asked)
+    pub(crate) fn has_in_flight(&self, peer: &PeerId) -> bool {
+        let is_requested =
+            |transfer: &ArtifactTransfer| transfer.peers.get(peer).is_some_and(|h| !h.outstanding.is_empty());
+        self.uploads.has_any(peer) || self.transfers.values().any(is_requested)
     }
 }
 
-fn announcement(peer: &PeerId, link: &Link, transfer: &Transfer) -> SwarmEffect {
+fn announcement(peer: &PeerId, link: &TransferLink, transfer: &ArtifactTransfer) -> SwarmEffect {
     SwarmEffect::Control {
         peer: peer.clone(),
-        message: Control::Announce {
+        message: ControlMessage::Announce {
             handle: transfer.handle,
             artifact: transfer.artifact,
             wants: transfer.is_active(),
-            have: transfer.told(peer, link.class.is_seed).as_bytes().to_vec(),
+            have: transfer.visible_to(peer, link.class.is_seed).as_bytes().to_vec(),
         },
     }
 }
 
 /// Tells near neighbours at once which pieces come from other sites, so that they do not start them, too.
-fn push_intents(transfer: &mut Transfer, now_ms: u64, outcome: &mut Outcome) {
+fn push_intents(transfer: &mut ArtifactTransfer, now_ms: u64, outcome: &mut FetchOutcome) {
     let handle = transfer.handle;
     for (peer, rank, pieces) in transfer.take_fetch_intents(now_ms) {
         for pieces in pieces.chunks(MAX_HAVE_PIECES) {
-            let message = Control::FetchIntent { handle, rank, pieces: pieces.to_vec() };
+            let message = ControlMessage::FetchIntent { handle, rank, pieces: pieces.to_vec() };
             outcome.effects.push(SwarmEffect::Control { peer: peer.clone(), message });
         }
     }
 }
 
 /// Tells a neighbour of pieces.
-fn push_have(outcome: &mut Outcome, peer: &PeerId, handle: u32, pieces: &[u32]) {
+fn push_have(outcome: &mut FetchOutcome, peer: &PeerId, handle: u32, pieces: &[u32]) {
     for pieces in pieces.chunks(MAX_HAVE_PIECES) {
-        let message = Control::Have { handle, pieces: pieces.to_vec() };
+        let message = ControlMessage::Have { handle, pieces: pieces.to_vec() };
         outcome.effects.push(SwarmEffect::Control { peer: peer.clone(), message });
     }
 }
 
-fn cancel_all(transfer: &mut Transfer, outcome: &mut Outcome) {
+fn cancel_all(transfer: &mut ArtifactTransfer, outcome: &mut FetchOutcome) {
     let handle = transfer.handle;
     for (peer, block) in transfer.stop() {
         outcome.effects.push(SwarmEffect::Cancel { peer, handle, block });

@@ -12,21 +12,21 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::Release;
 
-use super::fetch::Fetch;
+use super::fetch::PieceScheduler;
 use crate::io::PatchStep;
 use crate::metadata::catalog::CatalogView;
 
 /// Milliseconds without a byte of a patch after which the artifact is fetched instead: neighbours may have that only.
-const SILENT_MS: u64 = 60_000;
+const STALL_TIMEOUT_MS: u64 = 60_000;
 
 /// Milliseconds until the disk may have room for an artifact that only other nodes need.
-const ROOM_MS: u64 = 60_000;
+const NO_SPACE_RETRY_MS: u64 = 60_000;
 
 /// Patches in a row. Each takes as long as packing a whole release.
 const MAX_CHAIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum PatchState {
     /// So many bytes have arrived, the last at this time.
     Fetching { received: u64, since_ms: u64 },
     /// The store makes the artifact.
@@ -36,24 +36,24 @@ enum State {
     /// The artifact is fetched.
     Failed,
     /// The disk has no room for the artifact, which only other nodes need. It is made after this time.
-    PutOff { until_ms: u64 },
+    Deferred { until_ms: u64 },
 }
 
-impl State {
-    fn is_under_way(self) -> bool {
+impl PatchState {
+    fn is_active(self) -> bool {
         matches!(self, Self::Fetching { .. } | Self::Applying)
     }
 }
 
 /// The chosen patches, by the artifact that is wanted.
 #[derive(Debug, Default)]
-pub(crate) struct Patches {
-    chosen: BTreeMap<Digest, (PatchStep, State)>,
+pub(crate) struct PatchPlanner {
+    chosen: BTreeMap<Digest, (PatchStep, PatchState)>,
     /// Why artifacts are fetched as a whole, though there was an older release.
-    whole: BTreeMap<Digest, String>,
+    full_reasons: BTreeMap<Digest, String>,
 }
 
-impl Patches {
+impl PatchPlanner {
     /// The patch by which `release` is fetched. It is chosen once. `None`: its artifact is here, or is fetched. `installed`:
     /// the artifact of the tree where the release goes, or is.
     pub(crate) fn choose(
@@ -61,14 +61,14 @@ impl Patches {
         release: &Release,
         installed: Option<&Digest>,
         view: &CatalogView,
-        fetch: &Fetch,
+        fetch: &PieceScheduler,
         now_ms: u64,
     ) -> Option<&PatchStep> {
-        if fetch.is_complete(&release.artifact) || self.is_put_off(&release.artifact, now_ms) {
+        if fetch.is_complete(&release.artifact) || self.is_deferred(&release.artifact, now_ms) {
             return None;
         }
-        if self.chosen.get(&release.artifact).is_some_and(|(_, state)| !matches!(state, State::PutOff { .. })) {
-            return self.under_way(&release.artifact);
+        if self.chosen.get(&release.artifact).is_some_and(|(_, state)| !matches!(state, PatchState::Deferred { .. })) {
+            return self.active(&release.artifact);
         }
         let Some(last) = self.cheapest(release, installed, view, fetch) else {
             let why = if view.patches.iter().any(|patch| patch.to == release.artifact) {
@@ -78,17 +78,17 @@ impl Patches {
             } else {
                 return None;
             };
-            self.whole.insert(release.artifact, why.to_owned());
+            self.full_reasons.insert(release.artifact, why.to_owned());
             return None;
         };
-        self.whole.remove(&release.artifact);
+        self.full_reasons.remove(&release.artifact);
         for step in last.chain() {
-            if self.under_way(&step.to.artifact).is_none() {
-                let state = State::Fetching { received: 0, since_ms: now_ms };
+            if self.active(&step.to.artifact).is_none() {
+                let state = PatchState::Fetching { received: 0, since_ms: now_ms };
                 self.chosen.insert(step.to.artifact, (step.clone(), state));
             }
         }
-        self.under_way(&release.artifact)
+        self.active(&release.artifact)
     }
 
     /// As [`Self::choose`], for a release that is pushed: it is not listed yet, and these patches are pushed with it.
@@ -97,23 +97,23 @@ impl Patches {
         release: &Arc<Release>,
         patches: &[Arc<Patch>],
         view: &CatalogView,
-        fetch: &Fetch,
+        fetch: &PieceScheduler,
         now_ms: u64,
     ) {
-        let is_here = |artifact: &Digest| fetch.is_complete(artifact);
-        if is_here(&release.artifact) || self.chosen.contains_key(&release.artifact) {
+        let is_stored = |artifact: &Digest| fetch.is_complete(artifact);
+        if is_stored(&release.artifact) || self.chosen.contains_key(&release.artifact) {
             return;
         }
-        let fits = |patch: &&Arc<Patch>| patch.to == release.artifact && is_here(&patch.from);
+        let fits = |patch: &&Arc<Patch>| patch.to == release.artifact && is_stored(&patch.from);
         let Some(patch) = patches.iter().filter(fits).min_by_key(|patch| patch.length) else { return };
         let Some(from) = view.release_of(&patch.from) else { return };
         let step = PatchStep { patch: patch.clone(), from: from.clone(), to: release.clone(), before: None };
-        self.chosen.insert(release.artifact, (step, State::Fetching { received: 0, since_ms: now_ms }));
+        self.chosen.insert(release.artifact, (step, PatchState::Fetching { received: 0, since_ms: now_ms }));
     }
 
     /// Why an artifact was fetched as a whole, though there was an older release.
-    pub(crate) fn why_whole(&self, artifact: &Digest) -> Option<&str> {
-        self.whole.get(artifact).map(String::as_str)
+    pub(crate) fn full_fetch_reason(&self, artifact: &Digest) -> Option<&str> {
+        self.full_reasons.get(artifact).map(String::as_str)
     }
 
     /// The way to `release` with the fewest bytes still to fetch, if that is by patches.
@@ -122,14 +122,14 @@ impl Patches {
         release: &Release,
         installed: Option<&Digest>,
         view: &CatalogView,
-        fetch: &Fetch,
+        fetch: &PieceScheduler,
     ) -> Option<PatchStep> {
         let missing = |file: &Digest, length: u64| {
             length.saturating_sub(fetch.view(file).map_or(0, |transfer| transfer.bytes_done))
         };
-        let whole = missing(&release.artifact, release.length);
+        let full = missing(&release.artifact, release.length);
         let has_failed =
-            |artifact: &Digest| self.chosen.get(artifact).is_some_and(|(_, state)| *state == State::Failed);
+            |artifact: &Digest| self.chosen.get(artifact).is_some_and(|(_, state)| *state == PatchState::Failed);
         // The old tree can take the place of its artifact. If the new tree is there already, nothing else is needed.
         let has_tree = |patch: &Patch| {
             let is_made = |tree: &Digest| *tree == patch.to && fetch.is_complete(&patch.sha256);
@@ -137,16 +137,16 @@ impl Patches {
                 && view.release_of(&patch.from).is_some_and(|from| patch.applies_to_tree_of(from))
                 && installed.is_some_and(|tree| *tree == patch.from || is_made(tree))
         };
-        let mut routes: BTreeMap<Digest, Route<'_>> = BTreeMap::new();
+        let mut routes: BTreeMap<Digest, PatchRoute<'_>> = BTreeMap::new();
         // Each round finds the routes that are one patch longer.
         for _ in 0..MAX_CHAIN {
             for patch in view.patches.iter().filter(|patch| !has_failed(&patch.to)) {
-                let is_here = fetch.is_complete(&patch.from) || has_tree(patch);
-                let before = if is_here { Some(0) } else { routes.get(&patch.from).map(|route| route.bytes) };
+                let is_stored = fetch.is_complete(&patch.from) || has_tree(patch);
+                let before = if is_stored { Some(0) } else { routes.get(&patch.from).map(|route| route.bytes) };
                 let Some(before) = before else { continue };
                 let bytes = missing(&patch.sha256, patch.length).saturating_add(before);
-                if bytes < whole && routes.get(&patch.to).is_none_or(|other| bytes < other.bytes) {
-                    routes.insert(patch.to, Route { bytes, patch, is_chain: !is_here });
+                if bytes < full && routes.get(&patch.to).is_none_or(|other| bytes < other.bytes) {
+                    routes.insert(patch.to, PatchRoute { bytes, patch, is_chain: !is_stored });
                 }
             }
         }
@@ -154,59 +154,59 @@ impl Patches {
     }
 
     /// The patch that is fetched or applied instead of fetching `artifact`.
-    pub(crate) fn under_way(&self, artifact: &Digest) -> Option<&PatchStep> {
-        self.chosen.get(artifact).filter(|(_, state)| state.is_under_way()).map(|(step, _)| step)
+    pub(crate) fn active(&self, artifact: &Digest) -> Option<&PatchStep> {
+        self.chosen.get(artifact).filter(|(_, state)| state.is_active()).map(|(step, _)| step)
     }
 
     /// Whether the store works on a patch to `artifact`.
     pub(crate) fn is_applying(&self, artifact: &Digest) -> bool {
-        self.chosen.get(artifact).is_some_and(|(_, state)| *state == State::Applying)
+        self.chosen.get(artifact).is_some_and(|(_, state)| *state == PatchState::Applying)
     }
 
     /// The patch that made `artifact`.
     pub(crate) fn applied(&self, artifact: &Digest) -> Option<&PatchStep> {
-        self.chosen.get(artifact).filter(|(_, state)| *state == State::Applied).map(|(step, _)| step)
+        self.chosen.get(artifact).filter(|(_, state)| *state == PatchState::Applied).map(|(step, _)| step)
     }
 
     /// The patch by which the release of `artifact` came, or is coming.
     pub(crate) fn used(&self, artifact: &Digest) -> Option<&PatchStep> {
-        self.chosen.get(artifact).filter(|(_, state)| *state != State::Failed).map(|(step, _)| step)
+        self.chosen.get(artifact).filter(|(_, state)| *state != PatchState::Failed).map(|(step, _)| step)
     }
 
     /// The disk has no room for an artifact that only other nodes need.
-    pub(crate) fn put_off(&mut self, artifact: &Digest, now_ms: u64) {
+    pub(crate) fn defer(&mut self, artifact: &Digest, now_ms: u64) {
         if let Some((_, state)) = self.chosen.get_mut(artifact) {
-            *state = State::PutOff { until_ms: now_ms.saturating_add(ROOM_MS) };
+            *state = PatchState::Deferred { until_ms: now_ms.saturating_add(NO_SPACE_RETRY_MS) };
         }
     }
 
-    pub(crate) fn is_put_off(&self, artifact: &Digest, now_ms: u64) -> bool {
-        matches!(self.chosen.get(artifact), Some((_, State::PutOff { until_ms })) if now_ms < *until_ms)
+    pub(crate) fn is_deferred(&self, artifact: &Digest, now_ms: u64) -> bool {
+        matches!(self.chosen.get(artifact), Some((_, PatchState::Deferred { until_ms })) if now_ms < *until_ms)
     }
 
     /// Whether a patch that is under way needs `artifact` to be made first.
     pub(crate) fn is_base(&self, artifact: &Digest) -> bool {
         let needs = |step: &PatchStep| step.before.as_ref().is_some_and(|before| before.to.artifact == *artifact);
-        self.chosen.values().any(|(step, state)| state.is_under_way() && needs(step))
+        self.chosen.values().any(|(step, state)| state.is_active() && needs(step))
     }
 
     /// Patches that are complete, and that the store does not work on.
-    pub(crate) fn complete(&self, fetch: &Fetch) -> impl Iterator<Item = &PatchStep> {
-        let is_complete = move |(step, state): &&(PatchStep, State)| {
-            matches!(state, State::Fetching { .. }) && fetch.is_complete(&step.patch.sha256)
+    pub(crate) fn complete(&self, fetch: &PieceScheduler) -> impl Iterator<Item = &PatchStep> {
+        let is_complete = move |(step, state): &&(PatchStep, PatchState)| {
+            matches!(state, PatchState::Fetching { .. }) && fetch.is_complete(&step.patch.sha256)
         };
         self.chosen.values().filter(is_complete).map(|(step, _)| step)
     }
 
     /// A patch that the store must apply now. One at a time, because each takes memory and a core.
-    pub(crate) fn next(&mut self, fetch: &Fetch, may_apply: impl Fn(&PatchStep) -> bool) -> Option<PatchStep> {
-        if self.chosen.values().any(|(_, state)| *state == State::Applying) {
+    pub(crate) fn next(&mut self, fetch: &PieceScheduler, may_apply: impl Fn(&PatchStep) -> bool) -> Option<PatchStep> {
+        if self.chosen.values().any(|(_, state)| *state == PatchState::Applying) {
             return None;
         }
-        let is_ready = |step: &&PatchStep| self.under_way(&step.from.artifact).is_none() && may_apply(step);
+        let is_ready = |step: &&PatchStep| self.active(&step.from.artifact).is_none() && may_apply(step);
         let step = self.complete(fetch).find(is_ready)?.clone();
         if let Some((_, state)) = self.chosen.get_mut(&step.to.artifact) {
-            *state = State::Applying;
+            *state = PatchState::Applying;
         }
         Some(step)
     }
@@ -214,51 +214,51 @@ impl Patches {
     /// The store has made `artifact`.
     pub(crate) fn succeeded(&mut self, artifact: &Digest) {
         if let Some((_, state)) = self.chosen.get_mut(artifact) {
-            *state = State::Applied;
+            *state = PatchState::Applied;
         }
     }
 
     /// The patch to `artifact`, or the patch that has this digest itself, is of no use. Returns it if that is news.
     pub(crate) fn fail(&mut self, file: &Digest, reason: &str) -> Option<PatchStep> {
-        let mut chosen = self.chosen.iter_mut().filter(|(_, (_, state))| state.is_under_way());
+        let mut chosen = self.chosen.iter_mut().filter(|(_, (_, state))| state.is_active());
         let (_, (step, state)) = chosen.find(|(to, (step, _))| *to == file || step.patch.sha256 == *file)?;
-        *state = State::Failed;
+        *state = PatchState::Failed;
         let failed = step.clone();
-        for (step, state) in self.chosen.values_mut().filter(|(_, state)| state.is_under_way()) {
+        for (step, state) in self.chosen.values_mut().filter(|(_, state)| state.is_active()) {
             if step.chain().any(|step| step.to.artifact == failed.to.artifact) {
-                *state = State::Failed;
-                self.whole.insert(step.to.artifact, format!("a patch cannot be used: {reason}"));
+                *state = PatchState::Failed;
+                self.full_reasons.insert(step.to.artifact, format!("a patch cannot be used: {reason}"));
             }
         }
-        self.whole.insert(failed.to.artifact, format!("the patch cannot be used: {reason}"));
+        self.full_reasons.insert(failed.to.artifact, format!("the patch cannot be used: {reason}"));
         Some(failed)
     }
 
     /// Patches of which nothing has arrived for too long. Time does not count while `is_idle`, when nothing could arrive.
-    pub(crate) fn silent(&mut self, fetch: &Fetch, is_idle: bool, now_ms: u64) -> Vec<Digest> {
-        let mut silent = Vec::new();
+    pub(crate) fn stalled(&mut self, fetch: &PieceScheduler, is_idle: bool, now_ms: u64) -> Vec<Digest> {
+        let mut stalled = Vec::new();
         for (artifact, (step, state)) in &mut self.chosen {
-            let State::Fetching { received, since_ms } = state else { continue };
+            let PatchState::Fetching { received, since_ms } = state else { continue };
             let patch = step.patch.sha256;
             let arrived = fetch.view(&patch).map_or(0, |transfer| transfer.counts.received());
             if is_idle || arrived != *received || fetch.is_complete(&patch) {
                 (*received, *since_ms) = (arrived, now_ms);
-            } else if now_ms.saturating_sub(*since_ms) >= SILENT_MS {
-                silent.push(*artifact);
+            } else if now_ms.saturating_sub(*since_ms) >= STALL_TIMEOUT_MS {
+                stalled.push(*artifact);
             }
         }
-        silent
+        stalled
     }
 
     /// Forgets patches to releases that are not `known` any more.
-    pub(crate) fn tidy(&mut self, known: impl Fn(&Digest) -> bool) {
-        self.chosen.retain(|artifact, (_, state)| state.is_under_way() || known(artifact));
-        self.whole.retain(|artifact, _| known(artifact));
+    pub(crate) fn prune(&mut self, known: impl Fn(&Digest) -> bool) {
+        self.chosen.retain(|artifact, (_, state)| state.is_active() || known(artifact));
+        self.full_reasons.retain(|artifact, _| known(artifact));
     }
 }
 
 /// How an artifact can be made.
-struct Route<'a> {
+struct PatchRoute<'a> {
     /// Still to be fetched.
     bytes: u64,
     /// The last patch.
@@ -270,12 +270,12 @@ struct Route<'a> {
 /// The last of the patches that make `artifact`. `None` if there are more than `most`.
 fn step_to(
     artifact: &Digest,
-    routes: &BTreeMap<Digest, Route<'_>>,
+    routes: &BTreeMap<Digest, PatchRoute<'_>>,
     view: &CatalogView,
-    most: usize,
+    max: usize,
 ) -> Option<PatchStep> {
-    let Route { patch, is_chain, .. } = routes.get(artifact).filter(|_| most > 0)?;
-    let before = if *is_chain { Some(Arc::new(step_to(&patch.from, routes, view, most - 1)?)) } else { None };
+    let PatchRoute { patch, is_chain, .. } = routes.get(artifact).filter(|_| max > 0)?;
+    let before = if *is_chain { Some(Arc::new(step_to(&patch.from, routes, view, max - 1)?)) } else { None };
     let (from, to) = (view.release_of(&patch.from)?.clone(), view.release_of(artifact)?.clone());
     Some(PatchStep { patch: (*patch).clone(), from, to, before })
 }

@@ -4,7 +4,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::peer::PeerId;
 
-use crate::metadata::catalog::{CatalogView, Download};
+use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
 /// The name by which the scheduler knows a web seed. No key of a node has such an id.
 pub fn id_of(url: &str) -> PeerId {
@@ -21,7 +21,7 @@ pub fn target_path(path: &str, sha256: &Digest) -> String {
 }
 
 /// Where a web seed keeps an artifact or a patch.
-pub fn path_of(download: &Download) -> String {
+pub fn path_of(download: &DownloadTarget) -> String {
     target_path(&download.path, &download.sha256)
 }
 
@@ -29,12 +29,12 @@ pub fn path_of(download: &Download) -> String {
 pub const MANIFEST_SUFFIX: &str = ".manifest";
 
 /// Where a web seed keeps the piece list of an artifact or a patch.
-pub fn manifest_path_of(download: &Download) -> String {
+pub fn manifest_path_of(download: &DownloadTarget) -> String {
     format!("{}{MANIFEST_SUFFIX}", target_path(&download.path, &download.manifest.sha256))
 }
 
 /// Where a web seed that must not read releases keeps what others have at `path`: an artifact, a patch or a piece list.
-pub fn sealed(path: &str) -> String {
+pub fn encrypted_path(path: &str) -> String {
     path.replacen("targets/", "sealed/", 1)
 }
 

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 /// `stream` is refused, or it is what packing its tree gives.
 fn survive(stream: &[u8]) {
     let artifact = compress(stream);
-    let bench = Bench::new(&artifact);
-    if let Ok(packed) = bench.inspect(Format::TarZst) {
+    let bench = UnpackFixture::new(&artifact);
+    if let Ok(packed) = bench.inspect(ArtifactFormat::TarZst) {
         match unpack(&bench.artifact(), &expected(&packed), &bench.staging(), true, &mut || true) {
             Ok(_) => {
                 let (again, _) = pack_bytes(&bench.staging(), 1).expect("an installed tree can be packed");
@@ -22,12 +22,12 @@ fn survive(stream: &[u8]) {
 }
 
 /// A well-formed stream. A hard link may have other attributes than its file, to which nobody looks.
-fn sound() -> Vec<u8> {
+fn well_formed() -> Vec<u8> {
     let long = vec!["long"; 30].join("/");
-    let (bytes, _) = packed(&Tree::from([
+    let (bytes, _) = packed(&TestTree::from([
         (path(b"a"), program(vec![1; 700])),
         (path(long.as_bytes()), plain(*b"x")),
-        (path(b"z"), Node::Link(long.into())),
+        (path(b"z"), TestEntry::Link(long.into())),
     ]));
     zstd::decode_all(&bytes[..]).expect("zstd")
 }
@@ -40,7 +40,7 @@ proptest! {
         damage in proptest::collection::vec((0_usize..512, any::<u8>()), 1..4),
         which in any::<prop::sample::Index>(),
     ) {
-        let mut bytes = sound();
+        let mut bytes = well_formed();
         let start = which.index(bytes.len() / 512) * 512;
         for (at, byte) in damage {
             bytes[start + at] = byte;

@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt as _;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
 use super::*;
-use crate::archive::attributes::NO_TIME;
+use crate::archive::attributes::DEFAULT_MTIME;
 
 /// What is compared of an entry: permissions, seconds, and how many names it has.
-pub(super) type Facts = (u32, i64, u64);
+pub(super) type EntryStat = (u32, i64, u64);
 
 fn set_time(path: &Path, seconds: i64) {
     let time = Timespec { tv_sec: seconds, tv_nsec: 0 };
@@ -20,7 +20,7 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("our own");
 }
 
-pub(super) fn facts(root: &Path) -> BTreeMap<PathBuf, Facts> {
+pub(super) fn stats(root: &Path) -> BTreeMap<PathBuf, EntryStat> {
     let mut found = BTreeMap::new();
     let mut open = vec![root.to_owned()];
     while let Some(path) = open.pop() {
@@ -41,11 +41,11 @@ fn dated_tree() -> TempDir {
     let root = directory.path();
     make(
         root,
-        &Tree::from([
+        &TestTree::from([
             (path(b"bin/git"), program(*b"git")),
             (path(b"etc/tls.key"), plain(*b"secret")),
             (path(b"lib/read-only/module.py"), plain(*b"x = 1")),
-            (path(b"lib/current"), Node::Link("read-only".into())),
+            (path(b"lib/current"), TestEntry::Link("read-only".into())),
         ]),
     );
     fs::hard_link(root.join("bin/git"), root.join("lib/git-add")).expect("linked");
@@ -71,12 +71,12 @@ fn dated_tree() -> TempDir {
 #[test]
 fn a_packed_directory_comes_out_as_it_was() {
     let source = dated_tree();
-    let published = facts(source.path());
+    let published = stats(source.path());
     let (bytes, packed) = pack_bytes(source.path(), 1).expect("packed");
-    let bench = Bench::new(&bytes);
-    assert_eq!(bench.inspect(Format::TarZst).expect("publishable"), packed);
-    bench.unpack(Format::TarZst, &expected(&packed)).expect("unpacked");
-    assert_eq!(facts(&bench.staging()), published);
+    let bench = UnpackFixture::new(&bytes);
+    assert_eq!(bench.inspect(ArtifactFormat::TarZst).expect("publishable"), packed);
+    bench.unpack(ArtifactFormat::TarZst, &expected(&packed)).expect("unpacked");
+    assert_eq!(stats(&bench.staging()), published);
     crate::atomic::remove_tree(source.path()).expect("removed, read-only directories too");
     crate::atomic::remove_tree(&bench.staging()).expect("removed, read-only directories too");
 }
@@ -93,7 +93,7 @@ fn two_builds_are_equal_once_times_are_capped() {
     set_mode(&other.path().join("bin"), 0o775);
     let pack = |root: &Path, latest| {
         let mut bytes = Vec::new();
-        pack(root, &mut bytes, &PackOptions { level: 3, latest }, &mut |_| ()).expect("packed");
+        pack(root, &mut bytes, &PackOptions { level: 3, max_mtime: latest }, &mut |_| ()).expect("packed");
         bytes
     };
     assert_eq!(pack(one.path(), Some(1_500_000_000)), pack(other.path(), Some(1_500_000_000)));
@@ -105,26 +105,26 @@ fn two_builds_are_equal_once_times_are_capped() {
 
 #[test]
 fn a_single_file_gets_the_same_time_everywhere() {
-    let bench = Bench::new(b"tool");
-    let packed = bench.inspect(Format::File).expect("publishable");
-    bench.unpack(Format::File, &expected(&packed)).expect("unpacked");
-    let times: Vec<i64> = facts(&bench.staging()).values().map(|(_, seconds, _)| *seconds).collect();
-    assert_eq!(times, [NO_TIME, NO_TIME]);
+    let bench = UnpackFixture::new(b"tool");
+    let packed = bench.inspect(ArtifactFormat::File).expect("publishable");
+    bench.unpack(ArtifactFormat::File, &expected(&packed)).expect("unpacked");
+    let times: Vec<i64> = stats(&bench.staging()).values().map(|(_, seconds, _)| *seconds).collect();
+    assert_eq!(times, [DEFAULT_MTIME, DEFAULT_MTIME]);
 }
 
 #[test]
 fn setuid_is_installed_only_where_the_machine_allows_it() {
     let source = temporary();
-    make(source.path(), &Tree::from([(path(b"chrome-sandbox"), program(*b"x"))]));
+    make(source.path(), &TestTree::from([(path(b"chrome-sandbox"), program(*b"x"))]));
     set_mode(&source.path().join("chrome-sandbox"), 0o4755);
     let (bytes, packed) = pack_bytes(source.path(), 1).expect("packed");
     for (allowed, mode, count) in [(false, 0o755, 1), (true, 0o4755, 0)] {
-        let bench = Bench::new(&bytes);
+        let bench = UnpackFixture::new(&bytes);
         let (artifact, staging) = (bench.artifact(), bench.staging());
         let found = unpack(&artifact, &expected(&packed), &staging, allowed, &mut || true);
         let found = found.expect("unpacked").unprivileged;
         assert_eq!(found.count, count);
-        assert_eq!(found.note().is_some_and(|note| note.contains("set `allow_setuid = true`")), count > 0);
-        assert_eq!(facts(&staging)[Path::new("chrome-sandbox")].0, mode);
+        assert_eq!(found.warning().is_some_and(|note| note.contains("set `allow_setuid = true`")), count > 0);
+        assert_eq!(stats(&staging)[Path::new("chrome-sandbox")].0, mode);
     }
 }

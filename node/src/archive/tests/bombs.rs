@@ -9,13 +9,13 @@ const DECLARED_BYTES: u64 = 1 << 20;
 #[test]
 fn a_bomb_is_unpacked_no_further_than_declared() {
     let artifact = compress(&raw(|tar| tar.file(b"bomb", &vec![0; 48 << 20])));
-    let bench = Bench::new(&artifact);
+    let bench = UnpackFixture::new(&artifact);
     let mut expected = anything(&artifact);
     expected.content.length = DECLARED_BYTES;
-    let error = bench.unpack(Format::TarZst, &expected).expect_err("refused");
+    let error = bench.unpack(ArtifactFormat::TarZst, &expected).expect_err("refused");
     assert!(error.to_string().ends_with("; that ends in entry `bomb`"), "{error}");
     assert!(fs::metadata(bench.staging().join("bomb")).expect("the partial file").len() <= DECLARED_BYTES);
-    let mut release = signed(Format::TarZst, &artifact);
+    let mut release = signed(ArtifactFormat::TarZst, &artifact);
     release.content.length = DECLARED_BYTES;
     assert_eq!(install_refusal(&release, &bench.artifact()), error.to_string());
 }
@@ -23,10 +23,10 @@ fn a_bomb_is_unpacked_no_further_than_declared() {
 #[test]
 fn a_bomb_from_which_a_patch_starts_is_unpacked_no_further_than_declared() {
     let archive = compress(&raw(|tar| tar.file(b"bomb", &vec![0; 48 << 20])));
-    for (format, artifact) in [(Format::TarZst, archive), (Format::File, vec![7; 2 << 20])] {
-        let (bench, content) = (Bench::new(&artifact), tempfile::NamedTempFile::new().expect("a file"));
-        let signed = Content { length: DECLARED_BYTES, ..anything(&artifact).content };
-        let read = Contents::read(&bench.artifact(), format, &signed, content.reopen().expect("there"));
+    for (format, artifact) in [(ArtifactFormat::TarZst, archive), (ArtifactFormat::File, vec![7; 2 << 20])] {
+        let (bench, content) = (UnpackFixture::new(&artifact), tempfile::NamedTempFile::new().expect("a file"));
+        let signed = ReleaseContent { length: DECLARED_BYTES, ..anything(&artifact).content };
+        let read = ArtifactFiles::read(&bench.artifact(), format, &signed, content.reopen().expect("there"));
         let error = read.expect_err("refused").to_string();
         assert!(error.starts_with("the artifact unpacks to more than"), "{error}");
         assert!(content.as_file().metadata().expect("there").len() <= DECLARED_BYTES);
@@ -39,10 +39,10 @@ fn many_entries_stop_at_the_first_that_was_not_declared() {
         (1_000..2_000).for_each(|number| _ = tar.file(number.to_string().as_bytes(), b""));
         tar
     }));
-    let bench = Bench::new(&artifact);
+    let bench = UnpackFixture::new(&artifact);
     let mut expected = anything(&artifact);
     expected.content.entries = 101;
-    let error = bench.unpack(Format::TarZst, &expected).expect_err("refused");
+    let error = bench.unpack(ArtifactFormat::TarZst, &expected).expect_err("refused");
     assert!(error.to_string().ends_with("entry `1100` is one more"), "{error}");
     assert_eq!(read(&bench.staging()).len(), 100);
 }

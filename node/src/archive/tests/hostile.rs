@@ -33,7 +33,10 @@ fn a_hard_link_reaches_nothing_outside_and_no_link() {
         let mode = if there == b'5' { 0o755 } else { 0o777 };
         let link: &[u8] = if there == b'5' { b"" } else { b"/etc/passwd" };
         let bytes = compress(&raw(|tar| tar.entry(there, name, mode, link).entry(b'1', b"zevil", 0o644, target)));
-        let refused = Bench::new(&bytes).unpack(Format::TarZst, &anything(&bytes)).expect_err("refused").to_string();
+        let refused = UnpackFixture::new(&bytes)
+            .unpack(ArtifactFormat::TarZst, &anything(&bytes))
+            .expect_err("refused")
+            .to_string();
         assert!(refused.starts_with("entry `zevil` is a hard link to"), "{refused}");
     }
 }
@@ -55,8 +58,8 @@ fn an_entry_has_one_encoding() {
 
 #[test]
 fn an_empty_artifact_is_refused() {
-    assert!(refusal(Format::TarZst, b"").contains("is empty"));
-    assert!(refusal(Format::File, b"").contains("is empty"));
+    assert!(refusal(ArtifactFormat::TarZst, b"").contains("is empty"));
+    assert!(refusal(ArtifactFormat::File, b"").contains("is empty"));
 }
 
 #[test]
@@ -64,11 +67,11 @@ fn an_artifact_that_was_cut_is_refused_wherever_that_was() {
     let stream = raw(|tar| tar.file(b"a", &[1; 3000]).file(b"b", &[2; 3000]));
     let whole = compress(&stream);
     for cut in 1..whole.len() {
-        let refused = refusal(Format::TarZst, &whole[..cut]);
+        let refused = refusal(ArtifactFormat::TarZst, &whole[..cut]);
         assert!(refused.contains("cut short") || refused.contains("not a sound archive"), "{cut}: {refused}");
     }
     for cut in (0..stream.len()).step_by(512) {
-        assert!(refusal(Format::TarZst, &compress(&stream[..cut])).contains("cut short"), "{cut}");
+        assert!(refusal(ArtifactFormat::TarZst, &compress(&stream[..cut])).contains("cut short"), "{cut}");
     }
 }
 
@@ -76,11 +79,13 @@ fn an_artifact_that_was_cut_is_refused_wherever_that_was() {
 fn what_follows_the_end_is_refused() {
     let stream = raw(|tar| tar.file(b"a", b"x"));
     for more in [&[0; 512][..], b"x", &stream] {
-        assert!(refusal(Format::TarZst, &compress(&[&stream[..], more].concat())).contains("goes on after its end"));
+        assert!(
+            refusal(ArtifactFormat::TarZst, &compress(&[&stream[..], more].concat())).contains("goes on after its end")
+        );
     }
     let whole = compress(&stream);
     for more in [&whole[..], b"garbage!", &[0x50, 0x2A, 0x4D, 0x18, 0, 0, 0, 0]] {
-        assert!(refusal(Format::TarZst, &[&whole[..], more].concat()).contains("goes on after its end"));
+        assert!(refusal(ArtifactFormat::TarZst, &[&whole[..], more].concat()).contains("goes on after its end"));
     }
 }
 
@@ -97,13 +102,13 @@ fn sizes_beyond_the_artifact_take_no_memory() {
 /// Decision 8: a link is kept as it is and never followed, so one that leads out is the release's own affair.
 #[test]
 fn links_that_lead_out_are_installed_as_they_are_and_nothing_goes_through_them() {
-    let tree: Tree = ["/etc/passwd", "../../..", "no/such/thing"]
+    let tree: TestTree = ["/etc/passwd", "../../..", "no/such/thing"]
         .into_iter()
-        .map(|target| (path(target.len().to_string().as_bytes()), Node::Link(target.into())))
+        .map(|target| (path(target.len().to_string().as_bytes()), TestEntry::Link(target.into())))
         .collect();
     let (bytes, packed) = packed(&tree);
-    let bench = Bench::new(&bytes);
-    bench.unpack(Format::TarZst, &expected(&packed)).expect("unpacked");
+    let bench = UnpackFixture::new(&bytes);
+    bench.unpack(ArtifactFormat::TarZst, &expected(&packed)).expect("unpacked");
     assert_eq!(read(&bench.staging()), tree);
     bench.assert_contained();
 }

@@ -28,7 +28,7 @@ fn the_number_of_workers_does_not_change_the_artifact() {
     fs::write(tree.path().join("large"), noise(20_000_000)).expect("a file");
     let pack = |workers| {
         let mut bytes = Vec::new();
-        pack_with(tree.path(), &mut bytes, PackOptions { level: 1, latest: None }, workers, &mut |_| ())
+        pack_with(tree.path(), &mut bytes, PackOptions { level: 1, max_mtime: None }, workers, &mut |_| ())
             .expect("packed");
         Digest::of(&bytes)
     };
@@ -41,7 +41,7 @@ fn the_number_of_workers_does_not_change_the_artifact() {
 fn the_tar_stream_of_a_known_tree_never_changes() {
     let source = temporary();
     make(source.path(), &nasty_tree());
-    let options = PackOptions { level: 1, latest: Some(1_500_000_000) };
+    let options = PackOptions { level: 1, max_mtime: Some(1_500_000_000) };
     let packed = pack(source.path(), &mut io::sink(), &options, &mut |_| ()).expect("packed");
     assert_eq!(packed.content.sha256.to_string(), "4ecb0137ca510c4b6e12d7dc8cd4f25dfeac80582a307a9b36506598ba26c05b");
 }
@@ -81,7 +81,7 @@ fn a_directory_that_does_not_exist_is_named() {
 #[test]
 fn a_level_out_of_range_is_refused() {
     for level in [i32::MIN, 0, 20, 22] {
-        assert!(matches!(pack_bytes(temporary().path(), level), Err(ArchiveError::Level(_))), "{level}");
+        assert!(matches!(pack_bytes(temporary().path(), level), Err(ArchiveError::InvalidLevel(_))), "{level}");
     }
 }
 
@@ -96,7 +96,7 @@ fn sockets_and_fifos_are_left_out() {
     fs::write(tree.path().join("run"), b"x").expect("a file");
     let (_, packed) = pack_bytes(tree.path(), 1).expect("packed");
     assert_eq!(packed.content.entries, 2, "the root and the file");
-    assert!(packed.survey.warnings()[0].ends_with("`control`, `pipe`"), "{:?}", packed.survey);
+    assert!(packed.lints.warnings()[0].ends_with("`control`, `pipe`"), "{:?}", packed.lints);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_file_that_cannot_be_read_is_named() {
         return;
     }
     let tree = temporary();
-    make(tree.path(), &Tree::from([(path(b"etc/key"), plain(*b"x"))]));
+    make(tree.path(), &TestTree::from([(path(b"etc/key"), plain(*b"x"))]));
     fs::set_permissions(tree.path().join("etc/key"), fs::Permissions::from_mode(0o000)).expect("a mode");
     assert!(refused(tree.path()).contains("etc/key"));
 }
@@ -146,14 +146,14 @@ fn a_file_that_cannot_be_read_is_named() {
 /// Packs a tree of two large files, and meddles once the first is being read.
 fn meddled(meddle: impl Fn(&Path)) -> ArchiveError {
     let tree = temporary();
-    make(tree.path(), &Tree::from([(path(b"d/1"), plain(noise(3 << 20))), (path(b"d/2"), plain(noise(3 << 20)))]));
+    make(tree.path(), &TestTree::from([(path(b"d/1"), plain(noise(3 << 20))), (path(b"d/2"), plain(noise(3 << 20)))]));
     let mut meddle = Some(meddle);
-    let mut progress = |_: &Progress| {
+    let mut progress = |_: &ArchiveProgress| {
         if let Some(meddle) = meddle.take() {
             meddle(tree.path());
         }
     };
-    pack(tree.path(), &mut io::sink(), &PackOptions { level: 1, latest: None }, &mut progress).expect_err("noticed")
+    pack(tree.path(), &mut io::sink(), &PackOptions { level: 1, max_mtime: None }, &mut progress).expect_err("noticed")
 }
 
 fn changed_path(error: &ArchiveError) -> &str {
@@ -176,7 +176,7 @@ fn a_file_that_shrinks_while_it_is_read_is_noticed() {
 }
 
 #[test]
-fn a_file_that_vanishes_before_its_turn_is_noticed() {
+fn a_file_that_vanishes_before_it_is_read_is_noticed() {
     let error = meddled(|tree| fs::remove_file(tree.join("d/2")).expect("removed"));
     assert_eq!(changed_path(&error), "2");
 }
@@ -200,7 +200,7 @@ fn a_file_that_appears_after_the_listing_is_noticed() {
 fn progress_ends_with_everything_done() {
     let tree = temporary();
     make(tree.path(), &nasty_tree());
-    let mut last = Progress::default();
+    let mut last = ArchiveProgress::default();
     pack(tree.path(), &mut io::sink(), &PackOptions::default(), &mut |now| last = *now).expect("packed");
     assert_eq!(last.bytes_done, last.bytes_total);
     assert!(last.bytes_total > 300_000);
@@ -208,8 +208,8 @@ fn progress_ends_with_everything_done() {
 
 #[test]
 fn a_full_disk_is_reported() {
-    struct Full;
-    impl io::Write for Full {
+    struct FullDisk;
+    impl io::Write for FullDisk {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(io::ErrorKind::StorageFull.into())
         }
@@ -219,6 +219,6 @@ fn a_full_disk_is_reported() {
     }
     let tree = temporary();
     make(tree.path(), &nasty_tree());
-    let error = pack(tree.path(), &mut Full, &PackOptions::default(), &mut |_| ()).expect_err("full");
+    let error = pack(tree.path(), &mut FullDisk, &PackOptions::default(), &mut |_| ()).expect_err("full");
     assert!(matches!(error, ArchiveError::Output(_)), "{error}");
 }

@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use updraft_protocol::patch::Patch;
 
-use super::attributes::facts;
+use super::attributes::stats;
 use super::*;
 use crate::engine::install::release_dir;
 use crate::engine::io::PatchStep;
 
-fn contents(artifact: &[u8], format: Format) -> Contents {
-    let bench = Bench::new(artifact);
+fn contents(artifact: &[u8], format: ArtifactFormat) -> ArtifactFiles {
+    let bench = UnpackFixture::new(artifact);
     let content = tempfile::tempfile().expect("a file");
-    Contents::read(&bench.artifact(), format, &anything(artifact).content, content).expect("readable")
+    ArtifactFiles::read(&bench.artifact(), format, &anything(artifact).content, content).expect("readable")
 }
 
 /// Makes a patch and applies it. Returns its size.
-fn patched(old: &Contents, new: &[u8], format: Format, level: Option<u8>) -> usize {
+fn patched(old: &ArtifactFiles, new: &[u8], format: ArtifactFormat, level: Option<u8>) -> usize {
     let patch = make_patch(old, &contents(new, format)).expect("a patch");
     let mut made = Vec::new();
     let manifest = apply_patch(old, Cursor::new(&patch), level, 1 << 30, &mut made).expect("applied");
@@ -27,14 +27,14 @@ fn patched(old: &Contents, new: &[u8], format: Format, level: Option<u8>) -> usi
 }
 
 /// Every kind of entry but names that are not UTF-8.
-fn tree() -> Tree {
+fn tree() -> TestTree {
     let mut tree = nasty_tree();
     tree.remove(&path(b"latin1-\xe9\xff"));
     tree
 }
 
 /// The artifact of a tree with a second name of a file and a setuid program.
-fn artifact(tree: &Tree, level: i32) -> Vec<u8> {
+fn artifact(tree: &TestTree, level: i32) -> Vec<u8> {
     let source = temporary();
     make(source.path(), tree);
     let run = source.path().join("bin/run");
@@ -52,10 +52,15 @@ fn a_tree_is_made_from_an_older_one() {
     next.insert(path(b"empty file"), plain(*b"not any more"));
     next.remove(&path(b"one block"));
     next.insert(path(b"new/empty"), plain(*b""));
-    next.insert(path(b"new/link"), Node::Link("empty".into()));
+    next.insert(path(b"new/link"), TestEntry::Link("empty".into()));
     for level in [1, 9] {
         let new = artifact(&next, level);
-        patched(&contents(&old, Format::TarZst), &new, Format::TarZst, Some(level.try_into().expect("small")));
+        patched(
+            &contents(&old, ArtifactFormat::TarZst),
+            &new,
+            ArtifactFormat::TarZst,
+            Some(level.try_into().expect("small")),
+        );
     }
 }
 
@@ -64,54 +69,54 @@ fn a_single_file_is_made_from_an_older_one() {
     let old: Vec<u8> = (0..100_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_be_bytes()).collect();
     let mut new = old.clone();
     new.splice(5_000..5_100, *b"other bytes");
-    let size = patched(&contents(&old, Format::File), &new, Format::File, None);
+    let size = patched(&contents(&old, ArtifactFormat::File), &new, ArtifactFormat::File, None);
     assert!(size < 1_000, "{size} bytes");
 }
 
 #[test]
 fn compressed_files_that_changed_are_known() {
     let gzip = |end: &[u8]| plain([b"\x1f\x8b".as_slice(), &[0; 100], end].concat());
-    let of = |files: Tree| {
+    let of = |files: TestTree| {
         let source = temporary();
         make(source.path(), &files);
-        contents(&pack_bytes(source.path(), 1).expect("packed").0, Format::TarZst)
+        contents(&pack_bytes(source.path(), 1).expect("packed").0, ArtifactFormat::TarZst)
     };
-    let old = of(Tree::from([(path(b"same.gz"), gzip(b"1")), (path(b"index.gz"), gzip(b"1"))]));
+    let old = of(TestTree::from([(path(b"same.gz"), gzip(b"1")), (path(b"index.gz"), gzip(b"1"))]));
     let new = [(path(b"same.gz"), gzip(b"1")), (path(b"index.gz"), gzip(b"2")), (path(b"index"), plain(*b"2"))];
-    let new = of(Tree::from(new));
-    assert_eq!(new.compressed_anew(&old, 1).expect("readable"), ["index.gz"]);
-    assert!(new.compressed_anew(&old, 1_000).expect("readable").is_empty(), "too small to matter");
+    let new = of(TestTree::from(new));
+    assert_eq!(new.changed_compressed(&old, 1).expect("readable"), ["index.gz"]);
+    assert!(new.changed_compressed(&old, 1_000).expect("readable").is_empty(), "too small to matter");
 }
 
 #[test]
-fn what_entries_do_not_show_prevents_a_patch() {
-    let odd = Tree::from([(path(b"latin1-\xe9\xff"), plain(*b"not utf-8"))]);
+fn features_that_entries_cannot_describe_prevent_a_patch() {
+    let odd = TestTree::from([(path(b"latin1-\xe9\xff"), plain(*b"not utf-8"))]);
     let source = temporary();
     make(source.path(), &odd);
     let artifact = pack_bytes(source.path(), 1).expect("packed").0;
-    let odd = contents(&artifact, Format::TarZst);
+    let odd = contents(&artifact, ArtifactFormat::TarZst);
     let error = make_patch(&odd, &odd).expect_err("no patch").to_string();
     assert_eq!(error, "it has names that are not UTF-8, which patches cannot describe");
 }
 
 #[test]
 fn a_patch_that_makes_too_much_is_stopped() {
-    let old = contents(b"old", Format::File);
-    let patch = make_patch(&old, &contents(&vec![7; 100_000], Format::File)).expect("a patch");
+    let old = contents(b"old", ArtifactFormat::File);
+    let patch = make_patch(&old, &contents(&vec![7; 100_000], ArtifactFormat::File)).expect("a patch");
     let mut made = Vec::new();
     assert!(apply_patch(&old, Cursor::new(&patch), None, 99_999, &mut made).is_err());
     assert!(made.is_empty());
 }
 
 /// A directory in which a release of [`tree`] is installed, and a patch to the next one.
-struct Update {
-    bench: Bench,
+struct PatchFixture {
+    bench: UnpackFixture,
     directory: InstallDir,
     step: PatchStep,
     new: Vec<u8>,
 }
 
-impl Update {
+impl PatchFixture {
     fn new() -> Self {
         let old = artifact(&tree(), 1);
         let mut next = tree();
@@ -120,13 +125,14 @@ impl Update {
         next.remove(&path(b"one block"));
         let new = artifact(&next, 1);
         let release = |bytes: &[u8], version: &str| {
-            let content = Bench::new(bytes).inspect(Format::TarZst).expect("sound").content;
-            let mut release = Release { content, ..signed(Format::TarZst, bytes) };
+            let content = UnpackFixture::new(bytes).inspect(ArtifactFormat::TarZst).expect("sound").content;
+            let mut release = Release { content, ..signed(ArtifactFormat::TarZst, bytes) };
             release.id.version = version.parse().expect("a version");
             Arc::new(release)
         };
         let (from, to) = (release(&old, "1.0.0"), release(&new, "1.1.0"));
-        let patch = make_patch(&contents(&old, Format::TarZst), &contents(&new, Format::TarZst)).expect("a patch");
+        let patch = make_patch(&contents(&old, ArtifactFormat::TarZst), &contents(&new, ArtifactFormat::TarZst))
+            .expect("a patch");
         let description = Patch {
             product: from.id.product.clone(),
             from: from.artifact,
@@ -136,7 +142,7 @@ impl Update {
             manifest: ManifestRef { sha256: Digest::ZERO, length: 1 },
             level: Some(1),
         };
-        let bench = Bench::new(&patch);
+        let bench = UnpackFixture::new(&patch);
         let directory = InstallDir::new(&bench.directory.path().join("app"));
         stage(&directory, &from, &old);
         directory.switch(&release_dir(&from)).expect("staged");
@@ -155,13 +161,13 @@ impl Update {
 }
 
 fn stage(directory: &InstallDir, release: &Release, artifact: &[u8]) {
-    let bench = Bench::new(artifact);
+    let bench = UnpackFixture::new(artifact);
     directory.stage("1", release, &bench.artifact(), &release_dir(release), &mut || true).expect("staged");
 }
 
 #[test]
 fn an_installed_tree_and_a_patch_make_the_tree_that_the_artifact_has() {
-    let update = Update::new();
+    let update = PatchFixture::new();
     update.apply().expect("patched");
     let other = temporary();
     let whole = InstallDir::new(other.path());
@@ -169,7 +175,7 @@ fn an_installed_tree_and_a_patch_make_the_tree_that_the_artifact_has() {
     let (patched, name) = (update.tree(&update.step.to), release_dir(&update.step.to));
     let unpacked = other.path().join("releases").join(&name);
     assert_eq!(read(&patched), read(&unpacked));
-    assert_eq!(facts(&patched), facts(&unpacked));
+    assert_eq!(stats(&patched), stats(&unpacked));
     let found = update.directory.inspect(&name, true);
     assert!(found.damage.is_none() && found.foreign.is_none(), "the listing is right: {found:?}");
     // The new release is as good a start as the old one.
@@ -180,7 +186,7 @@ fn an_installed_tree_and_a_patch_make_the_tree_that_the_artifact_has() {
 
 #[test]
 fn an_installed_tree_is_packed_again_to_the_same_artifact() {
-    let update = Update::new();
+    let update = PatchFixture::new();
     update.apply().expect("patched");
     let name = release_dir(&update.step.to);
     let mut made = Vec::new();
@@ -194,7 +200,7 @@ fn an_installed_tree_is_packed_again_to_the_same_artifact() {
 
 #[test]
 fn what_a_program_changed_is_not_taken_for_the_release() {
-    let update = Update::new();
+    let update = PatchFixture::new();
     let library = update.tree(&update.step.from).join("lib/libx.so.1");
     fs::write(&library, vec![8; 300_000]).expect("ours");
     let error = update.apply().expect_err("a changed file");
@@ -207,14 +213,14 @@ fn what_a_program_changed_is_not_taken_for_the_release() {
 
 #[test]
 fn a_patch_that_makes_other_files_than_were_signed_is_refused() {
-    type Sign = fn(&mut Content);
+    type Sign = fn(&mut ReleaseContent);
     let cases: [(Sign, &str); 3] = [
         (|signed| signed.sha256 = Digest::ZERO, "the content's sha256 is"),
         (|signed| signed.length = 300_000, "the patch makes more than was signed"),
         (|signed| signed.entries = 5, "the patch makes more than was signed"),
     ];
     for (sign, refusal) in cases {
-        let mut update = Update::new();
+        let mut update = PatchFixture::new();
         sign(&mut Arc::make_mut(&mut update.step.to).content);
         let error = update.apply().expect_err("refused");
         assert!(error.contains(refusal), "{error}");
@@ -224,7 +230,7 @@ fn a_patch_that_makes_other_files_than_were_signed_is_refused() {
 
 #[test]
 fn a_patch_to_another_release_changes_nothing() {
-    let mut update = Update::new();
+    let mut update = PatchFixture::new();
     let from = Release { artifact: Digest::of(b"another"), ..Release::clone(&update.step.from) };
     update.step.from = Arc::new(from);
     update.apply().expect_err("it is not installed");

@@ -4,13 +4,13 @@
 use super::*;
 
 /// A tree with two files in `early/`, after which something is planted, and then what `late` adds.
-fn interrupted(late: impl FnOnce(&Path)) -> (Bench, Packed) {
+fn interrupted(late: impl FnOnce(&Path)) -> (UnpackFixture, ArtifactInfo) {
     let source = temporary();
     add(source.path(), "early/100");
     add(source.path(), "early/200");
     late(source.path());
     let (bytes, packed) = pack_bytes(source.path(), 1).expect("packed");
-    (Bench::new(&bytes), packed)
+    (UnpackFixture::new(&bytes), packed)
 }
 
 fn add(root: &Path, name: &str) {
@@ -19,19 +19,22 @@ fn add(root: &Path, name: &str) {
 
 /// Unpacks, with `plant` called once in the middle on the staging directory and one outside of it. What the
 /// outside held after that and holds at the end must be the same.
-fn unpack_while((bench, packed): &(Bench, Packed), plant: impl Fn(&Path, &Path)) -> Result<(), ArchiveError> {
+fn unpack_while(
+    (fixture, packed): &(UnpackFixture, ArtifactInfo),
+    plant: impl Fn(&Path, &Path),
+) -> Result<(), ArchiveError> {
     let outside = temporary();
     fs::write(outside.path().join("precious"), b"precious").expect("a file");
     let planted = std::cell::RefCell::new(None);
     let mut go_on = || {
-        let is_written = fs::metadata(bench.staging().join("early/200")).is_ok_and(|last| last.len() > 0);
+        let is_written = fs::metadata(fixture.staging().join("early/200")).is_ok_and(|last| last.len() > 0);
         if is_written && planted.borrow().is_none() {
-            plant(&bench.staging(), outside.path());
+            plant(&fixture.staging(), outside.path());
             *planted.borrow_mut() = Some(read(outside.path()));
         }
         true
     };
-    let result = unpack(&bench.artifact(), &expected(packed), &bench.staging(), false, &mut go_on).map(drop);
+    let result = unpack(&fixture.artifact(), &expected(packed), &fixture.staging(), false, &mut go_on).map(drop);
     let before = planted.take().expect("something was planted");
     assert_eq!(read(outside.path()), before, "something was written outside");
     result

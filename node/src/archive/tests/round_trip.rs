@@ -3,11 +3,11 @@
 use super::*;
 use proptest::prelude::*;
 
-fn round_trip(tree: &Tree) -> Tree {
+fn round_trip(tree: &TestTree) -> TestTree {
     let (bytes, packed) = packed(tree);
-    let bench = Bench::new(&bytes);
-    assert_eq!(bench.inspect(Format::TarZst).expect("publishable"), packed);
-    bench.unpack(Format::TarZst, &expected(&packed)).expect("unpacked");
+    let bench = UnpackFixture::new(&bytes);
+    assert_eq!(bench.inspect(ArtifactFormat::TarZst).expect("publishable"), packed);
+    bench.unpack(ArtifactFormat::TarZst, &expected(&packed)).expect("unpacked");
     read(&bench.staging())
 }
 
@@ -19,11 +19,11 @@ fn a_nasty_tree_survives() {
 
 #[test]
 fn names_that_differ_only_by_case_survive() {
-    let tree = Tree::from([
-        (path(b"include"), Node::Directory),
+    let tree = TestTree::from([
+        (path(b"include"), TestEntry::Directory),
         (path(b"include/xt_MARK.h"), plain(*b"target")),
         (path(b"include/xt_mark.h"), plain(*b"match")),
-        (path(b"E"), Node::Directory),
+        (path(b"E"), TestEntry::Directory),
         (path(b"e"), plain(*b"")),
     ]);
     assert_eq!(round_trip(&tree), tree);
@@ -44,8 +44,11 @@ fn another_tar_reader_sees_the_same_names() {
         .map(|entry| path(entry.expect("an entry").path_bytes().strip_suffix(b"/").unwrap_or(&[])))
         .filter(|path| !path.as_os_str().is_empty() && *path != Path::new("."))
         .collect();
-    let directories: Vec<PathBuf> =
-        with_directories(tree).into_iter().filter(|(_, node)| *node == Node::Directory).map(|(path, _)| path).collect();
+    let directories: Vec<PathBuf> = with_directories(tree)
+        .into_iter()
+        .filter(|(_, node)| *node == TestEntry::Directory)
+        .map(|(path, _)| path)
+        .collect();
     let mut sorted = names.clone();
     sorted.sort();
     assert_eq!(sorted, directories);
@@ -53,19 +56,19 @@ fn another_tar_reader_sees_the_same_names() {
 
 #[test]
 fn a_single_file_becomes_an_executable_of_the_given_name() {
-    let bench = Bench::new(b"\x7fELF and so on");
-    let packed = bench.inspect(Format::File).expect("publishable");
-    assert_eq!(packed.content, Content { sha256: Digest::of(b"\x7fELF and so on"), length: 14, entries: 1 });
-    bench.unpack(Format::File, &expected(&packed)).expect("unpacked");
-    assert_eq!(read(&bench.staging()), Tree::from([(path(b"tool"), program(*b"\x7fELF and so on"))]));
+    let bench = UnpackFixture::new(b"\x7fELF and so on");
+    let packed = bench.inspect(ArtifactFormat::File).expect("publishable");
+    assert_eq!(packed.content, ReleaseContent { sha256: Digest::of(b"\x7fELF and so on"), length: 14, entries: 1 });
+    bench.unpack(ArtifactFormat::File, &expected(&packed)).expect("unpacked");
+    assert_eq!(read(&bench.staging()), TestTree::from([(path(b"tool"), program(*b"\x7fELF and so on"))]));
 }
 
-fn node() -> impl Strategy<Value = Node> {
+fn node() -> impl Strategy<Value = TestEntry> {
     prop_oneof![
-        1 => Just(Node::Directory),
+        1 => Just(TestEntry::Directory),
         4 => (any::<bool>(), proptest::collection::vec(any::<u8>(), 0..2000))
-            .prop_map(|(executable, bytes)| Node::File { executable, bytes }),
-        1 => proptest::collection::vec(1_u8..=255, 1..300).prop_map(|target| Node::Link(path(&target))),
+            .prop_map(|(executable, bytes)| TestEntry::File { executable, bytes }),
+        1 => proptest::collection::vec(1_u8..=255, 1..300).prop_map(|target| TestEntry::Link(path(&target))),
     ]
 }
 
@@ -83,10 +86,10 @@ proptest! {
 
     #[test]
     fn any_tree_survives(entries in proptest::collection::vec((proptest::collection::vec(name(), 1..5), node()), 1..20)) {
-        let mut tree = Tree::new();
+        let mut tree = TestTree::new();
         for (components, node) in entries {
             let path = path(&components.join(&b'/'));
-            let below_other = path.ancestors().skip(1).any(|parent| tree.get(parent).is_some_and(|node| *node != Node::Directory));
+            let below_other = path.ancestors().skip(1).any(|parent| tree.get(parent).is_some_and(|node| *node != TestEntry::Directory));
             let above_other = tree.keys().any(|other| other.starts_with(&path));
             if !below_other && !above_other {
                 tree.insert(path, node);

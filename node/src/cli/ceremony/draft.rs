@@ -12,28 +12,28 @@ use updraft_protocol::tuf::RoleName;
 
 use super::super::CommandError;
 use super::{ChangeFlags, public_key};
-use crate::publisher::ceremony::{Change, ProductKeys};
-use crate::publisher::keys::Keys;
+use crate::publisher::ceremony::{ProductKeys, TrustChange};
+use crate::publisher::keys::KeyStore;
 
 #[derive(Debug, Args)]
 pub(crate) struct DraftArgs {
     /// Add a key to a role: a public key file, or the name of a key on this machine
-    #[arg(long = "add-key", value_name = "ROLE=PUBFILE", value_parser = pair::<RoleName>)]
+    #[arg(long = "add-key", value_name = "ROLE=PUBFILE", value_parser = parse_pair::<RoleName>)]
     add_keys: Vec<(RoleName, String)>,
     /// Remove a key from a role; the beginning of its id is enough
-    #[arg(long = "remove-key", value_name = "ROLE=KEYID", value_parser = pair::<RoleName>)]
+    #[arg(long = "remove-key", value_name = "ROLE=KEYID", value_parser = parse_pair::<RoleName>)]
     remove_keys: Vec<(RoleName, String)>,
     /// Require M signatures for a role
-    #[arg(long = "threshold", value_name = "ROLE=M", value_parser = |text: &str| parsed::<RoleName, _, _>(text, str::parse::<NonZeroU64>))]
+    #[arg(long = "threshold", value_name = "ROLE=M", value_parser = |text: &str| parse_pair_with::<RoleName, _, _>(text, str::parse::<NonZeroU64>))]
     thresholds: Vec<(RoleName, NonZeroU64)>,
     /// Add a product that these keys publish: public key files, or names of keys on this machine
-    #[arg(long = "add-product", value_name = "P=PUBFILE[,PUBFILE...]", value_parser = pair::<Product>)]
+    #[arg(long = "add-product", value_name = "P=PUBFILE[,PUBFILE...]", value_parser = parse_pair::<Product>)]
     add_products: Vec<(Product, String)>,
     /// Remove a product and all of its releases
     #[arg(long = "remove-product", value_name = "P")]
     remove_products: Vec<Product>,
     /// The lowest version of a product that may be installed
-    #[arg(long = "security-floor", value_name = "P=VERSION", value_parser = |text: &str| parsed::<Product, _, _>(text, parse_version))]
+    #[arg(long = "security-floor", value_name = "P=VERSION", value_parser = |text: &str| parse_pair_with::<Product, _, _>(text, parse_version))]
     floors: Vec<(Product, Version)>,
     /// Change only the expiry
     #[arg(long)]
@@ -49,12 +49,12 @@ pub(crate) struct DraftArgs {
 }
 
 /// `NAME=TEXT`.
-fn pair<N: FromStr<Err: Display>>(text: &str) -> Result<(N, String), String> {
-    parsed(text, |value| Ok::<_, Infallible>(value.to_owned()))
+fn parse_pair<N: FromStr<Err: Display>>(text: &str) -> Result<(N, String), String> {
+    parse_pair_with(text, |value| Ok::<_, Infallible>(value.to_owned()))
 }
 
 /// `NAME=VALUE`.
-fn parsed<N: FromStr<Err: Display>, V, E: Display>(
+fn parse_pair_with<N: FromStr<Err: Display>, V, E: Display>(
     text: &str,
     value: impl FnOnce(&str) -> Result<V, E>,
 ) -> Result<(N, V), String> {
@@ -65,8 +65,8 @@ fn parsed<N: FromStr<Err: Display>, V, E: Display>(
 
 impl DraftArgs {
     /// `renewed`: the role that `--renew` renews if it names none.
-    pub(super) fn change(&self, renewed: RoleName, keys: &Keys) -> Result<Change, CommandError> {
-        let mut change = Change::default();
+    pub(super) fn change(&self, default_role: RoleName, keys: &KeyStore) -> Result<TrustChange, CommandError> {
+        let mut change = TrustChange::default();
         for (role, text) in &self.add_keys {
             change.roles.entry(role.clone()).or_default().add.push(public_key(text, keys)?);
         }
@@ -83,7 +83,7 @@ impl DraftArgs {
         change.remove_products.clone_from(&self.remove_products);
         change.floors.clone_from(&self.floors);
         if self.renew {
-            change.renew.insert(self.role.clone().unwrap_or(renewed));
+            change.renew.insert(self.role.clone().unwrap_or(default_role));
         }
         Ok(change)
     }

@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn the_browser_asks_for_all_scripts_at_once() {
+    fn the_browser_requests_all_scripts_at_once() {
         let html = include_str!("page/index.html");
         for (path, ..) in FILES.iter().filter(|(_, kind, _)| *kind == SCRIPT) {
             let is_named = [format!("src=\"{path}\""), format!("rel=\"modulepreload\" href=\"{path}\"")];

@@ -1,4 +1,4 @@
-//! The dashboard's HTTP server. Each request passes the checks of [`Access`] before anything else happens.
+//! The dashboard's HTTP server. Each request passes the checks of [`DashboardAuth`] before anything else happens.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,48 +15,48 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::super::CommandError;
-use super::access::{Access, Refused};
+use super::auth::{AuthFailure, DashboardAuth};
 use super::page::FILES;
-use crate::control::client::{Client, ClientError};
-use crate::control::messages::Request as NodeRequest;
+use crate::control::client::{ApiClient, ClientError};
+use crate::control::messages::ApiRequest as NodeRequest;
 use crate::control::routes::decode;
 use crate::engine::publish::policy::Change;
-use crate::gateway::{json, refusal};
-use crate::runtime::doctor::{self, Finding};
+use crate::gateway::{error_response, json};
+use crate::runtime::doctor::{self, DoctorFinding};
 use crate::tasks::blocking;
 
 /// Bytes of a request's body: a code, or the reason of a pause.
 const MAX_BODY_BYTES: usize = 4_096;
 
 /// For so long all viewers get the same answer to the same question. The page asks again after this time.
-const SHARED: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// Only files of this page run and load, nothing embeds it, and text never becomes HTML.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
 
-pub(super) struct Dashboard {
-    pub(super) access: Access,
+pub(super) struct DashboardState {
+    pub(super) auth: DashboardAuth,
     /// Of the node.
     pub(super) data_dir: PathBuf,
     /// The page may pause and resume channels, and have them go back.
     pub(super) may_change: bool,
     /// What the node answered last, by request. For viewers, it is asked one thing at a time.
-    pub(super) answers: Mutex<Vec<(String, Instant, Value)>>,
+    pub(super) cache: Mutex<Vec<(String, Instant, Value)>>,
 }
 
-pub(super) fn routes(dashboard: Arc<Dashboard>) -> Router {
-    Router::new().fallback(answer).with_state(dashboard)
+pub(super) fn routes(dashboard: Arc<DashboardState>) -> Router {
+    Router::new().fallback(handle).with_state(dashboard)
 }
 
-async fn answer(State(dashboard): State<Arc<Dashboard>>, request: Request) -> Response {
+async fn handle(State(dashboard): State<Arc<DashboardState>>, request: Request) -> Response {
     let mut response = match dashboard.respond(request).await {
         Ok(response) => response,
         Err(refused) => refused.into_response(),
     };
     for (name, value) in [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CSP),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
@@ -68,14 +68,15 @@ async fn answer(State(dashboard): State<Arc<Dashboard>>, request: Request) -> Re
     response
 }
 
-impl Refused {
+impl AuthFailure {
     fn into_response(self) -> Response {
         match self {
-            Self::Host => refusal(StatusCode::MISDIRECTED_REQUEST, "this page is only at http://127.0.0.1"),
-            Self::CrossSite => refusal(StatusCode::FORBIDDEN, "another web page sent this request"),
-            Self::Unknown => {
-                refusal(StatusCode::UNAUTHORIZED, "open the address that `updraft dashboard` shows; it works once")
-            }
+            Self::WrongHost => error_response(StatusCode::MISDIRECTED_REQUEST, "this page is only at http://127.0.0.1"),
+            Self::CrossSite => error_response(StatusCode::FORBIDDEN, "another web page sent this request"),
+            Self::Unauthenticated => error_response(
+                StatusCode::UNAUTHORIZED,
+                "open the address that `updraft dashboard` shows; it works once",
+            ),
         }
     }
 }
@@ -84,31 +85,31 @@ impl Refused {
 fn failure(error: ClientError) -> Response {
     let error = CommandError::from(error);
     let hint = error.hint().map(|hint| format!("; {hint}")).unwrap_or_default();
-    refusal(StatusCode::BAD_GATEWAY, format_args!("{error}{hint}"))
+    error_response(StatusCode::BAD_GATEWAY, format_args!("{error}{hint}"))
 }
 
 /// What this command knows itself: the answer to `GET /doctor`.
 #[derive(Serialize)]
-struct Doctor {
-    findings: Vec<Finding>,
+struct DoctorResponse {
+    findings: Vec<DoctorFinding>,
     may_change: bool,
 }
 
 #[derive(Deserialize)]
-struct Login {
+struct LoginRequest {
     code: String,
 }
 
 #[derive(Serialize)]
-struct Key {
+struct LoginResponse {
     key: String,
 }
 
-impl Dashboard {
-    async fn respond(&self, request: Request) -> Result<Response, Refused> {
+impl DashboardState {
+    async fn respond(&self, request: Request) -> Result<Response, AuthFailure> {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
-        Access::check_origin(&head.method, path, &head.headers)?;
+        DashboardAuth::check_origin(&head.method, path, &head.headers)?;
         if let Some((_, kind, text)) = FILES.iter().find(|(name, ..)| *name == path) {
             return Ok(([(header::CONTENT_TYPE, *kind)], *text).into_response());
         }
@@ -117,18 +118,18 @@ impl Dashboard {
         if (&head.method, path) == (&Method::POST, "/login") {
             return self.login(&body);
         }
-        self.access.check_key(&head.headers)?;
+        self.auth.check_key(&head.headers)?;
         if path == "/doctor" {
-            return Ok(self.examine().await);
+            return Ok(self.diagnose().await);
         }
         let target = head.uri.path_and_query().map_or(path, PathAndQuery::as_str);
         Ok(match decode(head.method.as_str(), target, &body) {
-            Ok(request) if self.permits(&request) => self.pass_on(target, request).await,
-            Ok(_) => refusal(
+            Ok(request) if self.permits(&request) => self.forward(target, request).await,
+            Ok(_) => error_response(
                 StatusCode::FORBIDDEN,
                 "start the page with `updraft dashboard --allow rollout` to change a rollout here",
             ),
-            Err(refused) => refusal(refused.status, refused.error),
+            Err(refused) => error_response(refused.status, refused.error),
         })
     }
 
@@ -151,42 +152,42 @@ impl Dashboard {
     }
 
     /// Has the node answer. What it shows is asked once for all viewers.
-    async fn pass_on(&self, target: &str, request: NodeRequest) -> Response {
+    async fn forward(&self, target: &str, request: NodeRequest) -> Response {
         if matches!(request, NodeRequest::ChangeChannel(_)) {
             // Signing may take long. Viewers do not wait for it.
-            let answer = self.ask(request).await;
-            self.answers.lock().await.clear();
-            return answer.map_or_else(failure, |answer| json(StatusCode::OK, &answer));
+            let value = self.call_node(request).await;
+            self.cache.lock().await.clear();
+            return value.map_or_else(failure, |value| json(StatusCode::OK, &value));
         }
-        let mut answers = self.answers.lock().await;
-        answers.retain(|(_, at, _)| at.elapsed() < SHARED);
-        if let Some((_, _, answer)) = answers.iter().find(|(known, ..)| known == target) {
-            return json(StatusCode::OK, answer);
+        let mut cache = self.cache.lock().await;
+        cache.retain(|(_, at, _)| at.elapsed() < CACHE_TTL);
+        if let Some((_, _, value)) = cache.iter().find(|(known, ..)| known == target) {
+            return json(StatusCode::OK, value);
         }
-        match self.ask(request).await {
-            Ok(answer) => {
-                let response = json(StatusCode::OK, &answer);
-                answers.push((target.to_owned(), Instant::now(), answer));
+        match self.call_node(request).await {
+            Ok(value) => {
+                let response = json(StatusCode::OK, &value);
+                cache.push((target.to_owned(), Instant::now(), value));
                 response
             }
             Err(error) => failure(error),
         }
     }
 
-    async fn ask(&self, request: NodeRequest) -> Result<Value, ClientError> {
+    async fn call_node(&self, request: NodeRequest) -> Result<Value, ClientError> {
         let data_dir = self.data_dir.clone();
-        blocking(move || Client::connect(&data_dir)?.send(&request)?.finish::<Value>()).await
+        blocking(move || ApiClient::connect(&data_dir)?.send(&request)?.finish::<Value>()).await
     }
 
-    async fn examine(&self) -> Response {
+    async fn diagnose(&self) -> Response {
         let data_dir = self.data_dir.clone();
         let findings = blocking(move || doctor::examine(&data_dir)).await.findings;
-        json(StatusCode::OK, &Doctor { findings, may_change: self.may_change })
+        json(StatusCode::OK, &DoctorResponse { findings, may_change: self.may_change })
     }
 
-    fn login(&self, body: &[u8]) -> Result<Response, Refused> {
-        let login: Login = serde_json::from_slice(body).map_err(|_| Refused::Unknown)?;
-        Ok(json(StatusCode::OK, &Key { key: self.access.exchange(&login.code)? }))
+    fn login(&self, body: &[u8]) -> Result<Response, AuthFailure> {
+        let login: LoginRequest = serde_json::from_slice(body).map_err(|_| AuthFailure::Unauthenticated)?;
+        Ok(json(StatusCode::OK, &LoginResponse { key: self.auth.exchange(&login.code)? }))
     }
 }
 

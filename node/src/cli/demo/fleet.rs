@@ -13,30 +13,30 @@ use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use super::super::CommandError;
-use crate::control::client::Client;
-use crate::control::messages::Request;
-use crate::platform::process::Group;
+use crate::control::client::ApiClient;
+use crate::control::messages::ApiRequest;
+use crate::platform::process::ProcessGroup;
 use crate::tasks::blocking;
 
 /// The node that publishes. All commands run there.
 pub(super) const SEED: &str = "seed";
 /// What takes longer on one machine is stuck, however busy it is.
-const DEADLINE: Duration = Duration::from_secs(300);
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Pause between two looks at a node.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(super) struct Fleet {
+pub(super) struct DemoFleet {
     /// Each node has a directory of its name in it.
     pub(super) directory: PathBuf,
     pub(super) program: PathBuf,
-    nodes: Vec<(String, Child, Group)>,
+    nodes: Vec<(String, Child, ProcessGroup)>,
 }
 
 pub(super) fn failed(what: impl Display, error: impl Display) -> CommandError {
     CommandError::error(format!("{what}: {error}"))
 }
 
-impl Fleet {
+impl DemoFleet {
     pub(super) fn new(directory: PathBuf) -> Result<Self, CommandError> {
         fs::create_dir_all(&directory).map_err(|error| failed(directory.display(), error))?;
         let program = std::env::current_exe().map_err(|error| failed("this program cannot be found", error))?;
@@ -51,31 +51,31 @@ impl Fleet {
 
     /// Starts a node. It ends with this process, whatever ends that.
     pub(super) fn start(&mut self, name: &str, arguments: &[&str]) -> Result<(), CommandError> {
-        let log = File::create(self.log(name)).map_err(|error| failed(name, error))?;
+        let log = File::create(self.log_path(name)).map_err(|error| failed(name, error))?;
         let own_id = std::process::id().to_string();
         let mut command = self.command();
         command.args(["launch", "--dir", "none", "--beneath", &own_id, "--", "--data-dir", name]).args(arguments);
         command.stdout(Stdio::null()).stderr(log);
-        let (node, group) = Group::start(&mut command).map_err(|error| failed(name, error))?;
+        let (node, group) = ProcessGroup::start(&mut command).map_err(|error| failed(name, error))?;
         self.nodes.push((name.to_owned(), node, group));
         Ok(())
     }
 
-    fn log(&self, name: &str) -> PathBuf {
+    fn log_path(&self, name: &str) -> PathBuf {
         self.directory.join(format!("{name}.log"))
     }
 
     /// Ends a node like a power cut: `kill -9`.
     pub(super) async fn kill(&mut self, name: &str) {
-        if let Some(place) = self.nodes.iter().position(|(known, ..)| known == name) {
-            let (_, mut node, group) = self.nodes.remove(place);
+        if let Some(index) = self.nodes.iter().position(|(known, ..)| known == name) {
+            let (_, mut node, group) = self.nodes.remove(index);
             group.kill();
             let _ = node.wait().await;
-            group.release();
+            group.detach();
         }
     }
 
-    pub(super) async fn end(mut self) {
+    pub(super) async fn kill_all(mut self) {
         while let Some((name, ..)) = self.nodes.first() {
             let name = name.clone();
             self.kill(&name).await;
@@ -87,43 +87,43 @@ impl Fleet {
         let failed = |error: &dyn Display| failed(format_args!("updraft {command}"), error);
         let mut process = self.command();
         process.args(["--data-dir", SEED]).args(command.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let (process, group) = Group::start(&mut process).map_err(|error| failed(&error))?;
-        let ended = process.wait_with_output().await.map_err(|error| failed(&error))?;
-        group.release();
-        if !ended.status.success() {
-            return Err(failed(&String::from_utf8_lossy(&ended.stderr).trim_end()));
+        let (process, group) = ProcessGroup::start(&mut process).map_err(|error| failed(&error))?;
+        let output = process.wait_with_output().await.map_err(|error| failed(&error))?;
+        group.detach();
+        if !output.status.success() {
+            return Err(failed(&String::from_utf8_lossy(&output.stderr).trim_end()));
         }
-        Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// Asks a node until `look` finds something in its answer.
-    pub(super) async fn until<R: DeserializeOwned + Send + 'static, T>(
+    pub(super) async fn poll<R: DeserializeOwned + Send + 'static, T>(
         &mut self,
         name: &str,
-        request: &Request,
-        look: impl Fn(R) -> Option<T>,
+        request: &ApiRequest,
+        extract: impl Fn(R) -> Option<T>,
     ) -> Result<T, CommandError> {
         let began = Instant::now();
         loop {
             let (data_dir, request) = (self.directory.join(name), request.clone());
-            let asked = blocking(move || Client::connect(&data_dir)?.send(&request)?.finish::<R>());
+            let response = blocking(move || ApiClient::connect(&data_dir)?.send(&request)?.finish::<R>());
             // A node that has just started does not answer yet.
-            if let Some(found) = asked.await.ok().and_then(&look) {
+            if let Some(found) = response.await.ok().and_then(&extract) {
                 return Ok(found);
             }
             self.require_progress(name, began)?;
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     fn require_progress(&mut self, name: &str, began: Instant) -> Result<(), CommandError> {
         let node = self.nodes.iter_mut().find(|(known, ..)| known == name);
         let has_ended = node.is_none_or(|(_, node, _)| matches!(node.try_wait(), Ok(Some(_))));
-        if !has_ended && began.elapsed() <= DEADLINE {
+        if !has_ended && began.elapsed() <= STEP_TIMEOUT {
             return Ok(());
         }
         let what = if has_ended { "has ended" } else { "is stuck" };
-        let log = fs::read_to_string(self.log(name)).unwrap_or_default();
+        let log = fs::read_to_string(self.log_path(name)).unwrap_or_default();
         Err(failed(format_args!("{name} {what}"), log.trim_end()))
     }
 }

@@ -2,12 +2,12 @@
 //! keys here go.
 
 use clap::Args;
-use updraft_protocol::tuf::{RoleName, TopRole, Trusted};
+use updraft_protocol::tuf::{RoleName, TopRole, TrustedMetadata};
 
 use super::super::ceremony::{self, ChangeFlags, public_key};
 use super::super::{CommandError, GlobalArgs, Output};
 use crate::publisher::ceremony::{ChangeError, revocation, rotation};
-use crate::publisher::keys::{Keys, KeysError};
+use crate::publisher::keys::{KeyStore, KeysError};
 use crate::runtime::inspect;
 
 #[derive(Debug, Args)]
@@ -25,7 +25,7 @@ pub(crate) struct RotateArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct RevokeArgs {
+pub(crate) struct RevokeKeyArgs {
     /// The id of the key, or the beginning of it
     #[arg(value_name = "KEYID")]
     pub key: String,
@@ -34,26 +34,26 @@ pub(crate) struct RevokeArgs {
 }
 
 pub(super) fn rotate(args: &RotateArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
-    let found = inspect::repository(&global.data_dir()?)?;
-    let (trusted, keys) = (&found.view.trusted, args.change.keys.directory(global)?);
+    let repository = inspect::repository(&global.data_dir()?)?;
+    let (trusted, keys) = (&repository.view.trusted, args.change.keys.directory(global)?);
     // Before a key is made for it.
     if trusted.signers(&args.role).is_none() {
         return Err(ChangeError::NoSuchRole(args.role.clone()).into());
     }
     let new = match &args.new {
         Some(new) => public_key(new, &keys)?,
-        None => public_key(&make(args, trusted, &keys, global, output)?, &keys)?,
+        None => public_key(&generate_key(args, trusted, &keys, global, output)?, &keys)?,
     };
     let change = rotation(trusted, &args.role, new, &args.remove)?;
-    ceremony::carry_out(change, true, &args.change, global, output)
+    ceremony::propose(change, true, &args.change, global, output)
 }
 
 /// Makes the next key of a role; returns its label. The label names the metadata that is to list the key, so that a
 /// rotation which was interrupted goes on with the same key.
-fn make(
+fn generate_key(
     args: &RotateArgs,
-    trusted: &Trusted,
-    keys: &Keys,
+    trusted: &TrustedMetadata,
+    keys: &KeyStore,
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<String, CommandError> {
@@ -64,14 +64,14 @@ fn make(
     };
     let label = format!("{role}-{}", version + 1);
     if let Err(KeysError::Unknown { .. }) = keys.get(&label) {
-        args.change.keys.change(global, || keys.generate(&label, None).map(drop))?;
+        args.change.keys.modify(global, || keys.generate(&label, None).map(drop))?;
         output.note(format_args!("the new key is {}", keys.path(&label).display()));
     }
     Ok(label)
 }
 
-pub(super) fn revoke(args: &RevokeArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
-    let found = inspect::repository(&global.data_dir()?)?;
-    let change = revocation(&found.view.trusted, &args.key)?;
-    ceremony::carry_out(change, true, &args.change, global, output)
+pub(super) fn revoke(args: &RevokeKeyArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
+    let repository = inspect::repository(&global.data_dir()?)?;
+    let change = revocation(&repository.view.trusted, &args.key)?;
+    ceremony::propose(change, true, &args.change, global, output)
 }

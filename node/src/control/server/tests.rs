@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::control::MAX_QUEUED_EVENTS;
-use crate::control::client::{Client, ClientError};
-use crate::control::messages::{Event, Line, Phase, Progress, Request, Response};
+use crate::control::client::{ApiClient, ClientError};
+use crate::control::messages::{ApiRequest, ApiResponse, EventView, ProgressPhase, RequestProgress, ResponseLine};
 use crate::control::results::InstallView;
 use crate::control::views::{PeersView, Schema};
 use axum::extract::Path;
@@ -13,25 +13,25 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use updraft_protocol::time::UtcTime;
 use updraft_tests::process::DEADLINE;
 
-struct Node {
+struct FakeNode {
     dir: tempfile::TempDir,
-    calls: mpsc::Receiver<Call>,
+    calls: mpsc::Receiver<ApiCall>,
     shutdown: CancellationToken,
     task: JoinHandle<()>,
 }
 
-fn node() -> Node {
+fn node() -> FakeNode {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::bind(dir.path()).expect("binds");
+    let server = ApiServer::bind(dir.path()).expect("binds");
     let (sender, calls) = mpsc::channel(4);
     let shutdown = CancellationToken::new();
     let repository = Router::new().route("/targets/{*path}", get(|Path(path): Path<String>| async { path }));
     let task = tokio::spawn(server.run(sender, repository, shutdown.clone()));
-    Node { dir, calls, shutdown, task }
+    FakeNode { dir, calls, shutdown, task }
 }
 
-fn event(seq: u64, text: &str) -> Event {
-    Event {
+fn event(seq: u64, text: &str) -> EventView {
+    EventView {
         seq,
         at: UtcTime::from_unix(0),
         kind: "test".to_owned(),
@@ -43,8 +43,8 @@ fn event(seq: u64, text: &str) -> Event {
     }
 }
 
-fn events() -> Request {
-    Request::Events { follow: true, since: None }
+fn events() -> ApiRequest {
+    ApiRequest::Events { follow: true, since: None }
 }
 
 #[tokio::test]
@@ -57,23 +57,23 @@ async fn progress_then_a_result_make_the_round_trip() {
         from: None,
         to: "1.0.0".to_owned(),
     };
-    let request = Request::Install { product: view.product.clone(), version: None, now: true };
+    let request = ApiRequest::Install { product: view.product.clone(), version: None, now: true };
     let data_dir = node.dir.path().to_owned();
     let asked = request.clone();
     let client = spawn_blocking(move || {
-        let mut conversation = Client::connect(&data_dir)?.send(&asked)?;
+        let mut conversation = ApiClient::connect(&data_dir)?.send(&asked)?;
         let first = conversation.receive()?;
         let second = conversation.receive()?;
         Ok::<_, ClientError>((first, second))
     });
     let call = node.calls.recv().await.expect("a call");
     assert_eq!(call.request, request);
-    let progress = Progress::local(Phase::Staging, 1, Some(2));
+    let progress = RequestProgress::local(ProgressPhase::Staging, 1, Some(2));
     call.reply.progress(progress.clone());
-    call.reply.finish(Ok(Response::Install(view.clone())));
+    call.reply.finish(Ok(ApiResponse::Install(view.clone())));
     let (first, second) = client.await.expect("no panic").expect("answers");
-    assert_eq!(first, Line::Progress(progress));
-    assert_eq!(second, Line::Result(serde_json::to_value(view).expect("plain data")));
+    assert_eq!(first, ResponseLine::Progress(progress));
+    assert_eq!(second, ResponseLine::Result(serde_json::to_value(view).expect("plain data")));
 }
 
 #[tokio::test]
@@ -83,7 +83,7 @@ async fn files_of_the_repository_come_as_they_are() {
     let node = node();
     let data_dir = node.dir.path().to_owned();
     let read = move |path: &str| {
-        let file = Client::connect(&data_dir)?.read_file(path)?;
+        let file = ApiClient::connect(&data_dir)?.read_file(path)?;
         Ok::<_, ClientError>(file.map(|mut file| {
             let mut text = String::new();
             file.read_to_string(&mut text).expect("to its end");
@@ -100,7 +100,8 @@ async fn files_of_the_repository_come_as_they_are() {
 async fn an_error_keeps_its_code_message_and_hint() {
     let mut node = node();
     let data_dir = node.dir.path().to_owned();
-    let client = spawn_blocking(move || Client::connect(&data_dir)?.send(&Request::Peers {})?.finish::<IgnoredAny>());
+    let client =
+        spawn_blocking(move || ApiClient::connect(&data_dir)?.send(&ApiRequest::Peers {})?.finish::<IgnoredAny>());
     let body = ErrorBody::new(ErrorCode::BlockedByPolicy, "paused").with_hint("ask the publisher");
     node.calls.recv().await.expect("a call").reply.finish(Err(body.clone()));
     let error = client.await.expect("no panic").expect_err("refused");
@@ -108,7 +109,7 @@ async fn an_error_keeps_its_code_message_and_hint() {
 }
 
 /// Sends `request` as it is, and returns everything that the node answers.
-fn exchange(node: &Node, request: impl Into<Vec<u8>>) -> JoinHandle<String> {
+fn exchange(node: &FakeNode, request: impl Into<Vec<u8>>) -> JoinHandle<String> {
     use std::io::{Read as _, Write as _};
 
     let (data_dir, request) = (node.dir.path().to_owned(), request.into());
@@ -129,9 +130,9 @@ async fn a_script_gets_one_object_and_a_status() {
     let mut node = node();
     let answer = exchange(&node, GET_PEERS);
     let call = node.calls.recv().await.expect("a call");
-    assert_eq!(call.request, Request::Peers {});
-    call.reply.progress(Progress::local(Phase::Waiting, 0, None));
-    call.reply.finish(Ok(Response::Peers(PeersView { schema: Schema, peers: Vec::new(), banned: Vec::new() })));
+    assert_eq!(call.request, ApiRequest::Peers {});
+    call.reply.progress(RequestProgress::local(ProgressPhase::Waiting, 0, None));
+    call.reply.finish(Ok(ApiResponse::Peers(PeersView { schema: Schema, peers: Vec::new(), banned: Vec::new() })));
     let answer = answer.await.expect("no panic");
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     assert!(answer.ends_with("\r\n\r\n{\"schema\":1,\"peers\":[],\"banned\":[]}\n"), "{answer}");
@@ -177,7 +178,7 @@ async fn open_files_travel_with_the_request() {
         file.rewind().expect("rewinds");
         file
     });
-    let conversation = spawn_blocking(move || Client::connect(&data_dir)?.send_with(&events(), &files));
+    let conversation = spawn_blocking(move || ApiClient::connect(&data_dir)?.send_with(&events(), &files));
     let call = node.calls.recv().await.expect("a call");
     conversation.await.expect("no panic").expect("sent");
     let received: Vec<_> = call.files.into_iter().map(|file| std::io::read_to_string(file).expect("reads")).collect();
@@ -188,7 +189,7 @@ async fn open_files_travel_with_the_request() {
 async fn a_client_that_leaves_cancels_its_request() {
     let mut node = node();
     let data_dir = node.dir.path().to_owned();
-    let conversation = spawn_blocking(move || Client::connect(&data_dir)?.send(&events()));
+    let conversation = spawn_blocking(move || ApiClient::connect(&data_dir)?.send(&events()));
     let call = node.calls.recv().await.expect("a call");
     drop(conversation.await.expect("no panic").expect("sent"));
     let left = async {
@@ -203,7 +204,7 @@ async fn a_client_that_leaves_cancels_its_request() {
 async fn a_slow_event_reader_loses_the_oldest_and_learns_how_many() {
     let mut node = node();
     let data_dir = node.dir.path().to_owned();
-    let conversation = spawn_blocking(move || Client::connect(&data_dir)?.send(&events()));
+    let conversation = spawn_blocking(move || ApiClient::connect(&data_dir)?.send(&events()));
     let call = node.calls.recv().await.expect("a call");
     let mut conversation = conversation.await.expect("no panic").expect("sent");
     // Far more than the socket's buffers and the queue hold together, while nobody reads.
@@ -213,18 +214,18 @@ async fn a_slow_event_reader_loses_the_oldest_and_learns_how_many() {
         call.reply.event(event(seq, &text));
         tokio::task::yield_now().await;
     }
-    call.reply.finish(Ok(Response::Done {}));
+    call.reply.finish(Ok(ApiResponse::Done {}));
     let (received, dropped, last) = spawn_blocking(move || {
         let (mut received, mut dropped, mut last) = (0, 0, 0);
         loop {
             match conversation.receive().expect("answers") {
-                Line::Event(event) => {
+                ResponseLine::Event(event) => {
                     assert!(event.seq > last, "in order");
                     last = event.seq;
                     received += 1;
                 }
-                Line::Dropped(count) => dropped += count,
-                Line::Result(_) => return (received, dropped, last),
+                ResponseLine::Dropped(count) => dropped += count,
+                ResponseLine::Result(_) => return (received, dropped, last),
                 _ => {}
             }
         }
@@ -238,17 +239,17 @@ async fn a_slow_event_reader_loses_the_oldest_and_learns_how_many() {
 }
 
 #[tokio::test]
-async fn a_newer_client_gets_the_place_of_the_one_that_received_nothing_for_longest() {
+async fn a_new_client_evicts_the_one_that_received_nothing_for_longest() {
     let mut node = node();
     let mut kept = Vec::new();
     for _ in 0..=MAX_CLIENTS {
         let data_dir = node.dir.path().to_owned();
-        let conversation = spawn_blocking(move || Client::connect(&data_dir)?.send(&events()));
+        let conversation = spawn_blocking(move || ApiClient::connect(&data_dir)?.send(&events()));
         let call = node.calls.recv().await.expect("a call");
         kept.push((conversation.await.expect("no panic").expect("sent"), call));
     }
     let (newest, call) = kept.pop().expect("there are some");
-    call.reply.finish(Ok(Response::Done {}));
+    call.reply.finish(Ok(ApiResponse::Done {}));
     spawn_blocking(move || newest.finish::<IgnoredAny>()).await.expect("no panic").expect("it is served");
     let (oldest, _call) = kept.remove(0);
     let error =
@@ -258,10 +259,10 @@ async fn a_newer_client_gets_the_place_of_the_one_that_received_nothing_for_long
 }
 
 #[tokio::test]
-async fn stopping_ends_every_conversation_and_removes_the_socket() {
+async fn stopping_ends_every_request_and_removes_the_socket() {
     let mut node = node();
     let data_dir = node.dir.path().to_owned();
-    let client = spawn_blocking(move || Client::connect(&data_dir)?.send(&events())?.finish::<IgnoredAny>());
+    let client = spawn_blocking(move || ApiClient::connect(&data_dir)?.send(&events())?.finish::<IgnoredAny>());
     let _call = node.calls.recv().await.expect("a call");
     node.shutdown.cancel();
     let error = client.await.expect("no panic").expect_err("the node stopped");

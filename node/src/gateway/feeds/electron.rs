@@ -9,23 +9,23 @@ use semver::Version;
 use serde_json::{Value, json};
 use updraft_protocol::names::Platform;
 
-use super::{Offer, Question, Refused, json_answer, platforms};
+use super::{FeedError, FeedRequest, UpdateOffer, json_response, platforms};
 
 /// Formats for Linux. A feed lists them all.
 const FORMATS: [Option<&str>; 5] = [None, Some("appimage"), Some("deb"), Some("rpm"), Some("pacman")];
 
 /// Names the installation.
-const CALLER: &str = "x-user-staging-id";
+const CALLER_HEADER: &str = "x-user-staging-id";
 
-pub(super) fn answer(question: &mut Question<'_>) -> Result<Response, Refused> {
-    let (channel, platforms) = read(&question.path)?;
+pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedError> {
+    let (channel, platforms) = parse_file_name(&request.path)?;
     if channel != "latest" {
-        question.channel = channel.parse().map_err(Refused::bad)?;
+        request.channel = channel.parse().map_err(FeedError::bad_request)?;
     }
-    let caller = question.headers.get(CALLER).and_then(|id| id.to_str().ok()).map(str::to_owned);
-    let mut offers: Vec<Offer> = Vec::new();
+    let caller = request.headers.get(CALLER_HEADER).and_then(|id| id.to_str().ok()).map(str::to_owned);
+    let mut offers: Vec<UpdateOffer> = Vec::new();
     for platform in &platforms {
-        if let Ok(Some(offer)) = question.find_update(None, vec![platform.clone()], caller.clone())
+        if let Ok(Some(offer)) = request.find_update(None, vec![platform.clone()], caller.clone())
             && !offers.iter().any(|other| other.url == offer.url)
         {
             offers.push(offer);
@@ -33,34 +33,34 @@ pub(super) fn answer(question: &mut Question<'_>) -> Result<Response, Refused> {
     }
     if offers.is_empty() {
         // Refused only if there is no file here for any of these platforms.
-        question.find_update(None, platforms, caller)?;
+        request.find_update(None, platforms, caller)?;
     }
-    Ok(json_answer(&render(&offers)))
+    Ok(json_response(&render(&offers)))
 }
 
 /// The channel and the platforms that a file name like `latest-linux-arm64.yml` stands for.
-pub(super) fn read(file: &str) -> Result<(&str, Vec<Platform>), Refused> {
-    let name = file.strip_suffix(".yml").ok_or_else(|| Refused::unknown("there is only latest*.yml here"))?;
+pub(super) fn parse_file_name(file: &str) -> Result<(&str, Vec<Platform>), FeedError> {
+    let name = file.strip_suffix(".yml").ok_or_else(|| FeedError::not_found("there is only latest*.yml here"))?;
     if let Some(channel) = name.strip_suffix("-mac") {
-        return Ok((channel, all("macos", ["universal", "x86_64", "aarch64"])));
+        return Ok((channel, platforms_of("macos", ["universal", "x86_64", "aarch64"])));
     }
-    let Some((channel, machine)) = name.split_once("-linux") else {
-        return Ok((name, all("windows", ["x86_64", "aarch64", "x86"])));
+    let Some((channel, arch)) = name.split_once("-linux") else {
+        return Ok((name, platforms_of("windows", ["x86_64", "aarch64", "x86"])));
     };
-    let machine = machine.strip_prefix('-').unwrap_or("x64");
+    let arch = arch.strip_prefix('-').unwrap_or("x64");
     let mut found = Vec::new();
     for format in FORMATS {
-        found.extend(platforms("linux", machine, format)?.into_iter().next());
+        found.extend(platforms("linux", arch, format)?.into_iter().next());
     }
     Ok((channel, found))
 }
 
-fn all(system: &str, machines: [&str; 3]) -> Vec<Platform> {
-    machines.iter().filter_map(|machine| format!("{system}-{machine}").parse().ok()).collect()
+fn platforms_of(system: &str, archs: [&str; 3]) -> Vec<Platform> {
+    archs.iter().filter_map(|arch| format!("{system}-{arch}").parse().ok()).collect()
 }
 
-pub(super) fn render(offers: &[Offer]) -> Value {
-    let version = |offer: &Offer| Version::parse(&offer.version).ok();
+pub(super) fn render(offers: &[UpdateOffer]) -> Value {
+    let version = |offer: &UpdateOffer| Version::parse(&offer.version).ok();
     let Some(newest) = offers.iter().max_by_key(|offer| version(offer)) else {
         // Nobody is in this stage. Without it, apps that may go back would take it for an older version.
         return json!({ "version": "0.0.0", "files": [], "stagingPercentage": 0 });
@@ -72,9 +72,9 @@ pub(super) fn render(offers: &[Offer]) -> Value {
             None => json!({ "url": offer.url, "size": offer.length, "sha2": offer.sha256 }),
         }
     });
-    let mut answer = json!({ "version": newest.version, "files": files.collect::<Vec<_>>() });
+    let mut body = json!({ "version": newest.version, "files": files.collect::<Vec<_>>() });
     if let Some(notes) = &newest.notes {
-        answer["releaseNotes"] = notes.as_str().into();
+        body["releaseNotes"] = notes.as_str().into();
     }
-    answer
+    body
 }

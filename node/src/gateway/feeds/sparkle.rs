@@ -8,18 +8,19 @@ use std::fmt::Write as _;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 
-use super::{Offer, Question, Refused, platforms};
+use super::{FeedError, FeedRequest, UpdateOffer, platforms};
 
-pub(super) fn answer(question: &mut Question<'_>) -> Result<Response, Refused> {
-    let platform = question.path.strip_suffix(".xml").and_then(|platform| platform.split_once('-'));
-    let (system, machine) = platform
-        .ok_or_else(|| Refused::unknown("the feed's URL must end in /PLATFORM.xml, such as /macos-universal.xml"))?;
-    let offer = question.find_update(None, platforms(system, machine, None)?, question.parameter("id"))?;
+pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedError> {
+    let platform = request.path.strip_suffix(".xml").and_then(|platform| platform.split_once('-'));
+    let (system, arch) = platform.ok_or_else(|| {
+        FeedError::not_found("the feed's URL must end in /PLATFORM.xml, such as /macos-universal.xml")
+    })?;
+    let offer = request.find_update(None, platforms(system, arch, None)?, request.parameter("id"))?;
     let kind = [(CONTENT_TYPE, "application/rss+xml; charset=utf-8")];
-    Ok((kind, render(question.product.as_str(), offer.as_ref())).into_response())
+    Ok((kind, render(request.product.as_str(), offer.as_ref())).into_response())
 }
 
-pub(super) fn render(product: &str, offer: Option<&Offer>) -> String {
+pub(super) fn render(product: &str, offer: Option<&UpdateOffer>) -> String {
     let mut text = format!(
         r#"<?xml version="1.0" encoding="utf-8"?>
 <rss version="2.0" xmlns:sparkle="http://www.andymatuschak.org/xml-namespaces/sparkle">
@@ -28,11 +29,11 @@ pub(super) fn render(product: &str, offer: Option<&Offer>) -> String {
 "#
     );
     if let Some(offer) = offer {
-        let version = escaped(offer.attributes.get("sparkle.version").unwrap_or(&offer.version));
-        let signature = offer.attributes.get("sparkle.signature").map(|signature| escaped(signature));
+        let version = escape_xml(offer.attributes.get("sparkle.version").unwrap_or(&offer.version));
+        let signature = offer.attributes.get("sparkle.signature").map(|signature| escape_xml(signature));
         let signature = signature.map(|text| format!(" sparkle:edSignature=\"{text}\"")).unwrap_or_default();
-        let notes = offer.notes.as_deref().map(escaped).unwrap_or_default();
-        let Offer { version: shown, url, length, .. } = offer;
+        let notes = offer.notes.as_deref().map(escape_xml).unwrap_or_default();
+        let UpdateOffer { version: shown, url, length, .. } = offer;
         // Writing to a string cannot fail.
         let _ = write!(
             text,
@@ -51,7 +52,7 @@ pub(super) fn render(product: &str, offer: Option<&Offer>) -> String {
 }
 
 /// Text for XML, without characters that XML cannot hold.
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {

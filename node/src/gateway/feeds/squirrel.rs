@@ -6,21 +6,22 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use updraft_protocol::names::parse_version;
 
-use super::{Offer, Question, Refused, json_answer, nothing_new, platforms};
+use super::{FeedError, FeedRequest, UpdateOffer, json_response, no_update, platforms};
 
-pub(super) fn answer(question: &mut Question<'_>) -> Result<Response, Refused> {
-    let parts = question.path.split_once('/').filter(|(_, version)| !version.contains('/'));
-    let Some(((system, machine), version)) = parts.and_then(|(on, version)| Some((on.split_once('-')?, version)))
-    else {
-        return Err(Refused::unknown("the feed's URL must end in /PLATFORM-ARCH/VERSION, such as /darwin-arm64/1.0.0"));
+pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedError> {
+    let parts = request.path.split_once('/').filter(|(_, version)| !version.contains('/'));
+    let Some(((system, arch), version)) = parts.and_then(|(on, version)| Some((on.split_once('-')?, version))) else {
+        return Err(FeedError::not_found(
+            "the feed's URL must end in /PLATFORM-ARCH/VERSION, such as /darwin-arm64/1.0.0",
+        ));
     };
-    let version = parse_version(version).map_err(Refused::bad)?;
-    match question.find_update(Some(version), platforms(system, machine, None)?, question.parameter("id"))? {
-        Some(offer) => Ok(json_answer(&render(&offer))),
-        None => Ok(nothing_new()),
+    let version = parse_version(version).map_err(FeedError::bad_request)?;
+    match request.find_update(Some(version), platforms(system, arch, None)?, request.parameter("id"))? {
+        Some(offer) => Ok(json_response(&render(&offer))),
+        None => Ok(no_update()),
     }
 }
 
-pub(super) fn render(offer: &Offer) -> Value {
+pub(super) fn render(offer: &UpdateOffer) -> Value {
     json!({ "url": offer.url, "name": offer.version, "notes": offer.notes.as_deref().unwrap_or_default() })
 }

@@ -7,33 +7,33 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use updraft_protocol::names::parse_version;
 
-use super::{Offer, Question, Refused, json_answer, nothing_new, platforms};
+use super::{FeedError, FeedRequest, UpdateOffer, json_response, no_update, platforms};
 
-pub(super) fn answer(question: &mut Question<'_>) -> Result<Response, Refused> {
-    let mut parts = question.path.split('/');
-    let (Some(system), Some(machine), Some(version), None) = (parts.next(), parts.next(), parts.next(), parts.next())
+pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedError> {
+    let mut parts = request.path.split('/');
+    let (Some(system), Some(arch), Some(version), None) = (parts.next(), parts.next(), parts.next(), parts.next())
     else {
-        return Err(Refused::unknown(
+        return Err(FeedError::not_found(
             "the endpoint must end in /{{target}}/{{arch}}/{{current_version}}?bundle={{bundle_type}}",
         ));
     };
-    let version = parse_version(version).map_err(Refused::bad)?;
-    let bundle = question.parameter("bundle").filter(|bundle| bundle != "unknown");
-    let platforms = platforms(system, machine, bundle.as_deref())?;
-    match question.find_update(Some(version), platforms, question.parameter("id"))? {
-        Some(offer) => Ok(json_answer(&render(&offer)?)),
-        None => Ok(nothing_new()),
+    let version = parse_version(version).map_err(FeedError::bad_request)?;
+    let bundle = request.parameter("bundle").filter(|bundle| bundle != "unknown");
+    let platforms = platforms(system, arch, bundle.as_deref())?;
+    match request.find_update(Some(version), platforms, request.parameter("id"))? {
+        Some(offer) => Ok(json_response(&render(&offer)?)),
+        None => Ok(no_update()),
     }
 }
 
-pub(super) fn render(offer: &Offer) -> Result<Value, Refused> {
+pub(super) fn render(offer: &UpdateOffer) -> Result<Value, FeedError> {
     let signature = offer.attributes.get("tauri.signature").ok_or_else(|| {
         let file = offer.url.rsplit('/').next().unwrap_or_default();
-        Refused::unknown(format_args!("{} has no signature for Tauri: publish it beside {file}.sig", offer.version))
+        FeedError::not_found(format_args!("{} has no signature for Tauri: publish it beside {file}.sig", offer.version))
     })?;
-    let mut answer = json!({ "version": offer.version, "url": offer.url, "signature": signature });
+    let mut body = json!({ "version": offer.version, "url": offer.url, "signature": signature });
     if let Some(notes) = &offer.notes {
-        answer["notes"] = notes.as_str().into();
+        body["notes"] = notes.as_str().into();
     }
-    Ok(answer)
+    Ok(body)
 }

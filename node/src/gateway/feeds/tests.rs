@@ -7,8 +7,8 @@ use updraft_protocol::digest::Digest;
 
 use super::*;
 
-fn offer(platform: &str, name: &str, attributes: &[(&str, &str)]) -> Offer {
-    Offer {
+fn offer(platform: &str, name: &str, attributes: &[(&str, &str)]) -> UpdateOffer {
+    UpdateOffer {
         product: "editor".parse().expect("a name"),
         version: "1.10.0".to_owned(),
         platform: platform.parse().expect("a name"),
@@ -17,7 +17,7 @@ fn offer(platform: &str, name: &str, attributes: &[(&str, &str)]) -> Offer {
         length: 10,
         notes: Some("Faster & <better>".to_owned()),
         target: format!("releases/editor/1.10.0/{platform}/{name}"),
-        format: Format::File,
+        format: ArtifactFormat::File,
         attributes: attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
     }
 }
@@ -43,16 +43,16 @@ fn clients_have_other_names_for_platforms() {
 #[test]
 fn a_directory_is_not_offered_to_apps() {
     let file = offer("linux-x86_64", "editor.AppImage", &[]);
-    assert_eq!(offered(UpdateAnswer::Offer(file.clone())), Ok(Some(file.clone())));
-    let packed = Offer { format: Format::TarZst, ..file };
-    let Refused(status, reason) = offered(UpdateAnswer::Offer(packed)).expect_err("a directory");
+    assert_eq!(into_offer(UpdateResponse::Offer(file.clone())), Ok(Some(file.clone())));
+    let packed = UpdateOffer { format: ArtifactFormat::TarZst, ..file };
+    let FeedError(status, reason) = into_offer(UpdateResponse::Offer(packed)).expect_err("a directory");
     assert_eq!(status, StatusCode::NOT_FOUND);
     assert!(reason.contains("editor 1.10.0 is a directory: use its files at /sites/editor/"), "{reason}");
 }
 
 #[test]
-fn a_node_that_may_be_out_of_date_never_answers_that_there_is_nothing_new() {
-    let Refused(status, _) = offered(UpdateAnswer::OutOfDate("it is old".to_owned())).expect_err("nobody knows");
+fn a_node_that_may_be_out_of_date_never_responds_with_no_update() {
+    let FeedError(status, _) = into_offer(UpdateResponse::OutOfDate("it is old".to_owned())).expect_err("nobody knows");
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
 }
 
@@ -66,8 +66,8 @@ fn tauri_gets_the_signature_of_the_app_or_a_reason() {
         "notes": "Faster & <better>",
     });
     assert_eq!(tauri::render(&signed), Ok(expected));
-    let Refused(status, reason) =
-        tauri::render(&Offer { attributes: BTreeMap::new(), ..signed }).expect_err("unsigned");
+    let FeedError(status, reason) =
+        tauri::render(&UpdateOffer { attributes: BTreeMap::new(), ..signed }).expect_err("unsigned");
     assert_eq!(status, StatusCode::NOT_FOUND);
     assert_eq!(reason, "1.10.0 has no signature for Tauri: publish it beside editor.AppImage.sig");
 }
@@ -75,7 +75,7 @@ fn tauri_gets_the_signature_of_the_app_or_a_reason() {
 #[test]
 fn electron_gets_every_format_of_the_newest_version() {
     let sha512 = Digest::ZERO.to_string().repeat(2);
-    let older = Offer { version: "1.9.0".to_owned(), ..offer("linux-x86_64-rpm", "editor.rpm", &[]) };
+    let older = UpdateOffer { version: "1.9.0".to_owned(), ..offer("linux-x86_64-rpm", "editor.rpm", &[]) };
     let offers = [
         older,
         offer("linux-x86_64", "editor.AppImage", &[("sha512", &sha512)]),
@@ -102,8 +102,9 @@ fn electron_gets_every_format_of_the_newest_version() {
 }
 
 #[test]
-fn the_file_that_electron_asks_for_names_channel_and_platform() {
-    let read = |file| electron::read(file).map(|(channel, platforms)| (channel, names(&platforms).join(" ")));
+fn the_file_that_electron_requests_names_channel_and_platform() {
+    let read =
+        |file| electron::parse_file_name(file).map(|(channel, platforms)| (channel, names(&platforms).join(" ")));
     let linux = |machine: &str| {
         let formats = ["", "-appimage", "-deb", "-rpm", "-pacman"];
         formats.map(|format| format!("linux-{machine}{format}")).join(" ")
@@ -135,7 +136,7 @@ fn velopack_gets_the_package_by_its_name() {
 #[test]
 fn a_channel_of_velopack_names_the_platform() {
     let read = |channel| {
-        let (channel, platforms) = velopack::read(channel).ok()?;
+        let (channel, platforms) = velopack::parse_channel(channel).ok()?;
         Some((channel.map(|channel| channel.to_string()), platforms[1].to_string()))
     };
     for (channel, ours, platform) in [

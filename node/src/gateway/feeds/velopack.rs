@@ -7,42 +7,43 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use serde_json::{Value, json};
 use updraft_protocol::names::{Channel, Platform, parse_version};
 
-use super::{Offer, Question, Refused, json_answer, platforms};
+use super::{FeedError, FeedRequest, UpdateOffer, json_response, platforms};
 
 /// Names of machines in channels.
-const MACHINES: [&str; 3] = ["x64", "arm64", "x86"];
+const ARCHITECTURES: [&str; 3] = ["x64", "arm64", "x86"];
 
-pub(super) fn answer(question: &mut Question<'_>) -> Result<Response, Refused> {
-    let name = question.path.as_str();
+pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedError> {
+    let name = request.path.as_str();
     let Some(channel) = name.strip_prefix("releases.").and_then(|rest| rest.strip_suffix(".json")) else {
-        let url = question.repository.named(&question.product, name);
-        let url = url.ok_or_else(|| Refused::unknown("there is no such package here"))?;
-        return Ok(Redirect::temporary(&format!("{}{url}", question.base)).into_response());
+        let url = request.repository.artifact_url(&request.product, name);
+        let url = url.ok_or_else(|| FeedError::not_found("there is no such package here"))?;
+        return Ok(Redirect::temporary(&format!("{}{url}", request.base)).into_response());
     };
-    let (channel, platforms) = read(channel)?;
-    question.channel = channel.unwrap_or_else(|| question.channel.clone());
-    let version = question.parameter("localVersion").map(|version| parse_version(&version)).transpose();
-    let offer = question.find_update(version.map_err(Refused::bad)?, platforms, question.parameter("stagingId"))?;
-    let package = question.parameter("id").unwrap_or_else(|| question.product.to_string());
-    Ok(json_answer(&render(offer.as_ref(), &package)))
+    let (channel, platforms) = parse_channel(channel)?;
+    request.channel = channel.unwrap_or_else(|| request.channel.clone());
+    let version = request.parameter("localVersion").map(|version| parse_version(&version)).transpose();
+    let offer =
+        request.find_update(version.map_err(FeedError::bad_request)?, platforms, request.parameter("stagingId"))?;
+    let package = request.parameter("id").unwrap_or_else(|| request.product.to_string());
+    Ok(json_response(&render(offer.as_ref(), &package)))
 }
 
-pub(super) fn read(channel: &str) -> Result<(Option<Channel>, Vec<Platform>), Refused> {
+pub(super) fn parse_channel(channel: &str) -> Result<(Option<Channel>, Vec<Platform>), FeedError> {
     let mut parts = channel.splitn(2, '-');
     let system = parts.next().filter(|system| ["win", "linux", "osx"].contains(system)).ok_or_else(|| {
-        Refused::unknown("the channel must begin with win, linux or osx: vpk pack --channel linux-beta")
+        FeedError::not_found("the channel must begin with win, linux or osx: vpk pack --channel linux-beta")
     })?;
     let rest = parts.next().unwrap_or("x64");
-    let (machine, channel) = match rest.split_once('-') {
-        Some((machine, channel)) if MACHINES.contains(&machine) => (machine, Some(channel)),
-        None if MACHINES.contains(&rest) => (rest, None),
+    let (arch, channel) = match rest.split_once('-') {
+        Some((arch, channel)) if ARCHITECTURES.contains(&arch) => (arch, Some(channel)),
+        None if ARCHITECTURES.contains(&rest) => (rest, None),
         _ => ("x64", Some(rest)),
     };
-    let channel = channel.map(str::parse).transpose().map_err(Refused::bad)?;
-    Ok((channel, platforms(system, machine, Some("nupkg"))?))
+    let channel = channel.map(str::parse).transpose().map_err(FeedError::bad_request)?;
+    Ok((channel, platforms(system, arch, Some("nupkg"))?))
 }
 
-pub(super) fn render(offer: Option<&Offer>, package: &str) -> Value {
+pub(super) fn render(offer: Option<&UpdateOffer>, package: &str) -> Value {
     let assets = offer.map(|offer| {
         json!({
             "PackageId": package,

@@ -5,7 +5,7 @@ use crate::platform::descriptors::raise_limit;
 
 #[tokio::test]
 async fn requests_follow_each_other_on_one_connection() {
-    let (gateway, _shutdown) = start(Fake::new(), Face::Full).await;
+    let (gateway, _shutdown) = start(FakeRepository::new(), RouteSet::Full).await;
     let mut stream = TcpStream::connect(gateway.address).await.expect("connects");
     for _ in 0..2 {
         stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sends");
@@ -16,15 +16,15 @@ async fn requests_follow_each_other_on_one_connection() {
 }
 
 #[tokio::test]
-async fn a_download_is_streamed_and_a_leaving_client_frees_its_place() {
+async fn a_download_is_streamed_and_a_leaving_client_frees_its_slot() {
     let (fake, _) = with_large_target();
-    let (gateway, shutdown) = start(fake, Face::Full).await;
+    let (gateway, shutdown) = start(fake, RouteSet::Full).await;
     let mut stream = TcpStream::connect(gateway.address).await.expect("connects");
     stream.write_all(b"GET /targets/large HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sends");
     let mut some = vec![0; 1024 * 1024];
     stream.read_exact(&mut some).await.expect("reads");
     drop(stream);
-    let (status, _, body) = ask(gateway.address, "GET /targets/large HTTP/1.1\r\nRange: bytes=67108863-").await;
+    let (status, _, body) = send_raw(gateway.address, "GET /targets/large HTTP/1.1\r\nRange: bytes=67108863-").await;
     assert_eq!((status, body.as_slice()), (206, &[0][..]));
     shutdown.cancel();
     tokio::time::timeout(DEADLINE, gateway.task).await.expect("ends in time").expect("no panic");
@@ -32,7 +32,7 @@ async fn a_download_is_streamed_and_a_leaving_client_frees_its_place() {
 
 #[tokio::test]
 async fn stopping_closes_idle_connections_and_the_port() {
-    let (gateway, shutdown) = start(Fake::new(), Face::Full).await;
+    let (gateway, shutdown) = start(FakeRepository::new(), RouteSet::Full).await;
     let mut idle = TcpStream::connect(gateway.address).await.expect("connects");
     idle.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sends");
     let mut answer = [0; 512];
@@ -50,9 +50,9 @@ async fn oversized_headers_are_refused() {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_every_place_keeps_nobody_from_an_answer() {
+async fn a_client_that_takes_every_slot_starves_no_other() {
     raise_limit().expect("up to the maximum it may be raised");
-    let (gateway, shutdown) = start(Fake::new(), Face::Full).await;
+    let (gateway, shutdown) = start(FakeRepository::new(), RouteSet::Full).await;
     let mut held = Vec::new();
     for number in 0..MAX_CONNECTIONS + 40 {
         let mut stream = TcpStream::connect(gateway.address).await.expect("connects");
@@ -62,7 +62,7 @@ async fn a_client_that_takes_every_place_keeps_nobody_from_an_answer() {
         held.push(stream);
     }
     for _ in 0..10 {
-        let asked = ask(gateway.address, "GET /healthz HTTP/1.1");
+        let asked = send_raw(gateway.address, "GET /healthz HTTP/1.1");
         // Later the silent ones are given up, and their places are free in any case.
         let (status, ..) = tokio::time::timeout(HEADER_TIMEOUT, asked).await.expect("in time");
         assert!(status == 200 || status == 503);
@@ -76,7 +76,7 @@ async fn nothing_waits_for_an_address_that_this_machine_may_get_later() {
     let shutdown = CancellationToken::new();
     // It is reserved for documentation.
     let address = "192.0.2.1:8888".parse().expect("an address");
-    let served = serve(address, Arc::new(Fake::new()), Face::Full, shutdown.clone()).await;
+    let served = serve(address, Arc::new(FakeRepository::new()), RouteSet::Full, shutdown.clone()).await;
     let (_, task) = served.expect("it is tried again");
     shutdown.cancel();
     tokio::time::timeout(DEADLINE, task).await.expect("ends in time").expect("no panic");

@@ -29,7 +29,7 @@ async fn a_target_is_served_whole_with_its_signed_hash_as_tag() {
 }
 
 #[tokio::test]
-async fn head_says_what_get_would_send_and_sends_nothing() {
+async fn head_has_the_headers_of_get_and_no_body() {
     let (status, headers, body) = get_once(&target_request("HEAD", "")).await;
     assert_eq!((status, body.as_str()), (200, ""));
     assert!(headers.contains("content-length: 10"), "{headers}");
@@ -60,7 +60,7 @@ async fn a_range_of_another_body_gets_the_whole() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_on_with_a_file_gets_no_bytes_of_another() {
+async fn a_client_that_resumes_a_file_gets_no_bytes_of_another() {
     let go_on =
         async |tag: &str| get_once(&target_request("GET", &format!("\r\nRange: bytes=2-4\r\nIf-Match: {tag}"))).await;
     let (status, headers, body) = go_on("\"other\"").await;
@@ -91,10 +91,10 @@ async fn a_file_that_was_written_to_is_not_served() {
 }
 
 #[tokio::test]
-async fn nothing_is_sent_of_a_target_from_where_it_rotted() {
+async fn corrupt_bytes_of_a_target_are_not_sent() {
     let (mut fake, _) = with_large_target();
     fake.rots_at = Some(2_000_000);
-    let (gateway, _shutdown) = start(fake, Face::Full).await;
+    let (gateway, _shutdown) = start(fake, RouteSet::Full).await;
     let mut stream = TcpStream::connect(gateway.address).await.expect("connects");
     stream.write_all(b"GET /targets/large HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sends");
     let mut all = Vec::new();
@@ -107,7 +107,7 @@ async fn nothing_is_sent_of_a_target_from_where_it_rotted() {
 #[tokio::test]
 async fn a_file_that_is_written_to_while_it_is_served_breaks_off() {
     let (fake, large) = with_large_target();
-    let (gateway, _shutdown) = start(fake, Face::Full).await;
+    let (gateway, _shutdown) = start(fake, RouteSet::Full).await;
     let mut stream = TcpStream::connect(gateway.address).await.expect("connects");
     stream.write_all(b"GET /targets/large HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sends");
     let mut some = vec![0; 1024 * 1024];
@@ -120,22 +120,23 @@ async fn a_file_that_is_written_to_while_it_is_served_breaks_off() {
 }
 
 #[tokio::test]
-async fn a_site_has_plain_names_types_and_tags_and_is_asked_for_again() {
+async fn a_site_has_plain_names_types_and_etags_and_is_revalidated() {
     let fake = site(&[("latest-linux.yml", b"version: 2.0.0\n"), ("pool/a+b~1.deb", b"deb"), ("index.html", b"<p>")]);
-    let (gateway, _shutdown) = start(fake, Face::Full).await;
-    let (status, headers, body) = ask(gateway.address, "GET /sites/editor/latest-linux.yml?noCache=1a HTTP/1.1").await;
+    let (gateway, _shutdown) = start(fake, RouteSet::Full).await;
+    let (status, headers, body) =
+        send_raw(gateway.address, "GET /sites/editor/latest-linux.yml?noCache=1a HTTP/1.1").await;
     assert_eq!((status, body.as_slice()), (200, &b"version: 2.0.0\n"[..]));
     let tag = format!("etag: \"{}\"", Digest::of(b"version: 2.0.0\n"));
     let dated = "last-modified: thu, 01 jan 1970 00:00:00 gmt";
     for part in ["content-type: application/yaml", "cache-control: no-cache", "content-length: 15", dated, &tag] {
         assert!(headers.contains(part), "{part}: {headers}");
     }
-    assert_eq!(ask(gateway.address, "GET /sites/editor/pool/a%2bb%7e1.deb HTTP/1.1").await.2, b"deb");
+    assert_eq!(send_raw(gateway.address, "GET /sites/editor/pool/a%2bb%7e1.deb HTTP/1.1").await.2, b"deb");
     for path in ["/sites/editor/", "//sites/editor/./index.html", "http://x/sites/editor/"] {
-        assert_eq!(ask(gateway.address, &format!("GET {path} HTTP/1.1")).await.2, b"<p>", "{path}");
+        assert_eq!(send_raw(gateway.address, &format!("GET {path} HTTP/1.1")).await.2, b"<p>", "{path}");
     }
     for path in ["", "editor/pool", "editor/pool/", "other/latest-linux.yml", "editor/../editor/index.html"] {
-        assert_eq!(ask(gateway.address, &format!("GET /sites/{path} HTTP/1.1")).await.0, 404, "{path}");
+        assert_eq!(send_raw(gateway.address, &format!("GET /sites/{path} HTTP/1.1")).await.0, 404, "{path}");
     }
 }
 

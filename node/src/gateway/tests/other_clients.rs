@@ -13,7 +13,7 @@ async fn an_artifact_is_served_under_its_plain_name() {
 
 #[tokio::test]
 async fn names_of_headers_begin_with_capitals() {
-    let (gateway, _shutdown) = start(Fake::new(), Face::Full).await;
+    let (gateway, _shutdown) = start(FakeRepository::new(), RouteSet::Full).await;
     let mut stream = TcpStream::connect(gateway.address).await.expect("connects");
     let request = format!("{}\r\nHost: x\r\nConnection: close\r\n\r\n", target_request("HEAD", ""));
     stream.write_all(request.as_bytes()).await.expect("sends");
@@ -23,7 +23,7 @@ async fn names_of_headers_begin_with_capitals() {
 }
 
 #[tokio::test]
-async fn a_feed_answers_in_its_clients_words_with_whole_urls() {
+async fn a_feed_responds_in_its_clients_format_with_absolute_urls() {
     let tauri = |rest: &str| format!("GET /feeds/tauri/{rest} HTTP/1.1\r\nX-Forwarded-Proto: https");
     let (status, _, body) = get_once(&tauri("editor/linux/x86_64/1.0.0?bundle=appimage")).await;
     let name = artifact_name();
@@ -51,7 +51,7 @@ async fn a_device_finds_its_deployment_and_reports() {
     let own = token("my device", "");
     let get = async |path: &str| get_once(&format!("GET {path} HTTP/1.1\r\nAuthorization: GatewayToken {own}")).await;
     let (status, _, body) = get("/editor/controller/v1/my%20device").await;
-    let action = feeds::hawkbit::action("1.1.0", &Digest::of(BODY));
+    let action = feeds::hawkbit::action_id("1.1.0", &Digest::of(BODY));
     let link = format!("http://x/editor/controller/v1/my%20device/deploymentBase/{action}");
     assert_eq!(status, 200);
     assert!(body.contains(&format!("{{\"deploymentBase\":{{\"href\":\"{link}\"}}}}")), "{body}");
@@ -62,7 +62,7 @@ async fn a_device_finds_its_deployment_and_reports() {
         assert!(refused.0 == 401 && refused.2.contains("updraft token one"), "{}", refused.2);
     }
 
-    let (gateway, shutdown) = start(Fake::new(), Face::Full).await;
+    let (gateway, shutdown) = start(FakeRepository::new(), RouteSet::Full).await;
     let report = r#"{"id":"1","status":{"execution":"closed","result":{"finished":"success"}}}"#;
     for (token, action, body, expected) in [
         (token("one", "editor"), action, report, 200),
@@ -84,7 +84,7 @@ async fn a_device_finds_its_deployment_and_reports() {
 }
 
 #[tokio::test]
-async fn a_device_says_what_it_is_before_it_asks_for_work() {
+async fn a_device_sends_its_attributes_before_it_polls() {
     let own = token("one", "");
     for (device, expected) in [("one", 200), ("two", 401)] {
         let path = format!("/editor/controller/v1/{device}/configData");
@@ -95,17 +95,18 @@ async fn a_device_says_what_it_is_before_it_asks_for_work() {
 
 #[tokio::test]
 async fn a_directory_with_a_page_is_at_its_name_with_a_slash() {
-    let (gateway, _shutdown) = start(site(&[("index.html", b"<p>"), ("docs/index.html", b"<h1>")]), Face::Full).await;
+    let (gateway, _shutdown) =
+        start(site(&[("index.html", b"<p>"), ("docs/index.html", b"<h1>")]), RouteSet::Full).await;
     for (path, location) in [("editor", "./editor/"), ("editor/docs?a=b", "./docs/?a=b")] {
-        let (status, headers, _) = ask(gateway.address, &format!("GET /sites/{path} HTTP/1.1")).await;
+        let (status, headers, _) = send_raw(gateway.address, &format!("GET /sites/{path} HTTP/1.1")).await;
         assert_eq!(status, 307, "{path}");
         assert!(headers.contains(&format!("location: {location}\r\n")), "{headers}");
     }
-    assert_eq!(ask(gateway.address, "GET /sites/editor/docs/ HTTP/1.1").await.2, b"<h1>");
+    assert_eq!(send_raw(gateway.address, "GET /sites/editor/docs/ HTTP/1.1").await.2, b"<h1>");
 }
 
 #[tokio::test]
-async fn an_image_layout_answers_as_a_registry() {
+async fn an_image_layout_is_served_as_a_registry() {
     let child = br#"{"schemaVersion":2,"config":{},"layers":[]}"#;
     let (child_path, list) = (format!("blobs/sha256/{}", Digest::of(child)), br#"{"schemaVersion":2,"manifests":[]}"#);
     let list_path = format!("blobs/sha256/{}", Digest::of(list));
@@ -115,19 +116,19 @@ async fn an_image_layout_answers_as_a_registry() {
     };
     let index = serde_json::json!({ "manifests": [image("org.opencontainers.image.ref.name", "2.0.0"), image("io.containerd.image.name", "docker.io/library/web:latest")] }).to_string();
     let fake = site(&[("index.json", index.as_bytes()), (&child_path, child), (&list_path, list)]);
-    let (gateway, _shutdown) = start(fake, Face::Full).await;
-    assert_eq!(ask(gateway.address, "GET /v2/ HTTP/1.1").await.0, 200);
+    let (gateway, _shutdown) = start(fake, RouteSet::Full).await;
+    assert_eq!(send_raw(gateway.address, "GET /v2/ HTTP/1.1").await.0, 200);
     for name in ["editor/manifests/2.0.0", "editor/library/web/manifests/latest"] {
-        let (status, headers, body) = ask(gateway.address, &format!("GET /v2/{name}?ns=docker.io HTTP/1.1")).await;
+        let (status, headers, body) = send_raw(gateway.address, &format!("GET /v2/{name}?ns=docker.io HTTP/1.1")).await;
         assert_eq!((status, body.as_slice()), (200, &list[..]), "{name}");
         let digest = format!("docker-content-digest: sha256:{}", Digest::of(list));
         assert!(headers.contains("content-type: application/vnd.oci.image.index.v1+json"), "{headers}");
         assert!(headers.contains(&digest), "{headers}");
     }
     let by_digest = |kind: &str| format!("GET /v2/editor/{kind}/sha256:{} HTTP/1.1", Digest::of(child));
-    let (_, headers, _) = ask(gateway.address, &by_digest("manifests")).await;
+    let (_, headers, _) = send_raw(gateway.address, &by_digest("manifests")).await;
     assert!(headers.contains("content-type: application/vnd.oci.image.manifest.v1+json"), "{headers}");
-    assert_eq!(ask(gateway.address, &by_digest("blobs")).await.2, child);
+    assert_eq!(send_raw(gateway.address, &by_digest("blobs")).await.2, child);
     for (path, code) in [
         ("editor/manifests/1.0.0", "MANIFEST_UNKNOWN"),
         ("editor/library/other/manifests/2.0.0", "MANIFEST_UNKNOWN"),
@@ -135,7 +136,7 @@ async fn an_image_layout_answers_as_a_registry() {
         ("editor/blobs/2.0.0", "BLOB_UNKNOWN"),
         ("editor", "NAME_UNKNOWN"),
     ] {
-        let (status, _, body) = ask(gateway.address, &format!("GET /v2/{path} HTTP/1.1")).await;
+        let (status, _, body) = send_raw(gateway.address, &format!("GET /v2/{path} HTTP/1.1")).await;
         let body: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
         assert_eq!((status, &body["errors"][0]["code"]), (404, &code.into()), "{path}");
     }
@@ -158,10 +159,10 @@ async fn a_registry_lists_what_is_attached_to_an_image() {
     let blobs = digests.clone().map(|digest| format!("blobs/{}", digest.replace(':', "/")));
     let (index, files) = (index.to_string(), [image.as_slice(), signature.as_bytes()]);
     let fake = site(&[("index.json", index.as_bytes()), (&blobs[0], files[0]), (&blobs[1], files[1])]);
-    let (gateway, _shutdown) = start(fake, Face::Full).await;
+    let (gateway, _shutdown) = start(fake, RouteSet::Full).await;
     let attached = async |digest: &str| {
         let (status, headers, body) =
-            ask(gateway.address, &format!("GET /v2/editor/referrers/{digest} HTTP/1.1")).await;
+            send_raw(gateway.address, &format!("GET /v2/editor/referrers/{digest} HTTP/1.1")).await;
         assert_eq!(status, 200);
         assert!(headers.contains("content-type: application/vnd.oci.image.index.v1+json"), "{headers}");
         serde_json::from_slice::<serde_json::Value>(&body).expect("JSON")["manifests"].clone()
@@ -175,7 +176,7 @@ async fn a_registry_lists_what_is_attached_to_an_image() {
     }]);
     assert_eq!(attached(&digests[0]).await, expected);
     assert_eq!(attached(&digests[1]).await, serde_json::json!([]));
-    assert_eq!(ask(gateway.address, &format!("GET /v2/other/referrers/{} HTTP/1.1", digests[0])).await.0, 404);
+    assert_eq!(send_raw(gateway.address, &format!("GET /v2/other/referrers/{} HTTP/1.1", digests[0])).await.0, 404);
 }
 
 #[tokio::test]
@@ -187,12 +188,12 @@ async fn the_manifests_of_a_registry_are_read_once_to_find_what_is_attached() {
     let digests = site.keys().map(|path| serde_json::json!({ "digest": path.replace("blobs/sha256/", "sha256:") }));
     let index = serde_json::json!({ "manifests": digests.collect::<Vec<_>>() });
     site.insert("index.json".to_owned(), index.to_string().into_bytes());
-    let fake = Fake { site, ..Fake::new() };
+    let fake = FakeRepository { site, ..FakeRepository::new() };
     let opened = Arc::clone(&fake.opened);
-    let (gateway, _shutdown) = start(fake, Face::Full).await;
+    let (gateway, _shutdown) = start(fake, RouteSet::Full).await;
     let question = format!("GET /v2/editor/referrers/sha256:{} HTTP/1.1", Digest::ZERO);
     for files in [1 + 9, 1 + 9 + 1] {
-        assert_eq!(ask(gateway.address, &question).await.0, 200);
+        assert_eq!(send_raw(gateway.address, &question).await.0, 200);
         assert_eq!(opened.load(Ordering::Relaxed), files, "the index is read each time");
     }
 }
@@ -205,16 +206,16 @@ async fn a_registry_lists_the_tags_of_a_name() {
     };
     let images = [image("2.0.0"), image("web:latest"), image("2.0.0+b7")];
     let index = serde_json::json!({ "manifests": images }).to_string();
-    let (gateway, _shutdown) = start(site(&[("index.json", index.as_bytes())]), Face::Full).await;
-    let (_, headers, body) = ask(gateway.address, "GET /v2/editor/tags/list?n=1 HTTP/1.1").await;
+    let (gateway, _shutdown) = start(site(&[("index.json", index.as_bytes())]), RouteSet::Full).await;
+    let (_, headers, body) = send_raw(gateway.address, "GET /v2/editor/tags/list?n=1 HTTP/1.1").await;
     assert!(headers.contains(r#"link: <list?n=1&last=2%2e0%2e0>; rel="next""#), "{headers}");
     assert!(body.ends_with(b"[\"2.0.0\"]}\n"), "{}", String::from_utf8_lossy(&body));
     for (name, tags) in [("editor", r#"["2.0.0","latest"]"#), ("editor/web", r#"["latest"]"#)] {
-        let (status, _, body) = ask(gateway.address, &format!("GET /v2/{name}/tags/list HTTP/1.1")).await;
+        let (status, _, body) = send_raw(gateway.address, &format!("GET /v2/{name}/tags/list HTTP/1.1")).await;
         let expected = format!("{{\"name\":\"{name}\",\"tags\":{tags}}}\n");
         assert_eq!((status, String::from_utf8_lossy(&body).into_owned()), (200, expected));
     }
-    assert_eq!(ask(gateway.address, "GET /v2/editor/db/tags/list HTTP/1.1").await.0, 404);
+    assert_eq!(send_raw(gateway.address, "GET /v2/editor/db/tags/list HTTP/1.1").await.0, 404);
 }
 
 #[tokio::test]
@@ -223,8 +224,8 @@ async fn an_image_without_a_tag_is_the_latest_if_it_is_alone() {
     for (count, status) in [(1, 200), (2, 404)] {
         let index =
             serde_json::json!({ "manifests": vec![serde_json::json!({ "digest": digest }); count] }).to_string();
-        let (gateway, _shutdown) = start(site(&[("index.json", index.as_bytes())]), Face::Full).await;
-        let (found, _, body) = ask(gateway.address, "GET /v2/editor/tags/list HTTP/1.1").await;
+        let (gateway, _shutdown) = start(site(&[("index.json", index.as_bytes())]), RouteSet::Full).await;
+        let (found, _, body) = send_raw(gateway.address, "GET /v2/editor/tags/list HTTP/1.1").await;
         assert_eq!(found, status, "{}", String::from_utf8_lossy(&body));
     }
 }

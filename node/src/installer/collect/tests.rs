@@ -6,7 +6,7 @@ use std::process::Command;
 use updraft_tests::process::{start, until};
 
 use super::super::contents::tests::files_in;
-use crate::platform::access::tests::{directory_of_somebody, has_users};
+use crate::platform::access::tests::{has_users, other_users_directory};
 
 fn installed(names: &[&str]) -> (tempfile::TempDir, InstallDir) {
     let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -38,7 +38,7 @@ fn collecting_removes_the_links_of_switches_and_no_file_that_a_launcher_writes()
     let (link, file) = (scratch.path().join(".updraft-tmp-1-1"), scratch.path().join(".updraft-tmp-2-1"));
     symlink("releases/1-a", &link).expect("writable");
     fs::write(&file, b"{}").expect("writable");
-    directory.collect(&[], 1).expect("removable");
+    directory.collect_garbage(&[], 1).expect("removable");
     assert!(fs::symlink_metadata(&link).is_err() && file.exists());
     assert_eq!(directory.current().as_deref(), Some("1-a"));
 }
@@ -47,7 +47,7 @@ fn collecting_removes_the_links_of_switches_and_no_file_that_a_launcher_writes()
 fn collecting_spares_what_is_kept_and_what_is_current() {
     let (_scratch, directory) = installed(&["1-a", "2-b", "3-c", "4-d"]);
     directory.switch("2-b").expect("it exists");
-    directory.collect(&["4-d".to_owned()], 2).expect("removable");
+    directory.collect_garbage(&["4-d".to_owned()], 2).expect("removable");
     assert_eq!(left(&directory), ["2-b", "4-d"]);
 }
 
@@ -55,10 +55,10 @@ fn collecting_spares_what_is_kept_and_what_is_current() {
 fn the_newest_of_the_others_stay_while_there_are_too_few() {
     let (_scratch, directory) = installed(&["1-a", "2-b", "3-c"]);
     directory.switch("1-a").expect("it exists");
-    let survey = directory.survey(&[], 2).expect("readable");
-    assert_eq!(survey.iter().filter(|tree| tree.stays == Some(Stays::Spare)).count(), 1);
-    assert_eq!(survey.iter().filter(|tree| tree.stays.is_none()).count(), 1);
-    directory.collect(&[], 1).expect("removable");
+    let survey = directory.plan_retention(&[], 2).expect("readable");
+    assert_eq!(survey.iter().filter(|tree| tree.retained == Some(RetainReason::Spare)).count(), 1);
+    assert_eq!(survey.iter().filter(|tree| tree.retained.is_none()).count(), 1);
+    directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(left(&directory), ["1-a"]);
 }
 
@@ -74,21 +74,21 @@ fn a_release_that_runs_is_spared_until_it_ends() {
         let runs = fs::read_link(format!("/proc/{}/exe", child.id()));
         runs.is_ok_and(|runs| runs.ends_with("releases/1-a/sleep")).then_some(())
     });
-    directory.collect(&[], 1).expect("nothing to remove");
-    let survey = directory.survey(&[], 1).expect("readable");
+    directory.collect_garbage(&[], 1).expect("nothing to remove");
+    let survey = directory.plan_retention(&[], 1).expect("readable");
     let old = survey.iter().find(|tree| tree.name == "1-a").expect("still there");
-    let stays = old.stays.clone();
+    let stays = old.retained.clone();
     child.kill().and_then(|()| child.wait()).expect("it ends");
-    assert_eq!(stays, Some(Stays::Running(child.id())));
-    directory.collect(&[], 1).expect("removable");
+    assert_eq!(stays, Some(RetainReason::Running(child.id())));
+    directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(left(&directory), ["2-b"]);
 }
 
 /// Something mounted elsewhere on the same file system, which nothing but the kernel's list tells from an
 /// ordinary directory.
-struct Bound(PathBuf);
+struct BindMount(PathBuf);
 
-impl Bound {
+impl BindMount {
     fn new(what: &Path, at: &Path) -> Option<Self> {
         Self::mount(Command::new("mount").arg("--bind").arg(what), at)
     }
@@ -104,7 +104,7 @@ impl Bound {
     }
 }
 
-impl Drop for Bound {
+impl Drop for BindMount {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }
@@ -115,13 +115,13 @@ fn a_release_that_is_mounted_elsewhere_stays_until_it_is_not() {
     let (elsewhere, (scratch, directory)) =
         (tempfile::tempdir().expect("a temporary directory"), installed(&["1-a", "2-b"]));
     directory.switch("2-b").expect("it exists");
-    let Some(bound) = Bound::new(&scratch.path().join("releases/1-a"), &elsewhere.path().join("html")) else {
+    let Some(bound) = BindMount::new(&scratch.path().join("releases/1-a"), &elsewhere.path().join("html")) else {
         return;
     };
-    directory.collect(&[], 1).expect("nothing to remove");
+    directory.collect_garbage(&[], 1).expect("nothing to remove");
     assert_eq!(left(&directory), ["1-a", "2-b"]);
     drop(bound);
-    directory.collect(&[], 1).expect("removable");
+    directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(left(&directory), ["2-b"]);
 }
 
@@ -132,21 +132,21 @@ fn what_somebody_mounted_in_a_tree_is_never_emptied() {
     let (scratch, directory) = installed(&["1-a", "2-b"]);
     directory.switch("2-b").expect("it exists");
     let place = fs::canonicalize(scratch.path()).expect("there").join("releases/1-a/var");
-    let Some(bound) = Bound::new(precious.path(), &place) else { return };
-    let survey = directory.survey(&[], 1).expect("readable");
-    let stays = survey.into_iter().find(|tree| tree.name == "1-a").expect("there").stays;
-    directory.collect(&[], 1).expect("nothing to remove");
-    let refused = directory.retire("1-a").expect_err("unpacking it again would remove it").to_string();
+    let Some(bound) = BindMount::new(precious.path(), &place) else { return };
+    let survey = directory.plan_retention(&[], 1).expect("readable");
+    let stays = survey.into_iter().find(|tree| tree.name == "1-a").expect("there").retained;
+    directory.collect_garbage(&[], 1).expect("nothing to remove");
+    let refused = directory.remove_release("1-a").expect_err("unpacking it again would remove it").to_string();
     let attempt = scratch.path().join("staging/7/var");
-    let second = Bound::new(precious.path(), &attempt).expect("as before");
+    let second = BindMount::new(precious.path(), &attempt).expect("as before");
     let discarded = directory.discard("7");
     drop((bound, second));
     assert_eq!(all(precious.path()), ["data"], "it was emptied");
-    assert_eq!(stays, Some(Stays::Mounted(place)));
+    assert_eq!(stays, Some(RetainReason::Mounted(place)));
     assert!(refused.contains("unmount it first"), "{refused}");
     assert!(discarded.is_err());
     assert_eq!(left(&directory), ["1-a", "2-b"]);
-    directory.collect(&[], 1).expect("removable");
+    directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(left(&directory), ["2-b"]);
 }
 
@@ -162,17 +162,17 @@ fn a_release_of_an_image_stays_without_complaint_and_can_be_installed_again() {
     // As containers have it.
     let options = format!("{layers},redirect_dir=off");
     let mut mount = Command::new("mount");
-    let Some(_overlay) = Bound::mount(mount.args(["-t", "overlay", "-o", &options, "overlay"]), &at) else {
+    let Some(_overlay) = BindMount::mount(mount.args(["-t", "overlay", "-o", &options, "overlay"]), &at) else {
         return;
     };
     let directory = InstallDir::new(&at);
     directory.switch("2-b").expect("it exists");
-    directory.collect(&[], 1).expect("nothing is wrong");
+    directory.collect_garbage(&[], 1).expect("nothing is wrong");
     assert_eq!(left(&directory), ["1-a", "2-b"]);
     let staging = at.join("staging/7");
     fs::create_dir_all(&staging).expect("writable");
     fs::write(staging.join("file"), b"seven b").expect("writable");
-    directory.place(&staging, "1-a", &files_in(&staging)).expect("it is there");
+    directory.commit_staged(&staging, "1-a", &files_in(&staging)).expect("it is there");
     directory.require_unchanged("1-a").expect("it is as it was published");
 }
 
@@ -181,13 +181,13 @@ fn root_touches_nothing_through_a_link_in_another_users_directory() {
     if !has_users() {
         return;
     }
-    let (theirs, precious) = (directory_of_somebody(), tempfile::tempdir().expect("a temporary directory"));
+    let (theirs, precious) = (other_users_directory(), tempfile::tempdir().expect("a temporary directory"));
     fs::create_dir(precious.path().join("7")).expect("writable");
     fs::create_dir_all(theirs.path().join("releases/1-a")).expect("writable");
     symlink(precious.path(), theirs.path().join("staging")).expect("writable");
     let directory = InstallDir::new(theirs.path());
-    for refused in [directory.collect(&[], 1), directory.discard("7"), directory.switch("1-a")] {
-        assert!(matches!(refused, Err(InstallError::OthersWrite { .. })), "{refused:?}");
+    for refused in [directory.collect_garbage(&[], 1), directory.discard("7"), directory.switch("1-a")] {
+        assert!(matches!(refused, Err(InstallError::UnsafeDirectory { .. })), "{refused:?}");
     }
     assert_eq!(all(precious.path()), ["7"]);
 }
@@ -198,39 +198,39 @@ fn staging_and_leftover_links_go_too() {
     directory.switch("1-a").expect("it exists");
     fs::create_dir_all(scratch.path().join("staging/7/deep")).expect("writable");
     symlink("releases/9", scratch.path().join(".updraft-tmp-1-1")).expect("writable");
-    directory.collect(&[], 2).expect("removable");
+    directory.collect_garbage(&[], 2).expect("removable");
     assert_eq!(all(scratch.path()), ["current", "releases", "staging"]);
     assert_eq!(fs::read_dir(scratch.path().join("staging")).expect("readable").count(), 0);
 }
 
 #[test]
-fn one_tree_that_cannot_go_keeps_no_other() {
+fn one_tree_that_cannot_be_removed_blocks_no_other() {
     let (scratch, directory) = installed(&["1-a", "2-b", "3-c"]);
     directory.switch("3-c").expect("it exists");
     fs::create_dir_all(scratch.path().join("staging/7")).expect("writable");
     // Where the first has to pass through.
     fs::write(scratch.path().join("staging/leaving-2-b"), b"in the way").expect("writable");
     fs::write(scratch.path().join("releases/README"), b"an operator's").expect("writable");
-    let error = directory.collect(&[], 1).expect_err("somebody is told").to_string();
+    let error = directory.collect_garbage(&[], 1).expect_err("somebody is told").to_string();
     assert!(error.contains("leaving-2-b"), "{error}");
     assert_eq!(left(&directory), ["2-b", "3-c", "README"]);
     assert!(!scratch.path().join("staging/7").exists());
 }
 
 #[test]
-fn a_tree_of_which_nobody_knows_stays() {
+fn a_tree_whose_use_is_unknown_is_retained() {
     let (_scratch, directory) = installed(&["1-a"]);
-    let unknown = directory.uses("1-a", &Err(io::Error::other("no /proc")));
-    assert_eq!(unknown, Some(Stays::Unknown("no /proc".to_owned())));
+    let unknown = directory.usage("1-a", &Err(io::Error::other("no /proc")));
+    assert_eq!(unknown, Some(RetainReason::Unknown("no /proc".to_owned())));
 }
 
 #[test]
-fn current_by_its_whole_path_is_current() {
+fn an_absolute_current_link_is_recognised() {
     let (scratch, directory) = installed(&["1-a", "2-b"]);
     let target = scratch.path().join("releases/1-a");
     symlink(&target, directory.current_link()).expect("writable");
     assert_eq!(directory.current().as_deref(), Some("1-a"));
-    directory.collect(&["2-b".to_owned()], 1).expect("removable");
+    directory.collect_garbage(&["2-b".to_owned()], 1).expect("removable");
     assert_eq!(left(&directory), ["1-a", "2-b"]);
     for elsewhere in ["/", "releases", "releases/1-a/file", "releases/none/../..", "/nonexistent/releases/1-a"] {
         fs::remove_file(directory.current_link()).expect("writable");
@@ -242,7 +242,7 @@ fn current_by_its_whole_path_is_current() {
 #[test]
 fn a_tree_is_measured_by_its_files() {
     let (_scratch, directory) = installed(&["1-a", "2-b"]);
-    assert_eq!(["releases/1-a", "releases", "kept"].map(|path| directory.bytes(path)), [7, 14, 0]);
+    assert_eq!(["releases/1-a", "releases", "kept"].map(|path| directory.disk_usage(path)), [7, 14, 0]);
 }
 
 /// A directory from which releases went that left these things, in this order.
@@ -259,28 +259,28 @@ fn with_kept(names: &[String]) -> (tempfile::TempDir, InstallDir, PathBuf) {
 }
 
 #[test]
-fn what_the_last_releases_left_stays_and_older_things_go() {
+fn only_the_kept_files_of_the_last_releases_are_retained() {
     let names: Vec<String> = (0..8).map(|number| format!("0.{number}.0-{number}")).collect();
     let (_scratch, directory, kept) = with_kept(&names);
-    directory.collect(&[], 1).expect("removable");
+    directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(all(&kept), names[3..]);
-    directory.make_room();
+    directory.free_space();
     assert_eq!((all(&kept), left(&directory)), (names[7..].to_vec(), vec!["1-a".to_owned()]));
 }
 
 #[test]
-fn a_release_that_fails_again_and_again_takes_the_place_of_no_other_ones_files() {
+fn a_release_that_fails_repeatedly_evicts_no_kept_files_of_others() {
     let mut names = vec!["0.1.0-a".to_owned(), "0.2.0-b".to_owned()];
     names.extend((2..8).map(|number| format!("0.2.0-b.{number}")));
     let (_scratch, directory, kept) = with_kept(&names);
-    directory.collect(&[], 1).expect("removable");
+    directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(all(&kept), [&names[..1], &names[3..]].concat());
 }
 
 #[test]
-fn of_releases_that_go_together_the_newest_leaves_what_counts_as_the_newest() {
+fn releases_that_are_removed_together_keep_their_order_in_kept() {
     let (scratch, directory) = installed(&["1-a", "2-b", "3-c"]);
     directory.switch("3-c").expect("it exists");
-    directory.make_room();
+    directory.free_space();
     assert_eq!(all(&scratch.path().join("kept")), ["2-b"]);
 }

@@ -11,17 +11,19 @@ use updraft_protocol::digest::Digest;
 use super::*;
 use crate::engine::install::Shared;
 use crate::platform::access::as_owner;
-use crate::platform::access::tests::{directory_of_somebody, has_users};
-use crate::platform::file::{Kind, Look};
+use crate::platform::access::tests::{has_users, other_users_directory};
+use crate::platform::file::{FileKind, FileStat};
 
 /// What whoever unpacks a tree knows of its files.
-pub(in crate::installer) fn files_in(tree: &Path) -> Files {
-    let (mut files, mut open) = (Files::new(), vec![tree.to_owned()]);
+pub(in crate::installer) fn files_in(tree: &Path) -> FileDigests {
+    let (mut files, mut open) = (FileDigests::new(), vec![tree.to_owned()]);
     while let Some(path) = open.pop() {
-        let look = Look::at(&path).expect("there");
+        let look = FileStat::at(&path).expect("there");
         match look.kind {
-            Kind::Directory => open.extend(fs::read_dir(&path).expect("ours").map(|entry| entry.expect("ours").path())),
-            Kind::File => {
+            FileKind::Directory => {
+                open.extend(fs::read_dir(&path).expect("ours").map(|entry| entry.expect("ours").path()))
+            }
+            FileKind::File => {
                 let name = path.strip_prefix(tree).expect("below").as_os_str().as_bytes().to_vec();
                 files.insert(name, (Digest::of(&fs::read(&path).expect("ours")), look));
             }
@@ -48,7 +50,7 @@ impl Bed {
 
     pub(in crate::installer) fn sharing(self, paths: &[&str]) -> Self {
         let paths = paths.iter().map(|path| path.parse().expect("a path")).collect();
-        Self { directory: self.directory.sharing(Shared::new(paths).expect("apart")), ..self }
+        Self { directory: self.directory.with_shared(Shared::new(paths).expect("apart")), ..self }
     }
 
     /// Does something as the user that the directory belongs to.
@@ -86,7 +88,7 @@ impl Bed {
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1)).expect("ours");
         }
         let staging = self.directory.staging("1");
-        self.directory.place(&staging, name, &files_in(&staging)).expect("placed");
+        self.directory.commit_staged(&staging, name, &files_in(&staging)).expect("placed");
         self.directory.switch(name).expect("it is there");
     }
 
@@ -117,7 +119,7 @@ fn what_is_missing_is_damage_and_what_somebody_wrote_is_not() {
 }
 
 #[test]
-fn a_directory_that_somebody_replaced_is_his_with_all_that_was_in_it() {
+fn a_replaced_directory_counts_as_changed_with_all_its_content() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &FILES);
     fs::remove_dir_all(bed.root().join("current/help")).expect("writable");
@@ -159,27 +161,27 @@ fn a_release_that_was_changed_before_its_first_use_is_refused() {
 }
 
 #[test]
-fn what_went_or_was_changed_after_it_was_read_is_listed_as_it_was() {
+fn a_file_removed_or_changed_after_unpacking_is_listed_as_it_was() {
     let bed = Bed::new(&[]);
     bed.directory.prepare().expect("writable");
     let read = |name: &str| {
         bed.write(&format!("staging/1/{name}"), "program");
         let path = bed.root().join("staging/1").join(name);
         File::open(&path).expect("readable").set_modified(SystemTime::UNIX_EPOCH).expect("ours");
-        let look = Look::at(&path).expect("there");
+        let look = FileStat::at(&path).expect("there");
         (name.as_bytes().to_vec(), (Digest::of(b"program"), look))
     };
-    let files = Files::from([read("app"), read("tool")]);
+    let files = FileDigests::from([read("app"), read("tool")]);
     fs::remove_file(bed.root().join("staging/1/tool")).expect("writable");
     bed.write("staging/1/app", "another one");
-    bed.directory.place(&bed.directory.staging("1"), "1-a", &files).expect("placed");
+    bed.directory.commit_staged(&bed.directory.staging("1"), "1-a", &files).expect("placed");
     bed.directory.switch("1-a").expect("it is there");
     let found = bed.directory.inspect("1-a", false);
     assert_eq!((bed.damage("1-a").as_deref(), found.changed.as_deref()), (Some("missing: tool"), Some("app")));
 }
 
 #[test]
-fn what_the_starter_changes_belongs_to_the_release() {
+fn changes_by_the_activation_belong_to_the_release() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &FILES);
     bed.write("current/defaults.ini", "a=2");
@@ -191,7 +193,7 @@ fn what_the_starter_changes_belongs_to_the_release() {
 }
 
 #[test]
-fn a_repair_puts_back_what_is_missing_and_touches_nothing_else() {
+fn a_repair_restores_what_is_missing_and_touches_nothing_else() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &FILES);
     bed.write("current/data/log", "day 1");
@@ -226,12 +228,12 @@ fn a_list_of_files_that_the_disk_lost_is_made_again_and_costs_nobody_a_file() {
     assert_eq!(bed.directory.inspect("1-a", true).foreign.as_deref(), Some("settings.ini"));
     bed.install("2-b", &FILES);
     fs::remove_file(bed.root().join("listings/1-a.json")).expect("there");
-    bed.directory.collect(&[], 1).expect("removable");
+    bed.directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(bed.read("kept/1-a/settings.ini").as_deref(), Some("mine"));
 }
 
 #[test]
-fn a_file_that_is_different_though_nobody_wrote_to_it_is_put_back() {
+fn a_file_that_is_different_though_nobody_wrote_to_it_is_restored() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &[("app", "what the disk made of it")]);
     // No test can spoil a disk, so this one changes what the file should be.
@@ -248,7 +250,7 @@ fn a_file_that_is_different_though_nobody_wrote_to_it_is_put_back() {
 }
 
 #[test]
-fn a_program_that_goes_on_removing_a_file_has_its_way_in_the_end() {
+fn a_file_that_a_program_keeps_removing_is_no_longer_restored() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &FILES);
     let file = bed.root().join("current/defaults.ini");
@@ -264,7 +266,7 @@ fn a_program_that_goes_on_removing_a_file_has_its_way_in_the_end() {
 }
 
 #[test]
-fn a_release_that_goes_leaves_what_people_wrote() {
+fn removing_a_release_keeps_what_people_wrote() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &FILES);
     bed.write("current/settings.ini", "mine");
@@ -274,8 +276,8 @@ fn a_release_that_goes_leaves_what_people_wrote() {
     assert_eq!(foreign.as_deref(), Some("settings.ini"));
     bed.install("2-b", &FILES);
     bed.install("3-c", &FILES);
-    bed.directory.collect(&["3-c".to_owned(), "2-b".to_owned()], 2).expect("removable");
-    assert!(!bed.directory.has("1-a"));
+    bed.directory.collect_garbage(&["3-c".to_owned(), "2-b".to_owned()], 2).expect("removable");
+    assert!(!bed.directory.has_release("1-a"));
     assert_eq!(bed.read("kept/1-a/settings.ini").as_deref(), Some("mine"));
     assert_eq!(bed.read("kept/1-a/defaults.ini").as_deref(), Some("a=2"));
     assert_eq!(fs::read_dir(bed.root().join("kept/1-a")).expect("there").count(), 2, "the rest can be had again");
@@ -284,23 +286,23 @@ fn a_release_that_goes_leaves_what_people_wrote() {
 }
 
 #[test]
-fn what_a_crash_left_of_a_release_that_was_going_is_kept_too() {
+fn written_files_are_kept_after_a_crash_during_removal() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &FILES);
     bed.write("current/settings.ini", "mine");
     bed.install("2-b", &FILES);
     fs::rename(bed.root().join("releases/1-a"), bed.root().join("staging/leaving-1-a")).expect("writable");
-    bed.directory.collect(&[], 1).expect("removable");
+    bed.directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(bed.read("kept/1-a/settings.ini").as_deref(), Some("mine"));
     assert!(!bed.root().join("staging/leaving-1-a").exists());
 }
 
 #[test]
-fn a_release_goes_though_another_user_wrote_into_it() {
+fn a_release_is_removed_though_another_user_wrote_into_it() {
     if !has_users() {
         return;
     }
-    let bed = Bed::at(directory_of_somebody(), &[]);
+    let bed = Bed::at(other_users_directory(), &[]);
     bed.as_node(|| bed.install("1-a", &FILES));
     // The program is root's, and nobody else may move or empty the directories that it makes.
     bed.write("current/log/today", "started");
@@ -319,9 +321,9 @@ fn a_release_goes_though_another_user_wrote_into_it() {
     hide("current/bin/app");
     bed.as_node(|| {
         bed.install("2-b", &FILES);
-        bed.directory.retire("1-a").expect("removable");
+        bed.directory.remove_release("1-a").expect("removable");
     });
-    assert!(!bed.directory.has("1-a"));
+    assert!(!bed.directory.has_release("1-a"));
     assert_eq!(bed.read("kept/1-a/log/today").as_deref(), Some("started"));
     assert_eq!(bed.read("kept/1-a/defaults.ini").as_deref(), Some("a=2"));
     assert!(!bed.root().join("kept/1-a/bin").exists() && !bed.root().join("kept/1-a/help/de").exists());

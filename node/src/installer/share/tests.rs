@@ -7,18 +7,18 @@ use std::time::{Duration, SystemTime};
 
 use super::super::contents::tests::{Bed, FILES};
 use super::*;
-use crate::archive::Files;
-use crate::atomic::steps::{self, Step};
-use crate::platform::access::tests::{FewFiles, directory_of_somebody, has_users};
+use crate::archive::FileDigests;
+use crate::atomic::steps::{self, DiskStep};
+use crate::platform::access::tests::{FewInodes, has_users, other_users_directory};
 
 #[test]
-fn what_a_program_put_in_the_place_of_a_shared_file_is_kept() {
+fn a_file_with_which_a_program_replaced_a_shared_one_is_kept() {
     let bed = Bed::new(&["conf/user.ini"]);
     bed.install("1-a", &FILES);
     bed.install("2-b", &FILES);
     // The old release saves its settings when it ends.
     bed.save("releases/1-a/conf/user.ini", "a=3");
-    bed.directory.collect(&[], 1).expect("removable");
+    bed.directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(bed.read("kept/1-a/conf/user.ini").as_deref(), Some("a=3"));
 }
 
@@ -57,7 +57,7 @@ fn a_release_whose_link_is_on_the_way_to_a_shared_path_removes_nothing_where_it_
     fs::write(elsewhere.join("user.ini"), "precious").expect("writable");
     bed.write("staging/1/data/a/b", "other rows");
     symlink(&elsewhere, bed.root().join("staging/1/conf")).expect("writable");
-    let refused = bed.directory.place(&bed.directory.staging("1"), "2-b", &Files::new());
+    let refused = bed.directory.commit_staged(&bed.directory.staging("1"), "2-b", &FileDigests::new());
     let refused = refused.expect_err("it is no directory").to_string();
     assert!(refused.contains("conf/user.ini") && refused.contains("symbolic link"), "{refused}");
     assert_eq!(fs::read_to_string(elsewhere.join("user.ini")).expect("untouched"), "precious");
@@ -83,14 +83,14 @@ fn set_modified(bed: &Bed, path: &str, time: SystemTime) {
 fn write_later(bed: &Bed, path: &str, text: &str) {
     let written = || {
         bed.write(path, text);
-        Look::at(&bed.root().join(path)).expect("there").modified_ns
+        FileStat::at(&bed.root().join(path)).expect("there").modified_ns
     };
     let first = written();
     while written() == first {}
 }
 
 #[test]
-fn of_a_program_and_an_operator_the_one_who_saved_last_is_heard() {
+fn between_a_program_and_an_operator_the_last_writer_wins() {
     let bed = Bed::new(&["defaults.ini"]);
     bed.install("1-a", &FILES);
     bed.save("current/defaults.ini", "program");
@@ -134,7 +134,7 @@ fn what_a_program_saves_while_another_path_is_refused_is_not_undone() {
 
 #[test]
 fn what_is_shared_stays_there_though_the_disk_takes_no_link_to_it() {
-    let Some(disk) = FewFiles::mount(64) else { return };
+    let Some(disk) = FewInodes::mount(64) else { return };
     let at = |path: &str| disk.path().join(path);
     for directory in ["releases/1-a", "shared", "kept/1-a/shared"] {
         fs::create_dir_all(at(directory)).expect("writable");
@@ -154,8 +154,8 @@ fn what_is_shared_stays_there_though_the_disk_takes_no_link_to_it() {
 }
 
 #[test]
-fn the_newest_settings_are_found_though_there_is_no_room_to_keep_older_ones() {
-    let Some(disk) = FewFiles::mount(16) else { return };
+fn the_newest_settings_are_found_without_space_to_keep_older_ones() {
+    let Some(disk) = FewInodes::mount(16) else { return };
     let bed = Bed::new(&["defaults.ini"]);
     bed.install("1-a", &FILES);
     bed.save("current/defaults.ini", "older");
@@ -173,7 +173,7 @@ fn the_newest_settings_are_found_though_there_is_no_room_to_keep_older_ones() {
 }
 
 #[test]
-fn on_the_way_back_the_settings_that_were_saved_last_are_shared() {
+fn a_rollback_shares_the_settings_that_were_saved_last() {
     let bed = Bed::new(&["defaults.ini"]);
     bed.install("1-a", &FILES);
     bed.install("2-b", &FILES);
@@ -199,7 +199,7 @@ fn a_program_finds_its_file_at_every_step_of_sharing_it() {
     let missed = Arc::new(AtomicBool::new(false));
     let told = missed.clone();
     steps::listen(move |step| {
-        if matches!(step, Step::Rename { from, .. } if from.starts_with(&root)) && !settings.exists() {
+        if matches!(step, DiskStep::Rename { from, .. } if from.starts_with(&root)) && !settings.exists() {
             told.store(true, Ordering::Relaxed);
         }
     });
@@ -219,7 +219,7 @@ fn a_program_finds_its_file_at_every_step_of_sharing_it() {
 #[test]
 fn a_link_that_a_killed_node_has_not_exchanged_yet_is_nobodys_file() {
     let bed = Bed::new(&["defaults.ini"]);
-    fs::create_dir_all(bed.root().join(SHARED)).expect("writable");
+    fs::create_dir_all(bed.root().join(SHARED_DIR)).expect("writable");
     let link = || symlink("../../shared/defaults.ini", bed.root().join("shared/defaults.ini")).expect("writable");
     link();
     bed.install("1-a", &FILES);
@@ -235,7 +235,7 @@ fn a_link_that_a_killed_node_has_not_exchanged_yet_is_nobodys_file() {
 fn a_link_of_an_operator_to_what_several_products_share_stays() {
     let bed = Bed::new(&["data/"]);
     let common = bed.scratch.path().join("shared/data");
-    for directory in [&common, &bed.root().join(SHARED)] {
+    for directory in [&common, &bed.root().join(SHARED_DIR)] {
         fs::create_dir_all(directory).expect("writable");
     }
     // It has the text of the links in releases.
@@ -246,10 +246,10 @@ fn a_link_of_an_operator_to_what_several_products_share_stays() {
 }
 
 #[test]
-fn a_directory_hides_nothing_behind_a_link_of_an_operator_and_does_not_block_the_way_back() {
+fn a_directory_hides_nothing_behind_a_link_of_an_operator_and_blocks_no_rollback() {
     let bed = Bed::new(&["data/"]);
     let large = bed.scratch.path().join("large");
-    for directory in [&large, &bed.root().join(SHARED)] {
+    for directory in [&large, &bed.root().join(SHARED_DIR)] {
         fs::create_dir_all(directory).expect("writable");
     }
     symlink(&large, bed.root().join("shared/data")).expect("writable");
@@ -260,7 +260,7 @@ fn a_directory_hides_nothing_behind_a_link_of_an_operator_and_does_not_block_the
     bed.write("current/data/logo", "restored");
     let refused = bed.directory.switch("1-a").expect_err("an update waits").to_string();
     assert!(refused.contains("move what is in"), "{refused}");
-    bed.directory.switch_back("1-a").expect("the way back does not");
+    bed.directory.roll_back("1-a").expect("the way back does not");
     assert_eq!(bed.read("current/data/rows").as_deref(), Some("1"));
     assert_eq!(bed.read("releases/2-b/data/logo").as_deref(), Some("restored"));
 }
@@ -307,7 +307,7 @@ fn a_directory_of_which_one_file_was_shared_is_shared_with_all_that_is_in_it() {
 }
 
 #[test]
-fn a_directory_in_the_place_of_a_link_takes_no_shared_file_away() {
+fn a_directory_that_replaced_a_link_takes_no_shared_file_away() {
     let bed = Bed::new(&["data/"]);
     bed.install("1-a", &FILES);
     for path in ["customers", "logo", "prices", "log/monday"] {
@@ -371,10 +371,10 @@ fn what_was_shared_once_is_no_damage_when_it_is_not_any_more() {
 
 #[test]
 fn what_releases_share_may_be_on_a_disk_of_its_own() {
-    let Some(disk) = FewFiles::mount(64) else { return };
+    let Some(disk) = FewInodes::mount(64) else { return };
     let bed = Bed::new(&["defaults.ini", "help/"]);
     fs::create_dir(bed.root()).expect("writable");
-    symlink(disk.path(), bed.root().join(SHARED)).expect("writable");
+    symlink(disk.path(), bed.root().join(SHARED_DIR)).expect("writable");
     bed.install("1-a", &FILES);
     assert_eq!(fs::read_to_string(disk.path().join("help/de/index")).expect("copied"), "Hilfe");
     assert_eq!(bed.read("current/defaults.ini").as_deref(), Some("a=1"));
@@ -403,7 +403,7 @@ fn what_cannot_be_shared_is_refused_with_all_that_must_be_changed() {
     if !has_users() {
         return;
     }
-    let bed = Bed::at(directory_of_somebody(), &["defaults.ini"]);
+    let bed = Bed::at(other_users_directory(), &["defaults.ini"]);
     bed.as_node(|| bed.install("1-a", &FILES));
     // The program is root's, and so is what it makes.
     let (data, store) = (bed.root().join("releases/1-a/data"), bed.root().join("shared"));
@@ -429,7 +429,7 @@ fn settings_that_the_programs_user_hides_are_shared_all_the_same() {
     if !has_users() {
         return;
     }
-    let bed = Bed::at(directory_of_somebody(), &["conf/user.ini"]);
+    let bed = Bed::at(other_users_directory(), &["conf/user.ini"]);
     bed.as_node(|| bed.install("1-a", &FILES));
     let conf = bed.root().join("shared/conf");
     bed.write("shared/conf/user.ini", "mine");
@@ -444,7 +444,7 @@ fn settings_in_a_directory_that_its_own_owner_may_not_write_in_are_shared() {
     if !has_users() {
         return;
     }
-    let bed = Bed::at(directory_of_somebody(), &["conf/user.ini"]);
+    let bed = Bed::at(other_users_directory(), &["conf/user.ini"]);
     bed.as_node(|| {
         bed.write("staging/1/conf/user.ini", "default");
         let conf = bed.root().join("staging/1/conf");

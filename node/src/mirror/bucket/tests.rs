@@ -1,10 +1,10 @@
 use futures::{StreamExt as _, stream};
-use updraft_tests::object_store::{ObjectStore, give_credentials};
+use updraft_tests::object_store::{FakeObjectStore, give_credentials};
 
 use super::*;
 
-async fn opened() -> (tempfile::TempDir, ObjectStore, Bucket) {
-    let (scratch, store) = (tempfile::tempdir().expect("a temporary directory"), ObjectStore::start().await);
+async fn opened() -> (tempfile::TempDir, FakeObjectStore, Bucket) {
+    let (scratch, store) = (tempfile::tempdir().expect("a temporary directory"), FakeObjectStore::start().await);
     give_credentials(scratch.path());
     let address = store.bucket().parse().expect("an address");
     let bucket = Bucket::open(&address, scratch.path()).expect("nothing is asked for yet");
@@ -12,7 +12,7 @@ async fn opened() -> (tempfile::TempDir, ObjectStore, Bucket) {
 }
 
 /// Content in parts of odd lengths.
-fn content(bytes: &[u8]) -> Content {
+fn content(bytes: &[u8]) -> ByteStream {
     let parts: Vec<_> = bytes.chunks(1_000_003).map(|part| Ok(Bytes::copy_from_slice(part))).collect();
     stream::iter(parts).boxed()
 }
@@ -29,7 +29,7 @@ async fn files_of_any_length_come_back_as_they_were_written() {
     let listed = bucket.list("sealed").await.expect("listed");
     assert_eq!(listed.len(), 3);
     assert!(listed.contains(&("sealed/app/7/a+b.zip".to_owned(), 7)), "{listed:?}");
-    assert_eq!(bucket.read_part("sealed/app/7/a+b.zip", 2..4).await, Ok(Some(vec![2, 3])));
+    assert_eq!(bucket.read_range("sealed/app/7/a+b.zip", 2..4).await, Ok(Some(vec![2, 3])));
     bucket.get("sealed/app/7/a+b.zip", 6).await.expect_err("it is longer than that");
     bucket.put("short", 8, content(&[1; 7])).await.expect_err("a byte is missing");
     bucket.put("long", 6, content(&[1; 7])).await.expect_err("there is one byte too many");
@@ -40,17 +40,17 @@ async fn files_of_any_length_come_back_as_they_were_written() {
 }
 
 #[tokio::test]
-async fn of_two_that_replace_a_file_one_wins_whatever_happens_to_the_answers() {
+async fn of_two_that_replace_a_file_one_wins_whatever_happens_to_the_responses() {
     let (_scratch, store, bucket) = opened().await;
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
-    store.lose_answers("file", 1);
+    store.lose_responses("file", 1);
     let first = bucket.replace("file", &bytes("one"), None).await.expect("known in the end").expect("it is ours");
     assert_eq!(bucket.replace("file", &bytes("two"), None).await, Ok(None), "there is one");
-    store.lose_answers("file", 1);
+    store.lose_responses("file", 1);
     let second = bucket.replace("file", &bytes("two"), Some(&first)).await.expect("known").expect("it is ours");
     assert_eq!(bucket.replace("file", &bytes("three"), Some(&first)).await, Ok(None), "somebody was faster");
-    assert_eq!(bucket.tag("file").await, Ok(Some(second)));
-    assert_eq!(store.repeat_all(), 0, "what comes late changes nothing");
+    assert_eq!(bucket.etag("file").await, Ok(Some(second)));
+    assert_eq!(store.replay_all(), 0, "what comes late changes nothing");
     assert_eq!(store.file("file").as_deref(), Some(&b"two"[..]));
 }
 
@@ -73,7 +73,7 @@ fn a_wrong_clock_or_region_is_not_taken_for_wrong_credentials() {
         ("AuthorizationQueryParametersError", "the region 'us-east-1' is wrong; expecting 'us-east-2'", "region"),
     ] {
         let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
-        let advice = advice(StatusCode::FORBIDDEN, &code_of(body.as_bytes()), body.as_bytes());
+        let advice = advice(StatusCode::FORBIDDEN, &error_code(body.as_bytes()), body.as_bytes());
         assert!(advice.contains(expected), "{message}: {advice}");
     }
 }
@@ -81,7 +81,7 @@ fn a_wrong_clock_or_region_is_not_taken_for_wrong_credentials() {
 #[test]
 fn lists_of_google_are_read() {
     let list = b"<?xml version='1.0' encoding='UTF-8'?><ListBucketResult xmlns='http://doc.s3.amazonaws.com/2006-03-01'><Name>updates</Name><Prefix>metadata/</Prefix><IsTruncated>true</IsTruncated><NextContinuationToken>abc</NextContinuationToken><Contents><Key>metadata/1.root.json</Key><Generation>1</Generation><MetaGeneration>1</MetaGeneration><LastModified>2026-01-01T00:00:00.000Z</LastModified><ETag>\"a\"</ETag><Size>7</Size></Contents></ListBucketResult>";
-    let page = ListObjectsV2::parse_response(&text_of(list)).expect("a list");
+    let page = ListObjectsV2::parse_response(&normalise_xml(list)).expect("a list");
     assert_eq!((page.contents[0].key.as_str(), page.contents[0].size), ("metadata/1.root.json", Some(7)));
     assert_eq!(page.next_continuation_token.as_deref(), Some("abc"));
 }
@@ -94,5 +94,5 @@ async fn an_error_names_the_bucket_and_what_to_do_and_no_secret() {
     let error = bucket.read("file", 9).await.expect_err("there is no such bucket").to_string();
     assert!(error.contains("s3://another") && error.contains("create the bucket"), "{error}");
     assert!(!error.contains("Signature") && !error.contains("test-"), "{error}");
-    assert_eq!(bucket.trouble().borrow().as_ref(), Some(&error));
+    assert_eq!(bucket.last_error().borrow().as_ref(), Some(&error));
 }

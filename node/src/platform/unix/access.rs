@@ -10,17 +10,17 @@ use rustix::fs::{Access, OFlags, access, fcntl_setfl, statvfs};
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid, geteuid};
 
-use super::file::{open_at_once, room};
+use super::file::{free_space, open_nonblocking};
 use super::system;
-pub(crate) use crate::platform::common::is_full;
+pub(crate) use crate::platform::common::is_disk_full;
 
 /// Time that the writer of a pipe has for its first byte: a command may have to ask a server for a key.
-const PIPE_WAIT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
+const PIPE_TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
 
 /// Opens a file that a person named: a regular file, or a pipe such as `<(command)` of a shell. A pipe that nobody
 /// writes to is an error after a minute.
 pub(crate) fn open_named(path: &Path) -> io::Result<File> {
-    let file = open_at_once(path)?;
+    let file = open_nonblocking(path)?;
     let kind = file.metadata()?.file_type();
     if kind.is_file() {
         return Ok(file);
@@ -28,7 +28,7 @@ pub(crate) fn open_named(path: &Path) -> io::Result<File> {
     if !kind.is_fifo() {
         return Err(io::Error::other("it is not a file"));
     }
-    if poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&PIPE_WAIT))? == 0 {
+    if poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&PIPE_TIMEOUT))? == 0 {
         return Err(io::Error::other("it is a pipe, and nothing was written to it within a minute"));
     }
     fcntl_setfl(&file, OFlags::empty())?;
@@ -36,7 +36,7 @@ pub(crate) fn open_named(path: &Path) -> io::Result<File> {
 }
 
 /// How a command gets the rights to do everything on this machine.
-pub(crate) const BECOME_ROOT: &str = "put `sudo` before the command";
+pub(crate) const ELEVATION_ADVICE: &str = "put `sudo` before the command";
 
 /// Whether this process may do everything on this machine.
 pub(crate) fn is_root() -> bool {
@@ -44,7 +44,7 @@ pub(crate) fn is_root() -> bool {
 }
 
 /// What a database of `SQLite` begins with.
-const DATABASE: &[u8; 16] = b"SQLite format 3\0";
+const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";
 
 /// The user and group that a node's files belong to. The state database decides: a container may mount a directory
 /// of one user and run as another. But the user of a directory may give any file the name of the database, such as the
@@ -53,9 +53,9 @@ fn owner(data_dir: &Path) -> Option<(Uid, Gid)> {
     let database = || -> io::Result<fs::Metadata> {
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         let mut file = OpenOptions::new().read(true).custom_flags(flags).open(data_dir.join("state.db"))?;
-        let mut start = [0; DATABASE.len()];
+        let mut start = [0; SQLITE_MAGIC.len()];
         file.read_exact(&mut start)?;
-        if start == *DATABASE { file.metadata() } else { Err(io::ErrorKind::InvalidData.into()) }
+        if start == *SQLITE_MAGIC { file.metadata() } else { Err(io::ErrorKind::InvalidData.into()) }
     };
     let found = database().or_else(|_| fs::metadata(data_dir)).ok()?;
     Some((Uid::from_raw(found.uid()), Gid::from_raw(found.gid())))
@@ -124,7 +124,7 @@ const WRITTEN_BY_NODE: [&str; 8] =
     ["artifacts", "lock", "metadata", "node.key", "state.db", "state.db-shm", "state.db-wal", "targets"];
 
 /// Files that only the node writes and that another user than its own left: that user, and how many.
-pub(crate) fn strangers(data_dir: &Path) -> Option<(String, u64)> {
+pub(crate) fn foreign_files(data_dir: &Path) -> Option<(String, u64)> {
     fn count(path: &Path, owner: u32, found: &mut (u32, u64)) {
         let Ok(metadata) = fs::symlink_metadata(path) else { return };
         if metadata.uid() != owner {
@@ -146,8 +146,8 @@ pub(crate) fn strangers(data_dir: &Path) -> Option<(String, u64)> {
 
 /// Whether this process may make files in `directory`, or the directory itself; if not, why.
 pub(crate) fn may_write(directory: &Path) -> Result<(), String> {
-    let Some(place) = directory.ancestors().find(|place| place.exists()) else { return Ok(()) };
-    check_write(place).map_err(|error| reason(place, &error))
+    let Some(ancestor) = directory.ancestors().find(|ancestor| ancestor.exists()) else { return Ok(()) };
+    check_write(ancestor).map_err(|error| explain(ancestor, &error))
 }
 
 /// Fails where this process may not make files in `directory`.
@@ -156,16 +156,16 @@ pub(crate) fn check_write(directory: &Path) -> io::Result<()> {
 }
 
 /// Whether the file system of `path` lets nobody run programs.
-pub(crate) fn forbids_programs(path: &Path) -> bool {
-    statvfs(path).is_ok_and(|found| system::lets_nobody_run(found.f_flag))
+pub(crate) fn is_noexec(path: &Path) -> bool {
+    statvfs(path).is_ok_and(|found| system::has_noexec_flag(found.f_flag))
 }
 
 /// What the system said about `path`, why, and what helps, as far as users and file systems explain it. Every message about
 /// a file gets its cause here.
-pub(crate) fn reason(path: &Path, error: &io::Error) -> String {
+pub(crate) fn explain(path: &Path, error: &io::Error) -> String {
     let why = match errno(error) {
-        Some(Errno::ACCESS) => refused_by(path),
-        Some(Errno::NOSPC) => Some(no_room(path).to_owned()),
+        Some(Errno::ACCESS) => explain_denial(path),
+        Some(Errno::NOSPC) => Some(explain_no_space(path).to_owned()),
         Some(errno) => explanation(errno).map(str::to_owned),
         None => None,
     };
@@ -222,12 +222,12 @@ fn explanation(errno: Errno) -> Option<&'static str> {
 }
 
 /// So few files have no room for what takes several. What was made before one of them failed is gone again by now.
-const FEW_FILES: u64 = 16;
+const MIN_FREE_INODES: u64 = 16;
 
 /// Why the file system of `path` takes no more.
-fn no_room(path: &Path) -> &'static str {
-    let found = path.ancestors().find_map(|place| room(place).ok());
-    if found.and_then(|found| found.files).is_some_and(|files| files < FEW_FILES) {
+fn explain_no_space(path: &Path) -> &'static str {
+    let found = path.ancestors().find_map(|ancestor| free_space(ancestor).ok());
+    if found.and_then(|found| found.inodes).is_some_and(|inodes| inodes < MIN_FREE_INODES) {
         // Most tools show only the free space.
         "the file system has no inodes left, so there is no room for more files, whatever space is free; remove files there (`df -i` counts them)"
     } else {
@@ -236,23 +236,23 @@ fn no_room(path: &Path) -> &'static str {
 }
 
 /// The file or directory that keeps this process from `path`, its owner and its mode.
-fn refused_by(path: &Path) -> Option<String> {
+fn explain_denial(path: &Path) -> Option<String> {
     // To remove or rename a file, one must write in its directory.
-    let mut places = path.ancestors().filter(|place| place.exists());
-    let first = places.next()?;
-    let refuses = |place: &&Path| access(*place, Access::WRITE_OK).is_err();
-    let place = [first].into_iter().chain(places.next()).find(refuses).unwrap_or(first);
-    let found = fs::metadata(place).ok()?;
-    let (user, place, mode) = (user_name(geteuid().as_raw()), place.display(), found.mode() & 0o7777);
+    let mut entries = path.ancestors().filter(|entry| entry.exists());
+    let first = entries.next()?;
+    let refuses = |entry: &&Path| access(*entry, Access::WRITE_OK).is_err();
+    let entry = [first].into_iter().chain(entries.next()).find(refuses).unwrap_or(first);
+    let found = fs::metadata(entry).ok()?;
+    let (user, entry, mode) = (user_name(geteuid().as_raw()), entry.display(), found.mode() & 0o7777);
     if is_root() {
         return Some(format!(
-            "modes do not stop root, so SELinux, AppArmor, a container or the server of a network share forbids it; '{place}' has mode {mode:04o}"
+            "modes do not stop root, so SELinux, AppArmor, a container or the server of a network share forbids it; '{entry}' has mode {mode:04o}"
         ));
     }
     let hidden = if mode == 0 { "; the systemd unit of the node hides it with ProtectHome=" } else { "" };
     let owner = user_name(found.uid());
     Some(format!(
-        "user '{user}' has no right to it; '{place}' belongs to user '{owner}' and has mode {mode:04o}{hidden}"
+        "user '{user}' has no right to it; '{entry}' belongs to user '{owner}' and has mode {mode:04o}{hidden}"
     ))
 }
 
@@ -265,7 +265,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// A user without an entry in `/etc/passwd`.
-    const SOMEBODY: u32 = 54_321;
+    const OTHER_UID: u32 = 54_321;
 
     /// Whether a test can work as several users.
     pub(crate) fn has_users() -> bool {
@@ -276,9 +276,9 @@ pub(crate) mod tests {
     }
 
     /// A file system that takes few files and directories.
-    pub(crate) struct FewFiles(tempfile::TempDir);
+    pub(crate) struct FewInodes(tempfile::TempDir);
 
-    impl FewFiles {
+    impl FewInodes {
         /// `None`, and a word about it, where nothing can be mounted.
         pub(crate) fn mount(inodes: u32) -> Option<Self> {
             let at = tempfile::tempdir().expect("a directory");
@@ -302,16 +302,16 @@ pub(crate) mod tests {
         }
     }
 
-    impl Drop for FewFiles {
+    impl Drop for FewInodes {
         fn drop(&mut self) {
             let _ = Command::new("umount").arg("-l").arg(self.path()).output();
         }
     }
 
-    pub(crate) fn directory_of_somebody() -> tempfile::TempDir {
+    pub(crate) fn other_users_directory() -> tempfile::TempDir {
         let directory = tempfile::tempdir().expect("a directory");
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).expect("writable");
-        chown(directory.path(), Some(SOMEBODY), Some(SOMEBODY)).expect("root may");
+        chown(directory.path(), Some(OTHER_UID), Some(OTHER_UID)).expect("root may");
         directory
     }
 
@@ -320,11 +320,11 @@ pub(crate) mod tests {
         if !has_users() {
             return;
         }
-        let directory = directory_of_somebody();
+        let directory = other_users_directory();
         let file = directory.path().join("file");
         as_owner(directory.path(), || fs::write(&file, "x").expect("the owner may write"));
         let found = fs::metadata(&file).expect("written");
-        assert_eq!((found.uid(), found.gid()), (SOMEBODY, SOMEBODY));
+        assert_eq!((found.uid(), found.gid()), (OTHER_UID, OTHER_UID));
         assert!(is_root(), "the rest of the command is root's");
     }
 
@@ -333,21 +333,21 @@ pub(crate) mod tests {
         if !has_users() {
             return;
         }
-        let directory = directory_of_somebody();
+        let directory = other_users_directory();
         let data_dir = directory.path();
         as_owner(data_dir, || fs::create_dir(data_dir.join("metadata")).expect("the owner may write"));
         fs::write(data_dir.join("updraft.toml"), "").expect("writable");
-        assert_eq!(strangers(data_dir), None, "the configuration may be root's");
+        assert_eq!(foreign_files(data_dir), None, "the configuration may be root's");
         fs::write(data_dir.join("metadata/x"), "").expect("writable");
-        assert_eq!(strangers(data_dir), Some(("root".to_owned(), 1)));
+        assert_eq!(foreign_files(data_dir), Some(("root".to_owned(), 1)));
     }
 
     #[test]
-    fn a_user_makes_no_file_of_root_the_database_that_says_whose_his_directory_is() {
+    fn a_user_cannot_pass_off_a_file_of_root_as_the_database() {
         if !has_users() {
             return;
         }
-        let directory = directory_of_somebody();
+        let directory = other_users_directory();
         let (settings, database) = (directory.path().join("updraft.toml"), directory.path().join("state.db"));
         fs::write(&settings, "# written by root, as the guides say\n").expect("writable");
         as_owner(directory.path(), || fs::rename(&settings, &database)).expect("it is his directory");
@@ -357,7 +357,7 @@ pub(crate) mod tests {
         std::os::unix::fs::symlink("/etc/passwd", &database).expect("writable");
         assert_eq!(owner().as_deref(), Some("54321"));
         fs::remove_file(&database).expect("writable");
-        fs::write(&database, [&DATABASE[..], &[0; 100]].concat()).expect("writable");
+        fs::write(&database, [&SQLITE_MAGIC[..], &[0; 100]].concat()).expect("writable");
         assert_eq!(owner(), None, "a node of root runs here");
     }
 
@@ -370,16 +370,16 @@ pub(crate) mod tests {
             (Errno::NOSPC, "free some space there"),
             (Errno::MFILE, "LimitNOFILE="),
         ] {
-            let text = reason(Path::new("/srv/nowhere"), &errno.into());
+            let text = explain(Path::new("/srv/nowhere"), &errno.into());
             assert!(text.contains(cause), "{text}");
         }
     }
 
     #[test]
     fn a_disk_without_inodes_is_not_called_full() {
-        let Some(disk) = FewFiles::mount(8) else { return };
+        let Some(disk) = FewInodes::mount(8) else { return };
         let full = disk.use_up();
-        let said = || reason(&disk.path().join("new"), &full);
+        let said = || explain(&disk.path().join("new"), &full);
         assert!(said().contains("no inodes left"), "{}", said());
         // As a download does with what it made before it failed.
         fs::remove_file(disk.path().join("file-0")).expect("there");
@@ -391,12 +391,12 @@ pub(crate) mod tests {
         if !has_users() {
             return;
         }
-        let (directory, theirs) = (directory_of_somebody(), tempfile::tempdir().expect("a directory"));
+        let (directory, theirs) = (other_users_directory(), tempfile::tempdir().expect("a directory"));
         fs::set_permissions(theirs.path(), fs::Permissions::from_mode(0o700)).expect("writable");
         let secret = theirs.path().join("key.pem");
-        let text = as_owner(directory.path(), || reason(&secret, &fs::read(&secret).expect_err("not theirs")));
+        let text = as_owner(directory.path(), || explain(&secret, &fs::read(&secret).expect_err("not theirs")));
         let expected = format!(
-            "Permission denied (os error 13): user '{SOMEBODY}' has no right to it; '{}' belongs to user 'root' and has mode 0700",
+            "Permission denied (os error 13): user '{OTHER_UID}' has no right to it; '{}' belongs to user 'root' and has mode 0700",
             theirs.path().display()
         );
         assert_eq!(text, expected);

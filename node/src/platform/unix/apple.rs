@@ -28,7 +28,7 @@ pub(super) fn make_fifo(_: BorrowedFd<'_>, _: &[u8]) -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }
 
-pub(super) fn lets_nobody_run(_: StatVfsMountFlags) -> bool {
+pub(super) fn has_noexec_flag(_: StatVfsMountFlags) -> bool {
     false
 }
 
@@ -37,12 +37,12 @@ pub(super) fn mode(bits: u32) -> Mode {
     Mode::from_raw_mode(u16::try_from(bits).unwrap_or_default())
 }
 
-pub(super) fn mode_and_disk(stat: &Stat) -> (u32, u64) {
+pub(super) fn mode_and_device(stat: &Stat) -> (u32, u64) {
     (stat.st_mode.into(), stat.st_dev.cast_unsigned().into())
 }
 
 /// Nobody can tell what is in memory.
-pub(super) fn read_memory(_: &File, _: &mut [u8], _: u64) -> Result<usize, Errno> {
+pub(super) fn read_cached(_: &File, _: &mut [u8], _: u64) -> Result<usize, Errno> {
     Err(Errno::AGAIN)
 }
 
@@ -51,20 +51,20 @@ pub(super) fn become_user(_: Uid, _: Gid) -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }
 
-pub(crate) fn own_program() -> PathBuf {
+pub(crate) fn own_executable() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| "updraft".into())
 }
 
-pub(super) fn end_with_parent() -> Result<(), Errno> {
+pub(super) fn die_with_parent() -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }
 
 /// The system gives it up by itself, later.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
-pub(crate) fn give_up_after(_: &socket2::Socket, _: Duration) -> io::Result<()> {
+pub(crate) fn set_user_timeout(_: &socket2::Socket, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn address_of(_: &[u8]) -> io::Result<SocketAddr> {
+pub(super) fn abstract_address(_: &[u8]) -> io::Result<SocketAddr> {
     Err(io::ErrorKind::Unsupported.into())
 }

@@ -7,13 +7,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// What is asked for at most. More serves no node, and loops over all descriptors in programs that are
 /// started from here would take long.
-const WANTED: u64 = 65_536;
+const MAX_DESCRIPTORS: u64 = 65_536;
 
 /// Raises the limit on open descriptors as far as the system allows without privileges, at most to what a
 /// node can use. Returns the limit that is in force then; a limit that was higher stays.
 pub fn raise_limit() -> io::Result<u64> {
     let now = getrlimit(Resource::Nofile);
-    let wanted = now.maximum.map_or(WANTED, |most| most.min(WANTED));
+    let wanted = now.maximum.map_or(MAX_DESCRIPTORS, |hard| hard.min(MAX_DESCRIPTORS));
     let current = now.current.unwrap_or(u64::MAX);
     if current >= wanted {
         return Ok(current);

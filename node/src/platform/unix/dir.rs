@@ -1,7 +1,7 @@
 //! What lies below an open directory, whoever else writes there meanwhile.
 //!
 //! A path is one or more names separated by `/`. No link on the way is followed, nor one at the end: an error says that
-//! something led elsewhere ([`leads_elsewhere`]).
+//! something led elsewhere ([`is_path_escape`]).
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -14,12 +14,12 @@ use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 
 use super::beneath;
-use super::file::{Kind, Look, modified_at, sync_entries, without_times};
+use super::file::{FileKind, FileStat, ignore_unsupported, modified_at, sync_entries};
 use super::system;
-use crate::atomic::steps::{Step, tell};
+use crate::atomic::steps::{DiskStep, emit_step};
 
 /// Whether a name may have every character but `/`.
-pub(crate) const TAKES_ALL_NAMES: bool = true;
+pub(crate) const ALLOWS_ALL_NAMES: bool = true;
 
 /// An open directory.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Dir {
 }
 
 /// Whether something on a path below a directory leads out of it, or is no directory.
-pub(crate) fn leads_elsewhere(error: &io::Error) -> bool {
+pub(crate) fn is_path_escape(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::LOOP | Errno::NOTDIR | Errno::XDEV))
 }
 
@@ -47,7 +47,7 @@ impl Dir {
     }
 
     /// Opens the directory at `path`. A link is an error.
-    pub(crate) fn open_unlinked(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open_nofollow(path: &Path) -> io::Result<Self> {
         Self::open_with(path, OFlags::NOFOLLOW)
     }
 
@@ -110,7 +110,7 @@ impl Dir {
     /// Says when a symbolic link was modified, in seconds since 1970.
     pub(crate) fn set_link_modified(&self, path: &[u8], seconds: i64) -> io::Result<()> {
         let times = modified_at(seconds);
-        self.at(path, |parent, name| without_times(fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)))
+        self.at(path, |parent, name| ignore_unsupported(fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)))
     }
 
     /// Gives a file another name, `new` in `to`; false where the file system has no hard links, or no more for this file.
@@ -127,14 +127,14 @@ impl Dir {
     /// Moves what is at `path` to `new` in `to`, on the same file system. What is there is replaced.
     pub(crate) fn rename(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<()> {
         self.at_dir(path, |from, name| to.at(new, |to, new| fs::renameat(from, name, to, new)))?;
-        tell(|| Step::Rename { from: self.path.join(to_path(path)), to: to.path.join(to_path(new)) });
+        emit_step(|| DiskStep::Rename { from: self.path.join(to_path(path)), to: to.path.join(to_path(new)) });
         Ok(())
     }
 
     fn exchange(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<()> {
         let flags = RenameFlags::EXCHANGE;
         self.at_dir(path, |from, name| to.at(new, |to, new| fs::renameat_with(from, name, to, new, flags)))?;
-        tell(|| Step::Rename { from: self.path.join(to_path(path)), to: to.path.join(to_path(new)) });
+        emit_step(|| DiskStep::Rename { from: self.path.join(to_path(path)), to: to.path.join(to_path(new)) });
         Ok(())
     }
 
@@ -166,13 +166,13 @@ impl Dir {
     }
 
     /// Looks at what is at `path`.
-    pub(crate) fn look(&self, path: &[u8]) -> io::Result<Look> {
+    pub(crate) fn stat(&self, path: &[u8]) -> io::Result<FileStat> {
         let stat = self.at(path, |parent, name| fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW))?;
-        Ok(Look::from(&stat))
+        Ok(FileStat::from(&stat))
     }
 
     /// Makes the entries of the directory that `path` lies in survive a power cut.
-    pub(crate) fn sync_above(&self, path: &[u8]) -> io::Result<()> {
+    pub(crate) fn sync_parent(&self, path: &[u8]) -> io::Result<()> {
         match path.iter().rposition(|byte| *byte == b'/') {
             None => sync_entries(&self.file),
             Some(end) => sync_entries(&self.dir(&path[..end])?.file),
@@ -180,14 +180,14 @@ impl Dir {
     }
 
     /// The names in the directory, and what each is.
-    pub(crate) fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<(Vec<u8>, Kind)>> + '_> {
+    pub(crate) fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<(Vec<u8>, FileKind)>> + '_> {
         let entries = fs::Dir::read_from(&self.file)?
             .filter(|entry| !entry.as_ref().is_ok_and(|entry| matches!(entry.file_name().to_bytes(), b"." | b"..")));
         Ok(entries.map(|entry| {
             let entry = entry?;
             let name = entry.file_name().to_bytes().to_vec();
             let kind = match entry.file_type() {
-                FileType::Unknown => self.look(&name)?.kind,
+                FileType::Unknown => self.stat(&name)?.kind,
                 kind => kind.into(),
             };
             Ok((name, kind))

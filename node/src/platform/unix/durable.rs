@@ -17,42 +17,43 @@ use std::thread;
 use rustix::fs::fstatfs;
 
 use super::dir::Dir;
-use super::file::{Kind, sync_entries};
+use super::file::{FileKind, sync_entries};
 use super::system::sync_disk;
 use crate::lock::lock;
 
 /// `f_type` of ext2/3/4, XFS, Btrfs, F2FS, bcachefs, tmpfs and overlayfs.
-const SYNCFS_WORKS: [u64; 7] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0xCA45_1A4E, 0x0102_1994, 0x794C_7630];
+const SYNCFS_FILE_SYSTEMS: [u64; 7] =
+    [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0xCA45_1A4E, 0x0102_1994, 0x794C_7630];
 
 /// Files up to which a tree does not wait for other programs' data.
-const FEW_FILES: u64 = 1_000;
+const SYNCFS_THRESHOLD: u64 = 1_000;
 
 /// Directories in each other. Bounds the recursion; no archive has more.
 const MAX_DEPTH: usize = 128;
 
 /// Files that are synced at the same time.
-const AT_ONCE: usize = 16;
+const SYNC_THREADS: usize = 16;
 
 /// Returns once every file and directory below and at `root` is on stable storage. `files` is about how
 /// many there are.
 pub(crate) fn sync_tree(root: &Dir, files: u64) -> io::Result<()> {
-    if waits_for_others(files) && syncfs_works(root)? {
+    if prefers_syncfs(files) && syncfs_works(root)? {
         return Ok(sync_disk(root.file())?);
     }
     sync_each(root)
 }
 
-fn waits_for_others(files: u64) -> bool {
-    files > FEW_FILES
+fn prefers_syncfs(files: u64) -> bool {
+    files > SYNCFS_THRESHOLD
 }
 
 fn syncfs_works(root: &Dir) -> io::Result<bool> {
     let kind = fstatfs(root.file())?.f_type;
-    Ok(u64::try_from(kind).is_ok_and(|kind| SYNCFS_WORKS.contains(&kind)))
+    Ok(u64::try_from(kind).is_ok_and(|kind| SYNCFS_FILE_SYSTEMS.contains(&kind)))
 }
 
 fn sync_each(root: &Dir) -> io::Result<()> {
-    let (sender, receiver) = mpsc::sync_channel::<File>(AT_ONCE);
+    let (sender, receiver) = mpsc::sync_channel::<File>(SYNC_THREADS);
     let receiver = Mutex::new(receiver);
     let next = || lock(&receiver).recv();
     let sync = || {
@@ -67,11 +68,12 @@ fn sync_each(root: &Dir) -> io::Result<()> {
         let start = || thread::Builder::new().spawn_scoped(scope, sync);
         let mut threads = vec![start()?];
         // A container may have no more to give.
-        threads.extend((1..AT_ONCE).map_while(|_| start().ok()));
+        threads.extend((1..SYNC_THREADS).map_while(|_| start().ok()));
         let opened = open_each(root, 0, &sender);
         drop(sender);
-        let ended = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| Err(io::Error::other("panic"))));
-        ended.fold(opened, Result::and)
+        let results =
+            threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| Err(io::Error::other("panic"))));
+        results.fold(opened, Result::and)
     })
 }
 
@@ -80,16 +82,16 @@ fn open_each(directory: &Dir, depth: usize, sender: &mpsc::SyncSender<File>) -> 
     if depth > MAX_DEPTH {
         return Err(io::Error::other("the tree is deeper than any that was unpacked"));
     }
-    let hand_over = |file| sender.send(file).map_err(io::Error::other);
+    let send = |file| sender.send(file).map_err(io::Error::other);
     for entry in directory.entries()? {
         match entry? {
-            (name, Kind::Directory) => open_each(&directory.dir(&name)?, depth + 1, sender)?,
-            (name, Kind::File) => hand_over(directory.read(&name)?)?,
+            (name, FileKind::Directory) => open_each(&directory.dir(&name)?, depth + 1, sender)?,
+            (name, FileKind::File) => send(directory.read(&name)?)?,
             // A link lives in its directory.
             _ => {}
         }
     }
-    hand_over(directory.file().try_clone()?)
+    send(directory.file().try_clone()?)
 }
 
 #[cfg(test)]
@@ -113,7 +115,7 @@ mod tests {
 
     #[test]
     fn small_updates_do_not_wait_for_other_programs() {
-        assert!(!waits_for_others(12) && !waits_for_others(500));
+        assert!(!prefers_syncfs(12) && !prefers_syncfs(500));
     }
 
     #[test]

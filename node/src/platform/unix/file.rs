@@ -15,7 +15,7 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::system;
 use crate::platform::common::NS_PER_SECOND;
-pub(crate) use crate::platform::common::{Kind, Look, Room, WRITE_BYTES, bytes_below};
+pub(crate) use crate::platform::common::{FileKind, FileStat, FreeSpace, WRITE_CHUNK_BYTES, bytes_below};
 
 /// Moves a file or directory; removes a file; removes a directory and all that is in it, following no link.
 pub(crate) use std::fs::{remove_dir_all, remove_file, rename};
@@ -24,7 +24,7 @@ pub(crate) use std::os::unix::fs::FileExt;
 /// Makes a symbolic link.
 pub(crate) use std::os::unix::fs::symlink;
 
-impl From<FileType> for Kind {
+impl From<FileType> for FileKind {
     fn from(kind: FileType) -> Self {
         match kind {
             FileType::RegularFile => Self::File,
@@ -39,7 +39,7 @@ impl From<FileType> for Kind {
     }
 }
 
-impl Look {
+impl FileStat {
     /// Looks at what is at `path`. Follows no link at its end.
     pub(crate) fn at(path: &Path) -> io::Result<Self> {
         Ok(Self::from(&lstat(path)?))
@@ -51,9 +51,9 @@ impl Look {
     }
 }
 
-impl From<&Stat> for Look {
+impl From<&Stat> for FileStat {
     fn from(stat: &Stat) -> Self {
-        let (mode, disk) = system::mode_and_disk(stat);
+        let (mode, device) = system::mode_and_device(stat);
         Self {
             kind: FileType::from_raw_mode(stat.st_mode).into(),
             mode: mode & 0o7777,
@@ -61,14 +61,14 @@ impl From<&Stat> for Look {
             // The parts' types differ between machines; every one of them fits.
             modified_ns: i128::from(stat.st_mtime) * NS_PER_SECOND + i128::from(stat.st_mtime_nsec),
             changed_ns: i128::from(stat.st_ctime) * NS_PER_SECOND + i128::from(stat.st_ctime_nsec),
-            id: (disk, stat.st_ino),
-            is_linked: stat.st_nlink > 1,
+            id: (device, stat.st_ino),
+            has_hard_links: stat.st_nlink > 1,
         }
     }
 }
 
 /// Opens a file for reading. Waits for nobody: a pipe is open before it has a writer.
-pub(crate) fn open_at_once(path: &Path) -> io::Result<File> {
+pub(crate) fn open_nonblocking(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn create_private_dirs(path: &Path) -> io::Result<()> {
 }
 
 /// Makes a directory that everybody may enter and only the owner may write in, whatever the umask.
-pub(crate) fn create_open_dir(path: &Path) -> io::Result<()> {
+pub(crate) fn create_public_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o755).create(path)?;
     if fs::symlink_metadata(path)?.permissions().mode() & 0o777 == 0o755 {
         return Ok(());
@@ -108,13 +108,13 @@ pub(crate) fn copy_owner(from: &File, to: &File) {
 }
 
 /// When a file was made, if its file system says that.
-pub(crate) fn birth(path: &Path) -> Option<SystemTime> {
+pub(crate) fn birth_time(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).ok()?.created().ok()
 }
 
 /// Says when a file or directory was modified, in seconds since 1970. The time of the last access stays.
 pub(crate) fn set_modified(file: &File, seconds: i64) -> io::Result<()> {
-    Ok(without_times(futimens(file, &modified_at(seconds)))?)
+    Ok(ignore_unsupported(futimens(file, &modified_at(seconds)))?)
 }
 
 pub(super) fn modified_at(seconds: i64) -> Timestamps {
@@ -125,7 +125,7 @@ pub(super) fn modified_at(seconds: i64) -> Timestamps {
 }
 
 /// A program that only lacks its time runs: file systems that keep none are no reason to refuse it.
-pub(super) fn without_times(set: Result<(), Errno>) -> Result<(), Errno> {
+pub(super) fn ignore_unsupported(set: Result<(), Errno>) -> Result<(), Errno> {
     match set {
         Err(Errno::PERM | Errno::NOTSUP | Errno::NOSYS | Errno::INVAL) => Ok(()),
         set => set,
@@ -178,7 +178,7 @@ pub(crate) fn sync_entries(directory: impl AsFd) -> io::Result<()> {
 pub(crate) fn read_cached_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     const TMPFS: i128 = 0x0102_1994;
     let wanted = buffer.len();
-    match system::read_memory(file, buffer, offset) {
+    match system::read_cached(file, buffer, offset) {
         Ok(read) if read == wanted => Ok(()),
         Ok(_) => Err(io::ErrorKind::WouldBlock.into()),
         // It has no disk.
@@ -188,11 +188,11 @@ pub(crate) fn read_cached_at(file: &File, buffer: &mut [u8], offset: u64) -> io:
 }
 
 /// The room on the file system of `path`.
-pub(crate) fn room(path: &Path) -> io::Result<Room> {
+pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     let found = statvfs(path)?;
     // File systems that make inodes as needed report none at all.
-    let files = (found.f_files > 0).then_some(found.f_favail);
-    Ok(Room { bytes: found.f_bavail.saturating_mul(found.f_frsize), files })
+    let inodes = (found.f_files > 0).then_some(found.f_favail);
+    Ok(FreeSpace { bytes: found.f_bavail.saturating_mul(found.f_frsize), inodes })
 }
 
 /// Reserves the first `length` bytes of a file on its disk. Network file systems and sandboxes that cannot do that say so in

@@ -18,7 +18,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::mounts::{self, Location};
+use super::mounts::{self, DiskLocation};
 
 /// Where the kernel tells of processes.
 pub(super) const PROC: &str = "/proc";
@@ -40,23 +40,24 @@ pub(crate) fn in_use(directory: &Path, current: &Path) -> io::Result<BTreeMap<St
 
 fn in_use_by(processes: &Path, directory: &Path, current: &Path) -> io::Result<BTreeMap<String, u32>> {
     // The kernel names files by the path without links; people write it as they like.
-    let written = directory;
+    let as_given = directory;
     let directory = match fs::canonicalize(directory) {
         Ok(directory) => directory,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         Err(error) => return Err(error),
     };
-    let location = Location::of(&directory)?;
+    let location = DiskLocation::of(&directory)?;
     let links = [current.to_owned(), directory.with_file_name(current.file_name().unwrap_or_default())];
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(processes)? {
         let Ok(entry) = entry else { continue };
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
-        let (mut places, parts) = location.seen_in(&read_bounded(&entry.path().join("mountinfo")).unwrap_or_default());
-        places.extend([directory.clone(), written.to_owned()]);
+        let (mut prefixes, parts) =
+            location.seen_in(&read_bounded(&entry.path().join("mountinfo")).unwrap_or_default());
+        prefixes.extend([directory.clone(), as_given.to_owned()]);
         let mut uses_current = false;
         let mut note = |path: &Path| {
-            if let Some(name) = places.iter().find_map(|place| entry_of(place, path)) {
+            if let Some(name) = prefixes.iter().find_map(|prefix| entry_of(prefix, path)) {
                 found.entry(name).or_insert(pid);
             }
             uses_current |= links.iter().any(|link| path.starts_with(link));
@@ -113,7 +114,7 @@ fn read_process(process: &Path, note: &mut dyn FnMut(&Path)) {
         for line in maps.split(|byte| *byte == b'\n') {
             // The path is the last field, and the only one that has a slash.
             if let Some(at) = line.iter().position(|byte| *byte == b'/') {
-                note(&mounts::path(&line[at..]));
+                note(&mounts::unescape_path(&line[at..]));
             }
         }
     }
@@ -155,9 +156,9 @@ mod tests {
         scratch
     }
 
-    struct Killed(Child);
+    struct KillOnDrop(Child);
 
-    impl Drop for Killed {
+    impl Drop for KillOnDrop {
         fn drop(&mut self) {
             let _ = self.0.kill();
             let _ = self.0.wait();
@@ -168,11 +169,12 @@ mod tests {
     fn executables_open_files_and_working_directories_are_uses() {
         let releases = releases();
         let root = releases.path();
-        let runs = Killed(start(Command::new(root.join("runs/bin/sleep")).arg("600")).expect("it starts"));
-        let inside =
-            Killed(Command::new("sleep").arg("600").current_dir(root.join("inside/bin")).spawn().expect("it starts"));
+        let runs = KillOnDrop(start(Command::new(root.join("runs/bin/sleep")).arg("600")).expect("it starts"));
+        let inside = KillOnDrop(
+            Command::new("sleep").arg("600").current_dir(root.join("inside/bin")).spawn().expect("it starts"),
+        );
         let open = fs::File::open(root.join("open/file")).expect("readable");
-        let open = Killed(Command::new("sleep").arg("600").stdin(Stdio::from(open)).spawn().expect("it starts"));
+        let open = KillOnDrop(Command::new("sleep").arg("600").stdin(Stdio::from(open)).spawn().expect("it starts"));
         // `/proc` shows what a process runs a moment after it was started.
         let found = until("the start of the program", || {
             let found = in_use(root, &root.join("current")).expect("/proc is readable");
@@ -186,9 +188,9 @@ mod tests {
 
     /// A `/proc` made up here, of a machine that started a thousand seconds ago, beside an install directory
     /// with the release `1-a` that `current` points at.
-    struct Machine(tempfile::TempDir);
+    struct FakeProc(tempfile::TempDir);
 
-    impl Machine {
+    impl FakeProc {
         fn new() -> Self {
             let scratch = tempfile::tempdir().expect("a temporary directory");
             fs::create_dir_all(scratch.path().join("app/releases/1-a")).expect("writable");
@@ -213,7 +215,7 @@ mod tests {
         }
 
         /// Process 7 of another user, which names `path` and began so many ticks after the start of the machine.
-        fn stranger(&self, path: &Path, ticks: u64) {
+        fn foreign_process(&self, path: &Path, ticks: u64) {
             let process = self.process();
             fs::remove_file(process.join("exe")).expect("writable");
             // It cannot be read as a link, not even by root.
@@ -239,20 +241,20 @@ mod tests {
         let links: [&dyn Fn(&Path) -> PathBuf; 4] =
             [&|of| of.join("exe"), &|of| of.join("cwd"), &|of| of.join("root"), &|of| of.join("fd/3")];
         for link in links {
-            let machine = Machine::new();
+            let machine = FakeProc::new();
             let link = link(&machine.process());
             assert!(machine.in_use().expect("readable").is_empty());
             let _ = fs::remove_file(&link);
             symlink(machine.app("releases/1-a/bin/x"), &link).expect("writable");
             machine.assert_used();
         }
-        let machine = Machine::new();
+        let machine = FakeProc::new();
         let process = machine.process();
         let path = machine.app("releases/1-a/run.py");
         fs::write(process.join("cmdline"), [b"python\0", path.as_os_str().as_bytes(), b"\0"].concat())
             .expect("writable");
         machine.assert_used();
-        let machine = Machine::new();
+        let machine = FakeProc::new();
         let process = machine.process();
         let path = machine.app("releases/1-a/lib/x.so");
         let maps = format!("7f00-7f01 rw-p 00000000 00:00 0\n7f01-7f02 r-xp 00000000 08:01 9    {}\n", path.display());
@@ -262,11 +264,12 @@ mod tests {
 
     #[test]
     fn a_container_uses_what_it_shows_and_what_it_runs_at_its_own_path() {
-        for (mounted, place, runs) in [("releases/1-a", "/html", "/bin/nginx"), ("", "/srv", "/srv/releases/1-a/run")] {
-            let machine = Machine::new();
+        for (mounted, prefix, runs) in [("releases/1-a", "/html", "/bin/nginx"), ("", "/srv", "/srv/releases/1-a/run")]
+        {
+            let machine = FakeProc::new();
             let process = machine.process();
             let list = fs::read(format!("{PROC}/self/mountinfo")).expect("readable");
-            let line = Location::of(&machine.app(mounted)).expect("readable").as_mounted_at(place);
+            let line = DiskLocation::of(&machine.app(mounted)).expect("readable").as_mounted_at(prefix);
             fs::write(process.join("mountinfo"), [&list[..], line.as_bytes()].concat()).expect("writable");
             fs::remove_file(process.join("exe")).expect("there");
             symlink(runs, process.join("exe")).expect("writable");
@@ -276,7 +279,7 @@ mod tests {
 
     #[test]
     fn whoever_names_a_release_by_a_path_with_links_uses_it() {
-        let machine = Machine::new();
+        let machine = FakeProc::new();
         let process = machine.process();
         symlink(machine.app(""), machine.0.path().join("link")).expect("writable");
         let path = machine.0.path().join("link/releases/1-a/run");
@@ -287,9 +290,9 @@ mod tests {
     }
 
     #[test]
-    fn nobody_knows_what_a_stranger_runs_that_was_started_before_the_link_moved() {
-        let machine = Machine::new();
-        machine.stranger(&machine.app("current/bin/run"), 99_000);
+    fn the_release_of_a_foreign_process_older_than_the_link_is_unknown() {
+        let machine = FakeProc::new();
+        machine.foreign_process(&machine.app("current/bin/run"), 99_000);
         let error = machine.in_use().expect_err("it may be any release").to_string();
         assert!(error.contains("process 7"), "{error}");
         // As nobody can tell when it began.
@@ -298,17 +301,17 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_that_was_started_after_the_link_moved_runs_what_is_current() {
-        let machine = Machine::new();
+    fn a_foreign_process_newer_than_the_link_runs_the_current_release() {
+        let machine = FakeProc::new();
         // A hundred ticks a second: it begins ten seconds from now.
-        machine.stranger(&machine.app("current/bin/run"), 101_000);
+        machine.foreign_process(&machine.app("current/bin/run"), 101_000);
         assert!(machine.in_use().expect("it is known").is_empty());
     }
 
     #[test]
-    fn a_stranger_from_elsewhere_keeps_nothing() {
-        let machine = Machine::new();
-        machine.stranger(&machine.app("currently/bin/run"), 99_000);
+    fn an_unrelated_foreign_process_retains_nothing() {
+        let machine = FakeProc::new();
+        machine.foreign_process(&machine.app("currently/bin/run"), 99_000);
         assert!(machine.in_use().expect("it is known").is_empty());
     }
 
@@ -322,8 +325,8 @@ mod tests {
     #[test]
     fn paths_of_mappings_are_taken_by_their_first_name_below() {
         let root = Path::new("/app/releases");
-        assert_eq!(entry_of(root, &mounts::path(b"/app/releases/1.0-ab/lib/x.so")), Some("1.0-ab".to_owned()));
-        assert_eq!(entry_of(root, &mounts::path(b"/app/releases/a\\012b/x")), Some("a\nb".to_owned()));
+        assert_eq!(entry_of(root, &mounts::unescape_path(b"/app/releases/1.0-ab/lib/x.so")), Some("1.0-ab".to_owned()));
+        assert_eq!(entry_of(root, &mounts::unescape_path(b"/app/releases/a\\012b/x")), Some("a\nb".to_owned()));
         assert_eq!(entry_of(root, Path::new("/app/releases/1.0-ab (deleted)")), Some("1.0-ab".to_owned()));
         assert_eq!(entry_of(root, Path::new("/app/releases-old/1.0-ab/x")), None);
         assert_eq!(entry_of(root, Path::new("/app/releases")), None);

@@ -12,13 +12,13 @@ use std::time::Duration;
 use super::in_use::{PROC, entry_of, read_bounded};
 
 /// How often the variables of a process are read if there are none.
-const TRIES: u32 = 10;
+const MAX_TRIES: u32 = 10;
 /// Time between two tries.
-const PAUSE: Duration = Duration::from_millis(2);
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// A process that was started for an install directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Running {
+pub(crate) struct RunningProcess {
     pub pid: u32,
     /// The tree below `releases/` that its program is in, if it is in one.
     pub tree: Option<String>,
@@ -26,27 +26,27 @@ pub(crate) struct Running {
 
 /// The processes that were started for the install directory `root` and still run, without this one. `variable` names
 /// the directory to them.
-pub(crate) fn left_running(root: &Path, variable: &str) -> Vec<Running> {
+pub(crate) fn left_running(root: &Path, variable: &str) -> Vec<RunningProcess> {
     let mark = [variable.as_bytes(), b"=", root.as_os_str().as_bytes()].concat();
     let releases = fs::canonicalize(root.join("releases")).ok();
-    let look = |entry: fs::DirEntry| {
+    let inspect = |entry: fs::DirEntry| {
         let pid = entry.file_name().to_str()?.parse().ok().filter(|pid| *pid != std::process::id())?;
         let program = fs::read_link(entry.path().join("exe")).ok()?;
         let tree = releases.as_ref().and_then(|releases| entry_of(releases, &program));
-        let is_marked = || variables(&entry.path()).split(|byte| *byte == 0).any(|variable| variable == mark);
-        (tree.is_some() || is_marked()).then_some(Running { pid, tree })
+        let is_marked = || environment(&entry.path()).split(|byte| *byte == 0).any(|variable| variable == mark);
+        (tree.is_some() || is_marked()).then_some(RunningProcess { pid, tree })
     };
-    fs::read_dir(PROC).into_iter().flatten().flatten().filter_map(look).collect()
+    fs::read_dir(PROC).into_iter().flatten().flatten().filter_map(inspect).collect()
 }
 
 /// The variables of a process. They read as empty for a moment while it replaces its program by another.
-fn variables(process: &Path) -> Vec<u8> {
-    for _ in 0..TRIES {
+fn environment(process: &Path) -> Vec<u8> {
+    for _ in 0..MAX_TRIES {
         let found = read_bounded(&process.join("environ")).unwrap_or_default();
         if !found.is_empty() {
             return found;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     }
     Vec::new()
 }
@@ -62,7 +62,7 @@ mod tests {
 
     /// Waits until this is what runs: `/proc` shows the program and the variables of a process a moment after it was
     /// started.
-    fn until_running(root: &Path, expected: &Running) {
+    fn until_running(root: &Path, expected: &RunningProcess) {
         until("the start of a program", || {
             (left_running(root, VARIABLE) == std::slice::from_ref(expected)).then_some(())
         });
@@ -75,7 +75,7 @@ mod tests {
         fs::create_dir_all(program.parent().expect("it has one")).expect("writable");
         fs::copy("/bin/sleep", &program).expect("a program");
         let mut process = start(Command::new(&program).arg("600").current_dir("/")).expect("it starts");
-        until_running(scratch.path(), &Running { pid: process.id(), tree: Some("1.0.0-aa".to_owned()) });
+        until_running(scratch.path(), &RunningProcess { pid: process.id(), tree: Some("1.0.0-aa".to_owned()) });
         process.kill().expect("it runs");
         process.wait().expect("it was killed");
     }
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(left_running(root, VARIABLE), []);
         let mut process =
             Command::new("sleep").arg("600").env(VARIABLE, root).current_dir("/").spawn().expect("it starts");
-        until_running(root, &Running { pid: process.id(), tree: None });
+        until_running(root, &RunningProcess { pid: process.id(), tree: None });
         assert_eq!(left_running(&root.join("other"), VARIABLE), []);
         process.kill().expect("it runs");
         let ended =

@@ -5,14 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::file::symlink;
-use crate::atomic::steps::{Step, tell};
-use crate::atomic::{parent_of, put_in_place, with_temp_name};
+use crate::atomic::steps::{DiskStep, emit_step};
+use crate::atomic::{parent_of, persist, with_temp_name};
 
 /// Makes `link` lead to `target`, whatever it led to. At every moment it leads to the old target or the new one.
 pub(crate) fn replace(link: &Path, target: &Path) -> io::Result<()> {
     let ((), temp) = with_temp_name(parent_of(link), |name| symlink(target, name))?;
-    tell(|| Step::Symlink { path: temp.to_path_buf(), target: target.into() });
-    put_in_place(temp, link)
+    emit_step(|| DiskStep::Symlink { path: temp.to_path_buf(), target: target.into() });
+    persist(temp, link)
 }
 
 /// Where `link` leads, from the directory that it is in. Fails where something else is.
@@ -31,7 +31,7 @@ pub(crate) fn remove(link: &Path) -> io::Result<()> {
 }
 
 /// Fails where such links cannot be made: tries it at `link`, and removes it.
-pub(crate) fn try_at(link: &Path) -> io::Result<()> {
+pub(crate) fn probe(link: &Path) -> io::Result<()> {
     match symlink("current", link) {
         // One that a crash left is as good.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),

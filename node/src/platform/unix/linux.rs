@@ -38,7 +38,7 @@ pub(super) fn make_fifo(parent: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno
     fs::mknodat(parent, name, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)
 }
 
-pub(super) fn lets_nobody_run(flags: StatVfsMountFlags) -> bool {
+pub(super) fn has_noexec_flag(flags: StatVfsMountFlags) -> bool {
     flags.contains(StatVfsMountFlags::NOEXEC)
 }
 
@@ -47,12 +47,12 @@ pub(super) fn mode(bits: u32) -> Mode {
 }
 
 /// The mode of a file, and the number of its disk.
-pub(super) fn mode_and_disk(stat: &Stat) -> (u32, u64) {
+pub(super) fn mode_and_device(stat: &Stat) -> (u32, u64) {
     (stat.st_mode, stat.st_dev)
 }
 
 /// Reads only what is in memory.
-pub(super) fn read_memory(file: &File, buffer: &mut [u8], offset: u64) -> Result<usize, Errno> {
+pub(super) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> Result<usize, Errno> {
     preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)
 }
 
@@ -64,22 +64,22 @@ pub(super) fn become_user(user: Uid, group: Gid) -> Result<(), Errno> {
 }
 
 /// What is running here, whatever has become of its name.
-pub(crate) fn own_program() -> PathBuf {
+pub(crate) fn own_executable() -> PathBuf {
     "/proc/self/exe".into()
 }
 
 /// Has the system end this process when the one ends that started it.
-pub(super) fn end_with_parent() -> Result<(), Errno> {
+pub(super) fn die_with_parent() -> Result<(), Errno> {
     // KILL, because the next parent may be there at once; whatever a node does bears that.
     set_parent_process_death_signal(Some(Signal::KILL))
 }
 
 /// A connection on which nothing that was sent arrives for this long is lost.
-pub(crate) fn give_up_after(socket: &socket2::Socket, limit: Duration) -> io::Result<()> {
-    socket.set_tcp_user_timeout(Some(limit))
+pub(crate) fn set_user_timeout(socket: &socket2::Socket, timeout: Duration) -> io::Result<()> {
+    socket.set_tcp_user_timeout(Some(timeout))
 }
 
 /// The address of a socket whose name the kernel keeps.
-pub(super) fn address_of(name: &[u8]) -> io::Result<SocketAddr> {
+pub(super) fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(name)
 }

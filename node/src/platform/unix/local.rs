@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::access::{check_write, is_full};
-pub(crate) use super::passing::{FileStream, ReceivedFiles, send};
+use super::access::{check_write, is_disk_full};
+pub(crate) use super::fd_passing::{FileStream, ReceivedFiles, send};
 use super::system;
 use crate::atomic::{parent_of, with_temp_name};
 
@@ -27,11 +27,11 @@ const SOCKET_NAME: &str = "control.sock";
 const SUN_PATH_BYTES: usize = 108;
 
 /// A node that starts, or whose socket somebody removed, makes its socket within this time.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two tries to connect.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Clients that may wait until the node accepts them.
-const MAX_WAITING: i32 = 128;
+const BACKLOG: i32 = 128;
 
 /// The control socket of the node in `data_dir`.
 pub(crate) fn socket_path(data_dir: &Path) -> PathBuf {
@@ -39,20 +39,22 @@ pub(crate) fn socket_path(data_dir: &Path) -> PathBuf {
 }
 
 /// Connects to the node in `data_dir`. Reading and writing fail if nothing happens for so long.
-pub(crate) fn connect(data_dir: &Path, silence: Duration) -> io::Result<Connection> {
+pub(crate) fn connect(data_dir: &Path, timeout: Duration) -> io::Result<Connection> {
     let began = Instant::now();
     let connection = loop {
         match with_usable_path(&socket_path(data_dir), |path| Connection::connect(path)) {
             Err(error)
-                if error.kind() == io::ErrorKind::NotFound && began.elapsed() < PATIENCE && is_locked(data_dir) =>
+                if error.kind() == io::ErrorKind::NotFound
+                    && began.elapsed() < CONNECT_TIMEOUT
+                    && is_locked(data_dir) =>
             {
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(RETRY_DELAY);
             }
             connected => break connected?,
         }
     };
-    connection.set_read_timeout(Some(silence))?;
-    connection.set_write_timeout(Some(silence))?;
+    connection.set_read_timeout(Some(timeout))?;
+    connection.set_write_timeout(Some(timeout))?;
     Ok(connection)
 }
 
@@ -64,12 +66,12 @@ pub(crate) fn is_locked(data_dir: &Path) -> bool {
 
 /// The node's end.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct ControlListener {
     listener: tokio::net::UnixListener,
     socket: PathBuf,
 }
 
-impl Listener {
+impl ControlListener {
     /// Binds the control socket of the node in `data_dir`, as [`bind`] does. Must be called within a tokio runtime.
     pub(crate) fn bind(data_dir: &Path) -> io::Result<Self> {
         let listener = bind(data_dir)?;
@@ -85,11 +87,11 @@ impl Listener {
 
     /// Makes the socket again if somebody removed it. Returns whether that was so.
     pub(crate) fn restore(&mut self) -> io::Result<bool> {
-        let is_there = self.socket.try_exists().unwrap_or(true);
-        if let Some(data_dir) = self.socket.parent().filter(|_| !is_there) {
+        let exists = self.socket.try_exists().unwrap_or(true);
+        if let Some(data_dir) = self.socket.parent().filter(|_| !exists) {
             *self = Self::bind(data_dir)?;
         }
-        Ok(!is_there)
+        Ok(!exists)
     }
 
     /// Stops listening, and removes the socket.
@@ -131,7 +133,7 @@ pub(crate) fn bind(data_dir: &Path) -> io::Result<UnixListener> {
 fn listen(path: &Path) -> io::Result<UnixListener> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     let bound = with_usable_path(path, |path| socket.bind(&SockAddr::unix(path)?));
-    bound.map_err(|error| without_sockets(parent_of(path), error))?;
+    bound.map_err(|error| explain_bind_error(parent_of(path), error))?;
     if let Err(error) = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)) {
         // Some network shares have fixed modes. To connect, a user needs the right to write.
         let is_private = std::fs::metadata(path)?.permissions().mode() & 0o022 == 0;
@@ -139,13 +141,13 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
             return Err(error);
         }
     }
-    socket.listen(MAX_WAITING)?;
+    socket.listen(BACKLOG)?;
     Ok(socket.into())
 }
 
 /// Why no socket can be made in a directory.
-fn without_sockets(directory: &Path, error: io::Error) -> io::Error {
-    if is_full(&error) || check_write(directory).is_err() {
+fn explain_bind_error(directory: &Path, error: io::Error) -> io::Error {
+    if is_disk_full(&error) || check_write(directory).is_err() {
         return error;
     }
     let why = "the file system has no sockets, as folders that a virtual machine or a container shares with its host; use a data directory on a disk of its own";
@@ -175,12 +177,12 @@ mod tests {
     use super::*;
     use std::io::{Read as _, Write as _};
 
-    use crate::platform::access::tests::FewFiles;
+    use crate::platform::access::tests::FewInodes;
 
-    const SILENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn greets(data_dir: &Path, listener: &UnixListener) {
-        let mut client = connect(data_dir, SILENCE).expect("connects");
+        let mut client = connect(data_dir, TIMEOUT).expect("connects");
         let (mut server, _) = listener.accept().expect("accepts");
         server.write_all(b"hello").expect("writes");
         drop(server);
@@ -203,7 +205,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         drop(bind(dir.path()).expect("binds"));
         assert!(socket_path(dir.path()).exists(), "a dropped listener leaves its socket, as a killed node does");
-        assert_eq!(connect(dir.path(), SILENCE).expect_err("nobody listens").kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(connect(dir.path(), TIMEOUT).expect_err("nobody listens").kind(), io::ErrorKind::ConnectionRefused);
         let listener = bind(dir.path()).expect("binds again");
         greets(dir.path(), &listener);
     }
@@ -211,11 +213,11 @@ mod tests {
     #[tokio::test]
     async fn a_socket_that_somebody_removed_is_made_again() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut listener = Listener::bind(dir.path()).expect("binds");
+        let mut listener = ControlListener::bind(dir.path()).expect("binds");
         assert!(!listener.restore().expect("it is there"));
         std::fs::remove_file(socket_path(dir.path())).expect("removed");
         assert!(listener.restore().expect("binds again"));
-        connect(dir.path(), SILENCE).expect("connects");
+        connect(dir.path(), TIMEOUT).expect("connects");
     }
 
     #[test]
@@ -224,22 +226,22 @@ mod tests {
         let lock = File::create(dir.path().join("lock")).expect("created");
         lock.lock().expect("nobody has it");
         let path = dir.path().to_owned();
-        let client = std::thread::spawn(move || connect(&path, SILENCE));
+        let client = std::thread::spawn(move || connect(&path, TIMEOUT));
         let listener = bind(dir.path()).expect("binds");
         client.join().expect("no panic").expect("connects");
         drop(listener);
     }
 
     #[test]
-    fn a_disk_that_takes_no_more_files_has_the_place_of_the_old_socket() {
-        let Some(disk) = FewFiles::mount(8) else { return };
+    fn a_disk_without_free_inodes_reuses_that_of_the_old_socket() {
+        let Some(disk) = FewInodes::mount(8) else { return };
         drop(bind(disk.path()).expect("binds"));
         disk.use_up();
         bind(disk.path()).expect("binds again");
     }
 
     #[test]
-    fn a_file_in_the_sockets_place_is_left_alone() {
+    fn a_file_at_the_sockets_path_is_left_alone() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(socket_path(dir.path()), b"precious").expect("writes");
         assert_eq!(bind(dir.path()).expect_err("in the way").kind(), io::ErrorKind::AlreadyExists);
@@ -249,7 +251,7 @@ mod tests {
     #[test]
     fn a_file_system_without_sockets_is_named_and_a_full_one_is_not_blamed_for_that() {
         let dir = tempfile::tempdir().expect("a directory");
-        let said = |kind: io::ErrorKind| without_sockets(dir.path(), kind.into()).to_string();
+        let said = |kind: io::ErrorKind| explain_bind_error(dir.path(), kind.into()).to_string();
         assert!(said(io::ErrorKind::PermissionDenied).contains("has no sockets"));
         assert!(!said(io::ErrorKind::StorageFull).contains("has no sockets"));
     }

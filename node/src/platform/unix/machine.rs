@@ -13,20 +13,20 @@ pub(crate) fn host_name() -> Option<String> {
 
 /// A value that differs between machines and survives reboots; `None` where the system has none.
 pub(crate) fn id() -> Option<String> {
-    lasting_id(Path::new("/etc/machine-id"))
+    persistent_id(Path::new("/etc/machine-id"))
 }
 
 /// Where systemd cannot write the file, as on a read-only root, it mounts one there, with another id after each start.
-fn lasting_id(file: &Path) -> Option<String> {
-    let is_lasting = mounts::within(&mounts::all().ok()?, file).is_none();
-    fs::read_to_string(file).ok().filter(|_| is_lasting)
+fn persistent_id(file: &Path) -> Option<String> {
+    let is_persistent = mounts::within(&mounts::all().ok()?, file).is_none();
+    fs::read_to_string(file).ok().filter(|_| is_persistent)
 }
 
 /// Bytes of memory that this program can still get, on the machine and in its control groups. The system ends programs that
 /// take more, and this one may be the seed.
 pub(crate) fn free_memory() -> Option<u64> {
-    let facts = fs::read_to_string("/proc/meminfo").ok()?;
-    let free = facts.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
+    let stats = fs::read_to_string("/proc/meminfo").ok()?;
+    let free = stats.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
     let free = free.trim().parse::<u64>().ok()? * 1024;
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     Some(free_in_groups(&groups, Path::new("/sys/fs/cgroup")).map_or(free, |in_groups| in_groups.min(free)))
@@ -56,8 +56,8 @@ fn free_in_groups(groups: &str, mounted: &Path) -> Option<u64> {
 /// The same for one group. Its files are named, and what names in its statistics begin with.
 fn free_in_group(group: &Path, [limit, used, prefix]: [&str; 3]) -> Option<u64> {
     let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
-    let facts = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
-    let cached = facts.lines().filter_map(|line| {
+    let stats = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
+    let cached = stats.lines().filter_map(|line| {
         let (name, bytes) = line.strip_prefix(prefix)?.split_once(' ')?;
         if ["active_file", "inactive_file"].contains(&name) { bytes.parse::<u64>().ok() } else { None }
     });
@@ -70,10 +70,10 @@ fn free_in_group(group: &Path, [limit, used, prefix]: [&str; 3]) -> Option<u64> 
 const SERVICE_DATA_DIR: &str = "/var/lib/updraft";
 
 /// What helps somebody who finds no node of his own in `data_dir`, on a machine where the service has one.
-pub(crate) fn use_sudo(data_dir: &Path) -> Option<String> {
+pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);
     (is_own && Path::new(SERVICE_DATA_DIR).exists())
-        .then(|| format!("the node of this machine has its data in {SERVICE_DATA_DIR}: {}", access::BECOME_ROOT))
+        .then(|| format!("the node of this machine has its data in {SERVICE_DATA_DIR}: {}", access::ELEVATION_ADVICE))
 }
 
 /// `/var/lib/updraft` for root, else `updraft` in the user's data directory (XDG).
@@ -99,13 +99,13 @@ mod tests {
         let [file, of_this_start] = ["machine-id", "other"].map(|name| scratch.path().join(name));
         fs::write(&file, "").expect("writable");
         fs::write(&of_this_start, "f00d\n").expect("writable");
-        assert_eq!(lasting_id(&of_this_start).as_deref(), Some("f00d\n"));
+        assert_eq!(persistent_id(&of_this_start).as_deref(), Some("f00d\n"));
         let mounted = Command::new("mount").arg("--bind").args([&of_this_start, &file]).output();
         if !mounted.is_ok_and(|output| output.status.success()) {
             let _ = writeln!(io::stderr(), "skipped: nothing can be mounted here");
             return;
         }
-        let found = lasting_id(&file);
+        let found = persistent_id(&file);
         let _ = Command::new("umount").arg("-l").arg(&file).output();
         assert_eq!(found, None);
     }

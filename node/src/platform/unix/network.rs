@@ -10,7 +10,7 @@ use std::path::Path;
 
 use nix::ifaddrs::getifaddrs;
 
-pub(crate) use super::system::give_up_after;
+pub(crate) use super::system::set_user_timeout;
 
 /// A route has a gateway (`RTF_GATEWAY`).
 const GATEWAY: u32 = 2;
@@ -19,7 +19,7 @@ const GATEWAY: u32 = 2;
 ///
 /// A new bridge has an address before it has a route.
 #[derive(Debug, Default)]
-struct Tables {
+struct NetworkTables {
     /// `/proc/net/route`: interface, destination, gateway, flags, ..., mask in the eighth column.
     routes_v4: String,
     /// `/proc/net/ipv6_route`: flags in the ninth column, then the interface.
@@ -41,7 +41,7 @@ fn hexadecimal(text: &str) -> Option<u32> {
     u32::from_str_radix(text, 16).ok()
 }
 
-impl Tables {
+impl NetworkTables {
     fn read() -> Self {
         let read = |name: &str| fs::read_to_string(Path::new("/proc/net").join(name)).unwrap_or_default();
         Self { routes_v4: read("route"), routes_v6: read("ipv6_route"), addresses: addresses().collect() }
@@ -88,7 +88,7 @@ fn is_virtual_bridge(interface: &str) -> bool {
 
 /// Whether an address of this machine belongs to a bridge for its containers or virtual machines.
 pub(crate) fn is_internal(ip: IpAddr) -> bool {
-    Tables::read().is_internal(ip, is_virtual_bridge)
+    NetworkTables::read().is_internal(ip, is_virtual_bridge)
 }
 
 /// Whether an interface has an address. The system may still let programs bind one that has just gone.
@@ -98,12 +98,12 @@ pub(crate) fn has_address(ip: IpAddr) -> bool {
 
 /// The router through which packets leave this machine's networks.
 pub(crate) fn router() -> Option<Ipv4Addr> {
-    Tables::read().router()
+    NetworkTables::read().router()
 }
 
 /// How somebody gets a port that the system refused to this node, if the port is the reason.
-pub(crate) fn free_port(port: &str, refusal: ErrorKind) -> Option<String> {
-    match refusal {
+pub(crate) fn port_advice(port: &str, error: ErrorKind) -> Option<String> {
+    match error {
         ErrorKind::AddrInUse => Some(format!(
             "another program uses port {port}, and `sudo ss -tulpn | grep :{port}` names it: stop it, and start this node again"
         )),
@@ -118,8 +118,8 @@ mod tests {
 
     /// A machine with a network card, a new `docker0` without a route, and a bridge `br0` that leads to the outside over
     /// IPv6.
-    fn machine() -> Tables {
-        Tables {
+    fn machine() -> NetworkTables {
+        NetworkTables {
             routes_v4: "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT\n\
                         eth0 00000000 010200C0 0003 0 0 0 00000000 0 0 0\n\
                         eth0 000200C0 00000000 0001 0 0 0 00FFFFFF 0 0 0\n"
@@ -153,18 +153,18 @@ mod tests {
             assert_eq!(machine.is_internal(ip.parse().expect("an address"), is_bridge), is_internal, "{ip}");
         }
         assert!(!machine.is_internal("172.17.0.1".parse().expect("an address"), |_| false), "it is no bridge");
-        assert!(!Tables::default().is_internal("172.17.0.1".parse().expect("an address"), is_bridge));
+        assert!(!NetworkTables::default().is_internal("172.17.0.1".parse().expect("an address"), is_bridge));
     }
 
     #[test]
-    fn the_system_tells_which_interface_has_an_address() {
-        assert_eq!(Tables::read().interface(Ipv4Addr::LOCALHOST.into()), Some("lo"));
+    fn the_interface_of_an_address_is_found() {
+        assert_eq!(NetworkTables::read().interface(Ipv4Addr::LOCALHOST.into()), Some("lo"));
     }
 
     #[test]
     #[cfg(target_endian = "little")]
     fn the_router_is_that_of_the_default_route() {
         assert_eq!(machine().router(), Some(Ipv4Addr::new(192, 0, 2, 1)));
-        assert_eq!(Tables::default().router(), None);
+        assert_eq!(NetworkTables::default().router(), None);
     }
 }

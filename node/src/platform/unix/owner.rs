@@ -15,20 +15,20 @@ use super::access::is_root;
 const MAX_LINKS: u32 = 40;
 
 /// Write permission of the group, and of everybody.
-const GROUP: u32 = 0o020;
-const EVERYBODY: u32 = 0o002;
+const GROUP_WRITE: u32 = 0o020;
+const WORLD_WRITE: u32 = 0o002;
 /// In a sticky directory only the owner of an entry can rename or remove it.
 const STICKY: u32 = 0o1000;
 
 /// The owner of files whose user does not exist in this user namespace.
-const NOBODY_HERE: u32 = 65_534;
+const OVERFLOW_UID: u32 = 65_534;
 
 /// A node that runs as root would write where another user can put links in its way.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{path} {problem}: a node that runs as root installs only where no other user can write; run `{command}`, choose another directory, or run the node as that user"
 )]
-pub struct OthersWrite {
+pub struct UnsafeDirectory {
     /// The directory, or one above it.
     path: PathBuf,
     /// Whose it is, or who may write.
@@ -38,25 +38,25 @@ pub struct OthersWrite {
 }
 
 /// Whether a path belongs to another user, or one may write there. Asked only if this process is root.
-pub(crate) fn others_write(path: &Path) -> io::Result<Option<OthersWrite>> {
-    if is_root() { Owners::system().find_others(path) } else { Ok(None) }
+pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>> {
+    if is_root() { TrustedOwners::system().find_unsafe(path) } else { Ok(None) }
 }
 
 /// The users who may own the directories on the way.
 #[derive(Debug, Clone, Copy)]
-struct Owners([u32; 2]);
+struct TrustedOwners([u32; 2]);
 
-impl Owners {
+impl TrustedOwners {
     fn system() -> Self {
         let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
         // In a user namespace the machine's own directories belong to nobody that exists here.
         let is_namespace = !map.is_empty() && !map.split_whitespace().eq(["0", "0", "4294967295"]);
-        Self([0, if is_namespace { NOBODY_HERE } else { 0 }])
+        Self([0, if is_namespace { OVERFLOW_UID } else { 0 }])
     }
 
     /// Follows `path` as the kernel does, as far as it exists.
-    fn find_others(self, path: &Path) -> io::Result<Option<OthersWrite>> {
-        let mut at = PathBuf::from("/");
+    fn find_unsafe(self, path: &Path) -> io::Result<Option<UnsafeDirectory>> {
+        let mut current = PathBuf::from("/");
         let mut names: Vec<PathBuf> = Vec::new();
         let push = |names: &mut Vec<PathBuf>, path: &Path| {
             names.extend(path.components().rev().map(|part| Path::new(part.as_os_str()).to_owned()));
@@ -66,39 +66,39 @@ impl Owners {
         while let Some(name) = names.pop() {
             match name.components().next() {
                 Some(Component::ParentDir) => {
-                    at.pop();
+                    current.pop();
                     continue;
                 }
                 Some(Component::CurDir) | None => continue,
-                Some(Component::RootDir) => at = PathBuf::from("/"),
-                _ => at.push(&name),
+                Some(Component::RootDir) => current = PathBuf::from("/"),
+                _ => current.push(&name),
             }
-            let found = match fs::symlink_metadata(&at) {
+            let found = match fs::symlink_metadata(&current) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
                 found => found?,
             };
             if !self.0.contains(&found.uid()) {
                 let (problem, command) =
-                    (format!("belongs to user {}", found.uid()), format!("chown root {}", at.display()));
-                return Ok(Some(OthersWrite { path: at, problem, command }));
+                    (format!("belongs to user {}", found.uid()), format!("chown root {}", current.display()));
+                return Ok(Some(UnsafeDirectory { path: current, problem, command }));
             }
             if found.is_symlink() {
                 links += 1;
                 if links > MAX_LINKS {
                     return Err(rustix::io::Errno::LOOP.into());
                 }
-                let target = fs::read_link(&at)?;
-                at.pop();
+                let target = fs::read_link(&current)?;
+                current.pop();
                 push(&mut names, &target);
                 continue;
             }
             // Root's own group is as good as root.
-            let others = if found.gid() == 0 { EVERYBODY } else { EVERYBODY | GROUP };
-            let is_on_the_way = !names.is_empty() && found.mode() & STICKY != 0;
-            if found.mode() & others != 0 && !is_on_the_way {
-                let command = format!("chmod go-w {}", at.display());
+            let others = if found.gid() == 0 { WORLD_WRITE } else { WORLD_WRITE | GROUP_WRITE };
+            let is_sticky_ancestor = !names.is_empty() && found.mode() & STICKY != 0;
+            if found.mode() & others != 0 && !is_sticky_ancestor {
+                let command = format!("chmod go-w {}", current.display());
                 let problem = "can be written by other users".to_owned();
-                return Ok(Some(OthersWrite { path: at, problem, command }));
+                return Ok(Some(UnsafeDirectory { path: current, problem, command }));
             }
         }
         Ok(None)
@@ -111,10 +111,10 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     /// A directory of this user, who plays root here.
-    fn place() -> (tempfile::TempDir, PathBuf, Owners) {
+    fn own_directory() -> (tempfile::TempDir, PathBuf, TrustedOwners) {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let root = fs::canonicalize(scratch.path()).expect("there");
-        let owners = Owners([0, fs::metadata(&root).expect("there").uid()]);
+        let owners = TrustedOwners([0, fs::metadata(&root).expect("there").uid()]);
         (scratch, root, owners)
     }
 
@@ -122,13 +122,13 @@ mod tests {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("our own");
     }
 
-    fn refusal(owners: Owners, path: &Path) -> Option<String> {
-        owners.find_others(path).expect("readable").map(|others| others.to_string())
+    fn refusal(owners: TrustedOwners, path: &Path) -> Option<String> {
+        owners.find_unsafe(path).expect("readable").map(|others| others.to_string())
     }
 
     #[test]
     fn a_directory_in_which_others_write_is_refused_with_what_repairs_it() {
-        let (_scratch, root, owners) = place();
+        let (_scratch, root, owners) = own_directory();
         let (app, inside) = (root.join("app"), root.join("app/releases"));
         fs::create_dir_all(&inside).expect("writable");
         for path in [&inside, &app] {
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_link_is_as_good_as_where_it_leads() {
-        let (_scratch, root, owners) = place();
+        let (_scratch, root, owners) = own_directory();
         fs::create_dir_all(root.join("open/app")).expect("writable");
         symlink("open", root.join("link")).expect("writable");
         symlink("loop", root.join("loop")).expect("writable");
@@ -155,18 +155,18 @@ mod tests {
         assert_eq!(refusal(owners, &root.join("link/app")), None, "nobody else writes there");
         set_mode(&root.join("open"), 0o777);
         assert!(refusal(owners, &root.join("link/app")).is_some_and(|text| text.contains("/open can be written")));
-        owners.find_others(&root.join("loop")).expect_err("it leads to itself");
+        owners.find_unsafe(&root.join("loop")).expect_err("it leads to itself");
     }
 
     #[test]
     fn what_belongs_to_another_user_is_refused() {
-        let (_scratch, root, owners) = place();
+        let (_scratch, root, owners) = own_directory();
         let other = if owners.0[1] == 0 {
             // Only root can give something away.
-            std::os::unix::fs::chown(&root, Some(NOBODY_HERE), None).expect("root may");
+            std::os::unix::fs::chown(&root, Some(OVERFLOW_UID), None).expect("root may");
             owners
         } else {
-            Owners([0, 0])
+            TrustedOwners([0, 0])
         };
         let refused = refusal(other, &root.join("app")).expect("it is refused");
         assert!(refused.contains(&format!("`chown root {}`", root.display())), "{refused}");

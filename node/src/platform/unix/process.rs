@@ -8,11 +8,11 @@ use std::process::ExitStatus;
 use rustix::process::{Pid, Signal, getppid, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
 
-use super::system::end_with_parent;
-pub(crate) use super::system::own_program;
+use super::system::die_with_parent;
+pub(crate) use super::system::own_executable;
 
 /// Where the program of a command is that runs in `directory`: the system finds it itself.
-pub(crate) fn program_in(_: &Path, program: &str) -> PathBuf {
+pub(crate) fn resolve_program(_: &Path, program: &str) -> PathBuf {
     program.into()
 }
 
@@ -21,9 +21,9 @@ pub(super) const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// A process and all that it starts. They are killed when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Group(Option<Pid>);
+pub(crate) struct ProcessGroup(Option<Pid>);
 
-impl Group {
+impl ProcessGroup {
     /// Starts a command as the first of a group of its own.
     pub(crate) fn start(command: &mut Command) -> io::Result<(Child, Self)> {
         let child = command.process_group(0).spawn()?;
@@ -32,7 +32,7 @@ impl Group {
     }
 
     /// Asks all of them to stop.
-    pub(crate) fn ask_to_stop(&self) {
+    pub(crate) fn terminate(&self) {
         self.signal(Signal::TERM);
     }
 
@@ -41,7 +41,7 @@ impl Group {
     }
 
     /// Leaves them running: they are their own affair.
-    pub(crate) fn release(mut self) {
+    pub(crate) fn detach(mut self) {
         self.0 = None;
     }
 
@@ -53,14 +53,14 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
 /// Whether somebody else ended a process, by a signal to it or to what its shell ran.
-pub(crate) fn was_told_to_end(status: ExitStatus) -> bool {
+pub(crate) fn was_terminated(status: ExitStatus) -> bool {
     let signal = status.signal().or_else(|| status.code()?.checked_sub(SHELL_SIGNAL_BASE));
     signal.is_some_and(|signal| {
         [Signal::HUP, Signal::INT, Signal::KILL, Signal::TERM].map(Signal::as_raw).contains(&signal)
@@ -68,7 +68,7 @@ pub(crate) fn was_told_to_end(status: ExitStatus) -> bool {
 }
 
 /// How a process ended, as the end of a sentence.
-pub(crate) fn how_it_ended(status: ExitStatus) -> String {
+pub(crate) fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("ended with status {code}"),
         (None, Some(signal)) => format!("was killed by signal {signal}"),
@@ -77,8 +77,8 @@ pub(crate) fn how_it_ended(status: ExitStatus) -> String {
 }
 
 /// From now on this process ends when `parent` does, which started it.
-pub(crate) fn end_with(parent: u32) -> io::Result<()> {
-    end_with_parent()?;
+pub(crate) fn exit_with_parent(parent: u32) -> io::Result<()> {
+    die_with_parent()?;
     if getppid().and_then(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok()) != Some(parent) {
         return Err(io::Error::other("it has ended"));
     }
@@ -86,17 +86,17 @@ pub(crate) fn end_with(parent: u32) -> io::Result<()> {
 }
 
 /// Runs another program in the place of this one. Returns only where that fails.
-pub(crate) fn become_program(program: &Path, arguments: &[String]) -> io::Error {
+pub(crate) fn exec_program(program: &Path, arguments: &[String]) -> io::Error {
     std::process::Command::new(program).args(arguments).exec()
 }
 
 /// Asks a process to read its configuration again.
-pub(crate) fn ask_to_reload(child: &Child) {
+pub(crate) fn request_reload(child: &Child) {
     signal(child, Signal::HUP);
 }
 
 /// Asks a process to stop.
-pub(crate) fn ask_to_stop(child: &Child) {
+pub(crate) fn request_stop(child: &Child) {
     signal(child, Signal::TERM);
 }
 

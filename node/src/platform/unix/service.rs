@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::system::address_of;
-use crate::platform::command::{Ended, Order, run};
+use super::system::abstract_address;
+use crate::platform::command::{CommandOutcome, CommandSpec, run};
 
 /// Where products go that are assigned to this machine, and the service that the package has for each.
 pub(crate) const APPS: &str = "/opt/apps";
@@ -20,13 +20,13 @@ pub(crate) const APP_DIRECTORY: &str = "/opt/apps/{product}";
 pub(crate) const APP_SERVICE: Option<&str> = Some("updraft-app@{product}.service");
 
 /// For questions, and for what is only asked of systemd.
-const SHORT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The least that is left for a question, however long the one before it took.
-const LEAST: Duration = Duration::from_secs(1);
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How `systemctl` begins to say that systemd was not reached, or took no job: the unit is unknown, masked or
 /// cannot be read, or whoever asks may not.
-const REFUSALS: [&str; 2] = ["Failed to restart ", "Failed to connect to "];
+const REFUSAL_PREFIXES: [&str; 2] = ["Failed to restart ", "Failed to connect to "];
 
 /// Names the socket on which a service says that it runs. What begins with `@` is no path but a name that the kernel
 /// keeps.
@@ -34,36 +34,36 @@ pub(crate) const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
 /// The line that counts.
 const READY: &[u8] = b"READY=1";
 
-async fn systemctl(arguments: &[&str], directory: &Path, limit: Duration) -> Ended {
+async fn systemctl(arguments: &[&str], directory: &Path, timeout: Duration) -> CommandOutcome {
     let command: Vec<String> = ["systemctl"].iter().chain(arguments).map(|&text| text.to_owned()).collect();
-    run(&Order { command: &command, directory, variables: &[], limit }).await
+    run(&CommandSpec { command: &command, directory, variables: &[], timeout }).await
 }
 
 /// Restarts a unit and waits for the job's end. Where this process runs in that unit it only asks for the
 /// restart: systemd ends this process, `systemctl` included, and goes on by itself. All of it ends within
 /// `limit`, but for the seconds in which a `systemctl` that hangs is ended: whoever waits gives it up soon after.
-pub(crate) async fn restart(unit: &str, directory: &Path, limit: Duration) -> Ended {
-    let deadline = Instant::now() + limit;
-    let left = || deadline.saturating_duration_since(Instant::now()).max(LEAST);
+pub(crate) async fn restart(unit: &str, directory: &Path, timeout: Duration) -> CommandOutcome {
+    let deadline = Instant::now() + timeout;
+    let remaining = || deadline.saturating_duration_since(Instant::now()).max(MIN_TIMEOUT);
     // A unit that crashed too often is not started again otherwise, not even with its old release. Where
     // there is nothing to reset that is no failure.
-    let _ = systemctl(&["reset-failed", "--", unit], directory, SHORT.min(limit / 2)).await;
+    let _ = systemctl(&["reset-failed", "--", unit], directory, QUERY_TIMEOUT.min(timeout / 2)).await;
     if !runs_in(unit) {
-        return systemctl(&["restart", "--", unit], directory, left()).await;
+        return systemctl(&["restart", "--", unit], directory, remaining()).await;
     }
-    let asked = systemctl(&["restart", "--no-block", "--", unit], directory, SHORT.min(left())).await;
-    if asked.result.is_ok() {
-        tokio::time::sleep(left()).await;
-        return Ended::failed(format!("systemd did not restart {unit}, in which this node runs"));
+    let outcome = systemctl(&["restart", "--no-block", "--", unit], directory, QUERY_TIMEOUT.min(remaining())).await;
+    if outcome.result.is_ok() {
+        tokio::time::sleep(remaining()).await;
+        return CommandOutcome::failed(format!("systemd did not restart {unit}, in which this node runs"));
     }
-    asked
+    outcome
 }
 
 /// Stops a unit and waits for the job's end. One that systemd does not know runs nowhere.
-pub(crate) async fn stop(unit: &str, directory: &Path, limit: Duration) -> Result<(), String> {
-    let Ended { result, output, .. } = systemctl(&["stop", "--", unit], directory, limit).await;
+pub(crate) async fn stop(unit: &str, directory: &Path, timeout: Duration) -> Result<(), String> {
+    let CommandOutcome { result, output, .. } = systemctl(&["stop", "--", unit], directory, timeout).await;
     // Else it stays in the list of those that failed, if it did.
-    let _ = systemctl(&["reset-failed", "--", unit], directory, SHORT).await;
+    let _ = systemctl(&["reset-failed", "--", unit], directory, QUERY_TIMEOUT).await;
     match result {
         Err(reason) if !output.contains(" not loaded") => Err(format!("{reason}: {}", output.trim())),
         _ => Ok(()),
@@ -72,23 +72,23 @@ pub(crate) async fn stop(unit: &str, directory: &Path, limit: Duration) -> Resul
 
 /// Why systemd took no job from this node, so that the unit is as it was; none where it did, and where nobody
 /// can tell. `systemctl` has one exit status for both.
-pub(crate) fn refusal(ended: &Ended) -> Option<String> {
-    let reason = ended.result.as_ref().err()?;
-    if !ended.was_begun {
+pub(crate) fn refusal(outcome: &CommandOutcome) -> Option<String> {
+    let reason = outcome.result.as_ref().err()?;
+    if !outcome.was_started {
         return Some(reason.clone());
     }
-    let is_refusal = |line: &&str| REFUSALS.iter().any(|refusal| line.starts_with(refusal));
-    ended.output.lines().map(str::trim).rfind(is_refusal).map(str::to_owned)
+    let is_refusal = |line: &&str| REFUSAL_PREFIXES.iter().any(|refusal| line.starts_with(refusal));
+    outcome.output.lines().map(str::trim).rfind(is_refusal).map(str::to_owned)
 }
 
 /// Whether a unit is active, and systemd has not had to restart it.
-pub(crate) async fn is_active(unit: &str, directory: &Path, limit: Duration) -> Ended {
-    let asked = systemctl(&["show", "--property=ActiveState,NRestarts", "--", unit], directory, limit).await;
-    if asked.result.is_err() {
-        return asked;
+pub(crate) async fn is_active(unit: &str, directory: &Path, timeout: Duration) -> CommandOutcome {
+    let outcome = systemctl(&["show", "--property=ActiveState,NRestarts", "--", unit], directory, timeout).await;
+    if outcome.result.is_err() {
+        return outcome;
     }
     let value =
-        |name: &str| asked.output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=').map(str::trim));
+        |name: &str| outcome.output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=').map(str::trim));
     let restarts: u64 = value("NRestarts").and_then(|text| text.parse().ok()).unwrap_or(0);
     let result = match value("ActiveState") {
         Some("active") if restarts == 0 => Ok(()),
@@ -96,28 +96,28 @@ pub(crate) async fn is_active(unit: &str, directory: &Path, limit: Duration) -> 
         Some(state) => Err(format!("{unit} is {state}")),
         None => Err(format!("systemd does not say how {unit} is")),
     };
-    Ended::new(result, String::new())
+    CommandOutcome::new(result, String::new())
 }
 
 /// Why systemd could not start a unit of this name; asks and changes nothing. Whether this user may start it is
 /// known once he tries.
-pub(crate) fn find_unit(unit: &str) -> Result<(), String> {
-    let asked = Command::new("systemctl").args(["show", "--property=LoadState", "--", unit]).output();
-    let answer = asked.map_err(|error| format!("'systemctl' cannot be run: {error}"))?;
-    let state = String::from_utf8_lossy(&answer.stdout);
+pub(crate) fn check_unit(unit: &str) -> Result<(), String> {
+    let outcome = Command::new("systemctl").args(["show", "--property=LoadState", "--", unit]).output();
+    let output = outcome.map_err(|error| format!("'systemctl' cannot be run: {error}"))?;
+    let state = String::from_utf8_lossy(&output.stdout);
     match state.lines().find_map(|line| line.strip_prefix("LoadState=")) {
         Some("loaded") => Ok(()),
         Some(state) => Err(format!("systemd says that {unit} is {state}")),
-        None => Err(format!("systemd cannot be asked: {}", String::from_utf8_lossy(&answer.stderr).trim())),
+        None => Err(format!("systemd cannot be asked: {}", String::from_utf8_lossy(&output.stderr).trim())),
     }
 }
 
 /// Whether this process runs in a unit of systemd.
 pub(crate) fn runs_in(unit: &str) -> bool {
-    std::fs::read_to_string("/proc/self/cgroup").is_ok_and(|groups| names(&groups, unit))
+    std::fs::read_to_string("/proc/self/cgroup").is_ok_and(|groups| cgroup_has_unit(&groups, unit))
 }
 
-fn names(groups: &str, unit: &str) -> bool {
+fn cgroup_has_unit(groups: &str, unit: &str) -> bool {
     groups.lines().filter_map(|line| line.splitn(3, ':').nth(2)).any(|path| path.split('/').any(|part| part == unit))
 }
 
@@ -149,15 +149,15 @@ pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
 }
 
 /// Where this program says what it does.
-pub(crate) fn log() -> Box<dyn io::Write + Send> {
+pub(crate) fn log_writer() -> Box<dyn io::Write + Send> {
     Box::new(io::stderr())
 }
 
 /// Tells the supervisor, if there is one, that this node runs, as `Type=notify` asks for it. That must never keep a node
 /// from running.
-pub(crate) fn ready() {
+pub(crate) fn notify_ready() {
     let Some(name) = std::env::var_os(NOTIFY_VARIABLE) else { return };
-    if let Err(error) = tell(&name) {
+    if let Err(error) = send_ready(&name) {
         tracing::warn!(%error, socket = %name.display(), "the supervisor cannot be told that this node runs");
     }
 }
@@ -167,9 +167,9 @@ pub(crate) fn adopt(command: &mut tokio::process::Command) {
     command.env_remove(NOTIFY_VARIABLE);
 }
 
-fn tell(name: &OsStr) -> io::Result<()> {
+fn send_ready(name: &OsStr) -> io::Result<()> {
     let address = match name.as_bytes() {
-        [b'@', name @ ..] => address_of(name)?,
+        [b'@', name @ ..] => abstract_address(name)?,
         path => SocketAddr::from_pathname(OsStr::from_bytes(path))?,
     };
     let socket = UnixDatagram::unbound()?;
@@ -182,12 +182,12 @@ fn tell(name: &OsStr) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn restart_that_said(output: &str) -> Ended {
-        Ended::new(Err("'systemctl' ended with status 1".to_owned()), output.to_owned())
+    fn restart_with_output(output: &str) -> CommandOutcome {
+        CommandOutcome::new(Err("'systemctl' ended with status 1".to_owned()), output.to_owned())
     }
 
     #[test]
-    fn a_job_that_systemd_did_not_take_is_told_from_one_that_failed() {
+    fn a_refused_job_is_distinguished_from_a_failed_one() {
         for refusal in [
             "Failed to restart app.service: Access denied",
             "Failed to restart app.service: Interactive authentication required.",
@@ -195,35 +195,35 @@ mod tests {
             "Failed to connect to bus: No such file or directory",
         ] {
             let said = format!("{refusal}\nSee system logs and 'systemctl status app.service' for details.\n");
-            assert_eq!(super::refusal(&restart_that_said(&said)).as_deref(), Some(refusal));
+            assert_eq!(super::refusal(&restart_with_output(&said)).as_deref(), Some(refusal));
         }
         for failure in [
             "Job for app.service failed because the control process exited with error code.",
             "A dependency job for app.service failed. See 'journalctl -xe' for details.",
             "",
         ] {
-            assert_eq!(refusal(&restart_that_said(failure)), None, "{failure}");
+            assert_eq!(refusal(&restart_with_output(failure)), None, "{failure}");
         }
-        let missing = Ended { was_begun: false, ..Ended::failed("'systemctl' cannot be run") };
+        let missing = CommandOutcome { was_started: false, ..CommandOutcome::failed("'systemctl' cannot be run") };
         assert_eq!(refusal(&missing).as_deref(), Some("'systemctl' cannot be run"));
     }
 
     #[test]
     fn the_unit_of_a_process_is_a_part_of_its_group() {
         let groups = "1:name=systemd:/x\n0::/system.slice/updraft.service/inner\n";
-        assert!(names(groups, "updraft.service"));
-        assert!(!names(groups, "updraft"));
-        assert!(!names(groups, "draft.service"));
-        assert!(!names("", "updraft.service"));
+        assert!(cgroup_has_unit(groups, "updraft.service"));
+        assert!(!cgroup_has_unit(groups, "updraft"));
+        assert!(!cgroup_has_unit(groups, "draft.service"));
+        assert!(!cgroup_has_unit("", "updraft.service"));
     }
 
     #[test]
     fn a_socket_may_be_a_path_and_one_that_is_not_there_is_an_error() {
         let scratch = tempfile::tempdir().expect("a directory");
         let path = scratch.path().join("socket");
-        assert!(tell(path.as_os_str()).is_err());
+        assert!(send_ready(path.as_os_str()).is_err());
         let socket = UnixDatagram::bind(&path).expect("a socket");
-        tell(path.as_os_str()).expect("told");
+        send_ready(path.as_os_str()).expect("told");
         let mut buffer = [0; 64];
         let length = socket.recv(&mut buffer).expect("a message");
         assert_eq!(&buffer[..length], READY);

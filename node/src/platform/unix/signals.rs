@@ -7,12 +7,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Requests to stop: Ctrl-C and SIGTERM.
 #[derive(Debug)]
-pub(crate) struct Stop {
+pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Stop {
+impl StopSignals {
     /// From now on they arrive here. Must be called inside a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         // Without this, writing beyond the limit on file sizes ends the process.
@@ -21,7 +21,7 @@ impl Stop {
     }
 
     /// Waits for one of them.
-    pub(crate) async fn arrive(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -31,16 +31,16 @@ impl Stop {
 
 /// Requests to read the configuration again: SIGHUP.
 #[derive(Debug)]
-pub(crate) struct Reload(Signal);
+pub(crate) struct ReloadSignal(Signal);
 
-impl Reload {
+impl ReloadSignal {
     /// From now on they arrive here. Must be called inside a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         Ok(Self(signal(SignalKind::hangup())?))
     }
 
     /// Waits for one.
-    pub(crate) async fn arrive(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         if self.0.recv().await.is_none() {
             std::future::pending::<()>().await;
         }

@@ -11,9 +11,9 @@ pub(crate) fn has_colors() -> bool {
 
 /// Standard input, without a buffer that would keep what was typed. The terminal shows nothing of it until this is
 /// dropped.
-pub(crate) struct Hidden(Termios);
+pub(crate) struct HiddenInput(Termios);
 
-impl Hidden {
+impl HiddenInput {
     pub(crate) fn begin() -> io::Result<Self> {
         let before = tcgetattr(io::stdin())?;
         let mut silent = before.clone();
@@ -24,13 +24,13 @@ impl Hidden {
     }
 }
 
-impl io::Read for Hidden {
+impl io::Read for HiddenInput {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         Ok(rustix::io::read(io::stdin(), buffer)?)
     }
 }
 
-impl Drop for Hidden {
+impl Drop for HiddenInput {
     fn drop(&mut self) {
         // The terminal is gone if this fails, and its modes with it.
         let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &self.0);

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-pub(crate) use crate::platform::common::is_full;
+pub(crate) use crate::platform::common::is_disk_full;
 
 /// How a command gets the rights to do everything on this machine.
-pub(crate) const BECOME_ROOT: &str = "run the command in a terminal of an administrator";
+pub(crate) const ELEVATION_ADVICE: &str = "run the command in a terminal of an administrator";
 
 /// Opens a file that a person named.
 pub(crate) fn open_named(path: &Path) -> io::Result<File> {
@@ -41,14 +41,14 @@ pub(crate) fn as_owner<T: Send>(_: &Path, work: impl FnOnce() -> T + Send) -> T 
 }
 
 /// Files that the node cannot use because of their owner: none.
-pub(crate) fn strangers(_: &Path) -> Option<(String, u64)> {
+pub(crate) fn foreign_files(_: &Path) -> Option<(String, u64)> {
     None
 }
 
 /// Whether this process may make files in `directory`, or the directory itself; if not, why.
 pub(crate) fn may_write(directory: &Path) -> Result<(), String> {
-    let Some(place) = directory.ancestors().find(|place| place.exists()) else { return Ok(()) };
-    check_write(place).map_err(|error| reason(place, &error))
+    let Some(ancestor) = directory.ancestors().find(|ancestor| ancestor.exists()) else { return Ok(()) };
+    check_write(ancestor).map_err(|error| explain(ancestor, &error))
 }
 
 /// Fails where this process may not make files in `directory`.
@@ -57,12 +57,12 @@ pub(crate) fn check_write(directory: &Path) -> io::Result<()> {
 }
 
 /// Whether the file system of `path` lets nobody run programs.
-pub(crate) fn forbids_programs(_: &Path) -> bool {
+pub(crate) fn is_noexec(_: &Path) -> bool {
     false
 }
 
 /// What the system said about `path`, why, and what helps.
-pub(crate) fn reason(_: &Path, error: &io::Error) -> String {
+pub(crate) fn explain(_: &Path, error: &io::Error) -> String {
     match explanation(error) {
         Some(why) => format!("{error}: {why}"),
         None => error.to_string(),

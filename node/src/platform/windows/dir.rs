@@ -12,14 +12,14 @@ use updraft_platform_windows::{
     FILE_ATTRIBUTE_REPARSE_POINT, FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, FILE_SHARE_READ,
     FILE_SHARE_WRITE,
 };
-use updraft_protocol::names::refused_by_windows;
+use updraft_protocol::names::windows_name_error;
 
-use super::file::{self, Kind, Look, sync_directory};
+use super::file::{self, FileKind, FileStat, sync_directory};
 use super::link;
-use crate::atomic::steps::{Step, tell};
+use crate::atomic::steps::{DiskStep, emit_step};
 
 /// Whether a name may have every character but `/`.
-pub(crate) const TAKES_ALL_NAMES: bool = false;
+pub(crate) const ALLOWS_ALL_NAMES: bool = false;
 
 /// An open directory.
 #[derive(Debug)]
@@ -30,17 +30,17 @@ pub(crate) struct Dir {
 }
 
 /// Something in a directory that nobody can move as long as this lives.
-struct Place {
+struct PinnedPath {
     path: PathBuf,
-    _held: Option<File>,
+    _parent: Option<File>,
 }
 
 /// Whether something on a path below a directory leads out of it, or is no directory.
-pub(crate) fn leads_elsewhere(error: &io::Error) -> bool {
+pub(crate) fn is_path_escape(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotADirectory
 }
 
-fn elsewhere() -> io::Error {
+fn escape_error() -> io::Error {
     io::ErrorKind::NotADirectory.into()
 }
 
@@ -54,12 +54,12 @@ impl Dir {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let path = fs::canonicalize(path)?;
         let file = OpenOptions::new().read(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(&path)?;
-        if file.metadata()?.is_dir() { Ok(Self { path, file }) } else { Err(elsewhere()) }
+        if file.metadata()?.is_dir() { Ok(Self { path, file }) } else { Err(escape_error()) }
     }
 
     /// Opens the directory at `path`. A link is an error.
-    pub(crate) fn open_unlinked(path: &Path) -> io::Result<Self> {
-        if fs::symlink_metadata(path)?.is_dir() { Self::open(path) } else { Err(elsewhere()) }
+    pub(crate) fn open_nofollow(path: &Path) -> io::Result<Self> {
+        if fs::symlink_metadata(path)?.is_dir() { Self::open(path) } else { Err(escape_error()) }
     }
 
     /// The same: what is mounted below is behind a link.
@@ -75,7 +75,7 @@ impl Dir {
 
     /// Opens a directory.
     pub(crate) fn dir(&self, path: &[u8]) -> io::Result<Self> {
-        Self::open_unlinked(&self.place(path)?.path)
+        Self::open_nofollow(&self.pin(path)?.path)
     }
 
     /// Opens a file for reading.
@@ -89,29 +89,29 @@ impl Dir {
     }
 
     fn open_file(&self, path: &[u8], options: &mut OpenOptions) -> io::Result<File> {
-        let place = self.place(path)?;
+        let pinned = self.pin(path)?;
         let flags = FILE_FLAG_BACKUP_SEMANTICS | FILE_FLAG_OPEN_REPARSE_POINT;
-        let file = options.custom_flags(flags).open(&place.path)?;
-        let found = file.metadata()?;
-        if found.is_symlink() {
-            return Err(elsewhere());
+        let file = options.custom_flags(flags).open(&pinned.path)?;
+        let metadata = file.metadata()?;
+        if metadata.is_symlink() {
+            return Err(escape_error());
         }
-        if found.file_attributes() & FILE_ATTRIBUTE_REPARSE_POINT == 0 {
+        if metadata.file_attributes() & FILE_ATTRIBUTE_REPARSE_POINT == 0 {
             return Ok(file);
         }
         // Windows keeps its content elsewhere, deduplicated or compressed. Opened like this, it would be zeros.
-        let whole = options.custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(&place.path)?;
-        if Look::of(&whole)?.id == Look::of(&file)?.id { Ok(whole) } else { Err(elsewhere()) }
+        let content = options.custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(&pinned.path)?;
+        if FileStat::of(&content)?.id == FileStat::of(&file)?.id { Ok(content) } else { Err(escape_error()) }
     }
 
     /// Makes a file where nothing is, and opens it for writing.
     pub(crate) fn create(&self, path: &[u8], _: u32) -> io::Result<File> {
-        OpenOptions::new().write(true).create_new(true).open(self.place(path)?.path)
+        OpenOptions::new().write(true).create_new(true).open(self.pin(path)?.path)
     }
 
     /// Makes a directory; false where something is already.
     pub(crate) fn create_dir(&self, path: &[u8], _: u32) -> io::Result<bool> {
-        match fs::create_dir(self.place(path)?.path) {
+        match fs::create_dir(self.pin(path)?.path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
             created => created.map(|()| true),
         }
@@ -119,7 +119,7 @@ impl Dir {
 
     /// Makes a link to a directory, or a symbolic link to anything else.
     pub(crate) fn symlink(&self, target: &[u8], path: &[u8]) -> io::Result<()> {
-        link::create(&self.place(path)?.path, to_path(target))
+        link::create(&self.pin(path)?.path, to_path(target))
     }
 
     /// There are none.
@@ -130,7 +130,7 @@ impl Dir {
 
     /// Where a link leads, from the directory that it is in.
     pub(crate) fn read_link(&self, path: &[u8]) -> io::Result<Vec<u8>> {
-        link::target(&self.place(path)?.path).map(String::into_bytes)
+        link::target(&self.pin(path)?.path).map(String::into_bytes)
     }
 
     /// Nobody needs the time of a link.
@@ -142,18 +142,18 @@ impl Dir {
     /// Gives a file another name, `new` in `to`; false where the file system has no hard links, or no more for this file.
     pub(crate) fn hard_link(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<bool> {
         /// No such function, not supported, too many: as `winerror.h` numbers them.
-        const NO_LINKS: [i32; 3] = [1, 50, 1142];
-        match fs::hard_link(self.place(path)?.path, to.place(new)?.path) {
-            Err(error) if error.raw_os_error().is_some_and(|code| NO_LINKS.contains(&code)) => Ok(false),
+        const NO_LINK_ERRORS: [i32; 3] = [1, 50, 1142];
+        match fs::hard_link(self.pin(path)?.path, to.pin(new)?.path) {
+            Err(error) if error.raw_os_error().is_some_and(|code| NO_LINK_ERRORS.contains(&code)) => Ok(false),
             linked => linked.map(|()| true),
         }
     }
 
     /// Moves what is at `path` to `new` in `to`, on the same disk. A file that is there is replaced.
     pub(crate) fn rename(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<()> {
-        let (from, to) = (self.place(path)?, to.place(new)?);
+        let (from, to) = (self.pin(path)?, to.pin(new)?);
         file::rename(&from.path, &to.path)?;
-        tell(|| Step::Rename { from: from.path.clone(), to: to.path.clone() });
+        emit_step(|| DiskStep::Rename { from: from.path.clone(), to: to.path.clone() });
         Ok(())
     }
 
@@ -168,60 +168,60 @@ impl Dir {
 
     /// Removes a file or a link.
     pub(crate) fn remove(&self, path: &[u8]) -> io::Result<()> {
-        let place = self.place(path)?;
-        match fs::symlink_metadata(&place.path)? {
-            found if found.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
-            found if found.is_symlink() => link::remove(&place.path),
-            _ => file::remove_file(&place.path),
+        let pinned = self.pin(path)?;
+        match fs::symlink_metadata(&pinned.path)? {
+            metadata if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+            metadata if metadata.is_symlink() => link::remove(&pinned.path),
+            _ => file::remove_file(&pinned.path),
         }
     }
 
     /// Removes an empty directory.
     pub(crate) fn remove_dir(&self, path: &[u8]) -> io::Result<()> {
-        fs::remove_dir(self.place(path)?.path)
+        fs::remove_dir(self.pin(path)?.path)
     }
 
     /// Looks at what is at `path`.
-    pub(crate) fn look(&self, path: &[u8]) -> io::Result<Look> {
-        Look::at(&self.place(path)?.path)
+    pub(crate) fn stat(&self, path: &[u8]) -> io::Result<FileStat> {
+        FileStat::at(&self.pin(path)?.path)
     }
 
     /// Makes the entries of the directory that `path` lies in survive a power cut.
-    pub(crate) fn sync_above(&self, path: &[u8]) -> io::Result<()> {
-        sync_directory(self.place(path)?.path.parent().unwrap_or(&self.path))
+    pub(crate) fn sync_parent(&self, path: &[u8]) -> io::Result<()> {
+        sync_directory(self.pin(path)?.path.parent().unwrap_or(&self.path))
     }
 
     /// The names in the directory, and what each is.
-    pub(crate) fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<(Vec<u8>, Kind)>> + '_> {
+    pub(crate) fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<(Vec<u8>, FileKind)>> + '_> {
         Ok(fs::read_dir(&self.path)?.map(|entry| {
             let entry = entry?;
             let kind = match entry.file_type()? {
-                kind if kind.is_symlink() => Kind::Link,
-                kind if kind.is_dir() => Kind::Directory,
-                _ => Kind::File,
+                kind if kind.is_symlink() => FileKind::Link,
+                kind if kind.is_dir() => FileKind::Directory,
+                _ => FileKind::File,
             };
             Ok((entry.file_name().as_encoded_bytes().to_vec(), kind))
         }))
     }
 
     /// Finds a path below, and holds the directory that it lies in.
-    fn place(&self, path: &[u8]) -> io::Result<Place> {
+    fn pin(&self, path: &[u8]) -> io::Result<PinnedPath> {
         for name in path.split(|byte| *byte == b'/') {
-            if name.is_empty() || refused_by_windows(name).is_some() {
+            if name.is_empty() || windows_name_error(name).is_some() {
                 return Err(io::ErrorKind::InvalidFilename.into());
             }
         }
         let path = self.path.join(to_path(path));
-        let above = path.parent().filter(|above| *above != self.path);
-        let held = above.map(|above| {
+        let parent = path.parent().filter(|parent| *parent != self.path);
+        let held = parent.map(|parent| {
             // Whoever may not share the right to delete it cannot move it.
             let share = FILE_SHARE_READ | FILE_SHARE_WRITE;
             let flags = FILE_FLAG_BACKUP_SEMANTICS | FILE_FLAG_OPEN_REPARSE_POINT;
-            let held = OpenOptions::new().read(true).share_mode(share).custom_flags(flags).open(above)?;
-            let is_here = fs::canonicalize(above)?.as_os_str().eq_ignore_ascii_case(above);
-            if is_here { Ok(held) } else { Err(elsewhere()) }
+            let held = OpenOptions::new().read(true).share_mode(share).custom_flags(flags).open(parent)?;
+            let is_here = fs::canonicalize(parent)?.as_os_str().eq_ignore_ascii_case(parent);
+            if is_here { Ok(held) } else { Err(escape_error()) }
         });
         let held = held.transpose()?;
-        Ok(Place { path, _held: held })
+        Ok(PinnedPath { path, _parent: held })
     }
 }

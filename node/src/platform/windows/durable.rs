@@ -3,7 +3,7 @@
 use std::io;
 
 use super::dir::Dir;
-use super::file::Kind;
+use super::file::FileKind;
 
 /// Returns once every file below `root` is on stable storage. Names are in the log of the file system, which is written
 /// with the files.
@@ -14,8 +14,8 @@ pub(crate) fn sync_tree(root: &Dir, _: u64) -> io::Result<()> {
 fn sync_below(directory: &Dir) -> io::Result<()> {
     for entry in directory.entries()? {
         match entry? {
-            (name, Kind::Directory) => sync_below(&directory.dir(&name)?)?,
-            (name, Kind::File) => directory.write(&name)?.sync_all()?,
+            (name, FileKind::Directory) => sync_below(&directory.dir(&name)?)?,
+            (name, FileKind::File) => directory.write(&name)?.sync_all()?,
             _ => {}
         }
     }

@@ -10,22 +10,22 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use updraft_platform_windows as windows;
 use updraft_platform_windows::{FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, FILE_READ_ATTRIBUTES};
 
-use super::owner::others_write;
-pub(crate) use crate::platform::common::{Kind, Look, Room, WRITE_BYTES, bytes_below};
+use super::owner::find_unsafe_dir;
+pub(crate) use crate::platform::common::{FileKind, FileStat, FreeSpace, WRITE_CHUNK_BYTES, bytes_below};
 
 /// Units of 100 ns from 1601, where Windows begins to count, to 1970.
 const EPOCH: i128 = 116_444_736_000_000_000;
 
 /// Who may do what in a directory that is only for its owner: the system, administrators and the owner, everything.
-const PRIVATE: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)";
+const PRIVATE_SDDL: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)";
 /// The same, where all users may read and run what is in it.
-const OPEN: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)(A;OICI;0x1200a9;;;BU)";
+const PUBLIC_SDDL: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)(A;OICI;0x1200a9;;;BU)";
 
 /// How long something may be held by others before that is an error. Virus scanners look at every new file, and a large release
 /// that is unpacked again is looked at again.
-const PATIENCE: Duration = Duration::from_secs(30);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first pause between two tries, and the longest.
-const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
+const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
 
 /// Reads and writes at an offset. What is read next without one stays the same.
 pub(crate) trait FileExt {
@@ -37,9 +37,9 @@ pub(crate) trait FileExt {
 impl FileExt for File {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut file = self;
-        let place = file.stream_position()?;
+        let cursor = file.stream_position()?;
         let read = self.seek_read(buffer, offset)?;
-        file.seek(SeekFrom::Start(place))?;
+        file.seek(SeekFrom::Start(cursor))?;
         Ok(read)
     }
 
@@ -62,7 +62,7 @@ impl FileExt for File {
     }
 }
 
-impl Look {
+impl FileStat {
     /// Looks at what is at `path`. Follows no link at its end.
     pub(crate) fn at(path: &Path) -> io::Result<Self> {
         let flags = FILE_FLAG_BACKUP_SEMANTICS | FILE_FLAG_OPEN_REPARSE_POINT;
@@ -71,28 +71,28 @@ impl Look {
 
     /// Looks at an open file or directory.
     pub(crate) fn of(file: &File) -> io::Result<Self> {
-        let (found, identity) = (file.metadata()?, windows::identify(file)?);
-        let kind = match found.file_type() {
-            kind if kind.is_symlink() => Kind::Link,
-            kind if kind.is_dir() => Kind::Directory,
-            _ => Kind::File,
+        let (metadata, identity) = (file.metadata()?, windows::identify(file)?);
+        let kind = match metadata.file_type() {
+            kind if kind.is_symlink() => FileKind::Link,
+            kind if kind.is_dir() => FileKind::Directory,
+            _ => FileKind::File,
         };
         let since_1970 = |time: i128| (time - EPOCH) * 100;
         Ok(Self {
             kind,
             // Programs need no permission to run. Who gets them from here may be on Linux.
             mode: 0o755,
-            size: found.len(),
-            modified_ns: since_1970(found.last_write_time().into()),
+            size: metadata.len(),
+            modified_ns: since_1970(metadata.last_write_time().into()),
             changed_ns: since_1970(identity.changed.into()),
-            id: (identity.volume.into(), identity.file),
-            is_linked: identity.names > 1,
+            id: (identity.volume.into(), identity.index),
+            has_hard_links: identity.links > 1,
         })
     }
 }
 
 /// Opens a file for reading.
-pub(crate) fn open_at_once(path: &Path) -> io::Result<File> {
+pub(crate) fn open_nonblocking(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
@@ -108,25 +108,25 @@ pub(crate) fn create_new(path: &Path, _: u32) -> io::Result<File> {
 
 /// Makes a directory for its owner alone, and those above it where they are missing.
 pub(crate) fn create_private_dirs(path: &Path) -> io::Result<()> {
-    match windows::create_dir(path, PRIVATE) {
+    match windows::create_dir(path, PRIVATE_SDDL) {
         // Of a drive, Windows says that it refuses access.
         Err(_) if path.is_dir() => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             create_private_dirs(path.parent().ok_or(error)?)?;
-            windows::create_dir(path, PRIVATE)?;
+            windows::create_dir(path, PRIVATE_SDDL)?;
         }
         created => created?,
     }
     // Every user may make a directory in `%ProgramData%`, and rename what lies in most directories of `C:`.
-    others_write(path)?.map_or(Ok(()), |others| Err(io::Error::other(others)))
+    find_unsafe_dir(path)?.map_or(Ok(()), |others| Err(io::Error::other(others)))
 }
 
 /// Makes a directory that everybody may enter and only the owner may write in. In one that is safe it gets the same rights.
-pub(crate) fn create_open_dir(path: &Path) -> io::Result<()> {
-    if path.parent().is_some_and(|above| matches!(windows::who_inherits(above), Ok(None))) {
+pub(crate) fn create_public_dir(path: &Path) -> io::Result<()> {
+    if path.parent().is_some_and(|parent| matches!(windows::inherited_writer(parent), Ok(None))) {
         fs::create_dir(path)
     } else {
-        windows::create_dir(path, OPEN)
+        windows::create_dir(path, PUBLIC_SDDL)
     }
 }
 
@@ -140,7 +140,7 @@ pub(crate) fn set_mode(_: &File, _: u32) -> io::Result<()> {
 pub(crate) fn copy_owner(_: &File, _: &File) {}
 
 /// Nobody can tell: a copy may have the time of its original, and a file that replaces another gets the time of that one.
-pub(crate) fn birth(_: &Path) -> Option<SystemTime> {
+pub(crate) fn birth_time(_: &Path) -> Option<SystemTime> {
     None
 }
 
@@ -172,19 +172,20 @@ pub(crate) fn is_exposed(_: &Path) -> bool {
 }
 
 /// Does what may be refused because others hold a file for a moment.
-fn patiently(act: impl Fn() -> io::Result<()>) -> io::Result<()> {
+fn retry_if_busy(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
     /// Refused, shared, locked, not empty: as `winerror.h` numbers them.
-    const HELD: [i32; 4] = [5, 32, 33, 145];
-    let (began, [mut pause, longest]) = (Instant::now(), PAUSES);
+    const BUSY_ERRORS: [i32; 4] = [5, 32, 33, 145];
+    let (started, [mut delay, max_delay]) = (Instant::now(), BUSY_BACKOFF);
     loop {
-        match act() {
+        match operation() {
             Err(error)
-                if error.raw_os_error().is_some_and(|code| HELD.contains(&code)) && began.elapsed() < PATIENCE =>
+                if error.raw_os_error().is_some_and(|code| BUSY_ERRORS.contains(&code))
+                    && started.elapsed() < BUSY_TIMEOUT =>
             {
-                sleep(pause);
-                pause = longest.min(pause * 2);
+                sleep(delay);
+                delay = max_delay.min(delay * 2);
             }
-            done => return done,
+            result => return result,
         }
     }
 }
@@ -192,17 +193,17 @@ fn patiently(act: impl Fn() -> io::Result<()>) -> io::Result<()> {
 /// Moves a file or directory, and replaces a file that is there.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     // Nothing replaces a directory.
-    if to.is_dir() { fs::rename(from, to) } else { patiently(|| fs::rename(from, to)) }
+    if to.is_dir() { fs::rename(from, to) } else { retry_if_busy(|| fs::rename(from, to)) }
 }
 
 /// Removes a file.
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
-    patiently(|| fs::remove_file(path))
+    retry_if_busy(|| fs::remove_file(path))
 }
 
 /// Removes a directory and all that is in it, following no link.
 pub(crate) fn remove_dir_all(path: &Path) -> io::Result<()> {
-    patiently(|| fs::remove_dir_all(path))
+    retry_if_busy(|| fs::remove_dir_all(path))
 }
 
 /// Makes the entries of a directory survive a power cut. NTFS writes names in the order of its log, so that a refusal is no
@@ -221,8 +222,8 @@ pub(crate) fn read_cached_at(_: &File, _: &mut [u8], _: u64) -> io::Result<()> {
 }
 
 /// The room on the disk of `path`.
-pub(crate) fn room(path: &Path) -> io::Result<Room> {
-    Ok(Room { bytes: windows::free_bytes(path)?, files: None })
+pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
+    Ok(FreeSpace { bytes: windows::free_bytes(path)?, inodes: None })
 }
 
 /// Reserves the first `length` bytes of a file on its disk.

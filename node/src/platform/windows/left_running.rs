@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use super::in_use::uses;
+use super::in_use::running_entries;
 
 /// A process that was started for an install directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Running {
+pub(crate) struct RunningProcess {
     pub pid: u32,
     /// The tree below `releases/` that its program is in, if it is in one.
     pub tree: Option<String>,
@@ -14,8 +14,8 @@ pub(crate) struct Running {
 
 /// The processes that run a program of a release in the install directory `root`, without this one. Nobody can ask others
 /// for their variables here.
-pub(crate) fn left_running(root: &Path, _: &str) -> Vec<Running> {
-    let uses = uses(&root.join("releases")).unwrap_or_default();
-    let others = uses.into_iter().filter(|(_, pid)| *pid != std::process::id());
-    others.map(|(tree, pid)| Running { pid, tree: Some(tree) }).collect()
+pub(crate) fn left_running(root: &Path, _: &str) -> Vec<RunningProcess> {
+    let entries = running_entries(&root.join("releases")).unwrap_or_default();
+    let others = entries.into_iter().filter(|(_, pid)| *pid != std::process::id());
+    others.map(|(tree, pid)| RunningProcess { pid, tree: Some(tree) }).collect()
 }

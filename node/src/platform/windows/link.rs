@@ -13,50 +13,51 @@ use std::time::SystemTime;
 
 use updraft_platform_windows::{FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, set_junction};
 
-use crate::atomic::steps::{Step, tell};
-use crate::atomic::{parent_of, put_in_place, with_temp_name, write};
+use crate::atomic::steps::{DiskStep, emit_step};
+use crate::atomic::{parent_of, persist, with_temp_name, write};
 use crate::bounded;
 
 /// Bytes of a file that names a release.
 const MAX_FILE_BYTES: u64 = 1024;
 
 /// What the file system says where there are no junctions: no such function, not supported, as `winerror.h` numbers them.
-const NO_JUNCTIONS: [i32; 2] = [1, 50];
+const NO_JUNCTION_ERRORS: [i32; 2] = [1, 50];
 
 /// Makes `link` lead to `target`, a path from the directory that it is in. At every moment it leads to the old target or the
 /// new one.
 pub(crate) fn replace(link: &Path, target: &Path) -> io::Result<()> {
     let full = parent_of(link).join(target);
-    let led = match fs::symlink_metadata(link) {
-        Ok(found) if found.is_file() => Err(io::ErrorKind::Unsupported.into()),
-        Ok(_) => lead(link, &full),
+    let result = match fs::symlink_metadata(link) {
+        Ok(metadata) if metadata.is_file() => Err(io::ErrorKind::Unsupported.into()),
+        Ok(_) => retarget(link, &full),
         Err(_) => with_temp_name(parent_of(link), |name| create_junction(name, &full)).and_then(|((), temp)| {
-            tell(|| Step::Symlink { path: temp.to_path_buf(), target: target.into() });
-            put_in_place(temp, link)
+            emit_step(|| DiskStep::Symlink { path: temp.to_path_buf(), target: target.into() });
+            persist(temp, link)
         }),
     };
-    match led {
-        Err(error) if is_without_junctions(&error) => {
+    match result {
+        Err(error) if is_unsupported(&error) => {
             write(link, target.to_string_lossy().replace('\\', "/").as_bytes(), 0o644)
         }
-        led => led,
+        result => result,
     }
 }
 
-fn is_without_junctions(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::Unsupported || error.raw_os_error().is_some_and(|code| NO_JUNCTIONS.contains(&code))
+fn is_unsupported(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Unsupported
+        || error.raw_os_error().is_some_and(|code| NO_JUNCTION_ERRORS.contains(&code))
 }
 
 fn create_junction(link: &Path, target: &Path) -> io::Result<()> {
     fs::create_dir(link)?;
-    lead(link, target).inspect_err(|_| {
+    retarget(link, target).inspect_err(|_| {
         // Empty, and in nobody's way.
         let _ = fs::remove_dir(link);
     })
 }
 
 /// Leads a junction, or an empty directory, to `target`.
-fn lead(link: &Path, target: &Path) -> io::Result<()> {
+fn retarget(link: &Path, target: &Path) -> io::Result<()> {
     let link = open(link)?;
     set_junction(&link, &std::path::absolute(target)?)?;
     link.set_modified(SystemTime::now())?;
@@ -87,7 +88,7 @@ pub(crate) fn remove(link: &Path) -> io::Result<()> {
 
 /// Fails where `current` cannot be made: never, for a file will do.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
-pub(crate) fn try_at(_: &Path) -> io::Result<()> {
+pub(crate) fn probe(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
@@ -117,11 +118,11 @@ pub(super) fn target(link: &Path) -> io::Result<String> {
     if target.is_relative() {
         return Ok(text(&target));
     }
-    let above = parent_of(link).to_string_lossy().into_owned();
-    let above = Path::new(above.strip_prefix(r"\\?\").unwrap_or(&above));
-    let shared = above.ancestors().find(|place| target.starts_with(place));
+    let parent = parent_of(link).to_string_lossy().into_owned();
+    let parent = Path::new(parent.strip_prefix(r"\\?\").unwrap_or(&parent));
+    let shared = parent.ancestors().find(|dir| target.starts_with(dir));
     let Some((up, down)) = shared.and_then(|shared| {
-        Some((above.strip_prefix(shared).ok()?.components().count(), target.strip_prefix(shared).ok()?))
+        Some((parent.strip_prefix(shared).ok()?.components().count(), target.strip_prefix(shared).ok()?))
     }) else {
         return Ok(text(&target));
     };

@@ -22,12 +22,12 @@ use crate::atomic;
 const FILE_NAME: &str = "control.sock";
 
 /// Who may use the pipe: the system, administrators, and whoever made it.
-const RIGHTS: &str = "D:P(A;;FA;;;SY)(A;;FA;;;BA)(A;;FA;;;OW)";
+const PIPE_SDDL: &str = "D:P(A;;FA;;;SY)(A;;FA;;;BA)(A;;FA;;;OW)";
 
 /// A node that starts makes its pipe within this time.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two tries to connect.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The file that names the pipe of the node in `data_dir`.
 pub(crate) fn socket_path(data_dir: &Path) -> PathBuf {
@@ -45,13 +45,13 @@ pub(crate) fn is_locked(data_dir: &Path) -> bool {
 pub(crate) struct Connection {
     pipe: NamedPipeClient,
     runtime: Runtime,
-    silence: Duration,
+    idle_timeout: Duration,
 }
 
 /// Connects to the node in `data_dir`. Reading and writing fail if nothing happens for so long.
-pub(crate) fn connect(data_dir: &Path, silence: Duration) -> io::Result<Connection> {
+pub(crate) fn connect(data_dir: &Path, idle_timeout: Duration) -> io::Result<Connection> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let opened = fs::read_to_string(socket_path(data_dir)).and_then(|name| {
             // The name that a node left which has ended may be somebody else's by now.
@@ -62,23 +62,23 @@ pub(crate) fn connect(data_dir: &Path, silence: Duration) -> io::Result<Connecti
             ClientOptions::new().open(name)
         });
         match opened {
-            Ok(pipe) => return Ok(Connection { pipe, runtime, silence }),
+            Ok(pipe) => return Ok(Connection { pipe, runtime, idle_timeout }),
             Err(error)
                 if error.kind() == io::ErrorKind::PermissionDenied
-                    || began.elapsed() > PATIENCE
+                    || started.elapsed() > CONNECT_TIMEOUT
                     || !is_locked(data_dir) =>
             {
                 return Err(error);
             }
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(_) => std::thread::sleep(RETRY_DELAY),
         }
     }
 }
 
 impl Connection {
-    fn wait<T>(&mut self, act: impl AsyncFnOnce(&mut NamedPipeClient) -> io::Result<T>) -> io::Result<T> {
-        let (pipe, silence) = (&mut self.pipe, self.silence);
-        self.runtime.block_on(async { timeout(silence, act(pipe)).await? })
+    fn wait<T>(&mut self, operation: impl AsyncFnOnce(&mut NamedPipeClient) -> io::Result<T>) -> io::Result<T> {
+        let (pipe, idle_timeout) = (&mut self.pipe, self.idle_timeout);
+        self.runtime.block_on(async { timeout(idle_timeout, operation(pipe)).await? })
     }
 }
 
@@ -156,7 +156,7 @@ impl AsyncWrite for FileStream {
 
 /// The node's end.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct ControlListener {
     name: String,
     /// What the next client gets.
     next: NamedPipeServer,
@@ -165,10 +165,10 @@ pub(crate) struct Listener {
 
 /// The end of the pipe for one client. The `first` fails where the pipe exists.
 fn instance(name: &str, first: bool) -> io::Result<NamedPipeServer> {
-    listen(ServerOptions::new().first_pipe_instance(first), OsStr::new(name), RIGHTS)
+    listen(ServerOptions::new().first_pipe_instance(first), OsStr::new(name), PIPE_SDDL)
 }
 
-impl Listener {
+impl ControlListener {
     /// Makes the pipe of the node in `data_dir`, whose lock the caller holds. Must be called within a tokio runtime.
     pub(crate) fn bind(data_dir: &Path) -> io::Result<Self> {
         let number = getrandom::u64().map_err(io::Error::other)?;

@@ -23,27 +23,27 @@ pub(crate) fn id() -> Option<String> {
 }
 
 /// Where Windows keeps the data of services.
-const OF_SERVICES: &str = "ProgramData";
+const SERVICE_DATA_VARIABLE: &str = "ProgramData";
 /// Where it keeps what belongs to one user.
-const OF_USER: &str = "LOCALAPPDATA";
+const USER_DATA_VARIABLE: &str = "LOCALAPPDATA";
 
 /// The directory of a node in the one that a variable names.
 fn data_dir_in(variable: &str) -> Option<PathBuf> {
-    let place = env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    place.map(|place| place.join("Updraft"))
+    let base = env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
+    base.map(|base| base.join("Updraft"))
 }
 
 /// `%ProgramData%\Updraft` for administrators, else the same below `%LocalAppData%`.
 pub(crate) fn data_dir() -> Option<PathBuf> {
-    data_dir_in(if access::is_root() { OF_SERVICES } else { OF_USER })
+    data_dir_in(if access::is_root() { SERVICE_DATA_VARIABLE } else { USER_DATA_VARIABLE })
 }
 
 /// What helps somebody who finds no node of his own in `data_dir`, on a machine where the service has one.
-pub(crate) fn use_sudo(data_dir: &Path) -> Option<String> {
-    let service = data_dir_in(OF_SERVICES).filter(|service| service.exists())?;
+pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
+    let service = data_dir_in(SERVICE_DATA_VARIABLE).filter(|service| service.exists())?;
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);
     is_own.then(|| {
-        let place = service.display();
-        format!("the node of this machine has its data in {place}: {}", access::BECOME_ROOT)
+        let path = service.display();
+        format!("the node of this machine has its data in {path}: {}", access::ELEVATION_ADVICE)
     })
 }

@@ -6,9 +6,9 @@ use std::path::{Component, Path, PathBuf};
 
 /// Where a path really leads, whatever links are on the way.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Location(PathBuf);
+pub(crate) struct DiskLocation(PathBuf);
 
-impl Location {
+impl DiskLocation {
     /// The location of `path`, which need not exist yet.
     pub(crate) fn of(path: &Path) -> io::Result<Self> {
         resolve(path).map(Self)
@@ -22,10 +22,10 @@ impl Location {
 
 /// The path without links, as far as it exists.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
-    for place in path.ancestors() {
-        match fs::canonicalize(place) {
+    for ancestor in path.ancestors() {
+        match fs::canonicalize(ancestor) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            found => return Ok(found?.join(path.strip_prefix(place).unwrap_or(path))),
+            found => return Ok(found?.join(path.strip_prefix(ancestor).unwrap_or(path))),
         }
     }
     Err(io::ErrorKind::NotFound.into())
@@ -49,8 +49,8 @@ pub(crate) fn all() -> io::Result<Vec<PathBuf>> {
 }
 
 /// The first of `places` that is `tree` or lies in it.
-pub(crate) fn within<'a>(places: &'a [PathBuf], tree: &Path) -> Option<&'a Path> {
-    places.iter().map(PathBuf::as_path).find(|place| place.starts_with(tree))
+pub(crate) fn within<'a>(mounts: &'a [PathBuf], tree: &Path) -> Option<&'a Path> {
+    mounts.iter().map(PathBuf::as_path).find(|mount| mount.starts_with(tree))
 }
 
 /// Fails where something is mounted in a tree: see [`all`].

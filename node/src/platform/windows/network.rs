@@ -7,7 +7,7 @@ use std::time::Duration;
 use ipconfig::{Adapter, get_adapters};
 
 /// How Windows describes the adapters that it makes for virtual machines and containers.
-const VIRTUAL: &str = "Hyper-V Virtual Ethernet";
+const VIRTUAL_ADAPTER: &str = "Hyper-V Virtual Ethernet";
 
 fn adapters() -> Vec<Adapter> {
     get_adapters().unwrap_or_default()
@@ -15,7 +15,8 @@ fn adapters() -> Vec<Adapter> {
 
 /// Whether an address of this machine belongs to a network of its virtual machines.
 pub(crate) fn is_internal(ip: IpAddr) -> bool {
-    let is_virtual = |adapter: &Adapter| adapter.gateways().is_empty() && adapter.description().starts_with(VIRTUAL);
+    let is_virtual =
+        |adapter: &Adapter| adapter.gateways().is_empty() && adapter.description().starts_with(VIRTUAL_ADAPTER);
     adapters().iter().any(|adapter| adapter.ip_addresses().contains(&ip.to_canonical()) && is_virtual(adapter))
 }
 
@@ -26,7 +27,7 @@ pub(crate) fn has_address(ip: IpAddr) -> bool {
 
 /// Windows gives a connection up by itself: after five tries, some 20 s.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
-pub(crate) fn give_up_after(_: &socket2::Socket, _: Duration) -> io::Result<()> {
+pub(crate) fn set_user_timeout(_: &socket2::Socket, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
@@ -41,7 +42,7 @@ pub(crate) fn router() -> Option<Ipv4Addr> {
 }
 
 /// How somebody gets a port that the system refused to this node, if the port is the reason.
-pub(crate) fn free_port(port: &str, refusal: ErrorKind) -> Option<String> {
+pub(crate) fn port_advice(port: &str, refusal: ErrorKind) -> Option<String> {
     match refusal {
         ErrorKind::AddrInUse => Some(format!(
             "another program uses port {port}, and `netstat -abno` names it: stop it, and start this node again"

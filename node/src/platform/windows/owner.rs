@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use updraft_platform_windows::{who_may_replace, who_may_write};
+use updraft_platform_windows::{untrusted_replacer, untrusted_writer};
 
 use super::access::is_root;
 
@@ -14,7 +14,7 @@ use super::access::is_root;
 #[error(
     "{path} can be changed by others ({who}): a node that runs as administrator installs only where no other user can write; choose a directory that does not exist yet, or run `takeown /a /f \"{path}\"` and `icacls \"{path}\" /inheritance:r /grant *S-1-5-18:(OI)(CI)F *S-1-5-32-544:(OI)(CI)F *S-1-5-32-545:(OI)(CI)RX`"
 )]
-pub struct OthersWrite {
+pub struct UnsafeDirectory {
     path: PathBuf,
     /// As access lists name him, or a group.
     who: String,
@@ -22,16 +22,16 @@ pub struct OthersWrite {
 
 /// Whether another user may write at a path, or put something else in its place. Asked only if this process has the rights
 /// of an administrator.
-pub(crate) fn others_write(path: &Path) -> io::Result<Option<OthersWrite>> {
+pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>> {
     if !is_root() {
         return Ok(None);
     }
-    for place in path.ancestors() {
-        let Ok(found) = fs::canonicalize(place) else { continue };
+    for ancestor in path.ancestors() {
+        let Ok(real) = fs::canonicalize(ancestor) else { continue };
         // What is not there yet is made with rights of its own.
-        let who = if place == path { who_may_write(&found)? } else { who_may_replace(&found)? };
+        let who = if ancestor == path { untrusted_writer(&real)? } else { untrusted_replacer(&real)? };
         if let Some(who) = who {
-            return Ok(Some(OthersWrite { path: place.to_owned(), who }));
+            return Ok(Some(UnsafeDirectory { path: ancestor.to_owned(), who }));
         }
     }
     Ok(None)

@@ -5,44 +5,44 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use tokio::process::{Child, Command};
-use updraft_platform_windows::{Job, end, wait_for};
+use updraft_platform_windows::{JobObject, terminate, wait_for_exit};
 
-use super::first_process::reload_request;
+use super::entry_point::reload_event;
 
 /// What `winerror.h` says of a program that others have open, and do not share.
-const IS_HELD: i32 = 32;
+const ERROR_SHARING_VIOLATION: i32 = 32;
 /// How a process ends that somebody ended by Ctrl-C.
-const ENDED_BY_CONTROL: u32 = 0xC000_013A;
+const STATUS_CONTROL_C_EXIT: u32 = 0xC000_013A;
 
 /// What is running here.
-pub(crate) fn own_program() -> PathBuf {
+pub(crate) fn own_executable() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| "updraft".into())
 }
 
 /// Where the program of a command is that runs in `directory`. Windows looks for `./program` in this process's own.
-pub(crate) fn program_in(directory: &Path, program: &str) -> PathBuf {
+pub(crate) fn resolve_program(directory: &Path, program: &str) -> PathBuf {
     let is_name = Path::new(program).components().count() == 1 && !program.starts_with('.');
     if is_name { program.into() } else { directory.join(program) }
 }
 
 /// A process and all that it starts. They are killed when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Group(Option<Job>);
+pub(crate) struct ProcessGroup(Option<JobObject>);
 
-impl Group {
+impl ProcessGroup {
     /// Starts a command as the first of a group of its own. It is busy while a virus scanner looks at it.
     pub(crate) fn start(command: &mut Command) -> io::Result<(Child, Self)> {
         let child = command.spawn().map_err(|error| match error.raw_os_error() {
-            Some(IS_HELD) => io::ErrorKind::ExecutableFileBusy.into(),
+            Some(ERROR_SHARING_VIOLATION) => io::ErrorKind::ExecutableFileBusy.into(),
             _ => error,
         })?;
         // One that has ended already has no group.
-        let group = Self(Job::of(&child).ok());
+        let group = Self(JobObject::of(&child).ok());
         Ok((child, group))
     }
 
     /// Nobody can ask a process without a window to stop.
-    pub(crate) fn ask_to_stop(&self) {
+    pub(crate) fn terminate(&self) {
         self.kill();
     }
 
@@ -53,24 +53,24 @@ impl Group {
     }
 
     /// Leaves them running: they are their own affair.
-    pub(crate) fn release(mut self) {
+    pub(crate) fn detach(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
 /// Whether somebody else ended a process.
-pub(crate) fn was_told_to_end(status: ExitStatus) -> bool {
-    status.code().is_some_and(|code| code.cast_unsigned() == ENDED_BY_CONTROL)
+pub(crate) fn was_terminated(status: ExitStatus) -> bool {
+    status.code().is_some_and(|code| code.cast_unsigned() == STATUS_CONTROL_C_EXIT)
 }
 
 /// How a process ended, as the end of a sentence.
-pub(crate) fn how_it_ended(status: ExitStatus) -> String {
+pub(crate) fn describe_exit(status: ExitStatus) -> String {
     match status.code().unwrap_or_default() {
         code if code < 0 => format!("crashed with status {code:#x}"),
         code => format!("ended with status {code}"),
@@ -78,23 +78,23 @@ pub(crate) fn how_it_ended(status: ExitStatus) -> String {
 }
 
 /// From now on this process ends when `parent` does, which started it.
-pub(crate) fn end_with(parent: u32) -> io::Result<()> {
+pub(crate) fn exit_with_parent(parent: u32) -> io::Result<()> {
     std::thread::Builder::new().spawn(move || {
         // One that is gone already is an error.
-        let _ = wait_for(parent);
+        let _ = wait_for_exit(parent);
         std::process::exit(1);
     })?;
     Ok(())
 }
 
 /// Runs another program in the place of this one, which waits for its end. Returns only where that fails.
-pub(crate) fn become_program(program: &Path, arguments: &[String]) -> io::Error {
+pub(crate) fn exec_program(program: &Path, arguments: &[String]) -> io::Error {
     let run = || -> io::Result<i32> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             let mut child = Command::new(program).args(arguments).spawn()?;
-            let job = Job::of(&child)?;
-            job.end_with_this()?;
+            let job = JobObject::of(&child)?;
+            job.kill_on_close()?;
             Ok(child.wait().await?.code().unwrap_or(1))
         })
     };
@@ -105,15 +105,15 @@ pub(crate) fn become_program(program: &Path, arguments: &[String]) -> io::Error 
 }
 
 /// Asks the node of this service to read its configuration again.
-pub(crate) fn ask_to_reload(_: &Child) {
+pub(crate) fn request_reload(_: &Child) {
     // One that does not listen yet reads it anyway.
-    let _ = reload_request(&std::process::id().to_string()).and_then(|request| request.make());
+    let _ = reload_event(&std::process::id().to_string()).and_then(|event| event.signal());
 }
 
 /// Ends a process: whatever a node does bears that.
-pub(crate) fn ask_to_stop(child: &Child) {
+pub(crate) fn request_stop(child: &Child) {
     if let Some(id) = child.id() {
         // One that has ended needs no end.
-        let _ = end(id);
+        let _ = terminate(id);
     }
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use updraft_platform_windows::report;
+use updraft_platform_windows::report_event;
 use windows_registry::LOCAL_MACHINE;
 use windows_service::service::{
     Service, ServiceAccess, ServiceAction, ServiceActionType, ServiceErrorControl, ServiceFailureActions,
@@ -16,12 +16,12 @@ use windows_service::service::{
 };
 use windows_service::service_manager::{ServiceManager, ServiceManagerAccess};
 
+pub(crate) use super::entry_point::adopt;
+use super::entry_point::{SERVICE_FLAG, is_service};
 use super::file::create_private_dirs;
-pub(crate) use super::first_process::adopt;
-use super::first_process::{MARK, is_service};
 use super::local::connect;
-use super::owner::others_write;
-use crate::platform::command::Ended;
+use super::owner::find_unsafe_dir;
+use crate::platform::command::CommandOutcome;
 
 /// Where products go that are assigned to this machine. Nothing starts them.
 pub(crate) const APPS: &str = "C:/Apps";
@@ -31,27 +31,27 @@ pub(crate) const APP_SERVICE: Option<&str> = None;
 /// The name of the node's own service, of its firewall rules, and of its events.
 const NAME: &str = "Updraft";
 /// Where releases of the node itself are installed, beside the program that the service runs.
-const RELEASES: &str = "updates";
+const UPDATES_DIR: &str = "updates";
 /// On which nodes accept others.
 const PORT: u16 = 4880;
 /// Events are texts: this program of Windows has a message for their number that is nothing but the text.
-const MESSAGES: &str = r"%SystemRoot%\System32\EventCreate.exe";
-const MESSAGE: u32 = 1;
+const EVENT_MESSAGE_FILE: &str = r"%SystemRoot%\System32\EventCreate.exe";
+const EVENT_ID: u32 = 1;
 /// Where Windows looks up who has which messages.
-const SOURCE: &str = r"SYSTEM\CurrentControlSet\Services\EventLog\Application\Updraft";
+const EVENT_SOURCE_KEY: &str = r"SYSTEM\CurrentControlSet\Services\EventLog\Application\Updraft";
 
 /// Why a service is not stopped, as `winerror.h` numbers it: it does not run.
-const IS_STOPPED: i32 = 1062;
+const ERROR_NOT_ACTIVE: i32 = 1062;
 /// It never will be: this process may not do that, others need it, it cannot be stopped. Any other error passes: one that is
 /// still starting hears nothing.
-const REFUSALS: [i32; 3] = [5, 1051, 1052];
+const PERMANENT_ERRORS: [i32; 3] = [5, 1051, 1052];
 
 /// Between two looks at a service.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Until a service that failed is started again.
-const AGAIN: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// How long the node may take to start again. Whoever installs it waits for that.
-const LIMIT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Nobody sets it here.
 pub(crate) const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
@@ -59,11 +59,11 @@ pub(crate) const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
 fn open(unit: &str, access: ServiceAccess) -> Result<Service, String> {
     let manager = ServiceManager::local_computer(None::<&OsStr>, ServiceManagerAccess::CONNECT);
     let service = manager.and_then(|manager| manager.open_service(unit, access));
-    service.map_err(|error| format!("the service {unit} cannot be used: {}", said(&error)))
+    service.map_err(|error| format!("the service {unit} cannot be used: {}", error_text(&error)))
 }
 
 /// What the system said.
-fn said(error: &windows_service::Error) -> String {
+fn error_text(error: &windows_service::Error) -> String {
     match error {
         windows_service::Error::Winapi(error) => error.to_string(),
         error => error.to_string(),
@@ -71,14 +71,14 @@ fn said(error: &windows_service::Error) -> String {
 }
 
 /// Waits until a service is in a state. One that stops instead has failed.
-fn wait_for(service: &Service, wanted: ServiceState, deadline: Instant) -> Result<(), String> {
+fn wait_for_state(service: &Service, wanted: ServiceState, deadline: Instant) -> Result<(), String> {
     loop {
-        let found = service.query_status().map_err(|error| said(&error))?;
-        match found.current_state {
+        let status = service.query_status().map_err(|error| error_text(&error))?;
+        match status.current_state {
             state if state == wanted => return Ok(()),
-            ServiceState::Stopped => return Err(format!("it ended with {:?}", found.exit_code)),
+            ServiceState::Stopped => return Err(format!("it ended with {:?}", status.exit_code)),
             state if Instant::now() >= deadline => return Err(format!("it is still {state:?}")),
-            _ => sleep(PAUSE),
+            _ => sleep(POLL_INTERVAL),
         }
     }
 }
@@ -87,71 +87,71 @@ fn stop_now(service: &Service, deadline: Instant) -> Result<(), String> {
     while let Err(error) = service.stop() {
         let code = if let windows_service::Error::Winapi(error) = &error { error.raw_os_error() } else { None };
         match code {
-            Some(IS_STOPPED) => return Ok(()),
-            Some(code) if !REFUSALS.contains(&code) && Instant::now() < deadline => sleep(PAUSE),
-            _ => return Err(said(&error)),
+            Some(ERROR_NOT_ACTIVE) => return Ok(()),
+            Some(code) if !PERMANENT_ERRORS.contains(&code) && Instant::now() < deadline => sleep(POLL_INTERVAL),
+            _ => return Err(error_text(&error)),
         }
     }
-    wait_for(service, ServiceState::Stopped, deadline)
+    wait_for_state(service, ServiceState::Stopped, deadline)
 }
 
 fn restart_now(service: &Service, deadline: Instant) -> Result<(), String> {
     stop_now(service, deadline)?;
-    service.start::<&OsStr>(&[]).map_err(|error| said(&error))?;
-    wait_for(service, ServiceState::Running, deadline)
+    service.start::<&OsStr>(&[]).map_err(|error| error_text(&error))?;
+    wait_for_state(service, ServiceState::Running, deadline)
 }
 
 /// Restarts a service and waits until it runs.
-pub(crate) async fn restart(unit: &str, _: &Path, limit: Duration) -> Ended {
+pub(crate) async fn restart(unit: &str, _: &Path, timeout: Duration) -> CommandOutcome {
     if runs_in(unit) {
-        return Ended::failed(format!("{unit} is this node; write restart = \"self\""));
+        return CommandOutcome::failed(format!("{unit} is this node; write restart = \"self\""));
     }
     let name = unit.to_owned();
     let restarted = tokio::task::spawn_blocking(move || {
         let rights = ServiceAccess::STOP | ServiceAccess::START | ServiceAccess::QUERY_STATUS;
         match open(&name, rights) {
-            Ok(service) => Ended::new(restart_now(&service, Instant::now() + limit), String::new()),
-            Err(reason) => Ended { was_begun: false, ..Ended::failed(reason) },
+            Ok(service) => CommandOutcome::new(restart_now(&service, Instant::now() + timeout), String::new()),
+            Err(reason) => CommandOutcome { was_started: false, ..CommandOutcome::failed(reason) },
         }
     });
-    let ended = restarted.await.unwrap_or_else(|panic| Ended::failed(panic.to_string()));
-    Ended { result: ended.result.map_err(|reason| format!("{unit} was not restarted: {reason}")), ..ended }
+    let ended = restarted.await.unwrap_or_else(|panic| CommandOutcome::failed(panic.to_string()));
+    CommandOutcome { result: ended.result.map_err(|reason| format!("{unit} was not restarted: {reason}")), ..ended }
 }
 
 /// Stops a service and waits until it has ended. One that does not exist runs nowhere.
-pub(crate) async fn stop(unit: &str, _: &Path, limit: Duration) -> Result<(), String> {
-    if find_unit(unit).is_err() {
+pub(crate) async fn stop(unit: &str, _: &Path, timeout: Duration) -> Result<(), String> {
+    if check_unit(unit).is_err() {
         return Ok(());
     }
     let name = unit.to_owned();
     let stopped = tokio::task::spawn_blocking(move || {
         let service = open(&name, ServiceAccess::STOP | ServiceAccess::QUERY_STATUS)?;
-        stop_now(&service, Instant::now() + limit)
+        stop_now(&service, Instant::now() + timeout)
     });
     stopped.await.unwrap_or_else(|panic| Err(panic.to_string()))
 }
 
 /// Why the service control manager did nothing for this node, so that the service is as it was.
-pub(crate) fn refusal(ended: &Ended) -> Option<String> {
-    ended.result.as_ref().err().filter(|_| !ended.was_begun).cloned()
+pub(crate) fn refusal(ended: &CommandOutcome) -> Option<String> {
+    ended.result.as_ref().err().filter(|_| !ended.was_started).cloned()
 }
 
 /// Whether a service runs.
 #[expect(clippy::unused_async, reason = "elsewhere the answer takes its time")]
-pub(crate) async fn is_active(unit: &str, _: &Path, _: Duration) -> Ended {
+pub(crate) async fn is_active(unit: &str, _: &Path, _: Duration) -> CommandOutcome {
     let state = open(unit, ServiceAccess::QUERY_STATUS)
-        .and_then(|service| service.query_status().map_err(|error| said(&error)))
+        .and_then(|service| service.query_status().map_err(|error| error_text(&error)))
         .map(|status| status.current_state);
     let result = match state {
         Ok(ServiceState::Running) => Ok(()),
         Ok(state) => Err(format!("{unit} is {state:?}")),
         Err(reason) => Err(reason),
     };
-    Ended::new(result, String::new())
+    CommandOutcome::new(result, String::new())
 }
 
 /// Why there is no service of this name. [`enable`] makes those of the node.
-pub(crate) fn find_unit(unit: &str) -> Result<(), String> {
+pub(crate) fn check_unit(unit: &str) -> Result<(), String> {
     if role(unit).is_some() { Ok(()) } else { open(unit, ServiceAccess::QUERY_STATUS).map(drop) }
 }
 
@@ -181,10 +181,10 @@ pub(crate) fn make_data_dir(data_dir: &Path) -> io::Result<()> {
 /// Makes this program a service, and starts it now and with the machine. An error says what to do, after a change of
 /// `configuration`.
 pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
-    let place = configuration.display();
+    let config_path = configuration.display();
     let program = env::current_exe().map_err(|error| format!("this program cannot be found: {error}"))?;
     let directory = program.parent().unwrap_or(&program);
-    let others = others_write(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let others = find_unsafe_dir(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     if let Some(others) = others {
         return Err(format!("others could replace the program of the service: {others}"));
     }
@@ -193,35 +193,35 @@ pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     let role = role(unit).unwrap_or("peer");
     if role == "peer" {
         // So that it can update itself.
-        let releases = directory.join(RELEASES).into_os_string();
+        let releases = directory.join(UPDATES_DIR).into_os_string();
         arguments.extend([OsString::from("launch"), "--dir".into(), releases, "--".into()]);
     }
-    arguments.extend([OsString::from(role), MARK.into()]);
-    let made = make(&program, arguments).map_err(|error| said(&error))?;
-    let deadline = Instant::now() + LIMIT;
-    restart_now(&made, deadline).and_then(|()| wait_for_node(&made, data_dir, deadline)).map_err(|reason| {
+    arguments.extend([OsString::from(role), SERVICE_FLAG.into()]);
+    let service = install(&program, arguments).map_err(|error| error_text(&error))?;
+    let deadline = Instant::now() + START_TIMEOUT;
+    restart_now(&service, deadline).and_then(|()| wait_for_node(&service, data_dir, deadline)).map_err(|reason| {
         // It would try again and again. Nobody waits for its end.
-        let _ = made.stop();
-        format!("{reason}; the event log says why (source {NAME}): change {place}, then run: sc start {NAME}")
+        let _ = service.stop();
+        format!("{reason}; the event log says why (source {NAME}): change {config_path}, then run: sc start {NAME}")
     })
 }
 
 /// Waits until the node of a service that runs can be asked.
 fn wait_for_node(service: &Service, data_dir: &Path, deadline: Instant) -> Result<(), String> {
-    while connect(data_dir, PAUSE).is_err() {
-        wait_for(service, ServiceState::Running, deadline)?;
+    while connect(data_dir, POLL_INTERVAL).is_err() {
+        wait_for_state(service, ServiceState::Running, deadline)?;
         if Instant::now() >= deadline {
             return Err("the node does not answer".to_owned());
         }
-        sleep(PAUSE);
+        sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
-fn make(program: &Path, launch_arguments: Vec<OsString>) -> windows_service::Result<Service> {
+fn install(program: &Path, launch_arguments: Vec<OsString>) -> windows_service::Result<Service> {
     let access = ServiceManagerAccess::CONNECT | ServiceManagerAccess::CREATE_SERVICE;
     let manager = ServiceManager::local_computer(None::<&OsStr>, access)?;
-    let wanted = ServiceInfo {
+    let info = ServiceInfo {
         name: NAME.into(),
         display_name: NAME.into(),
         service_type: ServiceType::OWN_PROCESS,
@@ -235,32 +235,32 @@ fn make(program: &Path, launch_arguments: Vec<OsString>) -> windows_service::Res
     };
     let service = match manager.open_service(NAME, ServiceAccess::ALL_ACCESS) {
         Ok(service) => {
-            service.change_config(&wanted)?;
+            service.change_config(&info)?;
             service
         }
-        Err(_) => manager.create_service(&wanted, ServiceAccess::ALL_ACCESS)?,
+        Err(_) => manager.create_service(&info, ServiceAccess::ALL_ACCESS)?,
     };
     service.set_description("Installs signed software updates, and passes them on to other machines")?;
     let restarts = ServiceFailureActions {
         reset_period: ServiceFailureResetPeriod::Never,
         reboot_msg: None,
         command: None,
-        actions: Some(vec![ServiceAction { action_type: ServiceActionType::Restart, delay: AGAIN }]),
+        actions: Some(vec![ServiceAction { action_type: ServiceActionType::Restart, delay: RESTART_DELAY }]),
     };
     let restarted = service.update_failure_actions(restarts);
     if let Err(error) = restarted.and_then(|()| service.set_failure_actions_on_non_crash_failures(true)) {
-        tracing::warn!(error = said(&error), "Windows will not start the service again if it fails");
+        tracing::warn!(error = error_text(&error), "Windows will not start the service again if it fails");
     }
-    if let Err(error) = register_source() {
+    if let Err(error) = register_event_source() {
         tracing::warn!(%error, "events will have a note that their source is unknown");
     }
     open_firewall();
     Ok(service)
 }
 
-fn register_source() -> windows_registry::Result<()> {
-    let key = LOCAL_MACHINE.create(SOURCE)?;
-    key.set_expand_string("EventMessageFile", MESSAGES)?;
+fn register_event_source() -> windows_registry::Result<()> {
+    let key = LOCAL_MACHINE.create(EVENT_SOURCE_KEY)?;
+    key.set_expand_string("EventMessageFile", EVENT_MESSAGE_FILE)?;
     key.set_u32("TypesSupported", 7)
 }
 
@@ -283,22 +283,22 @@ fn open_firewall() {
 }
 
 /// Nobody waits for that: whoever starts the service asks the node.
-pub(crate) fn ready() {}
+pub(crate) fn notify_ready() {}
 
 /// Where this program says what it does: a service has no console, but the event log.
-pub(crate) fn log() -> Box<dyn Write + Send> {
-    if is_service() { Box::new(EventLog) } else { Box::new(io::stderr()) }
+pub(crate) fn log_writer() -> Box<dyn Write + Send> {
+    if is_service() { Box::new(EventLogWriter) } else { Box::new(io::stderr()) }
 }
 
-struct EventLog;
+struct EventLogWriter;
 
-impl Write for EventLog {
+impl Write for EventLogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
         // Lines of the log say how bad they are in capitals, and others begin with it.
         let is = |kind: &str| text.contains(kind) || text.starts_with(&kind.to_lowercase());
         if !text.trim().is_empty() {
-            report(NAME, MESSAGE, is("ERROR"), is("WARN"), text.trim())?;
+            report_event(NAME, EVENT_ID, is("ERROR"), is("WARN"), text.trim())?;
         }
         Ok(line.len())
     }

@@ -6,25 +6,25 @@ use tokio::signal::windows::{
     CtrlBreak, CtrlC, CtrlClose, CtrlShutdown, ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown,
 };
 
-use super::first_process::{RELOAD, STOP, reload_request, service_process};
+use super::entry_point::{RELOAD, STOP, reload_event, service_pid};
 
 /// Requests to stop: Ctrl-C, a closed window, the end of Windows, and those to a service.
 #[derive(Debug)]
-pub(crate) struct Stop {
+pub(crate) struct StopSignals {
     interrupt: CtrlC,
     kill: CtrlBreak,
     close: CtrlClose,
     shutdown: CtrlShutdown,
 }
 
-impl Stop {
+impl StopSignals {
     /// From now on they arrive here. Must be called inside a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         Ok(Self { interrupt: ctrl_c()?, kill: ctrl_break()?, close: ctrl_close()?, shutdown: ctrl_shutdown()? })
     }
 
     /// Waits for one of them.
-    pub(crate) async fn arrive(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.kill.recv() => {}
@@ -37,15 +37,15 @@ impl Stop {
 
 /// Requests to read the configuration again: `sc control Updraft paramchange`.
 #[derive(Debug)]
-pub(crate) struct Reload;
+pub(crate) struct ReloadSignal;
 
-impl Reload {
+impl ReloadSignal {
     /// From now on they arrive here.
     pub(crate) fn listen() -> io::Result<Self> {
-        if let Some(service) = service_process() {
-            let request = reload_request(&service)?;
+        if let Some(service) = service_pid() {
+            let event = reload_event(&service)?;
             std::thread::Builder::new().spawn(move || {
-                while request.wait().is_ok() {
+                while event.wait().is_ok() {
                     RELOAD.notify_one();
                 }
             })?;
@@ -54,7 +54,7 @@ impl Reload {
     }
 
     /// Waits for one.
-    pub(crate) async fn arrive(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         RELOAD.notified().await;
     }
 }

@@ -17,7 +17,7 @@ const ZSTD_WINDOW_LOG: u32 = 27;
 
 /// How a tar stream is compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Compression {
+pub(crate) enum TarCompression {
     /// Not at all.
     None,
     /// `.gz`
@@ -30,7 +30,7 @@ pub(crate) enum Compression {
     Bzip2,
 }
 
-impl Compression {
+impl TarCompression {
     /// The compression of a file that begins with `head`; none if it is no compressed file that we can read.
     pub(super) fn of(head: &[u8]) -> Option<Self> {
         // zstd files of several threads may begin with a frame that is to be skipped.

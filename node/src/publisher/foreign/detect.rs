@@ -9,39 +9,39 @@ use std::path::Path;
 
 use tar::Header;
 
-use super::compression::Compression;
-use crate::archive::entry::shown;
+use super::compression::TarCompression;
+use crate::archive::entry::printable;
 use crate::archive::{ArchiveError, is_program};
 
 /// Extensions of archives, in lower case.
-const ARCHIVES: [&str; 9] = ["tar", "zip", "crate", "tgz", "tzst", "txz", "tbz", "tbz2", "tb2"];
+const ARCHIVE_EXTENSIONS: [&str; 9] = ["tar", "zip", "crate", "tgz", "tzst", "txz", "tbz", "tbz2", "tb2"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Archive {
-    Tar(Compression),
+pub(crate) enum ForeignFormat {
+    Tar(TarCompression),
     Zip,
 }
 
 /// What a file is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Detected {
+pub(crate) struct DetectedFormat {
     /// None: it is installed as it is.
-    pub(crate) archive: Option<Archive>,
+    pub(crate) archive: Option<ForeignFormat>,
     /// For a file that would be installed packed, though its user probably wants what is in it: what it is.
     pub(crate) packed: Option<&'static str>,
 }
 
 /// What the content of a file is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Content {
-    Archive(Archive),
+enum SniffedFormat {
+    Archive(ForeignFormat),
     /// Something packed that we cannot unpack.
     Packed(&'static str),
     Other,
 }
 
 /// Finds out what the file at `path` is, that its user calls `name`.
-pub(crate) fn detect(path: &Path, name: &str) -> Result<Detected, ArchiveError> {
+pub(crate) fn detect(path: &Path, name: &str) -> Result<DetectedFormat, ArchiveError> {
     let failed = |cause| ArchiveError::io("read", path, cause);
     let mut file = File::open(path).map_err(failed)?;
     let mut head = Vec::new();
@@ -50,25 +50,25 @@ pub(crate) fn detect(path: &Path, name: &str) -> Result<Detected, ArchiveError> 
         return Err(ArchiveError::Empty(path.into()));
     }
     file.rewind().map_err(failed)?;
-    let content = Content::of(&head, &file);
-    let file = |packed| Ok(Detected { archive: None, packed });
-    match (Claim::of(name), content) {
-        (Claim::Archive | Claim::UnknownTar | Claim::Nothing, Content::Archive(archive)) => {
-            Ok(Detected { archive: Some(archive), packed: None })
+    let content = SniffedFormat::of(&head, &file);
+    let file = |packed| Ok(DetectedFormat { archive: None, packed });
+    match (NameHint::of(name), content) {
+        (NameHint::Archive | NameHint::UnknownTar | NameHint::NoExtension, SniffedFormat::Archive(archive)) => {
+            Ok(DetectedFormat { archive: Some(archive), packed: None })
         }
-        (Claim::Archive, _) => Err(not_an_archive(path, &head)),
-        (Claim::UnknownTar, _) => file(Some("a tar archive in a compression that Updraft cannot read")),
-        (Claim::Other, Content::Archive(Archive::Tar(_))) => {
+        (NameHint::Archive, _) => Err(not_an_archive(path, &head)),
+        (NameHint::UnknownTar, _) => file(Some("a tar archive in a compression that Updraft cannot read")),
+        (NameHint::Other, SniffedFormat::Archive(ForeignFormat::Tar(_))) => {
             file(Some("a tar archive whose name does not end in .tar, .tar.gz or the like"))
         }
-        (_, Content::Packed(what)) => file(Some(what)),
-        (_, Content::Archive(_) | Content::Other) => file(None),
+        (_, SniffedFormat::Packed(what)) => file(Some(what)),
+        (_, SniffedFormat::Archive(_) | SniffedFormat::Other) => file(None),
     }
 }
 
 /// What a name says about a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Claim {
+enum NameHint {
     /// It is an archive, to be unpacked.
     Archive,
     /// It is a tar archive, in a compression that we do not know.
@@ -76,45 +76,45 @@ enum Claim {
     /// It is something else, and perhaps an archive too.
     Other,
     /// Nothing, as `v1.2.0` and `app-1.2`.
-    Nothing,
+    NoExtension,
 }
 
-impl Claim {
+impl NameHint {
     fn of(name: &str) -> Self {
         let name = name.to_ascii_lowercase();
         let Some((stem, extension)) = name.rsplit_once('.').filter(|(stem, _)| !stem.is_empty()) else {
-            return Self::Nothing;
+            return Self::NoExtension;
         };
         let is_compressed_tar = stem.strip_suffix(".tar").is_some_and(|name| !name.is_empty());
         match extension {
             "gz" | "xz" | "zst" | "zstd" | "bz2" if is_compressed_tar => Self::Archive,
-            _ if ARCHIVES.contains(&extension) => Self::Archive,
-            _ if !extension.starts_with(|first: char| first.is_ascii_alphabetic()) => Self::Nothing,
+            _ if ARCHIVE_EXTENSIONS.contains(&extension) => Self::Archive,
+            _ if !extension.starts_with(|first: char| first.is_ascii_alphabetic()) => Self::NoExtension,
             _ if is_compressed_tar => Self::UnknownTar,
             _ => Self::Other,
         }
     }
 }
 
-impl Content {
+impl SniffedFormat {
     fn of(head: &[u8], file: &File) -> Self {
         if is_tar(head) {
-            return Self::Archive(Archive::Tar(Compression::None));
+            return Self::Archive(ForeignFormat::Tar(TarCompression::None));
         }
         match head {
-            [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => return Self::Archive(Archive::Zip),
+            [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => return Self::Archive(ForeignFormat::Zip),
             [b'7', b'z', 0xBC, 0xAF, 0x27, 0x1C, ..] => return Self::Packed("a 7z archive"),
             [b'R', b'a', b'r', b'!', 0x1A, 7, ..] => return Self::Packed("a rar archive"),
             _ => {}
         }
-        let Some(compression) = Compression::of(head) else { return Self::Other };
+        let Some(compression) = TarCompression::of(head) else { return Self::Other };
         // What cannot be decoded is no archive; the rest of it is nobody's business here.
         let mut inner = Vec::new();
         if let Ok(decoder) = compression.decoder(BufReader::new(file)) {
             let _ = decoder.take(4096).read_to_end(&mut inner);
         }
         match &inner[..] {
-            inner if is_tar(inner) => Self::Archive(Archive::Tar(compression)),
+            inner if is_tar(inner) => Self::Archive(ForeignFormat::Tar(compression)),
             inner if is_program(inner) => Self::Packed("a compressed program"),
             _ => Self::Other,
         }
@@ -132,9 +132,9 @@ fn is_tar(head: &[u8]) -> bool {
 
 fn not_an_archive(path: &Path, head: &[u8]) -> ArchiveError {
     let start = &head[..head.len().min(24)];
-    let detail = match Compression::of(head) {
+    let detail = match TarCompression::of(head) {
         Some(_) => "its compressed content is not a tar archive, or is damaged; build or copy it again".to_owned(),
-        None => format!("it begins with `{}`; is it what you wanted to publish?", shown(start)),
+        None => format!("it begins with `{}`; is it what you wanted to publish?", printable(start)),
     };
     ArchiveError::Corrupt { path: path.into(), detail }
 }

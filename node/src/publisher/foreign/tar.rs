@@ -6,28 +6,36 @@ use std::io::{self, BufReader};
 
 use tar::{Archive, EntryType};
 
-use super::{Bounded, Compression, Kind, MAX_INDEX_BYTES, Tree, bad};
-use crate::archive::{ArchiveError, Attributes, EntryError, EntryProblem};
+use super::{BoundedReader, ForeignEntryKind, ForeignUnpacker, MAX_INDEX_BYTES, TarCompression, invalid_data};
+use crate::archive::{ArchiveError, EntryAttributes, EntryError, EntryProblem};
 
 const BLOCK_BYTES: usize = 128 * 1024;
 
-pub(super) fn read(file: &File, compression: Compression, tree: &mut Tree<'_>) -> Result<(), ArchiveError> {
+pub(super) fn read(
+    file: &File,
+    compression: TarCompression,
+    tree: &mut ForeignUnpacker<'_>,
+) -> Result<(), ArchiveError> {
     let input = BufReader::with_capacity(BLOCK_BYTES, file);
     let decoder = compression.decoder(input).map_err(|error| tree.corrupt(error))?;
     let left = Cell::new(MAX_INDEX_BYTES);
-    let mut archive = Archive::new(Bounded { inner: BufReader::with_capacity(BLOCK_BYTES, decoder), left: &left });
+    let mut archive =
+        Archive::new(BoundedReader { inner: BufReader::with_capacity(BLOCK_BYTES, decoder), left: &left });
     let entries = archive.entries().map_err(|error| tree.corrupt(error))?;
     for entry in entries {
         let mut entry = entry.map_err(|error| tree.corrupt(error))?;
         left.set(u64::MAX);
-        one(&mut entry, tree)?;
+        unpack_entry(&mut entry, tree)?;
         left.set(MAX_INDEX_BYTES);
     }
     left.set(u64::MAX);
     read_end(&mut archive.into_inner()).map_err(|error| tree.corrupt(error))
 }
 
-fn one<R: io::Read>(entry: &mut tar::Entry<'_, R>, tree: &mut Tree<'_>) -> Result<(), ArchiveError> {
+fn unpack_entry<R: io::Read>(
+    entry: &mut tar::Entry<'_, R>,
+    tree: &mut ForeignUnpacker<'_>,
+) -> Result<(), ArchiveError> {
     let path = entry.path_bytes().into_owned();
     let link = entry.link_name_bytes().map(std::borrow::Cow::into_owned).unwrap_or_default();
     let refused = |what| Err(EntryError::new(&path, EntryProblem::Unsupported(what)).into());
@@ -39,29 +47,29 @@ fn one<R: io::Read>(entry: &mut tar::Entry<'_, R>, tree: &mut Tree<'_>) -> Resul
     let size = entry.size();
     let kind = match entry.header().entry_type() {
         // Before ustar a directory was a file whose name ends in a slash.
-        EntryType::Regular if path.ends_with(b"/") => Kind::Directory,
-        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => Kind::File { size },
+        EntryType::Regular if path.ends_with(b"/") => ForeignEntryKind::Directory,
+        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => ForeignEntryKind::File { size },
         // Some programs give a link the size of its file, and others really write the data.
         EntryType::Symlink | EntryType::Link if size > 0 => return refused("a link with data"),
-        EntryType::Directory => Kind::Directory,
-        EntryType::Symlink => Kind::Symlink(link),
-        EntryType::Link => Kind::HardLink(link),
-        EntryType::Fifo => Kind::Fifo,
+        EntryType::Directory => ForeignEntryKind::Directory,
+        EntryType::Symlink => ForeignEntryKind::Symlink(link),
+        EntryType::Link => ForeignEntryKind::HardLink(link),
+        EntryType::Fifo => ForeignEntryKind::Fifo,
         EntryType::Char | EntryType::Block => return refused("a device"),
         EntryType::XGlobalHeader => return Ok(()),
         other => match other.as_byte() {
             // A directory of an incremental archive, whose data is a list of its files.
-            b'D' => Kind::Directory,
+            b'D' => ForeignEntryKind::Directory,
             // The label of a volume.
             b'V' => return Ok(()),
             _ => return refused("of a type unknown to tar"),
         },
     };
-    let mut attributes = Attributes::of_mode(entry.header().mode().unwrap_or_default() & 0o7777);
+    let mut attributes = EntryAttributes::from_mode(entry.header().mode().unwrap_or_default() & 0o7777);
     if let Some(modified) = entry.header().mtime().ok().and_then(|seconds| i64::try_from(seconds).ok()) {
         attributes.modified = modified;
     }
-    tree.place(&path, kind, &attributes, entry)
+    tree.add_entry(&path, kind, &attributes, entry)
 }
 
 /// Reads what follows the first block of zeros to its end, where decoders compare checksums.
@@ -72,7 +80,7 @@ fn read_end(rest: &mut impl io::Read) -> io::Result<()> {
             0 => return Ok(()),
             read if block[..read].iter().all(|byte| *byte == 0) => {}
             _ => {
-                return Err(bad(
+                return Err(invalid_data(
                     "it has data after its end; if archives were joined with `cat`, unpack them and publish the directory",
                 ));
             }

@@ -10,12 +10,12 @@ use tempfile::TempDir;
 
 use super::*;
 
-const TAR: Archive = Archive::Tar(Compression::None);
+const TAR: ForeignFormat = ForeignFormat::Tar(TarCompression::None);
 
-const COMPRESSIONS: [Compression; 5] =
-    [Compression::None, Compression::Gzip, Compression::Xz, Compression::Zstd, Compression::Bzip2];
+const COMPRESSIONS: [TarCompression; 5] =
+    [TarCompression::None, TarCompression::Gzip, TarCompression::Xz, TarCompression::Zstd, TarCompression::Bzip2];
 
-fn packed(compression: Compression, bytes: &[u8]) -> Vec<u8> {
+fn packed(compression: TarCompression, bytes: &[u8]) -> Vec<u8> {
     macro_rules! finished {
         ($encoder:expr) => {{
             let mut encoder = $encoder;
@@ -24,11 +24,11 @@ fn packed(compression: Compression, bytes: &[u8]) -> Vec<u8> {
         }};
     }
     match compression {
-        Compression::None => bytes.to_vec(),
-        Compression::Gzip => finished!(flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast())),
-        Compression::Xz => finished!(liblzma::write::XzEncoder::new(Vec::new(), 0)),
-        Compression::Zstd => zstd::encode_all(bytes, 1).expect("memory"),
-        Compression::Bzip2 => finished!(bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast())),
+        TarCompression::None => bytes.to_vec(),
+        TarCompression::Gzip => finished!(flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast())),
+        TarCompression::Xz => finished!(liblzma::write::XzEncoder::new(Vec::new(), 0)),
+        TarCompression::Zstd => zstd::encode_all(bytes, 1).expect("memory"),
+        TarCompression::Bzip2 => finished!(bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast())),
     }
 }
 
@@ -72,12 +72,12 @@ fn zip(entries: &[(&str, &[u8])]) -> Vec<u8> {
     zip.finish().expect("memory").into_inner()
 }
 
-fn place() -> TempDir {
+fn scratch_dir() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-fn unpacked(archive: Archive, bytes: &[u8]) -> Result<TempDir, ArchiveError> {
-    let scratch = place();
+fn unpacked(archive: ForeignFormat, bytes: &[u8]) -> Result<TempDir, ArchiveError> {
+    let scratch = scratch_dir();
     let (path, tree) = (scratch.path().join("archive"), scratch.path().join("tree"));
     fs::write(&path, bytes).and_then(|()| fs::create_dir(&tree)).expect("writable");
     let unpacked = unpack(&path, archive, &tree, &mut |_| ());
@@ -86,7 +86,7 @@ fn unpacked(archive: Archive, bytes: &[u8]) -> Result<TempDir, ArchiveError> {
 }
 
 /// Files with their content, and links with their target.
-fn tree(archive: Archive, bytes: &[u8]) -> BTreeMap<String, Vec<u8>> {
+fn tree(archive: ForeignFormat, bytes: &[u8]) -> BTreeMap<String, Vec<u8>> {
     let scratch = unpacked(archive, bytes).expect("unpacked");
     let (root, mut found) = (scratch.path().join("tree"), BTreeMap::new());
     let mut open = vec![root.clone()];
@@ -115,11 +115,11 @@ fn a_tar_in_every_compression_is_unpacked_with_modes_and_times() {
     let stream = ended(&[(b'5', "bin/", "", b""), (b'0', "bin/run", "", b"hello"), (b'2', "run", "bin/run", b"")]);
     for compression in COMPRESSIONS {
         let archive = packed(compression, &stream);
-        let found = tree(Archive::Tar(compression), &archive);
+        let found = tree(ForeignFormat::Tar(compression), &archive);
         assert_eq!(found, files(&[("bin/run", b"hello"), ("run", b"-> bin/run")]), "{compression:?}");
         // A plain tar may end without its two blocks of zeros.
-        let cut = if compression == Compression::None { archive.len() - 1_100 } else { archive.len() - 12 };
-        assert!(unpacked(Archive::Tar(compression), &archive[..cut]).is_err(), "{compression:?} was cut");
+        let cut = if compression == TarCompression::None { archive.len() - 1_100 } else { archive.len() - 12 };
+        assert!(unpacked(ForeignFormat::Tar(compression), &archive[..cut]).is_err(), "{compression:?} was cut");
     }
     let scratch = unpacked(TAR, &stream).expect("unpacked");
     let found = fs::metadata(scratch.path().join("tree/bin/run")).expect("there");
@@ -127,7 +127,7 @@ fn a_tar_in_every_compression_is_unpacked_with_modes_and_times() {
 }
 
 #[test]
-fn of_equal_names_the_last_counts_and_slashes_mean_nothing() {
+fn the_last_of_equal_names_wins_and_extra_slashes_are_ignored() {
     let stream = tar(&[
         (b'0', "version", "", b"1"),
         (b'2', "lib", "lib64", b""),
@@ -139,7 +139,7 @@ fn of_equal_names_the_last_counts_and_slashes_mean_nothing() {
     ]);
     assert_eq!(tree(TAR, &stream), files(&[("version", b"2"), ("lib/x", b"x"), ("abs", b"a"), ("again", b"x")]));
     let zip = zip(&[("LICENSE.1", b"a"), ("LICENSE.2", b"b")]);
-    assert_eq!(tree(Archive::Zip, &edited(zip, b"LICENSE.2", b"LICENSE.1")), files(&[("LICENSE.1", b"b")]));
+    assert_eq!(tree(ForeignFormat::Zip, &edited(zip, b"LICENSE.2", b"LICENSE.1")), files(&[("LICENSE.1", b"b")]));
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn what_leads_out_or_cannot_be_installed_is_refused() {
         assert!(refused.contains(what), "{refused}");
     }
     for (name, what) in [("../evil", "`..` component"), ("out@", "below `out`")] {
-        let refused = unpacked(Archive::Zip, &zip(&[(name, b"/tmp"), ("out/evil", b"x")])).expect_err("refused");
+        let refused = unpacked(ForeignFormat::Zip, &zip(&[(name, b"/tmp"), ("out/evil", b"x")])).expect_err("refused");
         assert!(refused.to_string().contains(what), "{refused}");
     }
 }
@@ -188,13 +188,13 @@ fn headers_take_no_more_memory_than_they_may() {
     encoder.write_all(&stream).expect("memory");
     io::copy(&mut io::repeat(b'n').take(100 << 20), &mut encoder).expect("memory");
     let bomb = encoder.finish().expect("memory");
-    let refused = unpacked(Archive::Tar(Compression::Zstd), &bomb).expect_err("refused").to_string();
+    let refused = unpacked(ForeignFormat::Tar(TarCompression::Zstd), &bomb).expect_err("refused").to_string();
     assert!(refused.contains("headers are too long"), "{refused}");
 }
 
 #[test]
 fn sparse_files_of_gnu_tar_are_whole() {
-    let source = place();
+    let source = scratch_dir();
     let file = fs::File::create(source.path().join("holes")).expect("a file");
     file.set_len(3_000_000).expect("holes");
     let mut wanted = vec![0; 3_000_000];
@@ -225,26 +225,26 @@ fn edited(mut zip: Vec<u8>, from: &[u8], to: &[u8]) -> Vec<u8> {
 #[test]
 fn a_zip_is_unpacked_with_its_links_modes_and_dates() {
     let zip = zip(&[("bin/tool", b"program"), ("alias@", b"bin/tool")]);
-    assert_eq!(tree(Archive::Zip, &zip), files(&[("bin/tool", b"program"), ("alias", b"-> bin/tool")]));
-    let scratch = unpacked(Archive::Zip, &zip).expect("unpacked");
+    assert_eq!(tree(ForeignFormat::Zip, &zip), files(&[("bin/tool", b"program"), ("alias", b"-> bin/tool")]));
+    let scratch = unpacked(ForeignFormat::Zip, &zip).expect("unpacked");
     let found = fs::metadata(scratch.path().join("tree/bin/tool")).expect("there");
     // The date is in nobody knows whose time zone.
     assert_eq!((found.permissions().mode() & 0o7777, found.mtime()), (0o755, 1_582_979_410));
     for damaged in [edited(zip.clone(), b"program", b"PROGRAM"), zip[..zip.len() - 30].to_vec()] {
-        let refused = unpacked(Archive::Zip, &damaged).expect_err("refused").to_string();
+        let refused = unpacked(ForeignFormat::Zip, &damaged).expect_err("refused").to_string();
         assert!(refused.contains("not a sound archive") || refused.contains("cannot be used"), "{refused}");
     }
 }
 
 #[test]
-fn who_has_a_zip_in_an_unknown_compression_is_told_what_to_do() {
+fn a_zip_in_an_unknown_compression_is_refused_with_advice() {
     let mut zip = zip(&[("run", b"x")]);
     // Both headers of a file have the number of its compression. 14 is LZMA.
     for (header, at) in [(b"PK\x03\x04", 8), (b"PK\x01\x02", 10)] {
         let start = (0..zip.len()).find(|start| zip[*start..].starts_with(header)).expect("a header");
         zip[start + at] = 14;
     }
-    let refused = unpacked(Archive::Zip, &zip).expect_err("refused").to_string();
+    let refused = unpacked(ForeignFormat::Zip, &zip).expect_err("refused").to_string();
     assert!(refused.contains("not supported") && refused.contains("publish the directory"), "{refused}");
 }
 
@@ -256,11 +256,11 @@ fn zips_from_windows_have_their_directories_and_letters() {
     for at in (0..zip.len()).filter(|at| zip[*at..].starts_with(b"PK\x01\x02")).collect::<Vec<_>>() {
         zip[at + 5] = 0;
     }
-    assert_eq!(tree(Archive::Zip, &zip), files(&[("app/bin/run.cmd", b"echo"), ("app/m\u{e4}rz.txt", b"x")]));
+    assert_eq!(tree(ForeignFormat::Zip, &zip), files(&[("app/bin/run.cmd", b"echo"), ("app/m\u{e4}rz.txt", b"x")]));
 }
 
-fn detected(name: &str, content: &[u8]) -> Result<Detected, ArchiveError> {
-    let scratch = place();
+fn detected(name: &str, content: &[u8]) -> Result<DetectedFormat, ArchiveError> {
+    let scratch = scratch_dir();
     fs::write(scratch.path().join("file"), content).expect("writable");
     detect(&scratch.path().join("file"), name)
 }
@@ -273,35 +273,43 @@ fn the_content_decides_how_an_archive_is_read() {
         let content = packed(compression, &stream);
         for name in ["app.tar", "app.tgz", "app.TAR.GZ", "app.tar.bz2", "app-1.0.crate", "app.zip", "v1.2.0", "app"] {
             let found = detected(name, &content).expect("readable");
-            assert_eq!(found, Detected { archive: Some(Archive::Tar(compression)), packed: None }, "{name}");
+            assert_eq!(
+                found,
+                DetectedFormat { archive: Some(ForeignFormat::Tar(compression)), packed: None },
+                "{name}"
+            );
         }
     }
-    assert_eq!(detected("app.tar.gz", &zip).expect("readable").archive, Some(Archive::Zip));
+    assert_eq!(detected("app.tar.gz", &zip).expect("readable").archive, Some(ForeignFormat::Zip));
     for (name, content) in [
         ("app.jar", &zip[..]),
         ("app_1.0_amd64.deb", b"!<arch>\ndebian-binary"),
         ("app.AppImage", b"\x7fELF\x02\x01\x01\0AI\x02"),
         ("disk.img", &[0; 4096]),
-        ("disk.img.gz", &packed(Compression::Gzip, &[0; 4096])),
+        ("disk.img.gz", &packed(TarCompression::Gzip, &[0; 4096])),
     ] {
-        assert_eq!(detected(name, content).expect("readable"), Detected { archive: None, packed: None }, "{name}");
+        assert_eq!(
+            detected(name, content).expect("readable"),
+            DetectedFormat { archive: None, packed: None },
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn what_would_be_installed_packed_and_what_is_no_archive_is_told() {
+fn files_that_stay_packed_and_invalid_archives_are_reported() {
     let stream = ended(&[(b'0', "run", "", b"x")]);
     for (name, content, what) in [
         ("app.7z", &b"7z\xBC\xAF\x27\x1C\0\x04"[..], "a 7z archive"),
         ("app.tar.br", b"\x1b\xff\x07", "compression that Updraft cannot read"),
-        ("app-linux.gz", &packed(Compression::Gzip, b"\x7fELF and so on"), "a compressed program"),
+        ("app-linux.gz", &packed(TarCompression::Gzip, b"\x7fELF and so on"), "a compressed program"),
         ("app.bin", &stream, "a tar archive whose name"),
     ] {
-        let Detected { archive, packed } = detected(name, content).expect("readable");
+        let DetectedFormat { archive, packed } = detected(name, content).expect("readable");
         assert!(archive.is_none() && packed.expect("a doubt").contains(what), "{name}");
     }
     let refused = detected("app.tar.gz", b"<!DOCTYPE html><title>404").expect_err("refused").to_string();
     assert!(refused.contains("it begins with `<!DOCTYPE html>"), "{refused}");
-    let twice = packed(Compression::Gzip, &packed(Compression::Gzip, &stream));
+    let twice = packed(TarCompression::Gzip, &packed(TarCompression::Gzip, &stream));
     assert!(detected("app.tar.gz", &twice).expect_err("refused").to_string().contains("not a tar archive"));
 }

@@ -9,44 +9,44 @@ use zip::read::ZipFile;
 use zip::result::ZipError;
 use zip::{ExtraField, System, ZipArchive};
 
-use super::{Bounded, Kind, MAX_INDEX_BYTES, Tree};
+use super::{BoundedReader, ForeignEntryKind, ForeignUnpacker, MAX_INDEX_BYTES};
 use crate::archive::entry::MAX_TARGET_BYTES;
-use crate::archive::{ArchiveError, Attributes, EntryError, EntryProblem};
+use crate::archive::{ArchiveError, EntryAttributes, EntryError, EntryProblem};
 
 const TYPE_MASK: u32 = 0o170_000;
 
-pub(super) fn read(file: &File, tree: &mut Tree<'_>) -> Result<(), ArchiveError> {
+pub(super) fn read(file: &File, tree: &mut ForeignUnpacker<'_>) -> Result<(), ArchiveError> {
     let left = Cell::new(MAX_INDEX_BYTES);
-    let source = Bounded { inner: BufReader::new(file), left: &left };
-    let mut archive = ZipArchive::new(source).map_err(|error| fail(tree, error))?;
+    let source = BoundedReader { inner: BufReader::new(file), left: &left };
+    let mut archive = ZipArchive::new(source).map_err(|error| archive_error(tree, error))?;
     left.set(u64::MAX);
     for index in 0..archive.len() {
-        let mut file = archive.by_index(index).map_err(|error| fail(tree, error))?;
-        one(&mut file, tree)?;
+        let mut file = archive.by_index(index).map_err(|error| archive_error(tree, error))?;
+        unpack_entry(&mut file, tree)?;
     }
     Ok(())
 }
 
-fn one<R: Read>(file: &mut ZipFile<'_, R>, tree: &mut Tree<'_>) -> Result<(), ArchiveError> {
+fn unpack_entry<R: Read>(file: &mut ZipFile<'_, R>, tree: &mut ForeignUnpacker<'_>) -> Result<(), ArchiveError> {
     let (name, mode) = (name_of(file), mode_of(file));
     let refused = |what| Err(EntryError::new(&name, EntryProblem::Unsupported(what)).into());
     let kind = match mode & TYPE_MASK {
-        0o040_000 => Kind::Directory,
-        0 | 0o100_000 if name.ends_with(b"/") => Kind::Directory,
-        0 | 0o100_000 => Kind::File { size: file.size() },
+        0o040_000 => ForeignEntryKind::Directory,
+        0 | 0o100_000 if name.ends_with(b"/") => ForeignEntryKind::Directory,
+        0 | 0o100_000 => ForeignEntryKind::File { size: file.size() },
         0o120_000 => {
             // One byte more than is allowed, so that what is too long is refused.
             let (most, mut target) = (MAX_TARGET_BYTES as u64 + 1, Vec::new());
             file.take(most).read_to_end(&mut target).map_err(|error| tree.corrupt(error))?;
-            Kind::Symlink(target)
+            ForeignEntryKind::Symlink(target)
         }
-        0o010_000 | 0o140_000 => Kind::Fifo,
+        0o010_000 | 0o140_000 => ForeignEntryKind::Fifo,
         0o020_000 | 0o060_000 => return refused("a device"),
         _ => return refused("of a type unknown to Unix"),
     };
-    let mut attributes = Attributes::of_mode(mode & 0o7777);
+    let mut attributes = EntryAttributes::from_mode(mode & 0o7777);
     attributes.modified = time_of(file).unwrap_or(attributes.modified);
-    tree.place(&name, kind, &attributes, file)
+    tree.add_entry(&name, kind, &attributes, file)
 }
 
 /// The name as `unzip` understands it: names from Windows are in an old code page, and some have backslashes
@@ -81,7 +81,7 @@ fn time_of<R: Read>(file: &ZipFile<'_, R>) -> Option<i64> {
     in_utc.or_else(dated)
 }
 
-fn fail(tree: &Tree<'_>, error: ZipError) -> ArchiveError {
+fn archive_error(tree: &ForeignUnpacker<'_>, error: ZipError) -> ArchiveError {
     match error {
         ZipError::Io(error) => tree.corrupt(error),
         error @ (ZipError::UnsupportedArchive(_) | ZipError::CompressionMethodNotSupported(_)) => {

@@ -3,9 +3,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::*;
 
 #[derive(Debug)]
-struct Knows(&'static str);
+struct FixedPassphrase(&'static str);
 
-impl Unlock for Knows {
+impl PassphraseProvider for FixedPassphrase {
     fn passphrase(&self, _label: &str) -> Result<Passphrase, String> {
         Ok(secret(self.0))
     }
@@ -15,14 +15,14 @@ fn secret(text: &str) -> Passphrase {
     Passphrase::new(Zeroizing::new(text.to_owned())).expect("a passphrase")
 }
 
-fn keys() -> (tempfile::TempDir, Keys) {
+fn keys() -> (tempfile::TempDir, KeyStore) {
     let directory = tempfile::tempdir().expect("a directory");
-    let keys = Keys::new(directory.path());
+    let keys = KeyStore::new(directory.path());
     (directory, keys)
 }
 
-fn signers(threshold: u64, keys: &[&SigningKey]) -> Signers {
-    Signers { threshold, keys: keys.iter().map(|key| (key.public().id(), key.public())).collect() }
+fn signers(threshold: u64, keys: &[&SigningKey]) -> RoleSigners {
+    RoleSigners { threshold, keys: keys.iter().map(|key| (key.public().id(), key.public())).collect() }
 }
 
 fn root() -> RoleName {
@@ -45,7 +45,7 @@ fn too_few_keys_are_named_with_what_to_do() {
     let here = keys.generate("alice", None).expect("made");
     let away = SigningKey::from_seed([1; 32]);
     let error = keys.signers(&root(), &signers(2, &[&here, &away])).expect_err("one is away").to_string();
-    for part in ["root", "2 of 2 keys", "alice", &short(&here.public().id()), &short(&away.public().id())] {
+    for part in ["root", "2 of 2 keys", "alice", &short_id(&here.public().id()), &short_id(&away.public().id())] {
         assert!(error.contains(part), "{part}: {error}");
     }
     assert!(error.contains("updraft root draft"), "{error}");
@@ -76,16 +76,16 @@ fn an_encrypted_key_is_listed_without_its_passphrase_and_opened_with_it() {
     assert!(!keys.can_sign(&authorised));
     let error = keys.signers(&root(), &authorised).expect_err("nobody can be asked");
     assert!(matches!(error, KeysError::Locked { .. }), "{error}");
-    let right = keys.clone().with_unlock(Arc::new(Knows("swordfish")));
+    let right = keys.clone().with_passphrases(Arc::new(FixedPassphrase("swordfish")));
     assert!(right.can_sign(&authorised));
     assert_eq!(right.signers(&root(), &authorised).expect("opened").len(), 1);
-    let wrong = keys.with_unlock(Arc::new(Knows("sword")));
+    let wrong = keys.with_passphrases(Arc::new(FixedPassphrase("sword")));
     let error = wrong.signers(&root(), &authorised).expect_err("a wrong passphrase");
     assert!(error.to_string().contains("passphrase is wrong"), "{error}");
 }
 
 #[test]
-fn keys_that_open_by_themselves_are_taken_first() {
+fn unencrypted_keys_are_preferred() {
     let (_directory, keys) = keys();
     let locked = keys.generate("a", Some(&secret("x"))).expect("made");
     let plain = keys.generate("b", None).expect("made");
@@ -94,12 +94,12 @@ fn keys_that_open_by_themselves_are_taken_first() {
 }
 
 #[test]
-fn a_public_file_that_lies_is_found_out() {
+fn a_mismatched_public_file_is_detected() {
     let (_directory, keys) = keys();
     let key = keys.generate("root", Some(&secret("x"))).expect("made");
     let other = SigningKey::from_seed([1; 32]);
     fs::write(keys.public_path("root"), key_file::encode_public(&other.public())).expect("written");
-    let keys = keys.with_unlock(Arc::new(Knows("x")));
+    let keys = keys.with_passphrases(Arc::new(FixedPassphrase("x")));
     let error = keys.signers(&root(), &signers(1, &[&other])).expect_err("another key");
     assert!(matches!(error, KeysError::Mismatch(_)), "{error}");
     assert!(keys.signers(&root(), &signers(1, &[&key])).is_err(), "under its own id it is not known");

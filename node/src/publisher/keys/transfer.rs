@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use updraft_protocol::key_file::{self, Form};
+use updraft_protocol::key_file::{self, KeyFileKind};
 
-use super::{KeyEntry, Keys, KeysError, read_private, read_private_from, read_public, unlocked};
+use super::{KeyEntry, KeyStore, KeysError, decode_private, read_private, read_private_from, read_public};
 use crate::atomic;
 use crate::platform::file::create_new;
 
@@ -52,18 +52,18 @@ impl KeyEntry {
     }
 }
 
-impl Keys {
+impl KeyStore {
     /// Takes the key of the open file `key` in, under a name that is free, as it is (an encrypted one stays so).
     /// `file` is its path: the public half of an encrypted key may lie beside it.
     pub(crate) fn import(&self, key: File, file: &Path, label: &str) -> Result<KeyEntry, KeysError> {
         let malformed = |source| KeysError::Malformed { path: file.to_owned(), source };
         let pem = read_private_from(key, file)?;
         let beside = public_beside(file);
-        let public = match key_file::form(&pem).map_err(malformed)? {
-            Form::Plain => key_file::read(&pem).map_err(malformed)?.public(),
-            Form::Encrypted if beside.is_file() => read_public(&beside)?,
+        let public = match key_file::detect_kind(&pem).map_err(malformed)? {
+            KeyFileKind::Plain => key_file::read(&pem).map_err(malformed)?.public(),
+            KeyFileKind::Encrypted if beside.is_file() => read_public(&beside)?,
             // Without its public half the key could be told from no other: open it once.
-            Form::Encrypted => unlocked(&pem, file, (label, None), self.unlock.as_ref())?.public(),
+            KeyFileKind::Encrypted => decode_private(&pem, file, (label, None), self.passphrases.as_ref())?.public(),
         };
         self.put_file(label, &pem, &public)?;
         self.get(label)
@@ -71,7 +71,7 @@ impl Keys {
 
     /// Another key is to have this name. The one that has it now gets a free name: names are for people, and no key may be
     /// lost.
-    pub(crate) fn make_way(&self, label: &str, pem: &str) -> Result<(), KeysError> {
+    pub(crate) fn free_label(&self, label: &str, pem: &str) -> Result<(), KeysError> {
         let path = self.path(label);
         if !path.exists() || read_private(&path).is_ok_and(|found| *found == *pem) {
             return Ok(());

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::{Facts, Findings, Level, Reach};
+use super::{FindingList, NodeFacts, NodeLiveness, Severity};
 use crate::control::views::{GateVerdict, GateView, Reachability};
-use crate::engine::io::Starter;
+use crate::engine::io::StartMethod;
 use crate::installer::InstallDir;
 use crate::notifier;
 use crate::platform::{access, file, service};
@@ -15,10 +15,10 @@ const LOW_DISK_BYTES: u64 = 1 << 30;
 const FULL_DISK_BYTES: u64 = 64 << 20;
 
 /// Limits that an operator may have forgotten, or has written in vain.
-pub(super) fn limits(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let before = found.all.len();
     let effective = facts.configuration().ok();
-    for window in effective.iter().flat_map(|effective| effective.config.settings.limits.idle_windows()) {
+    for window in effective.iter().flat_map(|effective| effective.config.settings.limits.redundant_windows()) {
         found.warn(
             format!("the limits of the {window} never hold: a lower one always does"),
             "in a window the lowest limit holds; lower the window's, or make windows of both",
@@ -39,11 +39,11 @@ pub(super) fn limits(facts: &Facts<'_>, found: &mut Findings) {
 }
 
 /// Units that releases are to be started by, and that nobody can start.
-pub(super) fn units(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
     for activation in subscriptions.into_iter().filter_map(|subscription| subscription.trial.activation) {
-        let Starter::Unit(unit) = activation.starter else { continue };
-        match service::find_unit(&unit) {
+        let StartMethod::Unit(unit) = activation.starter else { continue };
+        match service::check_unit(&unit) {
             Ok(()) => found.ok(format!("{unit} is there")),
             Err(reason) => found.problem(
                 reason,
@@ -54,10 +54,10 @@ pub(super) fn units(facts: &Facts<'_>, found: &mut Findings) {
 }
 
 /// Directories that the node is to install into, and may not write.
-pub(super) fn install_directories(facts: &Facts<'_>, found: &mut Findings) {
-    let directories: Vec<PathBuf> = match &facts.reach {
-        Reach::Running(status) => status.subscriptions.iter().filter_map(|row| row.directory.clone()).collect(),
-        Reach::Stopped | Reach::Unreachable(_) => {
+pub(super) fn install_directories(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    let directories: Vec<PathBuf> = match &facts.liveness {
+        NodeLiveness::Running(status) => status.subscriptions.iter().filter_map(|row| row.directory.clone()).collect(),
+        NodeLiveness::Stopped | NodeLiveness::Unreachable(_) => {
             let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions);
             subscriptions.unwrap_or_default().into_iter().filter_map(|subscription| subscription.directory).collect()
         }
@@ -65,7 +65,7 @@ pub(super) fn install_directories(facts: &Facts<'_>, found: &mut Findings) {
     for directory in directories {
         let may_install = || {
             access::may_write(&directory)?;
-            InstallDir::new(&directory).require_own().map_err(|error| error.to_string())
+            InstallDir::new(&directory).require_safe_owner().map_err(|error| error.to_string())
         };
         match access::as_owner(facts.data_dir, may_install) {
             Ok(()) => found.ok(format!("the node may write to {}", directory.display())),
@@ -78,13 +78,13 @@ pub(super) fn install_directories(facts: &Facts<'_>, found: &mut Findings) {
 }
 
 /// Products that this machine cannot install or update now, as its node says.
-pub(super) fn updates(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn updates(facts: &NodeFacts<'_>, found: &mut FindingList) {
     for row in facts.status().into_iter().flat_map(|status| &status.subscriptions) {
-        let is_obstacle = |gate: &&GateView| gate.gate == "machine" && gate.verdict != GateVerdict::Open;
+        let is_blocker = |gate: &&GateView| gate.gate == "machine" && gate.verdict != GateVerdict::Open;
         let (level, reason) = match &row.gates {
-            Some(gates) => (Level::Problem, gates.iter().find(is_obstacle).map(|gate| &gate.reason)),
+            Some(gates) => (Severity::Problem, gates.iter().find(is_blocker).map(|gate| &gate.reason)),
             // The node does not even begin with it.
-            None => (Level::Warning, row.reason.as_ref()),
+            None => (Severity::Warning, row.reason.as_ref()),
         };
         if let Some(reason) = reason {
             found.add(level, format!("{} cannot be installed: {reason}", row.product), "");
@@ -92,7 +92,7 @@ pub(super) fn updates(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-pub(super) fn modes(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn modes(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let mut wrong: Vec<String> = Vec::new();
     for (path, mode) in [(facts.keys.directory().to_owned(), "700"), (facts.data_dir.join("node.key"), "600")] {
         if file::is_exposed(&path) {
@@ -110,8 +110,8 @@ pub(super) fn modes(facts: &Facts<'_>, found: &mut Findings) {
 }
 
 /// Files that a command of another user left, and that the node may not be able to use.
-pub(super) fn owners(facts: &Facts<'_>, found: &mut Findings) {
-    let Some((user, count)) = access::strangers(facts.data_dir) else {
+pub(super) fn owners(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    let Some((user, count)) = access::foreign_files(facts.data_dir) else {
         return found.ok("one user owns all files of the node");
     };
     let directory = facts.data_dir.display();
@@ -121,9 +121,9 @@ pub(super) fn owners(facts: &Facts<'_>, found: &mut Findings) {
     );
 }
 
-pub(super) fn disk(facts: &Facts<'_>, found: &mut Findings) {
-    let free = match file::room(facts.data_dir) {
-        Ok(room) => room.bytes,
+pub(super) fn disk(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    let free = match file::free_space(facts.data_dir) {
+        Ok(space) => space.bytes,
         // There is no such directory, which `repository` says.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
         Err(error) => return found.warn(format!("the free space cannot be measured: {error}"), ""),
@@ -138,14 +138,14 @@ pub(super) fn disk(facts: &Facts<'_>, found: &mut Findings) {
 }
 
 /// Whether alarms reach people.
-pub(super) fn notify(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn notify(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let warnings = facts.status().into_iter().flat_map(|status| &status.warnings);
-    for warning in warnings.filter(|warning| warning.starts_with(notifier::FAILED)) {
+    for warning in warnings.filter(|warning| warning.starts_with(notifier::ERROR_PREFIX)) {
         found.warn(warning, "correct [[notify]] in updraft.toml, and restart the node");
     }
 }
 
-pub(super) fn map_port(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn map_port(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(error) = facts.status().and_then(|status| status.reachability.forwarding_error.as_ref()) {
         found.warn(
             format!("no port is forwarded to this node: {error}"),
@@ -155,7 +155,7 @@ pub(super) fn map_port(facts: &Facts<'_>, found: &mut Findings) {
 }
 
 /// How peers of other networks reach a running node.
-pub(super) fn reachability(facts: &Facts<'_>, found: &mut Findings) {
+pub(super) fn reachability(facts: &NodeFacts<'_>, found: &mut FindingList) {
     match facts.status().map(|status| status.reachability.state) {
         None | Some(Reachability::Unknown) => {}
         Some(Reachability::Open) => found.ok("peers of other networks reach this node"),
@@ -173,10 +173,10 @@ pub(super) fn reachability(facts: &Facts<'_>, found: &mut Findings) {
 mod tests {
     use std::fs;
 
-    use super::super::Finding;
+    use super::super::DoctorFinding;
     use super::*;
-    use crate::platform::access::tests::{directory_of_somebody, has_users};
-    use crate::publisher::keys::Keys;
+    use crate::platform::access::tests::{has_users, other_users_directory};
+    use crate::publisher::keys::KeyStore;
     use crate::runtime::open::wall_clock;
 
     #[test]
@@ -184,23 +184,23 @@ mod tests {
         if !has_users() {
             return;
         }
-        let (data_dir, app) = (directory_of_somebody(), tempfile::tempdir().expect("a directory"));
+        let (data_dir, app) = (other_users_directory(), tempfile::tempdir().expect("a directory"));
         file::set_mode(&fs::File::open(app.path()).expect("there"), 0o755).expect("our own");
         let subscription = format!("[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\n", app.path().display());
         fs::write(data_dir.path().join("updraft.toml"), subscription).expect("writable");
-        let facts = Facts {
+        let facts = NodeFacts {
             data_dir: data_dir.path(),
             now: wall_clock(),
-            reach: Reach::Stopped,
-            keys: Keys::new(data_dir.path()),
+            liveness: NodeLiveness::Stopped,
+            keys: KeyStore::new(data_dir.path()),
             listed: Vec::new(),
             view: None,
             unreadable: None,
             is_copy: false,
         };
-        let mut found = Findings::default();
+        let mut found = FindingList::default();
         install_directories(&facts, &mut found);
-        let [Finding { level: Level::Problem, text, .. }] = &found.all[..] else { panic!("{found:?}") };
+        let [DoctorFinding { level: Severity::Problem, text, .. }] = &found.all[..] else { panic!("{found:?}") };
         assert!(text.contains("nothing can be installed in") && text.contains("belongs to user 'root'"), "{text}");
     }
 }

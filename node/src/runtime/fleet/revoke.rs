@@ -8,12 +8,12 @@ use updraft_protocol::key::SigningKey;
 use updraft_protocol::members::{Revoked, ShutOut, Standing, Terms};
 use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::tuf::{RoleName, Trusted};
+use updraft_protocol::tuf::{RoleName, TrustedMetadata};
 
-use super::{is_called, only_one};
-use crate::config::Role;
+use super::{matches_name, unique_match};
+use crate::config::NodeRole;
 use crate::control::members::RevokeRequest;
-use crate::control::messages::{ErrorBody, ErrorCode, Response};
+use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode};
 use crate::control::results::{ClosedTicket, RevokeView, RevokedMachine};
 use crate::control::views::Schema;
 use crate::engine::peers::peer_of;
@@ -21,7 +21,7 @@ use crate::publisher::draft::KeySource as _;
 use crate::publisher::keys::KeysError;
 use crate::publisher::publisher_keys::PublisherKeys;
 use crate::runtime::Runtime;
-use crate::runtime::calls::{Answer, Client, failure, unverified};
+use crate::runtime::calls::{CallHandler, CallResult, failure, unverified};
 use crate::runtime::open::wall_clock;
 use crate::tasks::blocking;
 
@@ -50,8 +50,8 @@ struct Plan {
 /// The machine that a person means. Its whole id names it also if nobody knows it here.
 fn find(name: &str, known: &BTreeMap<PeerId, Known>) -> Result<PeerId, ErrorBody> {
     let whole = name.parse::<PeerId>().ok().filter(|peer| peer.ed25519().is_some());
-    let called = known.iter().filter(|(peer, machine)| is_called(peer, machine.name.as_ref(), name));
-    let peer = whole.map_or_else(|| only_one(called.map(|(peer, _)| peer.clone()).collect(), name), Ok)?;
+    let called = known.iter().filter(|(peer, machine)| matches_name(peer, machine.name.as_ref(), name));
+    let peer = whole.map_or_else(|| unique_match(called.map(|(peer, _)| peer.clone()).collect(), name), Ok)?;
     if known.get(&peer).is_some_and(|machine| machine.is_seed) {
         let body = failure(format!("{name} is a seed, and owns the repository: it cannot be shut out"));
         return Err(body.with_hint("if it was stolen, replace its keys: docs/how-to/rotate-a-key.md"));
@@ -118,19 +118,19 @@ impl Plan {
 }
 
 /// The key of these that may sign who belongs to the repository.
-fn members_key(keys: &PublisherKeys, trusted: &Trusted) -> Result<SigningKey, ErrorBody> {
+fn members_key(keys: &PublisherKeys, trusted: &TrustedMetadata) -> Result<SigningKey, ErrorBody> {
     let role = RoleName::members();
     let signers = trusted.signers(&role).ok_or_else(unverified)?;
     let found = keys.signers(&role, &signers).map_err(|cause| match cause {
-        KeysError::Missing { .. } => failure(format!("no key in {} may shut anybody out", keys.place().display())),
+        KeysError::Missing { .. } => failure(format!("no key in {} may shut anybody out", keys.path().display())),
         cause => failure(cause),
     });
     Ok(found?.pop().expect("there is one, or an error"))
 }
 
-impl Client {
+impl CallHandler {
     /// Shuts out whom a request names. `file` is that of the key in it, if the client opened it.
-    pub(in crate::runtime) async fn revoke(&self, request: RevokeRequest, file: Option<File>) -> Answer {
+    pub(in crate::runtime) async fn revoke(&self, request: RevokeRequest, file: Option<File>) -> CallResult {
         if request.machines.is_empty() && request.ticket.is_none() {
             return Err(ErrorBody::new(ErrorCode::Usage, "the request names neither a machine nor a ticket"));
         }
@@ -141,19 +141,19 @@ impl Client {
         let shutting_out =
             self.event_loop.run(move |runtime| Box::pin(async move { runtime.shut_out(&request, key).await }));
         let answer = shutting_out.await??;
-        self.wait_until_kept().await?;
+        self.wait_until_durable().await?;
         Ok(answer)
     }
 
     async fn named_members_key(&self, path: PathBuf, file: Option<File>) -> Result<SigningKey, ErrorBody> {
-        let view = self.event_loop.ask(|runtime| runtime.engine.catalog().cloned()).await?.ok_or_else(unverified)?;
+        let view = self.event_loop.query(|runtime| runtime.engine.catalog().cloned()).await?.ok_or_else(unverified)?;
         let keys = self.publisher_keys(path, file).await?;
         blocking(move || members_key(&keys, &view.trusted)).await
     }
 }
 
 impl Runtime {
-    async fn shut_out(&mut self, request: &RevokeRequest, key: Option<SigningKey>) -> Answer {
+    async fn shut_out(&mut self, request: &RevokeRequest, key: Option<SigningKey>) -> CallResult {
         let known = self.known_machines();
         let Plan { entries, machines, tickets, mut warnings } = Plan::new(request, &known, self.engine.revoked())?;
         if machines.contains(&self.peer_id) {
@@ -177,13 +177,13 @@ impl Runtime {
             RevokedMachine { peer_id, name }
         };
         let machines = machines.into_iter().map(machine).collect();
-        Ok(Response::Revoke(RevokeView { schema: Schema, machines, tickets, warnings }))
+        Ok(ApiResponse::Revoke(RevokeView { schema: Schema, machines, tickets, warnings }))
     }
 
     /// A peer knows who is connected, and only a seed knows names.
     fn known_machines(&self) -> BTreeMap<PeerId, Known> {
-        let own = Some(self.peer_id.clone()).filter(|_| self.config.role == Role::Seed);
-        let of_ticket = self.opened.ticket.iter().flat_map(|ticket| &ticket.addresses);
+        let own = Some(self.peer_id.clone()).filter(|_| self.config.role == NodeRole::Seed);
+        let of_ticket = self.storage.ticket.iter().flat_map(|ticket| &ticket.addresses);
         let seeds = of_ticket.filter_map(|address| peer_of(address)).chain(own);
         let seeds = seeds.map(|peer| (peer, Known { is_seed: true, ..Known::default() }));
         let gone = self.engine.revoked().machines().iter().map(|peer| (peer.clone(), Known::default()));
@@ -205,7 +205,7 @@ impl Runtime {
 
     /// The ticket with these terms that is open now. There is none for one machine alone, or without an address.
     fn next_ticket(&self, terms: Terms) -> Option<String> {
-        if self.config.role == Role::Peer || terms.once.is_some() || terms.is_over(wall_clock()) {
+        if self.config.role == NodeRole::Peer || terms.once.is_some() || terms.is_over(wall_clock()) {
             return None;
         }
         let number = self.engine.revoked().closed(terms.ticket.as_str()).next;
@@ -223,8 +223,8 @@ mod tests {
 
     use super::*;
     use crate::config::NodeConfig;
-    use crate::control::messages::Request;
-    use crate::runtime::open::Opened;
+    use crate::control::messages::ApiRequest;
+    use crate::runtime::open::NodeStorage;
     use crate::runtime::start_offline;
 
     fn peer(number: u8) -> PeerId {
@@ -326,13 +326,14 @@ mod tests {
     #[tokio::test]
     async fn whoever_is_shut_out_while_the_disk_is_full_is_so_for_good_once_that_is_saved() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        drop(Opened::create(scratch.path(), &[]).expect("a new repository"));
-        let node = start_offline(NodeConfig::new(scratch.path(), Role::Seed).expect("valid")).await.expect("started");
-        let state = node.event_loop.opened.state.clone();
-        let refuse = |refuses: bool| state.hold().pragma_update(None, "query_only", refuses).expect("set");
+        drop(NodeStorage::create(scratch.path(), &[]).expect("a new repository"));
+        let node =
+            start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
+        let state = node.event_loop.storage.state.clone();
+        let refuse = |refuses: bool| state.lock_connection().pragma_update(None, "query_only", refuses).expect("set");
         let revoke = || {
             let machines = vec![stranger().to_string()];
-            node.ask::<Value>(Request::Revoke(RevokeRequest { machines, ..RevokeRequest::default() }))
+            node.request::<Value>(ApiRequest::Revoke(RevokeRequest { machines, ..RevokeRequest::default() }))
         };
         refuse(true);
         let error = revoke().await.expect_err("the disk takes nothing");

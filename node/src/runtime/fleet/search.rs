@@ -13,56 +13,58 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 
-use super::is_called;
+use super::matches_name;
 use crate::control::MAX_REPLY_BYTES;
-use crate::control::fleet::{FleetNode, FleetProduct, FleetRequest, MAX_LISTED_NODES, Sort, Standing, State};
-use crate::engine::fleet::standing::{Contact, standing};
+use crate::control::fleet::{
+    FleetNode, FleetOrder, FleetProduct, FleetRequest, MAX_LISTED_NODES, MachineState, MachineStatus,
+};
+use crate::engine::fleet::machine_status::{MachinePresence, machine_status};
 use crate::engine::io::NodeRecord;
 
 /// All machines at one moment.
-pub(super) struct Fleet<'a> {
+pub(super) struct FleetSnapshot<'a> {
     pub(super) known: &'a BTreeMap<PeerId, NodeRecord>,
     pub(super) channels: &'a BTreeMap<(Product, Channel), Arc<ChannelPolicy>>,
-    pub(super) contact: &'a dyn Fn(&PeerId, &NodeRecord) -> Contact,
+    pub(super) contact: &'a dyn Fn(&PeerId, &NodeRecord) -> MachinePresence,
     pub(super) now: UtcTime,
 }
 
 /// A product of a machine.
-struct One<'a> {
+struct ProductEntry<'a> {
     followed: &'a (Product, Channel),
     record: &'a ProductRecord,
-    now: Standing<&'a str>,
+    status: MachineStatus<&'a str>,
 }
 
 /// A machine that a request asks for.
-struct Found<'a> {
+struct MachineMatch<'a> {
     peer: &'a PeerId,
     node: &'a NodeRecord,
-    contact: Contact,
+    contact: MachinePresence,
     /// That of its products which needs somebody most.
-    state: Option<State>,
+    state: Option<MachineState>,
     /// The oldest version of the products that are asked for.
     runs: Option<&'a Version>,
 }
 
-impl Found<'_> {
-    fn order(&self, other: &Self, sort: Sort) -> Ordering {
-        let seen = |found: &Self| (found.contact == Contact::Connected, found.node.last_seen);
+impl MachineMatch<'_> {
+    fn order(&self, other: &Self, sort: FleetOrder) -> Ordering {
+        let seen = |found: &Self| (found.contact == MachinePresence::Connected, found.node.last_seen);
         let names = || self.node.status.name.cmp(&other.node.status.name);
         let first = match sort {
-            Sort::State => Ordering::Equal,
-            Sort::Name => names(),
-            Sort::Version => self.runs.cmp(&other.runs),
-            Sort::Seen => seen(self).cmp(&seen(other)),
+            FleetOrder::State => Ordering::Equal,
+            FleetOrder::Name => names(),
+            FleetOrder::Version => self.runs.cmp(&other.runs),
+            FleetOrder::Seen => seen(self).cmp(&seen(other)),
         };
         // Those that need somebody come first, then by name.
-        let urgency = |found: &Self| found.state.unwrap_or(State::Current);
+        let urgency = |found: &Self| found.state.unwrap_or(MachineState::Current);
         first.then_with(|| urgency(self).cmp(&urgency(other))).then_with(names).then_with(|| self.peer.cmp(other.peer))
     }
 }
 
 /// What a request asks for.
-struct Asked<'a> {
+struct FleetFilter<'a> {
     request: &'a FleetRequest,
     /// In small letters.
     words: Vec<String>,
@@ -70,7 +72,7 @@ struct Asked<'a> {
     peer: Option<PeerId>,
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> FleetSnapshot<'a> {
     /// How many machines match, and one page of them, each with those of its products that match.
     pub(super) fn search(&self, request: &FleetRequest) -> (u64, Vec<FleetNode>) {
         let words = request.search.iter().flat_map(|words| words.split_whitespace()).map(str::to_lowercase).collect();
@@ -79,11 +81,11 @@ impl<'a> Fleet<'a> {
             .as_ref()
             .and_then(|name| name.parse::<PeerId>().ok())
             .filter(|peer| self.known.contains_key(peer));
-        let asked = Asked { request, words, peer };
-        let mut found: Vec<Found<'a>> =
-            self.known.iter().filter_map(|(peer, node)| self.find(peer, node, &asked)).collect();
+        let filter = FleetFilter { request, words, peer };
+        let mut found: Vec<MachineMatch<'a>> =
+            self.known.iter().filter_map(|(peer, node)| self.find(peer, node, &filter)).collect();
         let matching = found.len() as u64;
-        let order = |a: &Found<'_>, b: &Found<'_>| a.order(b, request.sort);
+        let order = |a: &MachineMatch<'_>, b: &MachineMatch<'_>| a.order(b, request.sort);
         let [limit, offset] = [request.limit.min(MAX_LISTED_NODES), request.offset]
             .map(|number| usize::try_from(number).unwrap_or(usize::MAX));
         let end = offset.saturating_add(limit);
@@ -94,49 +96,49 @@ impl<'a> Fleet<'a> {
         }
         found.sort_unstable_by(order);
         let mut bytes = 0;
-        let page = found.iter().skip(offset).map(|found| self.view(found, &asked)).take_while(|node| {
+        let page = found.iter().skip(offset).map(|found| self.view(found, &filter)).take_while(|node| {
             bytes += serde_json::to_vec(node).map_or(0, |text| text.len());
             bytes <= MAX_REPLY_BYTES / 2
         });
         (matching, page.collect())
     }
 
-    fn products(&self, node: &'a NodeRecord, contact: Contact) -> impl Iterator<Item = One<'a>> {
+    fn products(&self, node: &'a NodeRecord, contact: MachinePresence) -> impl Iterator<Item = ProductEntry<'a>> {
         node.products.iter().map(move |(followed, record)| {
             let policy = self.channels.get(followed).map(AsRef::as_ref);
-            One { followed, record, now: standing(node, followed, policy, contact, self.now) }
+            ProductEntry { followed, record, status: machine_status(node, followed, policy, contact, self.now) }
         })
     }
 
-    fn find(&self, peer: &'a PeerId, node: &'a NodeRecord, asked: &Asked<'_>) -> Option<Found<'a>> {
-        if !asked.is_for(peer, node) {
+    fn find(&self, peer: &'a PeerId, node: &'a NodeRecord, filter: &FleetFilter<'_>) -> Option<MachineMatch<'a>> {
+        if !filter.matches_machine(peer, node) {
             return None;
         }
         let contact = (self.contact)(peer, node);
         let (mut is_found, mut state, mut runs) = (false, None, None);
-        for one in self.products(node, contact) {
-            state = Some(state.map_or(one.now.state, |worst: State| worst.min(one.now.state)));
-            if asked.is_for_product(node, Some(&one), None) {
-                let version = one.record.runs.as_ref();
+        for entry in self.products(node, contact) {
+            state = Some(state.map_or(entry.status.state, |worst: MachineState| worst.min(entry.status.state)));
+            if filter.matches_product(node, Some(&entry), None) {
+                let version = entry.record.runs.as_ref();
                 runs = if is_found { runs.min(version) } else { version };
                 is_found = true;
             }
         }
         if node.products.is_empty() {
-            state = (contact == Contact::Gone).then_some(State::Gone);
-            is_found = asked.is_for_product(node, None, state);
+            state = (contact == MachinePresence::Gone).then_some(MachineState::Gone);
+            is_found = filter.matches_product(node, None, state);
         }
-        is_found.then_some(Found { peer, node, contact, state, runs })
+        is_found.then_some(MachineMatch { peer, node, contact, state, runs })
     }
 
-    fn view(&self, found: &Found<'a>, asked: &Asked<'_>) -> FleetNode {
-        let Found { peer, node, contact, state, .. } = *found;
-        let products = self.products(node, contact).filter(|one| asked.is_for_product(node, Some(one), None));
-        let product = |One { followed: (product, channel), record, now }: One<'_>| FleetProduct {
+    fn view(&self, found: &MachineMatch<'a>, filter: &FleetFilter<'_>) -> FleetNode {
+        let MachineMatch { peer, node, contact, state, .. } = *found;
+        let products = self.products(node, contact).filter(|entry| filter.matches_product(node, Some(entry), None));
+        let product = |ProductEntry { followed: (product, channel), record, status }: ProductEntry<'_>| FleetProduct {
             product: product.clone(),
             channel: channel.clone(),
             runs: record.runs.clone(),
-            now: now.copied(),
+            now: status.into_owned(),
             last: record.last.clone(),
         };
         FleetNode {
@@ -146,7 +148,7 @@ impl<'a> Fleet<'a> {
             agent: node.status.agent.clone(),
             ticket: node.terms.as_ref().map(|terms| terms.ticket.clone()),
             ticket_until: node.terms.as_ref().and_then(|terms| terms.until),
-            connected: contact == Contact::Connected,
+            connected: contact == MachinePresence::Connected,
             first_seen: node.first_seen,
             last_seen: node.last_seen,
             state,
@@ -156,43 +158,48 @@ impl<'a> Fleet<'a> {
     }
 }
 
-impl Asked<'_> {
+impl FleetFilter<'_> {
     /// Whether a machine is asked for, whatever it runs.
-    fn is_for(&self, peer: &PeerId, node: &NodeRecord) -> bool {
+    fn matches_machine(&self, peer: &PeerId, node: &NodeRecord) -> bool {
         let has_label = |wanted: &String| {
             let (key, value) =
                 wanted.split_once('=').map_or((wanted.as_str(), None), |(key, value)| (key, Some(value)));
             node.status.labels.get(key).is_some_and(|found| value.is_none_or(|value| found.as_str() == value))
         };
-        let is_it = match (&self.peer, &self.request.name) {
+        let is_named = match (&self.peer, &self.request.name) {
             (Some(wanted), _) => wanted == peer,
-            (None, Some(name)) => is_called(peer, node.status.name.as_ref(), name),
+            (None, Some(name)) => matches_name(peer, node.status.name.as_ref(), name),
             (None, None) => true,
         };
-        is_it
+        is_named
             && self.request.label.as_ref().is_none_or(has_label)
             && self.request.ticket.as_ref().is_none_or(|name| node.terms.as_ref().is_some_and(|t| t.ticket == *name))
     }
 
     /// Whether this product, or a machine without one in this state, has what the request says of products.
-    fn is_for_product(&self, node: &NodeRecord, one: Option<&One<'_>>, state: Option<State>) -> bool {
+    fn matches_product(
+        &self,
+        node: &NodeRecord,
+        entry: Option<&ProductEntry<'_>>,
+        state: Option<MachineState>,
+    ) -> bool {
         fn is<T: PartialEq>(wanted: Option<&T>, found: Option<&T>) -> bool {
             wanted.is_none() || wanted == found
         }
         let request = self.request;
-        let state = one.map_or(state, |one| Some(one.now.state));
-        is(request.product.as_ref(), one.map(|one| &one.followed.0))
-            && is(request.channel.as_ref(), one.map(|one| &one.followed.1))
-            && is(request.version.as_ref(), one.and_then(|one| one.record.runs.as_ref()))
+        let state = entry.map_or(state, |entry| Some(entry.status.state));
+        is(request.product.as_ref(), entry.map(|entry| &entry.followed.0))
+            && is(request.channel.as_ref(), entry.map(|entry| &entry.followed.1))
+            && is(request.version.as_ref(), entry.and_then(|entry| entry.record.runs.as_ref()))
             && is(request.state.as_ref(), state.as_ref())
-            && is(request.gate.as_ref(), one.and_then(|one| one.now.gate.as_ref()))
-            && !(request.outdated && state.is_none_or(|state| state == State::Current))
-            && (self.words.is_empty() || says(node, one, &self.words))
+            && is(request.gate.as_ref(), entry.and_then(|entry| entry.status.gate.as_ref()))
+            && !(request.outdated && state.is_none_or(|state| state == MachineState::Current))
+            && (self.words.is_empty() || contains_words(node, entry, &self.words))
     }
 }
 
 /// Whether each of the words is somewhere in what a person sees of a machine and this product.
-fn says(node: &NodeRecord, one: Option<&One<'_>>, words: &[String]) -> bool {
+fn contains_words(node: &NodeRecord, entry: Option<&ProductEntry<'_>>, words: &[String]) -> bool {
     let mut text = String::new();
     let mut add = |part: &dyn Display| {
         let _ = writeln!(text, "{part}");
@@ -200,11 +207,11 @@ fn says(node: &NodeRecord, one: Option<&One<'_>>, words: &[String]) -> bool {
     node.status.name.iter().for_each(|name| add(name));
     node.status.labels.iter().for_each(|(key, value)| add(&format_args!("{key}={value}")));
     node.terms.iter().for_each(|terms| add(&terms.ticket));
-    if let Some(One { followed, record, now }) = one {
-        add(&format_args!("{} {} {}", followed.0, followed.1, now.state));
+    if let Some(ProductEntry { followed, record, status }) = entry {
+        add(&format_args!("{} {} {}", followed.0, followed.1, status.state));
         record.runs.iter().for_each(|version| add(version));
-        now.gate.iter().for_each(|gate| add(gate));
-        now.reason.iter().for_each(|reason| add(reason));
+        status.gate.iter().for_each(|gate| add(gate));
+        status.reason.iter().for_each(|reason| add(reason));
     }
     let text = text.to_lowercase();
     words.iter().all(|word| text.contains(word))

@@ -6,30 +6,30 @@ use std::sync::Arc;
 
 use updraft_protocol::time::UtcTime;
 
-use crate::control::fleet::{CountRow, FleetChannel, GateName, ReasonRow, State};
-use crate::engine::fleet::census::{Census, Kind};
+use crate::control::fleet::{CountRow, FleetChannel, GateName, MachineState, ReasonRow};
+use crate::engine::fleet::counters::{FleetCounters, StatusGroup};
 
 /// Reasons of a channel that are shown. Machines choose their words, so that there can be any number.
 const MAX_REASONS: usize = 20;
 /// Points of the curve of installs.
 const MAX_POINTS: u64 = 60;
 
-type Kinds = BTreeMap<Arc<Kind>, u64>;
+type StatusCounts = BTreeMap<Arc<StatusGroup>, u64>;
 
 /// Sums up each channel that machines follow.
-pub(super) fn channels(census: &Census) -> Vec<FleetChannel> {
-    let followed = census.channels.iter().filter(|(_, count)| !count.kinds.is_empty());
+pub(super) fn channels(counters: &FleetCounters) -> Vec<FleetChannel> {
+    let followed = counters.channels.iter().filter(|(_, count)| !count.groups.is_empty());
     let summary = followed.map(|(followed, count)| FleetChannel {
         product: followed.0.clone(),
         channel: followed.1.clone(),
-        counts: counts(&count.kinds),
-        reasons: reasons(&count.kinds),
+        counts: counts(&count.groups),
+        reasons: reasons(&count.groups),
         installed: curve(&count.installed),
     });
     summary.collect()
 }
 
-pub(super) fn counts(kinds: &Kinds) -> Vec<CountRow> {
+pub(super) fn counts(kinds: &StatusCounts) -> Vec<CountRow> {
     let mut counts: BTreeMap<_, u64> = BTreeMap::new();
     for (kind, nodes) in kinds {
         *counts.entry((Reverse(&kind.runs), kind.state, kind.gate)).or_default() += nodes;
@@ -39,10 +39,10 @@ pub(super) fn counts(kinds: &Kinds) -> Vec<CountRow> {
         .collect()
 }
 
-pub(super) fn reasons(kinds: &Kinds) -> Vec<ReasonRow> {
-    let mut reasons: BTreeMap<(State, Option<GateName>, Option<&str>), ReasonRow> = BTreeMap::new();
-    for (kind, nodes) in kinds.iter().filter(|(kind, _)| kind.state != State::Current) {
-        let Kind { state, gate, reason, opens_at, .. } = &**kind;
+pub(super) fn reasons(kinds: &StatusCounts) -> Vec<ReasonRow> {
+    let mut reasons: BTreeMap<(MachineState, Option<GateName>, Option<&str>), ReasonRow> = BTreeMap::new();
+    for (kind, nodes) in kinds.iter().filter(|(kind, _)| kind.state != MachineState::Current) {
+        let StatusGroup { state, gate, reason, opens_at, .. } = &**kind;
         let row = reasons.entry((*state, *gate, reason.as_deref())).or_insert_with(|| ReasonRow {
             state: *state,
             gate: *gate,

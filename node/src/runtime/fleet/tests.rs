@@ -5,14 +5,14 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::members::Terms;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
-use updraft_protocol::outcome::{Attempt, Outcome};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 
 use super::*;
-use crate::control::fleet::{GateName, Sort, State};
-use crate::engine::fleet::census::Kind;
-use crate::engine::fleet::standing::Contact;
+use crate::control::fleet::{FleetOrder, GateName, MachineState};
+use crate::engine::fleet::counters::StatusGroup;
+use crate::engine::fleet::machine_status::MachinePresence;
 use crate::engine::io::NodeRecord;
 
 fn at(seconds: i64) -> UtcTime {
@@ -31,11 +31,11 @@ fn peer(number: u8) -> PeerId {
 /// 2.0.0, one is gone, two wait, and one runs it.
 fn machines() -> BTreeMap<PeerId, NodeRecord> {
     let machine = |number: u8| {
-        let last = Attempt {
+        let last = InstallReport {
             number: 1,
             version: Version::new(2, 0, 0),
             artifact: Digest::ZERO,
-            outcome: Outcome::Failed,
+            outcome: InstallOutcome::Failed,
             at: at(0),
             text: "it is broken".to_owned(),
         };
@@ -70,10 +70,10 @@ fn machines() -> BTreeMap<PeerId, NodeRecord> {
 fn search(request: &FleetRequest) -> (u64, Vec<crate::control::fleet::FleetNode>) {
     let policy =
         |major| Arc::new(ChannelPolicy { version: Some(Version::new(major, 0, 0)), ..ChannelPolicy::default() });
-    let fleet = Fleet {
+    let fleet = FleetSnapshot {
         known: &machines(),
         channels: &[(followed("app"), policy(2)), (followed("tool"), policy(1))].into(),
-        contact: &|_, node| if node.last_seen < at(0) { Contact::Gone } else { Contact::Connected },
+        contact: &|_, node| if node.last_seen < at(0) { MachinePresence::Gone } else { MachinePresence::Connected },
         now: at(0),
     };
     fleet.search(request)
@@ -96,9 +96,9 @@ fn machines_are_found_by_what_they_are() {
         (FleetRequest { search: some("turn rollout"), ..all() }, 2, 2),
         (FleetRequest { product: "tool".parse().ok(), ..all() }, 10, 10),
         (FleetRequest { version: "1.3.0".parse().ok(), ..all() }, 1, 1),
-        (FleetRequest { state: Some(State::Gone), ..all() }, 1, 2),
+        (FleetRequest { state: Some(MachineState::Gone), ..all() }, 1, 2),
         (FleetRequest { gate: Some(GateName::Rollout), ..all() }, 2, 2),
-        (FleetRequest { state: Some(State::Failed), ..all() }, 1, 1),
+        (FleetRequest { state: Some(MachineState::Failed), ..all() }, 1, 1),
         (FleetRequest { outdated: true, ..all() }, 9, 10),
     ] {
         let (matching, found) = search(&request);
@@ -111,9 +111,9 @@ fn machines_are_found_by_what_they_are() {
 fn no_machine_hides_behind_one_that_has_its_id_for_a_name() {
     let (hidden, named_so) = (peer(1), peer(2));
     for id in [hidden.short(), hidden.to_string()] {
-        assert_eq!(only_one(vec![hidden.clone(), named_so.clone()], &id), Ok(hidden.clone()));
+        assert_eq!(unique_match(vec![hidden.clone(), named_so.clone()], &id), Ok(hidden.clone()));
     }
-    assert!(only_one(vec![hidden, named_so], "kiosk").is_err(), "two have this name");
+    assert!(unique_match(vec![hidden, named_so], "kiosk").is_err(), "two have this name");
 }
 
 #[test]
@@ -124,19 +124,19 @@ fn machines_are_sorted_and_come_in_pages() {
         assert_eq!(matching, 10);
         found.iter().filter_map(|node| node.name.as_ref()).map(ToString::to_string).collect::<Vec<_>>()
     };
-    assert_eq!(names(Sort::State, 0), ["kiosk-0", "kiosk-1"], "it failed, it is gone");
-    assert_eq!(names(Sort::State, 8), ["kiosk-3", "kiosk-9"], "it waits, it is up to date");
-    assert_eq!(names(Sort::Version, 8), ["kiosk-8", "kiosk-9"]);
-    assert_eq!(names(Sort::Seen, 0), ["kiosk-1", "kiosk-0"]);
-    assert_eq!(names(Sort::Name, 4), ["kiosk-4", "kiosk-5"]);
-    assert_eq!(names(Sort::Name, u32::MAX), [""; 0]);
+    assert_eq!(names(FleetOrder::State, 0), ["kiosk-0", "kiosk-1"], "it failed, it is gone");
+    assert_eq!(names(FleetOrder::State, 8), ["kiosk-3", "kiosk-9"], "it waits, it is up to date");
+    assert_eq!(names(FleetOrder::Version, 8), ["kiosk-8", "kiosk-9"]);
+    assert_eq!(names(FleetOrder::Seen, 0), ["kiosk-1", "kiosk-0"]);
+    assert_eq!(names(FleetOrder::Name, 4), ["kiosk-4", "kiosk-5"]);
+    assert_eq!(names(FleetOrder::Name, u32::MAX), [""; 0]);
 }
 
 #[test]
 fn a_channel_is_summed_up() {
-    let kind = |state: State, runs, reason: Option<&str>, opens_at| {
-        let gate = (state == State::Waiting).then_some(GateName::Rollout);
-        Arc::new(Kind {
+    let kind = |state: MachineState, runs, reason: Option<&str>, opens_at| {
+        let gate = (state == MachineState::Waiting).then_some(GateName::Rollout);
+        Arc::new(StatusGroup {
             state,
             gate,
             reason: reason.map(str::to_owned),
@@ -145,25 +145,25 @@ fn a_channel_is_summed_up() {
         })
     };
     let kinds = [
-        (kind(State::Current, 9, None, None), 6),
-        (kind(State::Failed, 0, Some("it is broken"), None), 1),
-        (kind(State::Waiting, 0, None, Some(at(60))), 2),
-        (kind(State::Waiting, 1, None, Some(at(90))), 3),
+        (kind(MachineState::Current, 9, None, None), 6),
+        (kind(MachineState::Failed, 0, Some("it is broken"), None), 1),
+        (kind(MachineState::Waiting, 0, None, Some(at(60))), 2),
+        (kind(MachineState::Waiting, 1, None, Some(at(90))), 3),
     ];
     let kinds = kinds.into();
     let counts = summary::counts(&kinds).into_iter().map(|row| (row.version, row.state, row.nodes));
     let version = |minor| Some(Version::new(1, minor, 0));
     let expected = [
-        (version(9), State::Current, 6),
-        (version(1), State::Waiting, 3),
-        (version(0), State::Failed, 1),
-        (version(0), State::Waiting, 2),
+        (version(9), MachineState::Current, 6),
+        (version(1), MachineState::Waiting, 3),
+        (version(0), MachineState::Failed, 1),
+        (version(0), MachineState::Waiting, 2),
     ];
     assert_eq!(counts.collect::<Vec<_>>(), expected);
     let reasons = summary::reasons(&kinds);
     assert_eq!(
         reasons.iter().map(|row| (row.state, row.nodes)).collect::<Vec<_>>(),
-        [(State::Failed, 1), (State::Waiting, 5)]
+        [(MachineState::Failed, 1), (MachineState::Waiting, 5)]
     );
     assert_eq!((reasons[1].opens_first, reasons[1].opens_last), (Some(at(60)), Some(at(90))));
     assert_eq!(summary::curve(&[(at(1), 2), (at(3), 1)].into()), [(at(1), 2), (at(3), 3)]);

@@ -2,36 +2,36 @@
 
 use std::path::Path;
 
-use super::{Installs, Worker};
-use crate::config::Subscription;
-use crate::engine::io::{Activation, Starter};
+use super::{InstallWorker, InstallWorkers};
+use crate::config::SubscriptionConfig;
+use crate::engine::io::{Activation, StartMethod};
 use crate::installer;
 use crate::store::state::StateError;
 
-impl Installs {
+impl InstallWorkers {
     /// Takes note of what the releases of one more directory share.
-    pub(in crate::runtime) fn share(&mut self, subscription: &Subscription) {
+    pub(in crate::runtime) fn share(&mut self, subscription: &SubscriptionConfig) {
         let directory = subscription.directory.clone();
         self.shared.extend(directory.map(|directory| (directory, subscription.shared.clone())));
     }
 }
 
-impl Worker {
+impl InstallWorker {
     /// Stops a product, removes it and forgets it. Returns where the files are that stay.
     pub(super) fn remove(&self, activation: Option<&Activation>) -> Result<Vec<String>, String> {
-        let (root, state) = (Path::new(&self.directory), &self.opened.state);
+        let (root, state) = (Path::new(&self.directory), &self.storage.state);
         let text = |error: installer::InstallError| error.to_string();
         let forgotten = |forgotten: Result<(), StateError>| forgotten.map_err(|error| error.to_string());
         if let Some(activation) = activation.filter(|_| self.install_dir.current().is_some()) {
-            if activation.starter == Starter::Node && installer::is_started(root, activation) {
-                self.install_dir.leave().map_err(text)?;
+            if activation.starter == StartMethod::Node && installer::is_started(root, activation) {
+                self.install_dir.remove_current().map_err(text)?;
                 forgotten(state.forget_install(root))?;
                 self.replaced.cancel();
                 return Err("this node makes way for the program that installed it, which removes the rest".to_owned());
             }
             self.tasks.block_on(installer::stop(root, activation))?;
         }
-        let left = self.install_dir.clear().map_err(text)?;
+        let left = self.install_dir.uninstall().map_err(text)?;
         forgotten(state.forget_install(root).and_then(|()| state.forget_assigned(root)))?;
         Ok(left.into_iter().map(|path| path.display().to_string()).collect())
     }

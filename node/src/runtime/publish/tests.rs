@@ -3,19 +3,19 @@ use tempfile::TempDir;
 use super::*;
 use crate::config::NodeConfig;
 use crate::control::reply;
-use crate::runtime::open::Opened;
+use crate::runtime::open::NodeStorage;
 use crate::runtime::{RunningNode, start_offline};
 
 /// A seed with a new repository.
 async fn seed(products: &[Product]) -> (TempDir, RunningNode) {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    drop(Opened::create(scratch.path(), products).expect("a new repository"));
-    let node = start_offline(NodeConfig::new(scratch.path(), Role::Seed).expect("valid")).await.expect("started");
+    drop(NodeStorage::create(scratch.path(), products).expect("a new repository"));
+    let node = start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
     (scratch, node)
 }
 
 async fn catalog(node: &RunningNode) -> Arc<CatalogView> {
-    let view = node.event_loop.ask(|runtime| runtime.engine.catalog().cloned()).await.expect("it runs");
+    let view = node.event_loop.query(|runtime| runtime.engine.catalog().cloned()).await.expect("it runs");
     view.expect("a repository")
 }
 
@@ -24,12 +24,12 @@ async fn a_new_product_belongs_to_the_publisher_that_was_first() {
     let (scratch, node) = seed(&[]).await;
     let (reply, _client) = reply::channel();
     let (reply, product): (_, Product) = (Arc::new(reply), "app".parse().expect("a name"));
-    let keys = Keys::at(scratch.path().join("publishers"));
+    let keys = KeyStore::at(scratch.path().join("publishers"));
     let mut ids = Vec::new();
     for label in ["first", "second"] {
         ids.push(keys.generate(label, None).expect("made").public().id());
         let keys = PublisherKeys::at(&keys.path(label), None).expect("a key file");
-        let publisher = Publisher { event_loop: node.event_loop.clone(), reply: reply.clone(), keys };
+        let publisher = PublishSession { event_loop: node.event_loop.clone(), reply: reply.clone(), keys };
         // Each began when nobody had the product.
         publisher.add_product(&product).await.expect("it is there");
     }
@@ -52,7 +52,7 @@ async fn any_number_of_publishers_may_sign_at_the_same_time() {
         let (event_loop, reply, keys) = (node.event_loop.clone(), reply.clone(), keys.clone());
         let (product, versions) = (product.clone(), Vec::new());
         let renewal = RetireRequest { product, versions, keep: None, dry_run: false, key: None };
-        tokio::spawn(Publisher { event_loop, reply, keys }.retire(renewal))
+        tokio::spawn(PublishSession { event_loop, reply, keys }.retire(renewal))
     };
     let signing: Vec<_> = (0..12).map(sign).collect();
     for signed in signing {

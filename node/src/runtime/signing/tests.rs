@@ -5,14 +5,14 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use updraft_protocol::names::Channel;
 
-use crate::atomic::steps::{self, Step};
-use crate::config::{NodeConfig, Role};
+use crate::atomic::steps::{self, DiskStep};
+use crate::config::{NodeConfig, NodeRole};
 use crate::control::channels::ChannelRequest;
-use crate::control::messages::{PublishRequest, Request};
-use crate::control::{Call, reply};
+use crate::control::messages::{ApiRequest, PublishRequest};
+use crate::control::{ApiCall, reply};
 use crate::engine::publish::policy::Change;
 use crate::lock::lock;
-use crate::runtime::open::Opened;
+use crate::runtime::open::NodeStorage;
 use crate::runtime::start_offline;
 
 /// The disk takes as long as the test wants.
@@ -21,13 +21,13 @@ async fn a_change_takes_two_syncs_and_the_seed_answers_meanwhile() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let data_dir = scratch.path().join("seed");
     let product: updraft_protocol::names::Product = "app".parse().expect("a name");
-    drop(Opened::create(&data_dir, std::slice::from_ref(&product)).expect("a new repository"));
-    let config = NodeConfig::new(&data_dir, Role::Seed).expect("valid");
+    drop(NodeStorage::create(&data_dir, std::slice::from_ref(&product)).expect("a new repository"));
+    let config = NodeConfig::new(&data_dir, NodeRole::Seed).expect("valid");
     let node = start_offline(config).await.expect("started");
     let file = scratch.path().join("app.bin");
     std::fs::write(&file, "a release").expect("written");
     let release = PublishRequest::new(file, product.clone(), semver::Version::new(1, 0, 0), 1);
-    node.ask::<Value>(Request::Publish(Box::new(release))).await.expect("published");
+    node.request::<Value>(ApiRequest::Publish(Box::new(release))).await.expect("published");
 
     let places = [data_dir.join("metadata"), data_dir.join("targets")];
     let (begins, begun) = oneshot::channel();
@@ -35,7 +35,7 @@ async fn a_change_takes_two_syncs_and_the_seed_answers_meanwhile() {
     let (begins, may_go_on, count) = (Mutex::new(Some(begins)), Mutex::new(may_go_on), Arc::new(AtomicUsize::new(0)));
     let counted = count.clone();
     steps::listen(move |step| {
-        let (Step::SyncFile(path) | Step::SyncDir(path)) = step else { return };
+        let (DiskStep::SyncFile(path) | DiskStep::SyncDir(path)) = step else { return };
         if places.iter().any(|place| path.starts_with(place)) {
             counted.fetch_add(1, Ordering::Relaxed);
             if let Some(begins) = lock(&begins).take() {
@@ -46,10 +46,10 @@ async fn a_change_takes_two_syncs_and_the_seed_answers_meanwhile() {
     });
     let request =
         ChannelRequest { product, channel: Channel::stable(), change: Change::Pause { reason: None }, dry_run: false };
-    let changing = node.ask::<Value>(Request::ChangeChannel(Box::new(request)));
+    let changing = node.request::<Value>(ApiRequest::ChangeChannel(Box::new(request)));
     let asking = async {
         begun.await.expect("something is saved");
-        let status = node.ask::<Value>(Request::Status { explain: false }).await;
+        let status = node.request::<Value>(ApiRequest::Status { explain: false }).await;
         goes_on.send(()).expect("the disk waits");
         status.expect("answered")
     };
@@ -65,28 +65,29 @@ async fn a_change_takes_two_syncs_and_the_seed_answers_meanwhile() {
 async fn a_seed_that_lacks_a_root_signs_nothing() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let product: updraft_protocol::names::Product = "app".parse().expect("a name");
-    let opened = Opened::create(scratch.path(), std::slice::from_ref(&product)).expect("a new repository");
-    opened.metadata.put("3.root.json", b"{}").expect("put");
-    drop(opened);
-    let node = start_offline(NodeConfig::new(scratch.path(), Role::Seed).expect("valid")).await.expect("started");
+    let storage = NodeStorage::create(scratch.path(), std::slice::from_ref(&product)).expect("a new repository");
+    storage.metadata.put("3.root.json", b"{}").expect("put");
+    drop(storage);
+    let node = start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
     let request =
         ChannelRequest { product, channel: Channel::stable(), change: Change::Pause { reason: None }, dry_run: false };
-    let refused = node.ask::<Value>(Request::ChangeChannel(Box::new(request))).await.expect_err("root 2 is missing");
+    let refused =
+        node.request::<Value>(ApiRequest::ChangeChannel(Box::new(request))).await.expect_err("root 2 is missing");
     assert!(refused.message.contains("it has root 3"), "{refused:?}");
     node.stop();
     node.stopped().await;
 }
 
 #[tokio::test]
-async fn what_a_client_asked_for_that_has_left_is_not_signed() {
+async fn the_request_of_a_disconnected_client_is_not_signed() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    drop(Opened::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository"));
-    let node = start_offline(NodeConfig::new(scratch.path(), Role::Seed).expect("valid")).await.expect("started");
-    let admit = || Request::Guests { admitted: true };
+    drop(NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository"));
+    let node = start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
+    let admit = || ApiRequest::Guests { admitted: true };
     let (sender, client) = reply::channel();
     drop(client);
-    node.calls.send(Call { request: admit(), files: Vec::new(), reply: sender }).await.expect("it runs");
-    node.ask::<Value>(admit()).await.expect("guests were not admitted before");
+    node.calls.send(ApiCall { request: admit(), files: Vec::new(), reply: sender }).await.expect("it runs");
+    node.request::<Value>(admit()).await.expect("guests were not admitted before");
     node.stop();
     node.stopped().await;
 }

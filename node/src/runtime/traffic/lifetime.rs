@@ -7,44 +7,44 @@ use std::time::Duration;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
 
-use crate::control::traffic::{LifetimeView, Moved, ReleaseTraffic, TransferView};
-use crate::gateway::Repository as _;
+use crate::control::traffic::{LifetimeView, ReleaseTraffic, TrafficTotals, TrafficView};
+use crate::gateway::ServedRepository as _;
 use crate::runtime::Runtime;
 use crate::runtime::open::wall_clock;
-use crate::runtime::worker::Job;
+use crate::runtime::worker::DiskJob;
 use crate::store::state::StateDb;
 
 /// The fact in the state database.
 const KEY: &str = "traffic";
 /// Between two looks at the counters.
-const LOOK: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Between two notes on disk. So much is lost if the node is killed.
-const SAVE: Duration = Duration::from_secs(600);
+const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Releases that have a row. Of older ones, only the sum is kept.
 const MAX_RELEASES: usize = 32;
 
 /// Product, version and size of a release.
-type Named = (Product, String, u64);
+type ReleaseInfo = (Product, String, u64);
 
 /// Counters since the start.
 #[derive(Debug, Clone, Default)]
-struct Counters {
-    all: TransferView,
+struct TrafficSample {
+    all: TrafficView,
     /// Bytes that left, and machines that began to install it, by artifact or patch.
     artifacts: BTreeMap<Digest, (u64, u64)>,
 }
 
 #[derive(Debug)]
-pub(in crate::runtime) struct Lifetime {
+pub(in crate::runtime) struct LifetimeTraffic {
     pub(in crate::runtime) view: LifetimeView,
     /// What is in `view` already.
-    seen: Counters,
+    seen: TrafficSample,
     /// When to look and to save next, counted from the start of the node.
-    look: Duration,
-    save: Duration,
+    next_sample: Duration,
+    next_save: Duration,
 }
 
-impl Lifetime {
+impl LifetimeTraffic {
     /// Goes on with what earlier runs have noted.
     pub(in crate::runtime) fn restore(state: &StateDb) -> Self {
         let before = state.fact(KEY).unwrap_or_else(|error| {
@@ -55,20 +55,20 @@ impl Lifetime {
     }
 
     fn new(view: LifetimeView) -> Self {
-        Self { view, seen: Counters::default(), look: Duration::ZERO, save: SAVE }
+        Self { view, seen: TrafficSample::default(), next_sample: Duration::ZERO, next_save: SAVE_INTERVAL }
     }
 
     /// Adds what the counters show more than last time. `release`: that of an artifact, or to which a patch leads.
-    fn add(&mut self, now: Counters, release: impl Fn(&Digest) -> Option<Named>) {
+    fn add(&mut self, now: TrafficSample, release: impl Fn(&Digest) -> Option<ReleaseInfo>) {
         let before = std::mem::replace(&mut self.seen, now);
         let (view, now) = (&mut self.view, &self.seen);
-        let more = |count: fn(&TransferView) -> u64| count(&now.all).saturating_sub(count(&before.all));
-        view.bytes_from_peers += more(|all| all.bytes_from_peers);
-        view.bytes_from_seed += more(|all| all.bytes_from_seed);
-        view.bytes_from_web_seeds += more(|all| all.bytes_from_web_seeds);
-        view.bytes_reused += more(|all| all.bytes_reused);
-        view.bytes_out_overhead += more(|all| all.bytes_overhead_out);
-        let mut rest = more(|all| all.bytes_out + all.bytes_out_http);
+        let delta = |count: fn(&TrafficView) -> u64| count(&now.all).saturating_sub(count(&before.all));
+        view.bytes_from_peers += delta(|all| all.bytes_from_peers);
+        view.bytes_from_seed += delta(|all| all.bytes_from_seed);
+        view.bytes_from_web_seeds += delta(|all| all.bytes_from_web_seeds);
+        view.bytes_reused += delta(|all| all.bytes_reused);
+        view.bytes_out_overhead += delta(|all| all.bytes_overhead_out);
+        let mut rest = delta(|all| all.bytes_out + all.bytes_out_http);
         for (artifact, (sent, begun)) in &now.artifacts {
             let (sent_before, begun_before) = before.artifacts.get(artifact).copied().unwrap_or_default();
             let (sent, begun) = (sent.saturating_sub(sent_before), begun.saturating_sub(begun_before));
@@ -87,16 +87,16 @@ impl Lifetime {
 }
 
 /// The row of a release.
-fn row(view: &mut LifetimeView, product: Product, version: String) -> &mut Moved {
-    let is_it = |row: &ReleaseTraffic| row.product == product && row.version == version;
-    let at = view.releases.iter().position(is_it).unwrap_or_else(|| {
+fn row(view: &mut LifetimeView, product: Product, version: String) -> &mut TrafficTotals {
+    let is_match = |row: &ReleaseTraffic| row.product == product && row.version == version;
+    let at = view.releases.iter().position(is_match).unwrap_or_else(|| {
         if view.releases.len() >= MAX_RELEASES {
-            let Moved { installs, bytes_needed, bytes_sent } = view.releases.remove(0).moved;
+            let TrafficTotals { installs, bytes_needed, bytes_sent } = view.releases.remove(0).moved;
             view.others.installs += installs;
             view.others.bytes_needed += bytes_needed;
             view.others.bytes_sent += bytes_sent;
         }
-        view.releases.push(ReleaseTraffic { product, version, moved: Moved::default() });
+        view.releases.push(ReleaseTraffic { product, version, moved: TrafficTotals::default() });
         view.releases.len() - 1
     });
     &mut view.releases[at].moved
@@ -104,34 +104,34 @@ fn row(view: &mut LifetimeView, product: Product, version: String) -> &mut Moved
 
 impl Runtime {
     /// Notes now and then what was moved.
-    pub(in crate::runtime) async fn note_traffic(&mut self) {
+    pub(in crate::runtime) async fn track_traffic(&mut self) {
         let uptime = self.started.elapsed();
-        if uptime >= self.lifetime.save {
+        if uptime >= self.lifetime.next_save {
             self.save_traffic().await;
-        } else if uptime >= self.lifetime.look {
-            self.look_at_traffic();
+        } else if uptime >= self.lifetime.next_sample {
+            self.sample_traffic();
         }
     }
 
     /// Writes down what was moved, for the next start.
     pub(in crate::runtime) async fn save_traffic(&mut self) {
-        self.look_at_traffic();
-        self.lifetime.save = self.started.elapsed() + SAVE;
+        self.sample_traffic();
+        self.lifetime.next_save = self.started.elapsed() + SAVE_INTERVAL;
         let view = serde_json::to_value(&self.lifetime.view).expect("plain data");
-        self.file_job(Job::Fact(KEY, view)).await;
+        self.disk_job(DiskJob::Fact(KEY, view)).await;
     }
 
     /// Adds what was moved since the last look.
-    fn look_at_traffic(&mut self) {
-        self.lifetime.look = self.started.elapsed() + LOOK;
+    fn sample_traffic(&mut self) {
+        self.lifetime.next_sample = self.started.elapsed() + SAMPLE_INTERVAL;
         let http = self.http_backend.throttle();
         let mut counters =
-            Counters { all: super::totals(&self.engine, &self.counters, http), artifacts: BTreeMap::new() };
+            TrafficSample { all: super::totals(&self.engine, &self.counters, http), artifacts: BTreeMap::new() };
         for transfer in self.engine.fetch().views() {
             counters.artifacts.entry(transfer.artifact).or_default().0 =
                 transfer.counts.sent + http.sent_of(&transfer.artifact);
         }
-        for (artifact, begun) in self.engine.begun() {
+        for (artifact, begun) in self.engine.installs_begun() {
             counters.artifacts.entry(*artifact).or_default().1 = *begun;
         }
         let view = self.engine.catalog().cloned();
@@ -155,10 +155,10 @@ mod tests {
         Digest::of(&number.to_be_bytes())
     }
 
-    fn look(lifetime: &mut Lifetime, bytes_out: u64, artifacts: &[(u64, u64, u64)]) {
-        let all = TransferView { bytes_out, bytes_overhead_out: bytes_out / 10, ..TransferView::default() };
+    fn sample(lifetime: &mut LifetimeTraffic, bytes_out: u64, artifacts: &[(u64, u64, u64)]) {
+        let all = TrafficView { bytes_out, bytes_overhead_out: bytes_out / 10, ..TrafficView::default() };
         let artifacts = artifacts.iter().map(|(number, sent, begun)| (release(*number), (*sent, *begun))).collect();
-        lifetime.add(Counters { all, artifacts }, |artifact| {
+        lifetime.add(TrafficSample { all, artifacts }, |artifact| {
             let number = (0..100).find(|number| release(*number) == *artifact)?;
             Some(("app".parse().expect("a name"), number.to_string(), 100))
         });
@@ -170,25 +170,25 @@ mod tests {
 
     #[test]
     fn what_was_sent_adds_up_after_restarts_and_over_releases_that_are_gone() {
-        let mut first = Lifetime::new(LifetimeView::new(UtcTime::from_unix(0)));
-        look(&mut first, 150, &[(1, 100, 2), (777, 30, 0)]);
-        look(&mut first, 400, &[(2, 200, 3)]);
+        let mut first = LifetimeTraffic::new(LifetimeView::new(UtcTime::from_unix(0)));
+        sample(&mut first, 150, &[(1, 100, 2), (777, 30, 0)]);
+        sample(&mut first, 400, &[(2, 200, 3)]);
         assert_eq!(
             (sent(&first.view), first.view.others.bytes_sent),
             (400, 100),
             "nobody knows of what the others were"
         );
         let kept = serde_json::to_value(&first.view).expect("plain data");
-        let mut second = Lifetime::new(serde_json::from_value(kept).expect("readable"));
-        look(&mut second, 50, &[(2, 50, 1)]);
-        let expected = Moved { installs: 4, bytes_needed: 400, bytes_sent: 250 };
+        let mut second = LifetimeTraffic::new(serde_json::from_value(kept).expect("readable"));
+        sample(&mut second, 50, &[(2, 50, 1)]);
+        let expected = TrafficTotals { installs: 4, bytes_needed: 400, bytes_sent: 250 };
         assert_eq!(
             second.view.releases[1],
             ReleaseTraffic { version: "2".to_owned(), moved: expected, ..second.view.releases[1].clone() }
         );
         assert_eq!((sent(&second.view), second.view.bytes_out_overhead), (450, 45));
         for number in 3..90 {
-            look(&mut second, 50 + number, &[(2, 50, 1), (number, 1, 1)]);
+            sample(&mut second, 50 + number, &[(2, 50, 1), (number, 1, 1)]);
         }
         assert_eq!((second.view.releases.len(), sent(&second.view)), (MAX_RELEASES, 450 + 89));
         let installs: u64 = second.view.releases.iter().map(|row| row.moved.installs).sum();

@@ -10,11 +10,11 @@ use crate::store::Store;
 
 const MIB: u64 = 1 << 20;
 
-impl Artifact {
+impl ArtifactHandle {
     /// Stores a block that anybody sent, and makes a checkpoint if one is due.
     pub(crate) fn write_block(&self, block: BlockRange, bytes: &[u8]) -> Result<BlockOutcome, StoreError> {
         let from = PeerId::from_bytes(&[1; 8]).expect("in bounds");
-        let (outcome, _) = self.write_block_of(&from, block, bytes)?;
+        let (outcome, _) = self.write_block_from(&from, block, bytes)?;
         if matches!(outcome, BlockOutcome::PieceVerified(_)) {
             self.checkpoint_if_due()?;
         }
@@ -23,7 +23,7 @@ impl Artifact {
 }
 
 #[test]
-fn whoever_outruns_a_checkpoint_on_a_slow_disk_waits_for_it() {
+fn a_writer_that_outruns_a_checkpoint_on_a_slow_disk_waits_for_it() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let store = Store::open(directory.path()).expect("opened");
     let bytes = vec![7; 32 * usize::try_from(MIB).expect("small")];
@@ -54,7 +54,7 @@ fn whoever_outruns_a_checkpoint_on_a_slow_disk_waits_for_it() {
 }
 
 /// An artifact of a few pieces, fetched whole by this process.
-fn fetched(store: &Store) -> (Arc<Artifact>, Vec<u8>) {
+fn fetched(store: &Store) -> (Arc<ArtifactHandle>, Vec<u8>) {
     let bytes: Vec<u8> = (0..3 * MIB).map(|at| u8::try_from(at % 251).expect("below 256")).collect();
     let mut builder = ManifestBuilder::new();
     builder.update(&bytes);
@@ -64,7 +64,7 @@ fn fetched(store: &Store) -> (Arc<Artifact>, Vec<u8>) {
     (artifact, bytes)
 }
 
-fn fill(artifact: &Artifact, bytes: &[u8]) {
+fn fill(artifact: &ArtifactHandle, bytes: &[u8]) {
     let missing: Vec<_> = artifact.have().iter_missing().collect();
     for piece in missing.into_iter().filter_map(|index| artifact.manifest.index(index)) {
         let (offset, length) = (artifact.manifest.offset_of(piece), artifact.manifest.length_of(piece));
@@ -75,7 +75,7 @@ fn fill(artifact: &Artifact, bytes: &[u8]) {
 }
 
 #[test]
-fn a_bitmap_that_is_not_believed_does_not_outlive_the_look_at_its_pieces() {
+fn an_untrusted_bitmap_does_not_outlive_the_scan_of_its_pieces() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let home = scratch.path().join("store");
     let digest = {
@@ -85,7 +85,7 @@ fn a_bitmap_that_is_not_believed_does_not_outlive_the_look_at_its_pieces() {
     let store = Store::open(&home).expect("opened");
     let known = store.get(&digest).expect("there");
     let full = known.have();
-    let doubted = Artifact::new(
+    let doubted = ArtifactHandle::new(
         known.manifest.clone(),
         known.directory.clone(),
         Bitmap::empty(full.count()),
@@ -93,7 +93,7 @@ fn a_bitmap_that_is_not_believed_does_not_outlive_the_look_at_its_pieces() {
         Arc::clone(&known.shared),
     );
     doubted.checkpoint().expect("saved");
-    let have = Have::decode(&std::fs::read(known.directory.join("have")).expect("there")).expect("whole");
+    let have = HaveFile::decode(&std::fs::read(known.directory.join("have")).expect("there")).expect("whole");
     assert_eq!(have.pieces.ones(), 0);
 }
 
@@ -110,7 +110,7 @@ fn what_was_saved_within_a_day_is_not_hashed_again_after_a_start() {
         artifact.were_verified_recently(0..=artifact.manifest.piece_count() - 1)
     };
     assert!(is_sure());
-    let have = Store::open(&home).expect("opened").home(&digest).join("have");
+    let have = Store::open(&home).expect("opened").artifact_dir(&digest).join("have");
     let saved = File::options().write(true).open(have).expect("opened");
     saved.set_modified(SystemTime::now() - std::time::Duration::from_secs(86_401)).expect("dated");
     assert!(!is_sure());

@@ -19,18 +19,18 @@ use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::manifest::{PieceIndex, leaf_digests};
 
 use super::super::error::StoreError;
-use super::super::pieces::Leaves;
-use super::Artifact;
+use super::super::pieces::LeafRange;
+use super::ArtifactHandle;
 use crate::lock::lock;
 
 /// How long nobody doubts the disk.
-const DAY: Duration = Duration::from_secs(86_400);
+const VERIFIED_TTL: Duration = Duration::from_secs(86_400);
 
 /// How a complete data file looks: when it was last written to, and its length. One that looks otherwise was written to.
-type Stamp = (SystemTime, u64);
+type DataFileStamp = (SystemTime, u64);
 
-fn stamp(found: &Metadata) -> io::Result<Stamp> {
-    Ok((found.modified()?, found.len()))
+fn stamp(metadata: &Metadata) -> io::Result<DataFileStamp> {
+    Ok((metadata.modified()?, metadata.len()))
 }
 
 /// The pieces of one artifact that were verified recently.
@@ -39,16 +39,16 @@ pub(super) struct RecentlyVerified {
     pieces: Bitmap,
     until: Instant,
     /// How the complete data file looked.
-    stamp: Option<Stamp>,
+    stamp: Option<DataFileStamp>,
 }
 
 impl RecentlyVerified {
     /// Of the artifact in `directory` when it is opened, with the pieces that were saved there.
     pub(super) fn open(directory: &Path, have: &Bitmap) -> Self {
         let (data, now) = (directory.join("data"), Instant::now());
-        let written = |path: &Path| fs::metadata(path).and_then(|found| found.modified()).ok();
+        let written = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
         let saved = written(&directory.join("have")).filter(|saved| written(&data).is_some_and(|data| data <= *saved));
-        let left = saved.and_then(|saved| DAY.checked_sub(saved.elapsed().ok()?));
+        let left = saved.and_then(|saved| VERIFIED_TTL.checked_sub(saved.elapsed().ok()?));
         let Some(left) = left else { return Self::new(Bitmap::empty(have.count()), now) };
         let mut verified = Self { pieces: have.clone(), until: now + left, stamp: None };
         if have.is_full() {
@@ -58,12 +58,12 @@ impl RecentlyVerified {
     }
 
     pub(super) fn new(pieces: Bitmap, now: Instant) -> Self {
-        Self { pieces, until: now + DAY, stamp: None }
+        Self { pieces, until: now + VERIFIED_TTL, stamp: None }
     }
 
     /// Nothing more is written to the data file, unless by somebody else.
     pub(super) fn complete(&mut self, data: &Path) {
-        self.stamp = fs::metadata(data).and_then(|found| stamp(&found)).ok();
+        self.stamp = fs::metadata(data).and_then(|metadata| stamp(&metadata)).ok();
     }
 
     /// Whether these pieces are among them.
@@ -78,7 +78,7 @@ impl RecentlyVerified {
 
     /// The pieces that may be given away as they are. `stamp`: how their file looks; nothing while it is being
     /// written.
-    fn now(&mut self, stamp: Option<Stamp>, now: Instant) -> &Bitmap {
+    fn current(&mut self, stamp: Option<DataFileStamp>, now: Instant) -> &Bitmap {
         let changed = self.stamp.is_some() && stamp.is_some() && stamp != self.stamp;
         if changed || now >= self.until {
             *self = Self::new(Bitmap::empty(self.pieces.count()), now);
@@ -88,16 +88,16 @@ impl RecentlyVerified {
     }
 }
 
-impl Artifact {
+impl ArtifactHandle {
     /// When the data file was last written to; for whoever reads it by its path, and must stop where that changes.
     pub(crate) fn modified(&self) -> Result<SystemTime, StoreError> {
-        fs::metadata(&self.data).and_then(|found| found.modified()).map_err(StoreError::io("look at", &self.data))
+        fs::metadata(&self.data).and_then(|metadata| metadata.modified()).map_err(StoreError::io("look at", &self.data))
     }
 
     /// Whether the bytes in `range` may be sent, for whoever reads the file by its path. An error where they are not
     /// held, or turn out to have rotted.
     pub(crate) fn check(&self, range: &Range<u64>) -> Result<(), StoreError> {
-        let _alive = self.alive()?;
+        let _present = self.ensure_present()?;
         self.ensure_verified(self.held_in(range)?)
     }
 
@@ -108,7 +108,7 @@ impl Artifact {
             Some(self.manifest.piece_at(range.start)?.get()..=self.manifest.piece_at(last)?.get())
         };
         let length = range.end.saturating_sub(range.start);
-        let pieces = pieces().ok_or_else(|| self.no_block(range.start, length))?;
+        let pieces = pieces().ok_or_else(|| self.invalid_block(range.start, length))?;
         let state = lock(&self.state);
         match pieces.clone().find(|piece| !state.pieces.have.get(*piece)) {
             Some(piece) => Err(StoreError::NotHeld { artifact: *self.manifest.artifact(), piece }),
@@ -119,15 +119,15 @@ impl Artifact {
     /// Hashes those of these pieces that were not hashed recently.
     pub(super) fn ensure_verified(&self, pieces: RangeInclusive<u32>) -> Result<(), StoreError> {
         for piece in pieces.filter_map(|piece| self.manifest.index(piece)) {
-            if !self.is_right(piece).map_err(StoreError::io("read", &self.data))? {
-                self.withdraw(&[piece])?;
-                return Err(StoreError::Rotten { path: self.data.clone(), piece: piece.get() });
+            if !self.is_intact(piece).map_err(StoreError::io("read", &self.data))? {
+                self.discard(&[piece])?;
+                return Err(StoreError::CorruptPiece { path: self.data.clone(), piece: piece.get() });
             }
         }
         Ok(())
     }
 
-    fn complete_stamp(&self) -> io::Result<Option<Stamp>> {
+    fn complete_stamp(&self) -> io::Result<Option<DataFileStamp>> {
         if !self.is_complete() {
             return Ok(None);
         }
@@ -138,79 +138,79 @@ impl Artifact {
     pub(super) fn were_verified_recently(&self, mut pieces: RangeInclusive<u32>) -> bool {
         let Ok(stamp) = self.complete_stamp() else { return false };
         let mut state = lock(&self.state);
-        let recently_verified = state.recently_verified.now(stamp, Instant::now());
+        let recently_verified = state.recently_verified.current(stamp, Instant::now());
         pieces.all(|piece| recently_verified.get(piece))
     }
 
-    fn is_right(&self, piece: PieceIndex) -> io::Result<bool> {
+    fn is_intact(&self, piece: PieceIndex) -> io::Result<bool> {
         let stamp = self.complete_stamp()?;
-        if lock(&self.state).recently_verified.now(stamp, Instant::now()).get(piece.get()) {
+        if lock(&self.state).recently_verified.current(stamp, Instant::now()).get(piece.get()) {
             return Ok(true);
         }
-        let is_right = self.is_on_disk(piece, &mut Vec::new())?;
+        let is_intact = self.read_and_verify(piece, &mut Vec::new())?;
         let mut state = lock(&self.state);
-        if is_right && stamp == state.recently_verified.stamp {
+        if is_intact && stamp == state.recently_verified.stamp {
             state.recently_verified.add(piece.get());
         }
-        Ok(is_right)
+        Ok(is_intact)
     }
 
     /// Whether the bytes of `piece` in the data file are the signed ones; they are in `buffer` then.
-    fn is_on_disk(&self, piece: PieceIndex, buffer: &mut Vec<u8>) -> io::Result<bool> {
+    fn read_and_verify(&self, piece: PieceIndex, buffer: &mut Vec<u8>) -> io::Result<bool> {
         buffer.resize(self.manifest.length_of(piece) as usize, 0);
         self.read_at(buffer, self.manifest.offset_of(piece))?;
         Ok(self.manifest.verify_piece(piece, buffer))
     }
 
     /// Claims rotten pieces no longer, and saves the others.
-    fn withdraw(&self, rotten: &[PieceIndex]) -> Result<(), StoreError> {
+    fn discard(&self, corrupt: &[PieceIndex]) -> Result<(), StoreError> {
         let mut saved = lock(&self.saved);
-        for piece in rotten {
+        for piece in corrupt {
             saved.claims_more |= saved.pieces.clear(piece.get());
         }
         // On disk first: a crash must not bring back a claim whose bytes are being written again.
-        let outcome = self.save(&mut saved, rotten);
+        let outcome = self.save(&mut saved, corrupt);
         let mut state = lock(&self.state);
-        for piece in rotten {
+        for piece in corrupt {
             state.pieces.have.clear(piece.get());
         }
         outcome
     }
 
     /// The verified pieces; `None` while all are being looked at, when some may not count for a moment.
-    pub(crate) fn have_at_rest(&self) -> Option<Bitmap> {
-        match self.looking.try_lock() {
+    pub(crate) fn have_if_idle(&self) -> Option<Bitmap> {
+        match self.scanning.try_lock() {
             Err(TryLockError::WouldBlock) => None,
-            _at_rest => Some(self.have()),
+            _idle => Some(self.have()),
         }
     }
 
     /// Hashes every held piece. Returns those that are wrong or cannot be read, which are no longer held.
     pub(crate) fn verify(&self) -> Result<Vec<u32>, StoreError> {
-        let _looking = lock(&self.looking);
-        let (have, mut buffer, mut rotten) = (self.have(), Vec::new(), Vec::new());
+        let _scanning = lock(&self.scanning);
+        let (have, mut buffer, mut corrupt) = (self.have(), Vec::new(), Vec::new());
         for piece in have.iter().filter_map(|index| self.manifest.index(index)) {
             // For each piece anew, so that a removal does not wait for the whole pass.
-            let _alive = self.alive()?;
-            if !self.is_on_disk(piece, &mut buffer).unwrap_or(false) {
-                rotten.push(piece);
+            let _present = self.ensure_present()?;
+            if !self.read_and_verify(piece, &mut buffer).unwrap_or(false) {
+                corrupt.push(piece);
             }
         }
-        let _alive = self.alive()?;
-        self.withdraw(&rotten)?;
-        Ok(rotten.iter().map(|piece| piece.get()).collect())
+        let _present = self.ensure_present()?;
+        self.discard(&corrupt)?;
+        Ok(corrupt.iter().map(|piece| piece.get()).collect())
     }
 
     /// Hashes every piece that is not held, and holds those whose bytes are in the data file after all. For artifacts that
-    /// are [`Artifact::is_recoverable`].
+    /// are [`ArtifactHandle::is_recoverable`].
     pub(crate) fn recover(&self) -> Result<(), StoreError> {
-        let _looking = lock(&self.looking);
+        let _scanning = lock(&self.scanning);
         let (have, mut buffer) = (self.have(), Vec::new());
         for piece in have.iter_missing().filter_map(|index| self.manifest.index(index)) {
-            let _alive = self.alive()?;
+            let _present = self.ensure_present()?;
             self.recover_piece(piece, &mut buffer)?;
         }
-        let _alive = self.alive()?;
+        let _present = self.ensure_present()?;
         self.save(&mut lock(&self.saved), &[])?;
         self.recoverable.store(false, Ordering::Relaxed);
         Ok(())
@@ -219,11 +219,11 @@ impl Artifact {
     /// Holds `piece` if its bytes are on disk; leaves it alone while somebody writes it.
     fn recover_piece(&self, piece: PieceIndex, buffer: &mut Vec<u8>) -> Result<(), StoreError> {
         let in_piece = self.leaves_in(piece);
-        let Some(writing) = self.claim(&Leaves { piece, in_piece, range: 0..in_piece })? else { return Ok(()) };
-        if writing.runs.first() != Some(&(0..in_piece)) || !self.is_on_disk(piece, buffer).unwrap_or(false) {
+        let Some(guard) = self.claim(&LeafRange { piece, in_piece, range: 0..in_piece })? else { return Ok(()) };
+        if guard.runs.first() != Some(&(0..in_piece)) || !self.read_and_verify(piece, buffer).unwrap_or(false) {
             return Ok(());
         }
-        self.finish_write(writing, &leaf_digests(buffer), None).map(drop)
+        self.finish_write(guard, &leaf_digests(buffer), None).map(drop)
     }
 }
 
@@ -236,25 +236,25 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_is_sure_for_a_day() {
+    fn a_verified_piece_is_trusted_for_a_day() {
         let start = Instant::now();
         let mut recently_verified = nothing(2, start);
-        assert!(!recently_verified.now(None, start).get(0));
+        assert!(!recently_verified.current(None, start).get(0));
         recently_verified.add(0);
-        assert_eq!(recently_verified.now(None, start + DAY / 2).iter().collect::<Vec<u32>>(), [0]);
-        assert!(!recently_verified.now(None, start + DAY).get(0));
+        assert_eq!(recently_verified.current(None, start + VERIFIED_TTL / 2).iter().collect::<Vec<u32>>(), [0]);
+        assert!(!recently_verified.current(None, start + VERIFIED_TTL).get(0));
     }
 
     #[test]
-    fn nothing_is_sure_once_somebody_wrote_to_a_complete_file() {
+    fn no_piece_is_trusted_after_a_write_to_a_complete_file() {
         let start = Instant::now();
         let written_at = |seconds| Some((SystemTime::UNIX_EPOCH + Duration::from_secs(seconds), 1));
         let mut recently_verified = nothing(1, start);
         recently_verified.add(0);
         let looks = [None, written_at(1), written_at(1)];
-        assert!(looks.into_iter().all(|stamp| recently_verified.now(stamp, start).get(0)));
-        assert!(!recently_verified.now(written_at(2), start).get(0));
+        assert!(looks.into_iter().all(|stamp| recently_verified.current(stamp, start).get(0)));
+        assert!(!recently_verified.current(written_at(2), start).get(0));
         recently_verified.add(0);
-        assert!(recently_verified.now(written_at(2), start).get(0));
+        assert!(recently_verified.current(written_at(2), start).get(0));
     }
 }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_last_until_they_are_removed() {
+    fn pins_last_until_they_are_removed() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("state.db");
         let (one, two, until) = (Digest::of(b"one"), Digest::of(b"two"), UtcTime::from_unix(7));

@@ -12,7 +12,7 @@ use updraft_protocol::peer::PeerId;
 
 use super::{StateDb, StateError, from_json, to_json};
 use crate::engine::install::{Builds, SubscriptionSpec};
-use crate::engine::io::{Membership, Turn};
+use crate::engine::io::{MembershipRecord, TurnRecord};
 
 const MEMBERSHIP: &str = "membership";
 const REPOSITORY: &str = "repository";
@@ -40,12 +40,12 @@ impl StateDb {
     }
 
     /// Changes a single value, which begins as the default.
-    pub(super) fn change_fact<T: Default + Serialize + DeserializeOwned>(
+    pub(super) fn update_fact<T: Default + Serialize + DeserializeOwned>(
         &self,
         key: &str,
-        make: impl FnOnce(&mut T),
+        modify: impl FnOnce(&mut T),
     ) -> Result<(), StateError> {
-        self.write(|transaction| change(transaction, key, make))
+        self.write(|transaction| update(transaction, key, modify))
     }
 
     pub(super) fn remove_fact(&self, key: &str) -> Result<(), StateError> {
@@ -75,21 +75,21 @@ impl StateDb {
     }
 
     /// Keeps this node's own grant and what was shut out, in place of what was kept before.
-    pub(crate) fn put_membership(&self, membership: &Membership) -> Result<(), StateError> {
+    pub(crate) fn put_membership(&self, membership: &MembershipRecord) -> Result<(), StateError> {
         self.put_fact(MEMBERSHIP, membership)
     }
 
-    pub(crate) fn membership(&self) -> Result<Membership, StateError> {
+    pub(crate) fn membership(&self) -> Result<MembershipRecord, StateError> {
         Ok(self.fact(MEMBERSHIP)?.unwrap_or_default())
     }
 
     /// Keeps that it is the turn of a machine to install, or is not any more.
-    pub(crate) fn put_turn(&self, peer: &PeerId, turn: Option<&Turn>) -> Result<(), StateError> {
+    pub(crate) fn put_turn(&self, peer: &PeerId, turn: Option<&TurnRecord>) -> Result<(), StateError> {
         let key = format!("{TURN}{peer}");
         turn.map_or_else(|| self.remove_fact(&key), |turn| self.put_fact(&key, turn))
     }
 
-    pub(crate) fn turns(&self) -> Result<BTreeMap<PeerId, Turn>, StateError> {
+    pub(crate) fn turns(&self) -> Result<BTreeMap<PeerId, TurnRecord>, StateError> {
         Ok(self.facts(TURN)?.into_iter().collect())
     }
 
@@ -121,7 +121,7 @@ pub(super) fn put(connection: &Connection, key: &str, value: &str) -> rusqlite::
     connection.prepare_cached(statement)?.execute([key, value]).map(drop)
 }
 
-pub(super) fn change<T: Default + Serialize + DeserializeOwned>(
+pub(super) fn update<T: Default + Serialize + DeserializeOwned>(
     connection: &Connection,
     key: &str,
     change: impl FnOnce(&mut T),

@@ -3,38 +3,38 @@
 use updraft_protocol::peer::PeerId;
 
 use super::{StateDb, StateError, facts, to_json};
-use crate::engine::io::{Device, DeviceRecord, NodeRecord};
+use crate::engine::io::{DeviceKey, DeviceRecord, NodeRecord};
 
 /// How the keys of nodes and of devices begin.
 const NODE: &str = "node ";
 const DEVICE: &str = "device ";
 
-fn device_key(device: &Device) -> String {
+fn device_key(device: &DeviceKey) -> String {
     format!("{DEVICE}{}", to_json(device))
 }
 
 impl StateDb {
-    pub(crate) fn put_device(&self, device: &Device, record: &DeviceRecord) -> Result<(), StateError> {
+    pub(crate) fn put_device(&self, device: &DeviceKey, record: &DeviceRecord) -> Result<(), StateError> {
         self.put_fact(&device_key(device), record)
     }
 
-    pub(crate) fn remove_device(&self, device: &Device) -> Result<(), StateError> {
+    pub(crate) fn remove_device(&self, device: &DeviceKey) -> Result<(), StateError> {
         self.remove_fact(&device_key(device))
     }
 
     /// All devices that are remembered. What this version cannot read is left out.
-    pub(crate) fn devices(&self) -> Result<Vec<(Device, DeviceRecord)>, StateError> {
+    pub(crate) fn devices(&self) -> Result<Vec<(DeviceKey, DeviceRecord)>, StateError> {
         let rows = self.facts::<String, DeviceRecord>(DEVICE)?.into_iter();
         Ok(rows.filter_map(|(device, record)| Some((serde_json::from_str(&device).ok()?, record))).collect())
     }
 
     /// Keeps what is known of nodes, and forgets others.
-    pub fn put_nodes(&self, kept: &[(PeerId, NodeRecord)], forgotten: &[PeerId]) -> Result<(), StateError> {
+    pub fn put_nodes(&self, updated: &[(PeerId, NodeRecord)], removed: &[PeerId]) -> Result<(), StateError> {
         self.write(|transaction| {
-            for (peer, node) in kept {
+            for (peer, node) in updated {
                 facts::put(transaction, &format!("{NODE}{peer}"), &to_json(node))?;
             }
-            forgotten.iter().try_for_each(|peer| facts::remove(transaction, &format!("{NODE}{peer}")))
+            removed.iter().try_for_each(|peer| facts::remove(transaction, &format!("{NODE}{peer}")))
         })
     }
 
@@ -49,18 +49,18 @@ mod tests {
     use semver::Version;
     use updraft_protocol::digest::Digest;
     use updraft_protocol::node_status::ProductRecord;
-    use updraft_protocol::outcome::{Attempt, Outcome};
+    use updraft_protocol::outcome::{InstallOutcome, InstallReport};
     use updraft_protocol::time::UtcTime;
 
     use super::*;
 
     fn node(first_seen: i64) -> NodeRecord {
         let at = UtcTime::from_unix(first_seen);
-        let last = Attempt {
+        let last = InstallReport {
             number: 1,
             version: Version::new(1, 0, 0),
             artifact: Digest::of(b"artifact"),
-            outcome: Outcome::RolledBack,
+            outcome: InstallOutcome::RolledBack,
             at,
             text: "why".to_owned(),
         };
@@ -75,7 +75,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let state = StateDb::open(&directory.path().join("state.db")).expect("opens");
         let (product, channel) = ("app".parse().expect("a name"), "stable".parse().expect("a name"));
-        let device = Device { product, channel, name: "a \"name\"".to_owned() };
+        let device = DeviceKey { product, channel, name: "a \"name\"".to_owned() };
         let ended = vec![Version::new(1, 0, 0)];
         let seen = Some(UtcTime::from_unix(1_800_000_000));
         let record = DeviceRecord { runs: Some(Version::new(1, 0, 0)), ended, last: None, seen };

@@ -5,15 +5,15 @@ use updraft_protocol::names::Product;
 use updraft_protocol::time::UtcTime;
 
 use super::{StateDb, StateError, from_json, to_json};
-use crate::engine::io::{Event, HistoryRow};
+use crate::engine::io::{HistoryRow, NodeEvent};
 
 /// Entries that are kept. Bounds what years of updates, or a peer that is refused every second, do
 /// to the disk.
-pub(crate) const HISTORY_ROWS: u32 = 10_000;
+pub(crate) const MAX_HISTORY_ROWS: u32 = 10_000;
 
 impl StateDb {
-    /// Appends to the log and drops what is beyond [`HISTORY_ROWS`].
-    pub(crate) fn append_history(&self, event: &Event, at: UtcTime) -> Result<(), StateError> {
+    /// Appends to the log and drops what is beyond [`MAX_HISTORY_ROWS`].
+    pub(crate) fn append_history(&self, event: &NodeEvent, at: UtcTime) -> Result<(), StateError> {
         self.write(|transaction| append(transaction, event, at))
     }
 
@@ -25,10 +25,10 @@ impl StateDb {
 }
 
 /// Appends within the transaction that `connection` is in.
-pub(super) fn append(connection: &Connection, event: &Event, at: UtcTime) -> rusqlite::Result<()> {
-    let Event { kind, product, version, text, .. } = event.clone();
+pub(super) fn append(connection: &Connection, event: &NodeEvent, at: UtcTime) -> rusqlite::Result<()> {
+    let NodeEvent { kind, product, version, text, .. } = event.clone();
     let entry = HistoryRow { at, kind: kind.to_string(), product, version, text };
     connection.prepare_cached("INSERT INTO history (entry) VALUES (?1)")?.execute([to_json(&entry)])?;
-    let oldest = connection.last_insert_rowid() - i64::from(HISTORY_ROWS);
+    let oldest = connection.last_insert_rowid() - i64::from(MAX_HISTORY_ROWS);
     connection.prepare_cached("DELETE FROM history WHERE id <= ?1")?.execute([oldest]).map(drop)
 }

@@ -14,7 +14,7 @@ use updraft_protocol::names::Product;
 use updraft_protocol::time::UtcTime;
 
 use super::{StateDb, StateError, facts, history, to_json};
-use crate::engine::io::{AttemptOutcome, Event, EventKind, Installed, JournalEntry};
+use crate::engine::io::{AttemptOutcome, EventKind, InstalledRelease, JournalEntry, NodeEvent};
 
 /// How keys begin that end in the path of an install directory.
 const JOURNAL: &str = "journal ";
@@ -27,12 +27,12 @@ const HOLDS: &str = "holds ";
 const MAX_KEPT: usize = 1_000;
 
 /// What operators hold: a version, or none for every version, and why.
-type Holds = Vec<(Option<Version>, String)>;
+type HoldList = Vec<(Option<Version>, String)>;
 
 /// The key for a directory; only absolute UTF-8 paths have one.
-fn key(start: &str, directory: &Path) -> Result<String, StateError> {
+fn key(prefix: &str, directory: &Path) -> Result<String, StateError> {
     let text = directory.to_str().filter(|_| directory.is_absolute());
-    text.map(|text| format!("{start}{text}")).ok_or_else(|| StateError::Path { path: directory.to_owned() })
+    text.map(|text| format!("{prefix}{text}")).ok_or_else(|| StateError::InvalidPath { path: directory.to_owned() })
 }
 
 fn holds_key(product: &Product) -> String {
@@ -41,19 +41,19 @@ fn holds_key(product: &Product) -> String {
 
 /// The releases of an install directory.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Releases {
-    pub installed: Option<Installed>,
+pub struct DirectoryReleases {
+    pub installed: Option<InstalledRelease>,
     /// The release before that.
-    pub previous: Option<Installed>,
+    pub previous: Option<InstalledRelease>,
     /// Those that were installed and proved themselves, latest first: what an operator may go back to. Whether the
     /// tree is still there, the disk knows.
-    pub kept: Vec<Installed>,
+    pub kept: Vec<InstalledRelease>,
     /// Artifacts that failed here, each with the reason.
     pub quarantine: BTreeMap<Digest, String>,
 }
 
-impl Releases {
-    fn change(&mut self, outcome: &AttemptOutcome) {
+impl DirectoryReleases {
+    fn apply(&mut self, outcome: &AttemptOutcome) {
         if let Some((installed, previous)) = &outcome.installed {
             self.kept.retain(|other| other.release_dir != installed.release_dir);
             self.kept.insert(0, installed.clone());
@@ -76,38 +76,38 @@ impl Releases {
 
 impl StateDb {
     /// Writes a line of the journal, and with the last line of a transaction what it changes: all of it or nothing.
-    pub fn journal(&self, line: &JournalEntry, now: UtcTime) -> Result<(), StateError> {
-        let directory = Path::new(&line.directory);
+    pub fn journal(&self, entry: &JournalEntry, now: UtcTime) -> Result<(), StateError> {
+        let directory = Path::new(&entry.directory);
         let (journal, releases) = (key(JOURNAL, directory)?, key(RELEASES, directory)?);
         self.write(|transaction| {
-            facts::put(transaction, &journal, &to_json(line))?;
-            let Some(outcome) = &line.outcome else { return Ok(()) };
-            facts::change(transaction, &releases, |releases: &mut Releases| releases.change(outcome))?;
+            facts::put(transaction, &journal, &to_json(entry))?;
+            let Some(outcome) = &entry.outcome else { return Ok(()) };
+            facts::update(transaction, &releases, |releases: &mut DirectoryReleases| releases.apply(outcome))?;
             let (kind, text) = (outcome.kind, outcome.text.clone());
-            let (product, version) = (Some(line.product.clone()), Some(outcome.version.clone()));
-            history::append(transaction, &Event { kind, product, version, peer: None, text }, now)
+            let (product, version) = (Some(entry.product.clone()), Some(outcome.version.clone()));
+            history::append(transaction, &NodeEvent { kind, product, version, peer: None, text }, now)
         })
     }
 
     /// The last line about `directory`. None also if it names a state that only later versions know.
-    pub fn last_line(&self, directory: &Path) -> Result<Option<JournalEntry>, StateError> {
-        let line: Option<Value> = self.fact(&key(JOURNAL, directory)?)?;
-        Ok(line.and_then(|line| serde_json::from_value(line).ok()))
+    pub fn last_entry(&self, directory: &Path) -> Result<Option<JournalEntry>, StateError> {
+        let entry: Option<Value> = self.fact(&key(JOURNAL, directory)?)?;
+        Ok(entry.and_then(|entry| serde_json::from_value(entry).ok()))
     }
 
     /// Every directory that the journal has a line about, and its product.
     pub(crate) fn install_directories(&self) -> Result<Vec<(PathBuf, Product)>, StateError> {
         /// What every version can read of a line.
         #[derive(Deserialize)]
-        struct Line {
+        struct EntryProduct {
             product: Product,
         }
-        let found = self.facts::<PathBuf, Line>(JOURNAL)?.into_iter();
-        Ok(found.map(|(directory, line)| (directory, line.product)).collect())
+        let found = self.facts::<PathBuf, EntryProduct>(JOURNAL)?.into_iter();
+        Ok(found.map(|(directory, entry)| (directory, entry.product)).collect())
     }
 
     /// The releases of `directory`; none if nothing was ever installed there.
-    pub fn releases(&self, directory: &Path) -> Result<Releases, StateError> {
+    pub fn releases(&self, directory: &Path) -> Result<DirectoryReleases, StateError> {
         Ok(self.fact(&key(RELEASES, directory)?)?.unwrap_or_default())
     }
 
@@ -122,7 +122,7 @@ impl StateDb {
 
     /// Lets everything that failed in `directory` be installed again.
     pub(crate) fn lift_quarantine(&self, directory: &Path) -> Result<(), StateError> {
-        self.change_fact(&key(RELEASES, directory)?, |releases: &mut Releases| releases.quarantine.clear())
+        self.update_fact(&key(RELEASES, directory)?, |releases: &mut DirectoryReleases| releases.quarantine.clear())
     }
 
     /// Notes that a product is installed in `directory` because it is assigned to this machine.
@@ -146,7 +146,7 @@ impl StateDb {
         version: Option<&Version>,
         reason: &str,
     ) -> Result<(), StateError> {
-        self.change_fact(&holds_key(product), |holds: &mut Holds| {
+        self.update_fact(&holds_key(product), |holds: &mut HoldList| {
             holds.retain(|(held, _)| held.as_ref() != version);
             holds.push((version.cloned(), reason.to_owned()));
             holds.sort();
@@ -155,7 +155,7 @@ impl StateDb {
 
     /// Lifts the hold on `version`, or every hold on `product`.
     pub(crate) fn lift_hold(&self, product: &Product, version: Option<&Version>) -> Result<(), StateError> {
-        self.change_fact(&holds_key(product), |holds: &mut Holds| {
+        self.update_fact(&holds_key(product), |holds: &mut HoldList| {
             holds.retain(|(held, _)| version.is_some() && held.as_ref() != version);
         })
     }

@@ -9,9 +9,9 @@ use rusqlite::params;
 use updraft_protocol::names::Product;
 
 use super::{StateDb, StateError, facts, from_json, to_json};
-use crate::engine::io::{Floor, Learned};
-use crate::engine::metadata::clock::Clock;
-use crate::engine::metadata::memory::Memory;
+use crate::engine::io::{LearnedFacts, SecurityFloor};
+use crate::engine::metadata::clock::ClockBounds;
+use crate::engine::metadata::memory::MetadataMemory;
 
 /// The fact under which the latest believable time of signing is kept.
 const SIGNED_AT: &str = "signed_at";
@@ -19,16 +19,20 @@ const FLOORS: &str = "floors";
 
 impl StateDb {
     /// Everything that is remembered.
-    pub(crate) fn memory(&self) -> Result<Memory, StateError> {
+    pub(crate) fn memory(&self) -> Result<MetadataMemory, StateError> {
         let query = "SELECT path, entry FROM seen_targets";
         let targets =
             self.rows(query, [], |row| Ok((row.get("path")?, from_json(&row.get::<_, String>("entry")?)?)))?;
-        let clock = Clock { remembered: self.fact(SIGNED_AT)?, head: None };
-        Ok(Memory { targets: targets.into_iter().collect(), floors: self.fact(FLOORS)?.unwrap_or_default(), clock })
+        let clock = ClockBounds { remembered: self.fact(SIGNED_AT)?, head: None };
+        Ok(MetadataMemory {
+            targets: targets.into_iter().collect(),
+            floors: self.fact(FLOORS)?.unwrap_or_default(),
+            clock,
+        })
     }
 
     /// Keeps what a verified set taught, in one transaction. A target that is known stays as it is.
-    pub(crate) fn learn(&self, learned: &Learned) -> Result<(), StateError> {
+    pub(crate) fn learn(&self, learned: &LearnedFacts) -> Result<(), StateError> {
         self.write(|transaction| {
             let mut statement = transaction.prepare_cached(
                 "INSERT INTO seen_targets (path, entry) VALUES (?1, ?2) ON CONFLICT (path) DO NOTHING",
@@ -36,7 +40,7 @@ impl StateDb {
             for (path, entry) in &learned.targets {
                 statement.execute(params![path, to_json(entry)])?;
             }
-            facts::change(transaction, FLOORS, |floors: &mut BTreeMap<Product, Floor>| {
+            facts::update(transaction, FLOORS, |floors: &mut BTreeMap<Product, SecurityFloor>| {
                 floors.extend(learned.floors.iter().cloned());
             })?;
             learned.signed_at.map_or(Ok(()), |signed_at| facts::put(transaction, SIGNED_AT, &to_json(&signed_at)))

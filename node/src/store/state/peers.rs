@@ -5,7 +5,7 @@ use updraft_protocol::limits::MAX_PEER_ADDRESSES;
 use updraft_protocol::peer::PeerId;
 
 use super::{StateDb, StateError};
-use crate::engine::io::Ban;
+use crate::engine::io::PeerBan;
 use crate::engine::peers::bans::MAX_BANS;
 
 /// Peers that are kept. Bounds what a stream of invented peers does to the disk: each one that is new writes all of them.
@@ -24,7 +24,7 @@ impl StateDb {
         connected: &[PeerId],
     ) -> Result<(), StateError> {
         let addresses = &addresses[..addresses.len().min(MAX_PEER_ADDRESSES)];
-        self.change_fact(KNOWN_PEERS, |known: &mut Vec<(PeerId, Vec<String>)>| {
+        self.update_fact(KNOWN_PEERS, |known: &mut Vec<(PeerId, Vec<String>)>| {
             known.retain(|(other, _)| other != peer);
             known.insert(0, (peer.clone(), addresses.to_owned()));
             known.sort_by_key(|(other, _)| other != peer && !connected.contains(other));
@@ -38,22 +38,22 @@ impl StateDb {
     }
 
     /// Adds a ban or replaces that of the same peer. Those that end first go if there are more than [`MAX_BANS`].
-    pub(crate) fn put_ban(&self, ban: &Ban) -> Result<(), StateError> {
-        self.change_fact(BANS, |bans: &mut Vec<Ban>| {
+    pub(crate) fn put_ban(&self, ban: &PeerBan) -> Result<(), StateError> {
+        self.update_fact(BANS, |bans: &mut Vec<PeerBan>| {
             bans.retain(|other| other.peer != ban.peer);
-            let place = bans.partition_point(|other| other.ends_at <= ban.ends_at);
-            bans.insert(place, ban.clone());
+            let index = bans.partition_point(|other| other.ends_at <= ban.ends_at);
+            bans.insert(index, ban.clone());
             bans.drain(..bans.len().saturating_sub(MAX_BANS));
         })
     }
 
     /// Forgets a ban and the offences behind it.
     pub(crate) fn remove_ban(&self, peer: &PeerId) -> Result<(), StateError> {
-        self.change_fact(BANS, |bans: &mut Vec<Ban>| bans.retain(|ban| ban.peer != *peer))
+        self.update_fact(BANS, |bans: &mut Vec<PeerBan>| bans.retain(|ban| ban.peer != *peer))
     }
 
     /// All bans, also those that are over: they make the next one longer.
-    pub(crate) fn bans(&self) -> Result<Vec<Ban>, StateError> {
+    pub(crate) fn bans(&self) -> Result<Vec<PeerBan>, StateError> {
         Ok(self.fact(BANS)?.unwrap_or_default())
     }
 }

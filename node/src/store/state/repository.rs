@@ -10,7 +10,7 @@ const TABLES: [(&str, &[&str]); 3] =
     [("facts", &["key", "value"]), ("history", &["entry"]), ("seen_targets", &["path", "entry"])];
 
 /// Facts of the repository, by the beginnings of their keys.
-const FACTS: [&str; 11] = [
+const FACT_PREFIXES: [&str; 11] = [
     "repository",
     "membership",
     "turn ",
@@ -25,9 +25,9 @@ const FACTS: [&str; 11] = [
 ];
 
 /// The condition for rows of the repository in a table.
-fn of_repository(table: &str) -> String {
-    let begins = |start: &str| format!("substr(key, 1, {}) = '{start}'", start.len());
-    if table == "facts" { format!("WHERE {}", FACTS.map(begins).join(" OR ")) } else { String::new() }
+fn repository_filter(table: &str) -> String {
+    let begins = |prefix: &str| format!("substr(key, 1, {}) = '{prefix}'", prefix.len());
+    if table == "facts" { format!("WHERE {}", FACT_PREFIXES.map(begins).join(" OR ")) } else { String::new() }
 }
 
 impl StateDb {
@@ -35,7 +35,7 @@ impl StateDb {
     pub(crate) fn repository_rows(&self) -> Result<Vec<String>, StateError> {
         let mut rows = Vec::new();
         for (table, columns) in TABLES {
-            let condition = of_repository(table);
+            let condition = repository_filter(table);
             let query = format!("SELECT json_array('{table}', {}) FROM {table} {condition}", columns.join(", "));
             rows.extend(self.rows(&query, [], |row| row.get::<_, String>(0))?);
         }
@@ -44,16 +44,18 @@ impl StateDb {
 
     /// Puts these rows in place of those of the repository that are here.
     pub(crate) fn replace_repository(&self, rows: &[&str]) -> Result<(), StateError> {
-        self.write(|transaction| TABLES.iter().try_for_each(|(table, columns)| fill(transaction, table, columns, rows)))
+        self.write(|transaction| {
+            TABLES.iter().try_for_each(|(table, columns)| replace_rows(transaction, table, columns, rows))
+        })
     }
 }
 
-fn fill(transaction: &Transaction<'_>, table: &str, columns: &[&str], rows: &[&str]) -> rusqlite::Result<()> {
-    transaction.execute(&format!("DELETE FROM {table} {}", of_repository(table)), [])?;
-    let values: Vec<String> = (1..=columns.len()).map(|place| format!("?1 ->> {place}")).collect();
+fn replace_rows(transaction: &Transaction<'_>, table: &str, columns: &[&str], rows: &[&str]) -> rusqlite::Result<()> {
+    transaction.execute(&format!("DELETE FROM {table} {}", repository_filter(table)), [])?;
+    let values: Vec<String> = (1..=columns.len()).map(|index| format!("?1 ->> {index}")).collect();
     let insert = format!("INSERT INTO {table} ({}) VALUES ({})", columns.join(", "), values.join(", "));
-    let (mut insert, start) = (transaction.prepare(&insert)?, format!("[\"{table}\","));
-    for row in rows.iter().filter(|row| row.starts_with(&start)) {
+    let (mut insert, prefix) = (transaction.prepare(&insert)?, format!("[\"{table}\","));
+    for row in rows.iter().filter(|row| row.starts_with(&prefix)) {
         insert.execute([row])?;
     }
     Ok(())
@@ -66,7 +68,7 @@ mod tests {
     use updraft_protocol::time::UtcTime;
 
     use super::*;
-    use crate::engine::io::{Event, EventKind, NodeRecord};
+    use crate::engine::io::{EventKind, NodeEvent, NodeRecord};
 
     fn database(directory: &tempfile::TempDir, name: &str) -> StateDb {
         StateDb::open(&directory.path().join(name)).expect("opened")
@@ -78,7 +80,7 @@ mod tests {
         let (old, new) = (database(&scratch, "old.db"), database(&scratch, "new.db"));
         let (peer, now) = (PeerId::from_bytes(&[1; 8]).expect("in bounds"), UtcTime::from_unix(7));
         let text = "it said \"no\",\n and [left]".to_owned();
-        let event = Event { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
+        let event = NodeEvent { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
         old.put_repository(&Digest::ZERO, None).expect("written");
         old.put_nodes(&[(peer, NodeRecord::new(now))], &[]).expect("written");
         old.append_history(&event, now).expect("written");

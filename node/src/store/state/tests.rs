@@ -1,20 +1,20 @@
 use std::collections::BTreeMap;
 
-use super::history::HISTORY_ROWS;
+use super::history::MAX_HISTORY_ROWS;
 use super::peers::MAX_KNOWN_PEERS;
 use super::*;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::outcome::{Attempt, Outcome};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_tests::crash::trouble::{SmallDisk, fill};
+use updraft_tests::crash::fault::{SmallDisk, fill};
 
 use crate::engine::install::{Builds, SubscriptionSpec};
 use crate::engine::io::{
-    AttemptOutcome, Ban, Device, DeviceRecord, Direction, Event, EventKind, Floor, HistoryRow, InstallState, Installed,
-    JournalEntry, Learned, Membership,
+    AttemptOutcome, DeviceKey, DeviceRecord, EventKind, HistoryRow, InstallDirection, InstallState, InstalledRelease,
+    JournalEntry, LearnedFacts, MembershipRecord, NodeEvent, PeerBan, SecurityFloor,
 };
 use crate::engine::peers::bans::MAX_BANS;
 
@@ -34,11 +34,11 @@ fn at(seconds: i64) -> UtcTime {
     UtcTime::from_unix(seconds)
 }
 
-fn release(patch: u64) -> Installed {
+fn release(patch: u64) -> InstalledRelease {
     let (version, artifact) = (Version::new(1, 0, patch), Digest::of(&patch.to_be_bytes()));
     // The second tree of the release: its name does not follow from the other columns.
     let release_dir = format!("{version}-{}.2", artifact.short());
-    Installed { version, artifact, release_dir }
+    InstalledRelease { version, artifact, release_dir }
 }
 
 fn line(state: InstallState) -> JournalEntry {
@@ -50,7 +50,7 @@ fn line(state: InstallState) -> JournalEntry {
         from: None,
         to: Some(release(2)),
         attempts: 1,
-        direction: Direction::Forward,
+        direction: InstallDirection::Forward,
         remaining_ms: None,
         reason: Some("no room".to_owned()),
         last: None,
@@ -74,9 +74,9 @@ fn write(database: &StateDb, line: &JournalEntry, seconds: i64) -> Result<(), St
     database.journal(line, at(seconds))
 }
 
-fn happened(kind: EventKind, name: &str) -> Event {
+fn happened(kind: EventKind, name: &str) -> NodeEvent {
     let (product, version) = (Some(product(name)), Some(Version::new(1, 0, 2)));
-    Event { kind, product, version, peer: None, text: "fine".to_owned() }
+    NodeEvent { kind, product, version, peer: None, text: "fine".to_owned() }
 }
 
 /// Some network shares have no memory that processes share. Here a link to nowhere stands in the way of it.
@@ -116,12 +116,14 @@ fn a_directory_belongs_to_one_repository_and_keeps_its_last_ticket() {
 }
 
 #[test]
-fn who_is_a_member_is_kept_as_it_was_given_last() {
+fn the_membership_is_kept_as_it_was_given_last() {
     let (_directory, database) = database();
-    assert_eq!(database.membership().expect("read"), Membership::default());
+    assert_eq!(database.membership().expect("read"), MembershipRecord::default());
     let signed = || "e30.AA".parse().expect("a signed text");
     let used = [(u64::MAX, PeerId::from_bytes(&[1; 8]).expect("a valid length"))].into();
-    for membership in [Membership { grant: Some(signed()), revoked: vec![signed()], used }, Membership::default()] {
+    for membership in
+        [MembershipRecord { grant: Some(signed()), revoked: vec![signed()], used }, MembershipRecord::default()]
+    {
         database.put_membership(&membership).expect("put");
         assert_eq!(database.membership().expect("read"), membership);
     }
@@ -144,38 +146,43 @@ fn subscriptions_are_kept_as_they_were_given_last() {
 }
 
 #[test]
-fn the_last_line_of_the_journal_is_read_as_it_was_written() {
+fn the_last_journal_entry_is_read_as_it_was_written() {
     let (_directory, database) = database();
     write(&database, &line(InstallState::Fetching), 1).expect("journalled");
-    for direction in [Direction::Forward, Direction::Back, Direction::BackByOperator, Direction::BackUntried] {
+    for direction in [
+        InstallDirection::Forward,
+        InstallDirection::Back,
+        InstallDirection::BackByOperator,
+        InstallDirection::BackUntried,
+    ] {
         let (from, remaining_ms) = (Some(release(1)), Some(12_345));
         let line = JournalEntry { from, reason: None, remaining_ms, direction, ..line(InstallState::Probation) };
         write(&database, &line, 2).expect("journalled");
-        assert_eq!(database.last_line(Path::new(DIRECTORY)).expect("read"), Some(line));
+        assert_eq!(database.last_entry(Path::new(DIRECTORY)).expect("read"), Some(line));
     }
     assert_eq!(database.install_directories().expect("read"), [(DIRECTORY.into(), product("editor"))]);
-    assert_eq!(database.last_line(Path::new("/srv/other")).expect("read"), None);
+    assert_eq!(database.last_entry(Path::new("/srv/other")).expect("read"), None);
 }
 
 #[test]
 fn an_outcome_of_a_later_version_hides_nothing_else() {
     let (_directory, database) = database();
-    let last = Attempt {
+    let last = InstallReport {
         number: 1,
         version: Version::new(1, 0, 2),
         artifact: Digest::ZERO,
-        outcome: Outcome::Failed,
+        outcome: InstallOutcome::Failed,
         at: at(1),
         text: String::new(),
     };
-    let device = Device { product: product("editor"), channel: Channel::stable(), name: "till".to_owned() };
+    let device = DeviceKey { product: product("editor"), channel: Channel::stable(), name: "till".to_owned() };
     let record =
         DeviceRecord { runs: Some(Version::new(1, 0, 1)), last: Some(last.clone()), ..DeviceRecord::default() };
     database.put_device(&device, &record).expect("put");
     write(&database, &JournalEntry { last: Some(last), ..line(InstallState::Probation) }, 2).expect("journalled");
     let later = "UPDATE facts SET value = json_replace(value, '$.last.outcome', 'skipped')";
     lock(&database.connection).execute_batch(later).expect("changed");
-    assert_eq!(database.last_line(Path::new(DIRECTORY)).expect("read"), Some(line(InstallState::Probation)));
+    assert_eq!(database.last_entry(Path::new(DIRECTORY)).expect("read"), Some(line(InstallState::Probation)));
     assert_eq!(database.devices().expect("read"), [(device, DeviceRecord { last: None, ..record })]);
 }
 
@@ -183,7 +190,7 @@ fn an_outcome_of_a_later_version_hides_nothing_else() {
 fn a_relative_directory_is_refused() {
     let (_directory, database) = database();
     let line = JournalEntry { directory: "srv/editor".to_owned(), ..line(InstallState::Fetching) };
-    assert!(matches!(write(&database, &line, 1), Err(StateError::Path { .. })));
+    assert!(matches!(write(&database, &line, 1), Err(StateError::InvalidPath { .. })));
 }
 
 #[test]
@@ -193,19 +200,19 @@ fn the_end_of_an_install_is_written_whole_or_not_at_all() {
     write(&database, &line(InstallState::Probation), 1).expect("journalled");
     lock(&database.connection).execute_batch("ALTER TABLE history RENAME TO elsewhere").expect("renamed");
     assert!(write(&database, &installed(2), 2).is_err());
-    assert_eq!(database.last_line(at).expect("read"), Some(line(InstallState::Probation)));
-    assert_eq!(database.releases(at).expect("read"), Releases::default());
+    assert_eq!(database.last_entry(at).expect("read"), Some(line(InstallState::Probation)));
+    assert_eq!(database.releases(at).expect("read"), DirectoryReleases::default());
 
     lock(&database.connection).execute_batch("ALTER TABLE elsewhere RENAME TO history").expect("renamed");
     write(&database, &installed(2), 3).expect("committed");
-    assert_eq!(database.last_line(at).expect("read"), Some(line(InstallState::Committed)));
+    assert_eq!(database.last_entry(at).expect("read"), Some(line(InstallState::Committed)));
     let releases = database.releases(at).expect("read");
     assert_eq!((releases.installed, releases.previous), (Some(release(2)), Some(release(1))));
     assert_eq!(database.history(10, None).expect("read").len(), 1);
     database.forget_install(at).expect("forgotten");
     assert_eq!(
-        (database.last_line(at).expect("read"), database.releases(at).expect("read")),
-        (None, Releases::default())
+        (database.last_entry(at).expect("read"), database.releases(at).expect("read")),
+        (None, DirectoryReleases::default())
     );
 }
 
@@ -219,9 +226,9 @@ fn every_release_that_was_committed_can_be_named_again_and_a_quarantine_lasts_un
     let releases = database.releases(at).expect("read");
     assert_eq!(releases.kept, [release(4), release(2), release(3)]);
     assert_eq!(releases.quarantine, [(release(7).artifact, "ill 4".to_owned())].into());
-    assert_eq!(database.releases(Path::new("/srv/other")).expect("read"), Releases::default());
+    assert_eq!(database.releases(Path::new("/srv/other")).expect("read"), DirectoryReleases::default());
     database.lift_quarantine(at).expect("lifted");
-    assert_eq!(database.releases(at).expect("read"), Releases { quarantine: BTreeMap::new(), ..releases });
+    assert_eq!(database.releases(at).expect("read"), DirectoryReleases { quarantine: BTreeMap::new(), ..releases });
     write(&database, &installed(4), 60).expect("committed");
     let mut back = installed(7);
     if let Some(outcome) = &mut back.outcome {
@@ -236,32 +243,32 @@ fn history_is_bounded_and_read_latest_first() {
     let (_directory, database) = database();
     let event = happened(EventKind::FetchComplete, "editor");
     database
-        .write(|transaction| (0..HISTORY_ROWS).try_for_each(|_| history::append(transaction, &event, at(1))))
+        .write(|transaction| (0..MAX_HISTORY_ROWS).try_for_each(|_| history::append(transaction, &event, at(1))))
         .expect("appended");
     for (kind, name) in [(EventKind::Installed, "kiosk"), (EventKind::Alarm, "editor")] {
         database.append_history(&happened(kind, name), at(2)).expect("appended");
     }
     let kinds = |rows: Vec<HistoryRow>| rows.into_iter().map(|row| row.kind).collect::<Vec<_>>();
     let all = kinds(database.history(u32::MAX, None).expect("read"));
-    assert_eq!((all.len(), &all[..2]), (HISTORY_ROWS as usize, &["alarm".to_owned(), "installed".to_owned()][..]));
+    assert_eq!((all.len(), &all[..2]), (MAX_HISTORY_ROWS as usize, &["alarm".to_owned(), "installed".to_owned()][..]));
     assert_eq!(kinds(database.history(10, Some(&product("kiosk"))).expect("read")), ["installed"]);
-    let Event { product, version, text, .. } = happened(EventKind::Alarm, "editor");
+    let NodeEvent { product, version, text, .. } = happened(EventKind::Alarm, "editor");
     let row = HistoryRow { at: at(2), kind: "alarm".to_owned(), product, version, text };
     assert_eq!(database.history(1, None).expect("read"), [row]);
 }
 
 #[test]
-fn what_a_set_taught_is_there_after_a_restart_and_a_target_never_changes() {
+fn facts_from_a_set_survive_a_restart_and_a_target_never_changes() {
     let (directory, database) = database();
     let path = "releases/editor/1.0.0/any/a".to_owned();
-    let floor = |patch, root_version| Floor { version: Version::new(1, 0, patch), root_version };
-    let learned = Learned {
+    let floor = |patch, root_version| SecurityFloor { version: Version::new(1, 0, patch), root_version };
+    let learned = LearnedFacts {
         targets: vec![(path.clone(), Digest::of(b"first"))],
         floors: vec![(product("editor"), floor(3, 1)), (product("kiosk"), floor(1, 1))],
         signed_at: Some(at(7)),
     };
     database.learn(&learned).expect("kept");
-    let more = Learned {
+    let more = LearnedFacts {
         targets: vec![(path.clone(), Digest::of(b"second"))],
         floors: vec![(product("editor"), floor(4, 2))],
         signed_at: Some(at(9)),
@@ -278,10 +285,10 @@ fn what_a_set_taught_is_there_after_a_restart_and_a_target_never_changes() {
 }
 
 #[test]
-fn there_is_always_room_for_what_failed_last() {
+fn the_latest_failure_is_always_quarantined() {
     let (_directory, database) = database();
     let failed = |number: u64| (release(number).artifact, "ill".to_owned());
-    let before = Releases { quarantine: (1_000..2_000).map(failed).collect(), ..Releases::default() };
+    let before = DirectoryReleases { quarantine: (1_000..2_000).map(failed).collect(), ..DirectoryReleases::default() };
     database.put_fact(&format!("releases {DIRECTORY}"), &before).expect("put");
     write(&database, &installed(2), 1).expect("journalled");
     let quarantine = database.releases(Path::new(DIRECTORY)).expect("read").quarantine;
@@ -289,7 +296,7 @@ fn there_is_always_room_for_what_failed_last() {
 }
 
 #[test]
-fn invented_peers_drive_out_the_oldest_only() {
+fn fake_peers_evict_only_the_oldest() {
     let (_directory, database) = database();
     let peer = |number: i64| PeerId::from_bytes(&number.to_be_bytes()).expect("a valid length");
     let address = |number| format!("/ip4/192.0.2.1/tcp/{number}");
@@ -305,7 +312,7 @@ fn invented_peers_drive_out_the_oldest_only() {
 }
 
 #[test]
-fn newcomers_drive_out_nobody_who_is_connected() {
+fn new_peers_evict_no_connected_peer() {
     let (_directory, database) = database();
     let id = |number: i64| PeerId::from_bytes(&number.to_be_bytes()).expect("a valid length");
     let come = |numbers: std::ops::Range<i64>, connected: &[PeerId]| {
@@ -330,7 +337,7 @@ fn an_older_node_reads_and_writes_a_newer_file_and_spoils_nothing() {
     drop(older);
 
     let steps = [
-        schema::STEPS,
+        schema::MIGRATIONS,
         &["ALTER TABLE facts ADD COLUMN site TEXT NOT NULL DEFAULT 'none';
            CREATE TABLE witnesses (peer TEXT NOT NULL PRIMARY KEY);"],
     ]
@@ -345,9 +352,9 @@ fn an_older_node_reads_and_writes_a_newer_file_and_spoils_nothing() {
     drop(newer);
 
     let older = StateDb::open(&path).expect("a newer file opens");
-    assert_eq!(older.last_line(Path::new(DIRECTORY)).expect("read"), None, "nothing that it can go on with");
+    assert_eq!(older.last_entry(Path::new(DIRECTORY)).expect("read"), None, "nothing that it can go on with");
     write(&older, &installed(2), 2).expect("journalled");
-    assert_eq!(older.last_line(Path::new(DIRECTORY)).expect("read"), Some(line(InstallState::Committed)));
+    assert_eq!(older.last_entry(Path::new(DIRECTORY)).expect("read"), Some(line(InstallState::Committed)));
     drop(older);
 
     let newer = StateDb::open_with(&path, &steps).expect("opened");
@@ -361,19 +368,19 @@ fn an_older_node_reads_and_writes_a_newer_file_and_spoils_nothing() {
 fn a_file_that_an_older_node_would_damage_is_refused_and_stays_as_it_is() {
     let (directory, database) = database();
     let path = directory.path().join("state.db");
-    let later = schema::NOT_FOR_THIS_VERSION;
+    let later = schema::INCOMPATIBLE_VERSION;
     lock(&database.connection).pragma_update(None, "user_version", later).expect("written");
     drop(database);
     for open in [StateDb::open, StateDb::open_or_replace] {
         let refused = open(&path).expect_err("it is not for this version");
-        assert!(matches!(refused, StateError::Later { .. }), "{refused}");
+        assert!(matches!(refused, StateError::NewerVersion { .. }), "{refused}");
     }
     let found = Connection::open(&path).expect("opened");
     assert_eq!(schema::version(&found).expect("read"), later);
 }
 
 #[test]
-fn a_step_that_fails_leaves_the_version_before_it() {
+fn a_failed_migration_leaves_the_version_before_it() {
     let mut connection = Connection::open_in_memory().expect("memory");
     let steps = ["CREATE TABLE one (a TEXT);", "CREATE TABLE two (a TEXT); CREATE TABLE one (a TEXT);"];
     assert!(schema::migrate(&mut connection, &steps).is_err());
@@ -417,7 +424,7 @@ fn the_database_is_private() {
 #[test]
 fn bans_are_kept_replaced_forgotten_and_bounded() {
     let (_directory, database) = database();
-    let ban = |number: usize, offences| Ban {
+    let ban = |number: usize, offences| PeerBan {
         peer: PeerId::from_bytes(&number.to_be_bytes()).expect("a valid length"),
         reason: "sent piece 3, which is not what was signed".to_owned(),
         banned_at: at(1),
@@ -429,7 +436,7 @@ fn bans_are_kept_replaced_forgotten_and_bounded() {
     assert_eq!(database.bans().expect("read"), [ban(1, 2)]);
     database.remove_ban(&ban(1, 2).peer).expect("forgotten");
     assert!(database.bans().expect("read").is_empty());
-    let most: Vec<Ban> = (0..MAX_BANS).map(|number| ban(number, 1)).collect();
+    let most: Vec<PeerBan> = (0..MAX_BANS).map(|number| ban(number, 1)).collect();
     database.put_fact("bans", &most).expect("kept");
     database.put_ban(&ban(MAX_BANS, 1)).expect("kept");
     let kept = database.bans().expect("read");
@@ -453,7 +460,7 @@ fn holds_are_kept_by_version_and_lifted_one_by_one_or_together() {
 }
 
 #[test]
-fn a_node_can_write_down_that_it_leaves_a_release_that_has_filled_the_disk() {
+fn a_node_can_record_the_rollback_of_a_release_that_filled_the_disk() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(&scratch.path().join("small"), 16) else { return };
     let database = StateDb::open(&disk.path().join("state.db")).expect("opened");

@@ -4,10 +4,10 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
 use crate::platform::access::as_owner;
-use crate::platform::access::tests::{directory_of_somebody, has_users};
+use crate::platform::access::tests::{has_users, other_users_directory};
 
 #[test]
-fn rotten_pieces_are_found_reported_and_fetched_again() {
+fn corrupt_pieces_are_found_reported_and_fetched_again() {
     let directory = temp();
     let bytes = noise(MIB, 34);
     let manifest = manifest_of(&bytes);
@@ -39,15 +39,15 @@ fn a_piece_that_somebody_wrote_to_is_not_sent() {
     let all = blocks(&manifest, LEAF_BYTES);
     let mut rotten = bytes.clone();
     rotten[5 * 16_384 + 7] ^= 1;
-    let spoil = |artifact: &Artifact| {
+    let spoil = |artifact: &ArtifactHandle| {
         // Times of files are kept to a few milliseconds.
         std::thread::sleep(std::time::Duration::from_millis(20));
         fs::write(artifact.path(), &rotten).expect("written");
     };
-    let refuses = |artifact: &Artifact| {
+    let refuses = |artifact: &ArtifactHandle| {
         assert!(read(artifact, all[4]).expect("this one is right") == part(&bytes, all[4]));
         artifact.check(&(0..5 * 16_384)).expect("so are those before it");
-        assert!(matches!(read(artifact, all[5]), Err(StoreError::Rotten { piece: 5, .. })));
+        assert!(matches!(read(artifact, all[5]), Err(StoreError::CorruptPiece { piece: 5, .. })));
         assert!(matches!(read(artifact, all[5]), Err(StoreError::NotHeld { piece: 5, .. })));
         let _ = artifact.write_block(all[5], part(&bytes, all[5])).expect("written");
         read(artifact, all[5]).expect("it is right again");
@@ -82,7 +82,7 @@ fn a_piece_that_was_damaged_before_the_last_one_came_is_not_sent_after_a_restart
     assert!(artifact.is_complete(), "nobody has looked at the first piece");
     drop(artifact);
     let artifact = open(&directory).get(manifest.artifact()).expect("known");
-    assert!(matches!(read(&artifact, all[0]), Err(StoreError::Rotten { piece: 0, .. })));
+    assert!(matches!(read(&artifact, all[0]), Err(StoreError::CorruptPiece { piece: 0, .. })));
 }
 
 /// Whether the store found this wrong, and nothing else.
@@ -97,12 +97,12 @@ fn with_complete_artifact(bytes: &[u8]) -> (tempfile::TempDir, Manifest, PathBuf
     let store = open(&directory);
     let artifact = store.begin(&manifest).expect("begun");
     write_all(&artifact, bytes, &blocks(&manifest, LEAF_BYTES));
-    let home = store.home(manifest.artifact());
+    let home = store.artifact_dir(manifest.artifact());
     (directory, manifest, home)
 }
 
 #[test]
-fn a_rotten_bitmap_costs_a_hashing_pass_and_no_download() {
+fn a_corrupt_bitmap_costs_a_hashing_pass_and_no_download() {
     let bytes = noise(MIB, 35);
     let (directory, manifest, home) = with_complete_artifact(&bytes);
     fs::write(home.join("have"), b"rotten").expect("written");
@@ -118,7 +118,7 @@ fn a_rotten_bitmap_costs_a_hashing_pass_and_no_download() {
 }
 
 #[test]
-fn an_artifact_with_a_rotten_manifest_is_damaged_until_it_is_begun_again() {
+fn an_artifact_with_a_corrupt_manifest_is_damaged_until_it_is_begun_again() {
     let bytes = noise(MIB, 36);
     let (directory, manifest, home) = with_complete_artifact(&bytes);
     let mut rotten = manifest.encode();
@@ -146,7 +146,7 @@ fn a_damaged_artifact_can_be_removed() {
 }
 
 #[test]
-fn a_truncated_data_file_withdraws_every_claim() {
+fn a_truncated_data_file_discards_every_piece() {
     let bytes = noise(MIB, 38);
     let (directory, manifest, home) = with_complete_artifact(&bytes);
     fs::OpenOptions::new().write(true).open(home.join("data")).and_then(|file| file.set_len(500_000)).expect("cut");
@@ -178,7 +178,7 @@ fn what_others_put_beside_artifacts_keeps_no_store_from_opening() {
     if !has_users() {
         return;
     }
-    let directory = directory_of_somebody();
+    let directory = other_users_directory();
     let warnings = || as_owner(directory.path(), || open(&directory).warnings().to_vec());
     assert!(warnings().is_empty());
     let theirs = directory.path().join("artifacts/lost+found");
@@ -276,7 +276,7 @@ fn a_failed_write_can_be_tried_again() {
     let store = open(&directory);
     let artifact = store.begin(&manifest).expect("begun");
     let block = blocks(&manifest, LEAF_BYTES)[0];
-    let (home, moved) = (store.home(manifest.artifact()), directory.path().join("aside"));
+    let (home, moved) = (store.artifact_dir(manifest.artifact()), directory.path().join("aside"));
     fs::rename(&home, &moved).expect("moved");
     assert!(matches!(artifact.write_block(block, part(&bytes, block)), Err(StoreError::Io { .. })));
     fs::rename(&moved, &home).expect("moved back");

@@ -14,29 +14,29 @@ use updraft_protocol::limits::MAX_META_REQUEST_BYTES;
 use updraft_protocol::meta::{MetaRequest, MetaResponse};
 
 /// KiB of answers that are being received by all streams together.
-const RECEIVING_KIB: usize = 64 * 1024;
+const MAX_RECEIVING_KIB: usize = 64 * 1024;
 /// Memory is taken in steps of this size, as bytes arrive: a length is only a promise.
 const STEP_BYTES: usize = 64 * 1024;
 
 /// An answer, as bytes on its way out and decoded on its way in. Answers with the same bytes share them: a file that
 /// hundreds of slow readers ask for is in memory once.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum ResponsePayload {
     Sent(Arc<Vec<u8>>),
     Received(MetaResponse),
 }
 
 /// The codec of one stream.
 #[derive(Debug, Clone)]
-pub(crate) struct Codec {
+pub(crate) struct MetaCodec {
     /// Most bytes of the answer to what was asked on this stream.
     max_response_bytes: u64,
     receiving: Arc<Semaphore>,
 }
 
-impl Codec {
+impl MetaCodec {
     pub(super) fn new() -> Self {
-        Self { max_response_bytes: 0, receiving: Arc::new(Semaphore::new(RECEIVING_KIB)) }
+        Self { max_response_bytes: 0, receiving: Arc::new(Semaphore::new(MAX_RECEIVING_KIB)) }
     }
 }
 
@@ -74,27 +74,27 @@ async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -
     stream.flush().await
 }
 
-impl request_response::Codec for Codec {
+impl request_response::Codec for MetaCodec {
     type Protocol = StreamProtocol;
     type Request = MetaRequest;
-    type Response = Answer;
+    type Response = ResponsePayload;
 
     async fn read_request<T>(&mut self, _: &StreamProtocol, stream: &mut T) -> io::Result<MetaRequest>
     where
         T: AsyncRead + Unpin + Send,
     {
         // A request is too small to draw on the budget, which answers may have used up.
-        let own = Semaphore::new(RECEIVING_KIB);
+        let own = Semaphore::new(MAX_RECEIVING_KIB);
         let message = read_bounded(stream, MAX_META_REQUEST_BYTES, &own).await?;
         MetaRequest::decode(&message).map_err(invalid)
     }
 
-    async fn read_response<T>(&mut self, _: &StreamProtocol, stream: &mut T) -> io::Result<Answer>
+    async fn read_response<T>(&mut self, _: &StreamProtocol, stream: &mut T) -> io::Result<ResponsePayload>
     where
         T: AsyncRead + Unpin + Send,
     {
         let message = read_bounded(stream, self.max_response_bytes, &self.receiving).await?;
-        MetaResponse::decode(&message).map(Answer::Received).map_err(invalid)
+        MetaResponse::decode(&message).map(ResponsePayload::Received).map_err(invalid)
     }
 
     async fn write_request<T>(&mut self, _: &StreamProtocol, stream: &mut T, request: MetaRequest) -> io::Result<()>
@@ -105,13 +105,18 @@ impl request_response::Codec for Codec {
         write_message(stream, &request.encode()).await
     }
 
-    async fn write_response<T>(&mut self, _: &StreamProtocol, stream: &mut T, response: Answer) -> io::Result<()>
+    async fn write_response<T>(
+        &mut self,
+        _: &StreamProtocol,
+        stream: &mut T,
+        response: ResponsePayload,
+    ) -> io::Result<()>
     where
         T: AsyncWrite + Unpin + Send,
     {
         match response {
-            Answer::Sent(message) => write_message(stream, &message).await,
-            Answer::Received(response) => write_message(stream, &response.encode()).await,
+            ResponsePayload::Sent(message) => write_message(stream, &message).await,
+            ResponsePayload::Received(response) => write_message(stream, &response.encode()).await,
         }
     }
 }

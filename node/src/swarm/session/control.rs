@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::core::ConnectedPoint;
 use tokio::time::{timeout, timeout_at};
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
-use super::{Common, Handle, KEEP_ALIVE, Reason, SIGN_OF_LIFE, progress};
+use super::{CloseReason, KEEP_ALIVE_FRAME, KEEP_ALIVE_INTERVAL, SessionContext, SessionHandle, unless_stalled};
 use crate::engine::io::SwarmInput;
 use crate::swarm::translate;
 
@@ -20,12 +20,12 @@ const READ_BYTES: usize = 4 * 1024;
 
 /// Reads messages and hands them to the engine, until the stream or the peer fails.
 pub(super) async fn receive(
-    common: &Common,
-    handle: &Arc<Handle>,
+    context: &SessionContext,
+    handle: &Arc<SessionHandle>,
     endpoint: &ConnectedPoint,
     mut stream: impl AsyncRead + Unpin,
-) -> Reason {
-    let mut frames = Frames::default();
+) -> CloseReason {
+    let mut frames = FrameBuffer::default();
     loop {
         loop {
             let body = match frames.next() {
@@ -33,32 +33,36 @@ pub(super) async fn receive(
                 Ok(None) => break,
                 Err(reason) => return reason,
             };
-            common.counters.add_control_in(&handle.peer, u64::try_from(HEADER_BYTES + body.len()).unwrap_or(u64::MAX));
+            context.counters.add_control_in(&handle.peer, u64::try_from(HEADER_BYTES + body.len()).unwrap_or(u64::MAX));
             if body.is_empty() {
-                handle.answer_sign_of_life();
+                handle.reply_to_keep_alive();
                 continue;
             }
-            let message = match Control::decode(body) {
+            let message = match ControlMessage::decode(body) {
                 Ok(message) => message,
                 Err(error) => return error.to_string(),
             };
             // This node ended the session. A seed still hears how the machine is: it may not come back for a day.
-            if handle.is_over() && !matches!(message, Control::Status(_)) {
+            if handle.is_over() && !matches!(message, ControlMessage::Status(_)) {
                 continue;
             }
             let peer = handle.peer.clone();
             let inputs = match message {
-                Control::Addresses { own, seen_at } => translate::told(peer, &own, &seen_at, endpoint),
+                ControlMessage::Addresses { own, seen_at } => translate::address_inputs(peer, &own, &seen_at, endpoint),
                 message => [Some(SwarmInput::Control { peer, message }), None],
             };
             for input in inputs.into_iter().flatten() {
-                if common.inputs.send(input).await.is_err() {
+                if context.inputs.send(input).await.is_err() {
                     return "the node is stopping".to_owned();
                 }
             }
         }
-        let (room, inside) = frames.room();
-        let read = if inside { progress(stream.read(room)).await } else { read_first(handle, &mut stream, room).await };
+        let (buffer, in_frame) = frames.spare();
+        let read = if in_frame {
+            unless_stalled(stream.read(buffer)).await
+        } else {
+            read_first(handle, &mut stream, buffer).await
+        };
         let error = match read {
             Ok(0) => io::ErrorKind::UnexpectedEof.into(),
             Ok(read) => {
@@ -69,8 +73,8 @@ pub(super) async fn receive(
             Err(error) => error,
         };
         return match error.kind() {
-            io::ErrorKind::TimedOut if !inside => "the peer fell silent".to_owned(),
-            _ if inside => format!("the control stream broke inside a frame: {error}"),
+            io::ErrorKind::TimedOut if !in_frame => "the peer fell silent".to_owned(),
+            _ if in_frame => format!("the control stream broke inside a frame: {error}"),
             _ => format!("the connection is gone: {error}"),
         };
     }
@@ -78,28 +82,28 @@ pub(super) async fn receive(
 
 /// Bytes that were read, and the frames in them.
 #[derive(Debug, Default)]
-struct Frames {
+struct FrameBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
 }
 
-impl Frames {
+impl FrameBuffer {
     /// The body of the next frame that is there whole.
-    fn next(&mut self) -> Result<Option<&[u8]>, Reason> {
-        let there = &self.bytes[self.start..self.end];
-        let Some(header) = there.first_chunk() else { return Ok(None) };
-        let length = Control::frame_length(*header).map_err(|error| error.to_string())?;
-        let Some(body) = there.get(HEADER_BYTES..HEADER_BYTES + length) else { return Ok(None) };
+    fn next(&mut self) -> Result<Option<&[u8]>, CloseReason> {
+        let buffered = &self.bytes[self.start..self.end];
+        let Some(header) = buffered.first_chunk() else { return Ok(None) };
+        let length = ControlMessage::frame_length(*header).map_err(|error| error.to_string())?;
+        let Some(body) = buffered.get(HEADER_BYTES..HEADER_BYTES + length) else { return Ok(None) };
         self.start += HEADER_BYTES + length;
         Ok(Some(body))
     }
 
     /// Where to read to, and whether a frame was begun. Its length was found to be within bounds.
-    fn room(&mut self) -> (&mut [u8], bool) {
+    fn spare(&mut self) -> (&mut [u8], bool) {
         self.bytes.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
-        let begun = self.bytes[..self.end].first_chunk().and_then(|header| Control::frame_length(*header).ok());
+        let begun = self.bytes[..self.end].first_chunk().and_then(|header| ControlMessage::frame_length(*header).ok());
         let size = READ_BYTES.max(HEADER_BYTES + begun.unwrap_or(0));
         if self.bytes.len() != size {
             self.bytes.resize(size, 0);
@@ -110,14 +114,18 @@ impl Frames {
 }
 
 /// Waits for the next frame for as long as the peer gives signs of life on either stream.
-async fn read_first(handle: &Arc<Handle>, stream: &mut (impl AsyncRead + Unpin), room: &mut [u8]) -> io::Result<usize> {
-    let mut read = pin!(stream.read(room));
+async fn read_first(
+    handle: &Arc<SessionHandle>,
+    stream: &mut (impl AsyncRead + Unpin),
+    buffer: &mut [u8],
+) -> io::Result<usize> {
+    let mut read = pin!(stream.read(buffer));
     handle.note_received();
     loop {
-        let silent_at = handle.silent_at();
-        match timeout_at(silent_at, &mut read).await {
+        let deadline = handle.idle_deadline();
+        match timeout_at(deadline, &mut read).await {
             Ok(read) => return read,
-            Err(_) if handle.silent_at() <= silent_at => return Err(io::ErrorKind::TimedOut.into()),
+            Err(_) if handle.idle_deadline() <= deadline => return Err(io::ErrorKind::TimedOut.into()),
             Err(_) => {}
         }
     }
@@ -125,26 +133,30 @@ async fn read_first(handle: &Arc<Handle>, stream: &mut (impl AsyncRead + Unpin),
 
 /// Writes what is queued, and a sign of life where nothing is. Ends when the outbox is closed and
 /// empty, or the peer does not read.
-pub(super) async fn send(common: &Common, handle: &Arc<Handle>, mut stream: impl AsyncWrite + Unpin) -> Reason {
+pub(super) async fn send(
+    context: &SessionContext,
+    handle: &Arc<SessionHandle>,
+    mut stream: impl AsyncWrite + Unpin,
+) -> CloseReason {
     let mut batch = Vec::new();
     loop {
-        match timeout(KEEP_ALIVE, handle.outbox.batch(&mut batch)).await {
+        match timeout(KEEP_ALIVE_INTERVAL, handle.outbox.batch(&mut batch)).await {
             Ok(true) => {}
             Ok(false) => {
-                let _ = progress(stream.close()).await;
+                let _ = unless_stalled(stream.close()).await;
                 return "the session was closed".to_owned();
             }
-            Err(_) => batch.extend_from_slice(&SIGN_OF_LIFE),
+            Err(_) => batch.extend_from_slice(&KEEP_ALIVE_FRAME),
         }
         handle.note_sent();
         let written = async {
             stream.write_all(&batch).await?;
             stream.flush().await
         };
-        if let Err(error) = progress(written).await {
+        if let Err(error) = unless_stalled(written).await {
             return format!("the peer does not take its control messages: {error}");
         }
-        common.counters.add_control_out(&handle.peer, u64::try_from(batch.len()).unwrap_or(u64::MAX));
+        context.counters.add_control_out(&handle.peer, u64::try_from(batch.len()).unwrap_or(u64::MAX));
         if batch.capacity() > 2 * 64 * 1024 {
             batch = Vec::new();
         }

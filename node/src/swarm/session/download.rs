@@ -12,12 +12,12 @@ use tokio_util::task::TaskTracker;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::transfer::{BlockHeader, BlockRange};
 
-use super::disk::Arrived;
-use super::wanted::Arrival;
-use super::{BLOCK_DEADLINE, Common, Handle, Reason};
+use super::disk::BufferedBlock;
+use super::requests::BlockArrival;
+use super::{BLOCK_TIMEOUT, CloseReason, SessionContext, SessionHandle};
 use crate::engine::io::SwarmInput;
 use crate::lock::lock;
-use crate::swarm::buffers::Lane;
+use crate::swarm::buffers::BufferQuota;
 
 /// Bytes that nobody asked for before the session ends. Bounds what a peer can make us read.
 const MAX_UNSOLICITED_BYTES: u64 = 64 * 1024 * 1024;
@@ -26,12 +26,12 @@ const DROP_CHUNK_BYTES: usize = 64 * 1024;
 
 /// Receives blocks until the stream or the peer fails.
 pub(super) async fn run(
-    common: &Common,
-    handle: &Arc<Handle>,
-    lane: &Lane,
-    untold: &TaskTracker,
+    context: &SessionContext,
+    handle: &Arc<SessionHandle>,
+    quota: &BufferQuota,
+    unreported: &TaskTracker,
     mut stream: impl AsyncRead + Unpin,
-) -> Reason {
+) -> CloseReason {
     let mut unsolicited = 0;
     loop {
         let mut header = [0; BlockHeader::BYTES];
@@ -42,27 +42,28 @@ pub(super) async fn run(
             Ok(header) => header,
             Err(error) => return error.to_string(),
         };
-        let arrival = lock(&handle.wanted).arrived(header.handle, header.block);
+        let arrival = lock(&handle.requests).arrived(header.handle, header.block);
         let received = match arrival {
-            Arrival::Expected(artifact) => {
-                let mut buffer = lane.buffer(header.block.length as usize).await;
-                let received = receive(common, handle, &mut stream, buffer.room(header.block.length as usize)).await;
+            BlockArrival::Expected(artifact) => {
+                let mut buffer = quota.acquire(header.block.length as usize).await;
+                let received =
+                    receive(context, handle, &mut stream, buffer.bytes_mut(header.block.length as usize)).await;
                 if received.is_ok() {
-                    let (from, untold) = (Arc::clone(handle), untold.token());
-                    common.disk.store(Arrived { from, artifact, block: header.block, buffer, untold });
+                    let (from, unreported) = (Arc::clone(handle), unreported.token());
+                    context.disk.store(BufferedBlock { from, artifact, block: header.block, buffer, unreported });
                     // Others get their turn between two blocks.
                     yield_now().await;
                 }
                 received
             }
-            Arrival::Late(artifact) => skip(common, handle, &mut stream, Some(artifact), header.block).await,
-            Arrival::Unsolicited => {
+            BlockArrival::Late(artifact) => skip(context, handle, &mut stream, Some(artifact), header.block).await,
+            BlockArrival::Unsolicited => {
                 unsolicited += u64::from(header.block.length);
                 if unsolicited > MAX_UNSOLICITED_BYTES {
                     return "the peer sends blocks that were not requested".to_owned();
                 }
-                common.counters.add_unsolicited_in(u64::from(header.block.length));
-                skip(common, handle, &mut stream, None, header.block).await
+                context.counters.add_unsolicited_in(u64::from(header.block.length));
+                skip(context, handle, &mut stream, None, header.block).await
             }
         };
         if let Err(reason) = received {
@@ -73,46 +74,46 @@ pub(super) async fn run(
 
 /// Fills `buffer` with bytes of a block.
 async fn receive(
-    common: &Common,
-    handle: &Handle,
+    context: &SessionContext,
+    handle: &SessionHandle,
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut [u8],
-) -> Result<(), Reason> {
+) -> Result<(), CloseReason> {
     let mut rest = buffer;
     let fill = async {
         while !rest.is_empty() {
-            let read = stream.read(rest).await.map_err(broken)?;
+            let read = stream.read(rest).await.map_err(stream_error)?;
             if read == 0 {
-                return Err(broken(std::io::ErrorKind::UnexpectedEof.into()));
+                return Err(stream_error(std::io::ErrorKind::UnexpectedEof.into()));
             }
             handle.note_received();
-            common.counters.add_blocks_in(read, handle.over_tcp);
+            context.counters.add_blocks_in(read, handle.over_tcp);
             rest = &mut std::mem::take(&mut rest)[read..];
         }
         Ok(())
     };
-    timeout(BLOCK_DEADLINE, fill).await.unwrap_or_else(|_| Err("the peer takes too long for a block".to_owned()))
+    timeout(BLOCK_TIMEOUT, fill).await.unwrap_or_else(|_| Err("the peer takes too long for a block".to_owned()))
 }
 
 /// Reads a block's bytes and drops them.
 async fn skip(
-    common: &Common,
-    handle: &Handle,
+    context: &SessionContext,
+    handle: &SessionHandle,
     stream: &mut (impl AsyncRead + Unpin),
     cancelled: Option<Digest>,
     block: BlockRange,
-) -> Result<(), Reason> {
+) -> Result<(), CloseReason> {
     let length = block.length as usize;
     let mut sink = vec![0; length.min(DROP_CHUNK_BYTES)];
     for start in (0..length).step_by(DROP_CHUNK_BYTES) {
         let chunk = (length - start).min(DROP_CHUNK_BYTES);
-        receive(common, handle, stream, &mut sink[..chunk]).await?;
+        receive(context, handle, stream, &mut sink[..chunk]).await?;
     }
     let input = SwarmInput::BlockUnwanted { peer: handle.peer.clone(), cancelled, block };
-    common.inputs.send(input).await.map_err(|_| "the node is stopping".to_owned())
+    context.inputs.send(input).await.map_err(|_| "the node is stopping".to_owned())
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is used as a mapping of errors")]
-fn broken(error: std::io::Error) -> Reason {
+fn stream_error(error: std::io::Error) -> CloseReason {
     format!("the data stream broke inside a block: {error}")
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::Notify;
 
-use super::Full;
+use super::QueueFull;
 use crate::lock::lock;
 
 /// Bytes that may wait: the bitmaps of all artifacts that a session may speak of, when each is of
@@ -18,33 +18,33 @@ const MAX_FRAMES: usize = 8192;
 const BATCH_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Default)]
-struct Queue {
+struct FrameQueue {
     frames: VecDeque<Vec<u8>>,
     bytes: usize,
     closed: bool,
 }
 
 /// Bytes that wait in the queues of all sessions.
-pub(crate) type AllBytes = Arc<AtomicUsize>;
+pub(crate) type QueuedBytes = Arc<AtomicUsize>;
 
 /// The queue of one session.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
-    queue: Mutex<Queue>,
+pub(super) struct ControlOutbox {
+    queue: Mutex<FrameQueue>,
     changed: Notify,
-    all_bytes: AllBytes,
+    total: QueuedBytes,
 }
 
-impl Drop for Outbox {
+impl Drop for ControlOutbox {
     fn drop(&mut self) {
         let queue = self.queue.get_mut().unwrap_or_else(PoisonError::into_inner);
-        self.all_bytes.fetch_sub(queue.bytes, Ordering::Relaxed);
+        self.total.fetch_sub(queue.bytes, Ordering::Relaxed);
     }
 }
 
-impl Outbox {
-    pub(super) fn new(all_bytes: &AllBytes) -> Self {
-        Self { queue: Mutex::default(), changed: Notify::new(), all_bytes: Arc::clone(all_bytes) }
+impl ControlOutbox {
+    pub(super) fn new(total: &QueuedBytes) -> Self {
+        Self { queue: Mutex::default(), changed: Notify::new(), total: Arc::clone(total) }
     }
 
     /// Bytes that wait.
@@ -55,21 +55,21 @@ impl Outbox {
     /// Forgets what waits, and takes nothing more.
     pub(super) fn discard(&self) {
         let mut queue = lock(&self.queue);
-        self.all_bytes.fetch_sub(queue.bytes, Ordering::Relaxed);
-        *queue = Queue { closed: true, ..Queue::default() };
+        self.total.fetch_sub(queue.bytes, Ordering::Relaxed);
+        *queue = FrameQueue { closed: true, ..FrameQueue::default() };
         self.changed.notify_one();
     }
 
-    pub(super) fn push(&self, frame: Vec<u8>) -> Result<(), Full> {
+    pub(super) fn push(&self, frame: Vec<u8>) -> Result<(), QueueFull> {
         let mut queue = lock(&self.queue);
         if queue.closed {
             return Ok(()); // The session is over; nobody misses the frame.
         }
         if queue.frames.len() >= MAX_FRAMES || queue.bytes + frame.len() > MAX_BYTES {
-            return Err(Full);
+            return Err(QueueFull);
         }
         queue.bytes += frame.len();
-        self.all_bytes.fetch_add(frame.len(), Ordering::Relaxed);
+        self.total.fetch_add(frame.len(), Ordering::Relaxed);
         queue.frames.push_back(frame);
         self.changed.notify_one();
         Ok(())
@@ -93,7 +93,7 @@ impl Outbox {
                         break;
                     };
                     queue.bytes -= frame.len();
-                    self.all_bytes.fetch_sub(frame.len(), Ordering::Relaxed);
+                    self.total.fetch_sub(frame.len(), Ordering::Relaxed);
                     batch.extend_from_slice(&frame);
                 }
                 if !batch.is_empty() || queue.closed {
@@ -111,7 +111,7 @@ mod tests {
 
     #[tokio::test]
     async fn frames_leave_in_order_and_the_queue_is_bounded() {
-        let outbox = Outbox::default();
+        let outbox = ControlOutbox::default();
         let mut pushed = 0;
         while outbox.push(vec![u8::try_from(pushed % 251).expect("below 256"); 1024]).is_ok() {
             pushed += 1;
@@ -127,17 +127,17 @@ mod tests {
         assert!(all.chunks(1024).enumerate().all(|(at, frame)| usize::from(frame[0]) == at % 251));
     }
     #[test]
-    fn what_waits_for_all_peers_is_counted() {
-        let all_bytes = AllBytes::default();
-        let outboxes: Vec<Outbox> = (0..3).map(|_| Outbox::new(&all_bytes)).collect();
+    fn queued_bytes_are_counted_across_sessions() {
+        let total = QueuedBytes::default();
+        let outboxes: Vec<ControlOutbox> = (0..3).map(|_| ControlOutbox::new(&total)).collect();
         for outbox in &outboxes {
             outbox.push(vec![0; 100]).expect("there is room");
         }
-        assert_eq!(all_bytes.load(Ordering::Relaxed), 300);
+        assert_eq!(total.load(Ordering::Relaxed), 300);
         outboxes[0].discard();
         outboxes[0].push(vec![0; 100]).expect("nobody misses it");
-        assert_eq!((outboxes[0].bytes(), all_bytes.load(Ordering::Relaxed)), (0, 200));
+        assert_eq!((outboxes[0].bytes(), total.load(Ordering::Relaxed)), (0, 200));
         drop(outboxes);
-        assert_eq!(all_bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(total.load(Ordering::Relaxed), 0);
     }
 }

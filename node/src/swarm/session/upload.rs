@@ -9,34 +9,34 @@ use futures::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 use updraft_protocol::transfer::{BlockHeader, BlockRange};
 
-use super::{BLOCK_DEADLINE, Common, Handle, Reason, Upload};
+use super::{BLOCK_TIMEOUT, CloseReason, QueuedBlock, SessionContext, SessionHandle};
 use crate::engine::io::SwarmInput;
 use crate::lock::lock;
-use crate::swarm::buffers::{Buffer, Lane};
+use crate::swarm::buffers::{BlockBuffer, BufferQuota};
 
 /// Bytes of a block that are read at a time. What was read can no longer be withdrawn.
 pub(super) const PART_BYTES: usize = 256 * 1024;
 
 /// What is read of a block at once: all of it, unless it is long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Part {
-    upload: Upload,
+struct BlockPart {
+    upload: QueuedBlock,
     /// Offset in the block.
     start: u32,
     length: u32,
 }
 
-impl Part {
-    fn whole(upload: Upload) -> Self {
+impl BlockPart {
+    fn whole(upload: QueuedBlock) -> Self {
         Self { upload, start: 0, length: upload.block.length }
     }
 
     /// Keeps at most so many bytes, whole leaves, and returns the others.
-    fn cut(&mut self, most_bytes: usize) -> Option<Self> {
-        let most = u32::try_from(most_bytes).unwrap_or(u32::MAX);
-        let rest = self.length.checked_sub(most).filter(|rest| *rest > 0)?;
-        self.length = most;
-        Some(Self { upload: self.upload, start: self.start + most, length: rest })
+    fn split_off(&mut self, max_bytes: usize) -> Option<Self> {
+        let max = u32::try_from(max_bytes).unwrap_or(u32::MAX);
+        let rest = self.length.checked_sub(max).filter(|rest| *rest > 0)?;
+        self.length = max;
+        Some(Self { upload: self.upload, start: self.start + max, length: rest })
     }
 
     fn is_first(&self) -> bool {
@@ -53,58 +53,63 @@ impl Part {
 }
 
 /// Sends queued blocks until the stream or the peer fails.
-pub(super) async fn run(common: &Common, handle: &Handle, lane: &Lane, stream: impl AsyncWrite + Unpin) -> Reason {
-    let Err(reason) = send(common, handle, lane, stream).await;
+pub(super) async fn run(
+    context: &SessionContext,
+    handle: &SessionHandle,
+    quota: &BufferQuota,
+    stream: impl AsyncWrite + Unpin,
+) -> CloseReason {
+    let Err(reason) = send(context, handle, quota, stream).await;
     reason
 }
 
 async fn send(
-    common: &Common,
-    handle: &Handle,
-    lane: &Lane,
+    context: &SessionContext,
+    handle: &SessionHandle,
+    quota: &BufferQuota,
     mut stream: impl AsyncWrite + Unpin,
-) -> Result<Infallible, Reason> {
+) -> Result<Infallible, CloseReason> {
     let mut rest = None;
     let mut deadline = Instant::now();
-    let (mut part, mut buffer) = read_next(common, handle, lane, &mut rest).await?;
+    let (mut part, mut buffer) = read_next(context, handle, quota, &mut rest).await?;
     loop {
         if part.is_first() {
-            deadline = Instant::now() + BLOCK_DEADLINE;
+            deadline = Instant::now() + BLOCK_TIMEOUT;
         }
         let write = async {
             let written = timeout_at(deadline, write(&mut stream, part, &buffer)).await;
             written.unwrap_or_else(|_| Err("the peer takes too long for a block".to_owned()))?;
-            report_sent(common, handle, part).await
+            report_sent(context, handle, part).await
         };
-        let ((), next) = tokio::try_join!(write, read_next(common, handle, lane, &mut rest))?;
+        let ((), next) = tokio::try_join!(write, read_next(context, handle, quota, &mut rest))?;
         (part, buffer) = next;
     }
 }
 
 /// Reads the next part of the block that was begun, or waits for another block.
 async fn read_next(
-    common: &Common,
-    handle: &Handle,
-    lane: &Lane,
-    rest: &mut Option<Part>,
-) -> Result<(Part, Buffer), Reason> {
+    context: &SessionContext,
+    handle: &SessionHandle,
+    quota: &BufferQuota,
+    rest: &mut Option<BlockPart>,
+) -> Result<(BlockPart, BlockBuffer), CloseReason> {
     loop {
         let length = match rest {
             Some(rest) => rest.length,
             None => queued(handle).await,
         };
         // Blocks stay in the queue, where they can be dropped, until there is a buffer for them.
-        let buffer = lane.buffer((length as usize).min(PART_BYTES)).await;
-        let Some(mut part) = rest.take().or_else(|| lock(&handle.uploads).pop_front().map(Part::whole)) else {
+        let buffer = quota.acquire((length as usize).min(PART_BYTES)).await;
+        let Some(mut part) = rest.take().or_else(|| lock(&handle.uploads).pop_front().map(BlockPart::whole)) else {
             continue;
         };
-        *rest = part.cut(buffer.granted());
-        let Upload { artifact, block, .. } = part.upload;
-        let (buffer, read) = common.disk.read(artifact, part.range(), buffer).await?;
+        *rest = part.split_off(buffer.capacity());
+        let QueuedBlock { artifact, block, .. } = part.upload;
+        let (buffer, read) = context.disk.read(artifact, part.range(), buffer).await?;
         let Err(reason) = read else { return Ok((part, buffer)) };
         *rest = None;
         let broken = format!("a block could not be read to its end: {reason}");
-        report(common, SwarmInput::BlockUnreadable { peer: handle.peer.clone(), artifact, block, reason }).await?;
+        emit(context, SwarmInput::BlockUnreadable { peer: handle.peer.clone(), artifact, block, reason }).await?;
         if !part.is_first() {
             return Err(broken);
         }
@@ -112,7 +117,7 @@ async fn read_next(
 }
 
 /// Waits until a block is queued. Returns its length.
-async fn queued(handle: &Handle) -> u32 {
+async fn queued(handle: &SessionHandle) -> u32 {
     loop {
         let changed = handle.uploads_changed.notified();
         if let Some(first) = lock(&handle.uploads).front() {
@@ -122,10 +127,14 @@ async fn queued(handle: &Handle) -> u32 {
     }
 }
 
-async fn write(stream: &mut (impl AsyncWrite + Unpin), part: Part, buffer: &Buffer) -> Result<(), Reason> {
+async fn write(
+    stream: &mut (impl AsyncWrite + Unpin),
+    part: BlockPart,
+    buffer: &BlockBuffer,
+) -> Result<(), CloseReason> {
     let written = async {
         if part.is_first() {
-            let Upload { handle, block, .. } = part.upload;
+            let QueuedBlock { handle, block, .. } = part.upload;
             stream.write_all(&BlockHeader { handle, block }.encode()).await?;
         }
         stream.write_all(buffer.bytes(part.length as usize)).await?;
@@ -134,17 +143,17 @@ async fn write(stream: &mut (impl AsyncWrite + Unpin), part: Part, buffer: &Buff
     written.await.map_err(|error: std::io::Error| format!("the peer does not take its blocks: {error}"))
 }
 
-async fn report_sent(common: &Common, handle: &Handle, part: Part) -> Result<(), Reason> {
-    common.counters.add_blocks_out(u64::from(part.length), handle.over_tcp);
+async fn report_sent(context: &SessionContext, handle: &SessionHandle, part: BlockPart) -> Result<(), CloseReason> {
+    context.counters.add_blocks_out(u64::from(part.length), handle.over_tcp);
     if !part.is_last() {
         return Ok(());
     }
-    let Upload { artifact, block, .. } = part.upload;
-    report(common, SwarmInput::BlockSent { peer: handle.peer.clone(), artifact, block }).await
+    let QueuedBlock { artifact, block, .. } = part.upload;
+    emit(context, SwarmInput::BlockSent { peer: handle.peer.clone(), artifact, block }).await
 }
 
-async fn report(common: &Common, input: SwarmInput) -> Result<(), Reason> {
-    common.inputs.send(input).await.map_err(|_| "the node is stopping".to_owned())
+async fn emit(context: &SessionContext, input: SwarmInput) -> Result<(), CloseReason> {
+    context.inputs.send(input).await.map_err(|_| "the node is stopping".to_owned())
 }
 
 #[cfg(test)]
@@ -163,16 +172,16 @@ mod tests {
     use updraft_protocol::peer::PeerId;
 
     use super::*;
-    use crate::swarm::buffers::{Direction, Pool};
-    use crate::swarm::session::{AllBytes, Disk, MOST_OUT_BYTES};
-    use crate::swarm::{BlockIo, Received, Written};
+    use crate::swarm::buffers::{BlockDirection, BufferPool};
+    use crate::swarm::session::{BlockDisk, MAX_OUT_BYTES, QueuedBytes};
+    use crate::swarm::{BlockIo, BlockWriteResult, ReceivedBlock};
 
     /// Every byte is the number of its leaf, and what lies behind `end` cannot be read.
-    struct Leaves {
+    struct LeafIo {
         end: u64,
     }
 
-    impl BlockIo for Leaves {
+    impl BlockIo for LeafIo {
         fn read(&self, _: &Digest, block: BlockRange, buffer: &mut [u8]) -> Result<(), String> {
             if block.end() > self.end {
                 return Err("the disk is worn out".to_owned());
@@ -183,7 +192,7 @@ mod tests {
             Ok(())
         }
 
-        fn write(&self, _: &Received<'_>) -> Written {
+        fn write(&self, _: &ReceivedBlock<'_>) -> BlockWriteResult {
             unreachable!("nothing arrives")
         }
     }
@@ -192,11 +201,11 @@ mod tests {
         u8::try_from(offset / 16_384 % 251).expect("below 256")
     }
 
-    fn common(end: u64) -> (Common, mpsc::Receiver<SwarmInput>) {
+    fn common(end: u64) -> (SessionContext, mpsc::Receiver<SwarmInput>) {
         let (inputs, told) = mpsc::channel(1_024);
-        let common = Common {
-            disk: Disk::new(Arc::new(Leaves { end }), 2, inputs.clone()),
-            pool: Pool::new(64),
+        let common = SessionContext {
+            disk: BlockDisk::new(Arc::new(LeafIo { end }), 2, inputs.clone()),
+            pool: BufferPool::new(64),
             counters: Arc::default(),
             inputs,
         };
@@ -204,9 +213,10 @@ mod tests {
     }
 
     /// Begins to send a peer blocks of a MiB each; the peer's end of the stream.
-    fn send(sessions: &mut JoinSet<Reason>, common: &Common, number: u8, blocks: u64) -> DuplexStream {
+    fn send(sessions: &mut JoinSet<CloseReason>, common: &SessionContext, number: u8, blocks: u64) -> DuplexStream {
         let (near, far) = duplex(16 * 1024);
-        let handle = Handle::new(PeerId::from_bytes(&[0, 1, number]).expect("a peer id"), true, &AllBytes::default());
+        let handle =
+            SessionHandle::new(PeerId::from_bytes(&[0, 1, number]).expect("a peer id"), true, &QueuedBytes::default());
         let artifact = Digest::of(b"leaves");
         for at in 0..blocks {
             let block = BlockRange { offset: at * u64::from(MAX_BLOCK_BYTES), length: MAX_BLOCK_BYTES };
@@ -214,8 +224,8 @@ mod tests {
         }
         let common = common.clone();
         sessions.spawn(async move {
-            let lane = Lane::new(&common.pool, Direction::Out, MOST_OUT_BYTES);
-            run(&common, &handle, &lane, near.compat()).await
+            let quota = BufferQuota::new(&common.pool, BlockDirection::Out, MAX_OUT_BYTES);
+            run(&common, &handle, &quota, near.compat()).await
         });
         far
     }
@@ -234,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn peers_that_take_nothing_keep_no_other_from_its_blocks() {
+    async fn peers_that_do_not_read_starve_no_other_peer() {
         let (common, _told) = common(u64::MAX);
         let mut sessions = JoinSet::new();
         // As many as there are places for; each is owed more than it would be sent at once.

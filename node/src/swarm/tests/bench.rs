@@ -10,11 +10,11 @@ use std::time::Instant;
 use tokio::sync::mpsc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::Standing;
-use updraft_protocol::transfer::{BlockRange, Control, Hello};
+use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 
-use super::harness::{ARTIFACT, MIB, QUIC, TCP, block, config, door, identity};
+use super::harness::{ARTIFACT, MIB, QUIC, TCP, block, config, identity, policy};
 use crate::engine::io::{BlockOutcome, SwarmEffect, SwarmInput};
-use crate::swarm::{BlockIo, Received, SwarmHandle, Written, spawn};
+use crate::swarm::{BlockIo, BlockWriteResult, ReceivedBlock, SwarmHandle, spawn};
 
 /// Blocks of 1 MiB that are moved.
 const BLOCKS: u64 = 1024;
@@ -24,9 +24,9 @@ const DEPTH: u64 = 32;
 
 /// Reads anything, writes nowhere.
 #[derive(Debug)]
-struct Null;
+struct NullIo;
 
-impl BlockIo for Null {
+impl BlockIo for NullIo {
     fn read(&self, _: &Digest, _: BlockRange, _: &mut [u8]) -> Result<(), String> {
         Ok(())
     }
@@ -35,7 +35,7 @@ impl BlockIo for Null {
         true
     }
 
-    fn write(&self, _: &Received<'_>) -> Written {
+    fn write(&self, _: &ReceivedBlock<'_>) -> BlockWriteResult {
         BlockOutcome::Stored { attempt: 0 }.into()
     }
 }
@@ -47,40 +47,40 @@ fn cpu_ticks() -> u64 {
     [11, 12].iter().filter_map(|at| fields.get(*at)?.parse::<u64>().ok()).sum()
 }
 
-struct End {
+struct BenchNode {
     handle: SwarmHandle,
     inputs: mpsc::Receiver<SwarmInput>,
 }
 
-impl End {
+impl BenchNode {
     async fn start(seed: u16, listen: &str) -> Self {
         let (sender, inputs) = mpsc::channel(1024);
         let identity = identity(seed);
-        let door = door(&identity.peer_id(), Standing::Member);
-        let handle = spawn(&config(identity, &[listen]), Arc::new(Null), sender).expect("loopback");
+        let door = policy(&identity.peer_id(), Standing::Member);
+        let handle = spawn(&config(identity, &[listen]), Arc::new(NullIo), sender).expect("loopback");
         let end = Self { handle, inputs };
-        end.tell(SwarmEffect::LetIn(Arc::new(door))).await;
+        end.apply(SwarmEffect::SetAdmission(Arc::new(door))).await;
         end
     }
 
-    async fn tell(&self, effect: SwarmEffect) {
+    async fn apply(&self, effect: SwarmEffect) {
         self.handle.effects().send(effect).await.expect("the shell runs");
     }
 }
 
 /// Moves all blocks from one whole network shell to another.
 async fn measure(listen: &str) {
-    let (mut from, mut to) = (End::start(1, listen).await, End::start(2, listen).await);
+    let (mut from, mut to) = (BenchNode::start(1, listen).await, BenchNode::start(2, listen).await);
     let Some(SwarmInput::Listening { address }) = from.inputs.recv().await else { panic!("it listens") };
-    to.tell(SwarmEffect::Dial { peer: identity(1).peer_id(), addresses: vec![address] }).await;
+    to.apply(SwarmEffect::Dial { peer: identity(1).peer_id(), addresses: vec![address] }).await;
     let serve = tokio::spawn(async move {
         while let Some(input) = from.inputs.recv().await {
             match input {
                 SwarmInput::Connected { peer, .. } => {
-                    from.tell(SwarmEffect::Control { peer, message: Control::Hello(Hello::default()) }).await;
+                    from.apply(SwarmEffect::Control { peer, message: ControlMessage::Hello(Hello::default()) }).await;
                 }
-                SwarmInput::Control { peer, message: Control::Request { handle, block } } => {
-                    from.tell(SwarmEffect::SendBlock { peer, handle, artifact: ARTIFACT, block }).await;
+                SwarmInput::Control { peer, message: ControlMessage::Request { handle, block } } => {
+                    from.apply(SwarmEffect::SendBlock { peer, handle, artifact: ARTIFACT, block }).await;
                 }
                 _ => {}
             }
@@ -91,8 +91,8 @@ async fn measure(listen: &str) {
     while arrived < BLOCKS {
         let (peer, wanted) = match to.inputs.recv().await.expect("the shell runs") {
             SwarmInput::Connected { peer, .. } => {
-                let message = Control::Hello(Hello::default());
-                to.tell(SwarmEffect::Control { peer: peer.clone(), message }).await;
+                let message = ControlMessage::Hello(Hello::default());
+                to.apply(SwarmEffect::Control { peer: peer.clone(), message }).await;
                 (start, ticks) = (Instant::now(), cpu_ticks());
                 (peer, DEPTH)
             }
@@ -105,7 +105,7 @@ async fn measure(listen: &str) {
         };
         while asked < wanted {
             let peer = peer.clone();
-            to.tell(SwarmEffect::Request { peer, handle: 0, artifact: ARTIFACT, block: block(asked) }).await;
+            to.apply(SwarmEffect::Request { peer, handle: 0, artifact: ARTIFACT, block: block(asked) }).await;
             asked += 1;
         }
     }

@@ -19,15 +19,16 @@ use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::members::{Credential, Door, Grant, Holder, Register, Standing, Terms};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{BlockRange, Control, Hello};
+use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 use updraft_tests::process::DEADLINE;
 
 use crate::engine::io::{BlockOutcome, SwarmEffect, SwarmInput};
 use crate::lock::lock;
-use crate::swarm::doorkeeper::Doorkeeper;
+use crate::swarm::admission::AdmissionControl;
 use crate::swarm::own_address::OwnAddresses;
 use crate::swarm::{
-    BlockIo, Counters, Effects, Identity, Received, SwarmConfig, SwarmHandle, Written, spawn, streams, transport,
+    BlockIo, BlockWriteResult, ReceivedBlock, SwarmConfig, SwarmCounters, SwarmHandle, SwarmIdentity, SwarmSender,
+    spawn, streams, transport,
 };
 
 pub(super) const TCP: &str = "/ip4/127.0.0.1/tcp/0";
@@ -69,7 +70,7 @@ impl BlockIo for MemoryIo {
         Ok(())
     }
 
-    fn write(&self, Received { block, bytes, .. }: &Received<'_>) -> Written {
+    fn write(&self, ReceivedBlock { block, bytes, .. }: &ReceivedBlock<'_>) -> BlockWriteResult {
         let mut expected = vec![0; bytes.len()];
         content(*block, &mut expected);
         if *bytes != expected {
@@ -81,23 +82,23 @@ impl BlockIo for MemoryIo {
 }
 
 /// A node under test.
-pub(super) struct Node {
+pub(super) struct SwarmNode {
     pub(super) peer: PeerId,
     pub(super) addresses: Vec<String>,
     pub(super) io: Arc<MemoryIo>,
-    pub(super) counters: Arc<Counters>,
+    pub(super) counters: Arc<SwarmCounters>,
     pub(super) inputs: mpsc::Receiver<SwarmInput>,
-    effects: Effects,
+    effects: SwarmSender,
     pub(super) handle: SwarmHandle,
 }
 
 /// The identity with a number.
-pub(super) fn identity(seed: u16) -> Identity {
-    Identity::from_ed25519_seed(*Digest::of(&seed.to_be_bytes()).as_bytes())
+pub(super) fn identity(seed: u16) -> SwarmIdentity {
+    SwarmIdentity::from_ed25519_seed(*Digest::of(&seed.to_be_bytes()).as_bytes())
 }
 
 /// Two identities, the one with the smaller peer id, which chooses connections, first.
-pub(super) fn ordered(seed: u16) -> (Identity, Identity) {
+pub(super) fn ordered(seed: u16) -> (SwarmIdentity, SwarmIdentity) {
     let (one, other) = (identity(seed), identity(seed + 1000));
     if one.peer_id() < other.peer_id() { (one, other) } else { (other, one) }
 }
@@ -113,13 +114,13 @@ pub(super) fn members_key() -> SigningKey {
 }
 
 /// What their ticket permits.
-pub(super) fn terms() -> Terms {
+pub(super) fn claims() -> Terms {
     Terms::new("everybody".parse().expect("a name"), 0)
 }
 
 /// The door of a node that was let in.
-pub(super) fn door(peer: &PeerId, standing: Standing) -> Door {
-    let grant = Grant { standing, terms: terms(), expires: None };
+pub(super) fn policy(peer: &PeerId, role: Standing) -> Door {
+    let grant = Grant { standing: role, terms: claims(), expires: None };
     let grant = grant.sign(Holder::Machine(peer), &repository(), &members_key());
     let register = Register { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
     Door {
@@ -127,44 +128,44 @@ pub(super) fn door(peer: &PeerId, standing: Standing) -> Door {
         keys: vec![members_key().public()],
         not_before: UtcTime::from_unix(0),
         admits_guests: false,
-        standing,
+        standing: role,
         credential: Credential { grant: Some(grant), claim: None },
         seeds: BTreeSet::new(),
         revoked: Arc::default(),
-        register: (standing == Standing::Seed).then_some(register),
+        register: (role == Standing::Seed).then_some(register),
     }
 }
 
-pub(super) fn config(identity: Identity, listen: &[&str]) -> SwarmConfig {
+pub(super) fn config(identity: SwarmIdentity, listen: &[&str]) -> SwarmConfig {
     SwarmConfig {
         identity,
         listen: listen.iter().map(|address| (*address).to_owned()).collect(),
-        takes_any_port: false,
+        port_fallback: false,
         external: Vec::new(),
         mdns: false,
-        favoured: Vec::new(),
+        bootstrap: Vec::new(),
         max_peers: 32,
         private_keys: Arc::new(|_: &[PublicKey]| vec![members_key()]),
     }
 }
 
-impl Node {
-    pub(super) async fn start(identity: Identity, listen: &[&str]) -> Self {
+impl SwarmNode {
+    pub(super) async fn start(identity: SwarmIdentity, listen: &[&str]) -> Self {
         Self::run(&config(identity, listen)).await
     }
 
     pub(super) async fn run(config: &SwarmConfig) -> Self {
-        Self::behind(config, door(&config.identity.peer_id(), Standing::Member)).await
+        Self::with_policy(config, policy(&config.identity.peer_id(), Standing::Member)).await
     }
 
-    pub(super) async fn behind(config: &SwarmConfig, door: Door) -> Self {
+    pub(super) async fn with_policy(config: &SwarmConfig, policy: Door) -> Self {
         let (sender, inputs) = mpsc::channel(1024);
         let io = Arc::new(MemoryIo::default());
         let peer = config.identity.peer_id();
         let handle = spawn(config, io.clone(), sender).expect("loopback is available");
         let (effects, counters) = (handle.effects(), handle.counters());
         let mut node = Self { peer, addresses: Vec::new(), io, counters, inputs, effects, handle };
-        node.tell(SwarmEffect::LetIn(Arc::new(door))).await;
+        node.apply(SwarmEffect::SetAdmission(Arc::new(policy))).await;
         while node.addresses.len() < config.listen.len() {
             let address = node.wait("an address", |input| match input {
                 SwarmInput::Listening { address } => Some(address),
@@ -180,7 +181,7 @@ impl Node {
         Self::start(identity(seed), &[listen]).await
     }
 
-    pub(super) async fn tell(&self, effect: SwarmEffect) {
+    pub(super) async fn apply(&self, effect: SwarmEffect) {
         within("the shell takes an effect", self.effects.send(effect)).await.expect("the shell runs");
     }
 
@@ -210,7 +211,7 @@ impl Node {
     }
 
     pub(super) async fn dial(&self, peer: &PeerId, addresses: &[String]) {
-        self.tell(SwarmEffect::Dial { peer: peer.clone(), addresses: addresses.to_vec() }).await;
+        self.apply(SwarmEffect::Dial { peer: peer.clone(), addresses: addresses.to_vec() }).await;
     }
 
     pub(super) async fn connected(&mut self) -> PeerId {
@@ -238,11 +239,11 @@ impl Node {
         .await
     }
 
-    pub(super) async fn say(&self, peer: &PeerId, message: Control) {
-        self.tell(SwarmEffect::Control { peer: peer.clone(), message }).await;
+    pub(super) async fn send_control(&self, peer: &PeerId, message: ControlMessage) {
+        self.apply(SwarmEffect::Control { peer: peer.clone(), message }).await;
     }
 
-    pub(super) async fn control(&mut self) -> Control {
+    pub(super) async fn control(&mut self) -> ControlMessage {
         self.wait("a message", |input| match input {
             SwarmInput::Control { message, .. } => Some(message),
             _ => None,
@@ -251,39 +252,44 @@ impl Node {
     }
 
     pub(super) async fn greet(&self, peer: &PeerId) {
-        self.say(peer, Control::Hello(Hello::default())).await;
+        self.send_control(peer, ControlMessage::Hello(Hello::default())).await;
     }
 }
 
 /// Brings up a session between two nodes, greetings included.
-pub(super) async fn introduce(dialler: &mut Node, listener: &mut Node) {
+pub(super) async fn connect(dialler: &mut SwarmNode, listener: &mut SwarmNode) {
     dialler.dial(&listener.peer, &listener.addresses).await;
     assert_eq!(dialler.connected().await, listener.peer);
     assert_eq!(listener.connected().await, dialler.peer);
     dialler.greet(&listener.peer).await;
     listener.greet(&dialler.peer).await;
-    assert!(matches!(dialler.control().await, Control::Hello(_)));
-    assert!(matches!(listener.control().await, Control::Hello(_)));
+    assert!(matches!(dialler.control().await, ControlMessage::Hello(_)));
+    assert!(matches!(listener.control().await, ControlMessage::Hello(_)));
 }
 
 /// The transports of a node that was let in.
-pub(super) fn transports(identity: &Identity) -> Boxed<(libp2p::PeerId, StreamMuxerBox)> {
+pub(super) fn transports(identity: &SwarmIdentity) -> Boxed<(libp2p::PeerId, StreamMuxerBox)> {
     let keypair = &identity.keypair;
-    let doorkeeper = Doorkeeper::new(keypair.public().to_peer_id(), Arc::new(|_: &[PublicKey]| Vec::new()));
-    doorkeeper.let_in(Arc::new(door(&identity.peer_id(), Standing::Member)));
+    let doorkeeper = AdmissionControl::new(keypair.public().to_peer_id(), Arc::new(|_: &[PublicKey]| Vec::new()));
+    doorkeeper.set_policy(Arc::new(policy(&identity.peer_id(), Standing::Member)));
     let transports = transport::build(keypair, 1, &Arc::default(), OwnAddresses::default(), &doorkeeper);
     transports.expect("they can be set up")
 }
 
 /// A session with the node at `address`, whose streams are in the hands of the test. It ends with the task.
-pub(super) async fn raw_session(identity: &Identity, address: &str) -> (streams::Lanes, AbortOnDropHandle<()>) {
+pub(super) async fn raw_session(
+    identity: &SwarmIdentity,
+    address: &str,
+) -> (streams::SessionStreams, AbortOnDropHandle<()>) {
     let peer = identity.keypair.public().to_peer_id();
     let settings = swarm::Config::with_tokio_executor();
-    let mut swarm = Swarm::new(transports(identity), streams::Behaviour::new(peer), peer, settings);
+    let mut swarm = Swarm::new(transports(identity), streams::SessionBehaviour::new(peer), peer, settings);
     swarm.dial(address.parse::<Multiaddr>().expect("a multiaddress")).expect("it can be dialled");
     let lanes = within("a session", async {
         loop {
-            if let SwarmEvent::Behaviour(streams::Event::Ready { lanes, .. }) = swarm.select_next_some().await {
+            if let SwarmEvent::Behaviour(streams::SessionEvent::Ready { streams: lanes, .. }) =
+                swarm.select_next_some().await
+            {
                 return *lanes;
             }
         }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::Command;
 
-use super::harness::Node;
+use super::harness::SwarmNode;
 use crate::engine::io::SwarmInput;
 
 const HAS_OWN_NETWORK: &str = "UPDRAFT_TEST_HAS_OWN_NETWORK";
@@ -21,7 +21,7 @@ async fn change_the_mask_here() {
     }
     ip("link set lo up");
     ip("addr add 192.0.2.1/32 dev lo");
-    let mut node = Node::with_seed(1, "/ip4/0.0.0.0/tcp/0").await;
+    let mut node = SwarmNode::with_seed(1, "/ip4/0.0.0.0/tcp/0").await;
     ip("addr add 192.0.2.1/24 dev lo");
     ip("addr del 192.0.2.1/32 dev lo");
     ip("addr add 192.0.2.2/32 dev lo");

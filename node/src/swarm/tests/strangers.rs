@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures::AsyncReadExt as _;
 use socket2::{Domain, Socket, Type};
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
-use super::harness::{Node, identity, raw_session, within};
+use super::harness::{SwarmNode, identity, raw_session, within};
 use crate::engine::io::SwarmInput;
-use crate::engine::io::reach::{Reach, reach};
+use crate::engine::io::scope::{AddressScope, scope_of};
 use crate::platform::descriptors::raise_limit;
 
 /// An address of this machine that is not loopback.
@@ -24,15 +24,15 @@ fn outside() -> Option<IpAddr> {
 }
 
 /// The addresses that a node says it has, to one that dials it at `address`.
-async fn told_at(address: &str) -> Vec<String> {
+async fn announced_at(address: &str) -> Vec<String> {
     let (mut lanes, _runs) = raw_session(&identity(3), address).await;
     within("what it says of itself", async {
         let mut header = [0; 4];
         lanes.control.read_exact(&mut header).await.expect("the session is up");
-        let mut body = vec![0; Control::frame_length(header).expect("in bounds")];
+        let mut body = vec![0; ControlMessage::frame_length(header).expect("in bounds")];
         lanes.control.read_exact(&mut body).await.expect("the session is up");
-        match Control::decode(&body) {
-            Ok(Control::Addresses { own, .. }) => own,
+        match ControlMessage::decode(&body) {
+            Ok(ControlMessage::Addresses { own, .. }) => own,
             other => panic!("{other:?}"),
         }
     })
@@ -40,12 +40,12 @@ async fn told_at(address: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn peers_elsewhere_are_told_no_address_that_is_another_machine_to_them() {
+async fn remote_peers_get_no_address_that_is_another_machine_to_them() {
     let Some(ip) = outside() else {
         let _ = writeln!(io::stderr(), "skipped: this machine has no address but loopback");
         return;
     };
-    let mut node = Node::with_seed(1, "/ip4/0.0.0.0/tcp/0").await;
+    let mut node = SwarmNode::with_seed(1, "/ip4/0.0.0.0/tcp/0").await;
     let is_outside = |address: &str| address.starts_with(&format!("/ip4/{ip}/"));
     if !is_outside(&node.addresses[0]) {
         let other = node.wait("its other address", |input| match input {
@@ -55,11 +55,11 @@ async fn peers_elsewhere_are_told_no_address_that_is_another_machine_to_them() {
         other.await;
     }
     let port = node.addresses[0].rsplit('/').next().expect("a port").to_owned();
-    let far = told_at(&format!("/ip4/{ip}/tcp/{port}")).await;
+    let far = announced_at(&format!("/ip4/{ip}/tcp/{port}")).await;
     assert!(far.iter().any(|address| is_outside(address)), "{far:?}");
-    assert!(far.iter().all(|address| reach(address) > Reach::Link), "{far:?}");
-    let near = told_at(&format!("/ip4/127.0.0.1/tcp/{port}")).await;
-    assert!(near.iter().any(|address| reach(address) <= Reach::Link), "{near:?}");
+    assert!(far.iter().all(|address| scope_of(address) > AddressScope::Link), "{far:?}");
+    let near = announced_at(&format!("/ip4/127.0.0.1/tcp/{port}")).await;
+    assert!(near.iter().any(|address| scope_of(address) <= AddressScope::Link), "{near:?}");
 }
 
 /// A connection on which nothing is ever said.
@@ -77,9 +77,9 @@ fn is_open(stream: &TcpStream) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_network_that_takes_every_place_it_can_get_leaves_some_to_others() {
+async fn one_network_cannot_take_every_slot() {
     raise_limit().expect("up to the maximum it may be raised");
-    let mut node = Node::with_seed(1, "/ip4/127.0.0.1/tcp/0").await;
+    let mut node = SwarmNode::with_seed(1, "/ip4/127.0.0.1/tcp/0").await;
     let port = node.addresses[0].rsplit('/').next().and_then(|port| port.parse().ok()).expect("a port");
     let to = SocketAddr::from(([127, 0, 0, 1], port));
     let [is_full, stop] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
@@ -102,7 +102,7 @@ async fn one_network_that_takes_every_place_it_can_get_leaves_some_to_others() {
         }
     })
     .await;
-    let mut other = Node::with_seed(2, "/ip4/127.0.0.1/tcp/0").await;
+    let mut other = SwarmNode::with_seed(2, "/ip4/127.0.0.1/tcp/0").await;
     other.dial(&node.peer, &node.addresses).await;
     assert_eq!(other.connected().await, node.peer);
     assert_eq!(node.connected().await, other.peer);

@@ -14,18 +14,18 @@ use tokio::io::{DuplexStream, duplex};
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt as _};
 
 use super::harness::within;
-use crate::swarm::tls::{Config, PROTOCOL, provider};
+use crate::swarm::tls::{PROTOCOL, TlsUpgrade, provider};
 
-type Socket = Compat<DuplexStream>;
-type Verdict = Result<PeerId, String>;
+type MemorySocket = Compat<DuplexStream>;
+type HandshakeResult = Result<PeerId, String>;
 
-fn sockets() -> (Socket, Socket) {
+fn sockets() -> (MemorySocket, MemorySocket) {
     let (one, other) = duplex(64 * 1024);
     (one.compat(), other.compat())
 }
 
 /// Who the remote is, once a message went each way: a dialler learns only then that it was refused.
-async fn converse<S, E>(upgrade: impl Future<Output = Result<(PeerId, S), E>>) -> Verdict
+async fn exchange<S, E>(upgrade: impl Future<Output = Result<(PeerId, S), E>>) -> HandshakeResult
 where
     S: AsyncRead + AsyncWrite + Unpin,
     E: Display,
@@ -40,23 +40,23 @@ where
 }
 
 /// What the dialler and the listener think of each other.
-async fn meet<D, L, S, T>(dialler: D, listener: L) -> (Verdict, Verdict)
+async fn handshake<D, L, S, T>(dialler: D, listener: L) -> (HandshakeResult, HandshakeResult)
 where
-    D: OutboundConnectionUpgrade<Socket, Info = &'static str, Output = (PeerId, S)>,
-    L: InboundConnectionUpgrade<Socket, Info = &'static str, Output = (PeerId, T)>,
+    D: OutboundConnectionUpgrade<MemorySocket, Info = &'static str, Output = (PeerId, S)>,
+    L: InboundConnectionUpgrade<MemorySocket, Info = &'static str, Output = (PeerId, T)>,
     S: AsyncRead + AsyncWrite + Unpin,
     T: AsyncRead + AsyncWrite + Unpin,
     D::Error: Display,
     L::Error: Display,
 {
     let (one, other) = sockets();
-    let dialler = converse(dialler.upgrade_outbound(one, PROTOCOL));
-    let listener = converse(listener.upgrade_inbound(other, PROTOCOL));
+    let dialler = exchange(dialler.upgrade_outbound(one, PROTOCOL));
+    let listener = exchange(listener.upgrade_inbound(other, PROTOCOL));
     within("a handshake", async { futures::join!(dialler, listener) }).await
 }
 
-fn ours(keypair: &Keypair) -> Config {
-    Config::new(keypair).expect("TLS can be set up")
+fn ours(keypair: &Keypair) -> TlsUpgrade {
+    TlsUpgrade::new(keypair).expect("TLS can be set up")
 }
 
 fn theirs(keypair: &Keypair) -> stock::Config {
@@ -64,11 +64,11 @@ fn theirs(keypair: &Keypair) -> stock::Config {
 }
 
 /// A node with a certificate that the test wrote.
-fn with_certificates(aes_instructions: bool, chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> Config {
+fn with_certificates(aes_instructions: bool, chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> TlsUpgrade {
     let provider = provider(aes_instructions);
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
     let key = provider.key_provider.load_private_key(key).expect("a P-256 key");
-    Config::with_certificates(provider, CertifiedKey::new(chain, key)).expect("TLS can be set up")
+    TlsUpgrade::with_certificates(provider, CertifiedKey::new(chain, key)).expect("TLS can be set up")
 }
 
 fn certificate_key() -> KeyPair {
@@ -108,13 +108,13 @@ fn signed(params: CertificateParams, key: &KeyPair) -> CertificateDer<'static> {
 }
 
 /// Dials ours and is dialled by ours; then the same with a stock node, which must judge alike.
-async fn is_refused(what: &str, hostile: Config) {
+async fn is_refused(what: &str, hostile: TlsUpgrade) {
     let keypair = Keypair::generate_ed25519();
     let verdicts = [
-        ("ours listens", meet(hostile.clone(), ours(&keypair)).await.1),
-        ("ours dials", meet(ours(&keypair), hostile.clone()).await.0),
-        ("stock listens", meet(hostile.clone(), theirs(&keypair)).await.1),
-        ("stock dials", meet(theirs(&keypair), hostile).await.0),
+        ("ours listens", handshake(hostile.clone(), ours(&keypair)).await.1),
+        ("ours dials", handshake(ours(&keypair), hostile.clone()).await.0),
+        ("stock listens", handshake(hostile.clone(), theirs(&keypair)).await.1),
+        ("stock dials", handshake(theirs(&keypair), hostile).await.0),
     ];
     for (role, verdict) in verdicts {
         assert!(verdict.is_err(), "{what}: {role}: {verdict:?}");
@@ -124,21 +124,21 @@ async fn is_refused(what: &str, hostile: Config) {
 #[tokio::test]
 async fn two_of_ours_know_each_other() {
     let (one, other) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
-    let (listener, dialler) = meet(ours(&one), ours(&other)).await;
+    let (listener, dialler) = handshake(ours(&one), ours(&other)).await;
     assert_eq!((dialler, listener), (Ok(one.public().to_peer_id()), Ok(other.public().to_peer_id())));
 }
 
 #[tokio::test]
 async fn a_stock_node_dials_ours() {
     let (stock, own) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
-    let (listener, dialler) = meet(theirs(&stock), ours(&own)).await;
+    let (listener, dialler) = handshake(theirs(&stock), ours(&own)).await;
     assert_eq!((dialler, listener), (Ok(stock.public().to_peer_id()), Ok(own.public().to_peer_id())));
 }
 
 #[tokio::test]
 async fn ours_dials_a_stock_node() {
     let (stock, own) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
-    let (listener, dialler) = meet(ours(&own), theirs(&stock)).await;
+    let (listener, dialler) = handshake(ours(&own), theirs(&stock)).await;
     assert_eq!((dialler, listener), (Ok(own.public().to_peer_id()), Ok(stock.public().to_peer_id())));
 }
 
@@ -148,8 +148,8 @@ async fn an_honest_certificate_written_here_is_accepted() {
     let (keypair, key, own) = (Keypair::generate_ed25519(), certificate_key(), Keypair::generate_ed25519());
     let written = with_certificates(true, vec![signed(honest(&keypair, &key), &key)], &key);
     let peer = keypair.public().to_peer_id();
-    assert_eq!(meet(written.clone(), ours(&own)).await.1, Ok(peer));
-    assert_eq!(meet(ours(&own), written).await.0, Ok(peer));
+    assert_eq!(handshake(written.clone(), ours(&own)).await.1, Ok(peer));
+    assert_eq!(handshake(ours(&own), written).await.0, Ok(peer));
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn anothers_certificate_without_its_key_is_refused() {
 }
 
 #[tokio::test]
-async fn a_certificate_out_of_its_time_is_refused() {
+async fn a_certificate_outside_its_validity_is_refused() {
     let (keypair, key) = (Keypair::generate_ed25519(), certificate_key());
     let mut expired = honest(&keypair, &key);
     expired.not_before = date_time_ymd(1990, 1, 1);
@@ -220,7 +220,7 @@ async fn more_or_fewer_certificates_than_one_are_refused() {
 }
 
 #[tokio::test]
-async fn aes_is_spoken_only_where_both_ends_have_its_instructions() {
+async fn aes_is_used_only_where_both_ends_have_its_instructions() {
     for (dials_aes, listens_aes) in [(true, true), (true, false), (false, true), (false, false)] {
         let (keypair, key) = (Keypair::generate_ed25519(), certificate_key());
         let chain = vec![signed(honest(&keypair, &key), &key)];

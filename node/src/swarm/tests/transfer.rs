@@ -1,34 +1,34 @@
 //! Blocks: asked for, sent, stored, cancelled; what they must not hold up.
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::transfer::Control;
-use updraft_tests::relay::Relay;
+use updraft_protocol::transfer::ControlMessage;
+use updraft_tests::relay::TcpRelay;
 
-use super::harness::{ARTIFACT, Node, QUIC, TCP, block, introduce};
+use super::harness::{ARTIFACT, QUIC, SwarmNode, TCP, block, connect};
 use crate::engine::io::{BlockOutcome, SwarmEffect, SwarmInput};
 use crate::lock::lock;
 
 /// Asks for blocks, sends what is asked for, until all have arrived. At most `depth` are under way.
-pub(super) async fn fetch(from: &mut Node, to: &mut Node, blocks: u64, depth: u64) {
+pub(super) async fn fetch(from: &mut SwarmNode, to: &mut SwarmNode, blocks: u64, depth: u64) {
     let (mut asked, mut arrived) = (0, 0);
     let source = from.peer.clone();
-    let ask = async |node: &Node, peer, number| {
-        node.tell(SwarmEffect::Request { peer, handle: 7, artifact: ARTIFACT, block: block(number) }).await;
+    let ask = async |node: &SwarmNode, peer, number| {
+        node.apply(SwarmEffect::Request { peer, handle: 7, artifact: ARTIFACT, block: block(number) }).await;
     };
     while asked < depth.min(blocks) {
         ask(to, source.clone(), asked).await;
         asked += 1;
     }
-    let serve = async |node: &mut Node| {
+    let serve = async |node: &mut SwarmNode| {
         let (peer, handle, block) = node
             .wait("a request", |input| match input {
-                SwarmInput::Control { peer, message: Control::Request { handle, block } } => {
+                SwarmInput::Control { peer, message: ControlMessage::Request { handle, block } } => {
                     Some((peer, handle, block))
                 }
                 _ => None,
             })
             .await;
-        node.tell(SwarmEffect::SendBlock { peer, handle, artifact: ARTIFACT, block }).await;
+        node.apply(SwarmEffect::SendBlock { peer, handle, artifact: ARTIFACT, block }).await;
     };
     let receive = async {
         while arrived < blocks {
@@ -56,19 +56,19 @@ pub(super) async fn fetch(from: &mut Node, to: &mut Node, blocks: u64, depth: u6
 }
 
 /// Introduces two nodes to each other. What the first one sends takes a second for each block.
-async fn behind_slow_link(from: &mut Node, to: &mut Node) -> Relay {
+async fn behind_slow_link(from: &mut SwarmNode, to: &mut SwarmNode) -> TcpRelay {
     let port = from.addresses[0].rsplit('/').next().and_then(|port| port.parse().ok()).expect("a TCP address");
-    let link = Relay::start(([127, 0, 0, 1], port).into());
+    let link = TcpRelay::start(([127, 0, 0, 1], port).into());
     from.addresses = vec![format!("/ip4/127.0.0.1/tcp/{}", link.address.port())];
-    introduce(to, from).await;
+    connect(to, from).await;
     link.limit(1 << 20);
     link
 }
 
 async fn blocks_arrive_whole(listen: &str) {
     const BLOCKS: u64 = 64;
-    let (mut from, mut to) = (Node::with_seed(1, listen).await, Node::with_seed(2, listen).await);
-    introduce(&mut to, &mut from).await;
+    let (mut from, mut to) = (SwarmNode::with_seed(1, listen).await, SwarmNode::with_seed(2, listen).await);
+    connect(&mut to, &mut from).await;
     fetch(&mut from, &mut to, BLOCKS, 8).await;
     let written = lock(&to.io.written).len();
     assert_eq!(written, 64);
@@ -87,27 +87,27 @@ async fn blocks_arrive_whole_over_quic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_overtake_the_blocks_that_wait_for_a_slow_link() {
     const BLOCKS: u64 = 16;
-    let (mut from, mut to) = (Node::with_seed(1, TCP).await, Node::with_seed(2, TCP).await);
+    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
     let _link = behind_slow_link(&mut from, &mut to).await;
     for number in 0..BLOCKS {
         let (peer, block) = (from.peer.clone(), block(number));
-        to.tell(SwarmEffect::Request { peer, handle: 7, artifact: ARTIFACT, block }).await;
-        from.tell(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block }).await;
+        to.apply(SwarmEffect::Request { peer, handle: 7, artifact: ARTIFACT, block }).await;
+        from.apply(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block }).await;
     }
     to.wait("the first block", |input| matches!(input, SwarmInput::BlockArrived { .. }).then_some(())).await;
     for piece in 0..4 {
-        from.say(&to.peer, Control::Have { handle: 7, pieces: vec![piece] }).await;
-        assert_eq!(to.control().await, Control::Have { handle: 7, pieces: vec![piece] });
+        from.send_control(&to.peer, ControlMessage::Have { handle: 7, pieces: vec![piece] }).await;
+        assert_eq!(to.control().await, ControlMessage::Have { handle: 7, pieces: vec![piece] });
     }
     let stored = lock(&to.io.written).len() as u64;
     assert!(stored < BLOCKS / 2, "{stored} blocks came before the messages");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_that_nobody_asked_for_is_dropped() {
-    let (mut from, mut to) = (Node::with_seed(1, TCP).await, Node::with_seed(2, TCP).await);
-    introduce(&mut to, &mut from).await;
-    from.tell(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(3) }).await;
+async fn an_unsolicited_block_is_dropped() {
+    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    connect(&mut to, &mut from).await;
+    from.apply(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(3) }).await;
     let dropped = to
         .wait("a dropped block", |input| match input {
             SwarmInput::BlockUnwanted { block, cancelled: None, .. } => Some(block),
@@ -121,10 +121,10 @@ async fn a_block_that_nobody_asked_for_is_dropped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_floods_with_unsolicited_blocks_loses_its_session() {
-    let (mut from, mut to) = (Node::with_seed(1, TCP).await, Node::with_seed(2, TCP).await);
-    introduce(&mut to, &mut from).await;
+    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    connect(&mut to, &mut from).await;
     for number in 0..70 {
-        from.tell(SwarmEffect::SendBlock {
+        from.apply(SwarmEffect::SendBlock {
             peer: to.peer.clone(),
             handle: 7,
             artifact: ARTIFACT,
@@ -138,18 +138,18 @@ async fn a_peer_that_floods_with_unsolicited_blocks_loses_its_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_block_is_dropped_and_not_held_against_the_peer() {
-    let (mut from, mut to) = (Node::with_seed(1, TCP).await, Node::with_seed(2, TCP).await);
-    introduce(&mut to, &mut from).await;
+    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    connect(&mut to, &mut from).await;
     // More than would end the session, had nobody asked for it.
     for number in 0..70 {
-        to.tell(SwarmEffect::Request { peer: from.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(number) })
+        to.apply(SwarmEffect::Request { peer: from.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(number) })
             .await;
-        to.tell(SwarmEffect::Cancel { peer: from.peer.clone(), handle: 7, block: block(number) }).await;
+        to.apply(SwarmEffect::Cancel { peer: from.peer.clone(), handle: 7, block: block(number) }).await;
     }
     // Its end of the session takes them in turn: after the last it has received all, and so has this node.
-    while from.control().await != (Control::Cancel { handle: 7, block: block(69) }) {}
+    while from.control().await != (ControlMessage::Cancel { handle: 7, block: block(69) }) {}
     for number in 0..70 {
-        from.tell(SwarmEffect::SendBlock {
+        from.apply(SwarmEffect::SendBlock {
             peer: to.peer.clone(),
             handle: 7,
             artifact: ARTIFACT,
@@ -172,12 +172,12 @@ async fn a_cancelled_block_is_dropped_and_not_held_against_the_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_that_cannot_be_read_is_reported_and_the_next_is_sent() {
-    let (mut from, mut to) = (Node::with_seed(1, TCP).await, Node::with_seed(2, TCP).await);
-    introduce(&mut to, &mut from).await;
+    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    connect(&mut to, &mut from).await;
     let missing = Digest::of(b"missing");
-    to.tell(SwarmEffect::Request { peer: from.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(1) }).await;
-    from.tell(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 8, artifact: missing, block: block(0) }).await;
-    from.tell(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(1) }).await;
+    to.apply(SwarmEffect::Request { peer: from.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(1) }).await;
+    from.apply(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 8, artifact: missing, block: block(0) }).await;
+    from.apply(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(1) }).await;
     let reason = from
         .wait("the report", |input| match input {
             SwarmInput::BlockUnreadable { artifact, reason, .. } => (artifact == missing).then_some(reason),
@@ -190,11 +190,11 @@ async fn a_block_that_cannot_be_read_is_reported_and_the_next_is_sent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_dropped_from_the_queue_is_not_sent() {
-    let (mut from, mut to) = (Node::with_seed(1, TCP).await, Node::with_seed(2, TCP).await);
+    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
     // So slow that few blocks are sent before they are dropped.
     let link = behind_slow_link(&mut from, &mut to).await;
     for number in 0..100 {
-        from.tell(SwarmEffect::SendBlock {
+        from.apply(SwarmEffect::SendBlock {
             peer: to.peer.clone(),
             handle: 7,
             artifact: ARTIFACT,
@@ -203,9 +203,10 @@ async fn a_block_dropped_from_the_queue_is_not_sent() {
         .await;
     }
     for number in 0..50 {
-        from.tell(SwarmEffect::DropBlock { peer: to.peer.clone(), handle: 7, block: block(number) }).await;
+        from.apply(SwarmEffect::DropBlock { peer: to.peer.clone(), handle: 7, block: block(number) }).await;
     }
-    from.tell(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(999) }).await;
+    from.apply(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(999) })
+        .await;
     link.limit(0);
     let mut before = 0;
     from.wait("the last block", |input| match input {

@@ -12,9 +12,9 @@ use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 /// Demands exactly one certificate, now valid and signed by itself, that carries the remote's public
 /// key and a signature by it of the certificate's key.
 #[derive(Debug)]
-pub(super) struct Verifier;
+pub(super) struct PeerCertVerifier;
 
-impl Verifier {
+impl PeerCertVerifier {
     fn check(certificate: &CertificateDer<'_>, more: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         if !more.is_empty() {
             return Err(rustls::Error::General("libp2p demands exactly one certificate".to_owned()));
@@ -59,7 +59,7 @@ macro_rules! signature_checks {
     };
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for PeerCertVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -74,7 +74,7 @@ impl ServerCertVerifier for Verifier {
     signature_checks!();
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for PeerCertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

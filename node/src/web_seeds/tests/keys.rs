@@ -7,16 +7,16 @@ use updraft_protocol::members::{Credential, Grant, Holder, Signed, Standing, Ter
 use updraft_protocol::time::UtcTime;
 
 use super::*;
-use crate::admission::Question;
-use crate::swarm::Identity;
+use crate::admission::AdmissionRequest;
+use crate::swarm::SwarmIdentity;
 
 const KEY: ArtifactKey = ArtifactKey([7; 32]);
 /// Of this repository.
 const REPOSITORY: Digest = Digest::ZERO;
 
-pub(super) fn ask(artifact: Digest) -> Option<Asked> {
-    let peer = Identity::from_ed25519_seed([1; 32]).peer_id();
-    Asked::new(&peer, &Credential::default(), artifact, &REPOSITORY, &SigningKey::from_seed([1; 32]))
+pub(super) fn key_request(artifact: Digest) -> Option<PendingAdmission> {
+    let peer = SwarmIdentity::from_ed25519_seed([1; 32]).peer_id();
+    PendingAdmission::new(&peer, &Credential::default(), artifact, &REPOSITORY, &SigningKey::from_seed([1; 32]))
 }
 
 fn grant() -> Signed {
@@ -25,40 +25,40 @@ fn grant() -> Signed {
 }
 
 /// Has the artifact encrypted, and answers questions as `admit` does.
-async fn serve_sealed(
-    admit: impl Fn(&Question) -> HttpResponse<Body> + Clone + Send + Sync + 'static,
+async fn serve_encrypted(
+    admit: impl Fn(&AdmissionRequest) -> HttpResponse<Body> + Clone + Send + Sync + 'static,
 ) -> (SocketAddr, Arc<AtomicUsize>) {
     let questions = Arc::new(AtomicUsize::new(0));
     let asked = Arc::clone(&questions);
     let address = serve_by(move |path, headers| {
         if let Some(question) = path.strip_prefix("/base/members/") {
             asked.fetch_add(1, Ordering::Relaxed);
-            return admit(&Question::read(question, &REPOSITORY).expect("a question"));
+            return admit(&AdmissionRequest::decode(question, &REPOSITORY).expect("a question"));
         }
-        let mut response = answer(Manner::Good, path, headers);
+        let mut response = respond(ServerBehaviour::Good, path, headers);
         let range = headers[header::RANGE].to_str().expect("ASCII").trim_start_matches("bytes=").to_owned();
         let (start, end) = range.split_once('-').expect("a range");
         let (start, end): (usize, usize) = (start.parse().expect("a number"), end.parse().expect("a number"));
         let mut bytes = body()[start..=end].to_vec();
-        seal::apply(&KEY, start as u64, &mut bytes);
+        cipher::apply_keystream(&KEY, start as u64, &mut bytes);
         *response.body_mut() = Body::from(bytes);
         response
     });
     (address.await, questions)
 }
 
-fn nobody(_: &Question) -> HttpResponse<Body> {
+fn admit_nobody(_: &AdmissionRequest) -> HttpResponse<Body> {
     HttpResponse::builder().status(405).body(Body::empty()).expect("valid")
 }
 
-fn encrypted(index: u64) -> Wanted {
-    Wanted { first_piece: Some(2 * LEAF_BYTES), ..wanted(index) }
+fn encrypted(index: u64) -> WebBlockRequest {
+    WebBlockRequest { first_piece: Some(2 * LEAF_BYTES), ..wanted(index) }
 }
 
 #[tokio::test]
 async fn the_right_one_of_the_keys_that_neighbours_sent_is_found() {
-    let (address, questions) = serve_sealed(nobody).await;
-    let mut asking = Asking::with_keys(address, &[ArtifactKey([1; 32]), KEY]);
+    let (address, questions) = serve_encrypted(admit_nobody).await;
+    let mut asking = WebSeedFixture::with_keys(address, &[ArtifactKey([1; 32]), KEY]);
     for index in [4, 5, 9] {
         asking.seeds.request(&asking.id, encrypted(index));
     }
@@ -67,13 +67,13 @@ async fn the_right_one_of_the_keys_that_neighbours_sent_is_found() {
 }
 
 #[tokio::test]
-async fn a_machine_without_neighbours_is_let_in_and_gets_the_key() {
-    let admit = |question: &Question| {
-        let answer = question.answer(Some(grant()), Some(KEY));
+async fn a_machine_without_neighbours_is_admitted_and_gets_the_key() {
+    let admit = |question: &AdmissionRequest| {
+        let answer = question.respond(Some(grant()), Some(KEY));
         HttpResponse::new(Body::from(serde_json::to_vec(&answer).expect("plain data")))
     };
-    let (address, questions) = serve_sealed(admit).await;
-    let mut asking = Asking::of(address);
+    let (address, questions) = serve_encrypted(admit).await;
+    let mut asking = WebSeedFixture::of(address);
     asking.seeds.request(&asking.id, encrypted(4));
     let input = tokio::time::timeout(DEADLINE, asking.inputs.recv()).await.expect("in time");
     assert!(matches!(input, Some(Input::Granted(signed)) if signed == grant()));
@@ -85,20 +85,20 @@ async fn a_machine_without_neighbours_is_let_in_and_gets_the_key() {
 
 #[tokio::test]
 async fn without_the_key_the_reason_says_what_to_do() {
-    let refuse = |_: &Question| {
+    let refuse = |_: &AdmissionRequest| {
         let body = Body::from(r#"{"error":"this machine was shut out"}"#);
         HttpResponse::builder().status(403).body(body).expect("valid")
     };
-    let wrong = |question: &Question| {
-        let answer = question.answer(None, Some(ArtifactKey([1; 32])));
+    let wrong = |question: &AdmissionRequest| {
+        let answer = question.respond(None, Some(ArtifactKey([1; 32])));
         HttpResponse::new(Body::from(serde_json::to_vec(&answer).expect("plain data")))
     };
     for (address, expected) in [
-        (serve_sealed(nobody).await.0, "--web-seed"),
-        (serve_sealed(refuse).await.0, "gives this machine no key: this machine was shut out"),
-        (serve_sealed(wrong).await.0, "another key"),
+        (serve_encrypted(admit_nobody).await.0, "--web-seed"),
+        (serve_encrypted(refuse).await.0, "gives this machine no key: this machine was shut out"),
+        (serve_encrypted(wrong).await.0, "another key"),
     ] {
-        let mut asking = Asking::of(address);
+        let mut asking = WebSeedFixture::of(address);
         asking.seeds.request(&asking.id, encrypted(4));
         let received = asking.received(1).await;
         assert!(received[0].1.as_ref().is_err_and(|said| said.contains(expected)), "{received:?}");

@@ -8,33 +8,33 @@
 
 use std::array::from_fn;
 
-use super::{BEFORE, Body, NewBytes, Window, ones};
-use crate::coder::Coder;
-use crate::model::{Bit, ByteModel, Weights, hash};
-use crate::region::{KINDS, Kind};
+use super::{BodyCoder, LOOKBACK, NewBytes, WrongWindow, set_bits};
+use crate::coder::PatchCoder;
+use crate::model::{BitMixer, BitModel, ByteModel, hash};
+use crate::region::{REGION_KINDS, RegionKind};
 
 /// What happened to the same 16 old bytes before.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Earlier {
+enum PriorEdit {
     Unknown = 0,
     /// The byte in their middle stayed.
-    Stayed = 1,
+    Unchanged = 1,
     Changed = 2,
 }
 
-pub(super) struct BytesModel {
+pub(super) struct CorrectionModel {
     /// Is a group right? By kind, the errors in this window, which group it is, and the last 5 answers.
-    group_right: Vec<Bit>,
+    group_right: Vec<BitModel>,
     group_history: usize,
     /// Has a byte changed? By kind, the byte, and the last 4 answers.
-    by_byte: Vec<Bit>,
+    by_byte: Vec<BitModel>,
     /// By kind, the neighbour, the last 3 answers after it, and what happened earlier.
-    by_neighbour: Vec<Bit>,
-    weights: Vec<Weights>,
+    by_neighbour: Vec<BitModel>,
+    mixers: Vec<BitMixer>,
     /// By hash of an old byte and its neighbours: the last new byte.
     candidates: Vec<u8>,
     /// Is the new byte that one? By kind, earlier edits, the last change after the same neighbour, and 4 answers.
-    is_candidate: Vec<Bit>,
+    is_candidate: Vec<BitModel>,
     candidate_history: usize,
     bytes: ByteModel,
     history: usize,
@@ -48,40 +48,40 @@ const EDIT_BITS: u32 = 16;
 const CANDIDATE_BITS: u32 = 15;
 
 /// Bytes that one bit may say to be right.
-pub(super) const GROUP: usize = 16;
+pub(super) const GROUP_BYTES: usize = 16;
 
 /// What is remembered about the 16 old bytes around a byte.
 #[derive(Clone, Copy, Debug)]
-struct Edit {
+struct EditSlot {
     slot: u16,
     /// If the highest 24 bits of `entry` are the same, it is about the same bytes.
     tag: u32,
     entry: u32,
 }
 
-impl Edit {
+impl EditSlot {
     /// What happened to the byte in the middle, which is `old` now.
-    fn earlier(self, old: u8) -> Earlier {
+    fn prior(self, old: u8) -> PriorEdit {
         match self.entry & !0xff == self.tag {
-            false => Earlier::Unknown,
-            true if self.entry as u8 == old => Earlier::Stayed,
-            true => Earlier::Changed,
+            false => PriorEdit::Unknown,
+            true if self.entry as u8 == old => PriorEdit::Unchanged,
+            true => PriorEdit::Changed,
         }
     }
 }
 
-impl BytesModel {
+impl CorrectionModel {
     pub(super) fn new() -> Self {
         Self {
-            group_right: vec![Bit::NEW; KINDS << 10],
+            group_right: vec![BitModel::NEW; REGION_KINDS << 10],
             group_history: 0,
-            by_byte: vec![Bit::NEW; KINDS << 12],
-            by_neighbour: vec![Bit::NEW; KINDS << 13],
-            weights: vec![Weights::NEW; KINDS * 12],
+            by_byte: vec![BitModel::NEW; REGION_KINDS << 12],
+            by_neighbour: vec![BitModel::NEW; REGION_KINDS << 13],
+            mixers: vec![BitMixer::NEW; REGION_KINDS * 12],
             candidates: vec![0; 1 << CANDIDATE_BITS],
-            is_candidate: vec![Bit::NEW; KINDS * 96],
+            is_candidate: vec![BitModel::NEW; REGION_KINDS * 96],
             candidate_history: 0,
-            bytes: ByteModel::new(KINDS),
+            bytes: ByteModel::new(REGION_KINDS),
             history: 0,
             neighbours: [(0, 0); 256],
             edits: vec![0; 1 << EDIT_BITS],
@@ -89,45 +89,45 @@ impl BytesModel {
     }
 
     /// Looks up all bytes of a group at once. One after the other, the processor would wait for each of them.
-    fn edits(&self, window: &Window<'_>, start: usize) -> [Edit; GROUP] {
+    fn edits(&self, window: &WrongWindow<'_>, start: usize) -> [EditSlot; GROUP_BYTES] {
         from_fn(|index| {
             let at = start + index;
             let (left, right) = (window.near.long_before(at, 8), window.near.long(at));
             let around = (left ^ right.rotate_left(29)).wrapping_mul(0x9E37_79B9_7F4A_7C15)
                 ^ right.wrapping_mul(0xD6E8_FEB8_6659_FD93);
             let slot = (around >> (64 - EDIT_BITS)) as u16;
-            Edit { slot, tag: (around as u32) << 8, entry: self.edits[usize::from(slot)] }
+            EditSlot { slot, tag: (around as u32) << 8, entry: self.edits[usize::from(slot)] }
         })
     }
 }
 
 /// An old byte, and what its expectations are chosen by.
-struct Place {
+struct ByteContext {
     at: usize,
     old: u8,
     /// The byte before. In `AArch64` code: the highest byte of the instruction, and the place in it.
     neighbour: u8,
-    edit: Edit,
-    earlier: Earlier,
+    edit: EditSlot,
+    prior: PriorEdit,
 }
 
-impl Place {
-    fn new(window: &Window<'_>, at: usize, old: u8, edit: Edit) -> Self {
-        let neighbour = if window.kind == Kind::Aarch64 {
+impl ByteContext {
+    fn new(window: &WrongWindow<'_>, at: usize, old: u8, edit: EditSlot) -> Self {
+        let neighbour = if window.kind == RegionKind::Aarch64 {
             let in_word = (window.position as usize + at) & 3;
             window.near.byte(at + 3 - in_word).wrapping_add(in_word as u8 * 67)
         } else {
             (window.near.long_before(at, 8) >> 56) as u8
         };
-        Self { at, old, neighbour, edit, earlier: edit.earlier(old) }
+        Self { at, old, neighbour, edit, prior: edit.prior(old) }
     }
 }
 
-impl<C: Coder> Body<'_, '_, C> {
+impl<C: PatchCoder> BodyCoder<'_, '_, C> {
     /// Codes the group that begins at index `start` of a window. `others`: one bit for each byte that is no reference.
-    pub(super) fn group(
+    pub(super) fn code_group(
         &mut self,
-        window: &Window<'_>,
+        window: &WrongWindow<'_>,
         start: usize,
         others: u64,
         errors: &mut usize,
@@ -136,9 +136,9 @@ impl<C: Coder> Body<'_, '_, C> {
         let group = others & 0xffff << start;
         let model = &mut self.models.bytes;
         // Something in the window is wrong. If nothing was so far, it is in the last group.
-        if start + GROUP < window.length || *errors > 0 {
+        if start + GROUP_BYTES < window.length || *errors > 0 {
             let is_right = C::KNOWS_NEW && window.is_right(group, bytes);
-            let context = (window.kind as usize * 8 + (*errors).min(7)) * 4 + start / GROUP;
+            let context = (window.kind as usize * 8 + (*errors).min(7)) * 4 + start / GROUP_BYTES;
             let is_right = model.group_right[context * 32 + (model.group_history & 31)].code(self.coder, is_right);
             model.group_history = model.group_history << 1 | usize::from(is_right);
             if is_right {
@@ -146,50 +146,63 @@ impl<C: Coder> Body<'_, '_, C> {
             }
         }
         let edits = model.edits(window, start);
-        for at in ones(group) {
-            self.byte(window, at, edits[at - start], errors, bytes);
+        for at in set_bits(group) {
+            self.code_byte(window, at, edits[at - start], errors, bytes);
         }
     }
 
     /// Codes the byte at index `at` of a window.
-    fn byte(&mut self, window: &Window<'_>, at: usize, edit: Edit, errors: &mut usize, bytes: &mut NewBytes) {
-        let place = Place::new(window, at, bytes[BEFORE + at], edit);
-        let is_changed = self.is_changed(window, &place, *errors, C::KNOWS_NEW && window.new[at] != place.old);
+    fn code_byte(
+        &mut self,
+        window: &WrongWindow<'_>,
+        at: usize,
+        edit: EditSlot,
+        errors: &mut usize,
+        bytes: &mut NewBytes,
+    ) {
+        let site = ByteContext::new(window, at, bytes[LOOKBACK + at], edit);
+        let is_changed = self.code_is_changed(window, &site, *errors, C::KNOWS_NEW && window.new[at] != site.old);
         if is_changed {
             *errors += 1;
-            bytes[BEFORE + at] = self.new_byte(window, &place, bytes);
+            bytes[LOOKBACK + at] = self.code_new_byte(window, &site, bytes);
         }
-        if is_changed || place.earlier == Earlier::Changed {
-            self.models.bytes.edits[usize::from(edit.slot)] = edit.tag | u32::from(bytes[BEFORE + at]);
+        if is_changed || site.prior == PriorEdit::Changed {
+            self.models.bytes.edits[usize::from(edit.slot)] = edit.tag | u32::from(bytes[LOOKBACK + at]);
         }
     }
 
-    fn is_changed(&mut self, window: &Window<'_>, place: &Place, errors: usize, is_changed: bool) -> bool {
+    fn code_is_changed(
+        &mut self,
+        window: &WrongWindow<'_>,
+        site: &ByteContext,
+        errors: usize,
+        is_changed: bool,
+    ) -> bool {
         let model = &mut self.models.bytes;
-        let (kind, earlier) = (window.kind as usize, place.earlier as usize);
-        let (old, neighbour) = (usize::from(place.old), usize::from(place.neighbour));
-        let answers = &mut model.neighbours[neighbour].0;
-        let facts = [
+        let (kind, prior) = (window.kind as usize, site.prior as usize);
+        let (old, neighbour) = (usize::from(site.old), usize::from(site.neighbour));
+        let outcomes = &mut model.neighbours[neighbour].0;
+        let inputs = [
             &mut model.by_byte[kind << 12 | old << 4 | model.history & 15],
-            &mut model.by_neighbour[kind << 13 | neighbour << 5 | usize::from(*answers & 7) << 2 | earlier],
+            &mut model.by_neighbour[kind << 13 | neighbour << 5 | usize::from(*outcomes & 7) << 2 | prior],
         ];
-        let weights = &mut model.weights[(kind * 4 + errors.min(3)) * 3 + earlier];
-        let is_changed = weights.code(self.coder, facts, is_changed);
+        let mixer = &mut model.mixers[(kind * 4 + errors.min(3)) * 3 + prior];
+        let is_changed = mixer.code(self.coder, inputs, is_changed);
         model.history = model.history << 1 | usize::from(is_changed);
-        *answers = *answers << 1 | u8::from(is_changed);
+        *outcomes = *outcomes << 1 | u8::from(is_changed);
         is_changed
     }
 
     /// Codes a byte that changed. More than half of them become what the same byte became the last time.
-    fn new_byte(&mut self, window: &Window<'_>, place: &Place, bytes: &NewBytes) -> u8 {
+    fn code_new_byte(&mut self, window: &WrongWindow<'_>, site: &ByteContext, bytes: &NewBytes) -> u8 {
         let model = &mut self.models.bytes;
-        let &Place { at, old, neighbour, earlier, .. } = place;
+        let &ByteContext { at, old, neighbour, prior, .. } = site;
         let around = u32::from_le_bytes([old, neighbour, 0, 0]);
-        let slot = (hash(around, bytes[BEFORE + at - 1].into()) >> (32 - CANDIDATE_BITS)) as usize;
-        let candidate = if earlier == Earlier::Changed { place.edit.entry as u8 } else { model.candidates[slot] };
+        let slot = (hash(around, bytes[LOOKBACK + at - 1].into()) >> (32 - CANDIDATE_BITS)) as usize;
+        let candidate = if prior == PriorEdit::Changed { site.edit.entry as u8 } else { model.candidates[slot] };
         let last_change = model.neighbours[usize::from(neighbour)].1;
         let changes_alike = usize::from(candidate == old.wrapping_add(last_change));
-        let context = (window.kind as usize * 3 + earlier as usize) * 2 + changes_alike;
+        let context = (window.kind as usize * 3 + prior as usize) * 2 + changes_alike;
 
         let mut is_candidate = false;
         if candidate != old {
@@ -197,7 +210,7 @@ impl<C: Coder> Body<'_, '_, C> {
             is_candidate = bit.code(self.coder, window.new[at] == candidate);
             model.candidate_history = model.candidate_history << 1 | usize::from(is_candidate);
         }
-        let new = if is_candidate { candidate } else { self.other_byte(window, place, bytes) };
+        let new = if is_candidate { candidate } else { self.code_other_byte(window, site, bytes) };
         let model = &mut self.models.bytes;
         model.candidates[slot] = new;
         model.neighbours[usize::from(neighbour)].1 = new.wrapping_sub(old);
@@ -205,13 +218,13 @@ impl<C: Coder> Body<'_, '_, C> {
     }
 
     /// Codes a byte that is expected from two facts.
-    fn other_byte(&mut self, window: &Window<'_>, place: &Place, bytes: &NewBytes) -> u8 {
-        let &Place { at, old, neighbour, .. } = place;
+    fn code_other_byte(&mut self, window: &WrongWindow<'_>, site: &ByteContext, bytes: &NewBytes) -> u8 {
+        let &ByteContext { at, old, neighbour, .. } = site;
         let two = |low: u8, high: u8| u32::from(low) | u32::from(high) << 8;
-        let other = if window.kind == Kind::Aarch64 { neighbour } else { window.near.byte(at + 1) };
+        let other = if window.kind == RegionKind::Aarch64 { neighbour } else { window.near.byte(at + 1) };
         // Perhaps it changes as the byte 4 places earlier did.
-        let word_change = bytes[BEFORE + at - 4].wrapping_sub(window.near.long_before(at, 4) as u8);
-        let facts = [two(old, other), two(old.wrapping_add(word_change), word_change)];
-        self.models.bytes.bytes.code(self.coder, window.new[at], facts, window.kind as usize)
+        let word_change = bytes[LOOKBACK + at - 4].wrapping_sub(window.near.long_before(at, 4) as u8);
+        let contexts = [two(old, other), two(old.wrapping_add(word_change), word_change)];
+        self.models.bytes.bytes.code(self.coder, window.new[at], contexts, window.kind as usize)
     }
 }

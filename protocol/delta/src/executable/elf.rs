@@ -1,7 +1,7 @@
 //! ELF, 64 bits, little-endian: Linux and most others.
 
-use super::{Bytes, Section};
-use crate::region::Kind;
+use super::{LeReader, Section};
+use crate::region::RegionKind;
 
 const HEADER_LENGTH: u64 = 64;
 const SYMBOL_TABLE: u64 = 2;
@@ -10,10 +10,10 @@ const IS_LOADED: u64 = 2;
 const IS_CODE: u64 = 4;
 const IS_THREAD_LOCAL: u64 = 0x400;
 
-pub(super) fn sections(file: Bytes<'_>) -> Vec<Section> {
+pub(super) fn sections(file: LeReader<'_>) -> Vec<Section> {
     let code = match file.u16(18) {
-        62 => Kind::X86,
-        183 => Kind::Aarch64,
+        62 => RegionKind::X86,
+        183 => RegionKind::Aarch64,
         _ => return Vec::new(),
     };
     let headers = file.u64(40);
@@ -22,7 +22,7 @@ pub(super) fn sections(file: Bytes<'_>) -> Vec<Section> {
     (0..file.u16(60)).filter_map(|index| section(file, header(index), names, code)).collect()
 }
 
-fn section(file: Bytes<'_>, header: u64, names: u64, code: Kind) -> Option<Section> {
+fn section(file: LeReader<'_>, header: u64, names: u64, code: RegionKind) -> Option<Section> {
     let field = |at: u64| file.u64(header.saturating_add(at));
     let name = file.text(names.saturating_add(file.u32(header)), 64);
     let type_ = file.u32(header.saturating_add(4));
@@ -34,18 +34,18 @@ fn section(file: Bytes<'_>, header: u64, names: u64, code: Kind) -> Option<Secti
     let mut parameters = [0; 6];
     let is_loaded = flags & IS_LOADED != 0;
     let kind = match name.as_str() {
-        _ if !has_bytes => Kind::Plain,
-        _ if type_ == SYMBOL_TABLE => Kind::Symbols,
+        _ if !has_bytes => RegionKind::Plain,
+        _ if type_ == SYMBOL_TABLE => RegionKind::Symbols,
         _ if !is_loaded => return None,
         _ if flags & IS_CODE != 0 => code,
-        ".dynsym" => Kind::Symbols,
-        ".eh_frame" => Kind::Unwind,
+        ".dynsym" => RegionKind::Symbols,
+        ".eh_frame" => RegionKind::Unwind,
         ".eh_frame_hdr" => {
             parameters[..2].fill(address);
-            Kind::Offsets
+            RegionKind::Offsets
         }
-        ".dynstr" | ".gnu.hash" | ".gnu.version" | ".interp" | ".gcc_except_table" | ".gopclntab" => Kind::Plain,
-        _ => Kind::Pointers,
+        ".dynstr" | ".gnu.hash" | ".gnu.version" | ".interp" | ".gcc_except_table" | ".gopclntab" => RegionKind::Plain,
+        _ => RegionKind::Pointers,
     };
     let position = has_bytes.then_some(position);
     Some(Section { name, position, length, address: is_loaded.then_some(address), kind, parameters })

@@ -3,8 +3,8 @@
 //! `pclntab` begins with a header, then come names, tables by program counter, and the functions. Where the code and
 //! the types begin is in `moduledata`, which is found by its first two pointers: they name `pclntab` and the names.
 
-use super::{Bytes, Section};
-use crate::region::Kind;
+use super::{LeReader, Section};
+use crate::region::RegionKind;
 
 /// Go 1.20 and later.
 const MAGIC: u64 = 0xffff_fff1;
@@ -21,7 +21,7 @@ const WORDS: u64 = 50;
 
 /// Replaces `pclntab` by its parts, and marks what holds types. Does nothing if this is no Go program. False: it is one,
 /// and not all of that was found.
-pub(super) fn refine(file: Bytes<'_>, sections: &mut Vec<Section>) -> bool {
+pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     let Some(table) = find_table(file, sections) else {
         return !sections.iter().any(|section| section.name.ends_with("gopclntab"));
     };
@@ -33,7 +33,8 @@ pub(super) fn refine(file: Bytes<'_>, sections: &mut Vec<Section>) -> bool {
     let (count, names, tables, functions) = (header(0), header(3), header(6), header(7));
     let descriptions = functions.saturating_add(count.saturating_mul(8)).saturating_add(4);
     let (text, text_end) = (word(TEXT), word(TEXT_END));
-    let is_code = |section: &Section| matches!(section.kind, Kind::X86 | Kind::Aarch64) && section.holds(text);
+    let is_code =
+        |section: &Section| matches!(section.kind, RegionKind::X86 | RegionKind::Aarch64) && section.contains(text);
     if descriptions >= table.length || text >= text_end || !sections.iter().any(is_code) {
         return false;
     }
@@ -53,23 +54,23 @@ pub(super) fn refine(file: Bytes<'_>, sections: &mut Vec<Section>) -> bool {
     };
 
     // Cut the table out of its section: in some formats it has none of its own, and types may follow it.
-    if let Some(owner) = sections.iter_mut().find(|section| section.holds(start)) {
+    if let Some(owner) = sections.iter_mut().find(|section| section.contains(start)) {
         owner.length = start - owner.address.unwrap_or_default();
     }
-    sections.push(part(0, functions, Kind::Plain, [0; 6]));
-    sections.push(part(functions, descriptions, Kind::Offsets, [text, start + functions, 0, 0, 0, 0]));
+    sections.push(part(0, functions, RegionKind::Plain, [0; 6]));
+    sections.push(part(functions, descriptions, RegionKind::Offsets, [text, start + functions, 0, 0, 0, 0]));
     let bases =
         [text, start.wrapping_add(names), start.wrapping_add(tables), function_data, position + functions, count];
-    sections.push(part(descriptions, end, Kind::GoFunctions, bases));
+    sections.push(part(descriptions, end, RegionKind::GoFunctions, bases));
     sections.push(part(end, table.length, table.kind, table.parameters));
 
     let mut has_types = false;
     for section in sections.iter_mut() {
         if section.name.ends_with("typelink") {
-            section.kind = Kind::Offsets;
+            section.kind = RegionKind::Offsets;
             section.parameters = [types, types, 0, 0, 0, 0];
-        } else if matches!(section.kind, Kind::Pointers | Kind::Mixed) && section.holds(types) {
-            section.kind = Kind::Mixed;
+        } else if matches!(section.kind, RegionKind::Pointers | RegionKind::Mixed) && section.contains(types) {
+            section.kind = RegionKind::Mixed;
             let (types_length, text_length) = (types_end.wrapping_sub(types), text_end.wrapping_sub(text));
             section.parameters = [0, types, types_length, text, text_length, 0];
             has_types = true;
@@ -81,19 +82,21 @@ pub(super) fn refine(file: Bytes<'_>, sections: &mut Vec<Section>) -> bool {
 }
 
 /// Positions at multiples of `step` in the data of a section, with `room` bytes after them.
-fn positions(section: &Section, step: usize, room: u64) -> impl Iterator<Item = u64> + use<> {
+fn positions(section: &Section, step: usize, length: u64) -> impl Iterator<Item = u64> + use<> {
     let start = section.position.unwrap_or_default();
     let end = if section.position.is_some() { start + section.length } else { 0 };
-    (start.next_multiple_of(step as u64)..(end + 1).saturating_sub(room)).step_by(step)
+    (start.next_multiple_of(step as u64)..(end + 1).saturating_sub(length)).step_by(step)
 }
 
 /// `pclntab`, up to the end of its section.
-fn find_table(file: Bytes<'_>, sections: &[Section]) -> Option<Section> {
+fn find_table(file: LeReader<'_>, sections: &[Section]) -> Option<Section> {
     // The last byte is the size of a pointer, the one before it that of the shortest instruction.
     let is_header = |at: &u64| {
         file.u64(*at) & 0xfff8_ffff_ffff_ffff == 0x0800_0000_0000_0000 | MAGIC && file.u64(at + 32) == HEADER_LENGTH
     };
-    let is_data = |section: &&Section| !matches!(section.kind, Kind::X86 | Kind::Aarch64) && section.address.is_some();
+    let is_data = |section: &&Section| {
+        !matches!(section.kind, RegionKind::X86 | RegionKind::Aarch64) && section.address.is_some()
+    };
     sections.iter().filter(is_data).find_map(|section| {
         let at = positions(section, 16, HEADER_LENGTH).find(is_header)?;
         let before = at - section.position?;
@@ -103,10 +106,10 @@ fn find_table(file: Bytes<'_>, sections: &[Section]) -> Option<Section> {
 }
 
 /// The position of `moduledata`.
-fn find_module(file: Bytes<'_>, sections: &[Section], table: &Section) -> Option<u64> {
+fn find_module(file: LeReader<'_>, sections: &[Section], table: &Section) -> Option<u64> {
     let start = table.address?;
     let names = start.wrapping_add(file.u64(table.position? + 8 + 8 * 3));
     let is_module = |at: &u64| file.u64(*at) == start && file.u64(at + 8) == names;
-    let mut data = sections.iter().filter(|section| matches!(section.kind, Kind::Pointers | Kind::Mixed));
+    let mut data = sections.iter().filter(|section| matches!(section.kind, RegionKind::Pointers | RegionKind::Mixed));
     data.find_map(|section| positions(section, 8, 8 * WORDS).find(is_module))
 }

@@ -1,15 +1,15 @@
 //! Mach-O, 64 bits: macOS.
 
-use super::{Bytes, Section};
-use crate::region::Kind;
+use super::{LeReader, Section};
+use crate::region::RegionKind;
 
 const SEGMENT: u64 = 0x19;
 const IS_CODE: u64 = 0x8000_0400;
 
-pub(super) fn sections(file: Bytes<'_>) -> Vec<Section> {
+pub(super) fn sections(file: LeReader<'_>) -> Vec<Section> {
     let code = match file.u32(4) {
-        0x0100_0007 => Kind::X86,
-        0x0100_000c => Kind::Aarch64,
+        0x0100_0007 => RegionKind::X86,
+        0x0100_000c => RegionKind::Aarch64,
         _ => return Vec::new(),
     };
     let mut sections = Vec::new();
@@ -30,16 +30,16 @@ pub(super) fn sections(file: Bytes<'_>) -> Vec<Section> {
     sections
 }
 
-fn section(file: Bytes<'_>, header: u64, code: Kind) -> Section {
+fn section(file: LeReader<'_>, header: u64, code: RegionKind) -> Section {
     let name = file.text(header, 16);
     let (address, length) = (file.u64(header + 32), file.u64(header + 40));
     let position = Some(file.u32(header + 48)).filter(|&position| position != 0);
     let kind = match name.as_str() {
-        _ if position.is_none() => Kind::Plain,
+        _ if position.is_none() => RegionKind::Plain,
         _ if file.u32(header + 64) & IS_CODE != 0 => code,
-        "__eh_frame" => Kind::Unwind,
-        "__unwind_info" | "__gcc_except_tab" | "__cstring" | "__gopclntab" => Kind::Plain,
-        _ => Kind::Pointers,
+        "__eh_frame" => RegionKind::Unwind,
+        "__unwind_info" | "__gcc_except_tab" | "__cstring" | "__gopclntab" => RegionKind::Plain,
+        _ => RegionKind::Pointers,
     };
     Section { name, position, length, address: Some(address), kind, parameters: [0; 6] }
 }

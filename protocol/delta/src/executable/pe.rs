@@ -1,18 +1,18 @@
 //! PE32+: Windows.
 
-use super::{Bytes, Section};
-use crate::region::Kind;
+use super::{LeReader, Section};
+use crate::region::RegionKind;
 
 const IS_CODE: u64 = 0x2000_0000;
 
-pub(super) fn sections(file: Bytes<'_>) -> Vec<Section> {
+pub(super) fn sections(file: LeReader<'_>) -> Vec<Section> {
     let header = file.u32(60);
     if file.array(header) != *b"PE\0\0" {
         return Vec::new();
     }
     let code = match file.u16(header + 4) {
-        0x8664 => Kind::X86,
-        0xaa64 => Kind::Aarch64,
+        0x8664 => RegionKind::X86,
+        0xaa64 => RegionKind::Aarch64,
         _ => return Vec::new(),
     };
     let optional = header + 24;
@@ -27,12 +27,12 @@ pub(super) fn sections(file: Bytes<'_>) -> Vec<Section> {
         let stored = stored.min(length);
         let kind = match name.as_str() {
             _ if file.u32(header + 36) & IS_CODE != 0 => code,
-            ".pdata" => Kind::Offsets,
-            ".reloc" | ".rsrc" => Kind::Plain,
-            _ => Kind::Mixed,
+            ".pdata" => RegionKind::Offsets,
+            ".reloc" | ".rsrc" => RegionKind::Plain,
+            _ => RegionKind::Mixed,
         };
         let parameters = match kind {
-            Kind::Offsets => [image_base, image_base, 0, 0, 0, 0],
+            RegionKind::Offsets => [image_base, image_base, 0, 0, 0, 0],
             _ => [0; 6],
         };
         if stored > 0 {
@@ -46,7 +46,7 @@ pub(super) fn sections(file: Bytes<'_>) -> Vec<Section> {
     }
     // Data holds distances from the start of the image: unwind tables, exception tables, jump tables.
     let end = sections.iter().map(Section::end).max().unwrap_or_default();
-    for section in sections.iter_mut().filter(|section| section.kind == Kind::Mixed) {
+    for section in sections.iter_mut().filter(|section| section.kind == RegionKind::Mixed) {
         section.parameters = [0, image_base, end.saturating_sub(image_base), 0, 0, 0];
     }
     sections

@@ -3,25 +3,25 @@
 //! Example: a copy of 14 bytes from far away, between two that continue each other. Its jump there and the jump back
 //! cost 60 bits. As inserted bytes, 14 bytes cost about 20.
 
-use crate::copies::{Copy, MAX_COPIES};
+use crate::copies::{CopyOp, MAX_COPIES};
 
 /// What an inserted byte costs, after compression, in tenths of a bit. Bytes of a short copy often cost less than others:
 /// they repeat what was inserted before.
-const BYTE: i64 = 14;
+const BYTE_COST: i64 = 14;
 /// What a wrong byte in a copy costs more than an inserted one.
-const WRONG_BYTE: i64 = 30;
+const WRONG_BYTE_COST: i64 = 30;
 /// What a copy costs without its jump.
-const COPY: i64 = 80;
+const COPY_COST: i64 = 80;
 
 /// A copy and where it begins in the new content.
 #[derive(Clone, Copy)]
-struct Placed {
-    copy: Copy,
+struct PositionedCopy {
+    copy: CopyOp,
     to: i64,
 }
 
-fn jump_cost(before: Placed, after: Placed) -> i64 {
-    let distance = |placed: Placed| i64::from(placed.copy.from) - placed.to;
+fn jump_cost(before: PositionedCopy, after: PositionedCopy) -> i64 {
+    let distance = |placed: PositionedCopy| i64::from(placed.copy.from) - placed.to;
     if distance(before) == distance(after) {
         return 15;
     }
@@ -29,17 +29,17 @@ fn jump_cost(before: Placed, after: Placed) -> i64 {
     50 + 10 * i64::from(u64::BITS - jump.unsigned_abs().leading_zeros())
 }
 
-pub(super) fn prune(old: &[u8], new: &[u8], copies: Vec<Copy>) -> Vec<Copy> {
+pub(super) fn prune(old: &[u8], new: &[u8], copies: Vec<CopyOp>) -> Vec<CopyOp> {
     let mut to = 0;
-    let placed: Vec<Placed> = copies
+    let placed: Vec<PositionedCopy> = copies
         .into_iter()
         .map(|copy| {
-            let placed = Placed { copy, to };
+            let placed = PositionedCopy { copy, to };
             to += i64::from(copy.size());
             placed
         })
         .collect();
-    let mut kept: Vec<Placed> = Vec::new();
+    let mut kept: Vec<PositionedCopy> = Vec::new();
     for (at, &this) in placed.iter().enumerate() {
         if let Some(last) = kept.last_mut()
             && this.copy.length < 64
@@ -50,7 +50,7 @@ pub(super) fn prune(old: &[u8], new: &[u8], copies: Vec<Copy>) -> Vec<Copy> {
         }
         kept.push(this);
     }
-    let mut copies: Vec<Copy> = kept.into_iter().map(|placed| placed.copy).collect();
+    let mut copies: Vec<CopyOp> = kept.into_iter().map(|placed| placed.copy).collect();
     // The format allows so many copies that only a very large image needs more.
     let mut shortest = 16;
     while copies.len() > MAX_COPIES {
@@ -61,16 +61,16 @@ pub(super) fn prune(old: &[u8], new: &[u8], copies: Vec<Copy>) -> Vec<Copy> {
 }
 
 /// Tenths of a bit that a copy saves.
-fn saving(old: &[u8], new: &[u8], last: Placed, this: Placed, next: Option<Placed>) -> i64 {
+fn saving(old: &[u8], new: &[u8], last: PositionedCopy, this: PositionedCopy, next: Option<PositionedCopy>) -> i64 {
     let (from, to, length) = (this.copy.from as usize, this.to as usize, this.copy.length as usize);
     let equal = old[from..from + length].iter().zip(&new[to..to + length]).filter(|(a, b)| a == b).count() as i64;
     let wrong = length as i64 - equal;
     let jumps = jump_cost(last, this) + next.map_or(0, |next| jump_cost(this, next) - jump_cost(last, next));
-    equal * BYTE - wrong * WRONG_BYTE - COPY - jumps
+    equal * BYTE_COST - wrong * WRONG_BYTE_COST - COPY_COST - jumps
 }
 
-fn without_short(copies: &[Copy], shortest: u32) -> Vec<Copy> {
-    let mut kept: Vec<Copy> = Vec::new();
+fn without_short(copies: &[CopyOp], shortest: u32) -> Vec<CopyOp> {
+    let mut kept: Vec<CopyOp> = Vec::new();
     for &copy in copies {
         match kept.last_mut() {
             Some(last) if copy.length < shortest => last.insert += copy.size(),

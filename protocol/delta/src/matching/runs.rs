@@ -2,32 +2,33 @@
 //! search, which takes ten times as long.
 
 /// Shorter matches are not worth a copy.
-pub(super) const RUN: usize = 13;
+pub(super) const RUN_BYTES: usize = 13;
 
 /// One bit for each hash of a run. Different runs may have the same bit.
-pub(super) struct Runs(Vec<u64>);
+pub(super) struct RunFilter(Vec<u64>);
 
-impl Runs {
+impl RunFilter {
     pub(super) fn new(old: &[u8]) -> Self {
         // Some 4 to 8 bits for each run, so that most bits are zeros.
         let mut runs = Self(vec![0; (old.len() / 16).next_power_of_two()]);
-        for run in old.windows(RUN) {
-            let (slot, bit) = runs.place(run);
+        for run in old.windows(RUN_BYTES) {
+            let (slot, bit) = runs.locate(run);
             runs.0[slot] |= bit;
         }
         runs
     }
 
-    fn place(&self, run: &[u8]) -> (usize, u64) {
+    fn locate(&self, run: &[u8]) -> (usize, u64) {
         let long = |at: usize| u64::from_le_bytes(run[at..at + 8].try_into().expect("8 bytes"));
-        let hash = (long(0).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ long(RUN - 8)).wrapping_mul(0xD6E8_FEB8_6659_FD93);
+        let hash =
+            (long(0).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ long(RUN_BYTES - 8)).wrapping_mul(0xD6E8_FEB8_6659_FD93);
         ((hash >> 24) as usize & (self.0.len() - 1), 1 << (hash >> 58))
     }
 
     /// Whether the old content may have the first run of `new`. If not, it surely has not.
-    pub(super) fn may_have(&self, new: &[u8]) -> bool {
-        new.get(..RUN).is_some_and(|run| {
-            let (slot, bit) = self.place(run);
+    pub(super) fn may_contain(&self, new: &[u8]) -> bool {
+        new.get(..RUN_BYTES).is_some_and(|run| {
+            let (slot, bit) = self.locate(run);
             self.0[slot] & bit != 0
         })
     }
@@ -40,9 +41,9 @@ mod tests {
     #[test]
     fn no_run_of_the_old_content_is_missing() {
         let old: Vec<u8> = (0..2000u32).map(|i| (i * i / 7) as u8).collect();
-        let runs = Runs::new(&old);
-        assert!(old.windows(RUN).all(|run| runs.may_have(run)));
-        let others = (0..2000u32).filter(|i| runs.may_have(&i.wrapping_mul(0x9E37_79B1).to_le_bytes().repeat(4)));
+        let runs = RunFilter::new(&old);
+        assert!(old.windows(RUN_BYTES).all(|run| runs.may_contain(run)));
+        let others = (0..2000u32).filter(|i| runs.may_contain(&i.wrapping_mul(0x9E37_79B1).to_le_bytes().repeat(4)));
         assert!(others.count() < 800);
     }
 }

@@ -6,48 +6,54 @@
 
 use std::ops::Range;
 
-use super::runs::RUN;
-use super::suffixes::{Match, Suffixes, common};
-use crate::copies::Copy;
+use super::runs::RUN_BYTES;
+use super::suffixes::{ExactMatch, SuffixArray, common_prefix};
+use crate::copies::CopyOp;
 
 /// A copy with its place in the new content. What is between copies is inserted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct ApproximateMatch {
     pub(super) to: usize,
     pub(super) from: usize,
     pub(super) length: usize,
 }
 
 /// A new copy must win more bytes than this.
-const MIN_GAIN: usize = RUN - 1;
+const MIN_GAIN: usize = RUN_BYTES - 1;
 
 /// Bytes. A copy that is right for so long is the right one.
-const LONG_RUN: usize = 64;
+const LONG_RUN_BYTES: usize = 64;
 
 /// After so many positions in a row without a match, one more is passed over each time, and so on. Content that is new
 /// or compressed would take minutes otherwise. What a match loses at its beginning is found from its end.
-const MISSES: usize = 1024;
+const MISSES_PER_SKIP: usize = 1024;
 
 /// Compares one range of the new content.
-pub(super) fn scan(old: &[u8], new: &[u8], suffixes: &Suffixes<'_>, range: Range<usize>) -> Vec<Found> {
+pub(super) fn scan(old: &[u8], new: &[u8], suffixes: &SuffixArray<'_>, range: Range<usize>) -> Vec<ApproximateMatch> {
     let new = &new[..range.end];
     let mut found = Vec::new();
     // The last copy begins here, and is not yet extended.
-    let mut last = Found { to: range.start, from: range.start.min(old.len()), length: 0 };
+    let mut last = ApproximateMatch { to: range.start, from: range.start.min(old.len()), length: 0 };
     let mut search_from = range.start;
     while last.to < new.len() {
         let next = next_match(old, new, suffixes, last, search_from);
-        let (to, next) = next.unwrap_or((new.len(), Match::default()));
+        let (to, next) = next.unwrap_or((new.len(), ExactMatch::default()));
         last.length = extend_forward(&old[last.from..], &new[last.to..to]);
         let mut back = extend_backward(&old[..next.from], &new[last.to..to]);
         let overlap = (last.length + back).saturating_sub(to - last.to);
         if overlap > 0 {
-            let keep = split(old, new, last, Found { to: to - back, from: next.from - back, length: back }, overlap);
+            let keep = split(
+                old,
+                new,
+                last,
+                ApproximateMatch { to: to - back, from: next.from - back, length: back },
+                overlap,
+            );
             last.length = last.length + keep - overlap;
             back -= keep;
         }
         found.push(last);
-        last = Found { to: to - back, from: next.from - back, length: 0 };
+        last = ApproximateMatch { to: to - back, from: next.from - back, length: 0 };
         search_from = to + next.length;
         if to == new.len() {
             break;
@@ -60,10 +66,10 @@ pub(super) fn scan(old: &[u8], new: &[u8], suffixes: &Suffixes<'_>, range: Range
 fn next_match(
     old: &[u8],
     new: &[u8],
-    suffixes: &Suffixes<'_>,
-    last: Found,
+    suffixes: &SuffixArray<'_>,
+    last: ApproximateMatch,
     search_from: usize,
-) -> Option<(usize, Match)> {
+) -> Option<(usize, ExactMatch)> {
     // Where `at` comes from if the last copy goes on.
     let continued = |at: usize| last.from + (at - last.to);
     let agrees = |at: usize| old.get(continued(at)) == Some(&new[at]);
@@ -73,14 +79,14 @@ fn next_match(
     let mut misses = 0;
     while at < new.len() {
         // While the last copy goes on well, there is no need to search. In long runs of equal bytes, it would take hours.
-        let run = old.get(continued(at)..).map_or(0, |old| common(old, &new[at..]));
-        if run >= LONG_RUN {
+        let run = old.get(continued(at)..).map_or(0, |old| common_prefix(old, &new[at..]));
+        if run >= LONG_RUN_BYTES {
             at += run;
             (counted, right) = (at, 0);
             continue;
         }
-        let may_gain = suffixes.runs.may_have(&new[at..]);
-        let best = if may_gain { suffixes.find(&new[at..], continued(at)) } else { Match::default() };
+        let may_gain = suffixes.runs.may_contain(&new[at..]);
+        let best = if may_gain { suffixes.find(&new[at..], continued(at)) } else { ExactMatch::default() };
         while counted < at + best.length {
             right += usize::from(agrees(counted));
             counted += 1;
@@ -89,8 +95,8 @@ fn next_match(
             return Some((at, best));
         }
         misses = if best.length < MIN_GAIN { misses + 1 } else { 0 };
-        if misses >= MISSES {
-            at += 1 + misses / MISSES;
+        if misses >= MISSES_PER_SKIP {
+            at += 1 + misses / MISSES_PER_SKIP;
             (counted, right) = (at, 0);
             continue;
         }
@@ -132,7 +138,7 @@ fn best_length(are_equal: impl Iterator<Item = bool>) -> usize {
 }
 
 /// Two copies claim the same `overlap` bytes. Returns how many of them the first one should keep.
-fn split(old: &[u8], new: &[u8], first: Found, second: Found, overlap: usize) -> usize {
+fn split(old: &[u8], new: &[u8], first: ApproximateMatch, second: ApproximateMatch, overlap: usize) -> usize {
     let begin = first.length - overlap;
     let (mut score, mut best, mut keep) = (0i64, 0, 0);
     for index in 0..overlap {
@@ -146,16 +152,16 @@ fn split(old: &[u8], new: &[u8], first: Found, second: Found, overlap: usize) ->
 }
 
 /// Makes the list of copies: what is between them is inserted, and copies that continue each other become one.
-pub(super) fn join(found: impl Iterator<Item = Found>, new_length: usize) -> Vec<Copy> {
-    let mut copies: Vec<Copy> = vec![Copy::default()];
+pub(super) fn join(found: impl Iterator<Item = ApproximateMatch>, new_length: usize) -> Vec<CopyOp> {
+    let mut copies: Vec<CopyOp> = vec![CopyOp::default()];
     let mut made = 0;
-    for Found { to, from, length } in found.filter(|found| found.length > 0) {
+    for ApproximateMatch { to, from, length } in found.filter(|found| found.length > 0) {
         let last = copies.last_mut().expect("it begins with one");
         last.insert += (to - made) as u32;
         if last.insert == 0 && (last.from + last.length) as usize == from {
             last.length += length as u32;
         } else {
-            copies.push(Copy { from: from as u32, length: length as u32, insert: 0 });
+            copies.push(CopyOp { from: from as u32, length: length as u32, insert: 0 });
         }
         made = to + length;
     }
@@ -168,22 +174,22 @@ pub(super) fn join(found: impl Iterator<Item = Found>, new_length: usize) -> Vec
 mod tests {
     use super::*;
 
-    fn copies(old: &[u8], new: &[u8]) -> Vec<Copy> {
-        join(scan(old, new, &Suffixes::new(old, 1), 0..new.len()).into_iter(), new.len())
+    fn copies(old: &[u8], new: &[u8]) -> Vec<CopyOp> {
+        join(scan(old, new, &SuffixArray::new(old, 1), 0..new.len()).into_iter(), new.len())
     }
 
     #[test]
     fn small_differences_stay_inside_a_copy() {
         let old = b"the quick red fox runs over the lazy dog";
         let new = b"the quick tan fox runs over the lazy dog";
-        assert_eq!(copies(old, new), [Copy { from: 0, length: 40, insert: 0 }]);
+        assert_eq!(copies(old, new), [CopyOp { from: 0, length: 40, insert: 0 }]);
     }
 
     #[test]
     fn moved_bytes_are_copied_and_new_ones_inserted() {
         let old: Vec<u8> = (0..200u8).collect();
         let new = [&old[100..], b"something new", &old[..100]].concat();
-        let expected = [Copy { from: 100, length: 100, insert: 13 }, Copy { from: 0, length: 100, insert: 0 }];
+        let expected = [CopyOp { from: 100, length: 100, insert: 13 }, CopyOp { from: 0, length: 100, insert: 0 }];
         assert_eq!(copies(&old, &new), expected);
     }
     #[test]

@@ -4,36 +4,36 @@
 //! Many places may be equally good. The best is the one near where the last copy ended: it costs the fewest bits, and
 //! usually is the one that the new bytes were made of.
 
-use super::places::Places;
-use super::runs::Runs;
+use super::positions::PositionIndex;
+use super::runs::RunFilter;
 
 /// Bytes of a file that equal others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Match {
+pub(super) struct ExactMatch {
     pub(super) from: usize,
     pub(super) length: usize,
 }
 
 /// An index of old bytes.
-pub(super) struct Suffixes<'a> {
+pub(super) struct SuffixArray<'a> {
     old: &'a [u8],
     /// Where each suffix begins, in alphabetical order.
     sorted: Vec<i32>,
     /// For each beginning of `prefix_bits`: the first suffix that begins so.
     starts: Vec<u32>,
     prefix_bits: u32,
-    places: Places,
-    pub(super) runs: Runs,
+    positions: PositionIndex,
+    pub(super) runs: RunFilter,
 }
 
 /// Longer matches are as good as this one.
-const MAX_LENGTH: usize = 1 << 16;
+const MAX_MATCH_BYTES: usize = 1 << 16;
 /// How many neighbours of the best match are tried, on each side.
 const NEIGHBOURS: usize = 12;
 /// How many places near the expected one are tried, on each side.
-const NEAR_PLACES: usize = 8;
+const NEAR_POSITIONS: usize = 8;
 
-fn long(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"))
 }
 
@@ -44,11 +44,11 @@ fn prefix(bytes: &[u8], at: usize, bits: u32) -> usize {
 }
 
 /// How many bytes are equal at the beginning.
-pub(super) fn common(a: &[u8], b: &[u8]) -> usize {
-    let max = a.len().min(b.len()).min(MAX_LENGTH);
+pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+    let max = a.len().min(b.len()).min(MAX_MATCH_BYTES);
     let mut at = 0;
     while at + 8 <= max {
-        let difference = long(a, at) ^ long(b, at);
+        let difference = read_u64(a, at) ^ read_u64(b, at);
         if difference != 0 {
             return at + difference.trailing_zeros() as usize / 8;
         }
@@ -69,15 +69,15 @@ pub(super) fn starts(keys: impl Iterator<Item = usize>, count: usize) -> Vec<u32
     starts
 }
 
-impl<'a> Suffixes<'a> {
+impl<'a> SuffixArray<'a> {
     pub(super) fn new(old: &'a [u8], threads: usize) -> Self {
         let sort = || {
             let mut sorted = vec![0; old.len()];
             divsufsort::sort_in_place(old, &mut sorted);
             sorted
         };
-        let index = || (Places::new(old), Runs::new(old));
-        let (sorted, (places, runs)) = if threads > 1 {
+        let index = || (PositionIndex::new(old), RunFilter::new(old));
+        let (sorted, (positions, runs)) = if threads > 1 {
             std::thread::scope(|scope| {
                 let index = scope.spawn(index);
                 (sort(), index.join().expect("it does not panic"))
@@ -88,12 +88,12 @@ impl<'a> Suffixes<'a> {
         // As many prefixes as there are bytes, up to what fits into the processor's cache.
         let prefix_bits = (usize::BITS - old.len().leading_zeros()).clamp(8, 20);
         let starts = starts((0..old.len()).map(|at| prefix(old, at, prefix_bits)), 1 << prefix_bits);
-        Self { old, sorted, starts, prefix_bits, places, runs }
+        Self { old, sorted, starts, prefix_bits, positions, runs }
     }
 
     /// The best match for the beginning of `new`. `expected`: where the last copy would continue.
-    pub(super) fn find(&self, new: &[u8], expected: usize) -> Match {
-        let Some((best, at)) = self.longest(new) else { return Match::default() };
+    pub(super) fn find(&self, new: &[u8], expected: usize) -> ExactMatch {
+        let Some((best, at)) = self.longest(new) else { return ExactMatch::default() };
         let best = self.nearest_equal(new, best, at, expected);
         if best.length >= 6 && new.len() >= 8 && best.from != expected {
             self.nearer(new, best, expected)
@@ -103,7 +103,7 @@ impl<'a> Suffixes<'a> {
     }
 
     /// A longest match, and its place among the suffixes.
-    fn longest(&self, new: &[u8]) -> Option<(Match, usize)> {
+    fn longest(&self, new: &[u8]) -> Option<(ExactMatch, usize)> {
         let key = prefix(new, 0, self.prefix_bits);
         let (mut first, mut end) = (self.starts[key] as usize, self.starts[key + 1] as usize);
         let mut best = None;
@@ -112,12 +112,12 @@ impl<'a> Suffixes<'a> {
         while first < end {
             let middle = first + (end - first) / 2;
             let from = self.sorted[middle] as usize;
-            let length = common(&self.old[from..], new);
+            let length = common_prefix(&self.old[from..], new);
             if length > best_length {
                 best_length = length;
-                best = Some((Match { from, length }, middle));
+                best = Some((ExactMatch { from, length }, middle));
             }
-            if length == new.len() || length >= MAX_LENGTH {
+            if length == new.len() || length >= MAX_MATCH_BYTES {
                 break;
             }
             if self.old.get(from + length).is_none_or(|&byte| byte < new[length]) {
@@ -130,9 +130,9 @@ impl<'a> Suffixes<'a> {
     }
 
     /// Of the neighbours that match as well, the one nearest to the expected place.
-    fn nearest_equal(&self, new: &[u8], mut best: Match, at: usize, expected: usize) -> Match {
+    fn nearest_equal(&self, new: &[u8], mut best: ExactMatch, at: usize, expected: usize) -> ExactMatch {
         let length = best.length;
-        let is_equal = |&&from: &&i32| common(&self.old[from as usize..], new) >= length;
+        let is_equal = |&&from: &&i32| common_prefix(&self.old[from as usize..], new) >= length;
         let after = self.sorted[at + 1..].iter().take(NEIGHBOURS).take_while(is_equal);
         let before = self.sorted[..at].iter().rev().take(NEIGHBOURS).take_while(is_equal);
         for &from in after.chain(before) {
@@ -145,18 +145,18 @@ impl<'a> Suffixes<'a> {
     }
 
     /// A match near the expected place, if it is not much shorter: a jump costs bits, too.
-    fn nearer(&self, new: &[u8], best: Match, expected: usize) -> Match {
+    fn nearer(&self, new: &[u8], best: ExactMatch, expected: usize) -> ExactMatch {
         let jump_bits = |from: usize| (usize::BITS - from.abs_diff(expected).leading_zeros()) as usize;
         let best_jump = jump_bits(best.from);
         let mut found = best;
         let mut score = best.length * 2;
-        for &place in self.places.near(new, expected, NEAR_PLACES) {
-            let from = place as usize;
-            let length = common(&self.old[from..], new);
+        for &position in self.positions.near(new, expected, NEAR_POSITIONS) {
+            let from = position as usize;
+            let length = common_prefix(&self.old[from..], new);
             let new_score = (length * 2 + best_jump).saturating_sub(jump_bits(from));
             if length >= 6 && length + 8 >= best.length && new_score > score {
                 score = new_score;
-                found = Match { from, length };
+                found = ExactMatch { from, length };
             }
         }
         found
@@ -170,9 +170,9 @@ mod tests {
     #[test]
     fn the_nearest_of_equal_matches_is_found() {
         let old = b"a fox here, a fox there, a fox everywhere";
-        let suffixes = Suffixes::new(old, 1);
-        assert_eq!(suffixes.find(b"a fox!", 13), Match { from: 12, length: 5 });
-        assert_eq!(suffixes.find(b"a fox!", 24), Match { from: 25, length: 5 });
+        let suffixes = SuffixArray::new(old, 1);
+        assert_eq!(suffixes.find(b"a fox!", 13), ExactMatch { from: 12, length: 5 });
+        assert_eq!(suffixes.find(b"a fox!", 24), ExactMatch { from: 25, length: 5 });
         assert_eq!(suffixes.find(b"zebra", 0).length, 0);
     }
 }

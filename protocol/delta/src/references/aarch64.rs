@@ -7,16 +7,16 @@
 //!
 //! Each of the two is a reference to the whole address. The other one is looked for among 8 neighbours.
 
-use super::{Field, Place, Reference};
+use super::{AddressRef, FieldKind, SearchChunk};
 
 /// How far apart the two instructions of an address may be.
-const NEIGHBOURS: usize = 8;
+const MAX_PAIR_DISTANCE: usize = 8;
 
 /// An instruction as far as addresses are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Instruction {
+pub(crate) enum ArmInstruction {
     /// With the whole target in it.
-    Branch(Field),
+    Branch(FieldKind),
     /// Puts a page into a register.
     Page {
         register: u32,
@@ -29,15 +29,15 @@ pub(crate) enum Instruction {
     Other,
 }
 
-impl Instruction {
+impl ArmInstruction {
     pub(crate) fn new(word: u32) -> Self {
         let source = word >> 5 & 31;
         if word & 0x7c00_0000 == 0x1400_0000 {
-            Self::Branch(Field::Branch26)
+            Self::Branch(FieldKind::Branch26)
         } else if word & 0xff00_0010 == 0x5400_0000 || word & 0x7e00_0000 == 0x3400_0000 {
-            Self::Branch(Field::Branch19)
+            Self::Branch(FieldKind::Branch19)
         } else if word & 0x7e00_0000 == 0x3600_0000 {
-            Self::Branch(Field::Branch14)
+            Self::Branch(FieldKind::Branch14)
         } else if word & 0x9f00_0000 == 0x9000_0000 {
             Self::Page { register: word & 31 }
         } else if word & 0xffc0_0000 == 0x9100_0000 {
@@ -52,10 +52,10 @@ impl Instruction {
 
     /// The place in the page that the next instructions add to the page in `register`.
     pub(crate) fn offset_after(register: u32, next: impl Iterator<Item = u32>) -> u32 {
-        for word in next.take(NEIGHBOURS) {
+        for word in next.take(MAX_PAIR_DISTANCE) {
             match Self::new(word) {
                 Self::PageOffset { register: used, scale } if used == register => {
-                    return Field::PageOffset(scale).read(word.into(), 0, &[0; 6], 0);
+                    return FieldKind::PageOffset(scale).read(word.into(), 0, &[0; 6], 0);
                 }
                 // The register has another value from here on.
                 _ if word & 31 == register => return 0,
@@ -68,9 +68,9 @@ impl Instruction {
 
 /// The addresses that registers got in newly inserted code.
 #[derive(Debug, Default)]
-pub(crate) struct Pages([Option<(usize, u32)>; 32]);
+pub(crate) struct RegisterPages([Option<(usize, u32)>; 32]);
 
-impl Pages {
+impl RegisterPages {
     pub(crate) fn set(&mut self, register: u32, at: usize, address: u32) {
         self.0[(register & 31) as usize] = Some((at, address));
     }
@@ -78,37 +78,37 @@ impl Pages {
     /// The address that a register got shortly before `at`.
     pub(crate) fn get(&self, register: u32, at: usize) -> Option<u32> {
         let (set_at, address) = self.0[(register & 31) as usize]?;
-        (at <= set_at + 4 * NEIGHBOURS).then_some(address)
+        (at <= set_at + 4 * MAX_PAIR_DISTANCE).then_some(address)
     }
 }
 
-pub(super) fn find(place: &Place<'_>, found: &mut Vec<Reference>) {
-    let near = place.near;
-    let mut at = place.aligned(4);
-    while at < place.begin_before && at + 4 <= place.end_by {
+pub(super) fn find(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>) {
+    let near = chunk.near;
+    let mut at = chunk.aligned(4);
+    while at < chunk.begin_before && at + 4 <= chunk.end_by {
         let word = near.word(at);
-        let here = place.address(at);
-        let read = |field: Field, near: u32| field.read(word.into(), here, &[0; 6], near);
-        let reference = match Instruction::new(word) {
-            Instruction::Branch(field) => Some((field, read(field, 0))),
-            Instruction::Page { register } => {
-                let next = (1..=NEIGHBOURS).map(|n| near.word(at + 4 * n));
-                Some((Field::Page, read(Field::Page, Instruction::offset_after(register, next))))
+        let here = chunk.address(at);
+        let read = |field: FieldKind, near: u32| field.read(word.into(), here, &[0; 6], near);
+        let reference = match ArmInstruction::new(word) {
+            ArmInstruction::Branch(field) => Some((field, read(field, 0))),
+            ArmInstruction::Page { register } => {
+                let next = (1..=MAX_PAIR_DISTANCE).map(|n| near.word(at + 4 * n));
+                Some((FieldKind::Page, read(FieldKind::Page, ArmInstruction::offset_after(register, next))))
             }
-            Instruction::PageOffset { register, scale } => {
-                let page = (1..=NEIGHBOURS)
-                    .find(|&n| Instruction::new(near.word_before(at, 4 * n)) == Instruction::Page { register });
+            ArmInstruction::PageOffset { register, scale } => {
+                let page = (1..=MAX_PAIR_DISTANCE)
+                    .find(|&n| ArmInstruction::new(near.word_before(at, 4 * n)) == ArmInstruction::Page { register });
                 page.map(|n| {
                     let back = 4 * n;
                     let word = near.word_before(at, back);
-                    let page = Field::Page.read(word.into(), here.wrapping_sub(back as u32), &[0; 6], 0);
-                    (Field::PageOffset(scale), read(Field::PageOffset(scale), page))
+                    let page = FieldKind::Page.read(word.into(), here.wrapping_sub(back as u32), &[0; 6], 0);
+                    (FieldKind::PageOffset(scale), read(FieldKind::PageOffset(scale), page))
                 })
             }
-            Instruction::Other => None,
+            ArmInstruction::Other => None,
         };
-        if let Some((field, target)) = reference.filter(|&(_, target)| place.image.is_loaded(target)) {
-            found.push(Reference::new(at, field, target));
+        if let Some((field, target)) = reference.filter(|&(_, target)| chunk.image.is_loaded(target)) {
+            found.push(AddressRef::new(at, field, target));
         }
         at += 4;
     }

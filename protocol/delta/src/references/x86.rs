@@ -6,8 +6,8 @@
 //! | `0F 84 xx xx xx xx` | jump if equal |
 //! | `48 8D 05 xx xx xx xx` | address of data into a register |
 
-use super::{Field, Place, Reference};
-use crate::old::Near;
+use super::{AddressRef, FieldKind, SearchChunk};
+use crate::old::NearBytes;
 
 /// Whether a reference usually follows this byte. `before` is the byte before it.
 pub(crate) fn expects_reference(before: u8, byte: u8) -> bool {
@@ -19,12 +19,12 @@ pub(crate) fn expects_reference(before: u8, byte: u8) -> bool {
 }
 
 /// So many places are looked at together.
-const GROUP: usize = 32;
+const GROUP_BYTES: usize = 32;
 
 /// One bit for each place from `start` on: is a reference expected there?
-fn expected(near: Near<'_>, start: usize) -> u32 {
-    let mut expected = [0; GROUP];
-    let bytes = near.before(start, 2, GROUP + 1);
+fn expected(near: NearBytes<'_>, start: usize) -> u32 {
+    let mut expected = [0; GROUP_BYTES];
+    let bytes = near.before(start, 2, GROUP_BYTES + 1);
     for ((before, byte), expected) in bytes.iter().zip(&bytes[1..]).zip(&mut expected) {
         *expected = u8::from(expects_reference(*before, *byte));
     }
@@ -35,23 +35,23 @@ fn expected(near: Near<'_>, start: usize) -> u32 {
     })
 }
 
-pub(super) fn find(place: &Place<'_>, found: &mut Vec<Reference>) {
+pub(super) fn find(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>) {
     // References do not overlap: the next one begins here or later.
     let mut next = 0;
-    for start in (0..place.begin_before).step_by(GROUP) {
-        let mut expected = expected(place.near, start);
+    for start in (0..chunk.begin_before).step_by(GROUP_BYTES) {
+        let mut expected = expected(chunk.near, start);
         while expected != 0 {
             let at = start + expected.trailing_zeros() as usize;
             expected &= expected - 1;
             if at < next {
                 continue;
             }
-            if at >= place.begin_before || at + 4 > place.end_by {
+            if at >= chunk.begin_before || at + 4 > chunk.end_by {
                 return;
             }
-            let target = place.address(at).wrapping_add(4).wrapping_add(place.near.word(at));
-            if place.image.is_loaded(target) {
-                found.push(Reference::new(at, Field::Relative, target));
+            let target = chunk.address(at).wrapping_add(4).wrapping_add(chunk.near.word(at));
+            if chunk.image.is_loaded(target) {
+                found.push(AddressRef::new(at, FieldKind::Relative, target));
                 next = at + 4;
             }
         }

@@ -1,6 +1,6 @@
 //! [`Program`]s as files of Windows, macOS and Go. They have only what patches look at.
 
-use super::programs::{ELF_HEADER, IS_CODE, IS_LOADED, LOAD_ADDRESS, Machine, Program, elf};
+use super::programs::{Architecture, ELF_HEADER, IS_CODE, IS_LOADED, LOAD_ADDRESS, Program, elf};
 
 /// Windows counts addresses from here.
 const IMAGE_BASE: u64 = LOAD_ADDRESS - 0x1000;
@@ -35,7 +35,7 @@ pub(super) fn windows(program: &Program) -> Vec<u8> {
         bytes.extend(words(&[distance(*start), distance(*start) + instructions * 8, distance(data)]));
     }
     let header = bytes.len();
-    let machine: u32 = if program.machine == Machine::X86 { 0x8664 } else { 0xaa64 };
+    let machine: u32 = if program.machine == Architecture::X86 { 0x8664 } else { 0xaa64 };
     bytes.extend(b"PE\0\0");
     bytes.extend(words(&[machine | 3 << 16, 0, 0, 0, OPTIONAL_HEADER]));
     bytes.extend([0; 24]);
@@ -55,7 +55,7 @@ pub(super) fn windows(program: &Program) -> Vec<u8> {
 /// Mach-O.
 pub(super) fn macos(program: &Program) -> Vec<u8> {
     let (mut bytes, data) = program.content(MACH_O_HEADER);
-    let machine = if program.machine == Machine::X86 { 0x0100_0007 } else { 0x0100_000c };
+    let machine = if program.machine == Architecture::X86 { 0x0100_0007 } else { 0x0100_000c };
     let end = bytes.len();
     put(&mut bytes, 0, &words(&[0xfeed_facf, machine, 0, 0, 1]));
     let (segment, sections) = (32, 104);

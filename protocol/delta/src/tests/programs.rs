@@ -1,17 +1,17 @@
 //! Small programs: functions that call each other, and a table of pointers to them. `formats.rs` makes files of them.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Machine {
+pub(super) enum Architecture {
     X86 = 62,
     Aarch64 = 183,
 }
 
-impl Machine {
-    pub(super) const ALL: [Machine; 2] = [Machine::X86, Machine::Aarch64];
+impl Architecture {
+    pub(super) const ALL: [Architecture; 2] = [Architecture::X86, Architecture::Aarch64];
 }
 
 pub(super) struct Program {
-    pub(super) machine: Machine,
+    pub(super) machine: Architecture,
     /// For each function: how many instructions it has.
     pub(super) functions: Vec<u32>,
 }
@@ -29,7 +29,7 @@ pub(super) const IS_LOADED: u64 = 2;
 pub(super) const IS_CODE: u64 = 4;
 
 impl Program {
-    pub(super) fn new(machine: Machine, functions: u32) -> Self {
+    pub(super) fn new(machine: Architecture, functions: u32) -> Self {
         Self { machine, functions: (0..functions).map(|function| 4 + noise(function) % 24).collect() }
     }
 
@@ -50,19 +50,19 @@ impl Program {
     }
 
     /// 8 bytes: a call of another function, or something else.
-    fn instruction(&self, seed: u32, place: usize, starts: &[usize]) -> [u8; 8] {
+    fn instruction(&self, seed: u32, position: usize, starts: &[usize]) -> [u8; 8] {
         let number = noise(seed);
-        let distance = starts[number as usize % starts.len()].wrapping_sub(place) as u32;
+        let distance = starts[number as usize % starts.len()].wrapping_sub(position) as u32;
         let is_call = number >> 16 & 1 == 1;
         let (first, second) = match self.machine {
             // call; mov eax, imm16
-            Machine::X86 if is_call => {
+            Architecture::X86 if is_call => {
                 (distance.wrapping_sub(5) << 8 | 0xe8, distance.wrapping_sub(5) >> 24 | 0x90_9000)
             }
-            Machine::X86 => (0x48 | number << 8 & 0x3f3f_3f00, 0x9090_9090),
+            Architecture::X86 => (0x48 | number << 8 & 0x3f3f_3f00, 0x9090_9090),
             // bl; movz
-            Machine::Aarch64 if is_call => (0x9400_0000 | distance >> 2 & 0x3ff_ffff, 0xd503_201f),
-            Machine::Aarch64 => (0x5280_0000 | number & 0x1f_ffff, 0xd503_201f),
+            Architecture::Aarch64 if is_call => (0x9400_0000 | distance >> 2 & 0x3ff_ffff, 0xd503_201f),
+            Architecture::Aarch64 => (0x5280_0000 | number & 0x1f_ffff, 0xd503_201f),
         };
         [first.to_le_bytes(), second.to_le_bytes()].concat().try_into().expect("8 bytes")
     }
@@ -94,7 +94,7 @@ impl Program {
 
 /// Adds the list of sections to what is loaded: the name, the flags and the start of each. It ends where the next one
 /// begins.
-pub(super) fn elf(machine: Machine, mut file: Vec<u8>, sections: &[(&str, u64, usize)]) -> Vec<u8> {
+pub(super) fn elf(machine: Architecture, mut file: Vec<u8>, sections: &[(&str, u64, usize)]) -> Vec<u8> {
     let names = file.len();
     let mut headers = vec![0; 64];
     file.push(0);

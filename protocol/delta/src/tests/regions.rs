@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::{apply, patched};
-use crate::Error;
-use crate::image::{Plan, create_with_regions};
-use crate::region::{Kind, Region};
+use crate::DeltaError;
+use crate::image::{ImageLayout, create_with_regions};
+use crate::region::{ImageRegion, RegionKind};
 
 const WORDS: u32 = 1500;
 
@@ -16,12 +16,12 @@ fn words() -> impl Strategy<Value = Vec<u8>> {
 }
 
 /// One region after the other.
-fn regions() -> impl Strategy<Value = Vec<Region>> {
-    let region = (prop::sample::select(&Kind::ALL[..]), 0..WORDS, prop::array::uniform6(0..8 * u64::from(WORDS)));
+fn regions() -> impl Strategy<Value = Vec<ImageRegion>> {
+    let region = (prop::sample::select(&RegionKind::ALL[..]), 0..WORDS, prop::array::uniform6(0..8 * u64::from(WORDS)));
     prop::collection::vec(region, 0..12).prop_map(|regions| {
         let mut position = 0;
-        let place = |(kind, length, parameters): (Kind, u32, [u64; 6])| {
-            let region = Region { position, length, address: 4096 + position, kind, parameters };
+        let place = |(kind, length, parameters): (RegionKind, u32, [u64; 6])| {
+            let region = ImageRegion { position, length, address: 4096 + position, kind, parameters };
             position += length;
             region
         };
@@ -29,9 +29,14 @@ fn regions() -> impl Strategy<Value = Vec<Region>> {
     })
 }
 
-fn patch(old: &[u8], new: &[u8], old_regions: Vec<Region>, new_regions: Vec<Region>) -> Result<Vec<u8>, Error> {
+fn patch(
+    old: &[u8],
+    new: &[u8],
+    old_regions: Vec<ImageRegion>,
+    new_regions: Vec<ImageRegion>,
+) -> Result<Vec<u8>, DeltaError> {
     let mut patch = Vec::new();
-    let plan = Plan { old_regions, new_regions, copies: vec![] };
+    let plan = ImageLayout { old_regions, new_regions, copies: vec![] };
     create_with_regions(plan, old, new, 1, &mut patch)?;
     Ok(patch)
 }

@@ -6,21 +6,21 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::process::Command;
 
-use super::programs::{Machine, Program, noise};
+use super::programs::{Architecture, Program, noise};
 use super::{checked_patch, formats};
 
 /// If a patch gets smaller, lower its number.
-fn check(what: &str, old: &[u8], new: &[u8], most: usize) {
+fn check(what: &str, old: &[u8], new: &[u8], max_bytes: usize) {
     let size = checked_patch(old, new).len();
-    assert!(size <= most, "{what}: {size} bytes instead of {most}");
+    assert!(size <= max_bytes, "{what}: {size} bytes instead of {max_bytes}");
 }
 
 /// 40 functions got longer: 6,400 new bytes.
 fn check_programs(format: fn(&Program) -> Vec<u8>, [x86, aarch64]: [usize; 2]) {
-    for (machine, most) in [(Machine::X86, x86), (Machine::Aarch64, aarch64)] {
+    for (machine, max_bytes) in [(Architecture::X86, x86), (Architecture::Aarch64, aarch64)] {
         let old = Program::new(machine, 2000);
         let new = (0..40).fold(Program::new(machine, 2000), |new, index| new.with_longer(index * 47));
-        check(&format!("{machine:?}"), &format(&old), &format(&new), most);
+        check(&format!("{machine:?}"), &format(&old), &format(&new), max_bytes);
     }
 }
 

@@ -2,32 +2,32 @@
 
 use std::io::{self, Cursor};
 
-use super::programs::{Machine, Program, noise};
-use crate::Error;
+use super::programs::{Architecture, Program, noise};
+use crate::DeltaError;
 use crate::old::ReadSeek;
-use crate::tree::{Entry, EntryKind, NewTree, Tree, apply, create};
+use crate::tree::{EntryKind, SourceTree, TreeEntry, TreeSink, apply, create};
 
 /// A tree in memory.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Files(Vec<(Entry, Vec<u8>)>);
+struct Files(Vec<(TreeEntry, Vec<u8>)>);
 
 impl Files {
     fn add(mut self, path: &str, modified: i64, content: Vec<u8>) -> Self {
         let kind = EntryKind::File { length: content.len() as u64 };
-        self.0.push((Entry { path: path.into(), mode: 0o644, modified, kind }, content));
+        self.0.push((TreeEntry { path: path.into(), mode: 0o644, modified, kind }, content));
         self
     }
 
     fn add_other(mut self, path: &str, kind: EntryKind) -> Self {
-        self.0.push((Entry { path: path.into(), mode: 0o755, modified: 5, kind }, Vec::new()));
+        self.0.push((TreeEntry { path: path.into(), mode: 0o755, modified: 5, kind }, Vec::new()));
         self
     }
 
-    fn with_tree<T>(&self, run: impl FnOnce(Tree<'_>) -> T) -> T {
-        let entries: Vec<Entry> = self.0.iter().map(|(entry, _)| entry.clone()).collect();
+    fn with_tree<T>(&self, run: impl FnOnce(SourceTree<'_>) -> T) -> T {
+        let entries: Vec<TreeEntry> = self.0.iter().map(|(entry, _)| entry.clone()).collect();
         let open =
             |index: usize| -> io::Result<Box<dyn ReadSeek>> { Ok(Box::new(Cursor::new(self.0[index].1.clone()))) };
-        run(Tree { entries: &entries, open: &open })
+        run(SourceTree { entries: &entries, open: &open })
     }
 }
 
@@ -38,8 +38,8 @@ struct Received<'a> {
     same: usize,
 }
 
-impl NewTree for Received<'_> {
-    fn entry(&mut self, entry: &Entry, same_as: Option<usize>) -> io::Result<()> {
+impl TreeSink for Received<'_> {
+    fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()> {
         self.same += usize::from(same_as.is_some());
         let content = same_as.map_or(Vec::new(), |index| self.old.0[index].1.clone());
         self.files.0.push((entry.clone(), content));
@@ -69,7 +69,7 @@ fn patch(old: &Files, new: &Files) -> (usize, usize) {
 }
 
 fn program(functions: u32) -> Vec<u8> {
-    Program::new(Machine::X86, functions).file()
+    Program::new(Architecture::X86, functions).file()
 }
 
 #[test]
@@ -123,5 +123,5 @@ fn other_files_are_no_patches() {
     let old = Files::default();
     let mut received = Received { old: &old, files: Files::default(), same: 0 };
     let refused = old.with_tree(|old| apply(old, Cursor::new(b"not a patch"), &mut received));
-    assert!(matches!(refused, Err(Error::Unknown)));
+    assert!(matches!(refused, Err(DeltaError::UnknownFormat)));
 }

@@ -2,19 +2,19 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use super::{ALIGNMENT, ReadSeek, Tree};
-use crate::image::Content;
+use super::{ALIGNMENT, ReadSeek, SourceTree};
+use crate::image::ImageContent;
 
 /// A part of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Extent {
+pub(super) struct FileExtent {
     /// Index among the entries.
     pub(super) file: usize,
     pub(super) start: u64,
     pub(super) length: u64,
 }
 
-impl Extent {
+impl FileExtent {
     /// With the zeros after it.
     pub(super) fn padded(&self) -> u64 {
         self.length.saturating_add(ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT
@@ -22,17 +22,17 @@ impl Extent {
 }
 
 /// Reads parts of files, one after the other.
-pub(super) struct Joined<'a> {
-    tree: Tree<'a>,
+pub(super) struct JoinedReader<'a> {
+    tree: SourceTree<'a>,
     /// With the position at which each ends.
-    extents: Vec<(u64, Extent)>,
+    extents: Vec<(u64, FileExtent)>,
     position: u64,
     /// The last file that was read.
     open: Option<(usize, Box<dyn ReadSeek + 'a>)>,
 }
 
-impl<'a> Joined<'a> {
-    pub(super) fn new(tree: Tree<'a>, extents: Vec<Extent>) -> Self {
+impl<'a> JoinedReader<'a> {
+    pub(super) fn new(tree: SourceTree<'a>, extents: Vec<FileExtent>) -> Self {
         let mut end = 0u64;
         let extents = extents.into_iter().map(|extent| {
             end = end.saturating_add(extent.padded());
@@ -46,16 +46,16 @@ impl<'a> Joined<'a> {
     }
 
     /// All of it in memory. For the creator.
-    pub(super) fn read_all(mut self) -> io::Result<InMemory> {
+    pub(super) fn read_all(mut self) -> io::Result<JoinedFiles> {
         let mut bytes = Vec::with_capacity(self.length() as usize);
         self.read_to_end(&mut bytes)?;
         let starts =
             self.extents.iter().map(|(end, extent)| ((end - extent.padded()) as usize, extent.length as usize));
-        Ok(InMemory { starts: starts.collect(), bytes })
+        Ok(JoinedFiles { starts: starts.collect(), bytes })
     }
 }
 
-impl Read for Joined<'_> {
+impl Read for JoinedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let at = self.extents.partition_point(|(end, _)| *end <= self.position);
         let Some(&(end, extent)) = self.extents.get(at) else { return Ok(0) };
@@ -80,7 +80,7 @@ impl Read for Joined<'_> {
     }
 }
 
-impl Seek for Joined<'_> {
+impl Seek for JoinedReader<'_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let position = match to {
             SeekFrom::Start(position) => Some(position),
@@ -93,18 +93,18 @@ impl Seek for Joined<'_> {
 }
 
 /// Joined files in memory.
-pub(super) struct InMemory {
+pub(super) struct JoinedFiles {
     bytes: Vec<u8>,
     /// Position and length of each file.
     starts: Vec<(usize, usize)>,
 }
 
-impl InMemory {
+impl JoinedFiles {
     pub(super) fn files(&self) -> Vec<(u32, &[u8])> {
         self.starts.iter().map(|&(start, length)| (start as u32, &self.bytes[start..start + length])).collect()
     }
 
-    pub(super) fn content<'a>(&'a self, files: &'a [(u32, &'a [u8])]) -> Content<'a> {
-        Content { bytes: &self.bytes, files }
+    pub(super) fn content<'a>(&'a self, files: &'a [(u32, &'a [u8])]) -> ImageContent<'a> {
+        ImageContent { bytes: &self.bytes, files }
     }
 }

@@ -17,14 +17,14 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
-use super::join::Extent;
-use super::{Entry, EntryKind};
-use crate::Error;
-use crate::head::{read_number, write_number};
+use super::join::FileExtent;
+use super::{EntryKind, TreeEntry};
+use crate::DeltaError;
+use crate::header::{read_varint, write_varint};
 
 /// Where the content of a new file comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum FileSource {
     /// It is in an image.
     Changed,
     /// The old file of the same path. After reading, it is `SameAs`.
@@ -34,10 +34,10 @@ pub(super) enum Source {
 }
 
 /// The columns that are text, and that are numbers, in the order in which they are stored.
-const TEXTS: usize = 2;
-const NUMBERS: usize = 4;
+const TEXT_COLUMNS: usize = 2;
+const NUMBER_COLUMNS: usize = 4;
 
-fn columns(entry: &Entry) -> ([&str; TEXTS], [u64; NUMBERS]) {
+fn columns(entry: &TreeEntry) -> ([&str; TEXT_COLUMNS], [u64; NUMBER_COLUMNS]) {
     let (kind, target, length) = match &entry.kind {
         EntryKind::File { length } => (0, "", *length),
         EntryKind::Directory => (1, "", 0),
@@ -47,33 +47,36 @@ fn columns(entry: &Entry) -> ([&str; TEXTS], [u64; NUMBERS]) {
     ([&entry.path, target], [kind, entry.mode.into(), entry.modified as u64, length])
 }
 
-fn entry([path, target]: [String; TEXTS], [kind, mode, modified, length]: [u64; NUMBERS]) -> Result<Entry, Error> {
+fn entry(
+    [path, target]: [String; TEXT_COLUMNS],
+    [kind, mode, modified, length]: [u64; NUMBER_COLUMNS],
+) -> Result<TreeEntry, DeltaError> {
     let kind = match kind {
         0 => EntryKind::File { length },
         1 => EntryKind::Directory,
         2 => EntryKind::Symlink { target },
         3 => EntryKind::HardLink { target },
-        _ => return Err(Error::Damaged("unknown kind of entry")),
+        _ => return Err(DeltaError::Damaged("unknown kind of entry")),
     };
-    let mode = mode.try_into().map_err(|_| Error::Damaged("unknown permissions"))?;
-    Ok(Entry { path, mode, modified: modified as i64, kind })
+    let mode = mode.try_into().map_err(|_| DeltaError::Damaged("unknown permissions"))?;
+    Ok(TreeEntry { path, mode, modified: modified as i64, kind })
 }
 
 /// Texts end with a zero, so there is none in them.
-pub(super) fn can_hold(entry: &Entry) -> bool {
+pub(super) fn can_encode(entry: &TreeEntry) -> bool {
     columns(entry).0.iter().all(|text| !text.contains('\0'))
 }
 
 /// The bytes of a list. Numbers have 8 bytes, so that a copy of a column stays in step.
-pub(super) fn write(entries: &[Entry]) -> Vec<u8> {
+pub(super) fn write(entries: &[TreeEntry]) -> Vec<u8> {
     let mut bytes = (entries.len() as u64).to_le_bytes().to_vec();
-    for column in 0..TEXTS {
+    for column in 0..TEXT_COLUMNS {
         for entry in entries {
             bytes.extend(columns(entry).0[column].as_bytes());
             bytes.push(0);
         }
     }
-    for column in 0..NUMBERS {
+    for column in 0..NUMBER_COLUMNS {
         // Most files have the time of the one before.
         let mut last = 0;
         for entry in entries {
@@ -86,58 +89,58 @@ pub(super) fn write(entries: &[Entry]) -> Vec<u8> {
 }
 
 /// Appends where each new file comes from.
-pub(super) fn write_sources(sources: &[Source], bytes: &mut Vec<u8>) {
+pub(super) fn write_sources(sources: &[FileSource], bytes: &mut Vec<u8>) {
     for source in sources {
         let number = match source {
-            Source::Changed => 0,
-            Source::SamePath => 1,
-            Source::SameAs(index) => *index as u64 + 2,
+            FileSource::Changed => 0,
+            FileSource::SamePath => 1,
+            FileSource::SameAs(index) => *index as u64 + 2,
         };
-        write_number(bytes, number);
+        write_varint(bytes, number);
     }
 }
 
 /// Appends the parts of old files that an image is made from. Files are in the order of the list, each at most once.
-pub(super) fn write_extents(extents: &[Extent], old: &[Entry], bytes: &mut Vec<u8>) {
-    write_number(bytes, extents.len() as u64);
+pub(super) fn write_extents(extents: &[FileExtent], old: &[TreeEntry], bytes: &mut Vec<u8>) {
+    write_varint(bytes, extents.len() as u64);
     let mut next = 0;
-    for Extent { file, start, length } in extents {
-        write_number(bytes, (file - next) as u64);
-        write_number(bytes, *start);
+    for FileExtent { file, start, length } in extents {
+        write_varint(bytes, (file - next) as u64);
+        write_varint(bytes, *start);
         // Nearly all are used to their end.
-        write_number(bytes, old_length(old, *file).unwrap_or_default() - start - length);
+        write_varint(bytes, old_length(old, *file).unwrap_or_default() - start - length);
         next = file + 1;
     }
 }
 
-fn old_length(old: &[Entry], index: usize) -> Option<u64> {
+fn old_length(old: &[TreeEntry], index: usize) -> Option<u64> {
     match old.get(index)?.kind {
         EntryKind::File { length } => Some(length),
         _ => None,
     }
 }
 
-const NO_SUCH_FILE: Error = Error::Damaged("it names an old file that does not exist");
+const NO_SUCH_FILE: DeltaError = DeltaError::Damaged("it names an old file that does not exist");
 
 /// Reads the entries from the beginning of a list.
-pub(super) fn read_entries(bytes: &mut &[u8]) -> Result<Vec<Entry>, Error> {
-    const TOO_SHORT: Error = Error::Damaged("the list of files is too short");
+pub(super) fn read_entries(bytes: &mut &[u8]) -> Result<Vec<TreeEntry>, DeltaError> {
+    const TOO_SHORT: DeltaError = DeltaError::Damaged("the list of files is too short");
     let mut count = [0; 8];
     bytes.read_exact(&mut count)?;
     // An entry has at least two zeros and four numbers.
     let count = usize::try_from(u64::from_le_bytes(count)).ok().filter(|&count| count <= bytes.len() / 34);
     let count = count.ok_or(TOO_SHORT)?;
-    let mut texts = vec![<[String; TEXTS]>::default(); count];
-    for column in 0..TEXTS {
+    let mut texts = vec![<[String; TEXT_COLUMNS]>::default(); count];
+    for column in 0..TEXT_COLUMNS {
         for row in &mut texts {
             let end = bytes.iter().position(|&byte| byte == 0).ok_or(TOO_SHORT)?;
-            let text = std::str::from_utf8(&bytes[..end]).map_err(|_| Error::Damaged("a path is not UTF-8"))?;
+            let text = std::str::from_utf8(&bytes[..end]).map_err(|_| DeltaError::Damaged("a path is not UTF-8"))?;
             text.clone_into(&mut row[column]);
             *bytes = &bytes[end + 1..];
         }
     }
-    let mut numbers = vec![[0; NUMBERS]; count];
-    for column in 0..NUMBERS {
+    let mut numbers = vec![[0; NUMBER_COLUMNS]; count];
+    for column in 0..NUMBER_COLUMNS {
         let mut last = 0u64;
         for row in &mut numbers {
             let (number, rest) = bytes.split_first_chunk().ok_or(TOO_SHORT)?;
@@ -150,35 +153,39 @@ pub(super) fn read_entries(bytes: &mut &[u8]) -> Result<Vec<Entry>, Error> {
 }
 
 /// Reads where each new file comes from. There is an old file of the same length wherever one is named.
-pub(super) fn read_sources(bytes: &mut &[u8], entries: &[Entry], old: &[Entry]) -> Result<Vec<Source>, Error> {
+pub(super) fn read_sources(
+    bytes: &mut &[u8],
+    entries: &[TreeEntry],
+    old: &[TreeEntry],
+) -> Result<Vec<FileSource>, DeltaError> {
     let old_files = old.iter().enumerate().filter(|(_, entry)| matches!(entry.kind, EntryKind::File { .. }));
     let by_path: BTreeMap<&str, usize> = old_files.map(|(index, entry)| (entry.path.as_str(), index)).collect();
     let mut sources = Vec::new();
     for entry in entries {
         let EntryKind::File { length } = entry.kind else { continue };
-        let same_as = match read_number(bytes)? {
+        let same_as = match read_varint(bytes)? {
             0 => {
-                sources.push(Source::Changed);
+                sources.push(FileSource::Changed);
                 continue;
             }
             1 => by_path.get(entry.path.as_str()).copied(),
             index => usize::try_from(index - 2).ok(),
         };
         let same_as = same_as.filter(|&index| old_length(old, index) == Some(length)).ok_or(NO_SUCH_FILE)?;
-        sources.push(Source::SameAs(same_as));
+        sources.push(FileSource::SameAs(same_as));
     }
     Ok(sources)
 }
 
 /// Reads the parts of old files that the next image is made from. There are no more than old files.
-pub(super) fn read_extents(bytes: &mut &[u8], old: &[Entry]) -> Result<Vec<Extent>, Error> {
+pub(super) fn read_extents(bytes: &mut &[u8], old: &[TreeEntry]) -> Result<Vec<FileExtent>, DeltaError> {
     let mut extents = Vec::new();
     let mut next = 0usize;
-    for _ in 0..read_number(bytes)? {
-        let (skipped, start, unused) = (read_number(bytes)?, read_number(bytes)?, read_number(bytes)?);
+    for _ in 0..read_varint(bytes)? {
+        let (skipped, start, unused) = (read_varint(bytes)?, read_varint(bytes)?, read_varint(bytes)?);
         let file = usize::try_from(skipped).ok().and_then(|skipped| next.checked_add(skipped)).ok_or(NO_SUCH_FILE)?;
         let length = old_length(old, file).and_then(|length| length.checked_sub(start)?.checked_sub(unused));
-        extents.push(Extent { file, start, length: length.ok_or(NO_SUCH_FILE)? });
+        extents.push(FileExtent { file, start, length: length.ok_or(NO_SUCH_FILE)? });
         next = file + 1;
     }
     Ok(extents)
@@ -188,8 +195,8 @@ pub(super) fn read_extents(bytes: &mut &[u8], old: &[Entry]) -> Result<Vec<Exten
 mod tests {
     use super::*;
 
-    fn old() -> Vec<Entry> {
-        let entry = |path: &str, kind| Entry { path: path.into(), mode: 0o644, modified: 1_700_000_000, kind };
+    fn old() -> Vec<TreeEntry> {
+        let entry = |path: &str, kind| TreeEntry { path: path.into(), mode: 0o644, modified: 1_700_000_000, kind };
         vec![
             entry("a", EntryKind::File { length: 7 }),
             entry("b", EntryKind::Directory),
@@ -198,18 +205,18 @@ mod tests {
         ]
     }
 
-    type Listing = (Vec<Entry>, Vec<Source>, Vec<Extent>);
+    type Listing = (Vec<TreeEntry>, Vec<FileSource>, Vec<FileExtent>);
 
-    fn read(mut bytes: &[u8]) -> Result<Listing, Error> {
+    fn read(mut bytes: &[u8]) -> Result<Listing, DeltaError> {
         let entries = read_entries(&mut bytes)?;
         let sources = read_sources(&mut bytes, &entries, &old())?;
         Ok((entries, sources, read_extents(&mut bytes, &old())?))
     }
 
-    fn listing() -> (Vec<u8>, Vec<Extent>) {
-        let extents = vec![Extent { file: 0, start: 2, length: 5 }, Extent { file: 2, start: 0, length: 4 }];
+    fn listing() -> (Vec<u8>, Vec<FileExtent>) {
+        let extents = vec![FileExtent { file: 0, start: 2, length: 5 }, FileExtent { file: 2, start: 0, length: 4 }];
         let mut bytes = write(&old());
-        write_sources(&[Source::SamePath, Source::Changed], &mut bytes);
+        write_sources(&[FileSource::SamePath, FileSource::Changed], &mut bytes);
         write_extents(&extents, &old(), &mut bytes);
         (bytes, extents)
     }
@@ -217,7 +224,10 @@ mod tests {
     #[test]
     fn a_list_comes_back() {
         let (bytes, extents) = listing();
-        assert_eq!(read(&bytes).expect("a valid list"), (old(), vec![Source::SameAs(0), Source::Changed], extents));
+        assert_eq!(
+            read(&bytes).expect("a valid list"),
+            (old(), vec![FileSource::SameAs(0), FileSource::Changed], extents)
+        );
     }
 
     /// Each byte changed in each way, and each shorter list. What is read exists in the old list.
@@ -231,7 +241,7 @@ mod tests {
                 bytes[at] ^= change;
                 let Ok((entries, sources, extents)) = read(&bytes) else { continue };
                 assert!(entries.len() <= bytes.len() && sources.len() <= entries.len());
-                for Extent { file, start, length } in extents {
+                for FileExtent { file, start, length } in extents {
                     assert!(old_length(&old(), file).is_some_and(|whole| start + length <= whole));
                 }
             }

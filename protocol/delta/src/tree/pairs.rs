@@ -7,27 +7,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::join::Extent;
-use super::{Entry, EntryKind};
+use super::join::FileExtent;
+use super::{EntryKind, TreeEntry};
 
 /// Larger content is cut into several images, which bounds the creator's memory to some 3 GiB. Tests have small ones.
-const NEW_IMAGE: usize = if cfg!(test) { 192 << 10 } else { 192 << 20 };
+const MAX_NEW_IMAGE_BYTES: usize = if cfg!(test) { 192 << 10 } else { 192 << 20 };
 /// Each image is compared with at most this much old content.
-const OLD_IMAGE: usize = if cfg!(test) { 256 << 10 } else { 256 << 20 };
+const MAX_OLD_IMAGE_BYTES: usize = if cfg!(test) { 256 << 10 } else { 256 << 20 };
 
 /// Files that are patched together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ImagePlan {
-    pub(super) old: Vec<Extent>,
-    pub(super) new: Vec<Extent>,
+    pub(super) old: Vec<FileExtent>,
+    pub(super) new: Vec<FileExtent>,
 }
 
-fn length(entry: &Entry) -> u64 {
+fn length(entry: &TreeEntry) -> u64 {
     if let EntryKind::File { length } = entry.kind { length } else { 0 }
 }
 
 /// Finds the old file that a new one is like.
-struct Likeness<'a> {
+struct SimilarFiles<'a> {
     paths: BTreeMap<&'a str, usize>,
     /// Without digits: version numbers and hashes in names change.
     letters: BTreeMap<String, usize>,
@@ -42,8 +42,8 @@ fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-impl<'a> Likeness<'a> {
-    fn new(old: &'a [Entry], gone: &[usize]) -> Self {
+impl<'a> SimilarFiles<'a> {
+    fn new(old: &'a [TreeEntry], gone: &[usize]) -> Self {
         let all = || gone.iter().map(|&index| (old[index].path.as_str(), index));
         Self {
             paths: all().collect(),
@@ -59,21 +59,21 @@ impl<'a> Likeness<'a> {
 }
 
 /// Distributes the `changed` files of the new tree over images. `gone`: old files whose content is not in the new tree.
-pub(super) fn images(old: &[Entry], new: &[Entry], changed: &[usize], gone: &[usize]) -> Vec<ImagePlan> {
-    let likeness = Likeness::new(old, gone);
+pub(super) fn images(old: &[TreeEntry], new: &[TreeEntry], changed: &[usize], gone: &[usize]) -> Vec<ImagePlan> {
+    let similar = SimilarFiles::new(old, gone);
     let groups = groups(new, changed);
     let images = groups.into_iter().map(|group| {
         let mut chosen = BTreeSet::new();
-        let mut room = OLD_IMAGE as u64;
+        let mut capacity = MAX_OLD_IMAGE_BYTES as u64;
         let mut old_extents = Vec::new();
-        let pairs = group.iter().filter_map(|extent| Some((extent.start, likeness.find(&new[extent.file].path)?)));
+        let pairs = group.iter().filter_map(|extent| Some((extent.start, similar.find(&new[extent.file].path)?)));
         for (start, file) in pairs.chain(gone.iter().map(|&file| (0, file))) {
             let whole = length(&old[file]);
             // Of a file that is too large, the part around the same place.
-            let start = if whole > room { start.min(whole - room) } else { 0 };
-            let extent = Extent { file, start, length: (whole - start).min(room) };
-            if extent.length > 0 && extent.padded() <= room && chosen.insert(file) {
-                room -= extent.padded();
+            let start = if whole > capacity { start.min(whole - capacity) } else { 0 };
+            let extent = FileExtent { file, start, length: (whole - start).min(capacity) };
+            if extent.length > 0 && extent.padded() <= capacity && chosen.insert(file) {
+                capacity -= extent.padded();
                 old_extents.push(extent);
             }
         }
@@ -84,19 +84,19 @@ pub(super) fn images(old: &[Entry], new: &[Entry], changed: &[usize], gone: &[us
 }
 
 /// Groups of files that fit into an image. A larger file is cut.
-fn groups(new: &[Entry], changed: &[usize]) -> Vec<Vec<Extent>> {
-    let max = NEW_IMAGE as u64;
-    let mut groups: Vec<Vec<Extent>> = Vec::new();
-    let mut room = 0;
+fn groups(new: &[TreeEntry], changed: &[usize]) -> Vec<Vec<FileExtent>> {
+    let max = MAX_NEW_IMAGE_BYTES as u64;
+    let mut groups: Vec<Vec<FileExtent>> = Vec::new();
+    let mut capacity = 0;
     for &file in changed {
         let whole = length(&new[file]);
-        for start in (0..whole).step_by(NEW_IMAGE) {
-            let extent = Extent { file, start, length: (whole - start).min(max) };
-            if extent.padded() > room || groups.is_empty() {
+        for start in (0..whole).step_by(MAX_NEW_IMAGE_BYTES) {
+            let extent = FileExtent { file, start, length: (whole - start).min(max) };
+            if extent.padded() > capacity || groups.is_empty() {
                 groups.push(Vec::new());
-                room = max;
+                capacity = max;
             }
-            room -= extent.padded();
+            capacity -= extent.padded();
             groups.last_mut().expect("one was added").push(extent);
         }
     }
@@ -107,8 +107,8 @@ fn groups(new: &[Entry], changed: &[usize]) -> Vec<Vec<Extent>> {
 mod tests {
     use super::*;
 
-    fn files(files: &[(&str, u64)]) -> Vec<Entry> {
-        let entry = |&(path, length): &(&str, u64)| Entry {
+    fn files(files: &[(&str, u64)]) -> Vec<TreeEntry> {
+        let entry = |&(path, length): &(&str, u64)| TreeEntry {
             path: path.into(),
             mode: 0o644,
             modified: 0,
@@ -120,18 +120,18 @@ mod tests {
     #[test]
     fn a_renamed_file_is_made_from_the_one_that_it_is_like() {
         let old = files(&[("js/app-1.2.js", 10), ("lib/x.so", 10), ("js/other.js", 10)]);
-        let likeness = Likeness::new(&old, &[0, 1, 2]);
-        assert_eq!(likeness.find("js/app-1.3.js"), Some(0));
-        assert_eq!(likeness.find("lib64/x.so"), Some(1));
-        assert_eq!(likeness.find("js/new.js"), None);
+        let similar = SimilarFiles::new(&old, &[0, 1, 2]);
+        assert_eq!(similar.find("js/app-1.3.js"), Some(0));
+        assert_eq!(similar.find("lib64/x.so"), Some(1));
+        assert_eq!(similar.find("js/new.js"), None);
     }
 
     #[test]
-    fn a_very_large_file_is_cut_and_compared_with_the_same_place() {
+    fn a_very_large_file_is_cut_and_compared_with_the_same_offset() {
         let (old, new) = (files(&[("a", 1 << 30)]), files(&[("a", 1 << 30)]));
         let images = images(&old, &new, &[0], &[0]);
         assert_eq!(images.iter().map(|image| image.new[0].length).sum::<u64>(), 1 << 30);
-        assert!(images.iter().all(|image| image.old[0].length == OLD_IMAGE as u64));
-        assert_eq!(images[1].old[0].start, NEW_IMAGE as u64);
+        assert!(images.iter().all(|image| image.old[0].length == MAX_OLD_IMAGE_BYTES as u64));
+        assert_eq!(images[1].old[0].start, MAX_NEW_IMAGE_BYTES as u64);
     }
 }

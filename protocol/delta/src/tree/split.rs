@@ -2,21 +2,21 @@
 
 use std::io::{self, Write};
 
-use super::join::Extent;
-use super::listing::Source;
-use super::{Entry, EntryKind, NewTree};
+use super::join::FileExtent;
+use super::listing::FileSource;
+use super::{EntryKind, TreeEntry, TreeSink};
 
-pub(super) struct Split<'a> {
-    entries: std::slice::Iter<'a, Entry>,
-    sources: std::slice::Iter<'a, Source>,
-    new: &'a mut dyn NewTree,
+pub(super) struct SplitWriter<'a> {
+    entries: std::slice::Iter<'a, TreeEntry>,
+    sources: std::slice::Iter<'a, FileSource>,
+    new: &'a mut dyn TreeSink,
     /// Bytes of the current file that are still missing, and then zeros.
     file_left: u64,
     zeros_left: u64,
 }
 
-impl<'a> Split<'a> {
-    pub(super) fn new(entries: &'a [Entry], sources: &'a [Source], new: &'a mut dyn NewTree) -> Self {
+impl<'a> SplitWriter<'a> {
+    pub(super) fn new(entries: &'a [TreeEntry], sources: &'a [FileSource], new: &'a mut dyn TreeSink) -> Self {
         Self { entries: entries.iter(), sources: sources.iter(), new, file_left: 0, zeros_left: 0 }
     }
 
@@ -28,13 +28,13 @@ impl<'a> Split<'a> {
                 continue;
             };
             let same_as = match self.sources.next() {
-                Some(Source::SameAs(index)) => Some(*index),
+                Some(FileSource::SameAs(index)) => Some(*index),
                 _ => None,
             };
             self.new.entry(entry, same_as)?;
             if same_as.is_none() && length > 0 {
                 self.file_left = length;
-                self.zeros_left = Extent { file: 0, start: 0, length }.padded() - length;
+                self.zeros_left = FileExtent { file: 0, start: 0, length }.padded() - length;
                 return Ok(true);
             }
         }
@@ -47,7 +47,7 @@ impl<'a> Split<'a> {
     }
 }
 
-impl Write for Split<'_> {
+impl Write for SplitWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.file_left == 0 && self.zeros_left == 0 && !self.advance()? {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the patch has more content than files"));

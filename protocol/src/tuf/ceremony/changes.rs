@@ -101,10 +101,10 @@ impl fmt::Display for CeremonyChange {
             Self::KeyAdded { role, key_id, scheme } => write!(f, "{role}: the {scheme} key {key_id} may sign"),
             Self::KeyRemoved { role, key_id } => write!(f, "{role}: the key {key_id} may no longer sign"),
             Self::Threshold { role, from, to } => write!(f, "{role}: {to} signature(s) are needed instead of {from}"),
-            Self::Delegated { role, paths } => write!(f, "{role} is new and may sign {}", Shown(paths)),
+            Self::Delegated { role, paths } => write!(f, "{role} is new and may sign {}", EscapedPaths(paths)),
             Self::Undelegated { role } => write!(f, "{role} may no longer sign; everything it signed is removed"),
             Self::DelegationAltered { role, paths } => {
-                write!(f, "{role} has another position or other paths: {}", Shown(paths))
+                write!(f, "{role} has another position or other paths: {}", EscapedPaths(paths))
             }
             Self::SecurityFloor { product, from, to } => {
                 let text = |floor: &Option<String>| floor.clone().unwrap_or_else(|| "none".to_owned());
@@ -130,9 +130,9 @@ impl fmt::Display for CeremonyChange {
     }
 }
 
-struct Shown<'a>(&'a [String]);
+struct EscapedPaths<'a>(&'a [String]);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for EscapedPaths<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown: Vec<String> = self.0.iter().map(|path| path.escape_debug().to_string()).collect();
         f.write_str(&shown.join(", "))
@@ -140,28 +140,28 @@ impl fmt::Display for Shown<'_> {
 }
 
 /// A role's keys as one table says.
-type Listed<'a> = Vec<(&'a KeyId, Option<&'a PublicKey>)>;
+type ListedKeys<'a> = Vec<(&'a KeyId, Option<&'a PublicKey>)>;
 
-fn keys_and_threshold(
+fn diff_keys(
     role: &RoleName,
-    (old, from): (&Listed<'_>, u64),
-    (new, to): (&Listed<'_>, u64),
-    found: &mut Vec<CeremonyChange>,
+    (old, from): (&ListedKeys<'_>, u64),
+    (new, to): (&ListedKeys<'_>, u64),
+    changes: &mut Vec<CeremonyChange>,
 ) {
     for (key_id, key) in new.iter().filter(|entry| !old.contains(entry)) {
         let scheme = key.map_or("unknown", |key| key.scheme().as_str()).to_owned();
-        found.push(CeremonyChange::KeyAdded { role: role.clone(), key_id: (*key_id).clone(), scheme });
+        changes.push(CeremonyChange::KeyAdded { role: role.clone(), key_id: (*key_id).clone(), scheme });
     }
     for (key_id, _) in old.iter().filter(|entry| !new.contains(entry)) {
-        found.push(CeremonyChange::KeyRemoved { role: role.clone(), key_id: (*key_id).clone() });
+        changes.push(CeremonyChange::KeyRemoved { role: role.clone(), key_id: (*key_id).clone() });
     }
     if from != to {
-        found.push(CeremonyChange::Threshold { role: role.clone(), from, to });
+        changes.push(CeremonyChange::Threshold { role: role.clone(), from, to });
     }
 }
 
-pub(super) fn of_root(old: &Root, new: &Root, found: &mut Vec<CeremonyChange>) {
-    found.push(CeremonyChange::Renewed {
+pub(super) fn diff_root(old: &Root, new: &Root, changes: &mut Vec<CeremonyChange>) {
+    changes.push(CeremonyChange::Renewed {
         role: RoleName::root(),
         version: new.version,
         expired_at: Some(old.expires),
@@ -169,13 +169,13 @@ pub(super) fn of_root(old: &Root, new: &Root, found: &mut Vec<CeremonyChange>) {
     });
     for top in TopRole::ALL {
         let (a, b) = (old.role(top), new.role(top));
-        let before: Listed<'_> = a.keyids.iter().map(|keyid| (keyid, old.keys.get(keyid))).collect();
-        let after: Listed<'_> = b.keyids.iter().map(|keyid| (keyid, new.keys.get(keyid))).collect();
-        keys_and_threshold(&top.name(), (&before, a.threshold), (&after, b.threshold), found);
+        let before: ListedKeys<'_> = a.keyids.iter().map(|keyid| (keyid, old.keys.get(keyid))).collect();
+        let after: ListedKeys<'_> = b.keyids.iter().map(|keyid| (keyid, new.keys.get(keyid))).collect();
+        diff_keys(&top.name(), (&before, a.threshold), (&after, b.threshold), changes);
     }
     let mut other = |differs: bool, what: &str| {
         if differs {
-            found.push(CeremonyChange::Other { role: RoleName::root(), what: what.to_owned() });
+            changes.push(CeremonyChange::Other { role: RoleName::root(), what: what.to_owned() });
         }
     };
     other(old.consistent_snapshot != new.consistent_snapshot, "consistent_snapshot");
@@ -186,16 +186,16 @@ pub(super) fn of_root(old: &Root, new: &Root, found: &mut Vec<CeremonyChange>) {
     };
     other(roles(&old.roles) != roles(&new.roles), "an unknown field of a role");
     let listed = |root: &Root, keyid: &KeyId| TopRole::ALL.iter().any(|top| root.role(*top).keyids.contains(keyid));
-    let idle = |root: &Root| -> Vec<(KeyId, PublicKey)> {
-        let idle = root.keys.iter().filter(|(keyid, _)| !listed(root, keyid));
-        idle.map(|(keyid, key)| (keyid.clone(), key.clone())).collect()
+    let unused = |root: &Root| -> Vec<(KeyId, PublicKey)> {
+        let unused = root.keys.iter().filter(|(keyid, _)| !listed(root, keyid));
+        unused.map(|(keyid, key)| (keyid.clone(), key.clone())).collect()
     };
-    other(idle(old) != idle(new), "a key that no role uses");
+    other(unused(old) != unused(new), "a key that no role uses");
 }
 
-pub(super) fn of_targets(role: &RoleName, old: Option<&Targets>, new: &Targets, found: &mut Vec<CeremonyChange>) {
+pub(super) fn diff_targets(role: &RoleName, old: Option<&Targets>, new: &Targets, changes: &mut Vec<CeremonyChange>) {
     let nothing = Targets::new(1, new.expires);
-    found.push(CeremonyChange::Renewed {
+    changes.push(CeremonyChange::Renewed {
         role: role.clone(),
         version: new.version,
         expired_at: old.map(|old| old.expires),
@@ -204,27 +204,32 @@ pub(super) fn of_targets(role: &RoleName, old: Option<&Targets>, new: &Targets, 
     let old = old.unwrap_or(&nothing);
     for (path, target) in &new.targets {
         match old.targets.get(path) {
-            None => found.push(CeremonyChange::TargetAdded { role: role.clone(), path: path.clone() }),
+            None => changes.push(CeremonyChange::TargetAdded { role: role.clone(), path: path.clone() }),
             Some(before) if before != target => {
-                found.push(CeremonyChange::TargetAltered { role: role.clone(), path: path.clone() });
+                changes.push(CeremonyChange::TargetAltered { role: role.clone(), path: path.clone() });
             }
             Some(_) => {}
         }
     }
-    let gone = old.targets.keys().filter(|path| !new.targets.contains_key(*path));
-    found.extend(gone.map(|path| CeremonyChange::TargetRemoved { role: role.clone(), path: path.clone() }));
-    floors(old, new, found);
+    let removed = old.targets.keys().filter(|path| !new.targets.contains_key(*path));
+    changes.extend(removed.map(|path| CeremonyChange::TargetRemoved { role: role.clone(), path: path.clone() }));
+    diff_floors(old, new, changes);
     if old.admits_guests != new.admits_guests {
-        found.push(CeremonyChange::Guests { role: role.clone(), admitted: new.admits_guests });
+        changes.push(CeremonyChange::Guests { role: role.clone(), admitted: new.admits_guests });
     }
     let empty = Delegations::default();
-    delegations(role, old.delegations.as_ref().unwrap_or(&empty), new.delegations.as_ref().unwrap_or(&empty), found);
+    diff_delegations(
+        role,
+        old.delegations.as_ref().unwrap_or(&empty),
+        new.delegations.as_ref().unwrap_or(&empty),
+        changes,
+    );
     if old.other != new.other {
-        found.push(CeremonyChange::Other { role: role.clone(), what: "an unknown field".to_owned() });
+        changes.push(CeremonyChange::Other { role: role.clone(), what: "an unknown field".to_owned() });
     }
 }
 
-fn floors(old: &Targets, new: &Targets, found: &mut Vec<CeremonyChange>) {
+fn diff_floors(old: &Targets, new: &Targets, changes: &mut Vec<CeremonyChange>) {
     let mut products: Vec<&Product> = old.security_floor.keys().chain(new.security_floor.keys()).collect();
     products.sort();
     products.dedup();
@@ -232,13 +237,13 @@ fn floors(old: &Targets, new: &Targets, found: &mut Vec<CeremonyChange>) {
         let floor = |targets: &Targets| targets.security_floor.get(product).map(Version::to_string);
         let (from, to) = (floor(old), floor(new));
         if from != to {
-            found.push(CeremonyChange::SecurityFloor { product: product.clone(), from, to });
+            changes.push(CeremonyChange::SecurityFloor { product: product.clone(), from, to });
         }
     }
 }
 
-fn delegations(by: &RoleName, old: &Delegations, new: &Delegations, found: &mut Vec<CeremonyChange>) {
-    fn listed<'a>(table: &'a Delegations, role: &'a DelegatedRole) -> Listed<'a> {
+fn diff_delegations(by: &RoleName, old: &Delegations, new: &Delegations, changes: &mut Vec<CeremonyChange>) {
+    fn listed<'a>(table: &'a Delegations, role: &'a DelegatedRole) -> ListedKeys<'a> {
         role.keyids.iter().map(|keyid| (keyid, table.keys.get(keyid))).collect()
     }
     let paths = |role: &DelegatedRole| {
@@ -249,31 +254,31 @@ fn delegations(by: &RoleName, old: &Delegations, new: &Delegations, found: &mut 
         let name = role.name.clone();
         let after = listed(new, role);
         let Some(before) = old.role(&role.name) else {
-            found.push(CeremonyChange::Delegated { role: name.clone(), paths: paths(role) });
-            keys_and_threshold(&name, (&Vec::new(), 1), (&after, role.threshold), found);
+            changes.push(CeremonyChange::Delegated { role: name.clone(), paths: paths(role) });
+            diff_keys(&name, (&Vec::new(), 1), (&after, role.threshold), changes);
             continue;
         };
-        keys_and_threshold(&name, (&listed(old, before), before.threshold), (&after, role.threshold), found);
+        diff_keys(&name, (&listed(old, before), before.threshold), (&after, role.threshold), changes);
         let rest = |role: &DelegatedRole| DelegatedRole { keyids: Vec::new(), threshold: 1, ..role.clone() };
         if rest(before) != rest(role) {
-            found.push(CeremonyChange::DelegationAltered { role: name, paths: paths(role) });
+            changes.push(CeremonyChange::DelegationAltered { role: name, paths: paths(role) });
         }
     }
-    let gone = old.roles.iter().filter(|role| new.role(&role.name).is_none());
-    found.extend(gone.map(|role| CeremonyChange::Undelegated { role: role.name.clone() }));
+    let removed = old.roles.iter().filter(|role| new.role(&role.name).is_none());
+    changes.extend(removed.map(|role| CeremonyChange::Undelegated { role: role.name.clone() }));
     let order = |table: &Delegations, other: &Delegations| -> Vec<RoleName> {
         table.roles.iter().map(|role| role.name.clone()).filter(|name| other.role(name).is_some()).collect()
     };
     let mut other = |differs: bool, what: &str| {
         if differs {
-            found.push(CeremonyChange::Other { role: by.clone(), what: what.to_owned() });
+            changes.push(CeremonyChange::Other { role: by.clone(), what: what.to_owned() });
         }
     };
     other(order(old, new) != order(new, old), "the order of the delegations");
     other(old.other != new.other, "an unknown field of the delegations");
-    let idle = |table: &Delegations| -> Vec<(KeyId, PublicKey)> {
+    let unused = |table: &Delegations| -> Vec<(KeyId, PublicKey)> {
         let listed = |keyid: &KeyId| table.roles.iter().any(|role| role.keyids.contains(keyid));
         table.keys.iter().filter(|(keyid, _)| !listed(keyid)).map(|(k, v)| (k.clone(), v.clone())).collect()
     };
-    other(idle(old) != idle(new), "a key that no delegation uses");
+    other(unused(old) != unused(new), "a key that no delegation uses");
 }

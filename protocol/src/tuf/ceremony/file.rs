@@ -13,7 +13,7 @@ use super::{Ceremony, CeremonyError};
 const KIND: &str = "updraft-ceremony";
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wire {
+struct WireCeremony {
     #[serde(rename = "type")]
     kind: String,
     schema: u64,
@@ -30,7 +30,7 @@ impl Ceremony {
         }
         let malformed = |reason: String| CeremonyError::Malformed(reason);
         let value = canonical::parse(bytes).map_err(|error| malformed(error.to_string()))?;
-        let wire: Wire = serde_json::from_value(value).map_err(|error| malformed(error.to_string()))?;
+        let wire: WireCeremony = serde_json::from_value(value).map_err(|error| malformed(error.to_string()))?;
         if wire.kind != KIND || wire.schema != 1 {
             return Err(malformed("it is of another kind, or of a newer version of updraft".to_owned()));
         }
@@ -50,7 +50,7 @@ impl Ceremony {
     pub fn encode(&self) -> Vec<u8> {
         // Metadata is JSON, and JSON is text: all of it was parsed as such.
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let wire = Wire {
+        let wire = WireCeremony {
             kind: KIND.to_owned(),
             schema: 1,
             roots: self.roots.iter().map(|root| text(root)).collect(),

@@ -6,10 +6,10 @@ use super::super::envelope::Envelope;
 use super::super::error::TufError;
 use super::super::part::RoleName;
 use super::super::role::{Root, Targets, TopRole};
-use super::super::sign::{cosign, seal};
-use super::super::signers::Signers;
+use super::super::sign::{build_envelope, cosign};
+use super::super::signers::RoleSigners;
 use super::super::verified::Verified;
-use super::{Ceremony, CeremonyError, Content, Draft};
+use super::{Ceremony, CeremonyDraft, CeremonyError, DraftContent};
 use crate::digest::Digest;
 use crate::key::{KeyId, SigningKey};
 use crate::limits::MAX_TARGETS_BYTES;
@@ -32,7 +32,7 @@ pub struct Quorum {
 
 /// What a ceremony made.
 #[derive(Debug, Clone)]
-pub struct Finished {
+pub struct FinishedCeremony {
     /// The next root: its version and its exact bytes.
     pub root: Option<(u64, Vec<u8>)>,
     /// The next targets roles, delegators first.
@@ -58,14 +58,14 @@ impl Ceremony {
     }
 
     /// Every key that may sign some draft.
-    pub fn authorised(&self) -> Signers {
+    pub fn authorised(&self) -> RoleSigners {
         let mut keys = BTreeMap::new();
         for draft in &self.drafts {
             for (_, _, signers) in self.signers(draft).unwrap_or_default() {
                 keys.extend(signers.keys);
             }
         }
-        Signers { threshold: 1, keys: keys.into_iter().collect() }
+        RoleSigners { threshold: 1, keys: keys.into_iter().collect() }
     }
 
     /// Signs every draft that `keys` may sign. Signing again changes nothing. Returns which signatures
@@ -75,19 +75,19 @@ impl Ceremony {
         let mut drafts = Vec::new();
         for draft in &self.drafts {
             let authorised = self.signers(draft)?;
-            let fitting: Vec<&SigningKey> = keys
+            let usable: Vec<&SigningKey> = keys
                 .iter()
                 .filter(|key| authorised.iter().any(|(_, _, signers)| signers.lists(&key.public().id())))
                 .copied()
                 .collect();
             let known = |keyid: &KeyId| draft.envelope.signatures().iter().any(|s| s.keyid == *keyid);
-            let new = fitting.iter().map(|key| key.public().id()).filter(|keyid| !known(keyid));
+            let new = usable.iter().map(|key| key.public().id()).filter(|keyid| !known(keyid));
             added.extend(new.map(|keyid| (draft.role.clone(), keyid)));
             let bytes = match &draft.content {
-                Content::Root(_) => cosign::<Root>(&draft.role, &draft.bytes(), &fitting),
-                Content::Targets(_) => cosign::<Targets>(&draft.role, &draft.bytes(), &fitting),
+                DraftContent::Root(_) => cosign::<Root>(&draft.role, &draft.bytes(), &usable),
+                DraftContent::Targets(_) => cosign::<Targets>(&draft.role, &draft.bytes(), &usable),
             };
-            drafts.push(Draft::parse(draft.role.clone(), &bytes.map_err(CeremonyError::Verify)?)?);
+            drafts.push(CeremonyDraft::parse(draft.role.clone(), &bytes.map_err(CeremonyError::Verify)?)?);
         }
         self.drafts = drafts;
         Ok(added)
@@ -108,23 +108,23 @@ impl Ceremony {
                     signatures.push(signature.clone());
                 }
             }
-            let bytes = seal(mine.envelope.message(), signatures, &[]);
-            *mine = Draft::parse(mine.role.clone(), &bytes)?;
+            let bytes = build_envelope(mine.envelope.message(), signatures, &[]);
+            *mine = CeremonyDraft::parse(mine.role.clone(), &bytes)?;
         }
         Ok(())
     }
 
     /// The signed metadata, verified by the same checks that every node makes.
-    pub fn finish(&self) -> Result<Finished, CeremonyError> {
+    pub fn finish(&self) -> Result<FinishedCeremony, CeremonyError> {
         if let Some(quorum) = self.quorums().into_iter().find(|quorum| !quorum.reached) {
             return Err(CeremonyError::Incomplete(Box::new(quorum)));
         }
         let mut chain = self.chain.clone();
-        let mut finished = Finished { root: None, roles: Vec::new() };
+        let mut finished = FinishedCeremony { root: None, roles: Vec::new() };
         let mut top = self.bases.get(&RoleName::targets()).cloned();
         for draft in &self.drafts {
             let bytes = draft.bytes();
-            if let Content::Root(root) = &draft.content {
+            if let DraftContent::Root(root) = &draft.content {
                 chain.update_root(&bytes).map_err(CeremonyError::Verify)?;
                 finished.root = Some((root.version, bytes));
                 continue;

@@ -4,7 +4,7 @@ use semver::Version;
 use super::*;
 use crate::key::PublicKey;
 use crate::tuf::fixture::{key, later, now, public, role};
-use crate::tuf::{DelegatedRole, Delegations, Expiry, FileMeta, Snapshot, TargetInfo, Timestamp};
+use crate::tuf::{DelegatedRole, Delegations, ExpiryCheck, FileMeta, Snapshot, TargetInfo, Timestamp};
 
 const ROOT: [u8; 3] = [1, 2, 3];
 const TIMESTAMP: u8 = 10;
@@ -26,10 +26,10 @@ fn first_root() -> Root {
 }
 
 /// A repository with a 2-of-3 root, a product and its channels.
-fn repository() -> (Vec<Vec<u8>>, Trusted) {
+fn repository() -> (Vec<Vec<u8>>, TrustedMetadata) {
     let root = sign_role(&first_root(), &[&key(1), &key(2)]);
     let id = repository_id(&root).expect("a first root");
-    let mut trusted = Trusted::from_first_root(&root, &id).expect("its own");
+    let mut trusted = TrustedMetadata::from_first_root(&root, &id).expect("its own");
     let delegations = Delegations::default()
         .with_role(DelegatedRole::new(role("channels"), &["channels/*/*"]).terminating(), 1, &publics(&[CHANNELS]))
         .with_role(DelegatedRole::new(role("releases-app"), &["releases/app/*/*/*"]), 1, &publics(&[RELEASES]));
@@ -47,7 +47,7 @@ fn repository() -> (Vec<Vec<u8>>, Trusted) {
     }
     let snapshot = sign_role(&snapshot, &[&key(SNAPSHOT)]);
     let timestamp = sign_role(&Timestamp::new(1, later(), FileMeta::of(1, &snapshot)), &[&key(TIMESTAMP)]);
-    let enforce = Expiry::Enforce(now());
+    let enforce = ExpiryCheck::Enforce(now());
     let _ = trusted.update_timestamp(&timestamp, enforce).expect("fresh");
     let _ = trusted.update_snapshot(&snapshot, enforce).expect("fresh");
     for (name, bytes) in &files {
@@ -60,27 +60,27 @@ fn is_online(role: &RoleName) -> bool {
     role.as_str() == "channels"
 }
 
-fn ceremony(edits: Edits) -> Result<Ceremony, CeremonyError> {
+fn ceremony(edits: CeremonyEdits) -> Result<Ceremony, CeremonyError> {
     let (roots, trusted) = repository();
     Ceremony::new(&trusted, roots, edits, later(), &is_online)
 }
 
-fn root_edit(change: impl FnOnce(Root) -> Root) -> Edits {
-    Edits { root: Some(change(first_root())), ..Edits::default() }
+fn root_edit(change: impl FnOnce(Root) -> Root) -> CeremonyEdits {
+    CeremonyEdits { root: Some(change(first_root())), ..CeremonyEdits::default() }
 }
 
 fn new_timestamp_key() -> Ceremony {
     ceremony(root_edit(|root| root.with_role(TopRole::Timestamp, 1, &publics(&[20])))).expect("a draft")
 }
 
-fn targets_edit(change: impl FnOnce(&mut Targets)) -> Edits {
+fn targets_edit(change: impl FnOnce(&mut Targets)) -> CeremonyEdits {
     let (_, trusted) = repository();
     let mut targets = Targets::clone(trusted.role(&RoleName::targets()).expect("loaded"));
     change(&mut targets);
-    Edits { roles: BTreeMap::from([(RoleName::targets(), targets)]), ..Edits::default() }
+    CeremonyEdits { roles: BTreeMap::from([(RoleName::targets(), targets)]), ..CeremonyEdits::default() }
 }
 
-fn words(ceremony: &Ceremony) -> String {
+fn changes_text(ceremony: &Ceremony) -> String {
     ceremony.changes().iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
@@ -152,8 +152,8 @@ fn what_the_seed_signs_by_itself_is_not_drafted() {
 }
 
 #[test]
-fn every_change_is_told() {
-    let text = words(&new_timestamp_key());
+fn every_change_is_reported() {
+    let text = changes_text(&new_timestamp_key());
     assert!(text.contains("root becomes version 2"), "{text}");
     assert!(text.contains(&format!("timestamp: the ed25519 key {} may sign", public(20).id())), "{text}");
     assert!(text.contains(&format!("timestamp: the key {} may no longer sign", public(TIMESTAMP).id())), "{text}");
@@ -165,7 +165,7 @@ fn every_change_is_told() {
         targets.other.insert("surprise".to_owned(), true.into());
         targets.admits_guests = true;
     });
-    let text = words(&ceremony(edit).expect("a draft"));
+    let text = changes_text(&ceremony(edit).expect("a draft"));
     for part in [
         "app: the lowest version",
         "1.2.0 instead of none",
@@ -180,7 +180,7 @@ fn every_change_is_told() {
         root.keys.insert("idle".parse().expect("an id"), public(60));
         root
     });
-    let text = words(&ceremony(edit).expect("a draft"));
+    let text = changes_text(&ceremony(edit).expect("a draft"));
     assert!(text.contains("consistent_snapshot") && text.contains("a key that no role uses"), "{text}");
 }
 
@@ -188,7 +188,7 @@ fn every_change_is_told() {
 fn a_change_that_locks_everybody_out_is_refused() {
     let edit = root_edit(|root| root.with_role(TopRole::Timestamp, 2, &publics(&[20])));
     assert!(matches!(ceremony(edit), Err(CeremonyError::LockedOut { threshold: 2, usable: 1, .. })));
-    assert_eq!(ceremony(Edits::default()).expect_err("nothing"), CeremonyError::Nothing);
+    assert_eq!(ceremony(CeremonyEdits::default()).expect_err("nothing"), CeremonyError::Nothing);
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn one_ceremony_has_one_encoding() {
 #[test]
 fn a_draft_outlives_changes_that_do_not_concern_it() {
     let (roots, trusted) = repository();
-    let renewal = |trusted: &Trusted, edits: Edits| {
+    let renewal = |trusted: &TrustedMetadata, edits: CeremonyEdits| {
         Ceremony::new(trusted, roots.clone(), edits, later(), &is_online).expect("a draft")
     };
     let targets = renewal(&trusted, targets_edit(|_| ()));
@@ -259,11 +259,11 @@ fn a_ceremony_names_its_repository() {
     let (_, trusted) = repository();
     assert_eq!(new_timestamp_key().repository(), trusted.repository());
     assert_eq!(new_timestamp_key().outdated(&trusted), None);
-    assert!(!new_timestamp_key().is_in_force(&trusted));
+    assert!(!new_timestamp_key().is_applied(&trusted));
     let (mut later, mut draft) = (trusted.clone(), new_timestamp_key());
     draft.sign(&[&key(1), &key(2)]).expect("signed");
     later.update_root(&draft.finish().expect("whole").root.expect("a root").1).expect("the successor");
-    assert!(draft.is_in_force(&later));
+    assert!(draft.is_applied(&later));
     assert_eq!(draft.outdated(&later), Some(RoleName::root()));
 }
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::tuf::fixture::{ARTIFACT, CHANNEL, POLICY, RELEASES, Repository, enforce, later, now, public, role};
+use crate::tuf::fixture::{ARTIFACT, CHANNEL, FixtureRepository, POLICY, RELEASES, enforce, later, now, public, role};
 use crate::tuf::{DelegatedRole, Delegations, FileMeta};
 
 fn any(name: &str) -> DelegatedRole {
@@ -7,32 +7,32 @@ fn any(name: &str) -> DelegatedRole {
 }
 
 /// A repository whose top-level role delegates to nobody yet.
-fn bare() -> Repository {
-    let mut repository = Repository::new();
+fn bare() -> FixtureRepository {
+    let mut repository = FixtureRepository::new();
     repository.targets("targets").delegations = None;
     repository.roles.retain(|name, _| *name == RoleName::targets());
     repository
 }
 
-fn found(trusted: &Trusted, path: &str) -> Option<RoleName> {
+fn found(trusted: &TrustedMetadata, path: &str) -> Option<RoleName> {
     match trusted.resolve(path) {
-        Resolution::Found { role, .. } => Some(role),
-        Resolution::Needs(_) | Resolution::NotFound => None,
+        TargetResolution::Found { role, .. } => Some(role),
+        TargetResolution::Needs(_) | TargetResolution::NotFound => None,
     }
 }
 
 #[test]
 fn a_path_leads_to_the_role_that_it_is_delegated_to() {
-    let trusted = Repository::new().trusted();
+    let trusted = FixtureRepository::new().trusted();
     assert_eq!(found(&trusted, ARTIFACT), Some(role("releases-editor")));
-    let Resolution::Found { target, .. } = trusted.resolve(CHANNEL) else { panic!("the channel is a target") };
+    let TargetResolution::Found { target, .. } = trusted.resolve(CHANNEL) else { panic!("the channel is a target") };
     assert!(target.matches(POLICY));
-    assert_eq!(trusted.resolve("releases/editor/9.9.9/any/editor.zip"), Resolution::NotFound);
+    assert_eq!(trusted.resolve("releases/editor/9.9.9/any/editor.zip"), TargetResolution::NotFound);
 }
 
 #[test]
-fn a_role_has_no_say_outside_its_delegation() {
-    let mut repository = Repository::new();
+fn a_role_is_not_trusted_outside_its_delegation() {
+    let mut repository = FixtureRepository::new();
     for outside in
         ["releases/viewer/1.0.0/any/viewer.zip", "channels/editor/beta.json", "releases/editor/1.0.0/any/a/b"]
     {
@@ -48,10 +48,10 @@ fn a_role_has_no_say_outside_its_delegation() {
 
 #[test]
 fn the_online_role_cannot_introduce_a_release() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let evil = "releases/editor/6.6.6/any/editor.zip";
     repository.targets("channels").targets.insert(evil.to_owned(), TargetInfo::of(b"evil"));
-    assert_eq!(repository.trusted().resolve(evil), Resolution::NotFound);
+    assert_eq!(repository.trusted().resolve(evil), TargetResolution::NotFound);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn the_first_delegation_in_preorder_wins() {
 }
 
 #[test]
-fn a_role_that_speaks_itself_comes_before_those_it_delegates_to() {
+fn a_roles_own_targets_come_before_its_delegations() {
     let mut repository = bare();
     repository.delegate("targets", any("a"), 20, Some("x"));
     repository.delegate("a", any("b"), 21, Some("x"));
@@ -94,7 +94,7 @@ fn a_terminating_delegation_below_also_ends_the_search_above() {
 }
 
 #[test]
-fn roles_are_asked_for_one_at_a_time_and_only_where_they_may_speak() {
+fn roles_are_requested_one_at_a_time_and_only_for_their_paths() {
     let mut repository = bare();
     repository.delegate("targets", DelegatedRole::new(role("a"), &["a*"]), 20, None);
     repository.delegate("targets", any("b"), 21, Some("x"));
@@ -103,7 +103,7 @@ fn roles_are_asked_for_one_at_a_time_and_only_where_they_may_speak() {
     let _ = trusted.update_timestamp(&files.timestamp, enforce()).expect("a good timestamp");
     let _ = trusted.update_snapshot(&files.snapshot, enforce()).expect("a good snapshot");
     for expected in ["targets", "b"] {
-        let Resolution::Needs(request) = trusted.resolve("x") else { panic!("{expected} is not loaded") };
+        let TargetResolution::Needs(request) = trusted.resolve("x") else { panic!("{expected} is not loaded") };
         assert_eq!(request.role, role(expected));
         let _ = trusted.update_targets(&request.role, &files.roles[&request.role], enforce()).expect("a good role");
     }
@@ -140,11 +140,11 @@ fn a_delegated_role_that_the_snapshot_does_not_list_ends_the_search() {
     repository.roles.remove(&role("a"));
     let trusted = repository.trusted();
     assert!(trusted.missing_roles().is_empty());
-    assert_eq!(trusted.resolve("x"), Resolution::NotFound);
+    assert_eq!(trusted.resolve("x"), TargetResolution::NotFound);
 }
 
 #[test]
-fn one_delegators_word_does_not_vouch_for_another() {
+fn a_role_is_verified_separately_for_each_delegator() {
     // Both delegate to "shared", each naming other keys. Its file is signed as b asks, so it may speak
     // about b's paths; about a's it may not.
     let mut repository = bare();
@@ -159,7 +159,7 @@ fn one_delegators_word_does_not_vouch_for_another() {
 }
 
 #[test]
-fn a_role_that_both_delegators_vouch_for_speaks_for_both() {
+fn a_role_that_both_delegators_authorise_is_trusted_for_both() {
     let mut repository = bare();
     repository.delegate("targets", DelegatedRole::new(role("a"), &["a*"]), 20, None);
     repository.delegate("targets", DelegatedRole::new(role("b"), &["b*"]), 21, None);
@@ -204,14 +204,14 @@ fn hash_prefixes_share_out_paths() {
 
 #[test]
 fn nothing_is_found_without_a_snapshot_or_by_an_endless_path() {
-    let repository = Repository::new();
-    assert_eq!(repository.trusted_root().resolve(ARTIFACT), Resolution::NotFound);
-    assert_eq!(repository.trusted().resolve(&"x".repeat(MAX_TARGET_PATH_BYTES + 1)), Resolution::NotFound);
+    let repository = FixtureRepository::new();
+    assert_eq!(repository.trusted_root().resolve(ARTIFACT), TargetResolution::NotFound);
+    assert_eq!(repository.trusted().resolve(&"x".repeat(MAX_TARGET_PATH_BYTES + 1)), TargetResolution::NotFound);
 }
 
 #[test]
 fn freshness_ends_with_the_first_top_level_role() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.timestamp.expires = now().plus_days(3);
     let trusted = repository.trusted();
     assert_eq!(trusted.freshness(now()), Freshness::Fresh { until: now().plus_days(3) });
@@ -221,7 +221,7 @@ fn freshness_ends_with_the_first_top_level_role() {
 
 #[test]
 fn a_withheld_snapshot_is_not_fresh() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let mut trusted = repository.trusted();
     repository.bump_snapshot();
     let _ = trusted.update_timestamp(&repository.files().timestamp, enforce()).expect("a good timestamp");
@@ -231,7 +231,7 @@ fn a_withheld_snapshot_is_not_fresh() {
 
 #[test]
 fn an_expired_delegate_stops_its_own_product_alone() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.targets("releases-editor").expires = now().plus_days(1);
     let trusted = repository.trusted();
     let then = now().plus_days(2);
@@ -256,7 +256,7 @@ fn a_role_lives_as_long_as_the_longest_chain_to_it() {
 }
 
 #[test]
-fn a_request_never_asks_for_more_than_the_limit() {
+fn a_request_never_exceeds_the_limit() {
     let huge = FileMeta { length: Some(u64::MAX), ..FileMeta::of(1, b"") };
     assert_eq!(RoleRequest::new(role("targets"), &huge, MAX_TARGETS_BYTES).max_length, MAX_TARGETS_BYTES);
     let small = FileMeta { length: Some(5), ..FileMeta::of(1, b"") };

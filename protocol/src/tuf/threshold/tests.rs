@@ -3,12 +3,12 @@ use serde_json::{Value, json};
 use super::*;
 use crate::canonical;
 use crate::limits::{MAX_SIGNATURES, MAX_TIMESTAMP_BYTES};
-use crate::tuf::fixture::{Repository, key, public, role, sign};
+use crate::tuf::fixture::{FixtureRepository, key, public, role, sign};
 use crate::tuf::{TopRole, cosign};
 
 mod schemes;
 
-fn keys(seeds: &[u8]) -> Keys {
+fn keys(seeds: &[u8]) -> KeyTable {
     seeds.iter().map(|seed| (public(*seed).id(), public(*seed))).collect()
 }
 
@@ -18,7 +18,7 @@ fn ids(seeds: &[u8]) -> Vec<KeyId> {
 
 /// A timestamp signed by `seeds`, with its JSON changed afterwards.
 fn envelope(seeds: &[u8], edit: impl FnOnce(&mut Value)) -> Result<Envelope, TufError> {
-    let mut value = canonical::parse(&sign(&Repository::new().timestamp, seeds)).expect("JSON");
+    let mut value = canonical::parse(&sign(&FixtureRepository::new().timestamp, seeds)).expect("JSON");
     edit(&mut value);
     Envelope::parse(&role("timestamp"), &canonical::encode(&value), MAX_TIMESTAMP_BYTES)
 }
@@ -27,8 +27,8 @@ fn signed(seeds: &[u8]) -> Envelope {
     envelope(seeds, |_| ()).expect("an envelope")
 }
 
-fn outcome(envelope: &Envelope, keys: &Keys, keyids: &[KeyId], threshold: u64) -> Result<(), usize> {
-    match check(envelope, &Authority { keys, keyids, threshold }) {
+fn outcome(envelope: &Envelope, keys: &KeyTable, keyids: &[KeyId], threshold: u64) -> Result<(), usize> {
+    match check(envelope, &RoleAuthority { keys, keyids, threshold }) {
         Ok(()) => Ok(()),
         Err(TufError::Signatures { valid, .. }) => Err(valid),
         Err(other) => unreachable!("only signatures are counted, not {other}"),
@@ -142,9 +142,9 @@ fn an_unknown_field_of_the_signed_part_is_covered_by_the_signature() {
 }
 
 #[test]
-fn an_exact_envelope_has_no_signature_to_spare() {
+fn an_exact_envelope_has_no_surplus_signature() {
     let (table, members) = (keys(&[1, 2, 3]), ids(&[1, 2, 3]));
-    let authority = Authority { keys: &table, keyids: &members, threshold: 2 };
+    let authority = RoleAuthority { keys: &table, keyids: &members, threshold: 2 };
     assert_eq!(check_exact(&signed(&[1, 3]), &authority), Ok(()));
     assert!(check_exact(&signed(&[1, 2, 3]), &authority).is_err());
     assert!(check_exact(&signed(&[1, 9]), &authority).is_err());
@@ -154,7 +154,7 @@ fn an_exact_envelope_has_no_signature_to_spare() {
 #[test]
 fn surplus_and_unknown_signatures_are_trimmed_to_the_exact_form() {
     let (table, members) = (keys(&[1, 2, 3]), ids(&[1, 2, 3]));
-    let authority = Authority { keys: &table, keyids: &members, threshold: 2 };
+    let authority = RoleAuthority { keys: &table, keyids: &members, threshold: 2 };
     let bytes = exact_form(&signed(&[9, 3, 2, 1]), &authority).expect("enough signatures");
     let trimmed = Envelope::parse(&role("timestamp"), &bytes, MAX_TIMESTAMP_BYTES).expect("an envelope");
     assert!(trimmed.is_canonical() && check_exact(&trimmed, &authority).is_ok());
@@ -163,16 +163,16 @@ fn surplus_and_unknown_signatures_are_trimmed_to_the_exact_form() {
 
 #[test]
 fn the_holders_of_two_keys_can_sign_one_after_the_other() {
-    let first = sign(&Repository::new().root, &[1]);
+    let first = sign(&FixtureRepository::new().root, &[1]);
     let both = cosign::<crate::tuf::Root>(&role("root"), &first, &[&key(2)]).expect("an envelope");
-    assert_eq!(both, sign(&Repository::new().root, &[2, 1]));
+    assert_eq!(both, sign(&FixtureRepository::new().root, &[2, 1]));
 }
 
 #[test]
 fn adding_a_key_keeps_a_role_and_removing_one_does_not() {
     let root = |seeds: &[u8]| {
         let keys: Vec<_> = seeds.iter().map(|seed| public(*seed)).collect();
-        Repository::new().root.with_role(TopRole::Timestamp, 1, &keys)
+        FixtureRepository::new().root.with_role(TopRole::Timestamp, 1, &keys)
     };
     let kept = |old: &[u8], new: &[u8]| {
         root(old).authority(TopRole::Timestamp).is_kept_by(&root(new).authority(TopRole::Timestamp))

@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 use super::*;
 use crate::canonical;
 use crate::tuf::fixture::{
-    CHANNELS, Files, RELEASES, ROOT, Repository, SNAPSHOT, TARGETS, TIMESTAMP, enforce, key, later, now, public, role,
-    sign,
+    CHANNELS, FixtureFiles, FixtureRepository, RELEASES, ROOT, SNAPSHOT, TARGETS, TIMESTAMP, enforce, key, later, now,
+    public, role, sign,
 };
-use crate::tuf::{DelegatedRole, Delegations, FileMeta, Freshness, Hashes, Resolution, TargetInfo, sign_role};
+use crate::tuf::{DelegatedRole, Delegations, FileMeta, Freshness, Hashes, TargetInfo, TargetResolution, sign_role};
 
 mod mutated;
 mod root;
@@ -30,10 +30,10 @@ fn resign(bytes: &[u8], seed: u8, edit: impl FnOnce(&mut Value)) -> Vec<u8> {
     sign_value(&value["signed"], seed)
 }
 
-fn loaded_snapshot(repository: &Repository) -> (Trusted, Files) {
+fn loaded_snapshot(repository: &FixtureRepository) -> (TrustedMetadata, FixtureFiles) {
     let files = repository.files();
     let mut trusted = repository.trusted_root();
-    assert_eq!(trusted.update_timestamp(&files.timestamp, enforce()), Ok(Change::New));
-    assert_eq!(trusted.update_snapshot(&files.snapshot, enforce()), Ok(Change::New));
+    assert_eq!(trusted.update_timestamp(&files.timestamp, enforce()), Ok(MetadataChange::New));
+    assert_eq!(trusted.update_snapshot(&files.snapshot, enforce()), Ok(MetadataChange::New));
     (trusted, files)
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use tauri::test::{mock_builder, mock_context, noop_assets};
-use tauri_plugin_updater::{Builder, UpdaterExt};
+use tauri_plugin_updater::{ResponseBuilder, UpdaterExt};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -18,7 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "dangerousInsecureTransportProtocol": true,
     });
     context.config_mut().plugins.0.insert("updater".to_owned(), updater);
-    let app = mock_builder().plugin(Builder::new().build()).build(context)?;
+    let app = mock_builder().plugin(ResponseBuilder::new().build()).build(context)?;
     tauri::async_runtime::block_on(async {
         match app.updater()?.check().await? {
             Some(update) => {

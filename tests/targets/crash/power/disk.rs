@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use rand::{Rng, RngExt as _};
-use updraft_tests::crash::Recorded;
+use updraft_tests::crash::CrashStep;
 
 /// What a path leads to after the loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Left {
+pub(super) enum SurvivingEntry {
     Directory,
     /// A file, with its bytes.
     File(Vec<u8>),
@@ -20,10 +20,10 @@ pub(super) enum Left {
     Link(PathBuf),
 }
 
-type Id = usize;
+type InodeId = usize;
 
 #[derive(Debug, Clone)]
-enum Content {
+enum InodeContent {
     Directory,
     File { bytes: Vec<u8>, synced: Option<Vec<u8>> },
     Link(PathBuf),
@@ -31,57 +31,57 @@ enum Content {
 
 /// A change of entries that may still be lost.
 #[derive(Debug, Clone)]
-struct Change {
+struct PendingChange {
     /// Directories, names in them, and what the name leads to from now on.
-    entries: Vec<(Id, PathBuf, Option<Id>)>,
+    entries: Vec<(InodeId, PathBuf, Option<InodeId>)>,
 }
 
 /// The disk: what its cache holds, and what would be there without.
 #[derive(Debug, Clone)]
-pub(super) struct Disk {
+pub(super) struct PowerLossDisk {
     root: PathBuf,
-    nodes: Vec<Content>,
+    nodes: Vec<InodeContent>,
     /// Entries as programs see them.
-    seen: BTreeMap<(Id, PathBuf), Id>,
+    seen: BTreeMap<(InodeId, PathBuf), InodeId>,
     /// Entries that are durable.
-    durable: BTreeMap<(Id, PathBuf), Id>,
+    durable: BTreeMap<(InodeId, PathBuf), InodeId>,
     /// Changes that are not, in their order.
-    pending: Vec<Change>,
+    pending: Vec<PendingChange>,
 }
 
-const ROOT: Id = 0;
+const ROOT: InodeId = 0;
 
-impl Disk {
+impl PowerLossDisk {
     /// A disk mounted at `root` that holds `tree` (relative to it), all of it durable.
-    pub(super) fn holding(root: &Path, tree: &BTreeMap<PathBuf, Left>) -> Self {
+    pub(super) fn holding(root: &Path, tree: &BTreeMap<PathBuf, SurvivingEntry>) -> Self {
         let mut disk = Self {
             root: root.to_owned(),
-            nodes: vec![Content::Directory],
+            nodes: vec![InodeContent::Directory],
             seen: BTreeMap::new(),
             durable: BTreeMap::new(),
             pending: Vec::new(),
         };
         for (path, left) in tree {
             let content = match left {
-                Left::Directory => Content::Directory,
-                Left::File(bytes) => Content::File { bytes: bytes.clone(), synced: Some(bytes.clone()) },
-                Left::Link(target) => Content::Link(target.clone()),
+                SurvivingEntry::Directory => InodeContent::Directory,
+                SurvivingEntry::File(bytes) => InodeContent::File { bytes: bytes.clone(), synced: Some(bytes.clone()) },
+                SurvivingEntry::Link(target) => InodeContent::Link(target.clone()),
             };
-            if let Some(place) = disk.place(&root.join(path)) {
+            if let Some(location) = disk.locate(&root.join(path)) {
                 let id = disk.add(content);
-                disk.seen.insert(place, id);
+                disk.seen.insert(location, id);
             }
         }
         disk.durable.clone_from(&disk.seen);
         disk
     }
 
-    fn add(&mut self, content: Content) -> Id {
+    fn add(&mut self, content: InodeContent) -> InodeId {
         self.nodes.push(content);
         self.nodes.len() - 1
     }
 
-    fn find(&self, path: &Path) -> Option<Id> {
+    fn find(&self, path: &Path) -> Option<InodeId> {
         let relative = path.strip_prefix(&self.root).ok()?;
         relative.components().try_fold(ROOT, |at, part| match part {
             Component::Normal(name) => self.seen.get(&(at, name.into())).copied(),
@@ -90,36 +90,36 @@ impl Disk {
     }
 
     /// The directory that `path` lies in, and its name there. `None` outside the disk.
-    fn place(&self, path: &Path) -> Option<(Id, PathBuf)> {
+    fn locate(&self, path: &Path) -> Option<(InodeId, PathBuf)> {
         Some((self.find(path.parent()?)?, path.file_name()?.into()))
     }
 
-    fn change(&mut self, entries: Vec<(Id, PathBuf, Option<Id>)>) {
+    fn change(&mut self, entries: Vec<(InodeId, PathBuf, Option<InodeId>)>) {
         for (directory, name, leads_to) in &entries {
             set(&mut self.seen, (*directory, name.clone()), *leads_to);
         }
-        self.pending.push(Change { entries });
+        self.pending.push(PendingChange { entries });
     }
 
-    fn link(&mut self, path: &Path, id: Id) {
-        if let Some((directory, name)) = self.place(path) {
+    fn link(&mut self, path: &Path, id: InodeId) {
+        if let Some((directory, name)) = self.locate(path) {
             self.change(vec![(directory, name, Some(id))]);
         }
     }
 
     /// Takes one recorded step. Steps outside the disk change nothing.
-    pub(super) fn take(&mut self, step: &Recorded) {
+    pub(super) fn apply(&mut self, step: &CrashStep) {
         match step.step.as_str() {
             "make_dir" => {
-                let id = self.add(Content::Directory);
+                let id = self.add(InodeContent::Directory);
                 self.link(&step.path, id);
             }
             "create_file" => {
-                let id = self.add(Content::File { bytes: Vec::new(), synced: None });
+                let id = self.add(InodeContent::File { bytes: Vec::new(), synced: None });
                 self.link(&step.path, id);
             }
             "symlink" => {
-                let id = self.add(Content::Link(step.to.clone()));
+                let id = self.add(InodeContent::Link(step.to.clone()));
                 self.link(&step.path, id);
             }
             "hard_link" => {
@@ -130,13 +130,13 @@ impl Disk {
             "append" => self.append(step),
             "rename" => {
                 if let (Some(id), Some(from), Some(to)) =
-                    (self.find(&step.path), self.place(&step.path), self.place(&step.to))
+                    (self.find(&step.path), self.locate(&step.path), self.locate(&step.to))
                 {
                     self.change(vec![(from.0, from.1, None), (to.0, to.1, Some(id))]);
                 }
             }
             "remove_file" => {
-                if let Some((directory, name)) = self.place(&step.path) {
+                if let Some((directory, name)) = self.locate(&step.path) {
                     self.change(vec![(directory, name, None)]);
                 }
             }
@@ -163,17 +163,17 @@ impl Disk {
         }
     }
 
-    fn append(&mut self, step: &Recorded) {
+    fn append(&mut self, step: &CrashStep) {
         let more = data_encoding::HEXLOWER.decode(step.bytes.as_bytes()).unwrap_or_default();
         if let Some(id) = self.find(&step.path)
-            && let Content::File { bytes, .. } = &mut self.nodes[id]
+            && let InodeContent::File { bytes, .. } = &mut self.nodes[id]
         {
             bytes.extend_from_slice(&more);
         }
     }
 
     /// A directory and all that it leads to.
-    fn below(&self, id: Id) -> Vec<Id> {
+    fn below(&self, id: InodeId) -> Vec<InodeId> {
         let mut found = vec![id];
         let mut at = 0;
         while at < found.len() {
@@ -189,7 +189,7 @@ impl Disk {
     /// Every entry goes by itself, in an order that nobody promised.
     fn remove_tree(&mut self, path: &Path) {
         let Some(id) = self.find(path) else { return };
-        let inside: Vec<(Id, PathBuf)> = self
+        let inside: Vec<(InodeId, PathBuf)> = self
             .below(id)
             .into_iter()
             .flat_map(|directory| self.seen.range((directory, PathBuf::new())..(directory + 1, PathBuf::new())))
@@ -198,20 +198,20 @@ impl Disk {
         for (directory, name) in inside {
             self.change(vec![(directory, name, None)]);
         }
-        if let Some((directory, name)) = self.place(path) {
+        if let Some((directory, name)) = self.locate(path) {
             self.change(vec![(directory, name, None)]);
         }
     }
 
-    fn sync_bytes(&mut self, id: Id) {
-        if let Content::File { bytes, synced } = &mut self.nodes[id] {
+    fn sync_bytes(&mut self, id: InodeId) {
+        if let InodeContent::File { bytes, synced } = &mut self.nodes[id] {
             *synced = Some(bytes.clone());
         }
     }
 
     /// A rename out of or into the directory is durable as a whole.
-    fn sync_entries(&mut self, directory: Id) {
-        let touches = |change: &Change| change.entries.iter().any(|(at, _, _)| *at == directory);
+    fn sync_entries(&mut self, directory: InodeId) {
+        let touches = |change: &PendingChange| change.entries.iter().any(|(at, _, _)| *at == directory);
         for change in self.pending.extract_if(.., |change| touches(change)) {
             for (at, name, leads_to) in change.entries {
                 set(&mut self.durable, (at, name), leads_to);
@@ -220,16 +220,16 @@ impl Disk {
     }
 
     /// What programs see while there is power.
-    pub(super) fn as_seen(&self) -> BTreeMap<PathBuf, Left> {
+    pub(super) fn as_seen(&self) -> BTreeMap<PathBuf, SurvivingEntry> {
         self.list(&self.seen, &mut |content| match content {
-            Content::Directory => Left::Directory,
-            Content::File { bytes, .. } => Left::File(bytes.clone()),
-            Content::Link(target) => Left::Link(target.clone()),
+            InodeContent::Directory => SurvivingEntry::Directory,
+            InodeContent::File { bytes, .. } => SurvivingEntry::File(bytes.clone()),
+            InodeContent::Link(target) => SurvivingEntry::Link(target.clone()),
         })
     }
 
     /// What is left when the power goes now: of what was not synced, what `rng` keeps.
-    pub(super) fn after_power_loss(&self, rng: &mut impl Rng) -> BTreeMap<PathBuf, Left> {
+    pub(super) fn after_power_loss(&self, rng: &mut impl Rng) -> BTreeMap<PathBuf, SurvivingEntry> {
         // Now and then all of it is lost, or all of it kept: the ends are worth more looks.
         let odds = [0.0, 0.5, 0.9, 0.1, 1.0][rng.random_range(0..5)];
         let mut entries = self.durable.clone();
@@ -241,25 +241,29 @@ impl Disk {
             }
         }
         self.list(&entries, &mut |content| match content {
-            Content::Directory => Left::Directory,
-            Content::Link(target) => Left::Link(target.clone()),
-            Content::File { bytes, synced: Some(synced) } if bytes == synced => Left::File(bytes.clone()),
-            Content::File { bytes, synced } => Left::File(torn(bytes, synced.as_deref().unwrap_or_default(), rng)),
+            InodeContent::Directory => SurvivingEntry::Directory,
+            InodeContent::Link(target) => SurvivingEntry::Link(target.clone()),
+            InodeContent::File { bytes, synced: Some(synced) } if bytes == synced => {
+                SurvivingEntry::File(bytes.clone())
+            }
+            InodeContent::File { bytes, synced } => {
+                SurvivingEntry::File(torn(bytes, synced.as_deref().unwrap_or_default(), rng))
+            }
         })
     }
 
     fn list(
         &self,
-        entries: &BTreeMap<(Id, PathBuf), Id>,
-        show: &mut dyn FnMut(&Content) -> Left,
-    ) -> BTreeMap<PathBuf, Left> {
+        entries: &BTreeMap<(InodeId, PathBuf), InodeId>,
+        show: &mut dyn FnMut(&InodeContent) -> SurvivingEntry,
+    ) -> BTreeMap<PathBuf, SurvivingEntry> {
         let mut listed = BTreeMap::new();
         let mut open = vec![(ROOT, PathBuf::new())];
         while let Some((directory, path)) = open.pop() {
             for ((_, name), id) in entries.range((directory, PathBuf::new())..(directory + 1, PathBuf::new())) {
                 let path = path.join(name);
                 let content = &self.nodes[*id];
-                if matches!(content, Content::Directory) {
+                if matches!(content, InodeContent::Directory) {
                     open.push((*id, path.clone()));
                 }
                 listed.insert(path, show(content));
@@ -269,10 +273,10 @@ impl Disk {
     }
 }
 
-fn set(entries: &mut BTreeMap<(Id, PathBuf), Id>, place: (Id, PathBuf), leads_to: Option<Id>) {
+fn set(entries: &mut BTreeMap<(InodeId, PathBuf), InodeId>, location: (InodeId, PathBuf), leads_to: Option<InodeId>) {
     match leads_to {
-        Some(id) => entries.insert(place, id),
-        None => entries.remove(&place),
+        Some(id) => entries.insert(location, id),
+        None => entries.remove(&location),
     };
 }
 

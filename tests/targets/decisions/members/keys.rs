@@ -9,13 +9,13 @@ use super::{are_connected, fleet, machine, ticket};
 fn replace_key(network: &mut VirtualNetwork, repository: &mut TestRepository) {
     repository.replace_members_key(network.wall());
     repository.sign(network.wall());
-    network.tell(0, repository);
+    network.load_metadata(0, repository);
 }
 
 /// Whether a node shows a grant that the present key signed.
 fn has_new_grant(network: &VirtualNetwork, repository: &TestRepository, node: usize) -> bool {
     let (holder, key) = (Holder::Machine(network.id(node)), [repository.members_key().public()]);
-    let grant = network.door(node).credential.grant.as_ref();
+    let grant = network.admission(node).credential.grant.as_ref();
     grant.is_some_and(|grant| Grant::open(grant, holder, &repository.id, &key).is_some())
 }
 
@@ -74,7 +74,7 @@ fn a_machine_that_was_off_for_a_year_and_a_half_needs_no_new_ticket() {
     for _ in 0..3 {
         network.skip_days(183);
         repository.renew(network.wall());
-        network.tell(0, &repository);
+        network.load_metadata(0, &repository);
         assert!(network.run_until(120_000, |n| are_current(n, 2)), "{:?}", network.events(1));
     }
     // The ticket is not valid any more, and its grant has expired. The seed knows it.

@@ -9,7 +9,7 @@ use updraft_protocol::members::{Member, Terms};
 use updraft_protocol::meta::{MetaFile, MetaRequest};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{BlockRange, Control, Hello};
+use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 use updraft_tests::disk::config;
 use updraft_tests::repository::members::{member, member_with, terms};
 use updraft_tests::repository::{TestRepository, release};
@@ -61,19 +61,20 @@ fn answers(member: Member, other: Option<&str>) -> Vec<String> {
     let request = MetaRequest { repository: repository.id, file: list, limit: None };
     let inputs = [
         SwarmInput::Connected { peer: thief.clone(), address, outbound: false, member },
-        say(Control::Hello(Hello { root_version: 1, timestamp_version: 2, ..Hello::default() })),
-        say(Control::Announce { handle: 0, artifact, wants: true, have }),
-        say(Control::FetchIntent { handle: 0, rank: 1, pieces: vec![0] }),
-        say(Control::Request { handle: 0, block }),
-        SwarmInput::MetaAsked { channel: 1, peer: thief, request },
+        say(ControlMessage::Hello(Hello { root_version: 1, timestamp_version: 2, ..Hello::default() })),
+        say(ControlMessage::Announce { handle: 0, artifact, wants: true, have }),
+        say(ControlMessage::FetchIntent { handle: 0, rank: 1, pieces: vec![0] }),
+        say(ControlMessage::Request { handle: 0, block }),
+        SwarmInput::MetaRequested { channel: 1, peer: thief, request },
     ];
     let mut told = Vec::new();
     let mut hear = |engine: &mut Engine, input, now| {
         told.extend(engine.handle(input, now).into_iter().filter_map(|effect| match effect {
             Effect::Swarm(SwarmEffect::SendBlock { .. }) => Some("a block".to_owned()),
-            Effect::AnswerFromStore { .. } => Some("its piece list".to_owned()),
+            Effect::RespondFromStore { .. } => Some("its piece list".to_owned()),
             Effect::Swarm(SwarmEffect::Control {
-                message: Control::Announce { .. } | Control::Have { .. }, ..
+                message: ControlMessage::Announce { .. } | ControlMessage::Have { .. },
+                ..
             }) => Some("what it has".to_owned()),
             _ => None,
         }));

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use updraft::engine::io::{Effect, Input, Now, Remembered, SwarmEffect, SwarmInput};
-use updraft::engine::{Engine, EngineConfig, Signing};
+use updraft::engine::io::{Effect, Input, Now, SavedState, SwarmEffect, SwarmInput};
+use updraft::engine::{Engine, EngineConfig, SigningReadiness};
 use updraft_protocol::members::{DEFAULT_TICKET, Door, Member, Revocation, Revoked, Terms};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{Control, Hello};
+use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_tests::disk::config;
 use updraft_tests::repository::TestRepository;
 use updraft_tests::repository::members::{member, terms};
@@ -32,11 +32,11 @@ fn whoever_waits_for_the_seed_with_a_closed_ticket_waits_in_vain() {
         network.disconnect(machine);
     }
     network.restart(0);
-    assert!(!network.run_until(2_000, |n| is_up_to_date(n.door(0)) || !n.is_alone(thief)));
+    assert!(!network.run_until(2_000, |n| is_up_to_date(n.admission(0)) || !n.is_alone(thief)));
     for machine in 1..=3 {
         network.reconnect(machine);
     }
-    assert!(network.run_until(60_000, |n| is_up_to_date(n.door(0))), "{:?}", network.events(0));
+    assert!(network.run_until(60_000, |n| is_up_to_date(n.admission(0))), "{:?}", network.events(0));
     assert!(!network.run_until(120_000, |n| !n.is_alone(thief)), "{:?}", network.events(0));
     let invited = network.add_by(&repository, &Terms { number: 1, ..terms(DEFAULT_TICKET) });
     let are_in = |n: &VirtualNetwork| are_connected(n, [0, 1, 2, 3, invited].into_iter());
@@ -53,7 +53,7 @@ struct Seed {
 impl Seed {
     fn keep(&mut self, effects: Vec<Effect>) {
         for effect in effects {
-            if let Effect::Swarm(SwarmEffect::LetIn(door)) = effect {
+            if let Effect::Swarm(SwarmEffect::SetAdmission(door)) = effect {
                 self.door = Some(door);
             }
         }
@@ -93,9 +93,9 @@ fn a_peer_that_knows_something_else_is_heard_out_first() {
     revoked.add(signed.clone(), Revocation { shut_out: closed, at: wall });
     let hello = Hello { root_version: 1, timestamp_version: 1, revoked: revoked.digest(), ..Hello::default() };
     seed.hear(SwarmInput::Connected { peer: peer(2), address, outbound: true, member: member() });
-    seed.hear(SwarmInput::Control { peer: peer(2), message: Control::Hello(hello) });
+    seed.hear(SwarmInput::Control { peer: peer(2), message: ControlMessage::Hello(hello) });
     assert!(!is_up_to_date(seed.door_later()), "it does not know yet what that is");
-    seed.hear(SwarmInput::Control { peer: peer(2), message: Control::Revoked(vec![signed]) });
+    seed.hear(SwarmInput::Control { peer: peer(2), message: ControlMessage::Revoked(vec![signed]) });
     let door = seed.door_later();
     assert!(is_up_to_date(door) && door.revoked.closes(&terms(DEFAULT_TICKET)));
 }
@@ -112,9 +112,9 @@ fn what_peers_said_before_the_seed_slept_does_not_count() {
     let address = "/ip4/192.0.2.1/tcp/1".to_owned();
     let hello = Hello { root_version: 1, timestamp_version: 1, ..Hello::default() };
     seed.hear(SwarmInput::Connected { peer: peer(2), address, outbound: true, member: member() });
-    seed.hear(SwarmInput::Control { peer: peer(2), message: Control::Hello(hello) });
+    seed.hear(SwarmInput::Control { peer: peer(2), message: ControlMessage::Hello(hello) });
     assert!(is_up_to_date(seed.door_later()));
-    assert_eq!(seed.engine.signing(seed.now), Signing::Ready);
+    assert_eq!(seed.engine.signing(seed.now), SigningReadiness::Ready);
 
     seed.now = Now { wall: wall.plus_days(1), mono_ms: seed.now.mono_ms + 100 };
     let effects = seed.engine.handle(Input::Tick, seed.now);
@@ -122,7 +122,7 @@ fn what_peers_said_before_the_seed_slept_does_not_count() {
         |effect: &Effect| matches!(effect, Effect::Swarm(SwarmEffect::Disconnect { peer: left }) if *left == peer(2));
     assert!(effects.iter().any(ends), "{effects:?}");
     seed.keep(effects);
-    assert!(matches!(seed.engine.signing(seed.now), Signing::Waiting(_)));
+    assert!(matches!(seed.engine.signing(seed.now), SigningReadiness::Waiting(_)));
     assert!(!is_up_to_date(seed.door_later()));
 }
 
@@ -137,8 +137,8 @@ fn a_crowd_of_guests_does_not_end_the_wait_of_a_restored_copy() {
     let (engine, effects) = repository.disk().start(config, now, |_| {});
     let mut seed = Seed { engine, now, door: None };
     seed.keep(effects);
-    let before = Remembered { is_copy: true, ..Remembered::default() };
-    let effects = seed.engine.handle(Input::Remembered(Box::new(before)), now);
+    let before = SavedState { is_copy: true, ..SavedState::default() };
+    let effects = seed.engine.handle(Input::Restore(Box::new(before)), now);
     seed.keep(effects);
 
     let guests = (3..20).map(|n| (n, Member::guest()));
@@ -146,9 +146,9 @@ fn a_crowd_of_guests_does_not_end_the_wait_of_a_restored_copy() {
         let address = format!("/ip4/192.0.2.{n}/tcp/1");
         seed.hear(SwarmInput::Connected { peer: peer(n), address, outbound: false, member });
         let hello = Hello { root_version: 1, timestamp_version: 2, ..Hello::default() };
-        seed.hear(SwarmInput::Control { peer: peer(n), message: Control::Hello(hello) });
+        seed.hear(SwarmInput::Control { peer: peer(n), message: ControlMessage::Hello(hello) });
     }
-    let waits = |seed: &Seed| matches!(seed.engine.signing(seed.now), Signing::Waiting(_));
+    let waits = |seed: &Seed| matches!(seed.engine.signing(seed.now), SigningReadiness::Waiting(_));
     seed.door_later();
     assert!(waits(&seed), "another member may know more");
     for _ in 0..3 {

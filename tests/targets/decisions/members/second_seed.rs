@@ -5,7 +5,7 @@ use updraft::engine::{Engine, EngineConfig};
 use updraft_protocol::members::Member;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{Control, Hello};
+use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_tests::disk::config;
 use updraft_tests::repository::TestRepository;
 use updraft_tests::repository::members::member;
@@ -35,7 +35,7 @@ impl Node {
         Self { engine, now }
     }
 
-    fn hear(&mut self, from: u8, message: Control) -> Vec<Effect> {
+    fn hear(&mut self, from: u8, message: ControlMessage) -> Vec<Effect> {
         self.engine.handle(Input::Swarm(SwarmInput::Control { peer: peer(from), message }), self.now)
     }
 
@@ -46,7 +46,7 @@ impl Node {
         let mut effects = self.engine.handle(Input::Swarm(connected), self.now);
         let name = format!("seed-{instance}").parse().ok();
         let hello = Hello { root_version: 1, timestamp_version: 1, instance, name, ..Hello::default() };
-        effects.extend(self.hear(other, Control::Hello(hello)));
+        effects.extend(self.hear(other, ControlMessage::Hello(hello)));
         effects
     }
 }
@@ -54,13 +54,13 @@ impl Node {
 /// What is said of another machine with the same identity.
 fn told(effects: Vec<Effect>) -> Option<String> {
     effects.into_iter().find_map(|effect| match effect {
-        Effect::Swarm(SwarmEffect::Control { message: Control::IdentityInUse { by }, .. }) => Some(by),
+        Effect::Swarm(SwarmEffect::Control { message: ControlMessage::IdentityInUse { by }, .. }) => Some(by),
         _ => None,
     })
 }
 
 fn alarms(effects: &[Effect]) -> usize {
-    let is_alarm = |effect: &&Effect| matches!(effect, Effect::SecondSeed { .. });
+    let is_alarm = |effect: &&Effect| matches!(effect, Effect::DuplicateSeed { .. });
     effects.iter().filter(is_alarm).count()
 }
 
@@ -79,34 +79,34 @@ fn two_seeds_with_one_identity_hear_of_each_other_from_a_machine_that_both_take_
 
     let mut seed = Node::new(SEED);
     seed.meet(MACHINE, member(), 2);
-    assert_eq!(seed.engine.second_seed(seed.now), None);
-    let said = seed.hear(MACHINE, Control::IdentityInUse { by: by.clone() });
+    assert_eq!(seed.engine.duplicate_seed(seed.now), None);
+    let said = seed.hear(MACHINE, ControlMessage::IdentityInUse { by: by.clone() });
     assert_eq!(alarms(&said), 0, "the machine may lie");
-    let text = seed.engine.second_seed(seed.now).expect("people see what it says");
+    let text = seed.engine.duplicate_seed(seed.now).expect("people see what it says");
     assert!(text.contains(&by) && text.contains(&peer(MACHINE).to_string()), "{text}");
     seed.now.mono_ms += 600_000;
-    assert_eq!(seed.engine.second_seed(seed.now), None, "it was stopped");
+    assert_eq!(seed.engine.duplicate_seed(seed.now), None, "it was stopped");
 }
 
 #[test]
 fn a_seed_that_has_taken_over_a_bucket_does_not_warn_of_the_one_that_makes_way() {
     let mut seed = Node::start(SEED, true);
     seed.meet(MACHINE, member(), 2);
-    seed.hear(MACHINE, Control::IdentityInUse { by: "seed-8".to_owned() });
-    assert_eq!(seed.engine.second_seed(seed.now), None);
+    seed.hear(MACHINE, ControlMessage::IdentityInUse { by: "seed-8".to_owned() });
+    assert_eq!(seed.engine.duplicate_seed(seed.now), None);
 }
 
 #[test]
 fn two_seeds_that_meet_know_it_for_as_long_as_both_run() {
     let mut seed = Node::new(SEED);
     seed.meet(MACHINE, member(), 2);
-    seed.hear(MACHINE, Control::IdentityInUse { by: "seed-8".to_owned() });
+    seed.hear(MACHINE, ControlMessage::IdentityInUse { by: "seed-8".to_owned() });
     assert_eq!(alarms(&seed.meet(3, Member::seed(), 9)), 1);
-    seed.hear(MACHINE, Control::IdentityInUse { by: "seed-8".to_owned() });
+    seed.hear(MACHINE, ControlMessage::IdentityInUse { by: "seed-8".to_owned() });
     seed.now.mono_ms += 3_600_000;
-    let text = seed.engine.second_seed(seed.now).expect("it is here");
+    let text = seed.engine.duplicate_seed(seed.now).expect("it is here");
     assert!(text.contains("seed-9 at /ip4/192.0.2.9/tcp/1"), "{text}");
     let left = SwarmInput::Disconnected { peer: peer(3), reason: String::new() };
     let _ = seed.engine.handle(Input::Swarm(left), seed.now);
-    assert_eq!(seed.engine.second_seed(seed.now), None);
+    assert_eq!(seed.engine.duplicate_seed(seed.now), None);
 }

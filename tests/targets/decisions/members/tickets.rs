@@ -12,7 +12,7 @@ fn a_ticket_that_leaked_is_closed_and_who_came_with_it_stays() {
     let (mut network, repository) = fleet(3);
     network.revoke(1, &repository, [ticket(DEFAULT_TICKET, false)]);
     let leaked = terms(DEFAULT_TICKET);
-    assert!(network.run_until(1_000, |n| (0..=3).all(|node| n.door(node).revoked.closes(&leaked))));
+    assert!(network.run_until(1_000, |n| (0..=3).all(|node| n.admission(node).revoked.closes(&leaked))));
     let late = network.add(&repository, true);
     let invited = network.add_by(&repository, &Terms { number: 1, ..leaked });
     // One that came before starts again.
@@ -20,7 +20,7 @@ fn a_ticket_that_leaked_is_closed_and_who_came_with_it_stays() {
     let are_in = |n: &VirtualNetwork| are_connected(n, [0, 1, 2, 3, invited].into_iter());
     assert!(network.run_until(60_000, are_in), "{:?}", network.events(invited));
     assert!(!network.run_until(120_000, |n| !n.is_alone(late)));
-    assert!(network.told(late, EventKind::Refused), "{:?}", network.events(late));
+    assert!(network.emitted(late, EventKind::Refused), "{:?}", network.events(late));
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn a_ticket_for_one_machine_stays_used_when_that_machine_was_stolen() {
     network.restart(0);
     let thief = network.add_by(&repository, &once);
     assert!(!network.run_until(120_000, |n| !n.is_alone(thief)), "{:?}", network.events(0));
-    assert!(network.told(thief, EventKind::Refused), "{:?}", network.events(thief));
+    assert!(network.emitted(thief, EventKind::Refused), "{:?}", network.events(thief));
 }
 
 #[test]

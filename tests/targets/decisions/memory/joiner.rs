@@ -1,10 +1,10 @@
 //! What a ticket says is all that a joiner trusts.
 
-use updraft::engine::io::{Effect, Membership, SwarmEffect, SwarmInput};
+use updraft::engine::io::{Effect, MembershipRecord, SwarmEffect, SwarmInput};
 use updraft_protocol::members::Member;
 use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::ticket::Ticket;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 use super::*;
 
@@ -14,22 +14,23 @@ fn joins(ticket: Ticket, served: &TestRepository) -> u64 {
     let hello = Hello { root_version: 1, timestamp_version: 1, ..Hello::default() };
     let config = EngineConfig { repository: ticket.repository, ticket: Some(ticket), ..config(peer(2), served, false) };
     let mut now = Now { wall: at(0), mono_ms: 0 };
-    let (mut engine, _) = Disk::default().start(config, now, |found| found.membership = Membership::default());
+    let (mut engine, _) =
+        StoredFiles::default().start(config, now, |found| found.membership = MembershipRecord::default());
     let address = "/ip4/192.0.2.1/tcp/1".to_owned();
     let mut inputs = vec![
-        Input::Swarm(SwarmInput::Control { peer: peer(1), message: Control::Hello(hello) }),
+        Input::Swarm(SwarmInput::Control { peer: peer(1), message: ControlMessage::Hello(hello) }),
         Input::Swarm(SwarmInput::Connected { peer: peer(1), address, outbound: true, member: Member::seed() }),
     ];
     for _ in 0..100 {
         while let Some(input) = inputs.pop() {
             for effect in engine.handle(input, now) {
-                let Effect::Swarm(SwarmEffect::MetaAsk { request_id, peer, request }) = effect else { continue };
+                let Effect::Swarm(SwarmEffect::RequestMeta { request_id, peer, request }) = effect else { continue };
                 let file = match &request.file {
                     MetaFile::Head => Some(served.signed.head.clone()),
                     file => served.files.get(file).cloned(),
                 };
                 let result = Ok(file.map_or(MetaResponse::NotFound, MetaResponse::File));
-                inputs.push(Input::Swarm(SwarmInput::MetaAnswered { request_id, peer, result }));
+                inputs.push(Input::Swarm(SwarmInput::MetaResponded { request_id, peer, result }));
             }
         }
         now.mono_ms += 100;

@@ -7,16 +7,16 @@ use proptest::prelude::*;
 use semver::Version;
 use updraft::engine::install::gates::Verdict;
 use updraft::engine::publish::policy::{Change, Setting, Settings, apply};
-use updraft::engine::publish::push_rule::check_place;
+use updraft::engine::publish::push_rule::check_version;
 use updraft::engine::publish::retire::retirable;
 use updraft_protocol::names::{Channel, Product, ReleaseId};
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{Assignee, ChannelPolicy, Halt};
+use updraft_protocol::rollout::{Assignee, ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
 
 use super::*;
 
-fn changed(policy: ChannelPolicy, change: &Change) -> Result<Changed, Refusal> {
+fn changed(policy: ChannelPolicy, change: &Change) -> Result<Changed, CommandRefusal> {
     apply(&view(policy), &app(), &Channel::stable(), change, at(5))
 }
 
@@ -40,7 +40,7 @@ fn a_channel_is_pointed_to_a_release_in_stages() {
 }
 
 #[test]
-fn what_the_publisher_did_not_permit_is_not_offered_and_the_error_says_what_to_do() {
+fn a_release_that_the_publisher_did_not_permit_is_refused_with_a_hint() {
     let refused = changed(pointing_to("1.2.0"), &set(to_release("1.3.0"))).expect_err("for beta only").to_string();
     assert!(refused.contains("--channel beta --also-on stable"), "{refused}");
     is_refused(changed(pointing_to("1.0.0"), &set(to_release("9.0.0"))), "there is no release 9.0.0");
@@ -49,30 +49,30 @@ fn what_the_publisher_did_not_permit_is_not_offered_and_the_error_says_what_to_d
 }
 
 #[test]
-fn a_channel_goes_back_only_where_that_is_said() {
+fn a_channel_moves_back_only_on_explicit_request() {
     let refused = changed(pointing_to("1.2.0"), &set(to_release("1.0.0"))).expect_err("older");
     assert!(refused.to_string().contains("--allow-downgrade 1.0.0"), "{refused}");
     let allowed = Settings { allow_downgrade: Some(Setting::To(version("1.0.0"))), ..to_release("1.0.0") };
     let done = changed(pointing_to("1.2.0"), &set(allowed)).expect("granted");
     let view = view(done.policy);
-    let decision = decide(&view, &Node { installed: Some("1.2.0"), ..Node::default() }, at(6));
+    let decision = decide(&view, &NodeFacts { installed: Some("1.2.0"), ..NodeFacts::default() }, at(6));
     assert_eq!((decision.verdict, offered(&decision).as_deref()), (Verdict::Install, Some("1.0.0")));
 }
 
 #[test]
-fn pauses_end_and_what_is_so_already_is_nothing_to_do() {
+fn pauses_end_and_a_repeated_change_is_nothing_to_do() {
     let pause = Change::Pause { reason: Some("no".to_owned()) };
     let paused = changed(pointing_to("1.2.0"), &pause).expect("granted").policy;
     assert_eq!((paused.paused, paused.pause_reason.as_deref()), (true, Some("no")));
-    assert!(matches!(changed(paused.clone(), &pause), Err(Refusal::NothingToDo(_))));
+    assert!(matches!(changed(paused.clone(), &pause), Err(CommandRefusal::NothingToDo(_))));
     let resumed = changed(paused, &Change::Resume {}).expect("granted").policy;
     assert_eq!((resumed.paused, &resumed.pause_reason, resumed.resumed_at), (false, &None, Some(at(5))));
-    assert!(matches!(changed(resumed, &Change::Resume {}), Err(Refusal::NothingToDo(_))));
-    assert!(matches!(changed(pointing_to("1.2.0"), &set(to_release("1.2.0"))), Err(Refusal::NothingToDo(_))));
+    assert!(matches!(changed(resumed, &Change::Resume {}), Err(CommandRefusal::NothingToDo(_))));
+    assert!(matches!(changed(pointing_to("1.2.0"), &set(to_release("1.2.0"))), Err(CommandRefusal::NothingToDo(_))));
 }
 
 #[test]
-fn a_yanked_release_is_not_offered_before_that_is_taken_back() {
+fn a_yanked_release_is_not_offered_until_the_yank_is_undone() {
     let yank = |undo| Change::Yank { version: version("1.2.0"), undo };
     let done = changed(pointing_to("1.2.0"), &yank(false)).expect("granted");
     assert!(done.warnings[0].contains("no machine updates"), "{:?}", done.warnings);
@@ -80,7 +80,7 @@ fn a_yanked_release_is_not_offered_before_that_is_taken_back() {
     is_refused(changed(back, &set(to_release("1.2.0"))), "1.2.0 was yanked");
     let undone = changed(done.policy, &yank(true)).expect("granted").policy;
     assert!(undone.yanked.is_empty());
-    assert!(matches!(changed(undone, &yank(true)), Err(Refusal::NothingToDo(_))));
+    assert!(matches!(changed(undone, &yank(true)), Err(CommandRefusal::NothingToDo(_))));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_retired_version_that_a_late_job_could_publish_stays_yanked() {
 }
 
 #[test]
-fn a_full_policy_has_room_for_an_emergency() {
+fn a_full_policy_has_capacity_for_an_emergency() {
     let number = |minor: u64| version(&format!("1.{minor}.0-{}", "x".repeat(100)));
     let releases = (0..200).map(|minor| release(&number(minor).to_string(), None, &["stable"])).collect();
     let (mut view, stable) =
@@ -118,7 +118,7 @@ fn a_full_policy_has_room_for_an_emergency() {
 }
 
 #[test]
-fn a_floor_rises_and_never_shuts_out_what_is_offered() {
+fn a_floor_rises_and_never_excludes_an_offered_release() {
     let floor = |number: &str| set(Settings { floor: Some(version(number)), ..Settings::default() });
     assert_eq!(changed(pointing_to("1.2.0"), &floor("1.1.0")).expect("granted").floor, Some(version("1.1.0")));
     is_refused(changed(pointing_to("1.2.0"), &floor("1.3.0")), "would shut out 1.2.0");
@@ -133,12 +133,12 @@ fn a_floor_rises_and_never_shuts_out_what_is_offered() {
 fn a_threshold_is_set_part_by_part() {
     let percent = set(Settings { halt_percent: Some(Setting::To(20)), ..Settings::default() });
     let policy = changed(pointing_to("1.2.0"), &percent).expect("granted").policy;
-    assert_eq!(policy.halt, Some(Halt { failures_percent: 20, min_reports: 5, silence_s: None }));
+    assert_eq!(policy.halt, Some(HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: None }));
     let silence =
         set(Settings { halt_silence_s: Some(Setting::To(3_600)), halt_min_reports: Some(2), ..Settings::default() });
     is_refused(changed(pointing_to("1.2.0"), &silence), "no automatic halt");
     let policy = changed(policy, &silence).expect("granted").policy;
-    assert_eq!(policy.halt, Some(Halt { failures_percent: 20, min_reports: 2, silence_s: Some(3_600) }));
+    assert_eq!(policy.halt, Some(HaltThreshold { failures_percent: 20, min_reports: 2, silence_s: Some(3_600) }));
     let off = set(Settings { halt_percent: Some(Setting::Off), ..Settings::default() });
     assert_eq!(changed(policy.clone(), &off).expect("granted").policy.halt, None);
     let soon = set(Settings { halt_silence_s: Some(Setting::To(1)), ..Settings::default() });
@@ -153,7 +153,7 @@ fn a_group_installs_in_turns_until_somebody_ends_that() {
     };
     let done = changed(pointing_to("1.2.0"), &turns(&["group=web:2"])).expect("granted");
     assert_eq!(done.changes, ["groups that install in turns: none -> group=web:2"]);
-    assert!(matches!(changed(done.policy.clone(), &turns(&["group=web:2"])), Err(Refusal::NothingToDo(_))));
+    assert!(matches!(changed(done.policy.clone(), &turns(&["group=web:2"])), Err(CommandRefusal::NothingToDo(_))));
     assert!(changed(done.policy.clone(), &turns(&[])).expect("granted").policy.turns.is_empty());
 
     let mut view = view(pointing_to("1.2.0"));
@@ -186,7 +186,7 @@ fn unknown_products_and_channels_are_named() {
 }
 
 #[test]
-fn a_new_channel_stops_by_itself_and_updraft_is_for_all_machines_also_where_it_is_promoted() {
+fn a_new_channel_halts_by_itself_and_updraft_is_for_all_machines_also_where_it_is_promoted() {
     let (itself, _) = repository::release("updraft", "1.0.0", b"updraft");
     let (product, view) = (itself.id.product.clone(), view_of(vec![itself], ChannelPolicy::default()));
     let made = apply(&view, &product, &Channel::stable(), &set(to_release("1.0.0")), at(5)).expect("granted").policy;
@@ -205,7 +205,7 @@ fn a_channel_of_a_later_version_stays_as_it_is_until_updraft_is_updated() {
     let view = repository.view();
     is_refused(apply(&view, &app(), &Channel::stable(), &set(to_release("1.1.0")), at(5)), "Update updraft first");
     let id = ReleaseId { product: app(), version: version("1.2.0"), platform: Platform::any() };
-    let refused = check_place(&view, &id, &Channel::stable()).expect_err("it may be yanked there").to_string();
+    let refused = check_version(&view, &id, &Channel::stable()).expect_err("it may be yanked there").to_string();
     assert!(refused.contains("Update updraft first"), "{refused}");
     assert!(retirable(&view, &app(), None, 1, at(5)).is_empty(), "the channel may point to any of them");
     assert!(view.channel_files.values().any(|kept| kept.as_slice() == file), "others can read it");

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use updraft::engine::install::gates::{Asked, Decision, Facts, GateName, NotYet, Verdict, plan};
 use updraft::engine::install::maintenance::OwnWindows;
-use updraft::engine::{Caller, Engine};
+use updraft::engine::{Engine, UpdateClient};
 use updraft_protocol::digest::Digest;
-use updraft_protocol::head::Contradiction;
+use updraft_protocol::head::EvidenceSummary;
 use updraft_protocol::limits::MAX_OUTCOME_TEXT_BYTES;
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{ChannelPolicy, Rollout, Schedule, Stage};
+use updraft_protocol::rollout::{ChannelPolicy, PercentStage, Rollout, RolloutSchedule};
 use updraft_protocol::tuf::RoleName;
 
 use super::*;
@@ -31,7 +31,7 @@ fn a_product_has_its_own_releases_and_none_of_its_neighbours_in_the_list() {
 }
 
 #[test]
-fn a_hold_and_a_place_without_room_keep_a_release_away_until_they_are_gone() {
+fn a_hold_and_a_full_disk_block_a_release_until_they_are_gone() {
     use updraft::engine::install::Holds;
     use updraft::engine::install::Retry;
 
@@ -81,18 +81,18 @@ fn a_hold_and_a_place_without_room_keep_a_release_away_until_they_are_gone() {
 }
 
 #[test]
-fn a_pause_tells_every_node_why() {
+fn a_pause_shows_its_reason_on_every_node() {
     let policy = ChannelPolicy { paused: true, pause_reason: Some("it eats files".to_owned()), ..pointing_to("1.2.0") };
-    let decision = decide(&view(policy), &Node::default(), at(5));
+    let decision = decide(&view(policy), &NodeFacts::default(), at(5));
     assert_eq!(decision.blocked_by().map(|gate| gate.reason.as_str()), Some("the channel is paused: it eats files"));
 }
 
 #[test]
 fn a_new_machine_begins_with_the_last_good_release_while_the_newest_is_not_for_it() {
     let newest = || ChannelPolicy { previous: Some(version("1.1.0")), ..pointing_to("1.2.0") };
-    let nobody = Rollout { start: at(0), stages: vec![Stage { percent: 0, at: at(0) }], ..Rollout::full() };
-    let new = Node { installed: None, ..Node::default() };
-    let gets = |policy, node: &Node<'_>| {
+    let nobody = Rollout { start: at(0), stages: vec![PercentStage { percent: 0, at: at(0) }], ..Rollout::full() };
+    let new = NodeFacts { installed: None, ..NodeFacts::default() };
+    let gets = |policy, node: &NodeFacts<'_>| {
         let decision = decide(&view(policy), node, at(5));
         (decision.verdict == Verdict::Install).then(|| offered(&decision)).flatten()
     };
@@ -103,7 +103,7 @@ fn a_new_machine_begins_with_the_last_good_release_while_the_newest_is_not_for_i
         ChannelPolicy { yanked: [version("1.2.0")].into(), ..newest() },
     ] {
         assert_eq!(gets(closed.clone(), &new).as_deref(), Some("1.1.0"));
-        assert_eq!(gets(closed.clone(), &Node::default()), None, "who has the product waits");
+        assert_eq!(gets(closed.clone(), &NodeFacts::default()), None, "who has the product waits");
         let yanked = [version("1.1.0"), version("1.2.0")].into();
         assert_eq!(gets(ChannelPolicy { yanked, ..closed }, &new), None, "no release is good");
     }
@@ -116,31 +116,31 @@ fn a_new_machine_whose_build_comes_later_begins_with_the_last_good_release() {
     let policy = ChannelPolicy { previous: Some(version("1.1.0")), ..pointing_to("1.2.0") };
     let view = view_of(vec![release("1.1.0", None, &["stable"]), newest], policy);
     for (installed, expected) in [(None, Some("1.1.0")), (Some("1.0.0"), None)] {
-        let decision = decide(&view, &Node { installed, ..Node::default() }, at(5));
+        let decision = decide(&view, &NodeFacts { installed, ..NodeFacts::default() }, at(5));
         assert_eq!(offered(&decision).as_deref(), expected, "{installed:?}");
     }
 }
 
 #[test]
-fn outside_of_maintenance_bytes_come_and_installs_wait() {
+fn outside_maintenance_windows_downloads_run_and_installs_wait() {
     let (windows, opens_at) = closed_windows();
-    let node = Node { windows, ..Node::default() };
+    let node = NodeFacts { windows, ..NodeFacts::default() };
     let view = view(pointing_to("1.2.0"));
     let waiting = decide(&view, &node, at(0));
     assert_eq!(waiting.verdict, Verdict::Blocked);
     assert_eq!(gate(&waiting, GateName::Window).opens_at, Some(opens_at));
     assert!(waiting.may_fetch_ahead());
     assert_eq!(decide(&view, &node, opens_at).verdict, Verdict::Install);
-    let hurried = Node { skip_rollout: Some(Digest::of(b"1.2.0")), ..node };
+    let hurried = NodeFacts { skip_rollout: Some(Digest::of(b"1.2.0")), ..node };
     assert_eq!(decide(&view, &hurried, at(0)).verdict, Verdict::Install, "an operator does not wait");
 }
 
 #[test]
-fn what_is_waited_for_is_the_gate_that_opens_last() {
+fn a_node_waits_for_the_gate_that_opens_last() {
     let (windows, opens_at) = closed_windows();
-    let node = Node { windows, ..Node::default() };
+    let node = NodeFacts { windows, ..NodeFacts::default() };
     let blocked_by = |everybody_at, paused| {
-        let stages = vec![Stage { percent: 0, at: at(-5) }, Stage { percent: 100, at: everybody_at }];
+        let stages = vec![PercentStage { percent: 0, at: at(-5) }, PercentStage { percent: 100, at: everybody_at }];
         let rollout = Rollout { start: at(-5), stages, ..Rollout::full() };
         let decision = decide(&view(ChannelPolicy { rollout, paused, ..pointing_to("1.2.0") }), &node, at(0));
         decision.blocked_by().map(|gate| gate.name)
@@ -153,8 +153,8 @@ fn what_is_waited_for_is_the_gate_that_opens_last() {
 #[test]
 fn nothing_is_fetched_ahead_of_a_rollout_or_a_pause() {
     let (windows, _) = closed_windows();
-    let node = Node { windows, ..Node::default() };
-    let stages = vec![Stage { percent: 0, at: at(-5) }];
+    let node = NodeFacts { windows, ..NodeFacts::default() };
+    let stages = vec![PercentStage { percent: 0, at: at(-5) }];
     let later = ChannelPolicy { rollout: Rollout { start: at(-5), stages, ..Rollout::full() }, ..pointing_to("1.2.0") };
     assert!(!decide(&view(later), &node, at(0)).may_fetch_ahead());
     let paused = ChannelPolicy { paused: true, ..pointing_to("1.2.0") };
@@ -164,23 +164,23 @@ fn nothing_is_fetched_ahead_of_a_rollout_or_a_pause() {
 #[test]
 fn a_critical_release_waits_for_its_rollout_and_not_for_maintenance() {
     let (windows, _) = closed_windows();
-    let node = Node { windows, ..Node::default() };
+    let node = NodeFacts { windows, ..NodeFacts::default() };
     let critical = Release { critical: true, ..release("1.2.0", None, &["stable"]) };
     let view_with = |policy| view_of(vec![critical.clone()], policy);
     let decision = decide(&view_with(pointing_to("1.2.0")), &node, at(0));
     assert_eq!(decision.verdict, Verdict::Install);
     assert!(gate(&decision, GateName::Window).reason.contains("urgent"));
-    let stages = vec![Stage { percent: 0, at: at(-5) }];
+    let stages = vec![PercentStage { percent: 0, at: at(-5) }];
     let slow = ChannelPolicy { rollout: Rollout { start: at(-5), stages, ..Rollout::full() }, ..pointing_to("1.2.0") };
     assert_eq!(decide(&view_with(slow), &node, at(0)).blocked_by().map(|gate| gate.name), Some(GateName::Rollout));
 }
 
 #[test]
-fn who_was_asked_can_hold_back_what_is_unpacked() {
+fn the_pre_install_hook_can_defer_an_unpacked_release() {
     let no = |reason: &str| Err(NotYet { reason: reason.to_owned(), opens_at: None });
     let asked = || Some(Asked { consent: no("a film is being rendered"), turn: no("it is the turn of web-1") });
     let closed = |policy: ChannelPolicy, installed, skip_rollout| {
-        let node = Node { installed: Some(installed), asked: asked(), skip_rollout, ..Node::default() };
+        let node = NodeFacts { installed: Some(installed), asked: asked(), skip_rollout, ..NodeFacts::default() };
         let decision = decide(&view(policy), &node, at(5));
         assert_eq!(decision.verdict == Verdict::Blocked, decision.waits_for_its_moment());
         decision.gates.into_iter().filter(|gate| !gate.open).map(|gate| gate.name).collect::<Vec<_>>()
@@ -197,21 +197,21 @@ fn who_was_asked_can_hold_back_what_is_unpacked() {
 #[test]
 fn every_gate_is_shown_whatever_follows() {
     let names = |decision: &Decision| decision.gates.iter().map(|gate| gate.name).collect::<Vec<_>>();
-    let old = |number| Node { installed: Some(number), ..Node::default() };
+    let old = |number| NodeFacts { installed: Some(number), ..NodeFacts::default() };
     let mut nothing = view(pointing_to("1.2.0"));
     nothing.channels.clear();
     let cases = [
-        ("it installs", decide(&view(pointing_to("1.2.0")), &Node::default(), at(5)), Verdict::Install),
+        ("it installs", decide(&view(pointing_to("1.2.0")), &NodeFacts::default(), at(5)), Verdict::Install),
         ("it is there", decide(&view(pointing_to("1.2.0")), &old("1.2.0"), at(5)), Verdict::UpToDate),
         ("it is older", decide(&view(pointing_to("1.1.0")), &old("1.2.0"), at(5)), Verdict::UpToDate),
         (
             "it is paused",
-            decide(&view(ChannelPolicy { paused: true, ..pointing_to("1.2.0") }), &Node::default(), at(5)),
+            decide(&view(ChannelPolicy { paused: true, ..pointing_to("1.2.0") }), &NodeFacts::default(), at(5)),
             Verdict::Blocked,
         ),
-        ("not for stable", decide(&view(pointing_to("1.3.0")), &Node::default(), at(5)), Verdict::Nothing),
-        ("no release", decide(&view(ChannelPolicy::default()), &Node::default(), at(5)), Verdict::Nothing),
-        ("no channel", decide(&nothing, &Node::default(), at(5)), Verdict::Nothing),
+        ("not for stable", decide(&view(pointing_to("1.3.0")), &NodeFacts::default(), at(5)), Verdict::Nothing),
+        ("no release", decide(&view(ChannelPolicy::default()), &NodeFacts::default(), at(5)), Verdict::Nothing),
+        ("no channel", decide(&nothing, &NodeFacts::default(), at(5)), Verdict::Nothing),
     ];
     for (what, decision, verdict) in cases {
         assert_eq!(decision.verdict, verdict, "{what}");
@@ -221,11 +221,11 @@ fn every_gate_is_shown_whatever_follows() {
 }
 
 #[test]
-fn who_is_up_to_date_sees_a_pause_and_a_yank_and_fetches_nothing() {
+fn an_up_to_date_node_sees_a_pause_and_a_yank_and_fetches_nothing() {
     let yanked = BTreeSet::from([version("1.2.0")]);
     let policy = ChannelPolicy { paused: true, yanked, ..pointing_to("1.2.0") };
     let (windows, _) = closed_windows();
-    let node = Node { installed: Some("1.2.0"), windows, ..Node::default() };
+    let node = NodeFacts { installed: Some("1.2.0"), windows, ..NodeFacts::default() };
     let decision = decide(&view(policy), &node, at(5));
     assert_eq!(decision.verdict, Verdict::UpToDate);
     assert!(!gate(&decision, GateName::Pause).open && !gate(&decision, GateName::Yank).open);
@@ -237,7 +237,7 @@ fn who_is_up_to_date_sees_a_pause_and_a_yank_and_fetches_nothing() {
 #[test]
 fn a_yanked_release_is_not_installed() {
     let policy = ChannelPolicy { yanked: BTreeSet::from([version("1.2.0")]), ..pointing_to("1.2.0") };
-    let decision = decide(&view(policy), &Node::default(), at(5));
+    let decision = decide(&view(policy), &NodeFacts::default(), at(5));
     assert_eq!(decision.verdict, Verdict::Blocked);
     assert_eq!(decision.blocked_by().map(|gate| gate.reason.as_str()), Some("1.2.0 was yanked"));
 }
@@ -245,17 +245,17 @@ fn a_yanked_release_is_not_installed() {
 #[test]
 fn a_key_that_contradicts_itself_stops_installs_and_names_itself() {
     let mut view = view(pointing_to("1.2.0"));
-    let found = |role| Contradiction { role, versions: (3, 3), digests: (Digest::of(b"one"), Digest::of(b"other")) };
+    let found = |role| EvidenceSummary { role, versions: (3, 3), digests: (Digest::of(b"one"), Digest::of(b"other")) };
     view.contradictions = vec![found(RoleName::timestamp())];
-    let decision = decide(&view, &Node::default(), at(5));
+    let decision = decide(&view, &NodeFacts::default(), at(5));
     assert_eq!(decision.blocked_by().map(|gate| gate.name), Some(GateName::Equivocation));
     assert!(gate(&decision, GateName::Equivocation).reason.contains("the timestamp key must be replaced first"));
 }
 
 #[test]
 fn a_rollout_that_never_comes_says_what_to_do() {
-    let rollout = Rollout { start: at(0), stages: vec![Stage { percent: 0, at: at(0) }], ..Rollout::full() };
-    let decision = decide(&view(ChannelPolicy { rollout, ..pointing_to("1.2.0") }), &Node::default(), at(5));
+    let rollout = Rollout { start: at(0), stages: vec![PercentStage { percent: 0, at: at(0) }], ..Rollout::full() };
+    let decision = decide(&view(ChannelPolicy { rollout, ..pointing_to("1.2.0") }), &NodeFacts::default(), at(5));
     let reason = &gate(&decision, GateName::Rollout).reason;
     assert!(reason.contains("channel set app:stable --rollout") && reason.contains("install app --now"), "{reason}");
     let longer_names = 3 * 40;
@@ -264,11 +264,11 @@ fn a_rollout_that_never_comes_says_what_to_do() {
 
 #[test]
 fn a_machine_whose_label_comes_first_does_not_wait_for_its_share() {
-    let first: Schedule = "ring=lab@now,0@+1d".parse().expect("a schedule");
-    let view = view(ChannelPolicy { rollout: first.starting(at(0)).expect("in order"), ..pointing_to("1.2.0") });
-    let in_ring = |value: &str| Node {
+    let first: RolloutSchedule = "ring=lab@now,0@+1d".parse().expect("a schedule");
+    let view = view(ChannelPolicy { rollout: first.resolve(at(0)).expect("in order"), ..pointing_to("1.2.0") });
+    let in_ring = |value: &str| NodeFacts {
         labels: [("ring".parse().expect("a label"), value.parse().expect("a label"))].into(),
-        ..Node::default()
+        ..NodeFacts::default()
     };
     let decision = decide(&view, &in_ring("lab"), at(5));
     assert_eq!(decision.verdict, Verdict::Install);
@@ -278,13 +278,14 @@ fn a_machine_whose_label_comes_first_does_not_wait_for_its_share() {
 }
 
 #[test]
-fn who_is_in_a_hurry_passes_maintenance_and_rollout_and_nothing_else() {
+fn an_immediate_install_skips_maintenance_and_rollout_and_nothing_else() {
     let (windows, _) = closed_windows();
-    let rollout = Rollout { start: at(0), stages: vec![Stage { percent: 0, at: at(0) }], ..Rollout::full() };
+    let rollout = Rollout { start: at(0), stages: vec![PercentStage { percent: 0, at: at(0) }], ..Rollout::full() };
     let policy = ChannelPolicy { rollout, ..pointing_to("1.2.0") };
-    let node = || Node { skip_rollout: Some(Digest::of(b"1.2.0")), windows: windows.clone(), ..Node::default() };
+    let node =
+        || NodeFacts { skip_rollout: Some(Digest::of(b"1.2.0")), windows: windows.clone(), ..NodeFacts::default() };
     assert_eq!(decide(&view(policy.clone()), &node(), at(5)).verdict, Verdict::Install);
-    let closed = |policy: ChannelPolicy, node: Node<'_>, now| {
+    let closed = |policy: ChannelPolicy, node: NodeFacts<'_>, now| {
         decide(&view(policy), &node, now).gates.into_iter().find(|gate| !gate.open).map(|gate| gate.name)
     };
     let paused = ChannelPolicy { paused: true, ..policy.clone() };
@@ -293,7 +294,7 @@ fn who_is_in_a_hurry_passes_maintenance_and_rollout_and_nothing_else() {
     assert_eq!(closed(yanked, node(), at(5)), Some(GateName::Yank));
     let quarantine = BTreeMap::from([(Digest::of(b"1.2.0"), "it crashed".to_owned())]);
     for policy in [policy.clone(), paused] {
-        let node = Node { quarantine: quarantine.clone(), ..node() };
+        let node = NodeFacts { quarantine: quarantine.clone(), ..node() };
         assert_eq!(closed(policy, node, at(5)), Some(GateName::Quarantine));
     }
     let old_head = ChannelPolicy { max_head_age_s: Some(60), ..policy };
@@ -304,13 +305,18 @@ fn who_is_in_a_hurry_passes_maintenance_and_rollout_and_nothing_else() {
 }
 
 #[test]
-fn a_node_that_heard_nothing_for_a_day_does_not_say_that_there_is_nothing_newer() {
+fn a_node_with_day_old_metadata_does_not_claim_that_there_is_nothing_newer() {
     let (product, channel, platform) = (app(), Channel::stable(), Platform::any());
     let view = view(pointing_to("1.2.0"));
     let offer = |installed: &str, now| {
         let installed = version(installed);
-        let caller =
-            Caller { product: &product, channel: &channel, platform: &platform, version: Some(&installed), id: None };
+        let caller = UpdateClient {
+            product: &product,
+            channel: &channel,
+            platform: &platform,
+            version: Some(&installed),
+            id: None,
+        };
         Engine::offer(&view, &caller, now).map(|release| release.map(|release| release.id.version.to_string()))
     };
     assert_eq!(offer("1.2.0", at(5)), Ok(None));
@@ -321,10 +327,10 @@ fn a_node_that_heard_nothing_for_a_day_does_not_say_that_there_is_nothing_newer(
 }
 
 #[test]
-fn who_has_old_metadata_is_told_how_old_that_of_others_is() {
+fn a_node_with_old_metadata_shows_how_old_that_of_others_is() {
     let (mut view, later) = (view(pointing_to("1.2.0")), at(0).plus_days(20));
-    view.ignores_expired = Some(later.plus_days(-6));
-    let decision = decide(&view, &Node::default(), later);
+    view.ignored_expiry = Some(later.plus_days(-6));
+    let decision = decide(&view, &NodeFacts::default(), later);
     let closed = gate(&decision, GateName::Freshness);
     assert!(!closed.open && closed.reason.contains("web seeds expired 6 d ago"), "{}", closed.reason);
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use updraft::engine::io::{Command, Fault, Input, Remembered, StepFailure, SwarmInput};
+use updraft::engine::io::{FailureCause, Input, OperatorCommand, SavedState, StepFailure, SwarmInput};
 use updraft::pushed;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
@@ -12,37 +12,37 @@ use updraft_protocol::members::Member;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::push::PushAnswer;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::push::PushResponse;
+use updraft_protocol::transfer::ControlMessage;
 use updraft_tests::repository::TestKeys;
 use updraft_tests::repository::members::member;
 
-use super::{Seed, is_refused, key, peer, product, release};
+use super::{PushSeed, is_refused, key, peer, product, release};
 use crate::patches::machine;
 
 #[test]
 fn a_peer_takes_no_pushes() {
-    let mut node = Seed::engine(|config, repository| {
+    let mut node = PushSeed::engine(|config, repository| {
         config.is_seed = false;
         config.ticket = Some(repository.ticket(Vec::new()));
     });
     let pushed = node.forge(None, &key(), |_| {});
     node.connect(1);
-    let PushAnswer::Refused { reason } = node.push(1, &pushed.push) else { panic!("it was not refused") };
+    let PushResponse::Refused { reason } = node.push(1, &pushed.push) else { panic!("it was not refused") };
     assert!(reason.contains("online keys"), "{reason}");
 }
 
 /// What a peer says that it holds of an artifact, all or nothing, and whether it wants it.
-fn announce(artifact: &Manifest, holds: bool) -> Control {
+fn announce(artifact: &Manifest, holds: bool) -> ControlMessage {
     let count = artifact.piece_count();
     let have = if holds { Bitmap::full(count) } else { Bitmap::empty(count) };
     let artifact = *artifact.artifact();
-    Control::Announce { handle: 7, artifact, wants: !holds, have: have.as_bytes().to_vec() }
+    ControlMessage::Announce { handle: 7, artifact, wants: !holds, have: have.as_bytes().to_vec() }
 }
 
 #[test]
 fn a_pushed_release_is_revealed_at_once_though_its_publisher_stays() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let bytes: Vec<u8> = (0_u32..1 << 20).map(|at| (at % 251) as u8).collect();
     let (release, manifest) = release("app", "2.0.0", &bytes);
     let pushed = seed.forge(Some(&release), &key(), |_| {});
@@ -55,7 +55,7 @@ fn a_pushed_release_is_revealed_at_once_though_its_publisher_stays() {
     seed.said.clear();
     seed.swarm(SwarmInput::Control { peer: peer(2), message: announce(&manifest, false) });
     let revealed = seed.said.iter().filter_map(|(to, message)| match message {
-        Control::Have { pieces, .. } if *to == peer(2) => Some(pieces.len()),
+        ControlMessage::Have { pieces, .. } if *to == peer(2) => Some(pieces.len()),
         _ => None,
     });
     assert!(revealed.sum::<usize>() > 0, "{:?}", seed.said);
@@ -64,7 +64,7 @@ fn a_pushed_release_is_revealed_at_once_though_its_publisher_stays() {
 #[test]
 fn neighbours_do_not_keep_a_publisher_from_the_seed_of_its_ticket() {
     let named = peer(99);
-    let mut publisher = Seed::engine(|config, repository| {
+    let mut publisher = PushSeed::engine(|config, repository| {
         config.is_seed = false;
         config.ticket = Some(repository.ticket(vec![format!("/ip4/192.0.2.99/tcp/1/p2p/{named}")]));
     });
@@ -83,27 +83,27 @@ fn neighbours_do_not_keep_a_publisher_from_the_seed_of_its_ticket() {
     publisher.wait(60_000);
     assert!(publisher.dialled.is_empty(), "it has neighbours enough, and needs no seed");
     let pushed = publisher.forge(None, &key(), |_| {});
-    publisher.input(Input::Operator(Command::Push(Box::new(pushed))));
+    publisher.input(Input::Operator(OperatorCommand::Push(Box::new(pushed))));
     let is_push = |(_, _, file): &(u64, PeerId, MetaFile)| matches!(file, MetaFile::Push(_));
     for round in 1..=3 {
         publisher.wait(20_000);
         assert_eq!(std::mem::take(&mut publisher.dialled), std::slice::from_ref(&named), "in round {round}");
         publisher.swarm(failed(&named));
     }
-    assert!(!publisher.asked.iter().any(is_push), "nobody else is shown what is not published yet");
+    assert!(!publisher.requests.iter().any(is_push), "nobody else is shown what is not published yet");
     publisher.wait(1_000);
     publisher.connect_as(99, true, Member::seed());
     publisher.dialled.clear();
     publisher.wait(60_000);
     assert!(publisher.dialled.is_empty(), "it is there");
-    assert!(publisher.asked.iter().filter(|asked| is_push(asked)).all(|(_, to, _)| *to == named));
-    assert!(publisher.asked.iter().any(is_push));
+    assert!(publisher.requests.iter().filter(|asked| is_push(asked)).all(|(_, to, _)| *to == named));
+    assert!(publisher.requests.iter().any(is_push));
 }
 
 #[test]
-fn a_node_whose_neighbours_bring_nothing_looks_for_the_seed_of_its_ticket() {
+fn a_node_whose_neighbours_send_nothing_dials_the_seed_of_its_ticket() {
     let named = peer(99);
-    let mut node = Seed::engine(|config, repository| {
+    let mut node = PushSeed::engine(|config, repository| {
         config.is_seed = false;
         config.ticket = Some(repository.ticket(vec![format!("/ip4/192.0.2.99/tcp/1/p2p/{named}")]));
     });
@@ -120,10 +120,10 @@ fn a_node_whose_neighbours_bring_nothing_looks_for_the_seed_of_its_ticket() {
     let pushed = node.forge(Some(&next), &key(), |_| {});
     let view = node.engine.catalog().cloned().expect("a whole set");
     let wall = node.now().wall;
-    let (signed, _) = pushed::take(&pushed.push, &pushed.file, &view, &TestKeys::default(), wall).expect("signed");
+    let (signed, _) = pushed::accept(&pushed.push, &pushed.file, &view, &TestKeys::default(), wall).expect("signed");
     node.input(Input::Published { head: signed.head, files: signed.files });
     let found = node.engine.catalog().and_then(|view| view.release_of(&next.artifact).cloned()).expect("it is listed");
-    node.input(Input::Operator(Command::Fetch(found)));
+    node.input(Input::Operator(OperatorCommand::Fetch(found)));
     node.wait(3_000);
     assert!(node.dialled.is_empty(), "neighbours get some time");
     node.wait(3_000);
@@ -131,7 +131,7 @@ fn a_node_whose_neighbours_bring_nothing_looks_for_the_seed_of_its_ticket() {
 }
 
 /// A patch from the release that a seed has to `to`, and its pieces.
-fn patch(seed: &Seed, to: Digest) -> (Patch, Arc<Manifest>) {
+fn patch(seed: &PushSeed, to: Digest) -> (Patch, Arc<Manifest>) {
     let (file, manifest) = release("app", "0.0.0", b"a patch");
     let from = seed.engine.catalog().expect("a seed has a set").releases[0].artifact;
     let (product, manifest_ref) = (product(), file.manifest);
@@ -141,7 +141,7 @@ fn patch(seed: &Seed, to: Digest) -> (Patch, Arc<Manifest>) {
 
 #[test]
 fn a_pushed_release_is_published_once_its_patches_are_here() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let (two, manifest) = release("app", "2.0.0", b"two");
     let (patch, pieces) = patch(&seed, two.artifact);
     // The seed cannot use it.
@@ -162,23 +162,23 @@ fn a_pushed_release_is_published_once_its_patches_are_here() {
 #[test]
 fn a_seed_makes_a_pushed_release_with_a_patch_or_fetches_it() {
     for is_made in [true, false] {
-        let mut seed = Seed::new();
+        let mut seed = PushSeed::new();
         let (two, manifest) = release("app", "2.0.0", b"two");
         let (patch, pieces) = patch(&seed, two.artifact);
         let pushed = seed.forge(Some(&two), &key(), |next| drop(next.targets.insert(patch.path(), patch.to_target())));
         seed.push(1, &pushed.push);
         seed.deliver(1, |_| Some(pushed.file.clone()));
-        let asked: Vec<&MetaFile> = seed.asked.iter().map(|(_, _, file)| file).collect();
+        let asked: Vec<&MetaFile> = seed.requests.iter().map(|(_, _, file)| file).collect();
         assert_eq!(asked, [&MetaFile::Manifest { sha256: patch.manifest.sha256 }], "only the patch is fetched");
         seed.deliver(1, |_| Some(pieces.encode()));
         seed.artifact_arrives(1, &pieces);
         // It may take longer than an upload may pause.
         for _ in 0..20 {
             seed.wait(10_000);
-            assert!(matches!(seed.push(1, &pushed.push), PushAnswer::Taken { .. }));
+            assert!(matches!(seed.push(1, &pushed.push), PushResponse::Taken { .. }));
         }
         assert_eq!(seed.versions(), ["1.0.0"]);
-        let failure = StepFailure { reason: "no room".to_owned(), fault: Fault::Environment };
+        let failure = StepFailure { reason: "no room".to_owned(), cause: FailureCause::Environment };
         let result = if is_made { Ok(manifest.clone()) } else { Err(failure) };
         seed.input(Input::Patched { artifact: two.artifact, result });
         if !is_made {
@@ -191,7 +191,7 @@ fn a_seed_makes_a_pushed_release_with_a_patch_or_fetches_it() {
 
 #[test]
 fn a_published_release_gets_no_more_patches() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let (patch, _) = patch(&seed, seed.engine.catalog().expect("a seed has a set").releases[0].artifact);
     let pushed = seed.forge(None, &key(), |next| drop(next.targets.insert(patch.path(), patch.to_target())));
     assert!(seed.refuses(1, &pushed).contains("not what was pushed"));
@@ -220,13 +220,13 @@ fn a_patch_to_a_release_that_is_not_listed_is_refused() {
 
 #[test]
 fn only_a_publisher_learns_which_releases_the_fleet_runs() {
-    let mut seed = Seed::new();
-    let remembered = Remembered { nodes: vec![machine(50, "1.0.0")], ..Remembered::default() };
-    seed.input(Input::Remembered(Box::new(remembered)));
+    let mut seed = PushSeed::new();
+    let remembered = SavedState { nodes: vec![machine(50, "1.0.0")], ..SavedState::default() };
+    seed.input(Input::Restore(Box::new(remembered)));
     seed.takes_an_honest_push(1, "1.1.0");
     seed.wait(2_000);
     let (two, _) = release("app", "2.0.0", b"2.0.0");
-    let ask = |seed: &Seed, key: &SigningKey| {
+    let ask = |seed: &PushSeed, key: &SigningKey| {
         let mut pushed = seed.forge(Some(&two), key, |_| {});
         pushed.push.asks_bases = true;
         pushed
@@ -235,13 +235,13 @@ fn only_a_publisher_learns_which_releases_the_fleet_runs() {
     assert!(seed.refuses(2, &stranger).contains("signature"));
 
     let publisher = ask(&seed, &key());
-    assert!(matches!(seed.push(1, &publisher.push), PushAnswer::Taken { .. }), "it is not verified yet");
+    assert!(matches!(seed.push(1, &publisher.push), PushResponse::Taken { .. }), "it is not verified yet");
     seed.deliver(1, |_| Some(publisher.file.clone()));
-    let PushAnswer::Bases { artifacts } = seed.push(1, &publisher.push) else { panic!("no answer") };
+    let PushResponse::Bases { artifacts } = seed.push(1, &publisher.push) else { panic!("no answer") };
     let view = seed.engine.catalog().expect("a seed has a set");
     let named = artifacts.iter().filter_map(|artifact| view.release_of(artifact));
     assert_eq!(named.map(|release| release.id.version.to_string()).collect::<Vec<_>>(), ["1.0.0", "1.1.0"]);
-    assert!(seed.asked.is_empty(), "nothing is fetched for a question");
+    assert!(seed.requests.is_empty(), "nothing is fetched for a question");
     seed.wait(2_000);
     seed.takes_an_honest_push(1, "2.0.0");
 }

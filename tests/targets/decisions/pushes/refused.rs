@@ -1,14 +1,14 @@
 //! Pushes that a seed refuses, whoever makes them.
 
-use updraft::engine::io::{Input, Remembered};
+use updraft::engine::io::{Input, SavedState};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::members::Member;
-use updraft_protocol::push::{Push, PushAnswer, PushStage};
+use updraft_protocol::push::{PushRequest, PushResponse, PushStage};
 use updraft_protocol::tuf::TargetInfo;
 use updraft_tests::repository::members::member_with;
 
-use super::{Seed, is_refused, key, only, peer, release, start};
+use super::{PushSeed, is_refused, key, only, peer, release, start};
 
 #[test]
 fn a_forged_signature_is_refused() {
@@ -19,16 +19,16 @@ fn a_forged_signature_is_refused() {
 
 #[test]
 fn a_guest_pushes_nothing_even_with_the_key() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let pushed = seed.forge(Some(&release("app", "2.0.0", b"two").0), &key(), |_| {});
     seed.connect_as(21, false, Member::guest());
-    assert!(matches!(seed.push(21, &pushed.push), PushAnswer::Refused { .. }));
-    assert!(seed.asked.is_empty(), "it is asked for nothing");
+    assert!(matches!(seed.push(21, &pushed.push), PushResponse::Refused { .. }));
+    assert!(seed.requests.is_empty(), "it is asked for nothing");
 }
 
 #[test]
 fn a_publisher_does_not_get_a_file_by_its_hash_that_its_ticket_does_not_permit() {
-    let mut seed = Seed::engine(|_, repository| {
+    let mut seed = PushSeed::engine(|_, repository| {
         repository.add_product(&"tool".parse().expect("a name"), start());
         repository.add(&release("tool", "1.0.0", b"a secret tool").0, start());
         repository.sign(start());
@@ -43,12 +43,12 @@ fn a_publisher_does_not_get_a_file_by_its_hash_that_its_ticket_does_not_permit()
     seed.connect(2);
     seed.push(2, &pushed.push);
     seed.deliver(2, |_| Some(pushed.file.clone()));
-    assert!(matches!(seed.push(2, &pushed.push), PushAnswer::Taken { stage: PushStage::Fetching, .. }));
+    assert!(matches!(seed.push(2, &pushed.push), PushResponse::Taken { stage: PushStage::Fetching, .. }));
 }
 
 #[test]
-fn whoever_goes_on_forging_is_disconnected() {
-    let mut seed = Seed::new();
+fn a_peer_that_keeps_forging_is_disconnected() {
+    let mut seed = PushSeed::new();
     for round in 0..8_u8 {
         let (release, _) = release("app", &format!("2.0.{round}"), b"evil");
         let forged = seed.forge(Some(&release), &SigningKey::from_seed([66; 32]), |_| {});
@@ -120,12 +120,12 @@ fn a_skipped_version_is_refused() {
 
 #[test]
 fn a_restored_seed_refuses_nothing_before_it_knows_what_was_published_last() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     let (two, _) = release("app", "2.0.0", b"two");
     let after_another = seed.forge(Some(&two), &key(), |next| next.version += 1);
-    seed.input(Input::Remembered(Box::new(Remembered { is_copy: true, ..Remembered::default() })));
+    seed.input(Input::Restore(Box::new(SavedState { is_copy: true, ..SavedState::default() })));
     let answer = seed.push(1, &after_another.push);
-    assert!(matches!(&answer, PushAnswer::Busy { reason, .. } if reason.contains("restored copy")), "{answer:?}");
+    assert!(matches!(&answer, PushResponse::Busy { reason, .. } if reason.contains("restored copy")), "{answer:?}");
 }
 
 #[test]
@@ -166,10 +166,10 @@ fn a_target_that_is_no_release_is_refused() {
 
 #[test]
 fn other_roles_are_not_taken_from_anybody() {
-    let mut seed = Seed::new();
+    let mut seed = PushSeed::new();
     for (number, name) in (1..).zip(["targets", "channels", "snapshot", "releases-", "releases-../x", "releases-tool"])
     {
-        let push = Push {
+        let push = PushRequest {
             role: name.parse().expect("a role name"),
             version: 100,
             sha256: Digest::ZERO,
@@ -177,27 +177,27 @@ fn other_roles_are_not_taken_from_anybody() {
             release: None,
             asks_bases: false,
         };
-        assert!(matches!(seed.push(number, &push), PushAnswer::Refused { .. }), "{name}");
-        assert!(seed.asked.is_empty(), "{name}: nothing is asked for");
+        assert!(matches!(seed.push(number, &push), PushResponse::Refused { .. }), "{name}");
+        assert!(seed.requests.is_empty(), "{name}: nothing is asked for");
     }
 }
 
 #[test]
 fn a_full_disk_refuses_with_its_reason() {
-    let mut seed = Seed::new();
-    seed.room = Err("the seed has 3 bytes left".to_owned());
+    let mut seed = PushSeed::new();
+    seed.free_space = Err("the seed has 3 bytes left".to_owned());
     let pushed = seed.forge(Some(&release("app", "2.0.0", b"two").0), &key(), |_| {});
     assert!(seed.refuses(1, &pushed).contains("3 bytes left"));
-    assert!(seed.told.iter().any(|text| text.contains("3 bytes left")), "{:?}", seed.told);
-    seed.room = Ok(());
+    assert!(seed.events.iter().any(|text| text.contains("3 bytes left")), "{:?}", seed.events);
+    seed.free_space = Ok(());
     seed.wait(2_000);
     seed.takes_an_honest_push(2, "2.1.0");
 }
 
 #[test]
-fn the_loser_of_a_race_is_told_which_version_exists() {
-    let mut seed = Seed::new();
+fn the_loser_of_a_race_learns_which_version_exists() {
+    let mut seed = PushSeed::new();
     let loser = seed.forge(Some(&release("app", "2.0.0", b"two").0), &key(), |_| {});
     seed.takes_an_honest_push(1, "1.5.0");
-    assert_eq!(seed.push(2, &loser.push), PushAnswer::Overtaken { version: loser.push.version });
+    assert_eq!(seed.push(2, &loser.push), PushResponse::Overtaken { version: loser.push.version });
 }

@@ -6,9 +6,9 @@ use super::*;
 fn two_sites(peers: usize, length: u64, link: u64, random_seed: u64) -> SwarmModel {
     let mut world = plain(length, random_seed);
     world.between_sites = Some(link);
-    let mut model = SwarmModel::new(world, Host::new(FAST));
+    let mut model = SwarmModel::new(world, HostProfile::new(FAST));
     for number in 0..2 * peers {
-        model.join(Host { site: u8::from(number >= peers), ..Host::new(FAST) }, 0);
+        model.join(HostProfile { site: u8::from(number >= peers), ..HostProfile::new(FAST) }, 0);
     }
     model
 }
@@ -69,12 +69,12 @@ fn silent_and_slow_hosts_of_another_site_do_not_keep_a_site_from_the_others_ther
         let mut world = plain(length, 3);
         world.neighbours = 16;
         world.seed_sessions = 0;
-        let mut model = SwarmModel::new(world, Host::new(FAST));
+        let mut model = SwarmModel::new(world, HostProfile::new(FAST));
         // Who comes first by its name is asked first: that are those who claim everything and send little or nothing.
         for number in 0..8 + fast {
-            model.keeper(Host::new(if number < 8 { upload } else { FAST }));
+            model.complete_peer(HostProfile::new(if number < 8 { upload } else { FAST }));
         }
-        let peers = [0, 1].map(|_| model.join(Host { site: 1, ..Host::new(FAST) }, 0));
+        let peers = [0, 1].map(|_| model.join(HostProfile { site: 1, ..HostProfile::new(FAST) }, 0));
         let done = |model: &SwarmModel| peers.iter().all(|peer| model.done_us(*peer).is_some());
         let is_done = model.run_until(10_000_000, done);
         let progress = peers.map(|peer| model.progress(peer));
@@ -89,25 +89,25 @@ fn an_office_far_from_its_seed_fills_the_link_to_it() {
     let mut world = plain(length, 5);
     world.latency_us = 100_000;
     world.between_sites = Some(uplink);
-    let mut model = SwarmModel::new(world, Host::new(uplink));
+    let mut model = SwarmModel::new(world, HostProfile::new(uplink));
     for _ in 0..peers {
-        model.join(Host { site: 1, ..Host::new(FAST) }, 0);
+        model.join(HostProfile { site: 1, ..HostProfile::new(FAST) }, 0);
     }
     let report = finish(&mut model, peers, length * 1_000_000 / uplink);
     assert!(report.complete && report.ratio() < 1.4 && report.seed_copies < 1.15, "{report:?}");
 }
 
 /// A site of eight behind a fast link to a seed and eight more, and two at the site that claim everything.
-fn beside(claims: Host) -> Report {
+fn beside(claims: HostProfile) -> SwarmReport {
     let (peers, length) = (16, 16 * MIB);
     let mut world = plain(length, 17);
     world.neighbours = 2 * peers;
-    let mut model = SwarmModel::new(world, Host::new(FAST));
+    let mut model = SwarmModel::new(world, HostProfile::new(FAST));
     for number in 0..peers {
-        model.join(Host { site: u8::from(number >= peers / 2), ..Host::new(FAST) }, 0);
+        model.join(HostProfile { site: u8::from(number >= peers / 2), ..HostProfile::new(FAST) }, 0);
     }
     for _ in 0..2 {
-        model.keeper(Host { site: 1, ..claims });
+        model.complete_peer(HostProfile { site: 1, ..claims });
     }
     finish(&mut model, peers, bound_us(length, FAST, &vec![FAST; peers], None))
 }
@@ -115,7 +115,7 @@ fn beside(claims: Host) -> Report {
 #[test]
 fn near_neighbours_that_claim_everything_and_send_nothing_cost_a_pause() {
     for upload in [0, 8 * 1024] {
-        let report = beside(Host::new(upload));
+        let report = beside(HostProfile::new(upload));
         assert!(report.complete && report.took_us < 8_000_000, "{upload} bytes per second: {report:?}");
     }
 }
@@ -128,14 +128,14 @@ fn a_slow_host_at_a_site_does_not_hold_it_to_its_pace() {
         world.neighbours = 2 * peers;
         // The others at its site hold no session with the seed.
         world.seed_sessions = 0;
-        let mut model = SwarmModel::new(world, Host::new(FAST));
+        let mut model = SwarmModel::new(world, HostProfile::new(FAST));
         for number in 1..=peers / 2 {
-            let host = Host { site: 1, ..Host::new(FAST) };
-            let thin = Host { upload: MBIT, download: Some(MBIT), ..host };
+            let host = HostProfile { site: 1, ..HostProfile::new(FAST) };
+            let thin = HostProfile { upload: MBIT, download: Some(MBIT), ..host };
             model.join(if number == slow { thin } else { host }, 0);
         }
         for _ in 0..peers / 2 {
-            model.keeper(Host::new(FAST));
+            model.complete_peer(HostProfile::new(FAST));
         }
         let others = |model: &SwarmModel| (1..=peers / 2).all(|n| n == slow || model.done_us(n).is_some());
         assert!(model.run_until(40_000_000, others), "{slow} is slow, and the others wait for it");

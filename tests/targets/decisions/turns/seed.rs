@@ -2,15 +2,15 @@
 
 use semver::Version;
 use updraft::engine::Engine;
-use updraft::engine::io::{Effect, Input, Now, Remembered, StoreEffect, SwarmEffect, SwarmInput};
+use updraft::engine::io::{Effect, Input, Now, SavedState, StoreEffect, SwarmEffect, SwarmInput};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::{NodeStatus, ProductRecord};
-use updraft_protocol::outcome::{Attempt, Outcome};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::{ChannelPolicy, Halt};
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::transfer::{Control, Hello};
+use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_tests::disk::config;
 use updraft_tests::repository::members::member;
 
@@ -21,8 +21,8 @@ fn peer(n: u8) -> PeerId {
 }
 
 /// What a machine of the group says of its last install.
-fn status(n: u8, last: Option<Attempt>) -> Control {
-    Control::Status(Box::new(NodeStatus {
+fn status(n: u8, last: Option<InstallReport>) -> ControlMessage {
+    ControlMessage::Status(Box::new(NodeStatus {
         name: format!("web-{n}").parse().ok(),
         labels: labels("group=web"),
         products: [((product(), Channel::stable()), ProductRecord { runs: None, last })].into(),
@@ -31,15 +31,15 @@ fn status(n: u8, last: Option<Attempt>) -> Control {
 }
 
 /// A seed with 1.1.0, and machines of the group `web` that install one at a time.
-struct Seed {
+struct TurnSeed {
     engine: Engine,
     repository: TestRepository,
     now: Now,
     /// What it wrote last of whose turn it is.
-    kept: Remembered,
+    saved: SavedState,
 }
 
-impl Seed {
+impl TurnSeed {
     fn new(policy: ChannelPolicy) -> Self {
         let wall = UtcTime::from_unix(1_800_000_000);
         let mut repository = TestRepository::new(wall);
@@ -48,14 +48,14 @@ impl Seed {
         let turns = vec!["group=web:1".parse().expect("a group")];
         repository.set_channel(&ChannelPolicy { version, turns, ..policy }, wall);
         repository.sign(wall);
-        Self::start(repository, Remembered::default())
+        Self::start(repository, SavedState::default())
     }
 
-    fn start(repository: TestRepository, kept: Remembered) -> Self {
+    fn start(repository: TestRepository, kept: SavedState) -> Self {
         let now = Now { wall: UtcTime::from_unix(1_800_000_010), mono_ms: 1_000 };
         let (mut engine, _) = repository.disk().start(config(peer(100), &repository, true), now, |_| {});
-        let _effects = engine.handle(Input::Remembered(Box::new(kept.clone())), now);
-        let mut seed = Self { engine, repository, now, kept };
+        let _effects = engine.handle(Input::Restore(Box::new(kept.clone())), now);
+        let mut seed = Self { engine, repository, now, saved: kept };
         for n in 1..=3 {
             seed.connect(n);
         }
@@ -65,53 +65,53 @@ impl Seed {
     fn connect(&mut self, n: u8) {
         let address = format!("/ip4/192.0.2.{n}/tcp/1");
         let hello = Hello { root_version: 1, timestamp_version: 1, ..Hello::default() };
-        self.hear(SwarmInput::Connected { peer: peer(n), address, outbound: false, member: member() });
-        for message in [Control::Hello(hello), status(n, None)] {
-            self.hear(SwarmInput::Control { peer: peer(n), message });
+        self.receive(SwarmInput::Connected { peer: peer(n), address, outbound: false, member: member() });
+        for message in [ControlMessage::Hello(hello), status(n, None)] {
+            self.receive(SwarmInput::Control { peer: peer(n), message });
         }
     }
 
-    fn hear(&mut self, input: SwarmInput) -> Vec<Effect> {
+    fn receive(&mut self, input: SwarmInput) -> Vec<Effect> {
         self.engine.handle(Input::Swarm(input), self.now)
     }
 
     /// What the seed answers a machine: whether it is its turn, and why not.
-    fn answer(&mut self, n: u8, message: Control) -> (bool, String) {
-        let effects = self.hear(SwarmInput::Control { peer: peer(n), message });
+    fn exchange(&mut self, n: u8, message: ControlMessage) -> (bool, String) {
+        let effects = self.receive(SwarmInput::Control { peer: peer(n), message });
         let written = effects.iter().rev().find_map(|effect| match effect {
-            Effect::Store(StoreEffect::KeepTurn { turn, number, .. }) => Some((turn.clone(), *number)),
+            Effect::Store(StoreEffect::SaveTurn { turn, number, .. }) => Some((turn.clone(), *number)),
             _ => None,
         });
-        let mut answers = answers(effects, n);
+        let mut answers = responses(effects, n);
         assert!(!answers.iter().any(|(granted, _)| *granted), "it is not on disk yet");
         if let Some((turn, number)) = written {
-            self.kept.turns.remove(&peer(n));
-            self.kept.turns.extend(turn.map(|turn| (peer(n), turn)));
-            answers.extend(self::answers(self.engine.handle(Input::TurnKept(number), self.now), n));
+            self.saved.turns.remove(&peer(n));
+            self.saved.turns.extend(turn.map(|turn| (peer(n), turn)));
+            answers.extend(self::responses(self.engine.handle(Input::TurnSaved(number), self.now), n));
         }
         assert_eq!(answers.len(), 1, "{answers:?}");
         answers.remove(0)
     }
 
-    fn ask(&mut self, n: u8) -> Result<(), String> {
-        self.ask_as(n, false)
+    fn request(&mut self, n: u8) -> Result<(), String> {
+        self.request_as(n, false)
     }
 
-    fn ask_as(&mut self, n: u8, has_begun: bool) -> Result<(), String> {
+    fn request_as(&mut self, n: u8, has_begun: bool) -> Result<(), String> {
         let version = "1.1.0".parse().expect("a version");
-        let ask = Control::AskTurn { product: product(), channel: Channel::stable(), version, has_begun };
-        let (granted, reason) = self.answer(n, ask);
+        let ask = ControlMessage::AskTurn { product: product(), channel: Channel::stable(), version, has_begun };
+        let (granted, reason) = self.exchange(n, ask);
         if granted { Ok(()) } else { Err(reason) }
     }
 
-    fn give_back(&mut self, n: u8) {
-        let over = Control::Turn { granted: false, reason: String::new() };
-        assert_eq!(self.answer(n, over), (false, String::new()));
+    fn release(&mut self, n: u8) {
+        let over = ControlMessage::Turn { granted: false, reason: String::new() };
+        assert_eq!(self.exchange(n, over), (false, String::new()));
     }
 
     /// A machine reports how its install ended, and gives its turn back.
-    fn end(&mut self, n: u8, number: u64, outcome: Outcome) {
-        let last = Attempt {
+    fn end(&mut self, n: u8, number: u64, outcome: InstallOutcome) {
+        let last = InstallReport {
             number,
             version: "1.1.0".parse().expect("a version"),
             artifact: Digest::of(b"1.1.0"),
@@ -119,15 +119,15 @@ impl Seed {
             at: self.now.wall,
             text: String::new(),
         };
-        self.hear(SwarmInput::Control { peer: peer(n), message: status(n, Some(last)) });
-        self.give_back(n);
+        self.receive(SwarmInput::Control { peer: peer(n), message: status(n, Some(last)) });
+        self.release(n);
     }
 }
 
 /// What is said to a machine about its turn.
-fn answers(effects: Vec<Effect>, n: u8) -> Vec<(bool, String)> {
+fn responses(effects: Vec<Effect>, n: u8) -> Vec<(bool, String)> {
     let about_turns = effects.into_iter().filter_map(|effect| match effect {
-        Effect::Swarm(SwarmEffect::Control { peer: to, message: Control::Turn { granted, reason } })
+        Effect::Swarm(SwarmEffect::Control { peer: to, message: ControlMessage::Turn { granted, reason } })
             if to == peer(n) =>
         {
             Some((granted, reason))
@@ -139,65 +139,66 @@ fn answers(effects: Vec<Effect>, n: u8) -> Vec<(bool, String)> {
 
 #[test]
 fn a_seed_that_starts_again_knows_whose_turn_it_is() {
-    let mut seed = Seed::new(ChannelPolicy::default());
-    assert_eq!(seed.ask(1), Ok(()));
-    let reason = seed.ask(2).expect_err("one at a time");
+    let mut seed = TurnSeed::new(ChannelPolicy::default());
+    assert_eq!(seed.request(1), Ok(()));
+    let reason = seed.request(2).expect_err("one at a time");
     assert!(reason.contains("group=web install 1 at a time, and it is the turn of web-1 (app 1.1.0"), "{reason}");
 
-    let mut seed = Seed::start(seed.repository, seed.kept);
-    assert!(seed.ask(2).is_err());
-    assert_eq!(seed.ask(1), Ok(()), "its answer may have been lost");
-    seed.give_back(1);
-    assert_eq!(seed.ask(2), Ok(()));
+    let mut seed = TurnSeed::start(seed.repository, seed.saved);
+    assert!(seed.request(2).is_err());
+    assert_eq!(seed.request(1), Ok(()), "its answer may have been lost");
+    seed.release(1);
+    assert_eq!(seed.request(2), Ok(()));
 }
 
 #[test]
-fn who_has_begun_is_counted_and_not_refused() {
-    let mut seed = Seed::new(ChannelPolicy::default());
-    assert_eq!((seed.ask(1), seed.ask_as(2, true)), (Ok(()), Ok(())));
-    seed.give_back(1);
-    assert!(seed.ask(3).is_err());
-    seed.give_back(2);
-    assert_eq!(seed.ask(3), Ok(()));
+fn a_machine_that_has_begun_is_counted_and_not_refused() {
+    let mut seed = TurnSeed::new(ChannelPolicy::default());
+    assert_eq!((seed.request(1), seed.request_as(2, true)), (Ok(()), Ok(())));
+    seed.release(1);
+    assert!(seed.request(3).is_err());
+    seed.release(2);
+    assert_eq!(seed.request(3), Ok(()));
 }
 
 #[test]
 fn after_a_failure_the_others_wait_as_the_limit_of_the_channel_says() {
-    let halt = Halt { failures_percent: 20, min_reports: 5, silence_s: None };
-    let mut strict = Seed::new(ChannelPolicy { halt: Some(halt), ..ChannelPolicy::default() });
-    assert_eq!(strict.ask(1), Ok(()));
-    strict.end(1, 1, Outcome::Failed);
-    let reason = strict.ask(2).expect_err("it failed");
+    let halt = HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: None };
+    let mut strict = TurnSeed::new(ChannelPolicy { halt: Some(halt), ..ChannelPolicy::default() });
+    assert_eq!(strict.request(1), Ok(()));
+    strict.end(1, 1, InstallOutcome::Failed);
+    let reason = strict.request(2).expect_err("it failed");
     assert!(reason.contains("failed on 1 of 1 machines"), "{reason}");
-    assert_eq!(strict.ask(1), Ok(()), "the fault may have been elsewhere");
-    strict.end(1, 2, Outcome::Installed);
-    assert_eq!(strict.ask(2), Ok(()));
+    assert_eq!(strict.request(1), Ok(()), "the fault may have been elsewhere");
+    strict.end(1, 2, InstallOutcome::Installed);
+    assert_eq!(strict.request(2), Ok(()));
 
-    let mut lax = Seed::new(ChannelPolicy::default());
-    assert_eq!(lax.ask(1), Ok(()));
-    lax.end(1, 1, Outcome::Failed);
-    assert_eq!(lax.ask(2), Ok(()));
+    let mut lax = TurnSeed::new(ChannelPolicy::default());
+    assert_eq!(lax.request(1), Ok(()));
+    lax.end(1, 1, InstallOutcome::Failed);
+    assert_eq!(lax.request(2), Ok(()));
 }
 
 #[test]
 fn after_a_resume_a_machine_that_fails_counts_beside_those_on_which_the_release_works() {
-    let halt = Some(Halt { failures_percent: 60, min_reports: 5, silence_s: None });
+    let halt = Some(HaltThreshold { failures_percent: 60, min_reports: 5, silence_s: None });
     let resumed_at = Some(UtcTime::from_unix(1_800_000_040));
-    let mut seed = Seed::new(ChannelPolicy { halt, resumed_at, ..ChannelPolicy::default() });
-    for (n, outcome) in [(1, Outcome::Installed), (2, Outcome::Failed)] {
-        assert_eq!(seed.ask(n), Ok(()));
+    let mut seed = TurnSeed::new(ChannelPolicy { halt, resumed_at, ..ChannelPolicy::default() });
+    for (n, outcome) in [(1, InstallOutcome::Installed), (2, InstallOutcome::Failed)] {
+        assert_eq!(seed.request(n), Ok(()));
         seed.end(n, 1, outcome);
         seed.now = Now { wall: seed.now.wall.plus_seconds(60), mono_ms: seed.now.mono_ms + 60_000 };
     }
-    assert_eq!(seed.ask(3), Ok(()), "it failed on one of two");
+    assert_eq!(seed.request(3), Ok(()), "it failed on one of two");
 }
 
 #[test]
 fn while_the_channel_is_paused_only_new_machines_get_a_turn_for_the_last_good_release() {
     let previous: Option<Version> = "1.0.0".parse().ok();
-    let mut seed = Seed::new(ChannelPolicy { paused: true, previous: previous.clone(), ..ChannelPolicy::default() });
-    assert_eq!(seed.ask(1), Err("app:stable is paused".to_owned()));
+    let mut seed =
+        TurnSeed::new(ChannelPolicy { paused: true, previous: previous.clone(), ..ChannelPolicy::default() });
+    assert_eq!(seed.request(1), Err("app:stable is paused".to_owned()));
     let version = previous.expect("a version");
-    let ask = Control::AskTurn { product: product(), channel: Channel::stable(), version, has_begun: false };
-    assert_eq!(seed.answer(1, ask), (true, String::new()));
+    let ask = ControlMessage::AskTurn { product: product(), channel: Channel::stable(), version, has_begun: false };
+    assert_eq!(seed.exchange(1, ask), (true, String::new()));
 }

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use updraft_tests::cluster::has_installed;
-use updraft_tests::process::{Node, Running, installing_peer, seed, until, write};
+use updraft_tests::process::{ChildProcess, NodeProcess, installing_peer, seed, until, write};
 
 use super::*;
 
 #[test]
-fn every_inspecting_command_answers_in_schema_1() {
+fn every_inspecting_command_prints_schema_1() {
     let scratch = scratch();
     let seed = seed(PROGRAM, scratch.path());
     let (peer, _) = installing_peer(PROGRAM, scratch.path(), "peer", &seed.ticket(&[]));
@@ -57,21 +57,21 @@ fn a_follower_of_events_goes_on_after_the_node_was_restarted() {
     let scratch = scratch();
     let mut seed = seed(PROGRAM, scratch.path());
     let mut follower = PROGRAM.spawn(&seed.data_dir, ["events", "-f", "--json"]);
-    let published = |follower: &Running, version: &str| {
+    let published = |follower: &ChildProcess, version: &str| {
         until(version, || follower.stdout().contains(&format!(r#""version":"{version}""#)).then_some(()));
     };
     publish(&seed.data_dir, &tree(scratch.path()), "1.0.0", &[]).succeeded();
     published(&follower, "1.0.0");
     seed.terminate();
     until("a word about the restart", || follower.stderr().contains("waiting for the node").then_some(()));
-    seed.start_again();
+    seed.restart();
     publish(&seed.data_dir, &tree(scratch.path()), "1.0.1", &[]).succeeded();
     published(&follower, "1.0.1");
     assert!(follower.ended().is_none());
 }
 
 #[test]
-fn a_setting_that_changes_nothing_is_told_and_a_seeds_directory_is_shown_as_one() {
+fn a_setting_without_effect_is_reported_and_a_seeds_directory_is_shown_as_one() {
     let scratch = scratch();
     let data_dir = repository(scratch.path());
     write(&data_dir.join("updraft.toml"), "cache_limit = \"1GiB\"\n");
@@ -89,7 +89,7 @@ fn the_doctor_says_of_a_peer_that_reached_nobody_that_it_has_joined() {
     let scratch = scratch();
     let ticket = PROGRAM.json(&repository(scratch.path()), ["ticket", "--address", "/ip4/127.0.0.1/tcp/1"]);
     let ticket = ticket["ticket"].as_str().expect("the contract says so");
-    let peer = Node::start(PROGRAM, &scratch.path().join("peer"), ["peer", "--join", ticket]);
+    let peer = NodeProcess::start(PROGRAM, &scratch.path().join("peer"), ["peer", "--join", ticket]);
     let findings = peer.run(["doctor"]).stdout;
     assert!(findings.contains("has not reached a peer of it yet"), "{findings}");
     assert!(!findings.contains("holds no repository"), "{findings}");

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::geteuid;
 use serde_json::Value;
-use updraft::control::client::Client;
-use updraft::control::messages::Request;
+use updraft::control::client::ApiClient;
+use updraft::control::messages::ApiRequest;
 use updraft::control::results::PublishView;
 use updraft_tests::noise;
-use updraft_tests::process::{Node, installing_peer, seed, write};
+use updraft_tests::process::{NodeProcess, installing_peer, seed, write};
 
 use super::*;
 
@@ -20,14 +20,14 @@ fn a_release_is_published_through_the_running_seed_and_into_a_stopped_one() {
     let scratch = scratch();
     let (data_dir, tree) = (repository(scratch.path()), tree(scratch.path()));
     let offline = publish(&data_dir, &tree, "1.0.0", &["--json"]).succeeded().json();
-    let mut node = Node::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
+    let mut node = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
     let again = publish(&data_dir, &tree, "1.0.1", &["--json"]).succeeded().json();
     assert_eq!(offline["sha256"], again["sha256"], "the same tree makes the same bytes");
     let warned = again["warnings"].to_string();
     assert!(warned.contains("it has exactly the files of 1.0.0"), "{warned}");
     node.terminate();
     publish(&data_dir, &tree, "1.0.2", &[]).succeeded();
-    node.start_again();
+    node.restart();
     let releases = node.json(["releases", "app"]);
     let known: Vec<&Value> = releases["releases"].as_array().expect("a list").iter().map(|r| &r["version"]).collect();
     assert_eq!(known, ["1.0.2", "1.0.1", "1.0.0"]);
@@ -66,7 +66,7 @@ fn what_root_does_in_the_directory_of_a_service_belongs_to_the_user_of_the_servi
     }
     assert_eq!(of_others(&data_dir, SERVICE), Vec::<PathBuf>::new());
     // The seed takes the rights of the service, too, and publishes what it could not read itself.
-    let node = Node::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
+    let node = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
     publish(&data_dir, &tree, "1.0.1", &[]).succeeded();
     publish(&data_dir, &tree.join("share/data"), "1.0.2", &[]).succeeded();
     assert_eq!(node.json(["releases"])["releases"].as_array().map(Vec::len), Some(3));
@@ -100,9 +100,9 @@ fn a_file_is_published_that_the_node_does_not_find_under_its_path() {
     let request = serde_json::json!({"publish": {
         "path": file, "product": "app", "version": "1.0.0", "channel": "stable", "platform": "any", "level": 1,
     }});
-    let request: Request = serde_json::from_value(request).expect("a request");
+    let request: ApiRequest = serde_json::from_value(request).expect("a request");
     let ask = |files: &[fs::File]| {
-        let client = Client::connect(&seed.data_dir).expect("the seed runs");
+        let client = ApiClient::connect(&seed.data_dir).expect("the seed runs");
         client.send_with(&request, files).expect("sent").finish::<PublishView>()
     };
     let refused = ask(&[]).expect_err("it is gone").to_string();
@@ -131,7 +131,7 @@ fn what_cannot_be_published_is_refused_and_leaves_the_repository_as_it_was() {
     ];
     let (before, artifacts) = (versions(&data_dir), count(&data_dir.join("artifacts")));
     for round in ["stopped", "running"] {
-        let node = (round == "running").then(|| Node::start(PROGRAM, &data_dir, ["seed", "--http", "off"]));
+        let node = (round == "running").then(|| NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]));
         for (path, version, part) in &cases {
             publish(&data_dir, path, version, &[]).failed(ERROR, part);
         }
@@ -209,7 +209,7 @@ fn a_release_gets_the_patches_that_its_publisher_wants() {
 }
 
 #[test]
-fn only_who_has_the_key_publishes() {
+fn only_the_key_holder_publishes() {
     let scratch = scratch();
     let mut seed = seed(PROGRAM, scratch.path());
     let (mut peer, _) = installing_peer(PROGRAM, scratch.path(), "peer", &seed.ticket(&[]));
@@ -225,6 +225,6 @@ fn only_who_has_the_key_publishes() {
     for said in ["known peers were not asked", "peers are notified when it starts"] {
         assert!(published.stderr.contains(said), "{published:#?}");
     }
-    let history = Node::start(PROGRAM, &seed.data_dir, ["seed", "--http", "off"]).json(["history"]).to_string();
+    let history = NodeProcess::start(PROGRAM, &seed.data_dir, ["seed", "--http", "off"]).json(["history"]).to_string();
     assert!(history.contains("published app 1.0.0"), "{history}");
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use updraft_tests::process::{Node, seed, until, write};
+use updraft_tests::process::{NodeProcess, seed, until, write};
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn an_artifact_is_fetched_into_a_file_without_being_installed() {
     write(&file, "artifact".repeat(100_000));
     publish(&seed.data_dir, &file, "1.0.0", &[]).succeeded();
     let data_dir = scratch.path().join("peer");
-    let peer = Node::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
+    let peer = NodeProcess::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
     let output = scratch.path().join("fetched");
     peer.until("the head", |status| status.repository.head.is_some());
     let answer = peer.json(["fetch", "app", "--output", plain(&output)]);
@@ -26,42 +26,42 @@ fn an_artifact_is_fetched_into_a_file_without_being_installed() {
     peer.run(["fetch", "app", "--output", "/nonexistent/directory/file"]).failed(ERROR, "/nonexistent");
 }
 
-fn rot(held: &Path) {
+fn corrupt(held: &Path) {
     let mut bytes = fs::read(held).expect("readable");
     bytes[400_000] ^= 1;
     fs::write(held, bytes).expect("writable");
 }
 
 #[test]
-fn an_artifact_that_rotted_on_the_disk_is_not_handed_out() {
+fn an_artifact_that_is_corrupt_on_disk_is_not_handed_out() {
     let scratch = scratch();
     let seed = seed(PROGRAM, scratch.path());
     let file = scratch.path().join("app.bin");
     write(&file, "artifact".repeat(100_000));
     publish(&seed.data_dir, &file, "1.0.0", &[]).succeeded();
     let held = seed.json(["fetch", "app"]);
-    rot(Path::new(held["path"].as_str().expect("a path")));
+    corrupt(Path::new(held["path"].as_str().expect("a path")));
     let output = scratch.path().join("fetched");
     seed.run(["fetch", "app", "--output", plain(&output)]).failed(VERIFICATION_FAILED, "damaged");
     assert!(!output.exists());
 }
 
 #[test]
-fn a_peer_that_was_told_to_fetch_says_when_it_is_done_and_goes_on_serving() {
+fn a_peer_reports_the_end_of_a_requested_fetch_and_goes_on_serving() {
     let scratch = scratch();
     let data_dir = repository(scratch.path());
     let file = scratch.path().join("app.bin");
     write(&file, "artifact".repeat(500_000));
     publish(&data_dir, &file, "1.0.0", &[]).succeeded();
-    let mut seed = Node::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
+    let mut seed = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
     let ticket = scratch.path().join("ticket");
     write(&ticket, format!("{}\n", seed.ticket(&[])));
     let (out, done) = (scratch.path().join("out"), scratch.path().join("done"));
     let wish = format!("app={}", plain(&out));
     let arguments = ["peer", "--join", plain(&ticket), "--fetch", &wish, "--done-file", plain(&done)];
-    let first = Node::start(PROGRAM, &scratch.path().join("first"), arguments);
+    let first = NodeProcess::start(PROGRAM, &scratch.path().join("first"), arguments);
     until("the done file", || done.exists().then_some(()));
-    let second = Node::start(PROGRAM, &scratch.path().join("second"), ["peer", "--join", plain(&ticket)]);
+    let second = NodeProcess::start(PROGRAM, &scratch.path().join("second"), ["peer", "--join", plain(&ticket)]);
     second.until("both", |status| status.connected_peers == 2 && status.repository.head.is_some());
     seed.terminate();
     let copy = scratch.path().join("copy");

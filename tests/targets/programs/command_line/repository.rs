@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use updraft_tests::process::{Node, seed};
+use updraft_tests::process::{NodeProcess, seed};
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn a_ticket_names_the_same_addresses_whether_or_not_the_seed_runs() {
     let data_dir = repository(scratch.path());
     let arguments = ["ticket", "--address", "/ip4/192.0.2.1/tcp/5000", "--address", "/dns4/example.org/tcp/1"];
     let stopped = PROGRAM.json(&data_dir, arguments);
-    let running = Node::start(PROGRAM, &data_dir, ["seed", "--http", "off"]).json(arguments);
+    let running = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]).json(arguments);
     assert_eq!(stopped, running);
     let addresses = running["addresses"].as_array().expect("a list");
     assert!(addresses.len() == 2 && addresses.iter().all(|a| a.as_str().is_some_and(|a| a.contains("/p2p/"))));
@@ -54,7 +54,7 @@ fn a_restored_copy_signs_nothing_until_the_operator_vouches_for_its_metadata() {
     PROGRAM.run(&copy, ["channel", "pause", "app"]).failed(BLOCKED_BY_POLICY, "updraft metadata trust");
     // It does not wait for peers: there are none.
     write(&copy.join("updraft.toml"), "adopt_wait_seconds = 0\n");
-    let node = Node::start(PROGRAM, &copy, ["seed", "--http", "off"]);
+    let node = NodeProcess::start(PROGRAM, &copy, ["seed", "--http", "off"]);
     let warnings = node.status().warnings;
     assert!(warnings.iter().any(|warning| warning.contains("restored copy")), "{warnings:?}");
     let findings = node.run(["doctor"]).stdout;
@@ -67,15 +67,15 @@ fn a_restored_copy_signs_nothing_until_the_operator_vouches_for_its_metadata() {
 }
 
 #[test]
-fn a_node_that_is_told_to_terminate_ends_well_and_starts_again_as_the_same() {
+fn a_terminated_node_exits_cleanly_and_restarts_with_the_same_identity() {
     let scratch = scratch();
     let mut node = seed(PROGRAM, scratch.path());
     let before = node.status().peer_id;
     node.terminate();
     PROGRAM.run(&node.data_dir, ["status"]).failed(NODE_UNREACHABLE, "control.sock");
-    node.start_again();
+    node.restart();
     assert_eq!(node.status().peer_id, before);
     node.kill();
-    node.start_again();
+    node.restart();
     assert_eq!(node.status().peer_id, before);
 }

@@ -6,12 +6,14 @@ use updraft::control::views::{InstallState, StatusView};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::process::{until, write};
 
-use super::{BLOCKED_BY_POLICY, ERROR, GOOD, NOTHING_TO_DO, OK, PROGRAM, Site, gate, is_in, kinds, subscription};
+use super::{
+    BLOCKED_BY_POLICY, ERROR, GOOD, InstallFixture, NOTHING_TO_DO, OK, PROGRAM, gate, is_in, kinds, subscription,
+};
 
 #[test]
 fn an_operator_ends_a_probation_and_only_a_hold_keeps_the_release_away() {
-    let site = Site::new();
-    let peer = site.peer(PROGRAM, "", &format!("{}\n{}", site.starter(), site.health()));
+    let site = InstallFixture::new();
+    let peer = site.peer(PROGRAM, "", &format!("{}\n{}", site.activation(), site.health()));
     site.publish("1.0.0", GOOD);
     peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
     // From now on, a probation lasts until the operator has ended it.
@@ -21,7 +23,7 @@ fn an_operator_ends_a_probation_and_only_a_hold_keeps_the_release_away() {
     peer.until("probation", on_probation);
     peer.run(["rollback", "app", "--yes", "--to", "0.9.0"]).failed(ERROR, "these are: 1.0.0");
     peer.run(["rollback", "app", "--yes"]).succeeded();
-    assert_eq!(site.runs(), "1.0.0");
+    assert_eq!(site.running_version(), "1.0.0");
     let status = peer.until("the gate", |status| gate(status, "hold").is_some());
     assert!(gate(&status, "quarantine").is_none(), "a person's word is no verdict: {status:#?}");
     assert!(!kinds(&peer).contains(&"install_failed".to_owned()), "{:?}", kinds(&peer));
@@ -37,8 +39,8 @@ fn an_operator_ends_a_probation_and_only_a_hold_keeps_the_release_away() {
 }
 
 #[test]
-fn an_operator_goes_back_holds_and_lifts() {
-    let site = Site::new();
+fn an_operator_rolls_back_holds_and_lifts() {
+    let site = InstallFixture::new();
     let peer = site.peer(PROGRAM, "keep_releases = 3", "");
     for version in ["1.0.0", "1.1.0", "1.2.0"] {
         site.publish(version, GOOD);
@@ -50,7 +52,7 @@ fn an_operator_goes_back_holds_and_lifts() {
     peer.run(["rollback", "app", "--yes", "--to", "0.9.0"]).failed(ERROR, "these are: 1.0.0, 1.1.0");
     let answer = peer.json(["rollback", "app", "--yes", "--to", "1.0.0"]);
     assert_eq!((answer["from"].as_str(), answer["to"].as_str()), (Some("1.2.0"), Some("1.0.0")));
-    assert_eq!(site.runs(), "1.0.0");
+    assert_eq!(site.running_version(), "1.0.0");
     let status = peer.until("the gate", |status| gate(status, "hold").is_some());
     assert!(gate(&status, "hold").expect("closed").reason.contains("1.2.0 is held"), "{status:#?}");
 
@@ -66,10 +68,10 @@ fn an_operator_goes_back_holds_and_lifts() {
 
     let mut peer = peer;
     peer.terminate();
-    peer.start_again();
+    peer.restart();
     let status = peer.until("the catalog", |status| subscription(status).offered.is_some());
     assert!(gate(&status, "hold").is_some(), "a hold survives a restart: {status:#?}");
-    assert_eq!(site.runs(), "1.0.0");
+    assert_eq!(site.running_version(), "1.0.0");
     assert_eq!(peer.run(["unhold", "app"]).code, Some(OK));
     peer.run(["unhold", "app"]).failed(NOTHING_TO_DO, "not held");
     peer.until("1.3.0", |status| has_installed(status, "1.3.0"));

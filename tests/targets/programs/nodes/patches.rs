@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use updraft::control::messages::Request;
+use updraft::control::messages::ApiRequest;
 use updraft::control::results::{FetchView, PublishView};
 use updraft::control::views::StatusView;
-use updraft::{Role, start};
+use updraft::{NodeRole, start};
 use updraft_protocol::units::bytes;
 use updraft_tests::cluster::{
-    Cluster, ask, config, has_installed, head_version, product, status, tree, until, until_found,
+    Cluster, call, config, has_installed, head_version, product, status, tree, until, until_found,
 };
 use updraft_tests::{http, noise};
 
@@ -64,14 +64,14 @@ async fn an_update_costs_the_bytes_of_its_patch_and_the_node_is_a_source_of_the_
     until_found("the patch in the metrics of its release", async || metrics().contains(&metric).then_some(())).await;
 
     // A newcomer asks for it when only this peer is left.
-    let config = config(&cluster.scratch().join("newcomer"), Role::Peer, Some(cluster.ticket.clone()));
+    let config = config(&cluster.scratch().join("newcomer"), NodeRole::Peer, Some(cluster.ticket.clone()));
     let newcomer = start(config).await.expect("it starts");
     let head = head_version(&status(cluster.seed()).await);
     let has_met_both = |status: &StatusView| status.connected_peers == 2 && head_version(status) == head;
     until(&newcomer, "both others and the newest head", has_met_both).await;
     cluster.stop_seed().await;
-    let fetch = Request::Fetch { product: product(), version: None, platform: None, output: None };
-    let fetched: FetchView = ask(&newcomer, fetch).await.expect("fetched");
+    let fetch = ApiRequest::Fetch { product: product(), version: None, platform: None, output: None };
+    let fetched: FetchView = call(&newcomer, fetch).await.expect("fetched");
     assert_eq!((fetched.sha256, &*fetched.version), (published.sha256, "1.1.0"));
     newcomer.stop();
     newcomer.stopped().await;

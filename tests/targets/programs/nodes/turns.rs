@@ -4,13 +4,13 @@ use std::fs;
 
 use serde_json::Value;
 use updraft::control::channels::ChannelRequest;
-use updraft::control::messages::Request;
+use updraft::control::messages::ApiRequest;
 use updraft::control::views::StatusView;
-use updraft::engine::io::{Ask, Check, Health, Trial};
+use updraft::engine::io::{ActivationSettings, HealthPolicy, HealthProbe, PreInstallHook};
 use updraft::engine::publish::policy::{Change, Settings};
-use updraft::{NodeConfig, Subscription};
+use updraft::{NodeConfig, SubscriptionConfig};
 use updraft_protocol::names::Channel;
-use updraft_tests::cluster::{Cluster, ask, has_installed, product, subscription, until};
+use updraft_tests::cluster::{Cluster, call, has_installed, product, subscription, until};
 use updraft_tests::process::write;
 
 const MACHINES: usize = 3;
@@ -26,14 +26,14 @@ fn waits_for(status: &StatusView, gate: &str, words: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machines_of_a_group_update_one_after_another_as_soon_as_nobody_minds() {
+async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
     let mut cluster = Cluster::start(0).await;
     let (checks, free) = (cluster.scratch().join("checks"), cluster.scratch().join("free"));
     // Each health check leaves the name of its machine, so one file tells whether two were watched at the same time.
     let configure = |config: &mut NodeConfig| {
         let name = config.data_dir.file_name().expect("a name").display().to_string();
-        let health = Health {
-            check: Check::Command(shell(&format!("echo {name} >> '{}'", checks.display()))),
+        let health = HealthPolicy {
+            check: HealthProbe::Command(shell(&format!("echo {name} >> '{}'", checks.display()))),
             interval_ms: 20,
             timeout_ms: 30_000,
             successes: 1,
@@ -41,9 +41,9 @@ async fn machines_of_a_group_update_one_after_another_as_soon_as_nobody_minds() 
             probation_ms: 500,
         };
         let command = shell(&format!("test -e '{}' || exit 75", free.display()));
-        let ask = Ask { command, timeout_ms: 30_000, at_most_s: 86_400 };
-        let trial = Trial { ask: Some(ask), health: Some(health), ..Trial::default() };
-        config.subscriptions = vec![Subscription { trial, ..subscription(Some(config.data_dir.join("app"))) }];
+        let ask = PreInstallHook { command, timeout_ms: 30_000, max_defer_s: 86_400 };
+        let trial = ActivationSettings { hook: Some(ask), health: Some(health), ..ActivationSettings::default() };
+        config.subscriptions = vec![SubscriptionConfig { trial, ..subscription(Some(config.data_dir.join("app"))) }];
         config.settings.labels = [("group".parse().expect("a key"), "web".parse().expect("a value"))].into();
     };
     cluster.add_mirrors(MACHINES, configure).await;
@@ -61,7 +61,7 @@ async fn machines_of_a_group_update_one_after_another_as_soon_as_nobody_minds() 
     let turns = Some(vec!["group=web:1".parse().expect("a group")]);
     let change = Change::Set(Settings { turns, ..Settings::default() });
     let request = ChannelRequest { product: product(), channel: Channel::stable(), change, dry_run: false };
-    ask::<Value>(cluster.seed(), Request::ChangeChannel(Box::new(request))).await.expect("granted");
+    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(request))).await.expect("granted");
 
     publish("1.1.0").await;
     for peer in &cluster.peers {

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use updraft::control::views::StatusView;
 use updraft_tests::cluster::has_installed;
-use updraft_tests::itself::{program_of, stripped, until_status};
-use updraft_tests::machine::Machine;
-use updraft_tests::process::{Ended, Node, plain, say, script, seed, until, write};
+use updraft_tests::machine::SystemdMachine;
+use updraft_tests::process::{CommandRun, NodeProcess, plain, print_note, script, seed, until, write};
+use updraft_tests::self_update::{program_of, stripped, until_status};
 
 use super::{PROGRAM, STAYS, subscription};
 
@@ -18,7 +18,7 @@ const SEED: (&str, &str) = ("updraft-seed.service", include_str!("../../../../no
 const PEER: (&str, &str) = ("updraft-peer.service", include_str!("../../../../node/packaging/updraft-peer.service"));
 const APP: (&str, &str) = ("updraft-app@.service", include_str!("../../../../node/packaging/updraft-app@.service"));
 /// Nothing that the test machine shares with others is taken by a node.
-const OWN_PLACE: &str = "listen = [\"/ip4/127.0.0.1/tcp/0\"]\nhttp = \"off\"\n";
+const OWN_PORTS: &str = "listen = [\"/ip4/127.0.0.1/tcp/0\"]\nhttp = \"off\"\n";
 
 /// The first block of a language below a heading of the manual.
 fn block(heading: &str, language: &str) -> &'static str {
@@ -28,19 +28,19 @@ fn block(heading: &str, language: &str) -> &'static str {
 }
 
 /// A machine on which the package was installed.
-struct Site {
-    machine: Machine,
+struct PackageFixture {
+    machine: SystemdMachine,
     scratch: TempDir,
     unit: &'static str,
 }
 
-impl Site {
+impl PackageFixture {
     /// With this unit, and these lines that change it. None if there can be no machine here.
     fn new((unit, text): (&'static str, &str), changes: &str) -> Option<Self> {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let root = scratch.path().join("root");
-        for place in ["opt", "usr/local/bin", "var/lib"] {
-            fs::create_dir_all(root.join(place)).expect("writable");
+        for relative in ["opt", "usr/local/bin", "var/lib"] {
+            fs::create_dir_all(root.join(relative)).expect("writable");
         }
         // Users are made there, and nowhere else. Only root can copy all of it, and only root gets a machine.
         let _ = std::process::Command::new("cp").args(["-a", "/etc"]).arg(root.join("etc")).output();
@@ -51,10 +51,10 @@ impl Site {
         let here = |text: &str| text.replace("/usr/bin/updraft", "/usr/local/bin/updraft");
         let drop_in = format!("{unit}.d/changes.conf");
         let units = [(unit, here(text)), (APP.0, here(APP.1)), (drop_in.as_str(), here(changes))];
-        let machine = match Machine::boot(scratch.path(), &units) {
+        let machine = match SystemdMachine::boot(scratch.path(), &units) {
             Ok(machine) => machine,
             Err(reason) => {
-                say(&format!("skipped: {reason}"));
+                print_note(&format!("skipped: {reason}"));
                 return None;
             }
         };
@@ -63,12 +63,12 @@ impl Site {
         Some(site)
     }
 
-    fn sh(&self, script: &str) -> Ended {
+    fn sh(&self, script: &str) -> CommandRun {
         self.machine.run(["sh", "-e", "-c", script])
     }
 
-    fn path(&self, place: &str) -> PathBuf {
-        self.scratch.path().join("root").join(place)
+    fn path(&self, relative: &str) -> PathBuf {
+        self.scratch.path().join("root").join(relative)
     }
 
     fn data(&self) -> PathBuf {
@@ -91,7 +91,7 @@ impl Site {
 
 #[test]
 fn the_unit_of_a_seed_starts_reloads_and_is_not_started_again_with_a_wrong_configuration() {
-    let Some(site) = Site::new(SEED, "") else { return };
+    let Some(site) = PackageFixture::new(SEED, "") else { return };
     let setup = "updraft setup seed --product editor --listen /ip4/127.0.0.1/tcp/0 --http off";
     site.sh(setup).succeeded();
     site.sh(setup).succeeded();
@@ -100,7 +100,7 @@ fn the_unit_of_a_seed_starts_reloads_and_is_not_started_again_with_a_wrong_confi
     assert_eq!(site.status().limits.upload.bytes_per_second, None);
     let pid = site.machine.property(site.unit, "MainPID");
 
-    site.configure(&format!("{OWN_PLACE}upload_limit = \"1MiB/s\"\n"));
+    site.configure(&format!("{OWN_PORTS}upload_limit = \"1MiB/s\"\n"));
     site.machine.systemctl(["reload", site.unit]).succeeded();
     let limit = |status: &StatusView| status.limits.upload.bytes_per_second;
     until_status(&site.data(), "the new limit", |status| limit(status) == Some(1 << 20));
@@ -116,20 +116,20 @@ fn the_unit_of_a_seed_starts_reloads_and_is_not_started_again_with_a_wrong_confi
 }
 
 /// A seed on this machine, and its ticket for the one in the test.
-fn published(scratch: &Path, version: &str, tree: impl Fn(&Path)) -> (Node, String) {
+fn published(scratch: &Path, version: &str, tree: impl Fn(&Path)) -> (NodeProcess, String) {
     let seed = seed(PROGRAM, scratch);
     let path = scratch.join("tree");
     tree(&path);
     seed.publish(&path, version, &[]);
     let ticket = seed.ticket(&[]);
-    (seed, format!("{OWN_PLACE}ticket = \"{ticket}\"\n[[subscriptions]]\nproduct = \"app\"\n"))
+    (seed, format!("{OWN_PORTS}ticket = \"{ticket}\"\n[[subscriptions]]\nproduct = \"app\"\n"))
 }
 
 #[test]
 fn one_command_makes_a_peer_run() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, _) = published(scratch.path(), "1.0.0", |tree| write(&tree.join("file"), "text"));
-    let Some(site) = Site::new(PEER, "") else { return };
+    let Some(site) = PackageFixture::new(PEER, "") else { return };
     let ticket = seed.ticket(&[]);
     let flags = format!("--join {ticket} --subscribe app=/opt/apps/app --listen /ip4/127.0.0.1/tcp/0");
     site.sh(&format!("updraft setup peer {flags}")).succeeded();
@@ -151,7 +151,7 @@ fn what_the_unit_of_a_peer_has_started_outlives_the_node_or_is_started_again() {
         script(&tree.join("service"), STAYS);
         script(&tree.join("start"), "./service >/dev/null 2>&1 </dev/null &\necho $! > /opt/editor/pid");
     });
-    let Some(site) = Site::new(PEER, "") else { return };
+    let Some(site) = PackageFixture::new(PEER, "") else { return };
     site.sh(block("## Add a product", "sh")).succeeded();
     site.configure(&format!("{keys}directory = \"/opt/editor\"\nactivate = [\"./start\"]\n"));
     site.start();
@@ -180,16 +180,16 @@ fn what_the_unit_of_a_peer_has_started_outlives_the_node_or_is_started_again() {
 fn publishing_updraft_updates_the_peers_that_the_package_runs() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, _) = published(scratch.path(), "1.0.0", |tree| write(&tree.join("file"), "text"));
-    let Some(site) = Site::new(PEER, "") else { return };
+    let Some(site) = PackageFixture::new(PEER, "") else { return };
     let setup = format!("updraft setup peer --join {} --listen /ip4/127.0.0.1/tcp/0", seed.ticket(&[]));
     site.sh(&setup).succeeded();
     let program = scratch.path().join("updraft");
     fs::rename(stripped(PROGRAM, scratch.path()), &program).expect("one file system");
     let path = plain(&program);
     seed.run(["publish", path, "--product", "updraft", "--version", "1.0.0", "--level", "1"]).succeeded();
-    let runs = |place: &str| {
+    let runs = |relative: &str| {
         let programs = site.machine.processes(site.unit).into_iter().filter_map(program_of);
-        programs.map(|program| program.display().to_string()).any(|program| program.contains(place))
+        programs.map(|program| program.display().to_string()).any(|program| program.contains(relative))
     };
     until("the new program", || runs("updraft/releases/1.0.0").then_some(()));
     let is_offered = |status: &StatusView| {
@@ -214,12 +214,12 @@ fn what_is_assigned_runs_as_a_service_of_its_own_until_it_is_not() {
     seed.run(["publish", path, "--product", "editor", "--version", "1.0.0"]).succeeded();
     seed.run(["assign", "editor", "--all"]).succeeded();
     // Here is no polkit, which would let another user restart services.
-    let Some(site) = Site::new(PEER, "[Service]\nUser=root\n") else { return };
+    let Some(site) = PackageFixture::new(PEER, "[Service]\nUser=root\n") else { return };
     site.sh("chown -R root: /var/lib/updraft /opt/apps /opt/updraft").succeeded();
     let service = "updraft-app@{product}.service";
     let health = format!("{{ unit = \"{service}\", interval = \"200ms\", probation = \"1s\" }}");
     site.configure(&format!(
-        "{OWN_PLACE}ticket = \"{}\"\n[assigned]\ndirectory = \"/opt/apps/{{product}}\"\nrestart = \"{service}\"\nhealth = {health}\n",
+        "{OWN_PORTS}ticket = \"{}\"\n[assigned]\ndirectory = \"/opt/apps/{{product}}\"\nrestart = \"{service}\"\nhealth = {health}\n",
         seed.ticket(&[])
     ));
     site.start();

@@ -60,7 +60,7 @@ impl Engine {
     /// at the same moment, or the ticket was closed.
     pub(in crate::engine) fn admit(&mut self, peer: &PeerId, address: &str, member: &Member, now: Now) -> bool {
         let Some(Grant { terms, .. }) = member.grant.as_ref().filter(|_| member.is_new) else { return true };
-        if self.fleet.ledger.terms().get(peer) == Some(terms) {
+        if self.fleet.registry.terms().get(peer) == Some(terms) {
             return true;
         }
         let user = terms.once.and_then(|once| self.members.used.get(&once));
@@ -72,8 +72,8 @@ impl Engine {
             self.keep_membership();
         }
         let text = format!("{peer} joined with the ticket {} from {address}", terms.ticket);
-        self.tell(EventKind::MemberJoined, Some(peer), text);
-        self.fleet.ledger.admit(peer, terms.clone(), now.wall);
+        self.emit(EventKind::MemberJoined, Some(peer), text);
+        self.fleet.registry.enrol(peer, terms.clone(), now.wall);
         true
     }
 
@@ -110,7 +110,7 @@ impl Engine {
     /// come from a thief of that key.
     pub(super) fn void_grants(&mut self) {
         self.members.asked_ms = None;
-        for peer in self.fleet.ledger.terms().keys() {
+        for peer in self.fleet.registry.terms().keys() {
             if let Some(session) = self.peers.session_mut(peer) {
                 session.member.is_new = true;
             }

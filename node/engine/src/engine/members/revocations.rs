@@ -8,12 +8,12 @@ use std::sync::Arc;
 use updraft_protocol::limits::MAX_REVOCATIONS;
 use updraft_protocol::members::{Revocation, ShutOut, Signed, Terms};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::Control;
+use updraft_protocol::transfer::ControlMessage;
 
 use crate::engine::Engine;
-use crate::engine::fleet::first_of;
+use crate::engine::fleet::truncated_list;
 use crate::io::{EventKind, NodeRecord, Now, SwarmEffect};
-use crate::peers::Session;
+use crate::peers::PeerSession;
 
 /// Entries that wait for the metadata that names their key. Bounds memory, and how many invented ones are checked. So a
 /// neighbour gets no more at once: if it missed a new key, it needs a moment to fetch the metadata.
@@ -68,7 +68,7 @@ impl Engine {
             self.members.telling.insert(peer.clone(), last.clone());
         } else if next.len().is_multiple_of(MAX_REVOCATIONS) {
             // The other one knows the last message by the room that is left in it.
-            self.push(SwarmEffect::Control { peer: peer.clone(), message: Control::Revoked(Vec::new()) });
+            self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Revoked(Vec::new()) });
         }
     }
 
@@ -83,7 +83,7 @@ impl Engine {
 
     fn send_revoked(&mut self, peer: &PeerId, entries: &[Signed]) {
         for entries in entries.chunks(MAX_REVOCATIONS) {
-            self.push(SwarmEffect::Control { peer: peer.clone(), message: Control::Revoked(entries.to_vec()) });
+            self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Revoked(entries.to_vec()) });
         }
     }
 
@@ -115,9 +115,9 @@ impl Engine {
             if is_last {
                 self.await_no_list(peer);
             }
-            let may_be_honest = |session: &mut Session| session.revocations.take(dropped, now.mono_ms);
+            let may_be_honest = |session: &mut PeerSession| session.revocations.take(dropped, now.mono_ms);
             if dropped > 0 && !self.peers.session_mut(peer).is_some_and(may_be_honest) {
-                self.fault(peer, "sent revocations that no known key signed", now);
+                self.record_fault(peer, "sent revocations that no known key signed", now);
             }
         }
         if self.config.is_seed || from.is_none() {
@@ -212,7 +212,7 @@ impl Engine {
             ShutOut::Once(_) => (None, "a ticket for one machine was closed".to_owned()),
             ShutOut::Later(_) => (None, "something was shut out that only a later version of Updraft knows".to_owned()),
         };
-        self.tell(EventKind::MemberRevoked, peer, text);
+        self.emit(EventKind::MemberRevoked, peer, text);
     }
 
     /// This seed learns only now that a ticket was closed. Who came with it since may be a thief under a new identity.
@@ -227,9 +227,9 @@ impl Engine {
         if !late.is_empty() {
             let text = format!(
                 "the ticket {name} was closed while this seed did not know it, and joined since: {}; shut out whom you do not know: updraft revoke ID",
-                first_of(late.into_iter())
+                truncated_list(late.into_iter())
             );
-            self.tell(EventKind::Alarm, None, text);
+            self.emit(EventKind::Alarm, None, text);
         }
     }
 
@@ -239,8 +239,8 @@ impl Engine {
         let gone = self.fleet().iter().filter(|(peer, node)| revoked.shuts_out(peer, node.terms.as_ref()));
         let gone: Vec<PeerId> = gone.map(|(peer, _)| peer.clone()).collect();
         for peer in gone {
-            self.fleet.ledger.forget(&peer);
-            self.free_turn(&peer);
+            self.fleet.registry.forget(&peer);
+            self.release_turn(&peer);
         }
     }
 }

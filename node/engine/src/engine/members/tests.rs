@@ -11,9 +11,9 @@ use updraft_protocol::transfer::Hello;
 
 use super::revocations::MAX_UNCHECKED;
 use super::*;
-use crate::engine::{EngineConfig, Restored};
-use crate::io::{Effect, Input, Settings, SwarmInput};
-use crate::metadata::memory::Memory;
+use crate::engine::{EngineConfig, RestoredState};
+use crate::io::{Effect, Input, LiveSettings, SwarmInput};
+use crate::metadata::memory::MetadataMemory;
 
 fn peer(number: u32) -> PeerId {
     PeerId::from_bytes(&number.to_be_bytes()).expect("in bounds")
@@ -81,18 +81,18 @@ impl Machine {
             random_seed: 1,
             adopt_wait_ms: 0,
             web_seeds: Vec::new(),
-            takes_assigned: false,
-            settings: Settings::default(),
+            installs_assigned: false,
+            settings: LiveSettings::default(),
         };
-        let found = Restored {
+        let found = RestoredState {
             metadata: &|_| None,
             target: &|_| None,
             artifacts: Vec::new(),
             subscriptions: Vec::new(),
             peers: Vec::new(),
-            memory: Memory::default(),
+            memory: MetadataMemory::default(),
             bans: Vec::new(),
-            membership: Membership::default(),
+            membership: MembershipRecord::default(),
         };
         let now = Now { wall: start(), mono_ms: 0 };
         let (engine, effects) = Engine::restore(config, found, now).expect("an empty disk is right");
@@ -104,7 +104,7 @@ impl Machine {
         self.effects = self.engine.handle(input, self.now);
     }
 
-    fn hear_from(&mut self, number: u32, message: Control) {
+    fn hear_from(&mut self, number: u32, message: ControlMessage) {
         self.hear(Input::Swarm(SwarmInput::Control { peer: peer(number), message }));
     }
 
@@ -112,7 +112,7 @@ impl Machine {
         let member = Member { standing, grant: None, is_new: false };
         let address = format!("/ip4/192.0.2.{number}/tcp/1");
         self.hear(Input::Swarm(SwarmInput::Connected { peer: peer(number), address, outbound: true, member }));
-        self.hear_from(number, Control::Hello(Hello::default()));
+        self.hear_from(number, ControlMessage::Hello(Hello::default()));
     }
 
     fn wait(&mut self, seconds: u64) {
@@ -135,7 +135,7 @@ impl Machine {
     /// What it shows, if that has just changed.
     fn shows(&self) -> Option<(Option<&Signed>, bool)> {
         let mut doors = self.effects.iter().filter_map(|effect| match effect {
-            Effect::Swarm(SwarmEffect::LetIn(door)) => Some(&door.credential),
+            Effect::Swarm(SwarmEffect::SetAdmission(door)) => Some(&door.credential),
             _ => None,
         });
         doors.next_back().map(|credential| (credential.grant.as_ref(), credential.claim.is_some()))
@@ -152,14 +152,16 @@ impl Machine {
     /// How many entries each message had about those that were shut out.
     fn sends_lists(&self) -> Vec<usize> {
         let lists = self.effects.iter().filter_map(|effect| match effect {
-            Effect::Swarm(SwarmEffect::Control { message: Control::Revoked(entries), .. }) => Some(entries.len()),
+            Effect::Swarm(SwarmEffect::Control { message: ControlMessage::Revoked(entries), .. }) => {
+                Some(entries.len())
+            }
             _ => None,
         });
         lists.collect()
     }
 
     fn saves(&self) -> usize {
-        let is_save = |effect: &&Effect| matches!(effect, Effect::Store(StoreEffect::KeepMembership(_)));
+        let is_save = |effect: &&Effect| matches!(effect, Effect::Store(StoreEffect::SaveMembership(_)));
         self.effects.iter().filter(is_save).count()
     }
 
@@ -187,7 +189,7 @@ fn what_was_shut_out_before_is_no_news_when_another_key_signs_it() {
 #[test]
 fn the_door_comes_first_and_again_only_if_it_has_changed() {
     let mut machine = Machine::new();
-    assert!(matches!(machine.effects[0], Effect::Swarm(SwarmEffect::LetIn(_))));
+    assert!(matches!(machine.effects[0], Effect::Swarm(SwarmEffect::SetAdmission(_))));
     assert_eq!(machine.shows(), Some((None, true)));
     machine.wait(5);
     assert_eq!(machine.shows(), None);
@@ -199,16 +201,16 @@ fn a_newcomer_shows_its_ticket_until_a_seed_has_let_it_in() {
     machine.meet(SEED, Standing::Seed);
     machine.meet(2, Standing::Member);
     let good = grant(1);
-    machine.hear_from(2, Control::Grant(good.clone()));
+    machine.hear_from(2, ControlMessage::Grant(good.clone()));
     assert_eq!(machine.shows(), None, "only seeds let others in");
-    machine.hear_from(SEED, Control::Grant(good.clone()));
+    machine.hear_from(SEED, ControlMessage::Grant(good.clone()));
     assert_eq!(machine.shows(), Some((Some(&good), false)));
     let kept = machine.effects.iter().find_map(|effect| match effect {
-        Effect::Store(StoreEffect::KeepMembership(kept)) => kept.grant.as_ref(),
+        Effect::Store(StoreEffect::SaveMembership(kept)) => kept.grant.as_ref(),
         _ => None,
     });
     assert_eq!(kept, Some(&good));
-    machine.hear_from(SEED, Control::Grant(grant(9)));
+    machine.hear_from(SEED, ControlMessage::Grant(grant(9)));
     assert_eq!(machine.shows(), None);
     // A clock that is two years ahead: others may know better.
     machine.now.wall = start().plus_seconds(2 * GRANT_S);
@@ -230,9 +232,9 @@ fn a_grant_that_is_over_does_not_take_the_place_of_a_valid_one() {
 fn what_the_next_key_signed_waits_for_the_metadata_that_names_it() {
     let mut machine = Machine::new();
     machine.meet(SEED, Standing::Seed);
-    machine.hear_from(SEED, Control::Grant(grant(1)));
-    machine.hear_from(SEED, Control::Revoked(vec![entry(5, 1), entry(6, 2)]));
-    machine.hear_from(SEED, Control::Grant(grant(2)));
+    machine.hear_from(SEED, ControlMessage::Grant(grant(1)));
+    machine.hear_from(SEED, ControlMessage::Revoked(vec![entry(5, 1), entry(6, 2)]));
+    machine.hear_from(SEED, ControlMessage::Grant(grant(2)));
     assert_eq!(machine.shows(), None);
     let shut_out = |machine: &Machine| [5, 6].map(|number| machine.engine.revoked().has_machine(&peer(number)));
     assert_eq!(shut_out(&machine), [true, false]);
@@ -269,10 +271,10 @@ fn a_neighbour_that_knows_something_else_gets_everything_and_knows_the_last_mess
     machine.hear(Input::Revoked(entries));
     machine.meet(2, Standing::Member);
     assert_eq!(machine.sends_lists(), [MAX_REVOCATIONS, MAX_REVOCATIONS, 0]);
-    machine.hear_from(2, Control::Revoked(vec![entry(100, 1)]));
+    machine.hear_from(2, ControlMessage::Revoked(vec![entry(100, 1)]));
     assert!(machine.sends_lists().is_empty(), "it is no news");
     machine.meet(3, Standing::Member);
-    machine.hear_from(2, Control::Revoked(vec![entry(3, 1)]));
+    machine.hear_from(2, ControlMessage::Revoked(vec![entry(3, 1)]));
     assert_eq!((machine.sends_lists(), machine.parts_from()), (vec![1_usize], vec![peer(3)]), "it hears why");
 }
 
@@ -281,7 +283,7 @@ fn the_list_of_years_is_told_step_by_step_and_not_saved_with_each_message() {
     let mut machine = Machine::new();
     let entries = |count: usize| (100..).take(count).map(|number| entry(number, 1)).collect::<Vec<_>>();
     machine.meet(2, Standing::Member);
-    machine.hear_from(2, Control::Revoked(entries(MAX_REVOCATIONS)));
+    machine.hear_from(2, ControlMessage::Revoked(entries(MAX_REVOCATIONS)));
     assert_eq!(machine.saves(), 0, "more may follow");
     machine.wait(2);
     assert_eq!(machine.saves(), 1);
@@ -310,7 +312,7 @@ fn what_the_next_key_signed_counts_however_much_the_one_before_had_signed() {
     machine.hear(Input::Revoked((1_000..3_000).map(|number| entry(number, 1)).collect()));
     let again = || (1_000..).take(MAX_UNCHECKED);
     for entries in again().map(|number| entry(number, 2)).collect::<Vec<_>>().chunks(MAX_REVOCATIONS) {
-        machine.hear_from(2, Control::Revoked(entries.to_vec()));
+        machine.hear_from(2, ControlMessage::Revoked(entries.to_vec()));
     }
     assert_eq!(machine.parts_from(), [], "it is not to blame");
     machine.replace_key(2);
@@ -322,10 +324,10 @@ fn what_the_next_key_signed_counts_however_much_the_one_before_had_signed() {
 fn who_was_shut_out_stays_out_whatever_the_clock_says() {
     let mut machine = Machine::new();
     machine.meet(2, Standing::Member);
-    machine.hear_from(2, Control::Revoked(vec![entry(5, 1)]));
+    machine.hear_from(2, ControlMessage::Revoked(vec![entry(5, 1)]));
     machine.now.wall = start().plus_seconds(10 * GRANT_S);
     machine.wait(2);
-    machine.hear_from(2, Control::Revoked(vec![entry(6, 1)]));
+    machine.hear_from(2, ControlMessage::Revoked(vec![entry(6, 1)]));
     assert!([5, 6].iter().all(|number| machine.engine.revoked().has_machine(&peer(*number))));
 }
 
@@ -337,7 +339,7 @@ fn a_guest_does_not_hear_who_was_shut_out_and_has_no_say_in_it() {
     assert!(machine.sends_lists().is_empty());
     machine.hear(Input::Revoked(vec![entry(6, 1)]));
     assert!(machine.sends_lists().is_empty());
-    machine.hear_from(2, Control::Revoked(vec![entry(7, 1)]));
+    machine.hear_from(2, ControlMessage::Revoked(vec![entry(7, 1)]));
     assert!(!machine.engine.revoked().has_machine(&peer(7)));
 }
 
@@ -346,7 +348,7 @@ fn nobody_can_part_a_machine_from_the_seed_of_its_ticket() {
     let mut machine = Machine::new();
     machine.meet(SEED, Standing::Seed);
     machine.meet(2, Standing::Member);
-    machine.hear_from(2, Control::Revoked(vec![entry(SEED, 1), entry(3, 1)]));
+    machine.hear_from(2, ControlMessage::Revoked(vec![entry(SEED, 1), entry(3, 1)]));
     assert!(machine.engine.revoked().has_machine(&peer(SEED)) && machine.parts_from().is_empty());
     machine.hear(Input::Swarm(SwarmInput::Disconnected { peer: peer(SEED), reason: "it stopped".to_owned() }));
     machine.meet(SEED, Standing::Seed);
@@ -361,11 +363,11 @@ fn a_flood_of_invented_entries_ends_the_session_and_keeps_no_true_one_out() {
     let invented: Vec<Signed> = (1_000..4_000).map(|number| entry(number, 9)).collect();
     let mut is_over = false;
     for entries in invented.chunks(MAX_REVOCATIONS) {
-        machine.hear_from(2, Control::Revoked(entries.to_vec()));
+        machine.hear_from(2, ControlMessage::Revoked(entries.to_vec()));
         is_over |= machine.parts_from() == [peer(2)];
     }
     assert!(is_over);
-    machine.hear_from(3, Control::Revoked(vec![entry(5, 1)]));
+    machine.hear_from(3, ControlMessage::Revoked(vec![entry(5, 1)]));
     assert!(machine.engine.revoked().has_machine(&peer(5)) && machine.parts_from().is_empty());
 }
 
@@ -377,7 +379,7 @@ fn the_inventions_of_one_neighbour_do_not_part_a_machine_from_one_that_knows_the
     for (number, by) in [(2, 9), (3, 2)] {
         let entries: Vec<Signed> = (1_000..).take(MAX_UNCHECKED).map(|number| entry(number, by)).collect();
         for entries in entries.chunks(MAX_REVOCATIONS) {
-            machine.hear_from(number, Control::Revoked(entries.to_vec()));
+            machine.hear_from(number, ControlMessage::Revoked(entries.to_vec()));
             assert_eq!(machine.parts_from(), []);
         }
     }

@@ -104,7 +104,7 @@ proptest! {
 
     #[test]
     fn an_install_without_a_trial_is_never_taken_back_by_itself(turns in turns()) {
-        let mut world = World::new(Trial::default());
+        let mut world = World::new(ActivationSettings::default());
         let by_itself = |turn: &Turn| !matches!(turn, Turn::RollBack | Turn::PutBack);
         play(&mut world, turns.into_iter().filter(by_itself).collect());
         world.run_until_idle(Answer::Good);

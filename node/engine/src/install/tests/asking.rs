@@ -4,25 +4,29 @@ use updraft_protocol::time::UtcTime;
 
 use super::*;
 use crate::install::gates::{Decision, Gate, GateName, NotYet, Verdict};
-use crate::io::{Ask, NotNow, Now};
+use crate::io::{HookDeferral, Now, PreInstallHook};
 
 fn at(seconds: u32) -> Now {
     let wall = UtcTime::from_unix(1_800_000_000 + i64::from(seconds));
     Now { wall, mono_ms: u64::from(seconds) * 1_000 }
 }
 
-fn ask() -> Ask {
-    Ask { command: vec!["may-restart".to_owned()], timeout_ms: 10_000, at_most_s: 3_600 }
+fn ask() -> PreInstallHook {
+    PreInstallHook { command: vec!["may-restart".to_owned()], timeout_ms: 10_000, max_defer_s: 3_600 }
 }
 
 /// 1.1.0 was unpacked at the time 0, beside `installed`.
-fn unpacked(installed: Option<u64>, ask: Option<Ask>, takes_turns: bool) -> Subscription {
-    let installed = installed.map(|minor| Installed {
+fn unpacked(installed: Option<u64>, ask: Option<PreInstallHook>, takes_turns: bool) -> Subscription {
+    let installed = installed.map(|minor| InstalledRelease {
         version: Version::new(1, minor, 0),
         artifact: release(minor).artifact,
         release_dir: release_dir(&release(minor)),
     });
-    let found = Recovered { installed, trial: Trial { ask, ..Trial::default() }, ..Recovered::default() };
+    let found = Recovered {
+        installed,
+        trial: ActivationSettings { hook: ask, ..ActivationSettings::default() },
+        ..Recovered::default()
+    };
     let mut subscription = Subscription::restore(spec(), found, 0);
     subscription.takes_turns = takes_turns;
     subscription.pursue(&release(1), "t1".to_owned(), None);
@@ -35,7 +39,7 @@ fn unpacked(installed: Option<u64>, ask: Option<Ask>, takes_turns: bool) -> Subs
 /// What a subscription has done in its directory since the last call.
 fn steps(subscription: &mut Subscription) -> Vec<&'static str> {
     let steps = subscription.take_effects().into_iter().filter_map(|effect| match effect {
-        Effect::Install { effect: InstallEffect::Ask { .. }, .. } => Some("ask"),
+        Effect::Install { effect: InstallEffect::RunHook { .. }, .. } => Some("ask"),
         Effect::Install { effect: InstallEffect::Switch { .. }, .. } => Some("switch"),
         Effect::Install { effect: InstallEffect::Collect { .. }, .. } => Some("collect"),
         _ => None,
@@ -61,7 +65,11 @@ fn plan(subscription: &mut Subscription, turn: &Result<(), String>, now: Now) ->
 /// The program says no at the time 1, and may say until when.
 fn refuse(subscription: &mut Subscription, until: Option<u32>) {
     let (since, until) = (at(1).wall, until.map(|until| at(until).wall));
-    subscription.consented("t1", Err(NotNow { reason: "it ended with status 75".to_owned(), since, until }), 1_000);
+    subscription.consented(
+        "t1",
+        Err(HookDeferral { reason: "it ended with status 75".to_owned(), since, until }),
+        1_000,
+    );
 }
 
 #[test]

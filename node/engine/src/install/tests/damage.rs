@@ -1,14 +1,14 @@
 //! Releases that are not on disk any more as they were installed.
 
 use super::*;
-use crate::io::{Damage, Inspection};
+use crate::io::{TreeDamage, TreeInspection};
 
-fn found(text: Option<&str>) -> Inspection {
-    let damage = text.map(|text| Damage { is_gone: false, text: text.to_owned() });
-    Inspection { damage, ..Inspection::default() }
+fn found(text: Option<&str>) -> TreeInspection {
+    let damage = text.map(|text| TreeDamage { is_gone: false, text: text.to_owned() });
+    TreeInspection { damage, ..TreeInspection::default() }
 }
 
-fn inspected(world: &mut World, found: Inspection) {
+fn inspected(world: &mut World, found: TreeInspection) {
     let tree = world.installed.clone().expect("installed").release_dir;
     world.subscription.inspected(&tree, found, world.now_ms);
     world.carry_out(usize::MAX);
@@ -81,10 +81,10 @@ fn a_repaired_release_that_does_not_start_stays_and_is_repaired_again_later() {
 fn what_somebody_wrote_is_named_and_is_no_damage() {
     let mut world = with_one_installed();
     let text = |text: &str| Some(text.to_owned());
-    inspected(&mut world, Inspection { changed: text("settings.ini"), ..found(None) });
+    inspected(&mut world, TreeInspection { changed: text("settings.ini"), ..found(None) });
     assert!(world.subscription.damaged().is_none());
-    inspected(&mut world, Inspection { changed: text("settings.ini"), foreign: text("notes"), ..found(None) });
-    inspected(&mut world, Inspection { changed: text("settings.ini"), foreign: text("notes, log"), ..found(None) });
+    inspected(&mut world, TreeInspection { changed: text("settings.ini"), foreign: text("notes"), ..found(None) });
+    inspected(&mut world, TreeInspection { changed: text("settings.ini"), foreign: text("notes, log"), ..found(None) });
     let said = world.subscription.left_behind().expect("something is left behind");
     assert!(said.contains("changed settings.ini and added notes, log"), "{said}");
     assert_eq!(world.ends.iter().filter(|kind| **kind == EventKind::FilesLeftBehind).count(), 2, "once for each kind");
@@ -103,9 +103,9 @@ fn a_tree_is_looked_at_now_and_then_and_at_once_if_an_operator_asks() {
     assert!(!looks(&mut world, next_ms - 1) && looks(&mut world, next_ms));
     // What an operator asks about may have changed after that look began.
     world.subscription.install_now(None, false, 1).expect("no version is named");
-    inspected(&mut world, Inspection { duration_ms: 100, ..found(None) });
+    inspected(&mut world, TreeInspection { duration_ms: 100, ..found(None) });
     assert!(world.subscription.is_to_be_inspected() && looks(&mut world, 0));
-    inspected(&mut world, Inspection { duration_ms: 100, ..found(None) });
+    inspected(&mut world, TreeInspection { duration_ms: 100, ..found(None) });
     assert!(!world.subscription.is_to_be_inspected());
     let soon_ms = world.now_ms + 49_000;
     assert!(!looks(&mut world, soon_ms), "a look at a large tree costs more");

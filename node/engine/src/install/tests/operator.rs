@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::install::gates::{Decision, Verdict};
-use crate::io::Refusal;
+use crate::io::CommandRefusal;
 
 #[test]
 fn an_operator_goes_back_to_any_kept_release_and_what_is_left_is_held() {
@@ -10,12 +10,12 @@ fn an_operator_goes_back_to_any_kept_release_and_what_is_left_is_held() {
     world.run_until_idle(Answer::Good);
     world.newest = 3;
     world.run_until_idle(Answer::Good);
-    let kept = |minor: u64| Installed {
+    let kept = |minor: u64| InstalledRelease {
         version: Version::new(1, minor, 0),
         artifact: release(minor).artifact,
         release_dir: release_dir(&release(minor)),
     };
-    let refused = |refusal: Result<(), Refusal>| refusal.expect_err("refused").to_string();
+    let refused = |refusal: Result<(), CommandRefusal>| refusal.expect_err("refused").to_string();
     let back = |world: &mut World, minor| {
         world.subscription.roll_back_to(Some(&Version::new(1, minor, 0)), &[kept(1)], true, "back".to_owned(), 1)
     };
@@ -41,7 +41,7 @@ fn what_an_operator_wants_back_and_is_gone_is_no_failure_of_what_runs() {
     world.subscription.roll_back_to(None, &[], true, "back".to_owned(), 1).expect("one was before");
     world.carry_out(usize::MAX);
     world.ends.clear();
-    let gone = StepFailure { reason: "it is no complete release".to_owned(), fault: Fault::Release };
+    let gone = StepFailure { reason: "it is no complete release".to_owned(), cause: FailureCause::Release };
     let transaction = world.subscription.goal.as_ref().map(|goal| goal.transaction.clone()).expect("on the way back");
     world.subscription.switch_ended(&transaction, Err(gone), world.now_ms);
     let lines = world.subscription.effects.iter().filter_map(|effect| match effect {
@@ -122,7 +122,7 @@ fn a_trial_may_be_left_for_any_kept_release_and_for_what_ran_if_that_is_gone() {
         world.carry_out(usize::MAX);
         if is_gone {
             let Some(Open::Switch(transaction, _)) = world.open.pop() else { panic!("{:?}", world.open) };
-            let gone = StepFailure { reason: "it is no complete release".to_owned(), fault: Fault::Release };
+            let gone = StepFailure { reason: "it is no complete release".to_owned(), cause: FailureCause::Release };
             world.subscription.switch_ended(&transaction, Err(gone), world.now_ms);
             world.carry_out(usize::MAX);
         }

@@ -6,7 +6,7 @@ use super::*;
 fn a_node_in_the_unit_that_it_restarts_takes_its_own_start_for_the_restart() {
     let mut world = with_one_installed();
     world.trial.activation =
-        Some(Activation { starter: Starter::Unit("updraft.service".to_owned()), timeout_ms: 5_000 });
+        Some(Activation { starter: StartMethod::Unit("updraft.service".to_owned()), timeout_ms: 5_000 });
     world.restart();
     reach(&mut world, InstallState::Switched);
     let found = Recovered {

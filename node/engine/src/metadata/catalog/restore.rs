@@ -6,17 +6,17 @@ use std::sync::Arc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::ticket::Ticket;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::Trusted;
+use updraft_protocol::tuf::TrustedMetadata;
 
 use super::sets::{channel_digests, load_set};
-use super::{Catalog, CatalogView, Change, Pin, take_root};
-use crate::metadata::evidence::EvidenceBook;
-use crate::metadata::memory::Memory;
+use super::{Catalog, CatalogUpdate, CatalogView, TicketPin, apply_root};
+use crate::metadata::evidence::EvidenceStore;
+use crate::metadata::memory::MetadataMemory;
 
 impl Catalog {
     /// A catalog that knows nothing but the ticket.
-    fn empty(repository: Digest, ticket: Option<&Ticket>, memory: Memory) -> Self {
-        let pin = ticket.map_or_else(Pin::default, |ticket| Pin {
+    fn empty(repository: Digest, ticket: Option<&Ticket>, memory: MetadataMemory) -> Self {
+        let pin = ticket.map_or_else(TicketPin::default, |ticket| TicketPin {
             root_version: ticket.root_version,
             root_sha256: Some(ticket.root_sha256),
             min_timestamp_version: ticket.min_timestamp_version,
@@ -27,14 +27,14 @@ impl Catalog {
             joining: None,
             current: None,
             candidate: None,
-            former: None,
+            previous: None,
             files: BTreeMap::new(),
             head: None,
-            evidence: EvidenceBook::default(),
-            unchecked: Vec::new(),
+            evidence: EvidenceStore::default(),
+            unverified: Vec::new(),
             memory,
             rotated_at: 0,
-            takes_expired: false,
+            accepts_expired: false,
         }
     }
 
@@ -45,18 +45,19 @@ impl Catalog {
         ticket: Option<&Ticket>,
         read: &dyn Fn(&str) -> Option<Vec<u8>>,
         target: &dyn Fn(&Digest) -> Option<Vec<u8>>,
-        memory: Memory,
+        memory: MetadataMemory,
         now: UtcTime,
-    ) -> Result<(Self, Change), CatalogError> {
-        let mut change = Change::default();
+    ) -> Result<(Self, CatalogUpdate), CatalogError> {
+        let mut change = CatalogUpdate::default();
         let mut catalog = Self::empty(repository, ticket, memory);
         let Some(first) = read("1.root.json") else { return Ok((catalog, change)) };
         let bad = |reason: String| CatalogError { repository, reason };
-        let mut trusted = Trusted::from_first_root(&first, &repository).map_err(|error| bad(error.to_string()))?;
+        let mut trusted =
+            TrustedMetadata::from_first_root(&first, &repository).map_err(|error| bad(error.to_string()))?;
         let mut before = None;
         while let Some(bytes) = read(&format!("{}.root.json", trusted.root().version.saturating_add(1))) {
             before = Some(trusted.clone());
-            if take_root(&mut trusted, &bytes).map_err(|error| bad(error.to_string()))? {
+            if apply_root(&mut trusted, &bytes).map_err(|error| bad(error.to_string()))? {
                 catalog.rotated_at = trusted.root().version;
             }
         }
@@ -70,16 +71,16 @@ impl Catalog {
             && let Some(mut before) = before
         {
             load_set(&mut before, read);
-            catalog.former = before.snapshot().is_some().then_some(before);
+            catalog.previous = before.snapshot().is_some().then_some(before);
         }
-        let of_former = catalog.former.as_ref().map(channel_digests).unwrap_or_default();
-        for sha256 in channel_digests(&trusted).into_iter().chain(of_former) {
+        let previous = catalog.previous.as_ref().map(channel_digests).unwrap_or_default();
+        for sha256 in channel_digests(&trusted).into_iter().chain(previous) {
             if let Some(bytes) = target(&sha256) {
                 catalog.files.insert(sha256, Arc::new(bytes));
             }
         }
         catalog.evidence.restore(&trusted, read);
-        catalog.install_view(&trusted, now, &mut change);
+        catalog.set_current(&trusted, now, &mut change);
         Ok((catalog, change))
     }
 }
@@ -90,7 +91,7 @@ pub fn load_view(
     ticket: Option<&Ticket>,
     read: &dyn Fn(&str) -> Option<Vec<u8>>,
     target: &dyn Fn(&Digest) -> Option<Vec<u8>>,
-    memory: Memory,
+    memory: MetadataMemory,
     now: UtcTime,
 ) -> Result<Option<Arc<CatalogView>>, CatalogError> {
     Ok(Catalog::restore(repository, ticket, read, target, memory, now)?.0.current)

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;
-use updraft_protocol::tuf::{Expiry, RoleName, Trusted};
+use updraft_protocol::tuf::{ExpiryCheck, RoleName, TrustedMetadata};
 
-use crate::io::Save;
+use crate::io::SaveItem;
 
 /// Where the paths of channel files begin.
-pub(super) const CHANNELS: &str = "channels/";
+pub(super) const CHANNELS_PREFIX: &str = "channels/";
 
 /// The file name under which a role is kept.
 fn role_file(role: &RoleName, version: u64) -> String {
@@ -20,21 +20,21 @@ fn role_file(role: &RoleName, version: u64) -> String {
 
 /// Takes from `held` the roles that `set` lacks and that did not change: a new version of a delegating
 /// role drops everything below it until it is vouched for again.
-pub fn carry_roles(set: &mut Trusted, held: &Trusted) {
+pub fn reuse_roles(set: &mut TrustedMetadata, known: &TrustedMetadata) {
     add_roles(set, |role, version| {
-        let unchanged = held.role(role).filter(|role| role.version == version)?;
+        let unchanged = known.role(role).filter(|role| role.version == version)?;
         Some(unchanged.bytes().into())
     });
 }
 
 /// Adds what `find` has of the roles that `set` lacks. Each may delegate to others.
-fn add_roles<'a>(set: &mut Trusted, find: impl Fn(&RoleName, u64) -> Option<Cow<'a, [u8]>>) {
+fn add_roles<'a>(set: &mut TrustedMetadata, find: impl Fn(&RoleName, u64) -> Option<Cow<'a, [u8]>>) {
     loop {
         let mut added = false;
         for request in set.missing_roles() {
             // Its expiry is judged where it matters: by the freshness gate.
             added |= find(&request.role, request.version)
-                .is_some_and(|bytes| set.update_targets(&request.role, &bytes, Expiry::Deferred).is_ok());
+                .is_some_and(|bytes| set.update_targets(&request.role, &bytes, ExpiryCheck::Deferred).is_ok());
         }
         if !added {
             return;
@@ -43,40 +43,41 @@ fn add_roles<'a>(set: &mut Trusted, find: impl Fn(&RoleName, u64) -> Option<Cow<
 }
 
 /// Files in the order in which a crash between any two of them does no harm: the timestamp is last.
-pub(super) fn save_set(trusted: &Trusted, files: &BTreeMap<Digest, Arc<Vec<u8>>>, save: &mut Vec<Save>) {
+pub(super) fn save_set(trusted: &TrustedMetadata, files: &BTreeMap<Digest, Arc<Vec<u8>>>, save: &mut Vec<SaveItem>) {
     for sha256 in channel_digests(trusted) {
         if let Some(bytes) = files.get(&sha256) {
-            save.push(Save::Target { sha256, bytes: bytes.to_vec() });
+            save.push(SaveItem::Target { sha256, bytes: bytes.to_vec() });
         }
     }
     for name in trusted.loaded_roles() {
         if let Some(role) = trusted.role(name) {
-            save.push(Save::Metadata { name: role_file(name, role.version), bytes: role.bytes().to_vec() });
+            save.push(SaveItem::Metadata { name: role_file(name, role.version), bytes: role.bytes().to_vec() });
         }
     }
     if let Some(snapshot) = trusted.snapshot() {
         let name = format!("{}.snapshot.json", snapshot.version);
-        save.push(Save::Metadata { name, bytes: snapshot.bytes().to_vec() });
+        save.push(SaveItem::Metadata { name, bytes: snapshot.bytes().to_vec() });
     }
     if let Some(timestamp) = trusted.timestamp() {
-        save.push(Save::Metadata { name: "timestamp.json".to_owned(), bytes: timestamp.bytes().to_vec() });
+        save.push(SaveItem::Metadata { name: "timestamp.json".to_owned(), bytes: timestamp.bytes().to_vec() });
     }
 }
 
 /// Loads the set on disk, as far as it verifies.
-pub(super) fn load_set(trusted: &mut Trusted, read: &dyn Fn(&str) -> Option<Vec<u8>>) {
-    let timestamp = read("timestamp.json").filter(|bytes| trusted.update_timestamp(bytes, Expiry::Deferred).is_ok());
+pub(super) fn load_set(trusted: &mut TrustedMetadata, read: &dyn Fn(&str) -> Option<Vec<u8>>) {
+    let timestamp =
+        read("timestamp.json").filter(|bytes| trusted.update_timestamp(bytes, ExpiryCheck::Deferred).is_ok());
     if let Some(version) = timestamp.and_then(|_| trusted.timestamp()).map(|timestamp| timestamp.snapshot.version)
         && let Some(bytes) = read(&format!("{version}.snapshot.json"))
-        && trusted.update_snapshot(&bytes, Expiry::Deferred).is_ok()
+        && trusted.update_snapshot(&bytes, ExpiryCheck::Deferred).is_ok()
     {
         add_roles(trusted, |role, version| read(&role_file(role, version)).map(Into::into));
     }
 }
 
-pub(super) fn channel_digests(trusted: &Trusted) -> Vec<Digest> {
+pub(super) fn channel_digests(trusted: &TrustedMetadata) -> Vec<Digest> {
     trusted
-        .targets_below(CHANNELS)
+        .targets_below(CHANNELS_PREFIX)
         .into_iter()
         .filter(|(path, _, _)| Channel::from_path(path).is_ok())
         .filter_map(|(_, target, _)| target.sha256())

@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::head::{Contradiction, Head, Inline};
+use updraft_protocol::head::{EvidenceSummary, Head, InlineFile};
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ManifestRef, Release};
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{RoleName, TargetInfo, Trusted};
+use updraft_protocol::tuf::{RoleName, TargetInfo, TrustedMetadata};
 use updraft_protocol::units::duration;
 
-use super::sets::CHANNELS;
-use crate::metadata::clock::Clock;
+use super::sets::CHANNELS_PREFIX;
+use crate::metadata::clock::ClockBounds;
 
 /// A signed file that nodes fetch in pieces: the artifact of a release, or a patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Download {
+pub struct DownloadTarget {
     /// The target path.
     pub path: String,
     pub sha256: Digest,
@@ -28,14 +28,14 @@ pub struct Download {
     pub manifest: ManifestRef,
 }
 
-impl From<&Release> for Download {
+impl From<&Release> for DownloadTarget {
     fn from(release: &Release) -> Self {
         let (sha256, length) = (release.artifact, release.length);
         Self { path: release.path.clone(), sha256, length, manifest: release.manifest }
     }
 }
 
-impl From<&Patch> for Download {
+impl From<&Patch> for DownloadTarget {
     fn from(patch: &Patch) -> Self {
         Self { path: patch.path(), sha256: patch.sha256, length: patch.length, manifest: patch.manifest }
     }
@@ -44,7 +44,7 @@ impl From<&Patch> for Download {
 /// A whole, consistent set of signed metadata. Shared with readers as it is.
 #[derive(Debug, Clone)]
 pub struct CatalogView {
-    pub trusted: Trusted,
+    pub trusted: TrustedMetadata,
     /// Every release, oldest version first within a product.
     pub releases: Vec<Arc<Release>>,
     /// Every patch that this version can use.
@@ -56,26 +56,26 @@ pub struct CatalogView {
     /// Targets that were refused, and why: for people.
     pub refused: Vec<String>,
     /// Proof against keys of the repository: what their roles say is not acted on.
-    pub contradictions: Vec<Contradiction>,
+    pub contradictions: Vec<EvidenceSummary>,
     /// Paths of releases that are not what they were when they were seen first: no releases any more.
     pub altered: BTreeSet<String>,
     /// The lowest version of each product that may be installed: the highest that was ever signed.
     pub floors: BTreeMap<Product, Version>,
     /// What the clock is judged by.
-    pub clock: Clock,
+    pub clock: ClockBounds,
     /// Others have newer metadata, which had expired by this machine's clock at this time.
-    pub ignores_expired: Option<UtcTime>,
+    pub ignored_expiry: Option<UtcTime>,
 }
 
 impl CatalogView {
     /// The catalog of a whole set, given its channel files by digest.
-    pub fn new(trusted: &Trusted, files: &BTreeMap<Digest, Arc<Vec<u8>>>) -> Self {
-        Self::of_targets(trusted, &trusted.all_targets(), files)
+    pub fn new(trusted: &TrustedMetadata, files: &BTreeMap<Digest, Arc<Vec<u8>>>) -> Self {
+        Self::from_targets(trusted, &trusted.all_targets(), files)
     }
 
     /// As [`CatalogView::new`], with the targets that were looked up already.
-    pub(super) fn of_targets(
-        trusted: &Trusted,
+    pub(super) fn from_targets(
+        trusted: &TrustedMetadata,
         targets: &[(&str, &TargetInfo, RoleName)],
         files: &BTreeMap<Digest, Arc<Vec<u8>>>,
     ) -> Self {
@@ -88,8 +88,11 @@ impl CatalogView {
             contradictions: Vec::new(),
             altered: BTreeSet::new(),
             floors: trusted.role(&RoleName::targets()).map(|top| top.security_floor.clone()).unwrap_or_default(),
-            clock: Clock { remembered: None, head: trusted.timestamp().and_then(|timestamp| timestamp.signed_at) },
-            ignores_expired: None,
+            clock: ClockBounds {
+                remembered: None,
+                head: trusted.timestamp().and_then(|timestamp| timestamp.signed_at),
+            },
+            ignored_expiry: None,
             trusted: trusted.clone(),
         };
         for (path, target, _) in targets {
@@ -146,12 +149,12 @@ impl CatalogView {
     /// The build of `version` of `product` for a node of `platform`: its own first, else `any`.
     pub fn release(&self, product: &Product, version: &semver::Version, platform: &Platform) -> Option<&Arc<Release>> {
         let releases = self.releases_of(product).iter().filter(|release| release.id.version == *version);
-        let mut fitting = releases.filter(|release| release.id.platform.serves(platform));
-        let first = fitting.next()?;
+        let mut compatible = releases.filter(|release| release.id.platform.runs_on(platform));
+        let first = compatible.next()?;
         if first.id.platform == *platform {
             return Some(first);
         }
-        Some(fitting.find(|release| release.id.platform == *platform).unwrap_or(first))
+        Some(compatible.find(|release| release.id.platform == *platform).unwrap_or(first))
     }
 
     /// The release whose artifact this is.
@@ -167,14 +170,14 @@ impl CatalogView {
     }
 
     /// The artifact or patch with this digest.
-    pub fn download(&self, sha256: &Digest) -> Option<Download> {
+    pub fn download(&self, sha256: &Digest) -> Option<DownloadTarget> {
         self.downloads().find(|download| download.sha256 == *sha256)
     }
 
     /// Every artifact and every patch.
-    pub fn downloads(&self) -> impl Iterator<Item = Download> {
-        let releases = self.releases.iter().map(|release| Download::from(&**release));
-        releases.chain(self.patches.iter().map(|patch| Download::from(&**patch)))
+    pub fn downloads(&self) -> impl Iterator<Item = DownloadTarget> {
+        let releases = self.releases.iter().map(|release| DownloadTarget::from(&**release));
+        releases.chain(self.patches.iter().map(|patch| DownloadTarget::from(&**patch)))
     }
 
     /// Every product that any release or channel names.
@@ -190,12 +193,12 @@ impl CatalogView {
 
     /// Whether every channel file could be read. A later version of Updraft may have written one.
     pub(crate) fn has_all_channels(&self) -> bool {
-        !self.refused.iter().any(|refused| refused.starts_with(CHANNELS))
+        !self.refused.iter().any(|refused| refused.starts_with(CHANNELS_PREFIX))
     }
 
     /// How old the metadata is that others have, if it is too old to be used.
-    pub(crate) fn too_old(&self, now: UtcTime) -> Option<String> {
-        let age_s = u64::try_from(now.seconds_since(self.ignores_expired?)).unwrap_or_default();
+    pub(crate) fn expiry_note(&self, now: UtcTime) -> Option<String> {
+        let age_s = u64::try_from(now.seconds_since(self.ignored_expiry?)).unwrap_or_default();
         let age = duration(age_s.saturating_mul(1_000));
         Some(format!("the newest metadata of peers and web seeds expired {age} ago"))
     }
@@ -212,7 +215,7 @@ pub(super) fn encode_head(view: &CatalogView) -> Option<Vec<u8>> {
     if !view.trusted.missing_roles().is_empty() {
         return None;
     }
-    let mut inlines: Vec<Inline> = Vec::new();
+    let mut inlines: Vec<InlineFile> = Vec::new();
     let mut names: Vec<RoleName> = view.trusted.loaded_roles().cloned().collect();
     let top = RoleName::targets();
     names.sort_by_key(|name| (*name != RoleName::channels(), *name == top));
@@ -220,12 +223,12 @@ pub(super) fn encode_head(view: &CatalogView) -> Option<Vec<u8>> {
         if let Some(role) = view.trusted.role(&name) {
             let (version, bytes) = (role.version, role.bytes().to_vec());
             let is_policy = name == RoleName::channels();
-            inlines.push(Inline::Role { name, version, bytes });
+            inlines.push(InlineFile::Role { name, version, bytes });
             if is_policy {
                 inlines.extend(
                     view.channel_files
                         .iter()
-                        .map(|(path, bytes)| Inline::Target { path: path.clone(), bytes: bytes.to_vec() }),
+                        .map(|(path, bytes)| InlineFile::Target { path: path.clone(), bytes: bytes.to_vec() }),
                 );
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use self::model::{Fleet, MOST, VISITORS};
+use self::model::{MAX_SESSIONS, MAX_TRANSIENT, OverlayModel};
 
 mod model;
 
@@ -23,7 +23,7 @@ fn spread(graph: &[BTreeSet<usize>], start: usize) -> (usize, usize) {
 }
 
 /// What a failed test tells of the fleet.
-fn shape(fleet: &Fleet) -> String {
+fn shape(fleet: &OverlayModel) -> String {
     let (hops, reached) = spread(&fleet.graph(), 1);
     format!("{reached} are reached without the seed, in {hops} hops; sessions of each: {:?}", fleet.degrees())
 }
@@ -35,21 +35,21 @@ fn between(graph: &[BTreeSet<usize>], one: std::ops::Range<usize>, other: &std::
 
 #[test]
 fn a_fleet_that_knows_only_the_seed_is_a_random_graph_within_seconds() {
-    let mut fleet = Fleet::joining(32, 0, 1);
+    let mut fleet = OverlayModel::joining(32, 0, 1);
     fleet.run_until(1_500);
     assert!(fleet.degrees()[0] >= 5, "{}", shape(&fleet));
     assert_eq!(spread(&fleet.graph(), 1).1, 32, "without the seed: {}", shape(&fleet));
     fleet.run_until(30_000);
     let (degrees, (hops, _)) = (fleet.degrees(), spread(&fleet.graph(), 1));
     assert!(degrees[0] >= 10 && degrees[31] <= 16 && hops <= 3, "{}", shape(&fleet));
-    let dials = fleet.knocks.len();
+    let dials = fleet.seed_dials.len();
     fleet.run_until(240_000);
-    assert_eq!(fleet.knocks.len(), dials, "a settled fleet leaves its seed in peace");
+    assert_eq!(fleet.seed_dials.len(), dials, "a settled fleet leaves its seed in peace");
 }
 
 #[test]
 fn a_crowd_joins_through_one_seed_that_keeps_its_share_of_sessions() {
-    let mut fleet = Fleet::joining(300, 0, 2);
+    let mut fleet = OverlayModel::joining(300, 0, 2);
     fleet.run_until(5_000);
     let (_, reached) = spread(&fleet.graph(), 1);
     assert!(reached >= 290, "{}", shape(&fleet));
@@ -58,13 +58,15 @@ fn a_crowd_joins_through_one_seed_that_keeps_its_share_of_sessions() {
     assert!(reached == 300 && hops <= 5, "{}", shape(&fleet));
     let degrees = fleet.degrees();
     assert!(degrees[0] >= 9 && degrees[299] <= 17, "{}", shape(&fleet));
-    assert!(fleet.nodes[0].most_links <= MOST + VISITORS && fleet.nodes[0].links.len() <= MOST / 2 + 1);
+    assert!(
+        fleet.nodes[0].peak_links <= MAX_SESSIONS + MAX_TRANSIENT && fleet.nodes[0].links.len() <= MAX_SESSIONS / 2 + 1
+    );
 }
 
 #[test]
-fn a_fleet_behind_routers_is_whole_without_its_seed() {
+fn a_fleet_behind_routers_stays_connected_without_its_seed() {
     for count in [8, 32, 300] {
-        let mut fleet = Fleet::joining(count, 0, 7);
+        let mut fleet = OverlayModel::joining(count, 0, 7);
         fleet.has_routers = true;
         fleet.run_until(30_000);
         let (hops, reached) = spread(&fleet.graph(), 1);
@@ -74,7 +76,7 @@ fn a_fleet_behind_routers_is_whole_without_its_seed() {
 
 #[test]
 fn peers_that_join_one_after_another_are_no_chain() {
-    let mut fleet = Fleet::joining(300, 60_000, 3);
+    let mut fleet = OverlayModel::joining(300, 60_000, 3);
     fleet.run_until(90_000);
     let (hops, reached) = spread(&fleet.graph(), 1);
     assert!(reached == 300 && hops <= 5, "{}", shape(&fleet));
@@ -82,14 +84,14 @@ fn peers_that_join_one_after_another_are_no_chain() {
 
 #[test]
 fn a_seed_that_comes_back_is_not_dialled_by_everybody_at_once() {
-    let mut fleet = Fleet::joining(1_000, 10_000, 4);
+    let mut fleet = OverlayModel::joining(1_000, 10_000, 4);
     fleet.stop(0);
     fleet.run_until(120_000);
     fleet.nodes[0].online = true;
-    fleet.knocks.clear();
+    fleet.seed_dials.clear();
     fleet.run_until(130_000);
     let mut first = BTreeMap::<usize, u64>::new();
-    for (at_ms, from) in &fleet.knocks {
+    for (at_ms, from) in &fleet.seed_dials {
         first.entry(*from).or_insert(*at_ms);
     }
     let mut per_second = BTreeMap::<u64, usize>::new();
@@ -101,15 +103,15 @@ fn a_seed_that_comes_back_is_not_dialled_by_everybody_at_once() {
 }
 
 #[test]
-fn two_halves_that_lost_each_other_find_together_again() {
-    let mut fleet = Fleet::joining(60, 0, 5);
+fn a_partition_heals() {
+    let mut fleet = OverlayModel::joining(60, 0, 5);
     fleet.run_until(30_000);
     let (one, other) = (1..31, 31..61);
     fleet.split_at = Some(31);
     fleet.stop(0);
     for node in one.clone() {
         for peer in fleet.nodes[node].links.clone().into_iter().filter(|peer| other.contains(peer)) {
-            fleet.part(node, peer);
+            fleet.disconnect(node, peer);
         }
     }
     fleet.run_until(600_000);
@@ -124,8 +126,8 @@ fn two_halves_that_lost_each_other_find_together_again() {
 }
 
 #[test]
-fn neighbours_change_over_hours_and_the_graph_stays_whole() {
-    let mut fleet = Fleet::joining(40, 0, 6);
+fn neighbours_change_over_hours_and_the_graph_stays_connected() {
+    let mut fleet = OverlayModel::joining(40, 0, 6);
     fleet.run_until(60_000);
     let before = fleet.graph();
     fleet.run_until(2 * 3_600_000);

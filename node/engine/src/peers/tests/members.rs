@@ -5,29 +5,29 @@ use super::*;
 const ADDRESS: &str = "/ip4/192.0.2.2/tcp/1";
 
 /// A neighbour that dialled this node, and can be dialled.
-fn visitor(peers: &mut Peers, n: u8, member: Member) {
+fn inbound(peers: &mut PeerManager, n: u8, member: Member) {
     let address = format!("/ip4/192.0.2.{n}/tcp/1");
     peers.connected(&peer(n), address.clone(), false, member, 0);
-    peers.hello(&peer(n), Hello::default()).expect("its first hello");
+    peers.on_hello(&peer(n), Hello::default()).expect("its first hello");
     peers.identified(&peer(n), std::slice::from_ref(&address), &address);
 }
 
 #[test]
-fn members_and_guests_do_not_hear_of_each_other() {
+fn members_and_guests_do_not_learn_of_each_other() {
     let mut seed = peers();
     for (n, member) in [(1, member()), (2, Member::guest()), (3, member()), (4, Member::guest()), (5, Member::seed())] {
-        visitor(&mut seed, n, member);
+        inbound(&mut seed, n, member);
     }
-    let heard = |seed: &mut Peers, newcomer: u8| -> Vec<(PeerId, Vec<PeerId>)> {
+    let heard = |seed: &mut PeerManager, newcomer: u8| -> Vec<(PeerId, Vec<PeerId>)> {
         let records = |effect| match effect {
-            SwarmEffect::Control { peer, message: Control::Peers(records) } => {
+            SwarmEffect::Control { peer, message: ControlMessage::Peers(records) } => {
                 let mut told: Vec<PeerId> = records.into_iter().map(|record| record.peer).collect();
                 told.sort_unstable();
                 (peer, told)
             }
             other => panic!("{other:?}"),
         };
-        let effects = effects_of(|effects| seed.make_known(&peer(newcomer), 0, effects));
+        let effects = effects_of(|effects| seed.advertise(&peer(newcomer), 0, effects));
         let mut heard: Vec<(PeerId, Vec<PeerId>)> = effects.into_iter().map(records).collect();
         heard.sort_unstable();
         heard
@@ -37,7 +37,7 @@ fn members_and_guests_do_not_hear_of_each_other() {
     };
     assert_eq!(heard(&mut seed, 1), others(1, 3));
     assert_eq!(heard(&mut seed, 2), others(2, 4));
-    let introduced = |seed: &mut Peers, one, other| {
+    let introduced = |seed: &mut PeerManager, one, other| {
         !effects_of(|effects| seed.introduce(&peer(one), &peer(other), 0, effects)).is_empty()
     };
     assert!(introduced(&mut seed, 1, 3) && introduced(&mut seed, 2, 4) && introduced(&mut seed, 2, 5));
@@ -56,10 +56,10 @@ fn a_crowd_of_guests_gives_way_to_members() {
     let mut peers = peers();
     peers.set_limits(32, true);
     for n in 1..=60 {
-        visitor(&mut peers, n, if n <= 10 { member() } else { Member::guest() });
-        peers.make_known(&peer(n), 0, &mut Vec::new());
+        inbound(&mut peers, n, if n <= 10 { member() } else { Member::guest() });
+        peers.advertise(&peer(n), 0, &mut Vec::new());
     }
-    let leaving = let_go(&mut peers, 600, |who| if *who <= peer(10) { Tie::Idle } else { Tie::Busy });
+    let leaving = prune(&mut peers, 600, |who| if *who <= peer(10) { SessionUse::Idle } else { SessionUse::Busy });
     assert_eq!(leaving.len(), 28);
     assert!(leaving.iter().all(|who| *who > peer(10)), "{leaving:?}");
     for n in 1..=60 {
@@ -74,22 +74,22 @@ fn a_crowd_of_guests_gives_way_to_members() {
 }
 
 #[test]
-fn who_was_not_let_in_yet_dials_only_the_peers_of_its_ticket() {
+fn a_node_without_a_grant_dials_only_the_peers_of_its_ticket() {
     let mut newcomer = peers();
-    newcomer.set_own_standing(Standing::Member, false);
+    newcomer.set_own_role(Standing::Member, false);
     newcomer.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     newcomer.discovered(&peer(2), &[ADDRESS.to_owned()]);
     assert_eq!(dials(&mut newcomer, 0), [peer(1)]);
-    newcomer.set_own_standing(Standing::Member, true);
+    newcomer.set_own_role(Standing::Member, true);
     assert_eq!(dials(&mut newcomer, 0), [peer(2)]);
     let mut guest = peers();
-    guest.set_own_standing(Standing::Guest, false);
+    guest.set_own_role(Standing::Guest, false);
     guest.discovered(&peer(2), &[ADDRESS.to_owned()]);
     assert_eq!(dials(&mut guest, 0), [peer(2)]);
 }
 
 #[test]
-fn a_seed_that_refuses_a_node_is_asked_again_after_a_minute_and_one_that_starts_after_seconds() {
+fn a_seed_that_refuses_a_node_is_retried_after_a_minute_and_one_that_starts_after_seconds() {
     let mut peers = peers();
     peers.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     let mut again_ms = |refusal, from_ms: u64| {
@@ -107,7 +107,7 @@ fn a_seed_that_refuses_a_node_is_asked_again_after_a_minute_and_one_that_starts_
 }
 
 #[test]
-fn a_peer_that_the_ticket_does_not_name_is_forgotten_if_it_keeps_this_node_out() {
+fn a_peer_that_the_ticket_does_not_name_is_forgotten_if_it_keeps_refusing_admission() {
     let mut peers = peers();
     peers.discovered(&peer(2), &[ADDRESS.to_owned()]);
     let mut dialled_ms = Vec::new();

@@ -1,6 +1,6 @@
 //! What a node concludes about how others reach it.
 
-use updraft_protocol::transfer::site_mark;
+use updraft_protocol::transfer::site_hash;
 
 use super::super::reachability::Reachability;
 use super::*;
@@ -8,9 +8,9 @@ use super::*;
 const SEEDS: [&str; 2] = ["/ip4/192.0.2.1/tcp/4880", "/ip4/203.0.113.1/tcp/4880"];
 
 /// A machine at 10.0.0.2 that has dialled both seeds of its ticket.
-fn joined() -> Peers {
+fn joined() -> PeerManager {
     let mut peers = peers();
-    peers.set_own(&BTreeSet::from(["10.0.0.2".parse().expect("an address")]));
+    peers.set_own_ips(&BTreeSet::from(["10.0.0.2".parse().expect("an address")]));
     for (n, seed) in (1..).zip(SEEDS) {
         peers.add_ticket_addresses(&[format!("{seed}/p2p/{}", peer(n))]);
         ready(&mut peers, n, seed);
@@ -19,12 +19,12 @@ fn joined() -> Peers {
 }
 
 /// What peers are told of the address of this node, after a peer said where it sees it.
-fn seen(peers: &mut Peers, by: u8, address: &str) -> Vec<(String, bool)> {
-    announced(|effects| peers.seen_by(&peer(by), address, effects))
+fn seen(peers: &mut PeerManager, by: u8, address: &str) -> Vec<(String, bool)> {
+    announced(|effects| peers.on_observed_address(&peer(by), address, effects))
 }
 
 /// The same after an answer of the router.
-fn forwarded(peers: &mut Peers, address: &str) -> Vec<(String, bool)> {
+fn forwarded(peers: &mut PeerManager, address: &str) -> Vec<(String, bool)> {
     announced(|effects| peers.set_forwarded(Ok(address.to_owned()), effects))
 }
 
@@ -60,7 +60,7 @@ fn seeds_see_whether_a_router_keeps_its_port() {
     assert_eq!(peers.reachability().0, Reachability::Introduced, "only peers of the ticket are believed");
     seen(&mut peers, 2, "/ip4/198.51.100.7/tcp/14881");
     assert_eq!(peers.reachability(), (Reachability::Closed, Some(outer)));
-    peers.set_own(&BTreeSet::from(["192.168.1.2".parse().expect("an address")]));
+    peers.set_own_ips(&BTreeSet::from(["192.168.1.2".parse().expect("an address")]));
     assert_eq!(peers.reachability(), (Reachability::Unknown, None), "it is in another network now");
 }
 
@@ -69,11 +69,11 @@ fn failures_in_one_network_say_nothing_about_the_next_one() {
     let mut peers = joined();
     for n in 3..6 {
         let addresses = [format!("/ip4/198.51.{n}.1/tcp/1")];
-        peers.meet(&peer(1), &peer(n), &addresses, true, 0, &mut Vec::new());
+        peers.on_introduction(&peer(1), &peer(n), &addresses, true, 0, &mut Vec::new());
     }
-    peers.ask_for_introductions(10_000, &mut Vec::new());
+    peers.punch_holes(10_000, &mut Vec::new());
     assert_eq!(peers.reachability().0, Reachability::Closed);
-    peers.set_own(&BTreeSet::from(["192.168.1.2".parse().expect("an address")]));
+    peers.set_own_ips(&BTreeSet::from(["192.168.1.2".parse().expect("an address")]));
     assert_eq!(peers.reachability().0, Reachability::Unknown);
 }
 
@@ -82,10 +82,10 @@ fn failures_with_peers_behind_one_router_say_nothing_about_the_router_of_this_no
     let mut peers = joined();
     for n in 3..9 {
         let addresses = [format!("/ip4/198.51.100.1/tcp/{n}")];
-        peers.meet(&peer(1), &peer(n), &addresses, true, 0, &mut Vec::new());
+        peers.on_introduction(&peer(1), &peer(n), &addresses, true, 0, &mut Vec::new());
     }
-    peers.ask_for_introductions(10_000, &mut Vec::new());
-    assert_eq!(peers.introduction_counts().failed, 6);
+    peers.punch_holes(10_000, &mut Vec::new());
+    assert_eq!(peers.punch_counts().failed, 6);
     assert_eq!(peers.reachability().0, Reachability::Unknown);
 }
 
@@ -94,10 +94,10 @@ fn introductions_that_a_change_of_networks_ends_say_nothing_about_the_new_one() 
     let mut peers = joined();
     for n in 3..6 {
         let addresses = [format!("/ip4/198.51.{n}.1/tcp/1")];
-        peers.meet(&peer(1), &peer(n), &addresses, true, 0, &mut Vec::new());
+        peers.on_introduction(&peer(1), &peer(n), &addresses, true, 0, &mut Vec::new());
     }
-    peers.set_own(&BTreeSet::from(["192.168.1.2".parse().expect("an address")]));
-    peers.ask_for_introductions(10_000, &mut Vec::new());
+    peers.set_own_ips(&BTreeSet::from(["192.168.1.2".parse().expect("an address")]));
+    peers.punch_holes(10_000, &mut Vec::new());
     assert_eq!(peers.reachability().0, Reachability::Unknown);
 }
 
@@ -120,7 +120,7 @@ fn a_forwarded_port_makes_a_machine_open_if_its_router_has_a_public_address() {
 }
 
 #[test]
-fn a_router_that_lies_sends_nobody_to_a_victim() {
+fn a_malicious_router_cannot_direct_peers_at_a_victim() {
     let (victim, outer) = ("/ip4/203.0.113.66/tcp/443", "/ip4/198.51.100.7/tcp/4880");
     // A seed: peers believe what it says of itself.
     let mut seed = peers();
@@ -153,21 +153,21 @@ fn peers_that_did_not_answer_are_dialled_again_once_the_router_forwards_a_port()
 #[test]
 fn the_names_of_sites_count_more_than_addresses() {
     let mut peers = peers();
-    peers.set_own(&BTreeSet::from(["10.0.1.2".parse().expect("an address")]));
+    peers.set_own_ips(&BTreeSet::from(["10.0.1.2".parse().expect("an address")]));
     let (beside, far) = ("/ip4/10.0.2.2/tcp/4880", "/ip4/198.51.100.7/tcp/4880");
     let neighbours = [(beside, None), (far, None), (beside, Some("b")), (far, Some("a"))];
     for (n, (address, site)) in (1..).zip(neighbours) {
         peers.connected(&peer(n), address.to_owned(), true, member(), 0);
-        let site = site.map(|site| site_mark(site, &peer(n)));
+        let site = site.map(|site| site_hash(site, &peer(n)));
         let hello = Hello { site, ..Hello::default() };
-        peers.hello(&peer(n), hello).expect("its first hello");
+        peers.on_hello(&peer(n), hello).expect("its first hello");
     }
     let near = |site| (1..=4).map(|n| peers.is_near(&peer(n), site)).collect::<Vec<bool>>();
     assert_eq!(near(Some("a")), [true, false, false, true]);
     assert_eq!(near(None), [true, false, true, false], "this node has no name to compare");
     assert_ne!(
-        site_mark("a", &peer(1)),
-        site_mark("a", &peer(2)),
+        site_hash("a", &peer(1)),
+        site_hash("a", &peer(2)),
         "a peer cannot pass as another one by repeating its mark"
     );
 }

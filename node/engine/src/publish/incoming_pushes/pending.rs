@@ -5,20 +5,20 @@ use std::sync::Arc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::push::{Push, PushAnswer, PushStage};
+use updraft_protocol::push::{PushRequest, PushResponse, PushStage};
 use updraft_protocol::release::Release;
 
-use super::{Progress, SILENT_MS};
+use super::{IDLE_TIMEOUT_MS, ProgressFn};
 use crate::io::Now;
-use crate::metadata::catalog::Download;
+use crate::metadata::catalog::DownloadTarget;
 
 /// How far a push is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum IncomingStage {
     /// The role was asked for.
     Checking { request_id: u64 },
     /// The role is good, and the publisher only asks from which releases to make patches.
-    Answering,
+    Querying,
     /// The role is good; whether there is room is being found out.
     Admitting,
     /// The artifact is on its way.
@@ -28,16 +28,16 @@ pub(super) enum Stage {
 }
 
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingPush {
     pub(super) number: u64,
     pub(super) peer: PeerId,
-    pub(super) push: Push,
-    pub(super) stage: Stage,
+    pub(super) push: PushRequest,
+    pub(super) stage: IncomingStage,
     pub(super) began_ms: u64,
     /// When it was last repeated.
     pub(super) pushed_ms: u64,
     /// When its artifact last grew, and to what.
-    pub(super) moved_ms: u64,
+    pub(super) progress_ms: u64,
     pub(super) bytes: u64,
     /// Exact bytes of the role, once it is verified.
     pub(super) file: Vec<u8>,
@@ -45,15 +45,15 @@ pub(super) struct Pending {
     pub(super) patches: Vec<Arc<Patch>>,
 }
 
-impl Pending {
+impl PendingPush {
     /// Whether it has one of the places for releases that are to be published.
     pub(super) fn is_verified(&self) -> bool {
-        !matches!(self.stage, Stage::Checking { .. } | Stage::Answering)
+        !matches!(self.stage, IncomingStage::Checking { .. } | IncomingStage::Querying)
     }
 
-    pub(super) fn is_silent(&self, now: Now) -> bool {
+    pub(super) fn is_idle(&self, now: Now) -> bool {
         // Repetitions may queue behind the artifact itself on a slow way.
-        now.mono_ms.saturating_sub(self.pushed_ms.max(self.moved_ms)) > SILENT_MS
+        now.mono_ms.saturating_sub(self.pushed_ms.max(self.progress_ms)) > IDLE_TIMEOUT_MS
     }
 
     pub(super) fn artifact(&self) -> Option<&Digest> {
@@ -61,9 +61,9 @@ impl Pending {
     }
 
     /// What the seed must have before it signs.
-    pub(super) fn files(&self) -> impl Iterator<Item = Download> {
-        let release = self.release.iter().map(|release| Download::from(&**release));
-        release.chain(self.patches.iter().map(|patch| Download::from(&**patch)))
+    pub(super) fn files(&self) -> impl Iterator<Item = DownloadTarget> {
+        let release = self.release.iter().map(|release| DownloadTarget::from(&**release));
+        release.chain(self.patches.iter().map(|patch| DownloadTarget::from(&**patch)))
     }
 
     pub(super) fn has(&self, file: &Digest) -> bool {
@@ -71,18 +71,18 @@ impl Pending {
     }
 
     /// Bytes that are here, and whether these are all.
-    pub(super) fn progress(&self, progress: Progress<'_>) -> (u64, bool) {
+    pub(super) fn progress(&self, progress: ProgressFn<'_>) -> (u64, bool) {
         self.files().map(|file| progress(&file.sha256)).fold((0, true), |all, one| (all.0 + one.0, all.1 && one.1))
     }
 }
 
-pub(super) fn taken(pending: &Pending, progress: Progress<'_>) -> PushAnswer {
+pub(super) fn accepted(pending: &PendingPush, progress: ProgressFn<'_>) -> PushResponse {
     let bytes_total = pending.files().map(|file| file.length).sum();
     let bytes_done = pending.progress(progress).0;
     let stage = match pending.stage {
-        Stage::Checking { .. } | Stage::Answering | Stage::Admitting => PushStage::Checking,
-        Stage::Fetching => PushStage::Fetching,
-        Stage::Signing => PushStage::Signing,
+        IncomingStage::Checking { .. } | IncomingStage::Querying | IncomingStage::Admitting => PushStage::Checking,
+        IncomingStage::Fetching => PushStage::Fetching,
+        IncomingStage::Signing => PushStage::Signing,
     };
-    PushAnswer::Taken { stage, bytes_done, bytes_total }
+    PushResponse::Taken { stage, bytes_done, bytes_total }
 }

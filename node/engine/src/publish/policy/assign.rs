@@ -6,7 +6,7 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::Assignee;
 
 use super::Next;
-use crate::io::Refusal;
+use crate::io::CommandRefusal;
 
 /// The product whose releases are Updraft itself.
 pub const ITSELF: &str = "updraft";
@@ -33,14 +33,18 @@ pub(crate) fn replaced(product: &Product, instead_of: impl Fn(&Product) -> BTree
 }
 
 impl Next<'_> {
-    pub(super) fn assign(&mut self, to: &BTreeSet<Assignee>, instead_of: &BTreeSet<Product>) -> Result<(), Refusal> {
+    pub(super) fn assign(
+        &mut self,
+        to: &BTreeSet<Assignee>,
+        instead_of: &BTreeSet<Product>,
+    ) -> Result<(), CommandRefusal> {
         let (product, channel, view) = (self.product, self.channel, self.view);
         let replaced_by = |name: &Product| -> BTreeSet<Product> {
             view.channels_of(name).flat_map(|(_, policy)| policy.instead_of.iter().cloned()).collect()
         };
         for old in instead_of {
             if old == product || replaced(old, replaced_by).contains(product) {
-                return Err(Refusal::from(format!(
+                return Err(CommandRefusal::from(format!(
                     "{product} cannot take the place of {old}, because {old} is to take the place of {product}"
                 )));
             }

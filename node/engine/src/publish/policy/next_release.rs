@@ -2,13 +2,13 @@
 
 use semver::Version;
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::rollout::{ChannelPolicy, Halt, InvalidSchedule, Rollout, Schedule};
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, InvalidSchedule, Rollout, RolloutSchedule};
 use updraft_protocol::time::UtcTime;
 
 use super::assign::assigned_at_first;
 
 /// When a channel pauses by itself, unless somebody says otherwise.
-pub(super) const DEFAULT_HALT: Halt = Halt { failures_percent: 20, min_reports: 5, silence_s: None };
+pub(super) const DEFAULT_HALT: HaltThreshold = HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: None };
 
 /// A channel that has just been made, and points to nothing yet.
 pub fn new_channel(product: &Product, channel: &Channel) -> ChannelPolicy {
@@ -17,11 +17,15 @@ pub fn new_channel(product: &Product, channel: &Channel) -> ChannelPolicy {
 }
 
 /// The stages of a release: its own, or those that the channel keeps for every release.
-pub fn rollout_of(policy: &ChannelPolicy, own: Option<&Schedule>, now: UtcTime) -> Result<Rollout, InvalidSchedule> {
+pub fn rollout_of(
+    policy: &ChannelPolicy,
+    own: Option<&RolloutSchedule>,
+    now: UtcTime,
+) -> Result<Rollout, InvalidSchedule> {
     let Some(schedule) = own.or(policy.plan.as_ref()) else { return Ok(Rollout::full()) };
-    let mut rollout = schedule.starting(now)?;
+    let mut rollout = schedule.resolve(now)?;
     // In a pause, the clock of the stages stands. They begin when it ends.
-    rollout.shift(UtcTime::from_unix(0), policy.clock(now).seconds_since(now));
+    rollout.shift(UtcTime::from_unix(0), policy.rollout_time(now).seconds_since(now));
     Ok(rollout)
 }
 
@@ -32,7 +36,7 @@ pub fn way_back(policy: &ChannelPolicy, now: UtcTime) -> Option<&Version> {
     let was_out = paused_at.is_none_or(|paused_at| policy.since.is_none_or(|since| since < paused_at));
     let is_good = |version: &&Version| was_out && !policy.is_halted && !policy.yanked.contains(*version);
     let last = policy.version.as_ref().filter(is_good);
-    let is_full = policy.rollout.is_full_at(policy.clock(now));
+    let is_full = policy.rollout.is_full_at(policy.rollout_time(now));
     last.filter(|_| is_full).or(policy.previous.as_ref()).or(last)
 }
 

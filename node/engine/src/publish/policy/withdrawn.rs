@@ -9,13 +9,13 @@ use updraft_protocol::release::Release;
 use updraft_protocol::rollout::{PolicyError, Rollout};
 
 use super::{NO_TARGET, Next, point_to};
-use crate::io::Refusal;
+use crate::io::CommandRefusal;
 
 impl Next<'_> {
-    pub(super) fn yank(&mut self, version: &Version, undo: bool) -> Result<(), Refusal> {
+    pub(super) fn yank(&mut self, version: &Version, undo: bool) -> Result<(), CommandRefusal> {
         if undo {
             if !self.policy.yanked.remove(version) {
-                return Err(Refusal::NothingToDo(format!("{version} is not yanked")));
+                return Err(CommandRefusal::NothingToDo(format!("{version} is not yanked")));
             }
             self.policy.recalled.remove(version);
             self.changes.push(format!("{version} may be installed again"));
@@ -25,7 +25,7 @@ impl Next<'_> {
             return Err(self.not_listed(version));
         }
         if !self.policy.yanked.insert(version.clone()) {
-            return Err(Refusal::NothingToDo(format!("{version} is yanked already")));
+            return Err(CommandRefusal::NothingToDo(format!("{version} is yanked already")));
         }
         self.policy.previous.take_if(|previous| previous == version);
         self.changes.push(format!("{version} is yanked"));
@@ -39,22 +39,22 @@ impl Next<'_> {
     }
 
     /// Everybody goes back to `to`, or to the last good release: at once, also where the channel is paused.
-    pub(super) fn back(&mut self, to: Option<&Version>) -> Result<(), Refusal> {
+    pub(super) fn back(&mut self, to: Option<&Version>) -> Result<(), CommandRefusal> {
         let (product, channel) = (self.product, self.channel);
         let Some(current) = self.policy.version.clone() else { return Err(NO_TARGET.to_owned().into()) };
         let Some(target) = to.or(self.policy.previous.as_ref()).cloned() else {
             return Err(if self.policy.is_urgent && !self.policy.paused {
-                Refusal::NothingToDo(format!(
+                CommandRefusal::NothingToDo(format!(
                     "{product}:{channel} is on its way back to {current} already; --to VERSION names an older release"
                 ))
             } else {
-                Refusal::from(format!(
+                CommandRefusal::from(format!(
                     "{product}:{channel} is at {current}, and no good release before it is known; name one: `updraft channel back {product}:{channel} --to VERSION` (`updraft releases {product}` lists them)"
                 ))
             });
         };
         if target > current {
-            return Err(Refusal::from(format!(
+            return Err(CommandRefusal::from(format!(
                 "the channel is at {current}; {target} is newer: `updraft channel set --release {target}` goes there"
             )));
         }
@@ -79,7 +79,7 @@ impl Next<'_> {
 
     /// Machines without a build of the `target` cannot go back to it.
     fn warn_of_platforms(&mut self, current: &Version, target: &Version, builds: &[Arc<Release>]) {
-        let has_none = |platform: &Platform| !builds.iter().any(|build| build.id.platform.serves(platform));
+        let has_none = |platform: &Platform| !builds.iter().any(|build| build.id.platform.runs_on(platform));
         let left = self.view.releases_of(self.product).iter().filter(|release| {
             release.id.version == *current && release.channels.contains(self.channel) && has_none(&release.id.platform)
         });

@@ -1,11 +1,11 @@
 //! Parts of a policy in words.
 
-use updraft_protocol::rollout::{Halt, Rollout};
+use updraft_protocol::rollout::{HaltThreshold, Rollout};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::duration_text;
 
 /// A threshold in words.
-pub fn halt_text(halt: &Halt) -> String {
+pub fn halt_text(halt: &HaltThreshold) -> String {
     let silence = match halt.silence_s {
         Some(silence_s) => format!("; one that is silent for {} counts as failed", duration_text(silence_s)),
         None => String::new(),
@@ -38,14 +38,14 @@ pub fn rollout_text(rollout: &Rollout, now: UtcTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use updraft_protocol::rollout::Schedule;
+    use updraft_protocol::rollout::RolloutSchedule;
 
     #[test]
     fn a_rollout_is_told_by_who_comes_next() {
         let at = |seconds| UtcTime::from_unix(1_800_000_000).plus_seconds(seconds);
         let text = |schedule: &str, now| {
-            let schedule: Schedule = schedule.parse().expect("a schedule");
-            rollout_text(&schedule.starting(at(0)).expect("in order"), at(now))
+            let schedule: RolloutSchedule = schedule.parse().expect("a schedule");
+            rollout_text(&schedule.resolve(at(0)).expect("in order"), at(now))
         };
         let staged = "ring=lab@now,10@+1h,50@+2h,100@+1d";
         assert_eq!(

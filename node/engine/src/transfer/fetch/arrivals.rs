@@ -4,11 +4,11 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use super::views::{FetchEvent, Outcome};
-use super::{Fetch, cancel_all, push_have};
+use super::views::{FetchEvent, FetchOutcome};
+use super::{PieceScheduler, cancel_all, push_have};
 use crate::io::{BlockOutcome, SwarmEffect};
 
-impl Fetch {
+impl PieceScheduler {
     /// A block arrived and went to the store.
     pub fn block_arrived(
         &mut self,
@@ -17,13 +17,13 @@ impl Fetch {
         block: BlockRange,
         block_outcome: BlockOutcome,
         now_ms: u64,
-    ) -> Outcome {
-        let mut outcome = Outcome::default();
+    ) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         self.count_arrived(peer, block, &block_outcome, now_ms);
         let Some(transfer) = self.transfers.get_mut(&artifact) else { return outcome };
         match block_outcome {
             BlockOutcome::Duplicate => transfer.duplicate(peer, block, now_ms),
-            BlockOutcome::Held(piece) => {
+            BlockOutcome::AlreadyVerified(piece) => {
                 transfer.duplicate(peer, block, now_ms);
                 // It was thought to be lost. Where something of it is still awaited, the news may be on its way.
                 if !transfer.have.get(piece) && !transfer.is_awaited(piece) {
@@ -39,7 +39,7 @@ impl Fetch {
                     outcome.events.push(FetchEvent::Stopped { artifact, reason });
                 }
             }
-            BlockOutcome::Stored { attempt } if transfer.is_gone(block, attempt) => transfer.gone(block),
+            BlockOutcome::Stored { attempt } if transfer.is_stale(block, attempt) => transfer.count_stale(block),
             BlockOutcome::Stored { .. } => self.block_stored(peer, artifact, block, now_ms, &mut outcome),
             BlockOutcome::PieceVerified(piece) => {
                 self.block_stored(peer, artifact, block, now_ms, &mut outcome);
@@ -55,33 +55,40 @@ impl Fetch {
                 push_have(&mut outcome, &peer, transfer.handle, &pieces);
             }
         }
-        self.fill(peer, now_ms, &mut outcome);
-        self.give_back_cancelled(outcome)
+        self.request_from(peer, now_ms, &mut outcome);
+        self.refund_cancelled(outcome)
     }
 
     fn count_arrived(&mut self, peer: &PeerId, block: BlockRange, block_outcome: &BlockOutcome, now_ms: u64) {
         let Some(link) = self.links.get_mut(peer) else { return };
         link.view.bytes_in += u64::from(block.length);
         link.rate_in.add(u64::from(block.length), now_ms);
-        if matches!(block_outcome, BlockOutcome::Duplicate | BlockOutcome::Held(_)) {
+        if matches!(block_outcome, BlockOutcome::Duplicate | BlockOutcome::AlreadyVerified(_)) {
             link.view.bytes_duplicate += u64::from(block.length);
         }
     }
 
     /// A block is in the store. Nobody else needs to send it any more.
-    fn block_stored(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, now_ms: u64, outcome: &mut Outcome) {
+    fn block_stored(
+        &mut self,
+        peer: &PeerId,
+        artifact: Digest,
+        block: BlockRange,
+        now_ms: u64,
+        outcome: &mut FetchOutcome,
+    ) {
         let Some(transfer) = self.transfers.get_mut(&artifact) else { return };
         let class = self.links.get(peer).map(|link| link.class).unwrap_or_default();
-        let (moot, handle) = (transfer.stored(peer, block, class, now_ms), transfer.handle);
-        outcome.effects.extend(moot.into_iter().map(|other| SwarmEffect::Cancel { peer: other, handle, block }));
-        let is_right = transfer.manifest.piece_at(block.offset).is_some_and(|piece| transfer.have.get(piece.get()));
-        if is_right && let Some(link) = self.links.get_mut(peer) {
+        let (redundant, handle) = (transfer.stored(peer, block, class, now_ms), transfer.handle);
+        outcome.effects.extend(redundant.into_iter().map(|other| SwarmEffect::Cancel { peer: other, handle, block }));
+        let is_verified = transfer.manifest.piece_at(block.offset).is_some_and(|piece| transfer.have.get(piece.get()));
+        if is_verified && let Some(link) = self.links.get_mut(peer) {
             // The news that the piece is right was faster.
             link.view.bytes_useful += u64::from(block.length);
         }
     }
 
-    fn piece_verified(&mut self, artifact: Digest, piece: u32, now_ms: u64, outcome: &mut Outcome) {
+    fn piece_verified(&mut self, artifact: Digest, piece: u32, now_ms: u64, outcome: &mut FetchOutcome) {
         let Some(transfer) = self.transfers.get_mut(&artifact) else { return };
         let was_full = transfer.have.is_full();
         for (peer, bytes) in transfer.bytes.parts(piece) {
@@ -101,7 +108,7 @@ impl Fetch {
         }
     }
 
-    fn piece_rejected(&mut self, artifact: Digest, piece: u32, outcome: &mut Outcome) {
+    fn piece_rejected(&mut self, artifact: Digest, piece: u32, outcome: &mut FetchOutcome) {
         let Some(transfer) = self.transfers.get_mut(&artifact) else { return };
         for (peer, bytes) in transfer.bytes.parts(piece) {
             if let Some(link) = self.links.get_mut(peer) {

@@ -6,7 +6,7 @@ use updraft_protocol::bitmap::Bitmap;
 
 /// Neighbours that hold each piece.
 #[derive(Debug)]
-pub(super) struct Availability {
+pub(super) struct PieceAvailability {
     pieces: u32,
     all: Vec<u32>,
     near: Vec<u32>,
@@ -24,34 +24,34 @@ pub(super) struct PeerSupply {
 }
 
 /// One more holds a piece.
-fn count(slots: &mut Vec<u32>, piece: u32, pieces: u32) {
+fn increment(slots: &mut Vec<u32>, piece: u32, pieces: u32) {
     slots.resize(pieces as usize, 0);
     slots[piece as usize] += 1;
 }
 
-impl Availability {
+impl PieceAvailability {
     pub(super) fn new(pieces: u32) -> Self {
         Self { pieces, all: Vec::new(), near: Vec::new(), seeds: Vec::new() }
     }
 
     /// A neighbour has one more piece.
-    pub(super) fn gain(&mut self, piece: u32, supply: PeerSupply) {
+    pub(super) fn add_piece(&mut self, piece: u32, supply: PeerSupply) {
         if !supply.is_counted {
             return;
         }
-        count(&mut self.all, piece, self.pieces);
+        increment(&mut self.all, piece, self.pieces);
         if supply.is_near {
-            count(&mut self.near, piece, self.pieces);
+            increment(&mut self.near, piece, self.pieces);
         }
         if supply.is_seed {
-            count(&mut self.seeds, piece, self.pieces);
+            increment(&mut self.seeds, piece, self.pieces);
         }
     }
 
     /// A neighbour that holds these pieces came.
     pub(super) fn add(&mut self, have: &Bitmap, supply: PeerSupply) {
         for piece in have.iter() {
-            self.gain(piece, supply);
+            self.add_piece(piece, supply);
         }
     }
 
@@ -95,11 +95,11 @@ mod tests {
     const SEED: PeerSupply = PeerSupply { is_counted: true, is_near: false, is_seed: true };
 
     #[test]
-    fn what_comes_and_goes_leaves_nothing() {
-        let mut availability = Availability::new(8);
+    fn adding_and_removing_a_neighbour_leaves_no_counts() {
+        let mut availability = PieceAvailability::new(8);
         let mut have = Bitmap::empty(8);
         have.set(3);
-        let counts = |availability: &Availability, piece| {
+        let counts = |availability: &PieceAvailability, piece| {
             (availability.all(piece), availability.near(piece), availability.peers(piece))
         };
         assert_eq!(counts(&availability, 3), (0, 0, 0));
@@ -114,10 +114,10 @@ mod tests {
 
     #[test]
     fn an_object_that_no_neighbour_holds_takes_no_memory() {
-        let mut availability = Availability::new(1 << 20);
+        let mut availability = PieceAvailability::new(1 << 20);
         availability.add(&Bitmap::empty(1 << 20), NEAR);
         assert_eq!((availability.all.capacity(), availability.near.capacity()), (0, 0));
-        availability.gain(7, SEED);
+        availability.add_piece(7, SEED);
         assert_eq!(availability.near.capacity(), 0);
     }
 }

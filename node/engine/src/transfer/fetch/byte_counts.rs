@@ -60,7 +60,7 @@ impl ByteCounts {
 
 /// One block of a piece that is not whole yet.
 #[derive(Debug)]
-struct Part {
+struct UnprovenBlock {
     from: PeerId,
     class: PeerClass,
     bytes: u64,
@@ -68,24 +68,24 @@ struct Part {
 
 /// The account of one artifact.
 #[derive(Debug, Default)]
-pub(super) struct Account {
+pub(super) struct ByteAccount {
     pub(super) counts: ByteCounts,
     /// Useful bytes by who sent them.
     pub(super) sources: BTreeMap<PeerId, u64>,
     /// What is `unproven`, by piece. Each part brought a leaf at least, so there are no more than leaves.
-    parts: BTreeMap<u32, Vec<Part>>,
+    parts: BTreeMap<u32, Vec<UnprovenBlock>>,
 }
 
-impl Account {
+impl ByteAccount {
     /// A block of a piece was stored.
     pub(super) fn stored(&mut self, piece: u32, from: &PeerId, class: PeerClass, bytes: u64) {
         self.counts.unproven += bytes;
-        self.parts.entry(piece).or_default().push(Part { from: from.clone(), class, bytes });
+        self.parts.entry(piece).or_default().push(UnprovenBlock { from: from.clone(), class, bytes });
     }
 
     /// A piece is right: what was stored of it was useful.
     pub(super) fn verified(&mut self, piece: u32) {
-        for Part { from, class, bytes } in self.parts.remove(&piece).unwrap_or_default() {
+        for UnprovenBlock { from, class, bytes } in self.parts.remove(&piece).unwrap_or_default() {
             self.counts.unproven -= bytes;
             if class.is_web_seed {
                 self.counts.from_web_seeds += bytes;
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_block_is_useful_or_rejected_and_never_both() {
-        let mut account = Account::default();
+        let mut account = ByteAccount::default();
         account.stored(3, &peer(1), SEED, 100);
         account.stored(3, &peer(2), PEER, 10);
         account.stored(4, &peer(2), PEER, 1);
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn senders_that_are_told_apart_are_bounded_and_their_bytes_are_not() {
-        let mut account = Account::default();
+        let mut account = ByteAccount::default();
         for n in 0..1_000_u16 {
             account.stored(3, &PeerId::from_bytes(&n.to_be_bytes()).expect("in bounds"), PEER, 1);
         }

@@ -13,39 +13,39 @@ use super::tuning::Tuning;
 
 /// How long neighbours have sent nothing.
 #[derive(Debug, Default)]
-pub(super) struct Fallback {
+pub(super) struct WebSeedFallback {
     /// When a neighbour last sent a block, or announced a piece.
     alive_ms: u64,
     /// When a piece last came from neighbours.
-    gained_ms: u64,
+    last_piece_ms: u64,
     is_silent: bool,
     is_open: bool,
 }
 
-impl Fallback {
+impl WebSeedFallback {
     /// Nothing could arrive until now.
     pub(super) fn restart(&mut self, now_ms: u64) {
-        *self = Self { alive_ms: now_ms, gained_ms: now_ms, ..Self::default() };
+        *self = Self { alive_ms: now_ms, last_piece_ms: now_ms, ..Self::default() };
     }
 
     /// A neighbour sent a block, or announced a piece.
-    pub(super) fn alive(&mut self, now_ms: u64) {
+    pub(super) fn on_activity(&mut self, now_ms: u64) {
         self.alive_ms = now_ms;
     }
 
     /// A piece came from neighbours. `from_whole`: one of them has everything.
-    pub(super) fn gained(&mut self, from_whole: bool, now_ms: u64) {
+    pub(super) fn on_piece(&mut self, from_complete: bool, now_ms: u64) {
         self.alive_ms = now_ms;
-        self.gained_ms = now_ms;
+        self.last_piece_ms = now_ms;
         self.is_silent = false;
-        self.is_open &= !from_whole;
+        self.is_open &= !from_complete;
     }
 
     /// Time passed. `is_alone`: there are no neighbours.
     pub(super) fn update(&mut self, is_alone: bool, now_ms: u64) {
-        let silence_ms = if is_alone { Tuning::REST_MS } else { Tuning::GIVE_UP_MS };
+        let silence_ms = if is_alone { Tuning::BACKOFF_MS } else { Tuning::IDLE_TIMEOUT_MS };
         self.is_silent = now_ms.saturating_sub(self.alive_ms) >= silence_ms
-            || now_ms.saturating_sub(self.gained_ms) >= Tuning::MAX_PATIENCE_MS;
+            || now_ms.saturating_sub(self.last_piece_ms) >= Tuning::MAX_TIMEOUT_MS;
         self.is_open |= self.is_silent;
     }
 

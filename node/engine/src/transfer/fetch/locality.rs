@@ -20,9 +20,9 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
 
 use super::peer_state::PeerState;
-use super::rate::Rate;
+use super::rate::RateEstimator;
 use super::site_fetches::SiteFetches;
-use super::transfer::NotAsked;
+use super::transfer::SkipReason;
 use super::tuning::Tuning;
 
 /// What a neighbour is, whatever it holds.
@@ -55,7 +55,7 @@ pub(super) fn rank(artifact: &Digest, peer: &PeerId) -> u32 {
 /// What a node concludes from where its neighbours are.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
-pub(super) struct Locality {
+pub(super) struct SiteLocality {
     /// What nodes of this site download from other sites.
     pub(super) site_fetches: SiteFetches,
     piece_length: u64,
@@ -65,9 +65,9 @@ pub(super) struct Locality {
     /// This node downloads from far neighbours for its site.
     is_fetcher: bool,
     /// Bytes per second of pieces that near neighbours sent.
-    near_rate: Rate,
+    near_rate: RateEstimator,
     /// This node requests what far seeds reveal, even if it does not download for its site.
-    asks_seeds: bool,
+    uses_seeds: bool,
     /// What near neighbours have, or download, is requested from them only.
     prefers_near: bool,
     /// When a piece came from near neighbours alone, and when any piece came.
@@ -78,18 +78,18 @@ pub(super) struct Locality {
     near_pieces: u64,
     /// Near neighbours are much slower than a far one.
     site_is_slow: bool,
-    probe: Probe,
+    probe: RateProbe,
 }
 
 /// A single block that is requested from a far neighbour to measure it, whatever else holds.
 #[derive(Debug, Default)]
-struct Probe {
+struct RateProbe {
     is_due: bool,
     next_ms: u64,
-    gap_ms: u64,
+    interval_ms: u64,
 }
 
-impl Locality {
+impl SiteLocality {
     pub(super) fn new(rank: u32, piece_length: u32) -> Self {
         Self {
             site_fetches: SiteFetches::new(rank),
@@ -97,15 +97,15 @@ impl Locality {
             updated_ms: 0,
             is_mixed: false,
             is_fetcher: true,
-            near_rate: Rate::default(),
-            asks_seeds: true,
+            near_rate: RateEstimator::default(),
+            uses_seeds: true,
             prefers_near: false,
             near_ms: 0,
             any_ms: 0,
             mixed_ms: 0,
             near_pieces: 0,
             site_is_slow: false,
-            probe: Probe::default(),
+            probe: RateProbe::default(),
         }
     }
 
@@ -114,11 +114,11 @@ impl Locality {
         self.updated_ms = now_ms;
         let is_mixed = peers.values().any(|peer| peer.class.is_near) && peers.values().any(|peer| peer.class.is_far());
         // Not all nodes of a site lose patience at once.
-        let patience_ms = Tuning::PATIENCE_MS + u64::from(self.site_fetches.rank()) % Tuning::PATIENCE_MS;
+        let timeout_ms = Tuning::STALL_TIMEOUT_MS + u64::from(self.site_fetches.rank()) % Tuning::STALL_TIMEOUT_MS;
         if is_mixed && !self.is_mixed {
             (self.near_ms, self.any_ms, self.mixed_ms) = (now_ms, now_ms, now_ms);
             (self.near_pieces, self.site_is_slow) = (0, false);
-            self.probe = Probe { is_due: false, next_ms: now_ms + patience_ms, gap_ms: patience_ms };
+            self.probe = RateProbe { is_due: false, next_ms: now_ms + timeout_ms, interval_ms: timeout_ms };
         }
         self.is_mixed = is_mixed;
         if !is_mixed {
@@ -126,22 +126,22 @@ impl Locality {
         }
         let far = || peers.values().filter(|peer| peer.class.is_far());
         let lag_ms = far().filter_map(|peer| peer.lag_ms(now_ms)).min().unwrap_or(0);
-        let link_is_full = lag_ms >= Tuning::PATIENCE_MS;
+        let link_is_full = lag_ms >= Tuning::STALL_TIMEOUT_MS;
         // Other nodes there have the pieces, too.
-        self.asks_seeds = !link_is_full || far().all(|peer| peer.class.is_seed || peer.have.ones() == 0);
+        self.uses_seeds = !link_is_full || far().all(|peer| peer.class.is_seed || peer.have.ones() == 0);
         // More requests would only fill the link more.
-        let longer_ms = Tuning::GIVE_UP_MS.max((Tuning::SLOW_FACTOR * lag_ms).min(Tuning::MAX_PATIENCE_MS));
+        let longer_ms = Tuning::IDLE_TIMEOUT_MS.max((Tuning::SLOW_FACTOR * lag_ms).min(Tuning::MAX_TIMEOUT_MS));
         let announced_ms = self.site_fetches.announced_ms();
-        let waited_in_vain = |since_ms: u64| {
+        let timed_out = |since_ms: u64| {
             let last_sign_ms = since_ms.max(announced_ms.min(since_ms + longer_ms));
-            now_ms.saturating_sub(last_sign_ms) >= patience_ms
+            now_ms.saturating_sub(last_sign_ms) >= timeout_ms
         };
-        let site_is_idle = waited_in_vain(self.near_ms);
+        let site_is_idle = timed_out(self.near_ms);
         self.site_is_slow = self.is_site_slow(peers, have, now_ms);
-        self.prefers_near = !self.site_is_slow && !waited_in_vain(self.any_ms);
-        self.is_fetcher = self.is_its_turn(peers, now_ms) || !self.prefers_near || site_is_idle;
+        self.prefers_near = !self.site_is_slow && !timed_out(self.any_ms);
+        self.is_fetcher = self.is_elected(peers, now_ms) || !self.prefers_near || site_is_idle;
         if site_is_idle {
-            self.site_fetches.request_timed_out(now_ms);
+            self.site_fetches.on_timeout(now_ms);
         }
         let is_time = now_ms >= self.probe.next_ms && !link_is_full;
         self.probe.is_due = self.prefers_near && is_time && self.is_far_from_end(have, now_ms);
@@ -149,15 +149,15 @@ impl Locality {
 
     /// Whether this node is one of those that download for the site: the first in the order, and more of them if
     /// pieces spread fast.
-    fn is_its_turn(&mut self, peers: &BTreeMap<PeerId, PeerState>, now_ms: u64) -> bool {
+    fn is_elected(&mut self, peers: &BTreeMap<PeerId, PeerState>, now_ms: u64) -> bool {
         self.near_rate.update(now_ms);
-        let most = self.near_rate.bytes_per_second() / Tuning::RATE_PER_FETCHER;
-        match self.site_fetches.before(now_ms) {
+        let max = self.near_rate.bytes_per_second() / Tuning::RATE_PER_FETCHER;
+        match self.site_fetches.fetchers_ahead(now_ms) {
             0 => {
                 let mut others = peers.values().filter(|peer| peer.supplies_site() && peer.wants);
                 others.all(|peer| self.site_fetches.rank() <= peer.rank)
             }
-            before => (before as u64) < most.min(Tuning::MAX_FETCHERS as u64),
+            before => (before as u64) < max.min(Tuning::MAX_FETCHERS as u64),
         }
     }
 
@@ -165,12 +165,12 @@ impl Locality {
     /// them shortly before the end, but it is one not to return to them.
     fn is_site_slow(&self, peers: &BTreeMap<PeerId, PeerState>, have: &Bitmap, now_ms: u64) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.mixed_ms);
-        let came = self.near_pieces.max(1).saturating_mul(self.piece_length).saturating_mul(1_000);
+        let received = self.near_pieces.max(1).saturating_mul(self.piece_length).saturating_mul(1_000);
         let far = peers.values().filter(|peer| peer.class.is_far());
         let far_rate = far.map(PeerState::bytes_per_second).max().unwrap_or(0);
-        elapsed_ms >= Tuning::PATIENCE_MS
+        elapsed_ms >= Tuning::STALL_TIMEOUT_MS
             && (self.site_is_slow || self.is_far_from_end(have, now_ms))
-            && (came / elapsed_ms).saturating_mul(Tuning::FASTER) < far_rate
+            && (received / elapsed_ms).saturating_mul(Tuning::MIN_SPEEDUP) < far_rate
     }
 
     /// Whether the rest takes long, if near neighbours send it as fast as until now.
@@ -178,13 +178,13 @@ impl Locality {
         let left = u64::from(have.count() - have.ones());
         let elapsed_ms = now_ms.saturating_sub(self.mixed_ms);
         // At a large site it takes a while until a node gets its share of what others download.
-        let under_way = if elapsed_ms < Tuning::GIVE_UP_MS { self.site_fetches.of_others() } else { 0 };
-        left * elapsed_ms > Tuning::CUT_OFF_MS * (self.near_pieces + under_way).max(1)
+        let in_flight = if elapsed_ms < Tuning::IDLE_TIMEOUT_MS { self.site_fetches.claimed_count() } else { 0 };
+        left * elapsed_ms > Tuning::ISOLATION_TIMEOUT_MS * (self.near_pieces + in_flight).max(1)
     }
 
     /// A piece is here, from near neighbours alone or not.
-    pub(super) fn gained(&mut self, piece: u32, from_near: bool, now_ms: u64) {
-        self.site_fetches.gained(piece);
+    pub(super) fn on_piece(&mut self, piece: u32, from_near: bool, now_ms: u64) {
+        self.site_fetches.on_piece(piece);
         self.any_ms = now_ms;
         if from_near {
             self.near_ms = now_ms;
@@ -194,51 +194,51 @@ impl Locality {
     }
 
     /// Whether a neighbour may be asked for any piece at all.
-    pub(super) fn may_ask_anything(&self, class: PeerClass) -> bool {
+    pub(super) fn may_request_any(&self, class: PeerClass) -> bool {
         self.probe.is_due || !self.is_mixed || class.is_near || self.may_begin(class) || self.site_fetches.has_own()
     }
 
     /// Whether pieces are started with a far neighbour. What a seed reveals it reveals to this node alone.
     fn may_begin(&self, class: PeerClass) -> bool {
-        self.is_fetcher || (class.is_seed && self.asks_seeds)
+        self.is_fetcher || (class.is_seed && self.uses_seeds)
     }
 
     /// Whether a neighbour is asked for a piece that `near` near neighbours have.
-    pub(super) fn may_ask(&self, class: PeerClass, piece: u32, near: u32) -> Result<(), NotAsked> {
-        if self.probe.is_due { Ok(()) } else { self.rule(class, piece, near) }
+    pub(super) fn may_request(&self, class: PeerClass, piece: u32, near: u32) -> Result<(), SkipReason> {
+        if self.probe.is_due { Ok(()) } else { self.check_rules(class, piece, near) }
     }
 
     /// The same without the exception for measurements.
-    fn rule(&self, class: PeerClass, piece: u32, near: u32) -> Result<(), NotAsked> {
+    fn check_rules(&self, class: PeerClass, piece: u32, near: u32) -> Result<(), SkipReason> {
         if !self.is_mixed || class.is_near {
             return Ok(());
         }
         // A node finishes what it started: others wait for it.
         let is_own = self.site_fetches.is_own(piece);
-        let since_ms = self.updated_ms.saturating_sub(Tuning::GIVE_UP_MS);
+        let since_ms = self.updated_ms.saturating_sub(Tuning::IDLE_TIMEOUT_MS);
         if self.prefers_near && near > 0 {
-            Err(NotAsked::HeldAtSite)
-        } else if self.prefers_near && !is_own && self.site_fetches.is_left_to_others(piece, since_ms) {
-            Err(NotAsked::FetchedForSite)
+            Err(SkipReason::HeldAtSite)
+        } else if self.prefers_near && !is_own && self.site_fetches.is_claimed(piece, since_ms) {
+            Err(SkipReason::FetchedForSite)
         } else if is_own || self.may_begin(class) {
             Ok(())
         } else {
-            Err(NotAsked::NotOurTurn)
+            Err(SkipReason::NotFetcher)
         }
     }
 
     /// A piece is started with a neighbour. One that only serves to measure it is not finished there.
-    pub(super) fn begins(&mut self, class: PeerClass, piece: u32, near: u32) {
-        if self.is_shared_link(class) && self.rule(class, piece, near).is_ok() {
+    pub(super) fn on_begin(&mut self, class: PeerClass, piece: u32, near: u32) {
+        if self.is_shared_link(class) && self.check_rules(class, piece, near).is_ok() {
             self.site_fetches.begin(piece);
         }
     }
 
     /// A block of a piece was requested from a neighbour.
-    pub(super) fn asked(&mut self, class: PeerClass, piece: u32, near: u32, now_ms: u64) {
-        if self.probe.is_due && class.is_far() && self.rule(class, piece, near).is_err() {
-            let gap_ms = self.probe.gap_ms * 2;
-            self.probe = Probe { is_due: false, next_ms: now_ms + gap_ms, gap_ms };
+    pub(super) fn on_request(&mut self, class: PeerClass, piece: u32, near: u32, now_ms: u64) {
+        if self.probe.is_due && class.is_far() && self.check_rules(class, piece, near).is_err() {
+            let interval_ms = self.probe.interval_ms * 2;
+            self.probe = RateProbe { is_due: false, next_ms: now_ms + interval_ms, interval_ms };
         }
     }
 

@@ -3,65 +3,65 @@
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::{BlockRange, Control};
+use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
-use super::transfer::Transfer;
+use super::transfer::ArtifactTransfer;
 use super::tuning::Tuning;
-use super::views::{FetchEvent, Outcome};
-use super::{Fetch, announcement, push_intents};
+use super::views::{FetchEvent, FetchOutcome};
+use super::{PieceScheduler, announcement, push_intents};
 use crate::io::SwarmEffect;
 
-impl Fetch {
+impl PieceScheduler {
     /// A transfer message of a neighbour.
-    pub fn control(&mut self, peer: &PeerId, message: Control, now_ms: u64) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub fn control(&mut self, peer: &PeerId, message: ControlMessage, now_ms: u64) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         if !self.links.contains_key(peer) {
             return outcome;
         }
         match message {
-            Control::Announce { handle, artifact, wants, have } => {
+            ControlMessage::Announce { handle, artifact, wants, have } => {
                 if let Some(link) = self.links.get_mut(peer) {
-                    link.theirs.insert(handle, artifact);
+                    link.handles.insert(handle, artifact);
                 }
                 self.on_announce(peer, artifact, wants, &have, now_ms, &mut outcome);
-                self.fill(peer, now_ms, &mut outcome);
+                self.request_from(peer, now_ms, &mut outcome);
             }
-            Control::Have { handle, pieces } => {
+            ControlMessage::Have { handle, pieces } => {
                 self.on_have(peer, handle, &pieces, now_ms, &mut outcome);
-                self.fill(peer, now_ms, &mut outcome);
+                self.request_from(peer, now_ms, &mut outcome);
             }
-            Control::FetchIntent { handle, rank, pieces } => {
+            ControlMessage::FetchIntent { handle, rank, pieces } => {
                 self.on_fetch_intent(peer, handle, rank, &pieces, now_ms, &mut outcome);
             }
-            Control::Forget { handle } => self.on_forget(peer, handle, now_ms, &mut outcome),
-            Control::Request { handle, block } => {
+            ControlMessage::Forget { handle } => self.on_forget(peer, handle, now_ms, &mut outcome),
+            ControlMessage::Request { handle, block } => {
                 self.on_request(peer, handle, block, now_ms, &mut outcome);
                 self.serve(now_ms, &mut outcome);
             }
-            Control::Cancel { handle, block } => {
-                if let Some(artifact) = self.links.get(peer).and_then(|link| link.theirs.get(&handle)).copied() {
-                    self.withdraw(peer, &artifact, block, &mut outcome);
+            ControlMessage::Cancel { handle, block } => {
+                if let Some(artifact) = self.links.get(peer).and_then(|link| link.handles.get(&handle)).copied() {
+                    self.on_cancel(peer, &artifact, block, &mut outcome);
                     self.serve(now_ms, &mut outcome);
                 }
             }
-            Control::Busy { handle, block, retry_after_ms } => {
+            ControlMessage::Busy { handle, block, retry_after_ms } => {
                 self.on_busy(peer, handle, block, retry_after_ms, now_ms, &mut outcome);
-                self.fill_all(now_ms, &mut outcome);
+                self.request_from_all(now_ms, &mut outcome);
             }
             // It is not about pieces.
             _ => {}
         }
-        self.give_back_cancelled(outcome)
+        self.refund_cancelled(outcome)
     }
 
     /// An artifact was added. Neighbours that announced it before were ignored, and learn now that it is here.
-    pub(crate) fn tell_of(&mut self, artifact: &Digest) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub(crate) fn announce(&mut self, artifact: &Digest) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         let Some(transfer) = self.transfers.get(artifact).filter(|transfer| transfer.have.ones() > 0) else {
             return outcome;
         };
         for (peer, link) in &mut self.links {
-            if link.theirs.values().any(|theirs| theirs == artifact) && link.gets(transfer) {
+            if link.handles.values().any(|other| other == artifact) && link.has_access(transfer) {
                 link.announced.insert(*artifact);
                 outcome.effects.push(announcement(peer, link, transfer));
             }
@@ -69,8 +69,8 @@ impl Fetch {
         outcome
     }
 
-    fn on_forget(&mut self, peer: &PeerId, handle: u32, now_ms: u64, outcome: &mut Outcome) {
-        let Some(artifact) = self.links.get_mut(peer).and_then(|link| link.theirs.remove(&handle)) else { return };
+    fn on_forget(&mut self, peer: &PeerId, handle: u32, now_ms: u64, outcome: &mut FetchOutcome) {
+        let Some(artifact) = self.links.get_mut(peer).and_then(|link| link.handles.remove(&handle)) else { return };
         let Some(transfer) = self.transfers.get_mut(&artifact) else { return };
         // The shell counts the blocks that it expects in a session.
         for block in transfer.forget(peer) {
@@ -78,7 +78,7 @@ impl Fetch {
             outcome.effects.push(SwarmEffect::Cancel { peer, handle, block });
         }
         for block in self.uploads.blocks_of(peer, &artifact) {
-            self.withdraw(peer, &artifact, block, outcome);
+            self.on_cancel(peer, &artifact, block, outcome);
         }
         self.serve(now_ms, outcome);
     }
@@ -90,15 +90,15 @@ impl Fetch {
         block: BlockRange,
         retry_after_ms: u32,
         now_ms: u64,
-        outcome: &mut Outcome,
+        outcome: &mut FetchOutcome,
     ) {
-        let artifact = self.links.get(peer).and_then(|link| link.theirs.get(&handle)).copied();
+        let artifact = self.links.get(peer).and_then(|link| link.handles.get(&handle)).copied();
         let Some(transfer) = artifact.and_then(|artifact| self.transfers.get_mut(&artifact)) else { return };
-        let is_wrong = retry_after_ms == 0 || transfer.is_watched(peer);
-        let least_ms = if is_wrong { Tuning::REST_MS } else { 0 };
-        let rest_ms = u64::from(retry_after_ms).clamp(least_ms, Tuning::MAX_PATIENCE_MS);
+        let is_suspect = retry_after_ms == 0 || transfer.is_on_parole(peer);
+        let min_ms = if is_suspect { Tuning::BACKOFF_MS } else { 0 };
+        let backoff_ms = u64::from(retry_after_ms).clamp(min_ms, Tuning::MAX_TIMEOUT_MS);
         // As above: the shell must not expect what was refused.
-        if transfer.refused(peer, block, now_ms + rest_ms) {
+        if transfer.refused(peer, block, now_ms + backoff_ms) {
             let (peer, handle) = (peer.clone(), transfer.handle);
             outcome.effects.push(SwarmEffect::Cancel { peer, handle, block });
         }
@@ -111,10 +111,12 @@ impl Fetch {
         wants: bool,
         have: &[u8],
         now_ms: u64,
-        outcome: &mut Outcome,
+        outcome: &mut FetchOutcome,
     ) {
         let Some(link) = self.links.get_mut(peer) else { return };
-        let Some(transfer) = self.transfers.get_mut(&artifact).filter(|transfer| link.gets(transfer)) else { return };
+        let Some(transfer) = self.transfers.get_mut(&artifact).filter(|transfer| link.has_access(transfer)) else {
+            return;
+        };
         let Some(have) = Bitmap::from_bytes(have, transfer.manifest.piece_count()) else {
             let what = "announced a bitmap of the wrong length";
             outcome.events.push(FetchEvent::Misbehaved { peer: peer.clone(), what });
@@ -127,23 +129,23 @@ impl Fetch {
             outcome.effects.push(announcement(peer, link, transfer));
         }
         if first {
-            self.expect_reach(peer, &artifact);
+            self.inherit_reach(peer, &artifact);
         }
         self.reveal(&artifact, now_ms, outcome);
     }
 
     /// If a neighbour seemed to reach only this node in its last download, others do not wait for it in this one.
-    fn expect_reach(&mut self, peer: &PeerId, artifact: &Digest) {
+    fn inherit_reach(&mut self, peer: &PeerId, artifact: &Digest) {
         let seedings = self.transfers.values().filter_map(|transfer| transfer.super_seeding.as_ref());
         let last = seedings.filter_map(|super_seeding| super_seeding.reach_of(peer)).max();
         let transfer = self.transfers.get_mut(artifact).filter(|_| last.is_some_and(|(_, only_here)| only_here));
         if let Some(super_seeding) = transfer.and_then(|transfer| transfer.super_seeding.as_mut()) {
-            super_seeding.reaches_only_here(peer);
+            super_seeding.mark_isolated(peer);
         }
     }
 
-    fn on_have(&mut self, peer: &PeerId, handle: u32, pieces: &[u32], now_ms: u64, outcome: &mut Outcome) {
-        let Some(transfer) = self.announced_artifact(peer, handle, pieces, outcome) else { return };
+    fn on_have(&mut self, peer: &PeerId, handle: u32, pieces: &[u32], now_ms: u64, outcome: &mut FetchOutcome) {
+        let Some(transfer) = self.checked_transfer(peer, handle, pieces, outcome) else { return };
         for piece in pieces {
             transfer.on_have(peer, *piece, now_ms);
         }
@@ -158,9 +160,9 @@ impl Fetch {
         rank: u32,
         pieces: &[u32],
         now_ms: u64,
-        outcome: &mut Outcome,
+        outcome: &mut FetchOutcome,
     ) {
-        let Some(transfer) = self.announced_artifact(peer, handle, pieces, outcome) else { return };
+        let Some(transfer) = self.checked_transfer(peer, handle, pieces, outcome) else { return };
         for piece in pieces {
             transfer.on_fetch_intent(peer, rank, *piece, now_ms);
         }
@@ -168,8 +170,8 @@ impl Fetch {
     }
 
     /// The artifact of a message. A neighbour announces each number before it uses it.
-    pub(super) fn artifact_of(&self, peer: &PeerId, handle: u32, outcome: &mut Outcome) -> Option<Digest> {
-        let artifact = self.links.get(peer)?.theirs.get(&handle).copied();
+    pub(super) fn artifact_of(&self, peer: &PeerId, handle: u32, outcome: &mut FetchOutcome) -> Option<Digest> {
+        let artifact = self.links.get(peer)?.handles.get(&handle).copied();
         if artifact.is_none() {
             let what = "used a handle that it never announced";
             outcome.events.push(FetchEvent::Misbehaved { peer: peer.clone(), what });
@@ -178,13 +180,13 @@ impl Fetch {
     }
 
     /// The same if it is here and has all of these pieces.
-    fn announced_artifact(
+    fn checked_transfer(
         &mut self,
         peer: &PeerId,
         handle: u32,
         pieces: &[u32],
-        outcome: &mut Outcome,
-    ) -> Option<&mut Transfer> {
+        outcome: &mut FetchOutcome,
+    ) -> Option<&mut ArtifactTransfer> {
         let artifact = self.artifact_of(peer, handle, outcome)?;
         let transfer = self.transfers.get_mut(&artifact)?;
         if pieces.iter().any(|piece| transfer.manifest.index(*piece).is_none()) {

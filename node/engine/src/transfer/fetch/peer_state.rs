@@ -6,9 +6,9 @@ use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::limits::{LEAF_BYTES, MAX_BLOCK_BYTES};
 use updraft_protocol::transfer::BlockRange;
 
-use super::availability::{Availability, PeerSupply};
+use super::availability::{PeerSupply, PieceAvailability};
 use super::locality::PeerClass;
-use super::rate::Rate;
+use super::rate::RateEstimator;
 use super::tuning::Tuning;
 
 /// One neighbour's part in one transfer.
@@ -27,12 +27,12 @@ pub(super) struct PeerState {
     pub(super) outstanding: BTreeMap<BlockRange, u64>,
     outstanding_bytes: u64,
     /// Where the block ends that was requested last.
-    pub(super) asked_until: Option<u64>,
-    pub(super) rate: Rate,
+    pub(super) last_offset: Option<u64>,
+    pub(super) rate: RateEstimator,
     /// The shortest time from a request to its block.
     delay_ms: Option<u64>,
     /// It gets no request before this time.
-    pub(super) rest_until_ms: u64,
+    pub(super) retry_at_ms: u64,
     last_arrival_ms: u64,
     /// Since when a block is expected from it. A refused or late block is still expected.
     awaited_since_ms: Option<u64>,
@@ -58,10 +58,10 @@ impl PeerState {
             is_counted: true,
             outstanding: BTreeMap::new(),
             outstanding_bytes: 0,
-            asked_until: None,
-            rate: Rate::of_link(),
+            last_offset: None,
+            rate: RateEstimator::for_link(),
             delay_ms: None,
-            rest_until_ms: 0,
+            retry_at_ms: 0,
             last_arrival_ms: 0,
             awaited_since_ms: None,
             is_unresponsive: false,
@@ -82,7 +82,7 @@ impl PeerState {
     }
 
     fn window_bytes(&self, is_shared_link: bool) -> u64 {
-        let least = if self.class.is_web_seed {
+        let min = if self.class.is_web_seed {
             // Large requests: servers are paid by request, too.
             2 * u64::from(MAX_BLOCK_BYTES)
         } else if is_shared_link || self.rate.bytes_per_second() == 0 {
@@ -91,72 +91,72 @@ impl PeerState {
             // One block always fits, and two hide a round trip.
             2 * u64::from(LEAF_BYTES)
         };
-        self.pipe_bytes().clamp(least, Tuning::MAX_WINDOW_BYTES)
+        self.pipe_bytes().clamp(min, Tuning::MAX_WINDOW_BYTES)
     }
 
     /// Whether it can get another request now.
-    pub(super) fn has_room(&self, is_shared_link: bool, now_ms: u64) -> bool {
-        now_ms >= self.rest_until_ms && self.outstanding_bytes < self.window_bytes(is_shared_link)
+    pub(super) fn has_capacity(&self, is_shared_link: bool, now_ms: u64) -> bool {
+        now_ms >= self.retry_at_ms && self.outstanding_bytes < self.window_bytes(is_shared_link)
     }
 
     /// Whether it ever sent a block.
-    pub(super) fn has_answered(&self) -> bool {
+    pub(super) fn has_responded(&self) -> bool {
         self.bytes_per_second() > 0
     }
 
     /// Whether any of these neighbours can get another request: they may all be behind one thin link. Silent ones do not
     /// count, or they would keep a node from the others.
-    pub(super) fn have_room<'a>(behind_link: impl Iterator<Item = &'a Self>) -> bool {
-        let (mut open, mut fit) = (0, 0);
-        for peer in behind_link.filter(|peer| peer.has_answered() || !peer.is_unresponsive) {
+    pub(super) fn link_has_capacity<'a>(behind_link: impl Iterator<Item = &'a Self>) -> bool {
+        let (mut open, mut capacity) = (0, 0);
+        for peer in behind_link.filter(|peer| peer.has_responded() || !peer.is_unresponsive) {
             open += peer.outstanding_bytes;
-            fit += peer.pipe_bytes();
+            capacity += peer.pipe_bytes();
         }
-        open < (2 * fit).max(Tuning::FIRST_WINDOW_BYTES)
+        open < (2 * capacity).max(Tuning::FIRST_WINDOW_BYTES)
     }
 
     /// Leaves that the next request should cover.
     pub(super) fn block_leaves(&self) -> usize {
-        let (leaf, most) = (u64::from(LEAF_BYTES), u64::from(MAX_BLOCK_BYTES));
+        let (leaf, max) = (u64::from(LEAF_BYTES), u64::from(MAX_BLOCK_BYTES));
         let bytes = self.rate.bytes_per_second() * Tuning::BLOCK_MS / 1_000;
-        let bytes = if self.class.is_web_seed { most } else { bytes.clamp(2 * leaf, most) };
+        let bytes = if self.class.is_web_seed { max } else { bytes.clamp(2 * leaf, max) };
         usize::try_from(bytes / leaf).expect("a block has few leaves")
     }
 
-    pub(super) fn ask(&mut self, block: BlockRange, now_ms: u64) {
+    pub(super) fn request(&mut self, block: BlockRange, now_ms: u64) {
         if self.outstanding.is_empty() {
             self.rate.resume(now_ms.saturating_sub(self.last_arrival_ms), now_ms);
             self.last_arrival_ms = now_ms;
         }
         self.awaited_since_ms.get_or_insert(now_ms);
-        self.asked_until = Some(block.end());
+        self.last_offset = Some(block.end());
         self.outstanding.insert(block, now_ms);
         self.outstanding_bytes += u64::from(block.length);
     }
 
     /// The request for `block` is over, and the neighbour is not to blame. Returns false if there was none.
     pub(super) fn request_ended(&mut self, block: BlockRange) -> bool {
-        let asked = self.refused(block);
+        let was_open = self.refused(block);
         if self.outstanding.is_empty() {
             self.awaited_since_ms = None;
         }
-        asked
+        was_open
     }
 
     /// The request for `block` is over, and the neighbour should have sent it.
     pub(super) fn refused(&mut self, block: BlockRange) -> bool {
-        let asked = self.outstanding.remove(&block).is_some();
-        if asked {
+        let was_open = self.outstanding.remove(&block).is_some();
+        if was_open {
             self.outstanding_bytes -= u64::from(block.length);
         }
-        asked
+        was_open
     }
 
     /// A block came; call this before [`PeerState::request_ended`].
     pub(super) fn arrived(&mut self, block: BlockRange, now_ms: u64) {
-        if let Some(asked_ms) = self.outstanding.get(&block) {
-            let response_ms = now_ms.saturating_sub(*asked_ms);
-            self.delay_ms = Some(self.delay_ms.map_or(response_ms, |least_ms| least_ms.min(response_ms)));
+        if let Some(requested_ms) = self.outstanding.get(&block) {
+            let response_ms = now_ms.saturating_sub(*requested_ms);
+            self.delay_ms = Some(self.delay_ms.map_or(response_ms, |min_ms| min_ms.min(response_ms)));
             self.response_ms = Some(response_ms);
             self.block_rate = u64::from(block.length) * 1_000 / response_ms.max(1);
         }
@@ -167,8 +167,8 @@ impl PeerState {
     }
 
     /// Gives it no request before this time.
-    pub(super) fn rest_until(&mut self, until_ms: u64) {
-        self.rest_until_ms = self.rest_until_ms.max(until_ms);
+    pub(super) fn back_off(&mut self, until_ms: u64) {
+        self.retry_at_ms = self.retry_at_ms.max(until_ms);
     }
 
     /// Bytes per second that it sends, or 0 if it never sent any.
@@ -186,14 +186,14 @@ impl PeerState {
     }
 
     /// Time passed: a neighbour that let this node wait for so long is unresponsive.
-    pub(super) fn check_response(&mut self, patience_ms: u64, now_ms: u64) {
+    pub(super) fn check_timeout(&mut self, timeout_ms: u64, now_ms: u64) {
         self.is_unresponsive |=
-            self.awaited_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= patience_ms);
+            self.awaited_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= timeout_ms);
     }
 
     /// Whether it is likely to answer a request now.
-    pub(super) fn can_bring(&self, now_ms: u64) -> bool {
-        now_ms >= self.rest_until_ms && !self.is_unresponsive
+    pub(super) fn is_available(&self, now_ms: u64) -> bool {
+        now_ms >= self.retry_at_ms && !self.is_unresponsive
     }
 
     /// Whether this node's site can get what it holds.
@@ -207,7 +207,7 @@ impl PeerState {
     }
 
     /// Changes it in a way that may change what its pieces count as.
-    pub(super) fn change(&mut self, availability: &mut Availability, change: impl FnOnce(&mut Self)) {
+    pub(super) fn change(&mut self, availability: &mut PieceAvailability, change: impl FnOnce(&mut Self)) {
         let before = self.supply();
         change(self);
         if self.supply() != before {
@@ -230,14 +230,15 @@ impl PeerState {
 
     /// Blocks that should have arrived long ago, at this neighbour's own rate. A request to a web seed always ends by itself,
     /// and a proxy may check a whole file before anything comes.
-    pub(super) fn late(&self, now_ms: u64) -> Vec<BlockRange> {
-        if self.class.is_web_seed || now_ms.saturating_sub(self.last_arrival_ms) < Tuning::LATE_MS {
+    pub(super) fn late_blocks(&self, now_ms: u64) -> Vec<BlockRange> {
+        if self.class.is_web_seed || now_ms.saturating_sub(self.last_arrival_ms) < Tuning::BLOCK_TIMEOUT_MS {
             return Vec::new();
         }
         let rate = self.rate.bytes_per_second().max(Tuning::MIN_RATE);
-        let expected_ms = (self.outstanding_bytes.saturating_mul(1_000) / rate).min(Tuning::GIVE_UP_MS);
-        let patience_ms = Tuning::LATE_MS + Tuning::LATE_FACTOR * expected_ms;
-        let late = self.outstanding.iter().filter(|(_, asked_ms)| now_ms.saturating_sub(**asked_ms) > patience_ms);
+        let expected_ms = (self.outstanding_bytes.saturating_mul(1_000) / rate).min(Tuning::IDLE_TIMEOUT_MS);
+        let timeout_ms = Tuning::BLOCK_TIMEOUT_MS + Tuning::LATE_FACTOR * expected_ms;
+        let late =
+            self.outstanding.iter().filter(|(_, requested_ms)| now_ms.saturating_sub(**requested_ms) > timeout_ms);
         late.map(|(block, _)| *block).collect()
     }
 }

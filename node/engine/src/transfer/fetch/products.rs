@@ -8,19 +8,19 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 
-use super::transfer::Transfer;
-use super::{Fetch, Link};
+use super::transfer::ArtifactTransfer;
+use super::{PieceScheduler, TransferLink};
 
-impl Link {
+impl TransferLink {
     /// Whether this neighbour gets an artifact. One that no metadata names may be of any product.
-    pub(super) fn gets(&self, transfer: &Transfer) -> bool {
+    pub(super) fn has_access(&self, transfer: &ArtifactTransfer) -> bool {
         self.products.is_empty() || !self.products.is_disjoint(&transfer.products)
     }
 }
 
-impl Fetch {
-    /// A neighbour gets artifacts of these products only; none means all. Called before [`Fetch::connected`].
-    pub fn limit(&mut self, peer: &PeerId, products: &BTreeSet<Product>) {
+impl PieceScheduler {
+    /// A neighbour gets artifacts of these products only; none means all. Called before [`PieceScheduler::connected`].
+    pub fn set_products(&mut self, peer: &PeerId, products: &BTreeSet<Product>) {
         self.links.entry(peer.clone()).or_default().products.clone_from(products);
     }
 

@@ -9,20 +9,20 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Leaf {
+enum LeafProgress {
     /// Requested from this many neighbours.
-    Asked(u8),
+    Requested(u8),
     Stored,
 }
 
-const MISSING: Leaf = Leaf::Asked(0);
+const MISSING: LeafProgress = LeafProgress::Requested(0);
 
 /// A piece that is being fetched.
 #[derive(Debug, Clone)]
 pub(super) struct PieceProgress {
     offset: u64,
     length: u32,
-    leaves: Vec<Leaf>,
+    leaves: Vec<LeafProgress>,
     /// Everyone whose bytes are in the piece, as far as news of them came: the suspects if it turns out wrong.
     pub(super) contributors: BTreeSet<PeerId>,
     /// Only this neighbour may be asked: the piece was wrong once, or the neighbour had a part in others that were.
@@ -61,15 +61,15 @@ impl PieceProgress {
         }
     }
 
-    fn run(&self, most: usize, fits: impl Fn(Leaf) -> bool) -> Option<BlockRange> {
+    fn run(&self, max: usize, fits: impl Fn(LeafProgress) -> bool) -> Option<BlockRange> {
         let start = self.leaves.iter().position(|leaf| fits(*leaf))?;
-        let count = self.leaves[start..].iter().take(most).take_while(|leaf| fits(**leaf)).count();
+        let count = self.leaves[start..].iter().take(max).take_while(|leaf| fits(**leaf)).count();
         Some(self.block(start..start + count))
     }
 
     /// The next block that nobody was asked for, of at most `most` leaves.
-    pub(super) fn next_missing(&self, most: usize) -> Option<BlockRange> {
-        self.run(most.max(1), |leaf| leaf == MISSING)
+    pub(super) fn next_missing(&self, max: usize) -> Option<BlockRange> {
+        self.run(max.max(1), |leaf| leaf == MISSING)
     }
 
     /// Whether some leaf was not asked for yet.
@@ -83,46 +83,46 @@ impl PieceProgress {
     }
 
     pub(super) fn stored(&self) -> usize {
-        self.leaves.iter().filter(|leaf| **leaf == Leaf::Stored).count()
+        self.leaves.iter().filter(|leaf| **leaf == LeafProgress::Stored).count()
     }
 
     /// How many neighbours were asked for the most asked leaf of `block`; `None` where all is stored.
-    pub(super) fn asked(&self, block: BlockRange) -> Option<u8> {
-        let asked = self.leaves[self.span(block)].iter().filter_map(|leaf| match leaf {
-            Leaf::Asked(count) => Some(*count),
-            Leaf::Stored => None,
+    pub(super) fn request_count(&self, block: BlockRange) -> Option<u8> {
+        let requests = self.leaves[self.span(block)].iter().filter_map(|leaf| match leaf {
+            LeafProgress::Requested(count) => Some(*count),
+            LeafProgress::Stored => None,
         });
-        asked.max()
+        requests.max()
     }
 
     /// Whether this neighbour alone may be asked.
-    pub(super) fn is_left_to(&self, peer: &PeerId) -> bool {
+    pub(super) fn is_reserved_for(&self, peer: &PeerId) -> bool {
         self.sole_source.as_ref() == Some(peer)
     }
 
     fn mark(&mut self, block: BlockRange, count: impl Fn(u8) -> u8) {
         let span = self.span(block);
         for leaf in &mut self.leaves[span] {
-            if let Leaf::Asked(asked) = leaf {
-                *asked = count(*asked);
+            if let LeafProgress::Requested(requests) = leaf {
+                *requests = count(*requests);
             }
         }
     }
 
-    pub(super) fn mark_asked(&mut self, block: BlockRange) {
-        self.mark(block, |asked| asked.saturating_add(1));
+    pub(super) fn mark_requested(&mut self, block: BlockRange) {
+        self.mark(block, |requests| requests.saturating_add(1));
     }
 
     /// A request for `block` is over without its bytes.
     pub(super) fn mark_released(&mut self, block: BlockRange) {
-        self.mark(block, |asked| asked.saturating_sub(1));
+        self.mark(block, |requests| requests.saturating_sub(1));
     }
 
     pub(super) fn mark_stored(&mut self, block: BlockRange, from: &PeerId, now_ms: u64) {
         self.active_ms = now_ms;
         let span = self.span(block);
         for leaf in &mut self.leaves[span] {
-            *leaf = Leaf::Stored;
+            *leaf = LeafProgress::Stored;
         }
         self.contributors.insert(from.clone());
     }
@@ -143,17 +143,17 @@ mod tests {
         let mut progress = PieceProgress::new(&manifest, piece);
         let first = progress.next_missing(2).expect("nothing asked yet");
         assert_eq!((first.offset, first.length), (manifest.offset_of(piece), 2 * LEAF_BYTES));
-        progress.mark_asked(first);
+        progress.mark_requested(first);
         let second = progress.next_missing(100).expect("the rest");
         assert_eq!(second.offset, first.end());
-        progress.mark_asked(second);
+        progress.mark_requested(second);
         assert!(!progress.has_missing());
         progress.mark_released(first);
         assert_eq!(progress.next_missing(2), Some(first));
-        progress.mark_asked(first);
+        progress.mark_requested(first);
         progress.mark_stored(first, &peer, 0);
         progress.mark_released(first);
         assert!(!progress.has_missing());
-        assert_eq!(progress.asked(first), None);
+        assert_eq!(progress.request_count(first), None);
     }
 }

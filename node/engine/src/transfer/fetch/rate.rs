@@ -4,7 +4,7 @@ use super::tuning::Tuning;
 
 /// A smoothed rate.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Rate {
+pub(crate) struct RateEstimator {
     bytes_per_second: u64,
     /// A rise counts for more than a fall.
     rises_fast: bool,
@@ -14,9 +14,9 @@ pub(crate) struct Rate {
     was_idle: bool,
 }
 
-impl Rate {
+impl RateEstimator {
     /// The rate of a link that never carries more than this rate lets it. If it rose slowly, a fast link would stay slow.
-    pub(crate) fn of_link() -> Self {
+    pub(crate) fn for_link() -> Self {
         Self { rises_fast: true, ..Self::default() }
     }
 
@@ -38,11 +38,11 @@ impl Rate {
         }
         let sample = self.pending_bytes.saturating_mul(1_000) / elapsed_ms;
         let old = self.bytes_per_second;
-        let least_ms = if self.rises_fast && sample > old { Tuning::RATE_HALF_LIFE_MS } else { 0 };
-        let weight = elapsed_ms.clamp(least_ms, Tuning::RATE_HALF_LIFE_MS);
+        let min_ms = if self.rises_fast && sample > old { Tuning::RATE_HALF_LIFE_MS } else { 0 };
+        let weight = elapsed_ms.clamp(min_ms, Tuning::RATE_HALF_LIFE_MS);
         // After such a pause it sends at least this much. If that counted as its rate, it would get single requests for ever.
-        let says_little = std::mem::take(&mut self.was_idle) && !(1..sample).contains(&old);
-        self.bytes_per_second = if says_little {
+        let is_unreliable = std::mem::take(&mut self.was_idle) && !(1..sample).contains(&old);
+        self.bytes_per_second = if is_unreliable {
             old
         } else if old == 0 {
             sample

@@ -14,7 +14,7 @@ pub(super) struct SentBytes {
 impl SentBytes {
     pub(super) fn add(&mut self, manifest: &Manifest, piece: PieceIndex, bytes: u32) {
         self.once.resize(manifest.piece_count() as usize, 0);
-        let Some(once) = self.once.get_mut(piece.slot()) else { return };
+        let Some(once) = self.once.get_mut(piece.as_usize()) else { return };
         let first = bytes.min(manifest.length_of(piece).saturating_sub(*once));
         *once += first;
         self.first += u64::from(first);
@@ -33,7 +33,7 @@ impl SentBytes {
 
     /// Bytes of a piece that were sent once.
     pub(super) fn of(&self, piece: PieceIndex) -> u64 {
-        self.once.get(piece.slot()).copied().map_or(0, u64::from)
+        self.once.get(piece.as_usize()).copied().map_or(0, u64::from)
     }
 
     /// Bytes of the first copy.

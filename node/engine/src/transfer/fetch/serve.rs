@@ -2,18 +2,18 @@
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::{BlockRange, Control};
+use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
 use super::tuning::Tuning;
-use super::uploads::Upload;
-use super::views::Outcome;
-use super::{Fetch, push_have};
+use super::uploads::BlockUpload;
+use super::views::FetchOutcome;
+use super::{PieceScheduler, push_have};
 use crate::io::SwarmEffect;
 
-impl Fetch {
+impl PieceScheduler {
     /// A block was handed to the network.
-    pub fn block_sent(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, now_ms: u64) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub fn block_sent(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, now_ms: u64) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         if let Some(transfer) = self.transfers.get_mut(&artifact) {
             transfer.sent(peer, block, now_ms);
         }
@@ -21,39 +21,45 @@ impl Fetch {
             link.view.bytes_out += u64::from(block.length);
             link.rate_out.add(u64::from(block.length), now_ms);
         }
-        self.uploads.ended(peer, artifact, block, true, now_ms);
+        self.uploads.finish(peer, artifact, block, true, now_ms);
         self.reveal(&artifact, now_ms, &mut outcome);
         self.serve(now_ms, &mut outcome);
         outcome
     }
 
     /// A block that should be sent could not be read.
-    pub fn block_unreadable(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, now_ms: u64) -> Outcome {
-        let mut outcome = Outcome::default();
-        self.uploads.ended(peer, artifact, block, false, now_ms);
+    pub fn block_unreadable(
+        &mut self,
+        peer: &PeerId,
+        artifact: Digest,
+        block: BlockRange,
+        now_ms: u64,
+    ) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
+        self.uploads.finish(peer, artifact, block, false, now_ms);
         self.serve(now_ms, &mut outcome);
         if let Some(transfer) = self.transfers.get_mut(&artifact) {
-            transfer.withdrawn(peer, block);
-            let message = Control::Busy { handle: transfer.handle, block, retry_after_ms: 0 };
+            transfer.upload_cancelled(peer, block);
+            let message = ControlMessage::Busy { handle: transfer.handle, block, retry_after_ms: 0 };
             outcome.effects.push(SwarmEffect::Control { peer: peer.clone(), message });
         }
         outcome
     }
 
     /// Hands queued blocks to the network while there is room.
-    pub(super) fn serve(&mut self, now_ms: u64, outcome: &mut Outcome) {
+    pub(super) fn serve(&mut self, now_ms: u64, outcome: &mut FetchOutcome) {
         let Self { uploads, links, limiter, .. } = self;
-        let mut may_leave = |peer: &PeerId, bytes: u64| {
-            links.get(peer).is_some_and(|link| link.lan_exempt) || limiter.may_leave(bytes, now_ms)
+        let mut may_send = |peer: &PeerId, bytes: u64| {
+            links.get(peer).is_some_and(|link| link.lan_exempt) || limiter.try_send(bytes, now_ms)
         };
-        while let Some((peer, upload)) = uploads.next(now_ms, &mut may_leave) {
-            let Upload { handle, artifact, block } = upload;
+        while let Some((peer, upload)) = uploads.next(now_ms, &mut may_send) {
+            let BlockUpload { handle, artifact, block } = upload;
             outcome.effects.push(SwarmEffect::SendBlock { peer, handle, artifact, block });
         }
     }
 
     /// Reveals pieces of an artifact to neighbours. Those to which uploads are paused look elsewhere.
-    pub(super) fn reveal(&mut self, artifact: &Digest, now_ms: u64, outcome: &mut Outcome) {
+    pub(super) fn reveal(&mut self, artifact: &Digest, now_ms: u64, outcome: &mut FetchOutcome) {
         let uplink = self.uplink(now_ms);
         let (is_paused, links) = (self.limiter.caps.upload_bytes_per_second == Some(0), &self.links);
         let is_served = |peer: &PeerId| !is_paused || links.get(peer).is_some_and(|link| link.lan_exempt);
@@ -68,7 +74,7 @@ impl Fetch {
         }
     }
 
-    pub(super) fn reveal_all(&mut self, now_ms: u64, outcome: &mut Outcome) {
+    pub(super) fn reveal_all(&mut self, now_ms: u64, outcome: &mut FetchOutcome) {
         if self.is_seed {
             let artifacts: Vec<Digest> =
                 self.transfers.values().filter(|t| t.is_revealing()).map(|t| t.artifact).collect();
@@ -79,11 +85,17 @@ impl Fetch {
     }
 
     /// A neighbour cancelled its request for a block.
-    pub(super) fn withdraw(&mut self, peer: &PeerId, artifact: &Digest, block: BlockRange, outcome: &mut Outcome) {
+    pub(super) fn on_cancel(
+        &mut self,
+        peer: &PeerId,
+        artifact: &Digest,
+        block: BlockRange,
+        outcome: &mut FetchOutcome,
+    ) {
         if let Some(transfer) = self.transfers.get_mut(artifact) {
-            transfer.withdrawn(peer, block);
+            transfer.upload_cancelled(peer, block);
         }
-        if let Some(handle) = self.uploads.withdraw(peer, artifact, block) {
+        if let Some(handle) = self.uploads.cancel(peer, artifact, block) {
             outcome.effects.push(SwarmEffect::DropBlock { peer: peer.clone(), handle, block });
         }
     }
@@ -95,12 +107,12 @@ impl Fetch {
         handle: u32,
         block: BlockRange,
         now_ms: u64,
-        outcome: &mut Outcome,
+        outcome: &mut FetchOutcome,
     ) {
         let uplink = self.uplink(now_ms);
         let Some(artifact) = self.artifact_of(peer, handle, outcome) else { return };
         let Some(link) = self.links.get(peer) else { return };
-        let transfer = self.transfers.get_mut(&artifact).filter(|transfer| link.gets(transfer));
+        let transfer = self.transfers.get_mut(&artifact).filter(|transfer| link.has_access(transfer));
         let piece = transfer.as_deref().and_then(|transfer| {
             let piece = transfer.manifest.piece_at(block.offset)?;
             let end = transfer.manifest.offset_of(piece) + u64::from(transfer.manifest.length_of(piece));
@@ -111,14 +123,14 @@ impl Fetch {
         let mut retry_after_ms = 0;
         if let Some(piece) = piece {
             if transfer.grants(peer, piece, block, uplink) {
-                if self.uploads.push(peer, Upload { handle, artifact, block }) {
+                if self.uploads.push(peer, BlockUpload { handle, artifact, block }) {
                     return;
                 }
-                transfer.withdrawn(peer, block);
+                transfer.upload_cancelled(peer, block);
             }
-            retry_after_ms = u32::try_from(Tuning::REPEAT_MS).unwrap_or(u32::MAX);
+            retry_after_ms = u32::try_from(Tuning::RETRY_MS).unwrap_or(u32::MAX);
         }
-        let message = Control::Busy { handle: transfer.handle, block, retry_after_ms };
+        let message = ControlMessage::Busy { handle: transfer.handle, block, retry_after_ms };
         outcome.effects.push(SwarmEffect::Control { peer: peer.clone(), message });
     }
 }

@@ -14,13 +14,13 @@ use updraft_protocol::peer::PeerId;
 use super::tuning::Tuning;
 
 /// A node counts among those that download for this long after its last announcement.
-const FETCHER_MS: u64 = 2 * Tuning::REPEAT_MS;
+const FETCHER_TTL_MS: u64 = 2 * Tuning::RETRY_MS;
 /// What arrives sooner after the first announcement is the same one, by another way.
-const ECHO_MS: u64 = Tuning::REPEAT_MS * 3 / 4;
+const DEDUP_PERIOD_MS: u64 = Tuning::RETRY_MS * 3 / 4;
 
 /// A piece that near neighbours are to hear of.
 #[derive(Debug)]
-struct Intent {
+struct QueuedIntent {
     /// Rank of the node that downloads it.
     rank: u32,
     piece: u32,
@@ -37,12 +37,12 @@ pub(super) struct SiteFetches {
     own: BTreeSet<u32>,
     repeated_ms: u64,
     /// Repetitions of others that were passed on since then.
-    echoes: usize,
+    repeats: usize,
     /// Pieces that others download, with the time of the announcement.
-    of_others: BTreeMap<u32, u64>,
+    by_others: BTreeMap<u32, u64>,
     /// Ranks of the first few nodes that download and come before this one, with the time of the announcement.
-    before: BTreeMap<u32, u64>,
-    unsent: Vec<Intent>,
+    ahead: BTreeMap<u32, u64>,
+    unsent: Vec<QueuedIntent>,
     /// When others announced something.
     announced_ms: u64,
     timed_out_ms: u64,
@@ -55,9 +55,9 @@ impl SiteFetches {
             rank,
             own: BTreeSet::new(),
             repeated_ms: 0,
-            echoes: 0,
-            of_others: BTreeMap::new(),
-            before: BTreeMap::new(),
+            repeats: 0,
+            by_others: BTreeMap::new(),
+            ahead: BTreeMap::new(),
             unsent: Vec::new(),
             announced_ms: 0,
             timed_out_ms: 0,
@@ -77,7 +77,7 @@ impl SiteFetches {
     /// This node starts a piece at another site.
     pub(super) fn begin(&mut self, piece: u32) {
         self.own.insert(piece);
-        self.unsent.push(Intent { rank: self.rank, piece, from: None });
+        self.unsent.push(QueuedIntent { rank: self.rank, piece, from: None });
     }
 
     /// Whether this node downloads something.
@@ -91,67 +91,67 @@ impl SiteFetches {
     }
 
     /// Whether it is time to repeat what is on its way.
-    pub(super) fn is_time_to_repeat(&self, now_ms: u64) -> bool {
-        now_ms >= self.repeated_ms + Tuning::REPEAT_MS
+    pub(super) fn is_repeat_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.repeated_ms + Tuning::RETRY_MS
     }
 
     /// These pieces are on their way to this node from other sites.
     pub(super) fn repeat(&mut self, pieces: &BTreeSet<u32>, now_ms: u64) {
         self.repeated_ms = now_ms;
-        self.echoes = 0;
+        self.repeats = 0;
         let rank = self.rank;
-        self.unsent.extend(self.own.intersection(pieces).map(|piece| Intent { rank, piece: *piece, from: None }));
+        self.unsent.extend(self.own.intersection(pieces).map(|piece| QueuedIntent { rank, piece: *piece, from: None }));
     }
 
     /// A near neighbour announces that the node of this rank downloads a piece, which this node lacks.
     pub(super) fn on_intent(&mut self, peer: &PeerId, rank: u32, piece: u32, now_ms: u64) {
-        if self.timeouts >= Tuning::CHANCES && now_ms < self.timed_out_ms + Tuning::MAX_PATIENCE_MS {
+        if self.timeouts >= Tuning::MAX_STRIKES && now_ms < self.timed_out_ms + Tuning::MAX_TIMEOUT_MS {
             return;
         }
         if rank < self.rank {
-            self.before.insert(rank, now_ms);
-            if self.before.len() > Tuning::MAX_FETCHERS {
-                self.before.pop_last();
+            self.ahead.insert(rank, now_ms);
+            if self.ahead.len() > Tuning::MAX_FETCHERS {
+                self.ahead.pop_last();
             }
         }
-        let known_ms = self.of_others.get(&piece).copied();
-        if known_ms.is_some_and(|known_ms| now_ms < known_ms + ECHO_MS) {
+        let known_ms = self.by_others.get(&piece).copied();
+        if known_ms.is_some_and(|known_ms| now_ms < known_ms + DEDUP_PERIOD_MS) {
             return;
         }
-        self.of_others.insert(piece, now_ms);
+        self.by_others.insert(piece, now_ms);
         self.announced_ms = now_ms;
-        self.echoes += usize::from(known_ms.is_some());
-        if known_ms.is_none() || self.echoes <= Tuning::MAX_REMEMBERED {
-            self.unsent.push(Intent { rank, piece, from: Some(peer.clone()) });
+        self.repeats += usize::from(known_ms.is_some());
+        if known_ms.is_none() || self.repeats <= Tuning::MAX_REMEMBERED {
+            self.unsent.push(QueuedIntent { rank, piece, from: Some(peer.clone()) });
         }
     }
 
-    pub(super) fn gained(&mut self, piece: u32) {
+    pub(super) fn on_piece(&mut self, piece: u32) {
         self.own.remove(&piece);
-        self.of_others.remove(&piece);
+        self.by_others.remove(&piece);
     }
 
     /// Whether another node of the site downloads a piece, by an announcement that is not older than this.
-    pub(super) fn is_left_to_others(&self, piece: u32, since_ms: u64) -> bool {
-        self.of_others.get(&piece).is_some_and(|announced_ms| *announced_ms >= since_ms)
+    pub(super) fn is_claimed(&self, piece: u32, since_ms: u64) -> bool {
+        self.by_others.get(&piece).is_some_and(|announced_ms| *announced_ms >= since_ms)
     }
 
     /// Number of pieces that other nodes of the site download.
-    pub(super) fn of_others(&self) -> u64 {
-        self.of_others.len() as u64
+    pub(super) fn claimed_count(&self) -> u64 {
+        self.by_others.len() as u64
     }
 
     /// How many nodes download that come before this one, at most [`Tuning::MAX_FETCHERS`].
-    pub(super) fn before(&mut self, now_ms: u64) -> usize {
-        self.before.retain(|_, announced_ms| now_ms < *announced_ms + FETCHER_MS);
-        self.before.len()
+    pub(super) fn fetchers_ahead(&mut self, now_ms: u64) -> usize {
+        self.ahead.retain(|_, announced_ms| now_ms < *announced_ms + FETCHER_TTL_MS);
+        self.ahead.len()
     }
 
     /// This node waited for what others announced, and nothing came.
-    pub(super) fn request_timed_out(&mut self, now_ms: u64) {
-        if !self.of_others.is_empty() && now_ms >= self.timed_out_ms + FETCHER_MS {
-            self.of_others.clear();
-            self.before.clear();
+    pub(super) fn on_timeout(&mut self, now_ms: u64) {
+        if !self.by_others.is_empty() && now_ms >= self.timed_out_ms + FETCHER_TTL_MS {
+            self.by_others.clear();
+            self.ahead.clear();
             self.timed_out_ms = now_ms;
             self.timeouts += 1;
         }
@@ -165,8 +165,8 @@ impl SiteFetches {
     /// What a near neighbour is to hear now, by the rank of the node that downloads: not what it announced itself, nor
     /// what it holds.
     pub(super) fn intents_for(&self, peer: &PeerId, holds: impl Fn(u32) -> bool) -> Vec<(u32, Vec<u32>)> {
-        let of_one = |intents: &[Intent]| {
-            let is_news = |intent: &&Intent| intent.from.as_ref() != Some(peer) && !holds(intent.piece);
+        let of_one = |intents: &[QueuedIntent]| {
+            let is_news = |intent: &&QueuedIntent| intent.from.as_ref() != Some(peer) && !holds(intent.piece);
             let pieces: Vec<u32> = intents.iter().filter(is_news).map(|intent| intent.piece).collect();
             Some((intents.first()?.rank, pieces)).filter(|(_, pieces)| !pieces.is_empty())
         };
@@ -174,7 +174,7 @@ impl SiteFetches {
     }
 
     /// All near neighbours were told.
-    pub(super) fn sent(&mut self) {
+    pub(super) fn mark_sent(&mut self) {
         self.unsent.clear();
     }
 }
@@ -188,48 +188,48 @@ mod tests {
     }
 
     #[test]
-    fn who_says_a_thousand_pieces_again_and_again_is_passed_on_a_little() {
+    fn a_flood_of_repeated_intents_is_relayed_only_in_part() {
         let mut site_fetches = SiteFetches::new(9);
         for time in 0..4 {
             for piece in 0..1_000 {
-                site_fetches.on_intent(&peer(1), piece, piece, time * ECHO_MS);
+                site_fetches.on_intent(&peer(1), piece, piece, time * DEDUP_PERIOD_MS);
             }
             let passed = site_fetches.intents_for(&peer(2), |_| false).len();
             assert_eq!(passed, if time == 0 { 1_000 } else { Tuning::MAX_REMEMBERED * usize::from(time == 1) });
-            site_fetches.sent();
+            site_fetches.mark_sent();
         }
     }
 
     #[test]
-    fn those_who_come_before_count_while_they_fetch() {
+    fn nodes_of_a_lower_rank_count_while_they_fetch() {
         let mut site_fetches = SiteFetches::new(100);
         for rank in 0..200 {
             site_fetches.on_intent(&peer(1), rank, rank, 0);
         }
-        assert_eq!(site_fetches.before(0), Tuning::MAX_FETCHERS);
+        assert_eq!(site_fetches.fetchers_ahead(0), Tuning::MAX_FETCHERS);
         site_fetches.on_intent(&peer(1), 3, 201, 1_000);
-        assert_eq!(site_fetches.before(FETCHER_MS), 1);
-        assert_eq!(site_fetches.before(FETCHER_MS + 1_000), 0);
+        assert_eq!(site_fetches.fetchers_ahead(FETCHER_TTL_MS), 1);
+        assert_eq!(site_fetches.fetchers_ahead(FETCHER_TTL_MS + 1_000), 0);
     }
 
     #[test]
-    fn who_was_let_down_a_few_times_does_not_listen_for_a_while() {
+    fn intents_are_ignored_for_a_while_after_a_few_timeouts() {
         let mut site_fetches = SiteFetches::new(9);
         let mut now_ms = 0;
-        for _ in 0..Tuning::CHANCES {
+        for _ in 0..Tuning::MAX_STRIKES {
             site_fetches.on_intent(&peer(1), 1, 7, now_ms);
-            assert!(site_fetches.is_left_to_others(7, 0));
-            now_ms += FETCHER_MS;
-            site_fetches.request_timed_out(now_ms);
-            assert!(!site_fetches.is_left_to_others(7, 0));
+            assert!(site_fetches.is_claimed(7, 0));
+            now_ms += FETCHER_TTL_MS;
+            site_fetches.on_timeout(now_ms);
+            assert!(!site_fetches.is_claimed(7, 0));
         }
-        site_fetches.on_intent(&peer(1), 1, 7, now_ms + Tuning::MAX_PATIENCE_MS - 1);
-        assert!(!site_fetches.is_left_to_others(7, 0) && site_fetches.before(now_ms) == 0);
-        now_ms += Tuning::MAX_PATIENCE_MS;
+        site_fetches.on_intent(&peer(1), 1, 7, now_ms + Tuning::MAX_TIMEOUT_MS - 1);
+        assert!(!site_fetches.is_claimed(7, 0) && site_fetches.fetchers_ahead(now_ms) == 0);
+        now_ms += Tuning::MAX_TIMEOUT_MS;
         site_fetches.on_intent(&peer(1), 1, 7, now_ms);
-        assert!(site_fetches.is_left_to_others(7, 0));
-        site_fetches.request_timed_out(now_ms);
+        assert!(site_fetches.is_claimed(7, 0));
+        site_fetches.on_timeout(now_ms);
         site_fetches.on_intent(&peer(1), 1, 7, now_ms);
-        assert!(!site_fetches.is_left_to_others(7, 0), "one more try");
+        assert!(!site_fetches.is_claimed(7, 0), "one more try");
     }
 }

@@ -18,54 +18,54 @@ use super::tuning::Tuning;
 
 /// One wrong piece.
 #[derive(Debug, Default)]
-struct Suspicion {
+struct CorruptPiece {
     /// Neighbours that had a part in it.
     senders: BTreeSet<PeerId>,
     /// Neighbours that should have sent all of it and did not.
-    idle: BTreeSet<PeerId>,
+    timed_out: BTreeSet<PeerId>,
     /// How often it was requested again, and did not arrive or was wrong.
-    timeouts: usize,
+    failures: usize,
 }
 
 /// How reliable a neighbour is for a piece that was wrong, the best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Suitability {
+pub(super) enum SourceReliability {
     Uninvolved,
     Involved,
     /// It had no part in it, like others that did not send it.
-    Stranger,
+    Unproven,
     /// It should have sent the piece and did not.
-    Idle,
+    TimedOut,
 }
 
 /// All wrong pieces of one artifact that are not right yet.
 #[derive(Debug, Default)]
-pub(super) struct Suspects {
-    pieces: BTreeMap<u32, Suspicion>,
+pub(super) struct SuspectTracker {
+    pieces: BTreeMap<u32, CorruptPiece>,
     /// In how many of them each neighbour had a part.
-    parts: BTreeMap<PeerId, usize>,
+    strikes: BTreeMap<PeerId, usize>,
 }
 
-impl Suspects {
+impl SuspectTracker {
     /// A piece is wrong, and these had a part in it.
     pub(super) fn rejected(&mut self, piece: u32, senders: impl IntoIterator<Item = PeerId>) {
         let is_again = self.pieces.contains_key(&piece);
-        let suspicion = self.pieces.entry(piece).or_default();
-        suspicion.timeouts += usize::from(is_again);
+        let corrupt = self.pieces.entry(piece).or_default();
+        corrupt.failures += usize::from(is_again);
         for sender in senders {
-            if suspicion.senders.len() < Tuning::MAX_REMEMBERED && suspicion.senders.insert(sender.clone()) {
-                *self.parts.entry(sender).or_default() += 1;
+            if corrupt.senders.len() < Tuning::MAX_REMEMBERED && corrupt.senders.insert(sender.clone()) {
+                *self.strikes.entry(sender).or_default() += 1;
             }
         }
     }
 
     /// A piece is right: nobody is suspected because of it any more.
     pub(super) fn verified(&mut self, piece: u32) {
-        for sender in self.pieces.remove(&piece).map(|suspicion| suspicion.senders).unwrap_or_default() {
-            if let Some(parts) = self.parts.get_mut(&sender) {
-                *parts -= 1;
-                if *parts == 0 {
-                    self.parts.remove(&sender);
+        for sender in self.pieces.remove(&piece).map(|corrupt| corrupt.senders).unwrap_or_default() {
+            if let Some(strikes) = self.strikes.get_mut(&sender) {
+                *strikes -= 1;
+                if *strikes == 0 {
+                    self.strikes.remove(&sender);
                 }
             }
         }
@@ -73,13 +73,13 @@ impl Suspects {
 
     /// A neighbour that should send a piece alone does not.
     pub(super) fn request_timed_out(&mut self, piece: u32, peer: &PeerId) {
-        if let Some(suspicion) = self.pieces.get_mut(&piece) {
-            if suspicion.idle.len() >= Tuning::MAX_REMEMBERED {
+        if let Some(corrupt) = self.pieces.get_mut(&piece) {
+            if corrupt.timed_out.len() >= Tuning::MAX_REMEMBERED {
                 // Everybody has another chance.
-                suspicion.idle.clear();
+                corrupt.timed_out.clear();
             }
-            suspicion.idle.insert(peer.clone());
-            suspicion.timeouts += 1;
+            corrupt.timed_out.insert(peer.clone());
+            corrupt.failures += 1;
         }
     }
 
@@ -94,17 +94,17 @@ impl Suspects {
     }
 
     /// Whether a neighbour gets requests for whole pieces only.
-    pub(super) fn is_watched(&self, peer: &PeerId) -> bool {
-        self.parts.get(peer).is_some_and(|parts| *parts >= Tuning::CHANCES)
+    pub(super) fn is_on_parole(&self, peer: &PeerId) -> bool {
+        self.strikes.get(peer).is_some_and(|strikes| *strikes >= Tuning::MAX_STRIKES)
     }
 
     /// How reliable a neighbour is for a piece.
-    pub(super) fn suitability(&self, piece: u32, peer: &PeerId) -> Suitability {
+    pub(super) fn reliability(&self, piece: u32, peer: &PeerId) -> SourceReliability {
         match self.pieces.get(&piece) {
-            Some(suspicion) if suspicion.idle.contains(peer) => Suitability::Idle,
-            Some(suspicion) if suspicion.senders.contains(peer) => Suitability::Involved,
-            Some(suspicion) if suspicion.timeouts >= Tuning::CHANCES => Suitability::Stranger,
-            _ => Suitability::Uninvolved,
+            Some(corrupt) if corrupt.timed_out.contains(peer) => SourceReliability::TimedOut,
+            Some(corrupt) if corrupt.senders.contains(peer) => SourceReliability::Involved,
+            Some(corrupt) if corrupt.failures >= Tuning::MAX_STRIKES => SourceReliability::Unproven,
+            _ => SourceReliability::Uninvolved,
         }
     }
 }
@@ -118,41 +118,41 @@ mod tests {
     }
 
     #[test]
-    fn who_had_a_part_in_two_wrong_pieces_is_watched_until_one_of_them_is_right() {
-        let mut suspects = Suspects::default();
+    fn a_contributor_to_two_corrupt_pieces_is_on_parole_until_one_is_verified() {
+        let mut suspects = SuspectTracker::default();
         suspects.rejected(3, [peer(1), peer(2)]);
         suspects.rejected(3, [peer(1)]);
-        assert!(!suspects.is_watched(&peer(1)), "it is one piece");
+        assert!(!suspects.is_on_parole(&peer(1)), "it is one piece");
         suspects.rejected(4, [peer(1), peer(3)]);
-        assert!(suspects.is_watched(&peer(1)) && !suspects.is_watched(&peer(2)));
+        assert!(suspects.is_on_parole(&peer(1)) && !suspects.is_on_parole(&peer(2)));
         suspects.verified(3);
-        assert!(!suspects.is_watched(&peer(1)));
+        assert!(!suspects.is_on_parole(&peer(1)));
         suspects.verified(4);
-        assert!(suspects.parts.is_empty());
+        assert!(suspects.strikes.is_empty());
     }
 
     #[test]
-    fn who_had_no_part_is_asked_first_and_who_did_not_deliver_last() {
-        let mut suspects = Suspects::default();
+    fn uninvolved_neighbours_come_first_and_timed_out_ones_last() {
+        let mut suspects = SuspectTracker::default();
         suspects.rejected(3, [peer(1), peer(2)]);
         suspects.request_timed_out(3, &peer(1));
-        let order = [peer(3), peer(2), peer(1)].map(|peer| suspects.suitability(3, &peer));
+        let order = [peer(3), peer(2), peer(1)].map(|peer| suspects.reliability(3, &peer));
         assert!(order.is_sorted() && order[0] != order[1] && order[1] != order[2], "{order:?}");
-        assert_eq!(suspects.suitability(4, &peer(1)), Suitability::Uninvolved);
+        assert_eq!(suspects.reliability(4, &peer(1)), SourceReliability::Uninvolved);
     }
 
     #[test]
-    fn what_is_remembered_of_a_piece_is_bounded() {
-        let mut suspects = Suspects::default();
+    fn the_state_of_a_corrupt_piece_is_bounded() {
+        let mut suspects = SuspectTracker::default();
         for n in 0..=255 {
             suspects.rejected(3, [peer(n)]);
             suspects.request_timed_out(3, &peer(n));
         }
         assert_eq!(
-            (suspects.pieces[&3].senders.len(), suspects.pieces[&3].idle.len()),
+            (suspects.pieces[&3].senders.len(), suspects.pieces[&3].timed_out.len()),
             (Tuning::MAX_REMEMBERED, Tuning::MAX_REMEMBERED)
         );
         suspects.verified(3);
-        assert!(suspects.parts.is_empty());
+        assert!(suspects.strikes.is_empty());
     }
 }

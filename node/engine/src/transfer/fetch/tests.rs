@@ -9,10 +9,10 @@ use updraft_protocol::manifest::ManifestBuilder;
 use super::*;
 use crate::io::BlockOutcome;
 
-mod lying;
+mod corrupt_pieces;
+mod parole;
 mod pushed;
 mod spreading;
-mod watched;
 mod web_seeds;
 
 /// A node that began to want something at 0 asks for it by now.
@@ -48,7 +48,7 @@ fn coarse(pieces: u8) -> (Digest, Arc<Manifest>) {
     (*manifest.artifact(), Arc::new(manifest))
 }
 
-fn requests(outcome: &Outcome) -> BTreeSet<BlockRange> {
+fn requests(outcome: &FetchOutcome) -> BTreeSet<BlockRange> {
     let asked = outcome.effects.iter().filter_map(|effect| match effect {
         SwarmEffect::Request { block, .. } => Some(*block),
         _ => None,
@@ -56,7 +56,7 @@ fn requests(outcome: &Outcome) -> BTreeSet<BlockRange> {
     asked.collect()
 }
 
-fn withdrawn(outcome: &Outcome) -> BTreeSet<BlockRange> {
+fn cancellations(outcome: &FetchOutcome) -> BTreeSet<BlockRange> {
     let cancelled = outcome.effects.iter().filter_map(|effect| match effect {
         SwarmEffect::Cancel { block, .. } => Some(*block),
         _ => None,
@@ -65,22 +65,22 @@ fn withdrawn(outcome: &Outcome) -> BTreeSet<BlockRange> {
 }
 
 /// A fetcher that has asked one neighbour, which holds everything, for some blocks.
-fn asking() -> (Fetch, BTreeSet<BlockRange>) {
-    asking_for(4 << 20)
+fn requesting() -> (PieceScheduler, BTreeSet<BlockRange>) {
+    requesting_bytes(4 << 20)
 }
 
-fn asking_for(bytes: usize) -> (Fetch, BTreeSet<BlockRange>) {
+fn requesting_bytes(bytes: usize) -> (PieceScheduler, BTreeSet<BlockRange>) {
     let mut builder = ManifestBuilder::new();
     builder.update(&vec![7; bytes]);
     let manifest = Arc::new(builder.finish().expect("not empty"));
     let artifact = *manifest.artifact();
     let count = manifest.piece_count();
-    let mut fetch = Fetch::new(me(), false, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest, Bitmap::empty(count)));
     let _ = fetch.want(artifact, 0);
     let _ = fetch.connected(&neighbour(), false);
     let have = Bitmap::full(count).as_bytes().to_vec();
-    let announce = Control::Announce { handle: 5, artifact, wants: false, have };
+    let announce = ControlMessage::Announce { handle: 5, artifact, wants: false, have };
     let asked = requests(&fetch.control(&neighbour(), announce, STARTED_MS));
     assert!(asked.len() > 1);
     (fetch, asked)
@@ -91,28 +91,28 @@ fn an_artifact_that_no_metadata_names_is_only_for_neighbours_that_get_every_prod
     let mut builder = ManifestBuilder::new();
     builder.update(b"a release of some product");
     let manifest = Arc::new(builder.finish().expect("not empty"));
-    let mut fetch = Fetch::new(me(), false, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     assert!(fetch.add(*manifest.artifact(), manifest.clone(), Bitmap::empty(manifest.piece_count())));
     let _ = fetch.want(*manifest.artifact(), 0);
-    fetch.limit(&neighbour(), &["app".parse().expect("a name")].into());
+    fetch.set_products(&neighbour(), &["app".parse().expect("a name")].into());
     assert!(fetch.connected(&neighbour(), false).effects.is_empty());
     assert!(fetch.add_product(manifest.artifact(), &"app".parse().expect("a name")));
     assert_eq!(fetch.connected(&neighbour(), false).effects.len(), 1, "it is told");
 }
 
 #[test]
-fn a_request_that_is_refused_is_withdrawn_from_the_network() {
-    let (mut fetch, asked) = asking();
+fn a_refused_request_is_cancelled_in_the_network() {
+    let (mut fetch, asked) = requesting();
     let block = *asked.first().expect("not empty");
-    let busy = Control::Busy { handle: 5, block, retry_after_ms: 500 };
-    assert_eq!(withdrawn(&fetch.control(&neighbour(), busy.clone(), 0)), BTreeSet::from([block]));
-    assert_eq!(withdrawn(&fetch.control(&neighbour(), busy, 0)), BTreeSet::new(), "it was withdrawn already");
+    let busy = ControlMessage::Busy { handle: 5, block, retry_after_ms: 500 };
+    assert_eq!(cancellations(&fetch.control(&neighbour(), busy.clone(), 0)), BTreeSet::from([block]));
+    assert_eq!(cancellations(&fetch.control(&neighbour(), busy, 0)), BTreeSet::new(), "it was withdrawn already");
 }
 
 #[test]
-fn all_requests_are_withdrawn_from_a_neighbour_that_forgets_the_artifact() {
-    let (mut fetch, asked) = asking();
-    assert_eq!(withdrawn(&fetch.control(&neighbour(), Control::Forget { handle: 5 }, 0)), asked);
+fn all_requests_to_a_neighbour_that_forgets_the_artifact_are_cancelled() {
+    let (mut fetch, asked) = requesting();
+    assert_eq!(cancellations(&fetch.control(&neighbour(), ControlMessage::Forget { handle: 5 }, 0)), asked);
 }
 
 #[test]
@@ -125,19 +125,19 @@ fn a_suspect_that_does_not_deliver_does_not_hold_the_piece_for_ever() {
     let count = manifest.piece_count();
     let mut have = Bitmap::full(count);
     have.clear(0);
-    let mut fetch = Fetch::new(me(), false, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest, have));
     let _ = fetch.want(artifact, 0);
     let peers = [neighbour(), PeerId::from_bytes(Digest::of(b"other").as_bytes()).expect("32 bytes")];
     for peer in &peers {
         let _ = fetch.connected(peer, false);
         let have = Bitmap::full(count).as_bytes().to_vec();
-        let _ = fetch.control(peer, Control::Announce { handle: 5, artifact, wants: false, have }, STARTED_MS);
+        let _ = fetch.control(peer, ControlMessage::Announce { handle: 5, artifact, wants: false, have }, STARTED_MS);
     }
     // Each brings a half of the piece, and it is wrong: now one of them alone is asked for it.
     let leaf = |index: u64| BlockRange::new(index * 16_384, 16_384).expect("a leaf");
     let _ = fetch.block_arrived(&peers[0], artifact, leaf(0), BlockOutcome::Stored { attempt: 0 }, STARTED_MS);
-    let asked_of = |outcome: Outcome| -> BTreeSet<PeerId> {
+    let asked_of = |outcome: FetchOutcome| -> BTreeSet<PeerId> {
         let asked = outcome.effects.into_iter().filter_map(|effect| match effect {
             SwarmEffect::Request { peer, .. } => Some(peer),
             _ => None,
@@ -154,7 +154,7 @@ fn a_suspect_that_does_not_deliver_does_not_hold_the_piece_for_ever() {
 }
 
 /// Bytes that leave by `outcome` and by what follows from it over a network that takes everything.
-fn bytes_leaving(fetch: &mut Fetch, outcome: Outcome, now_ms: u64) -> u64 {
+fn bytes_sent(fetch: &mut PieceScheduler, outcome: FetchOutcome, now_ms: u64) -> u64 {
     let mut effects = VecDeque::from(outcome.effects);
     let mut bytes = 0;
     while let Some(effect) = effects.pop_front() {
@@ -167,25 +167,25 @@ fn bytes_leaving(fetch: &mut Fetch, outcome: Outcome, now_ms: u64) -> u64 {
 }
 
 /// A fetcher that holds 4 MiB, of which a neighbour has asked for everything at once; what left.
-fn asked_for_all(upload_bytes_per_second: Option<u64>, exempt: bool) -> (Fetch, u64) {
+fn serving_all(upload_bytes_per_second: Option<u64>, exempt: bool) -> (PieceScheduler, u64) {
     let mut builder = ManifestBuilder::new();
     builder.update(&vec![7; 4 << 20]);
     let manifest = Arc::new(builder.finish().expect("not empty"));
     let artifact = *manifest.artifact();
     let count = manifest.piece_count();
-    let mut fetch = Fetch::new(me(), false, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest.clone(), Bitmap::full(count)));
     fetch.set_caps(upload_bytes_per_second, None);
     let _ = fetch.connected(&neighbour(), false);
-    fetch.set_lan(&neighbour(), exempt);
+    fetch.set_exempt(&neighbour(), exempt);
     let have = Bitmap::empty(count).as_bytes().to_vec();
-    let _ = fetch.control(&neighbour(), Control::Announce { handle: 5, artifact, wants: true, have }, 0);
+    let _ = fetch.control(&neighbour(), ControlMessage::Announce { handle: 5, artifact, wants: true, have }, 0);
     let mut left = 0;
     for index in 0..count {
         let piece = manifest.index(index).expect("it exists");
         let block = BlockRange::new(manifest.offset_of(piece), manifest.length_of(piece)).expect("a piece is a block");
-        let outcome = fetch.control(&neighbour(), Control::Request { handle: 5, block }, 0);
-        left += bytes_leaving(&mut fetch, outcome, 0);
+        let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
+        left += bytes_sent(&mut fetch, outcome, 0);
     }
     (fetch, left)
 }
@@ -193,35 +193,35 @@ fn asked_for_all(upload_bytes_per_second: Option<u64>, exempt: bool) -> (Fetch, 
 #[test]
 fn an_upload_cap_lets_the_rate_and_one_burst_out_and_all_in_the_end() {
     const CAP: u64 = 1 << 20;
-    let (mut fetch, mut left) = asked_for_all(Some(CAP), false);
+    let (mut fetch, mut left) = serving_all(Some(CAP), false);
     for now_ms in (0..10_000).step_by(100) {
         let outcome = fetch.tick(now_ms);
-        left += bytes_leaving(&mut fetch, outcome, now_ms);
+        left += bytes_sent(&mut fetch, outcome, now_ms);
         assert!(left <= CAP + CAP * now_ms / 1_000, "{left} bytes at {now_ms} ms");
     }
     assert_eq!(left, 4 << 20);
 }
 
 #[test]
-fn a_pause_lets_nothing_out_but_to_neighbours_it_does_not_hold_for() {
-    let (mut fetch, left) = asked_for_all(Some(0), false);
+fn a_pause_stops_uploads_except_to_exempt_neighbours() {
+    let (mut fetch, left) = serving_all(Some(0), false);
     let outcome = fetch.tick(60_000);
-    assert_eq!(left + bytes_leaving(&mut fetch, outcome, 60_000), 0);
+    assert_eq!(left + bytes_sent(&mut fetch, outcome, 60_000), 0);
     fetch.set_caps(None, None);
     let outcome = fetch.tick(60_100);
-    assert_eq!(bytes_leaving(&mut fetch, outcome, 60_100), 4 << 20);
-    assert_eq!(asked_for_all(Some(0), true).1, 4 << 20);
+    assert_eq!(bytes_sent(&mut fetch, outcome, 60_100), 4 << 20);
+    assert_eq!(serving_all(Some(0), true).1, 4 << 20);
 }
 
 #[test]
-fn what_leaves_a_second_time_is_a_repeat() {
-    let (mut fetch, left) = asked_for_all(None, false);
+fn bytes_sent_a_second_time_are_a_repeat() {
+    let (mut fetch, left) = serving_all(None, false);
     assert_eq!(left, 4 << 20);
     let artifact = *fetch.transfers.keys().next().expect("one");
     let block = BlockRange::new(0, 16 * 1024).expect("a leaf");
     for _ in 0..3 {
-        let outcome = fetch.control(&neighbour(), Control::Request { handle: 5, block }, 0);
-        assert_eq!(bytes_leaving(&mut fetch, outcome, 0), 16 * 1024);
+        let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
+        assert_eq!(bytes_sent(&mut fetch, outcome, 0), 16 * 1024);
     }
     let totals = fetch.totals();
     assert_eq!((totals.sent, totals.sent_first), ((4 << 20) + 3 * 16 * 1024, 4 << 20));
@@ -230,27 +230,27 @@ fn what_leaves_a_second_time_is_a_repeat() {
 }
 
 #[test]
-fn under_a_cap_who_asks_for_large_blocks_gets_as_much_as_who_asks_for_small_ones() {
+fn under_a_cap_large_and_small_requests_get_the_same_share() {
     const CAP: u64 = 1 << 20;
     let (artifact, manifest) = coarse(64);
     let count = manifest.piece_count();
-    let mut fetch = Fetch::new(me(), false, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest.clone(), Bitmap::full(count)));
     fetch.set_caps(Some(CAP), None);
     let peers = [("small", 32 << 10), ("large", 64 << 10)]
         .map(|(name, length)| (PeerId::from_bytes(Digest::of(name.as_bytes()).as_bytes()).expect("32 bytes"), length));
     let (mut asked, mut got) = ([0_u64; 2], [0_u64; 2]);
-    let mut ask = |fetch: &mut Fetch, at: usize, now_ms| {
+    let mut ask = |fetch: &mut PieceScheduler, at: usize, now_ms| {
         let (peer, length) = &peers[at];
         let block = BlockRange::new(asked[at] % manifest.length(), *length).expect("a part of a piece");
         asked[at] += u64::from(*length);
-        fetch.control(peer, Control::Request { handle: 5, block }, now_ms).effects
+        fetch.control(peer, ControlMessage::Request { handle: 5, block }, now_ms).effects
     };
     let mut effects = VecDeque::new();
     for (at, (peer, _)) in peers.iter().enumerate() {
         let _ = fetch.connected(peer, false);
         let have = Bitmap::empty(count).as_bytes().to_vec();
-        let _ = fetch.control(peer, Control::Announce { handle: 5, artifact, wants: true, have }, 0);
+        let _ = fetch.control(peer, ControlMessage::Announce { handle: 5, artifact, wants: true, have }, 0);
         for _ in 0..4 {
             effects.extend(ask(&mut fetch, at, 0));
         }
@@ -271,45 +271,45 @@ fn under_a_cap_who_asks_for_large_blocks_gets_as_much_as_who_asks_for_small_ones
 }
 
 #[test]
-fn neighbours_that_spoke_of_an_object_before_it_was_here_hear_of_it() {
+fn a_new_artifact_is_announced_to_neighbours_that_announced_it_before() {
     let (artifact, manifest) = coarse(4);
     let count = manifest.piece_count();
-    let mut fetch = Fetch::new(me(), false, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     let _ = fetch.connected(&neighbour(), false);
     let none = Bitmap::empty(count).as_bytes().to_vec();
-    let announce = Control::Announce { handle: 5, artifact, wants: true, have: none };
+    let announce = ControlMessage::Announce { handle: 5, artifact, wants: true, have: none };
     assert!(fetch.control(&neighbour(), announce.clone(), 0).effects.is_empty());
     assert!(fetch.add(artifact, manifest, Bitmap::full(count)));
-    let told = fetch.tell_of(&artifact).effects;
+    let told = fetch.announce(&artifact).effects;
     let full = Bitmap::full(count).as_bytes().to_vec();
     assert!(
-        matches!(&told[..], [SwarmEffect::Control { message: Control::Announce { have, .. }, .. }] if *have == full),
+        matches!(&told[..], [SwarmEffect::Control { message: ControlMessage::Announce { have, .. }, .. }] if *have == full),
         "{told:?}"
     );
     // It says again what it wants, and is served.
     let _ = fetch.control(&neighbour(), announce, 0);
     let block = BlockRange::new(0, 16 * 1024).expect("a leaf");
-    let outcome = fetch.control(&neighbour(), Control::Request { handle: 5, block }, 0);
-    assert_eq!(bytes_leaving(&mut fetch, outcome, 0), 16 * 1024);
+    let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
+    assert_eq!(bytes_sent(&mut fetch, outcome, 0), 16 * 1024);
 }
 
 #[test]
-fn a_block_that_came_too_late_is_a_duplicate_and_one_that_nobody_asked_for_is_not() {
-    let (mut fetch, asked) = asking();
+fn a_late_block_is_a_duplicate_and_an_unsolicited_one_is_not() {
+    let (mut fetch, asked) = requesting();
     let (block, artifact) = (*asked.first().expect("not empty"), *fetch.transfers.keys().next().expect("one"));
-    fetch.unwanted(&neighbour(), Some(artifact), block, STARTED_MS);
-    fetch.unwanted(&neighbour(), None, block, STARTED_MS);
+    fetch.block_dropped(&neighbour(), Some(artifact), block, STARTED_MS);
+    fetch.block_dropped(&neighbour(), None, block, STARTED_MS);
     let bytes = u64::from(block.length);
     let link = fetch.link_view(&neighbour());
     assert_eq!((link.bytes_in, link.bytes_duplicate, link.bytes_unsolicited), (bytes, bytes, bytes));
     let _ = fetch.remove(&artifact);
-    fetch.unwanted(&neighbour(), Some(artifact), block, STARTED_MS);
+    fetch.block_dropped(&neighbour(), Some(artifact), block, STARTED_MS);
     assert_eq!(fetch.totals().duplicate, 2 * bytes);
 }
 
 #[test]
 fn no_more_blocks_are_requested_at_once_than_a_session_takes() {
-    let (mut fetch, asked) = asking_for(16 << 20);
+    let (mut fetch, asked) = requesting_bytes(16 << 20);
     let transfer = fetch.transfers.values_mut().next().expect("one");
     let state = transfer.peers.get_mut(&neighbour()).expect("it announced pieces");
     (0..10).for_each(|step| state.rate.add(1 << 30, STARTED_MS + step * 200));

@@ -15,16 +15,16 @@ use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-pub(super) use self::pick::{Ask, NotAsked};
-use super::availability::Availability;
-use super::byte_counts::Account;
-use super::fallback::Fallback;
-use super::locality::{Locality, PeerClass, rank};
+pub(super) use self::pick::{BlockPick, SkipReason};
+use super::availability::PieceAvailability;
+use super::byte_counts::ByteAccount;
+use super::fallback::WebSeedFallback;
+use super::locality::{PeerClass, SiteLocality, rank};
 use super::peer_state::PeerState;
 use super::progress::PieceProgress;
 use super::sent_bytes::SentBytes;
-use super::super_seeding::{SuperSeeding, Surroundings, Uplink};
-use super::suspects::Suspects;
+use super::super_seeding::{SeedingContext, SuperSeeding, UplinkState};
+use super::suspects::SuspectTracker;
 use super::tuning::Tuning;
 
 mod announce;
@@ -34,7 +34,7 @@ mod stuck;
 
 /// One artifact: held, wanted, or both in part.
 #[derive(Debug)]
-pub(super) struct Transfer {
+pub(super) struct ArtifactTransfer {
     pub(super) artifact: Digest,
     /// None while no metadata names the artifact.
     pub(super) products: BTreeSet<Product>,
@@ -44,28 +44,28 @@ pub(super) struct Transfer {
     pub(super) have: Bitmap,
     pub(super) wanted: bool,
     /// Complete neighbours get no request before this time.
-    asks_from_ms: u64,
+    start_ms: u64,
     pub(super) peers: BTreeMap<PeerId, PeerState>,
     /// Who pushed the artifact here. They have all of it, and leave soon: their copies do not count as spread.
     publishers: BTreeSet<PeerId>,
-    pub(super) bytes: Account,
+    pub(super) bytes: ByteAccount,
     sent_bytes: SentBytes,
     /// Why the transfer stopped, if the disk refused a block.
     pub(super) stopped: Option<String>,
     /// How this node spends its uplink on the artifact, if it is a seed.
     pub(super) super_seeding: Option<SuperSeeding>,
-    availability: Availability,
-    locality: Locality,
-    fallback: Fallback,
+    availability: PieceAvailability,
+    locality: SiteLocality,
+    fallback: WebSeedFallback,
     progress: BTreeMap<u32, PieceProgress>,
     /// Pieces that are here or started.
     taken: Bitmap,
-    suspects: Suspects,
+    suspects: SuspectTracker,
     /// How often each piece was wrong. Reports on blocks of an earlier attempt are about bytes that are gone.
-    wrong: BTreeMap<u32, u32>,
+    rejections: BTreeMap<u32, u32>,
 }
 
-impl Transfer {
+impl ArtifactTransfer {
     pub(super) fn new(me: &PeerId, artifact: Digest, manifest: Arc<Manifest>, handle: u32, have: Bitmap) -> Self {
         let pieces = manifest.piece_count();
         let piece_length = manifest.piece_length();
@@ -77,19 +77,19 @@ impl Transfer {
             taken: have.clone(),
             have,
             wanted: false,
-            asks_from_ms: 0,
+            start_ms: 0,
             super_seeding: None,
             peers: BTreeMap::new(),
             publishers: BTreeSet::new(),
-            bytes: Account::default(),
+            bytes: ByteAccount::default(),
             sent_bytes: SentBytes::default(),
             stopped: None,
-            availability: Availability::new(pieces),
-            locality: Locality::new(rank(&artifact, me), piece_length),
-            fallback: Fallback::default(),
+            availability: PieceAvailability::new(pieces),
+            locality: SiteLocality::new(rank(&artifact, me), piece_length),
+            fallback: WebSeedFallback::default(),
             progress: BTreeMap::new(),
-            suspects: Suspects::default(),
-            wrong: BTreeMap::new(),
+            suspects: SuspectTracker::default(),
+            rejections: BTreeMap::new(),
         }
     }
 
@@ -102,7 +102,7 @@ impl Transfer {
     pub(super) fn want(&mut self, now_ms: u64, rng: &mut SmallRng) {
         self.wanted = true;
         self.fallback.restart(now_ms);
-        self.asks_from_ms = now_ms + rng.random_range(0..=Tuning::START_JITTER_MS);
+        self.start_ms = now_ms + rng.random_range(0..=Tuning::START_JITTER_MS);
     }
 
     /// Bytes of verified pieces.
@@ -143,7 +143,7 @@ impl Transfer {
             if wants && !is_full {
                 super_seeding.wanted_by(peer, now_ms);
             } else {
-                super_seeding.rest(peer, is_full);
+                super_seeding.unwanted_by(peer, is_full);
             }
         }
         self.locality.update(&self.peers, &self.have, now_ms);
@@ -155,15 +155,15 @@ impl Transfer {
         if !state.have.set(piece) {
             return;
         }
-        self.fallback.alive(now_ms);
-        self.availability.gain(piece, state.supply());
+        self.fallback.on_activity(now_ms);
+        self.availability.add_piece(piece, state.supply());
         if let Some(super_seeding) = &mut self.super_seeding {
-            super_seeding.gained(peer, &self.manifest, piece, now_ms);
+            super_seeding.on_have(peer, &self.manifest, piece, now_ms);
         }
         if state.have.is_full() {
             state.wants = false;
             if let Some(super_seeding) = &mut self.super_seeding {
-                super_seeding.rest(peer, true);
+                super_seeding.unwanted_by(peer, true);
             }
         }
     }
@@ -177,7 +177,7 @@ impl Transfer {
     }
 
     /// An HTTP server has the artifact. It does not spread it, so its copy makes no piece more common.
-    pub(super) fn join_web_seed(&mut self, seed: &PeerId) {
+    pub(super) fn add_web_seed(&mut self, seed: &PeerId) {
         let class = PeerClass { is_web_seed: true, ..PeerClass::default() };
         let mut state = PeerState::new(class, 0, Bitmap::full(self.manifest.piece_count()), false);
         state.is_counted = false;
@@ -213,13 +213,13 @@ impl Transfer {
         for block in &open {
             self.release(peer, *block);
         }
-        for progress in self.progress.values_mut().filter(|progress| progress.is_left_to(peer)) {
+        for progress in self.progress.values_mut().filter(|progress| progress.is_reserved_for(peer)) {
             progress.sole_source = None;
         }
         if self.peers.is_empty() {
             // A seed holds many artifacts that nobody asks for. Empty tables would keep their memory.
             self.peers = BTreeMap::new();
-            self.availability = Availability::new(self.manifest.piece_count());
+            self.availability = PieceAvailability::new(self.manifest.piece_count());
         }
         open
     }
@@ -230,15 +230,15 @@ impl Transfer {
     }
 
     /// Nothing could come until now, and no neighbour is to blame.
-    pub(super) fn excuse(&mut self, now_ms: u64) {
+    pub(super) fn reset_silence(&mut self, now_ms: u64) {
         self.fallback.restart(now_ms);
     }
 
     /// Downloads are paused, except from some neighbours. They do not wait for the others.
     pub(super) fn pause(&mut self, is_exempt: impl Fn(&PeerId) -> bool, now_ms: u64) {
-        self.excuse(now_ms);
+        self.reset_silence(now_ms);
         for (_, state) in self.peers.iter_mut().filter(|(peer, _)| !is_exempt(peer)) {
-            state.rest_until(now_ms + Tuning::REPEAT_MS);
+            state.back_off(now_ms + Tuning::RETRY_MS);
         }
     }
 
@@ -248,7 +248,7 @@ impl Transfer {
             if !state.outstanding.is_empty() {
                 state.rate.update(now_ms);
             }
-            state.change(&mut self.availability, |state| state.check_response(Tuning::PATIENCE_MS, now_ms));
+            state.change(&mut self.availability, |state| state.check_timeout(Tuning::STALL_TIMEOUT_MS, now_ms));
         }
         self.locality.update(&self.peers, &self.have, now_ms);
         self.fallback.update(is_alone, now_ms);
@@ -258,7 +258,7 @@ impl Transfer {
             let wanting = self.peers.values().filter(|state| state.wants);
             let missing = wanting.map(|state| u64::from(state.have.count() - state.have.ones())).sum();
             if is_spread {
-                super_seeding.is_out(now_ms);
+                super_seeding.mark_out(now_ms);
             }
             super_seeding.tick(missing, now_ms);
         }
@@ -275,28 +275,28 @@ impl Transfer {
     /// Pieces to reveal now, and to whom. `is_served` says whether a neighbour would get them.
     pub(super) fn reveals(
         &mut self,
-        uplink: Uplink,
+        uplink: UplinkState,
         is_served: impl Fn(&PeerId) -> bool,
         rng: &mut SmallRng,
     ) -> Vec<(PeerId, u32)> {
         let Self { super_seeding, manifest, have, availability, sent_bytes, peers, .. } = self;
         let Some(super_seeding) = super_seeding else { return Vec::new() };
-        let around = Surroundings { manifest, have, availability, sent_bytes, uplink };
+        let context = SeedingContext { manifest, have, availability, sent_bytes, uplink };
         let have_of = |peer: &PeerId| peers.get(peer).filter(|_| is_served(peer)).map(|state| &state.have);
-        super_seeding.reveals(&around, have_of, rng)
+        super_seeding.reveals(&context, have_of, rng)
     }
 
     /// Whether a request of `peer` for a block of a piece is served now.
-    pub(super) fn grants(&mut self, peer: &PeerId, piece: PieceIndex, block: BlockRange, uplink: Uplink) -> bool {
+    pub(super) fn grants(&mut self, peer: &PeerId, piece: PieceIndex, block: BlockRange, uplink: UplinkState) -> bool {
         let Self { manifest, have, sent_bytes, availability, super_seeding, .. } = self;
-        let around = Surroundings { manifest, have, availability, sent_bytes, uplink };
-        super_seeding.as_mut().is_none_or(|super_seeding| super_seeding.grants(peer, piece, block, &around))
+        let context = SeedingContext { manifest, have, availability, sent_bytes, uplink };
+        super_seeding.as_mut().is_none_or(|super_seeding| super_seeding.grants(peer, piece, block, &context))
     }
 
     /// A block that `peer` requested is not sent.
-    pub(super) fn withdrawn(&mut self, peer: &PeerId, block: BlockRange) {
+    pub(super) fn upload_cancelled(&mut self, peer: &PeerId, block: BlockRange) {
         if let Some(super_seeding) = &mut self.super_seeding {
-            super_seeding.withdrawn(peer, block);
+            super_seeding.take_grant(peer, block);
         }
     }
 
@@ -308,7 +308,7 @@ impl Transfer {
         if let Some(super_seeding) = &mut self.super_seeding {
             super_seeding.sent(peer, &self.manifest, piece, block, now_ms);
             if self.sent_bytes.first() == self.manifest.length() {
-                super_seeding.is_out(now_ms);
+                super_seeding.mark_out(now_ms);
             }
         }
     }
@@ -320,8 +320,9 @@ impl Transfer {
             self.availability.peers(piece.get()) > 0
                 || self.sent_bytes.of(piece) >= u64::from(self.manifest.length_of(piece))
         };
-        let is_asked = self.super_seeding.as_ref().is_some_and(|seeding| !seeding.is_idle() && !seeding.has_ended());
-        is_asked && self.manifest.indices().all(is_out)
+        let is_pending =
+            self.super_seeding.as_ref().is_some_and(|seeding| !seeding.is_idle() && !seeding.is_first_copy_out());
+        is_pending && self.manifest.indices().all(is_out)
     }
 
     /// Whether pieces are revealed to somebody.
@@ -330,7 +331,7 @@ impl Transfer {
     }
 
     /// Neighbours that have something of the artifact, without web seeds.
-    pub(super) fn neighbours(&self) -> usize {
+    pub(super) fn holders(&self) -> usize {
         self.peers.values().filter(|state| state.have.ones() > 0 && !state.class.is_web_seed).count()
     }
 

@@ -29,36 +29,36 @@ impl Tuning {
     pub(super) const MIN_RATE: u64 = 16 * 1024;
     /// A neighbour that sends nothing, or gets nothing, for this long is not waited for. A link is full if a block
     /// takes this long.
-    pub(super) const PATIENCE_MS: u64 = 1_500;
+    pub(super) const STALL_TIMEOUT_MS: u64 = 1_500;
     /// A block is late after this, and [`Self::LATE_FACTOR`] times as long as the queue before it should take. A request
     /// moves to a faster neighbour only if that saves more than this: the block may be on its way already, and would
     /// arrive in vain. A seed reveals a piece to somebody else after this.
-    pub(super) const LATE_MS: u64 = 2 * Self::PATIENCE_MS;
+    pub(super) const BLOCK_TIMEOUT_MS: u64 = 2 * Self::STALL_TIMEOUT_MS;
     /// A block, or the announcement of a piece, is late if it takes this many times as long as expected.
     pub(super) const LATE_FACTOR: u64 = 4;
     /// A neighbour that was late, or did not have what it announced, gets no request for this long. A node without any
     /// neighbours waits as long before it uses a web seed.
-    pub(super) const REST_MS: u64 = 2 * Self::REPEAT_MS;
+    pub(super) const BACKOFF_MS: u64 = 2 * Self::RETRY_MS;
     /// A request that was refused, and an announcement, is repeated after this.
-    pub(super) const REPEAT_MS: u64 = 1_000;
+    pub(super) const RETRY_MS: u64 = 1_000;
     /// A neighbour is used instead of others if it is this many times as fast.
-    pub(super) const FASTER: u64 = 3;
+    pub(super) const MIN_SPEEDUP: u64 = 3;
     /// At the end of a transfer a request moves if that saves more than this: there is nothing else to request.
-    pub(super) const ENDGAME_MS: u64 = 150;
+    pub(super) const ENDGAME_GAIN_MS: u64 = 150;
     /// Blocks that may be requested twice at once, at the end. Bounds what that wastes.
     pub(super) const MAX_DUPLICATES: usize = 4;
     /// Nothing came for this long: somebody else is tried, or the piece is started again, or a web seed is used.
-    pub(super) const GIVE_UP_MS: u64 = 10_000;
+    pub(super) const IDLE_TIMEOUT_MS: u64 = 10_000;
 }
 
 /// Neighbours that lie.
 impl Tuning {
     /// How often a neighbour may fail before it is treated as unreliable.
-    pub(super) const CHANCES: usize = 2;
+    pub(super) const MAX_STRIKES: usize = 2;
     /// Entries of a list that neighbours can make longer by returning under new names, or by repeating themselves.
     pub(super) const MAX_REMEMBERED: usize = 64;
     /// No neighbour delays anything for longer, however thin its link is, or whatever it announces.
-    pub(super) const MAX_PATIENCE_MS: u64 = 60_000;
+    pub(super) const MAX_TIMEOUT_MS: u64 = 60_000;
 }
 
 /// Starting and announcing pieces.
@@ -69,9 +69,9 @@ impl Tuning {
     /// Pieces that one search looks at. Bounds its work for an artifact of many pieces.
     pub(super) const MAX_CANDIDATES: usize = 4_096;
     /// Most milliseconds between two announcements to a neighbour. Each wakes it, which costs more than a piece is worth.
-    pub(super) const ANNOUNCE_MS: u64 = 50;
+    pub(super) const ANNOUNCE_INTERVAL_MS: u64 = 50;
     /// The same as a part of the time that the download has taken: a small artifact is elsewhere after 50 ms.
-    pub(super) const ANNOUNCE_PART: u64 = 16;
+    pub(super) const ANNOUNCE_DIVISOR: u64 = 16;
 }
 
 /// Neighbours at the same site.
@@ -92,10 +92,10 @@ impl Tuning {
     pub(super) const FIRST_PIECES: u64 = 2;
     /// A neighbour that got nothing from others for this long is cut off. If a download takes longer than this, it is
     /// worth a block to measure other sites.
-    pub(super) const CUT_OFF_MS: u64 = 30_000;
+    pub(super) const ISOLATION_TIMEOUT_MS: u64 = 30_000;
     /// A neighbour is slow that takes this many times as long for a piece as the quickest. A site waits this many
     /// times the delay of a full link.
     pub(super) const SLOW_FACTOR: u64 = 8;
     /// Pieces over which these times are averaged.
-    pub(super) const MEAN_OF: u64 = 8;
+    pub(super) const MEAN_SAMPLES: u64 = 8;
 }

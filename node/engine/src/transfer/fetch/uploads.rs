@@ -11,28 +11,28 @@ use updraft_protocol::limits::MAX_QUEUED_REQUESTS;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use super::rate::Rate;
+use super::rate::RateEstimator;
 use super::tuning::Tuning;
 
 /// A requested block, with the neighbour's number for the artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Upload {
+pub(super) struct BlockUpload {
     pub(super) handle: u32,
     pub(super) artifact: Digest,
     pub(super) block: BlockRange,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
-    waiting: VecDeque<Upload>,
+struct UploadQueue {
+    waiting: VecDeque<BlockUpload>,
     /// Handed to the network and not reported yet, with the time.
-    sending: BTreeMap<Upload, u64>,
+    sending: BTreeMap<BlockUpload, u64>,
     sending_bytes: u64,
     /// When its turn comes, by the bytes that it had.
-    turn: u64,
+    start_tag: u64,
 }
 
-impl Queue {
+impl UploadQueue {
     fn len(&self) -> usize {
         self.waiting.len() + self.sending.len()
     }
@@ -40,34 +40,34 @@ impl Queue {
 
 /// All neighbours' queues.
 #[derive(Debug)]
-pub(super) struct Uploads {
-    queues: BTreeMap<PeerId, Queue>,
+pub(super) struct UploadScheduler {
+    queues: BTreeMap<PeerId, UploadQueue>,
     guests: BTreeSet<PeerId>,
     /// When the turn of a new guest comes, by the bytes that others had before it.
-    guests_turn: u64,
+    guest_tag: u64,
     /// Neighbours for whom something waits, by turn.
     ready: BTreeSet<(u64, PeerId)>,
     /// The latest turn that came.
     clock: u64,
     sending: usize,
-    rate: Rate,
+    rate: RateEstimator,
 }
 
-impl Default for Uploads {
+impl Default for UploadScheduler {
     fn default() -> Self {
         Self {
             queues: BTreeMap::new(),
             guests: BTreeSet::new(),
-            guests_turn: 0,
+            guest_tag: 0,
             ready: BTreeSet::new(),
             clock: 0,
             sending: 0,
-            rate: Rate::of_link(),
+            rate: RateEstimator::for_link(),
         }
     }
 }
 
-impl Uploads {
+impl UploadScheduler {
     pub(super) fn add_guest(&mut self, peer: &PeerId) {
         self.guests.insert(peer.clone());
     }
@@ -79,14 +79,14 @@ impl Uploads {
     }
 
     /// Queues a block, once. Returns false if the queue is full.
-    pub(super) fn push(&mut self, peer: &PeerId, upload: Upload) -> bool {
+    pub(super) fn push(&mut self, peer: &PeerId, upload: BlockUpload) -> bool {
         let queue = self.queues.entry(peer.clone()).or_default();
         // Whatever number it calls the artifact by now.
-        let is_it = |other: &Upload| other.artifact == upload.artifact && other.block == upload.block;
-        if queue.sending.keys().any(is_it) {
+        let is_same = |other: &BlockUpload| other.artifact == upload.artifact && other.block == upload.block;
+        if queue.sending.keys().any(is_same) {
             return true;
         }
-        if let Some(waiting) = queue.waiting.iter_mut().find(|waiting| is_it(waiting)) {
+        if let Some(waiting) = queue.waiting.iter_mut().find(|waiting| is_same(waiting)) {
             waiting.handle = upload.handle;
             return true;
         }
@@ -96,28 +96,28 @@ impl Uploads {
         queue.waiting.push_back(upload);
         if queue.waiting.len() == 1 {
             // An idle neighbour gets the next turn, not all that it missed, and not before it has paid for what it had.
-            queue.turn = queue.turn.max(self.clock + 1);
+            queue.start_tag = queue.start_tag.max(self.clock + 1);
             if self.guests.contains(peer) {
-                queue.turn = queue.turn.max(self.guests_turn);
+                queue.start_tag = queue.start_tag.max(self.guest_tag);
             }
-            self.ready.insert((queue.turn, peer.clone()));
+            self.ready.insert((queue.start_tag, peer.clone()));
         }
         true
     }
 
     /// A neighbour no longer wants a block. Returns the number that it went to the network under, if it did.
-    pub(super) fn withdraw(&mut self, peer: &PeerId, artifact: &Digest, block: BlockRange) -> Option<u32> {
+    pub(super) fn cancel(&mut self, peer: &PeerId, artifact: &Digest, block: BlockRange) -> Option<u32> {
         let queue = self.queues.get_mut(peer)?;
-        let is_it = |upload: &Upload| upload.artifact == *artifact && upload.block == block;
-        if let Some(at) = queue.waiting.iter().position(is_it) {
+        let is_same = |upload: &BlockUpload| upload.artifact == *artifact && upload.block == block;
+        if let Some(at) = queue.waiting.iter().position(is_same) {
             queue.waiting.remove(at);
             if queue.waiting.is_empty() {
-                self.ready.remove(&(queue.turn, peer.clone()));
+                self.ready.remove(&(queue.start_tag, peer.clone()));
             }
             return None;
         }
-        let upload = queue.sending.keys().find(|upload| is_it(upload)).copied()?;
-        self.over(peer, &upload);
+        let upload = queue.sending.keys().find(|upload| is_same(upload)).copied()?;
+        self.remove_sending(peer, &upload);
         Some(upload.handle)
     }
 
@@ -129,7 +129,7 @@ impl Uploads {
     }
 
     /// The network is done with a block: false where it was not sending it.
-    fn over(&mut self, peer: &PeerId, upload: &Upload) -> bool {
+    fn remove_sending(&mut self, peer: &PeerId, upload: &BlockUpload) -> bool {
         let Some(queue) = self.queues.get_mut(peer) else { return false };
         let was = queue.sending.remove(upload).is_some();
         if was {
@@ -140,11 +140,11 @@ impl Uploads {
     }
 
     /// The network took a block, or could not have it.
-    pub(super) fn ended(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, sent: bool, now_ms: u64) {
-        let of = |upload: &&Upload| upload.artifact == artifact && upload.block == block;
+    pub(super) fn finish(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, sent: bool, now_ms: u64) {
+        let of = |upload: &&BlockUpload| upload.artifact == artifact && upload.block == block;
         let upload = self.queues.get(peer).and_then(|queue| queue.sending.keys().find(of)).copied();
         if let Some(upload) = upload {
-            self.over(peer, &upload);
+            self.remove_sending(peer, &upload);
         }
         if sent {
             self.rate.add(u64::from(block.length), now_ms);
@@ -155,7 +155,7 @@ impl Uploads {
     pub(super) fn forget(&mut self, peer: &PeerId) {
         self.guests.remove(peer);
         if let Some(queue) = self.queues.remove(peer) {
-            self.ready.remove(&(queue.turn, peer.clone()));
+            self.ready.remove(&(queue.start_tag, peer.clone()));
             self.sending -= queue.sending.len();
         }
     }
@@ -165,7 +165,7 @@ impl Uploads {
         for (peer, queue) in &mut self.queues {
             queue.waiting.retain(|upload| upload.artifact != *artifact);
             if queue.waiting.is_empty() {
-                self.ready.remove(&(queue.turn, peer.clone()));
+                self.ready.remove(&(queue.start_tag, peer.clone()));
             }
         }
     }
@@ -194,7 +194,7 @@ impl Uploads {
         if self.sending == 0 {
             return 0;
         }
-        let fresh = |queue: &Queue| -> u64 {
+        let fresh = |queue: &UploadQueue| -> u64 {
             let moving =
                 queue.sending.iter().filter(|(_, since_ms)| now_ms.saturating_sub(**since_ms) < Tuning::REVEAL_MS);
             moving.map(|(upload, _)| u64::from(upload.block.length)).sum()
@@ -207,23 +207,23 @@ impl Uploads {
     pub(super) fn next(
         &mut self,
         now_ms: u64,
-        mut may_leave: impl FnMut(&PeerId, u64) -> bool,
-    ) -> Option<(PeerId, Upload)> {
+        mut may_send: impl FnMut(&PeerId, u64) -> bool,
+    ) -> Option<(PeerId, BlockUpload)> {
         if self.ready.is_empty() {
             return None;
         }
-        let room = (self.rate.bytes_per_second() * Tuning::QUEUE_MS / 1_000)
+        let window = (self.rate.bytes_per_second() * Tuning::QUEUE_MS / 1_000)
             .clamp(Tuning::FIRST_WINDOW_BYTES, Tuning::MAX_WINDOW_BYTES);
-        if self.sending_bytes(now_ms) >= room {
+        if self.sending_bytes(now_ms) >= window {
             return None;
         }
-        let most_of_one = (room / 2).max(Tuning::FIRST_WINDOW_BYTES);
-        let (turn, peer) = self.ready.iter().find(|(_, peer)| {
+        let peer_window = (window / 2).max(Tuning::FIRST_WINDOW_BYTES);
+        let (tag, peer) = self.ready.iter().find(|(_, peer)| {
             let Some(queue) = self.queues.get(peer) else { return false };
             let length = queue.waiting.front().map_or(0, |upload| u64::from(upload.block.length));
-            (queue.sending_bytes == 0 || queue.sending_bytes + length <= most_of_one) && may_leave(peer, length)
+            (queue.sending_bytes == 0 || queue.sending_bytes + length <= peer_window) && may_send(peer, length)
         })?;
-        let (turn, peer) = (*turn, peer.clone());
+        let (tag, peer) = (*tag, peer.clone());
         let sharers = self.sharers(&peer);
         let queue = self.queues.get_mut(&peer)?;
         let upload = queue.waiting.pop_front()?;
@@ -231,14 +231,14 @@ impl Uploads {
         queue.sending.insert(upload, now_ms);
         queue.sending_bytes += length;
         self.sending += 1;
-        queue.turn += length * sharers;
+        queue.start_tag += length * sharers;
         if self.guests.contains(&peer) {
-            self.guests_turn = self.guests_turn.max(turn) + length;
+            self.guest_tag = self.guest_tag.max(tag) + length;
         }
-        self.clock = self.clock.max(turn);
-        self.ready.remove(&(turn, peer.clone()));
+        self.clock = self.clock.max(tag);
+        self.ready.remove(&(tag, peer.clone()));
         if !queue.waiting.is_empty() {
-            self.ready.insert((queue.turn, peer.clone()));
+            self.ready.insert((queue.start_tag, peer.clone()));
         }
         Some((peer, upload))
     }

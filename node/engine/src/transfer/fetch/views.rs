@@ -4,14 +4,14 @@ use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
 
-use super::Fetch;
+use super::PieceScheduler;
 use super::byte_counts::ByteCounts;
 use crate::io::SwarmEffect;
 
 /// What a call decided: effects for the network and events for the engine.
 #[derive(Debug, Default)]
 #[must_use]
-pub struct Outcome {
+pub struct FetchOutcome {
     /// For the network.
     pub effects: Vec<SwarmEffect>,
     /// For the engine.
@@ -76,7 +76,7 @@ pub struct PeerArtifact {
     pub pieces_total: u32,
 }
 
-impl Fetch {
+impl PieceScheduler {
     pub fn view(&self, artifact: &Digest) -> Option<TransferView> {
         self.transfers.get(artifact).map(|transfer| TransferView {
             artifact: transfer.artifact,
@@ -84,7 +84,7 @@ impl Fetch {
             bytes_total: transfer.manifest.length(),
             counts: transfer.bytes.counts,
             rate_bytes_per_second: transfer.rate_bytes_per_second(),
-            holders: transfer.neighbours(),
+            holders: transfer.holders(),
             active: transfer.is_active(),
             is_silent: transfer.is_silent(),
             stopped: transfer.stopped.clone(),
@@ -98,7 +98,7 @@ impl Fetch {
 
     /// Bytes of all transfers together, those of artifacts that are gone included.
     pub fn totals(&self) -> ByteCounts {
-        self.transfers.values().fold(self.gone, |sum, transfer| sum.plus(transfer.bytes.counts))
+        self.transfers.values().fold(self.removed, |sum, transfer| sum.plus(transfer.bytes.counts))
     }
 
     /// One session's figures.

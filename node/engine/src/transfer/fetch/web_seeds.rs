@@ -4,31 +4,31 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use super::{Fetch, Link, Outcome};
+use super::{FetchOutcome, PieceScheduler, TransferLink};
 use crate::io::SwarmEffect;
 
-impl Fetch {
+impl PieceScheduler {
     /// From now on an HTTP server can be asked for what neighbours do not bring.
     pub(crate) fn add_web_seed(&mut self, seed: &PeerId) {
-        let mut link = Link::default();
+        let mut link = TransferLink::default();
         link.class.is_web_seed = true;
         self.links.insert(seed.clone(), link);
         for transfer in self.transfers.values_mut().filter(|transfer| transfer.is_active()) {
-            transfer.join_web_seed(seed);
+            transfer.add_web_seed(seed);
         }
     }
 
     /// A web seed is not asked any more. What it was asked for is withdrawn: no session ends that would do so.
-    pub(crate) fn remove_web_seed(&mut self, seed: &PeerId, now_ms: u64) -> Outcome {
-        let mut withdrawn = Vec::new();
+    pub(crate) fn remove_web_seed(&mut self, seed: &PeerId, now_ms: u64) -> FetchOutcome {
+        let mut cancels = Vec::new();
         for transfer in self.transfers.values_mut() {
             let handle = transfer.handle;
             let open = transfer.forget(seed).into_iter();
-            withdrawn.extend(open.map(|block| SwarmEffect::Cancel { peer: seed.clone(), handle, block }));
+            cancels.extend(open.map(|block| SwarmEffect::Cancel { peer: seed.clone(), handle, block }));
         }
-        let withdrawn = self.give_back_cancelled(Outcome { effects: withdrawn, ..Outcome::default() });
+        let cancels = self.refund_cancelled(FetchOutcome { effects: cancels, ..FetchOutcome::default() });
         let mut outcome = self.disconnected(seed, now_ms);
-        outcome.effects.splice(0..0, withdrawn.effects);
+        outcome.effects.splice(0..0, cancels.effects);
         outcome
     }
 
@@ -38,16 +38,16 @@ impl Fetch {
         seed: &PeerId,
         artifact: &Digest,
         block: BlockRange,
-        rest_until_ms: u64,
+        retry_at_ms: u64,
         now_ms: u64,
-    ) -> Outcome {
-        let mut outcome = Outcome::default();
+    ) -> FetchOutcome {
+        let mut outcome = FetchOutcome::default();
         if let Some(transfer) = self.transfers.get_mut(artifact)
-            && transfer.refused(seed, block, rest_until_ms)
+            && transfer.refused(seed, block, retry_at_ms)
         {
-            self.given_up(seed, &[block]);
+            self.refund(seed, &[block]);
         }
-        self.fill_all(now_ms, &mut outcome);
-        self.give_back_cancelled(outcome)
+        self.request_from_all(now_ms, &mut outcome);
+        self.refund_cancelled(outcome)
     }
 }

@@ -4,11 +4,11 @@ use super::*;
 use crate::platform::local;
 
 /// A dashboard of a directory without a node.
-fn dashboard(may_change: bool) -> (tempfile::TempDir, Dashboard) {
+fn dashboard(may_change: bool) -> (tempfile::TempDir, DashboardState) {
     let directory = tempfile::tempdir().expect("a directory");
-    let access = Access::new().expect("random numbers");
+    let access = DashboardAuth::new().expect("random numbers");
     let data_dir = directory.path().to_owned();
-    (directory, Dashboard { access, data_dir, may_change, answers: Mutex::default() })
+    (directory, DashboardState { auth: access, data_dir, may_change, cache: Mutex::default() })
 }
 
 fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Request {
@@ -24,13 +24,13 @@ fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Re
 }
 
 /// What a browser sends that has shown a code.
-fn key(dashboard: &Dashboard) -> String {
-    let code = dashboard.access.codes().borrow().clone();
-    dashboard.access.exchange(&code).expect("the code is right")
+fn key(dashboard: &DashboardState) -> String {
+    let code = dashboard.auth.codes().borrow().clone();
+    dashboard.auth.exchange(&code).expect("the code is right")
 }
 
-async fn status(dashboard: &Dashboard, request: Request) -> u16 {
-    dashboard.respond(request).await.unwrap_or_else(Refused::into_response).status().as_u16()
+async fn status(dashboard: &DashboardState, request: Request) -> u16 {
+    dashboard.respond(request).await.unwrap_or_else(AuthFailure::into_response).status().as_u16()
 }
 
 #[tokio::test]
@@ -54,10 +54,10 @@ async fn without_a_code_there_is_only_an_empty_page() {
 }
 
 #[tokio::test]
-async fn a_browser_with_a_code_is_answered_and_may_only_do_what_is_allowed() {
+async fn a_logged_in_browser_may_only_do_what_is_allowed() {
     for may_change in [false, true] {
         let (_directory, dashboard) = dashboard(may_change);
-        let body = format!(r#"{{"code":"{}"}}"#, *dashboard.access.codes().borrow());
+        let body = format!(r#"{{"code":"{}"}}"#, *dashboard.auth.codes().borrow());
         let response = dashboard.respond(request("POST", "/login", &[], &body)).await.expect("welcome");
         let answer = to_bytes(response.into_body(), MAX_BODY_BYTES).await.expect("a body");
         let key = serde_json::from_slice::<serde_json::Value>(&answer).expect("JSON")["key"].clone();
@@ -83,7 +83,7 @@ async fn a_browser_with_a_code_is_answered_and_may_only_do_what_is_allowed() {
 }
 
 #[tokio::test]
-async fn an_error_says_what_helps() {
+async fn an_error_includes_its_hint() {
     let (_directory, dashboard) = dashboard(false);
     let asked = request("GET", "/v1/channels", &[("x-updraft-key", &key(&dashboard))], "");
     let response = dashboard.respond(asked).await.expect("welcome");
@@ -110,11 +110,11 @@ async fn viewers_do_not_wait_for_a_change() {
 }
 
 #[tokio::test]
-async fn every_answer_forbids_foreign_scripts_and_frames() {
+async fn every_response_forbids_foreign_scripts_and_frames() {
     let (_directory, dashboard) = dashboard(false);
     let dashboard = Arc::new(dashboard);
     for path in ["/", "/v1/fleet"] {
-        let response = answer(State(Arc::clone(&dashboard)), request("GET", path, &[], "")).await;
+        let response = handle(State(Arc::clone(&dashboard)), request("GET", path, &[], "")).await;
         let policy = response.headers()["content-security-policy"].to_str().expect("text");
         assert!(policy.contains("default-src 'none'") && policy.contains("frame-ancestors 'none'"));
         assert!(!policy.contains("unsafe"));

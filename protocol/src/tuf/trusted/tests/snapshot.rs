@@ -2,14 +2,14 @@ use super::*;
 
 #[test]
 fn a_snapshot_needs_a_timestamp() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let found = repository.trusted_root().update_snapshot(&repository.files().snapshot, enforce());
     assert_eq!(found, Err(TufError::OutOfOrder { role: role("snapshot"), needs: role("timestamp") }));
 }
 
 #[test]
 fn a_snapshot_must_have_the_hash_and_length_that_the_timestamp_states() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let files = repository.files();
     let mut trusted = repository.trusted_root();
     let _ = trusted.update_timestamp(&files.timestamp, enforce()).expect("a good timestamp");
@@ -22,14 +22,14 @@ fn a_snapshot_must_have_the_hash_and_length_that_the_timestamp_states() {
 }
 
 /// A timestamp that states only the version of the snapshot.
-fn unpinned(repository: &Repository, version: u64) -> Vec<u8> {
+fn unpinned(repository: &FixtureRepository, version: u64) -> Vec<u8> {
     let meta = FileMeta { length: None, hashes: Hashes::default(), ..FileMeta::of(version, b"") };
     sign(&Timestamp { snapshot: meta, ..repository.timestamp.clone() }, &[TIMESTAMP])
 }
 
 #[test]
 fn a_snapshot_must_have_the_version_that_the_timestamp_states() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let mut trusted = repository.trusted_root();
     let _ = trusted.update_timestamp(&unpinned(&repository, 1), enforce()).expect("a good timestamp");
     repository.snapshot.version = 2;
@@ -39,7 +39,7 @@ fn a_snapshot_must_have_the_version_that_the_timestamp_states() {
 
 #[test]
 fn a_snapshot_signed_by_another_role_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.snapshot_signers = vec![TIMESTAMP];
     let files = repository.files();
     let mut trusted = repository.trusted_root();
@@ -48,8 +48,8 @@ fn a_snapshot_signed_by_another_role_is_refused() {
 }
 
 #[test]
-fn a_snapshot_that_takes_a_role_back_is_refused() {
-    let mut repository = Repository::new();
+fn a_snapshot_that_rolls_back_a_role_is_refused() {
+    let mut repository = FixtureRepository::new();
     repository.bump("releases-editor");
     let mut trusted = repository.trusted();
     repository.targets("releases-editor").version = 1;
@@ -62,7 +62,7 @@ fn a_snapshot_that_takes_a_role_back_is_refused() {
 
 #[test]
 fn a_snapshot_that_drops_a_role_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let mut trusted = repository.trusted();
     repository.roles.remove(&role("releases-editor"));
     repository.bump_snapshot();
@@ -74,7 +74,7 @@ fn a_snapshot_that_drops_a_role_is_refused() {
 
 #[test]
 fn an_expired_snapshot_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.snapshot.expires = now();
     let files = repository.files();
     let mut trusted = repository.trusted_root();
@@ -85,24 +85,24 @@ fn an_expired_snapshot_is_refused() {
 
 #[test]
 fn a_snapshot_under_an_expired_timestamp_is_refused() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let files = repository.files();
     let mut trusted = repository.trusted_root();
-    let _ = trusted.update_timestamp(&files.timestamp, Expiry::Deferred).expect("a good timestamp");
-    let found = trusted.update_snapshot(&files.snapshot, Expiry::Enforce(later()));
+    let _ = trusted.update_timestamp(&files.timestamp, ExpiryCheck::Deferred).expect("a good timestamp");
+    let found = trusted.update_snapshot(&files.snapshot, ExpiryCheck::Enforce(later()));
     assert_eq!(found, Err(TufError::Expired { role: role("timestamp"), since: later() }));
 }
 
 #[test]
-fn an_overtaken_snapshot_from_disk_still_protects_from_rollback() {
-    let mut repository = Repository::new();
+fn a_superseded_snapshot_from_disk_still_protects_from_rollback() {
+    let mut repository = FixtureRepository::new();
     repository.bump("releases-editor");
     let old = repository.files();
     repository.bump_snapshot();
     let newer = repository.files();
     let mut trusted = repository.trusted_root();
-    let _ = trusted.update_timestamp(&newer.timestamp, Expiry::Deferred).expect("the newest timestamp");
-    assert_eq!(trusted.update_snapshot(&old.snapshot, Expiry::Deferred), Ok(Change::New));
+    let _ = trusted.update_timestamp(&newer.timestamp, ExpiryCheck::Deferred).expect("the newest timestamp");
+    assert_eq!(trusted.update_snapshot(&old.snapshot, ExpiryCheck::Deferred), Ok(MetadataChange::New));
     assert_eq!(trusted.missing_snapshot().map(|request| request.version), Some(3));
 
     repository.targets("releases-editor").version = 1;
@@ -115,13 +115,13 @@ fn an_overtaken_snapshot_from_disk_still_protects_from_rollback() {
 
 #[test]
 fn the_trusted_snapshot_again_is_the_same() {
-    let repository = Repository::new();
-    assert_eq!(repository.trusted().update_snapshot(&repository.files().snapshot, enforce()), Ok(Change::Same));
+    let repository = FixtureRepository::new();
+    assert_eq!(repository.trusted().update_snapshot(&repository.files().snapshot, enforce()), Ok(MetadataChange::Same));
 }
 
 #[test]
 fn a_new_snapshot_drops_the_roles_that_changed_and_keeps_the_others() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let mut trusted = repository.trusted();
     repository.bump("releases-editor");
     let files = repository.files();
@@ -147,7 +147,7 @@ fn meta_with(version: u64, bytes: &[u8], algorithms: &[&str]) -> FileMeta {
 
 #[test]
 fn metadata_may_be_pinned_by_sha512_alone_or_by_both() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     for algorithms in [&["sha512"][..], &["sha256", "sha512"]] {
         let roles = repository.files().roles;
         let snapshot = roles.iter().fold(repository.snapshot.clone(), |snapshot, (name, bytes)| {
@@ -158,11 +158,11 @@ fn metadata_may_be_pinned_by_sha512_alone_or_by_both() {
 
         let mut trusted = repository.trusted_root();
         let timestamp = stamp(meta_with(1, &files.snapshot, algorithms));
-        assert_eq!(trusted.update_timestamp(&timestamp, enforce()), Ok(Change::New));
-        assert_eq!(trusted.update_snapshot(&files.snapshot, enforce()), Ok(Change::New));
+        assert_eq!(trusted.update_timestamp(&timestamp, enforce()), Ok(MetadataChange::New));
+        assert_eq!(trusted.update_snapshot(&files.snapshot, enforce()), Ok(MetadataChange::New));
         for name in ["targets", "channels", "releases-editor"] {
             let found = trusted.update_targets(&role(name), &files.roles[&role(name)], enforce());
-            assert_eq!(found, Ok(Change::New), "{name} {algorithms:?}");
+            assert_eq!(found, Ok(MetadataChange::New), "{name} {algorithms:?}");
         }
         assert!(trusted.is_complete() && trusted.missing_snapshot().is_none());
 
@@ -172,7 +172,7 @@ fn metadata_may_be_pinned_by_sha512_alone_or_by_both() {
         let (start, last) = text.split_at(text.len() - 3);
         let text = format!("{start}{}{}", if last.starts_with('0') { '1' } else { '0' }, &last[1..]);
         wrong.hashes = serde_json::from_str(&text).expect("hashes");
-        assert_eq!(other.update_timestamp(&stamp(wrong), enforce()), Ok(Change::New));
+        assert_eq!(other.update_timestamp(&stamp(wrong), enforce()), Ok(MetadataChange::New));
         let algorithm = (*algorithms.last().expect("one")).to_owned();
         let found = other.update_snapshot(&files.snapshot, enforce());
         assert_eq!(found, Err(TufError::Hash { role: role("snapshot"), algorithm }));

@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn a_role_needs_a_current_snapshot() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let targets = repository.files().roles[&role("targets")].clone();
     let mut trusted = repository.trusted_root();
     let found = trusted.update_targets(&role("targets"), &targets, enforce());
@@ -16,7 +16,7 @@ fn a_role_needs_a_current_snapshot() {
 
 #[test]
 fn a_role_that_the_snapshot_does_not_list_is_refused() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let (mut trusted, files) = loaded_snapshot(&repository);
     let found = trusted.update_targets(&role("other"), &files.roles[&role("targets")], enforce());
     assert_eq!(found, Err(TufError::NotListed { role: role("other") }));
@@ -24,7 +24,7 @@ fn a_role_that_the_snapshot_does_not_list_is_refused() {
 
 #[test]
 fn a_role_that_nobody_delegates_to_is_refused() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let (mut trusted, files) = loaded_snapshot(&repository);
     let found = trusted.update_targets(&role("channels"), &files.roles[&role("channels")], enforce());
     assert_eq!(found, Err(TufError::NotDelegated { role: role("channels") }));
@@ -32,7 +32,7 @@ fn a_role_that_nobody_delegates_to_is_refused() {
 
 #[test]
 fn a_role_must_be_the_file_that_the_snapshot_lists() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let (mut trusted, files) = loaded_snapshot(&repository);
     let mut other = files.roles[&role("targets")].clone();
     other.push(b' ');
@@ -44,7 +44,7 @@ fn a_role_must_be_the_file_that_the_snapshot_lists() {
 }
 
 /// Loads a repository whose snapshot lists `targets` at `version` without hashes.
-fn unpinned_targets(repository: &Repository, version: u64) -> (Trusted, Files) {
+fn unpinned_targets(repository: &FixtureRepository, version: u64) -> (TrustedMetadata, FixtureFiles) {
     let meta = FileMeta { length: None, hashes: Hashes::default(), ..FileMeta::of(version, b"") };
     let snapshot = repository.snapshot.clone().with_role(&role("targets"), meta);
     let files = repository.files_of(&snapshot, repository.files().roles);
@@ -56,14 +56,14 @@ fn unpinned_targets(repository: &Repository, version: u64) -> (Trusted, Files) {
 
 #[test]
 fn a_role_must_be_the_version_that_the_snapshot_lists() {
-    let (mut trusted, files) = unpinned_targets(&Repository::new(), 7);
+    let (mut trusted, files) = unpinned_targets(&FixtureRepository::new(), 7);
     let found = trusted.update_targets(&role("targets"), &files.roles[&role("targets")], enforce());
     assert_eq!(found, Err(TufError::Version { role: role("targets"), expected: 7, found: 1 }));
 }
 
 #[test]
 fn hashes_of_no_known_algorithm_confirm_nothing() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let hashes: Hashes = serde_json::from_value(json!({"md5": "d41d8cd98f00b204e9800998ecf8427e"})).expect("hashes");
     let snapshot = repository
         .snapshot
@@ -79,7 +79,7 @@ fn hashes_of_no_known_algorithm_confirm_nothing() {
 
 #[test]
 fn a_delegated_role_signed_by_another_delegates_key_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.roles.get_mut(&role("releases-editor")).expect("the role").1 = vec![CHANNELS, TARGETS];
     let (mut trusted, files) = loaded_snapshot(&repository);
     let _ = trusted.update_targets(&role("targets"), &files.roles[&role("targets")], enforce()).expect("good targets");
@@ -89,18 +89,18 @@ fn a_delegated_role_signed_by_another_delegates_key_is_refused() {
 
 #[test]
 fn an_expired_role_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.targets("targets").expires = now();
     let (mut trusted, files) = loaded_snapshot(&repository);
     let found = trusted.update_targets(&role("targets"), &files.roles[&role("targets")], enforce());
     assert_eq!(found, Err(TufError::Expired { role: role("targets"), since: now() }));
-    let found = trusted.update_targets(&role("targets"), &files.roles[&role("targets")], Expiry::Deferred);
-    assert_eq!(found, Ok(Change::New));
+    let found = trusted.update_targets(&role("targets"), &files.roles[&role("targets")], ExpiryCheck::Deferred);
+    assert_eq!(found, Ok(MetadataChange::New));
 }
 
 #[test]
 fn a_delegation_to_a_top_level_role_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let delegation = DelegatedRole::new(role("snapshot"), &["*"]);
     repository.targets("targets").delegations = Some(Delegations::default().with_role(delegation, 1, &[public(9)]));
     let (mut trusted, files) = loaded_snapshot(&repository);
@@ -109,8 +109,8 @@ fn a_delegation_to_a_top_level_role_is_refused() {
 }
 
 #[test]
-fn a_role_falls_with_the_delegation_to_it() {
-    let mut repository = Repository::new();
+fn a_role_is_dropped_with_the_delegation_to_it() {
+    let mut repository = FixtureRepository::new();
     repository.delegate("releases-editor", DelegatedRole::new(role("nightly"), &["releases/editor/*/*/*"]), 20, None);
     let mut trusted = repository.trusted();
     // The delegator's key to it changes; its own file and everything below it stay as they are.
@@ -128,18 +128,18 @@ fn a_role_falls_with_the_delegation_to_it() {
 }
 
 #[test]
-fn delegations_in_a_circle_end() {
-    let mut repository = Repository::new();
+fn a_delegation_cycle_terminates() {
+    let mut repository = FixtureRepository::new();
     repository.delegate("releases-editor", DelegatedRole::new(role("a"), &["*"]), 20, None);
     repository.delegate("a", DelegatedRole::new(role("releases-editor"), &["*"]), RELEASES, None);
     repository.delegate("a", DelegatedRole::new(role("a"), &["*"]), 20, None);
     let trusted = repository.trusted();
-    assert_eq!(trusted.resolve("nowhere"), Resolution::NotFound);
+    assert_eq!(trusted.resolve("nowhere"), TargetResolution::NotFound);
 }
 
 #[test]
 fn a_set_of_floors_that_is_no_version_is_refused() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let (_, files) = loaded_snapshot(&repository);
     for fields in [json!({"security_floor": {"editor": "1"}}), json!([{"editor": "1.0.0"}])] {
         let bytes = resign(&files.roles[&role("targets")], TARGETS, |signed| signed["updraft"] = fields.clone());
@@ -151,14 +151,15 @@ fn a_set_of_floors_that_is_no_version_is_refused() {
 
 #[test]
 fn a_node_restarts_from_its_own_files_after_they_expired() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let files = repository.files();
-    let mut trusted = Trusted::from_first_root(&files.root, &repository.id()).expect("the first root");
-    let _ = trusted.update_timestamp(&files.timestamp, Expiry::Deferred).expect("the stored timestamp");
-    let _ = trusted.update_snapshot(&files.snapshot, Expiry::Deferred).expect("the stored snapshot");
+    let mut trusted = TrustedMetadata::from_first_root(&files.root, &repository.id()).expect("the first root");
+    let _ = trusted.update_timestamp(&files.timestamp, ExpiryCheck::Deferred).expect("the stored timestamp");
+    let _ = trusted.update_snapshot(&files.snapshot, ExpiryCheck::Deferred).expect("the stored snapshot");
     for name in ["targets", "channels", "releases-editor"] {
-        let _ =
-            trusted.update_targets(&role(name), &files.roles[&role(name)], Expiry::Deferred).expect("a stored role");
+        let _ = trusted
+            .update_targets(&role(name), &files.roles[&role(name)], ExpiryCheck::Deferred)
+            .expect("a stored role");
     }
     assert!(trusted.is_complete());
     assert_eq!(trusted.freshness(later()), Freshness::Expired { role: role("snapshot"), since: later() });
@@ -166,7 +167,7 @@ fn a_node_restarts_from_its_own_files_after_they_expired() {
 
 #[test]
 fn a_clone_is_unaffected_by_the_original() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let mut trusted = repository.trusted();
     let before = trusted.clone();
     repository
@@ -181,7 +182,7 @@ fn a_clone_is_unaffected_by_the_original() {
 
 #[test]
 fn unknown_fields_of_every_level_survive_a_new_signature() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let files = repository.files();
     let targets = resign(&files.roles[&role("targets")], TARGETS, |signed| {
         signed["future"] = json!({"a": [1, null]});
@@ -194,14 +195,14 @@ fn unknown_fields_of_every_level_survive_a_new_signature() {
         key["keyval"]["future"] = json!(-1);
     });
     let (mut trusted, _) = unpinned_targets(&repository, 1);
-    assert_eq!(trusted.update_targets(&role("targets"), &targets, enforce()), Ok(Change::New));
+    assert_eq!(trusted.update_targets(&role("targets"), &targets, enforce()), Ok(MetadataChange::New));
     let read = trusted.role(&role("targets")).expect("the role");
     assert_eq!(sign_role(&**read, &[&key(TARGETS)]), targets);
 
     // The same where the only field of Updraft's is one that this version does not know.
     let newer = resign(&targets, TARGETS, |signed| signed["updraft"] = json!({"future": 1}));
     let (mut trusted, _) = unpinned_targets(&repository, 1);
-    assert_eq!(trusted.update_targets(&role("targets"), &newer, enforce()), Ok(Change::New));
+    assert_eq!(trusted.update_targets(&role("targets"), &newer, enforce()), Ok(MetadataChange::New));
     assert_eq!(sign_role(&**trusted.role(&role("targets")).expect("the role"), &[&key(TARGETS)]), newer);
 
     let root = resign(&files.root, ROOT, |signed| {
@@ -209,13 +210,13 @@ fn unknown_fields_of_every_level_survive_a_new_signature() {
         signed["roles"]["future"] = json!({"keyids": [], "threshold": 1});
         signed["roles"]["timestamp"]["future"] = json!(2);
     });
-    let trusted = Trusted::from_trusted_root(&root).expect("a root");
+    let trusted = TrustedMetadata::from_trusted_root(&root).expect("a root");
     assert_eq!(sign_role(&**trusted.root(), &[&key(ROOT)]), root);
 }
 
 #[test]
-fn a_cached_file_is_checked_against_what_its_delegator_asks_for_now() {
-    let mut repository = Repository::new();
+fn a_cached_file_is_checked_against_the_current_delegation() {
+    let mut repository = FixtureRepository::new();
     let mut trusted = repository.trusted();
     let delegations = repository.targets("targets").delegations.take().expect("delegations");
     let delegation = DelegatedRole::new(role("releases-editor"), &["releases/editor/*/*/*"]);
@@ -227,8 +228,9 @@ fn a_cached_file_is_checked_against_what_its_delegator_asks_for_now() {
     let _ = trusted.update_snapshot(&files.snapshot, enforce()).expect("a good snapshot");
     let _ = trusted.update_targets(&role("targets"), &files.roles[&role("targets")], enforce()).expect("good targets");
     // Neither file has changed since it was trusted, and the snapshot pins both.
-    let again = |trusted: &mut Trusted, name| trusted.update_targets(&role(name), &files.roles[&role(name)], enforce());
-    assert_eq!(again(&mut trusted, "channels"), Ok(Change::New));
+    let again =
+        |trusted: &mut TrustedMetadata, name| trusted.update_targets(&role(name), &files.roles[&role(name)], enforce());
+    assert_eq!(again(&mut trusted, "channels"), Ok(MetadataChange::New));
     let found = again(&mut trusted, "releases-editor");
     assert_eq!(found, Err(TufError::Signatures { role: role("releases-editor"), valid: 1, threshold: 2 }));
 }

@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn a_replayed_timestamp_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     let old = repository.files().timestamp;
     repository.bump_timestamp();
     let mut trusted = repository.trusted();
@@ -12,19 +12,19 @@ fn a_replayed_timestamp_is_refused() {
 
 #[test]
 fn a_timestamp_of_the_same_version_changes_nothing() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let mut trusted = repository.trusted();
     let before = trusted.timestamp().map(|timestamp| timestamp.bytes().to_vec());
     let other = resign(&repository.files().timestamp, TIMESTAMP, |signed| {
         signed["meta"]["snapshot.json"]["version"] = json!(100);
     });
-    assert_eq!(trusted.update_timestamp(&other, enforce()), Ok(Change::Same));
+    assert_eq!(trusted.update_timestamp(&other, enforce()), Ok(MetadataChange::Same));
     assert_eq!(trusted.timestamp().map(|timestamp| timestamp.bytes().to_vec()), before);
 }
 
 #[test]
 fn a_timestamp_that_names_an_older_snapshot_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.bump_snapshot();
     let mut trusted = repository.trusted();
     repository.timestamp.version = 3;
@@ -35,24 +35,24 @@ fn a_timestamp_that_names_an_older_snapshot_is_refused() {
 
 #[test]
 fn an_expired_timestamp_is_refused_at_the_very_second() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let timestamp = repository.files().timestamp;
-    let at = |time| repository.trusted_root().update_timestamp(&timestamp, Expiry::Enforce(time));
-    assert_eq!(at(later().plus_seconds(-1)), Ok(Change::New));
+    let at = |time| repository.trusted_root().update_timestamp(&timestamp, ExpiryCheck::Enforce(time));
+    assert_eq!(at(later().plus_seconds(-1)), Ok(MetadataChange::New));
     assert_eq!(at(later()), Err(TufError::Expired { role: role("timestamp"), since: later() }));
 }
 
 #[test]
 fn offering_the_trusted_timestamp_again_does_not_revive_it() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let mut trusted = repository.trusted();
-    let found = trusted.update_timestamp(&repository.files().timestamp, Expiry::Enforce(later()));
+    let found = trusted.update_timestamp(&repository.files().timestamp, ExpiryCheck::Enforce(later()));
     assert_eq!(found, Err(TufError::Expired { role: role("timestamp"), since: later() }));
 }
 
 #[test]
 fn a_timestamp_signed_by_another_role_is_refused() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.timestamp_signers = vec![SNAPSHOT, TARGETS, ROOT];
     let found = repository.trusted_root().update_timestamp(&repository.files().timestamp, enforce());
     assert_eq!(found, Err(TufError::Signatures { role: role("timestamp"), valid: 0, threshold: 1 }));
@@ -60,7 +60,7 @@ fn a_timestamp_signed_by_another_role_is_refused() {
 
 #[test]
 fn metadata_of_another_type_is_refused_though_well_signed() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let disguised = resign(&repository.files().timestamp, TIMESTAMP, |signed| {
         signed["_type"] = json!("snapshot");
     });
@@ -70,7 +70,7 @@ fn metadata_of_another_type_is_refused_though_well_signed() {
 
 #[test]
 fn metadata_of_another_major_version_of_the_specification_is_refused() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     for (version, accepted) in [
         ("1.0.0", true),
         ("1.99", true),
@@ -89,7 +89,7 @@ fn metadata_of_another_major_version_of_the_specification_is_refused() {
 
 #[test]
 fn malformed_fields_are_refused_though_well_signed() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     for (field, value) in [
         ("version", json!(0)),
         ("version", json!(-1)),
@@ -113,8 +113,8 @@ fn malformed_fields_are_refused_though_well_signed() {
 }
 
 #[test]
-fn a_duplicate_key_is_refused_before_anyone_asks_which_value_was_signed() {
-    let repository = Repository::new();
+fn a_duplicate_key_is_refused_before_the_signature_check() {
+    let repository = FixtureRepository::new();
     let text = String::from_utf8(repository.files().timestamp).expect("text");
     let doubled = text.replacen("\"version\":1}", "\"version\":1,\"version\":1}", 1);
     assert_ne!(doubled, text);
@@ -124,7 +124,7 @@ fn a_duplicate_key_is_refused_before_anyone_asks_which_value_was_signed() {
 
 #[test]
 fn the_fields_of_updraft_survive_signing() {
-    let mut repository = Repository::new();
+    let mut repository = FixtureRepository::new();
     repository.timestamp.signed_at = Some(now());
     repository.timestamp.prev_sha256 = Some(Digest::of(b"before"));
     repository.timestamp.other.insert("future".to_owned(), json!([1]));
@@ -142,16 +142,16 @@ fn the_fields_of_updraft_survive_signing() {
 
 #[test]
 fn an_oversized_file_is_refused_unread() {
-    let mut trusted = Repository::new().trusted();
+    let mut trusted = FixtureRepository::new().trusted();
     let huge = vec![b' '; usize::try_from(MAX_TIMESTAMP_BYTES).expect("small") + 1];
     assert!(matches!(trusted.update_timestamp(&huge, enforce()), Err(TufError::TooLarge { .. })));
 }
 
 #[test]
 fn exact_bytes_are_kept() {
-    let repository = Repository::new();
+    let repository = FixtureRepository::new();
     let spaced = [&repository.files().timestamp[..], b" \n"].concat();
     let mut trusted = repository.trusted_root();
-    assert_eq!(trusted.update_timestamp(&spaced, enforce()), Ok(Change::New));
+    assert_eq!(trusted.update_timestamp(&spaced, enforce()), Ok(MetadataChange::New));
     assert_eq!(trusted.timestamp().map(Verified::bytes), Some(&spaced[..]));
 }

@@ -14,17 +14,17 @@ fn bytes(value: &Value) -> Option<Vec<u8>> {
 }
 
 /// What a server has in one round: a file is the answer to a request for any version of its role.
-struct Served<'a>(&'a Value);
+struct ServedFiles<'a>(&'a Value);
 
 const NOT_SERVED: &str = "not served";
 
-impl Served<'_> {
+impl ServedFiles<'_> {
     fn role(&self, role: &RoleName) -> Result<Vec<u8>, String> {
         bytes(&self.0["files"][role.as_str()]).ok_or_else(|| NOT_SERVED.to_owned())
     }
 
     /// An update as TUF 5.3 to 5.6 order it.
-    fn refresh(&self, trusted: &mut Trusted, expiry: Expiry) -> Result<(), String> {
+    fn refresh(&self, trusted: &mut TrustedMetadata, expiry: ExpiryCheck) -> Result<(), String> {
         let told = |error: TufError| error.to_string();
         while let Some(root) = bytes(&self.0["roots"][trusted.root().version.wrapping_add(1).to_string()]) {
             trusted.update_root(&root).map_err(told)?;
@@ -40,12 +40,12 @@ impl Served<'_> {
         Ok(())
     }
 
-    fn look_up(&self, trusted: &mut Trusted, path: &str, expiry: Expiry) -> Result<bool, String> {
+    fn look_up(&self, trusted: &mut TrustedMetadata, path: &str, expiry: ExpiryCheck) -> Result<bool, String> {
         loop {
             match trusted.resolve(path) {
-                Resolution::Found { .. } => return Ok(true),
-                Resolution::NotFound => return Ok(false),
-                Resolution::Needs(request) => {
+                TargetResolution::Found { .. } => return Ok(true),
+                TargetResolution::NotFound => return Ok(false),
+                TargetResolution::Needs(request) => {
                     let file = self.role(&request.role)?;
                     let _ = trusted.update_targets(&request.role, &file, expiry).map_err(|error| error.to_string())?;
                 }
@@ -57,22 +57,22 @@ impl Served<'_> {
 /// What is said of the file or path on which the two differ.
 fn verdict(vector: &Value) -> Value {
     let refused = |reason: String| json!({"verdict": "refused", "reason": reason});
-    let mut trusted = match Trusted::from_trusted_root(&bytes(&vector["case"]["root"]).expect("a root")) {
+    let mut trusted = match TrustedMetadata::from_trusted_root(&bytes(&vector["case"]["root"]).expect("a root")) {
         Ok(trusted) => trusted,
         Err(error) => return refused(error.to_string()),
     };
     let mut verdict = json!({"verdict": "accepted"});
     for round in vector["case"]["rounds"].as_array().expect("a list") {
-        let expiry = Expiry::Enforce(UtcTime::from_unix(round["now"].as_i64().expect("a time")));
+        let expiry = ExpiryCheck::Enforce(UtcTime::from_unix(round["now"].as_i64().expect("a time")));
         // A vector has nothing that comes after the file on which the two differ.
         let role = vector["difference"]["role"].as_str().expect("a role");
         let is_judged = role == "root" || !round["files"][role].is_null();
-        match Served(round).refresh(&mut trusted, expiry) {
+        match ServedFiles(round).refresh(&mut trusted, expiry) {
             Err(reason) if reason != NOT_SERVED || !is_judged => return refused(reason),
             _ => {}
         }
         for path in round["paths"].as_array().expect("a list").iter().filter_map(Value::as_str) {
-            let found = Served(round).look_up(&mut trusted, path, expiry);
+            let found = ServedFiles(round).look_up(&mut trusted, path, expiry);
             if vector["difference"]["path"] == path {
                 verdict =
                     found.map_or_else(refused, |found| json!({"verdict": if found { "accepted" } else { "nothing" }}));
@@ -83,7 +83,7 @@ fn verdict(vector: &Value) -> Value {
 }
 
 #[test]
-fn every_vector_is_judged_as_it_says() {
+fn every_vector_has_its_expected_verdict() {
     let mut count = 0;
     for file in fs::read_dir(VECTORS).expect("readable").map(|entry| entry.expect("readable").path()) {
         if file.extension().is_some_and(|extension| extension == "json") {

@@ -1,13 +1,13 @@
 //! A seed that halts a rollout because of failures or silence.
 
-use updraft_protocol::rollout::Halt;
+use updraft_protocol::rollout::HaltThreshold;
 
 use super::*;
 
 /// A seed whose `stable` halts at half of three nodes, silence of a minute included, since `at(100)`.
-pub(super) fn halting_seed() -> Machine {
-    let mut seed = Machine::new(true);
-    let halt = Halt { failures_percent: 50, min_reports: 3, silence_s: Some(60) };
+pub(super) fn halting_seed() -> ReportingMachine {
+    let mut seed = ReportingMachine::new(true);
+    let halt = HaltThreshold { failures_percent: 50, min_reports: 3, silence_s: Some(60) };
     let policy = ChannelPolicy { since: Some(at(100)), halt: Some(halt), ..pointing_to("1.0.0") };
     let mut publisher = seed.repository.clone();
     publisher.set_channel(&policy, at(1));
@@ -18,7 +18,7 @@ pub(super) fn halting_seed() -> Machine {
 }
 
 /// Lets so many seconds pass at a seed; returns why it halts, if it does.
-pub(super) fn watch(seed: &mut Machine, seconds: u64) -> Option<String> {
+pub(super) fn watch(seed: &mut ReportingMachine, seconds: u64) -> Option<String> {
     for _ in 0..seconds / 2 {
         seed.now = Now { wall: seed.now.wall.plus_seconds(2), mono_ms: seed.now.mono_ms + 2_000 };
         let halt = seed.engine.handle(Input::Tick, seed.now).into_iter().find_map(|effect| match effect {
@@ -34,19 +34,19 @@ pub(super) fn watch(seed: &mut Machine, seconds: u64) -> Option<String> {
 }
 
 /// Three nodes with a vote that began to install, as the seed has them in its ledger.
-fn three_that_began(seed: &mut Machine) {
+fn three_that_began(seed: &mut ReportingMachine) {
     for n in 2..5 {
         seed.connect(n);
-        seed.hear(n, follows(None));
+        seed.receive(n, follows(None));
     }
     assert_eq!(watch(seed, 110), None);
     for n in 2..5 {
-        seed.hear(n, tried(1, Outcome::Began));
+        seed.receive(n, tried(1, InstallOutcome::Began));
     }
 }
 
 #[test]
-fn who_says_nothing_more_is_counted_while_the_seed_listens() {
+fn a_silent_node_is_counted_while_the_seed_listens() {
     let mut seed = halting_seed();
     three_that_began(&mut seed);
     assert_eq!(watch(&mut seed, 58), None);
@@ -58,9 +58,9 @@ fn who_says_nothing_more_is_counted_while_the_seed_listens() {
 #[test]
 fn guests_halt_nothing() {
     let mut seed = halting_seed();
-    let all_say = |seed: &mut Machine, status: &NodeStatus| {
+    let all_say = |seed: &mut ReportingMachine, status: &NodeStatus| {
         for n in 2..20 {
-            seed.hear(n, status.clone());
+            seed.receive(n, status.clone());
         }
     };
     for n in 2..20 {
@@ -68,7 +68,7 @@ fn guests_halt_nothing() {
     }
     all_say(&mut seed, &follows(None));
     assert_eq!(watch(&mut seed, 110), None);
-    all_say(&mut seed, &tried(1, Outcome::Failed));
+    all_say(&mut seed, &tried(1, InstallOutcome::Failed));
     assert_eq!(watch(&mut seed, 10), None);
 }
 
@@ -79,15 +79,15 @@ fn a_seed_that_was_away_first_listens() {
     let nodes = before.engine.fleet().iter().map(|(peer, node)| (peer.clone(), node.clone())).collect();
     let mut seed = halting_seed();
     seed.now = Now { wall: before.now.wall.plus_seconds(3_600), mono_ms: 10_000 };
-    seed.remember(Remembered { nodes, ..Remembered::default() });
+    seed.restore_saved(SavedState { nodes, ..SavedState::default() });
     assert_eq!(watch(&mut seed, 120), None, "nobody is here who could speak");
     seed.connect(2);
     seed.connect(3);
     assert_eq!(watch(&mut seed, 30), None);
     for n in [2, 3] {
-        seed.hear(n, tried(2, Outcome::Installed));
+        seed.receive(n, tried(2, InstallOutcome::Installed));
     }
     assert_eq!(watch(&mut seed, 120), None, "one of three fell silent");
-    seed.hear(2, tried(3, Outcome::Failed));
+    seed.receive(2, tried(3, InstallOutcome::Failed));
     assert!(watch(&mut seed, 4).is_some(), "two of three are too many");
 }

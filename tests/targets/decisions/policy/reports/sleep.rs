@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_machine_that_sleeps_most_of_the_day_reports_once_a_day_all_the_same() {
-    let mut node = Machine::new(false);
+    let mut node = ReportingMachine::new(false);
     // With so many neighbours it needs no others.
     for n in 2..=13 {
         node.connect(n);
@@ -12,7 +12,7 @@ fn a_machine_that_sleeps_most_of_the_day_reports_once_a_day_all_the_same() {
     node.connect_as(1, Member::seed());
     // The seed sees it for two days, without any news.
     node.now = Now { wall: node.now.wall.plus_days(2), mono_ms: node.now.mono_ms + 2 * 86_400_000 };
-    let message = Control::Goodbye { reason: String::new() };
+    let message = ControlMessage::Goodbye { reason: String::new() };
     node.swarm(SwarmInput::Control { peer: peer(1), message });
     node.swarm(SwarmInput::Disconnected { peer: peer(1), reason: String::new() });
     let left_at = node.now.wall;
@@ -32,13 +32,13 @@ fn a_machine_that_sleeps_most_of_the_day_reports_once_a_day_all_the_same() {
 fn a_device_whose_clock_is_set_after_its_start_goes_on_as_before() {
     let quarantine = [(Digest::of(b"1.0.0"), "it crashed".to_owned())].into();
     let recovered = Recovered { quarantine, ..Recovered::default() };
-    let (mut device, _) = Machine::found_at(UtcTime::from_unix(0), false, recovered);
+    let (mut device, _) = ReportingMachine::recovered_at(UtcTime::from_unix(0), false, recovered);
     // With so many neighbours it needs no others.
     for n in 2..=13 {
         device.connect(n);
     }
     device.connect_as(1, Member::seed());
-    let message = Control::Goodbye { reason: String::new() };
+    let message = ControlMessage::Goodbye { reason: String::new() };
     device.swarm(SwarmInput::Control { peer: peer(1), message });
     device.swarm(SwarmInput::Disconnected { peer: peer(1), reason: String::new() });
     device.now = Now { wall: at(61), mono_ms: device.now.mono_ms + 61_000 };
@@ -54,10 +54,10 @@ fn a_device_whose_clock_is_set_after_its_start_goes_on_as_before() {
 }
 
 #[test]
-fn a_seed_that_slept_for_a_month_lets_its_machines_come_back_before_it_misses_them() {
-    let mut seed = Machine::new(true);
+fn a_seed_that_slept_for_a_month_lets_its_machines_reconnect_before_they_count_as_missing() {
+    let mut seed = ReportingMachine::new(true);
     seed.connect(2);
-    seed.hear(2, tried(1, Outcome::Installed));
+    seed.receive(2, tried(1, InstallOutcome::Installed));
     seed.swarm(SwarmInput::Disconnected { peer: peer(2), reason: String::new() });
     let mut misses_after = |seconds: i64| {
         let passed_ms = seconds.unsigned_abs() * 1_000;

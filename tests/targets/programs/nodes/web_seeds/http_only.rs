@@ -10,7 +10,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use updraft_tests::http;
-use updraft_tests::process::{Node, plain, write};
+use updraft_tests::process::{NodeProcess, plain, write};
 
 use crate::PROGRAM;
 
@@ -18,15 +18,15 @@ use crate::PROGRAM;
 const NAME: &str = "updates.example.test";
 
 /// Accepts connections on a port of its own, each on a thread.
-fn serve(answer: impl Fn(TcpStream) -> std::io::Result<()> + Send + Sync + 'static) -> SocketAddr {
+fn serve(handle: impl Fn(TcpStream) -> std::io::Result<()> + Send + Sync + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
-    let answer = Arc::new(answer);
+    let handle = Arc::new(handle);
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let answer = Arc::clone(&answer);
+            let handle = Arc::clone(&handle);
             // Whoever asked may be gone.
-            std::thread::spawn(move || answer(stream));
+            std::thread::spawn(move || handle(stream));
         }
     });
     address
@@ -113,7 +113,7 @@ fn a_machine_behind_an_http_proxy_joins_and_installs_a_release_and_the_next() {
     let path = |name: &str| scratch.path().join(name);
     let seed_dir = path("seed");
     PROGRAM.run(&seed_dir, ["init", "--product", "app"]).succeeded();
-    let seed = Node::start(PROGRAM, &seed_dir, ["seed", "--http", "127.0.0.1:0"]);
+    let seed = NodeProcess::start(PROGRAM, &seed_dir, ["seed", "--http", "127.0.0.1:0"]);
     let publish = |version: &str| {
         write(&path("dist").join("version"), version);
         write(&path("dist").join("bulk"), updraft_tests::noise(version, 3 << 20));
@@ -127,10 +127,10 @@ fn a_machine_behind_an_http_proxy_joins_and_installs_a_release_and_the_next() {
     let ticket = ticket["ticket"].as_str().expect("the contract says so").to_owned();
     let subscription = format!("app={}", path("app").display());
     let arguments = ["peer", "--join", &ticket, "--subscribe", &subscription];
-    let mut peer = Node::new(PROGRAM, &path("peer"), "/ip4/127.0.0.1/tcp/0", arguments);
+    let mut peer = NodeProcess::new(PROGRAM, &path("peer"), "/ip4/127.0.0.1/tcp/0", arguments);
     peer.environment =
         vec![("HTTPS_PROXY", format!("http://{proxy}")), ("SSL_CERT_FILE", plain(&path("ca.pem")).to_owned())];
-    peer.start_again();
+    peer.restart();
     let has = |version: &'static str| {
         peer.until(version, |status| status.subscriptions[0].installed.as_deref() == Some(version))
     };

@@ -11,27 +11,27 @@ use rand::{RngExt as _, SeedableRng as _};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{Member, Standing};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::transfer::{Control, Hello};
+use updraft_protocol::transfer::{ControlMessage, Hello};
 
 use crate::io::{Effect, SwarmEffect};
-use crate::peers::{Peers, Tie};
+use crate::peers::{PeerManager, SessionUse};
 
 /// One-way delay of every link.
 const LATENCY_MS: u64 = 20;
 const TICK_MS: u64 = 100;
 /// Sessions that a node may have, and those that it lets in on top while there is a crowd.
-pub(super) const MOST: usize = 64;
-pub(super) const VISITORS: usize = 128;
+pub(super) const MAX_SESSIONS: usize = 64;
+pub(super) const MAX_TRANSIENT: usize = 128;
 /// Processor time of one handshake.
 const HANDSHAKE_US: u64 = 1_000;
 /// A dial that a router drops fails after this time.
-const NO_ANSWER_MS: u64 = 15_000;
+const DIAL_TIMEOUT_MS: u64 = 15_000;
 
 #[derive(Debug)]
-enum Happening {
+enum OverlayEvent {
     Tick,
     /// A dial of `from` arrives, its handshake still to be done.
-    Knock {
+    Dial {
         from: usize,
     },
     Failed {
@@ -44,33 +44,33 @@ enum Happening {
     Identified {
         with: usize,
     },
-    Said {
+    Message {
         from: usize,
-        message: Control,
+        message: ControlMessage,
     },
     Down {
         with: usize,
     },
 }
 
-pub(super) struct Node {
-    peers: Peers,
+pub(super) struct OverlayNode {
+    peers: PeerManager,
     pub(super) online: bool,
     pub(super) links: BTreeSet<usize>,
     busy_until_us: u64,
     /// The most sessions that it had at once.
-    pub(super) most_links: usize,
+    pub(super) peak_links: usize,
 }
 
-pub(super) struct Fleet {
-    pub(super) nodes: Vec<Node>,
+pub(super) struct OverlayModel {
+    pub(super) nodes: Vec<OverlayNode>,
     ids: BTreeMap<PeerId, usize>,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
-    happenings: BTreeMap<u64, (usize, Happening)>,
+    events: BTreeMap<u64, (usize, OverlayEvent)>,
     count: u64,
     now_us: u64,
     /// When each dial of node 0 arrived there, and whose it was.
-    pub(super) knocks: Vec<(u64, usize)>,
+    pub(super) seed_dials: Vec<(u64, usize)>,
     /// No dial gets from a number below to one above, or back.
     pub(super) split_at: Option<usize>,
     /// All but the seed are behind routers.
@@ -93,33 +93,33 @@ fn member(index: usize) -> Member {
     if index == 0 { Member::seed() } else { Member { standing: Standing::Member, grant: None, is_new: false } }
 }
 
-impl Fleet {
+impl OverlayModel {
     /// A seed (number 0) and `count` peers that know only it and join within `spread_ms`.
     pub(super) fn joining(count: usize, spread_ms: u64, random_seed: u64) -> Self {
         let mut fleet = Self {
             nodes: Vec::new(),
             ids: BTreeMap::new(),
             queue: BinaryHeap::new(),
-            happenings: BTreeMap::new(),
+            events: BTreeMap::new(),
             count: 0,
             now_us: 0,
-            knocks: Vec::new(),
+            seed_dials: Vec::new(),
             split_at: None,
             has_routers: false,
             meetings: BTreeMap::new(),
             rng: SmallRng::seed_from_u64(random_seed),
         };
         for index in 0..=count {
-            let mut peers = Peers::new(id(index), SmallRng::seed_from_u64(fleet.rng.random()));
-            peers.set_limits(MOST, index == 0);
+            let mut peers = PeerManager::new(id(index), SmallRng::seed_from_u64(fleet.rng.random()));
+            peers.set_limits(MAX_SESSIONS, index == 0);
             if index > 0 {
                 peers.add_ticket_addresses(&[format!("{}/p2p/{}", address(0), id(0))]);
             }
             fleet.ids.insert(id(index), index);
             let links = BTreeSet::new();
-            fleet.nodes.push(Node { peers, online: true, links, busy_until_us: 0, most_links: 0 });
+            fleet.nodes.push(OverlayNode { peers, online: true, links, busy_until_us: 0, peak_links: 0 });
             let at_us = if index == 0 { 0 } else { fleet.rng.random_range(0..=spread_ms * 1_000) };
-            fleet.schedule(at_us, index, Happening::Tick);
+            fleet.schedule(at_us, index, OverlayEvent::Tick);
         }
         fleet
     }
@@ -128,14 +128,14 @@ impl Fleet {
         self.now_us / 1_000
     }
 
-    fn schedule(&mut self, at_us: u64, index: usize, happening: Happening) {
+    fn schedule(&mut self, at_us: u64, index: usize, event: OverlayEvent) {
         self.count += 1;
         self.queue.push(Reverse((at_us, self.count)));
-        self.happenings.insert(self.count, (index, happening));
+        self.events.insert(self.count, (index, event));
     }
 
-    fn later(&mut self, index: usize, trips: u64, happening: Happening) {
-        self.schedule(self.now_us + trips * LATENCY_MS * 1_000, index, happening);
+    fn later(&mut self, index: usize, trips: u64, event: OverlayEvent) {
+        self.schedule(self.now_us + trips * LATENCY_MS * 1_000, index, event);
     }
 
     pub(super) fn run_until(&mut self, end_ms: u64) {
@@ -145,71 +145,75 @@ impl Fleet {
             }
             self.queue.pop();
             self.now_us = at_us;
-            if let Some((index, happening)) = self.happenings.remove(&number) {
-                self.happen(index, happening);
+            if let Some((index, event)) = self.events.remove(&number) {
+                self.handle(index, event);
             }
         }
         self.now_us = end_ms * 1_000;
     }
 
-    fn happen(&mut self, index: usize, happening: Happening) {
+    fn handle(&mut self, index: usize, event: OverlayEvent) {
         let now_ms = self.now_ms();
-        match happening {
-            Happening::Tick => {
-                self.schedule(self.now_us + TICK_MS * 1_000, index, Happening::Tick);
+        match event {
+            OverlayEvent::Tick => {
+                self.schedule(self.now_us + TICK_MS * 1_000, index, OverlayEvent::Tick);
                 if !self.nodes[index].online {
                     return;
                 }
                 let peers = &mut self.nodes[index].peers;
                 let mut effects = Vec::new();
                 peers.dial_due(now_ms, &mut effects);
-                peers.ask_for_introductions(now_ms, &mut effects);
-                peers.let_go(now_ms, |_| Tie::Idle, &mut effects);
+                peers.punch_holes(now_ms, &mut effects);
+                peers.prune(now_ms, |_| SessionUse::Idle, &mut effects);
                 peers.rotate(now_ms, &mut effects);
                 peers.exchange(now_ms, &mut effects);
-                self.carry_out(index, effects);
+                self.apply(index, effects);
             }
-            Happening::Knock { from } => self.knock(index, from),
-            Happening::Failed { peer } => self.nodes[index].peers.dial_failed(&peer, now_ms),
-            Happening::Up { with, outbound } => {
+            OverlayEvent::Dial { from } => self.on_dial(index, from),
+            OverlayEvent::Failed { peer } => self.nodes[index].peers.dial_failed(&peer, now_ms),
+            OverlayEvent::Up { with, outbound } => {
                 if !self.nodes[index].links.contains(&with) {
                     return;
                 }
                 self.nodes[index].peers.connected(&id(with), address(with), outbound, member(with), now_ms);
-                self.later(with, 1, Happening::Said { from: index, message: Control::Hello(Hello::default()) });
-                self.later(with, 2, Happening::Identified { with: index });
+                self.later(
+                    with,
+                    1,
+                    OverlayEvent::Message { from: index, message: ControlMessage::Hello(Hello::default()) },
+                );
+                self.later(with, 2, OverlayEvent::Identified { with: index });
             }
-            Happening::Identified { with } => {
+            OverlayEvent::Identified { with } => {
                 let peers = &mut self.nodes[index].peers;
                 if peers.sessions().contains_key(&id(with)) {
                     peers.identified(&id(with), &[address(with)], &address(with));
                     if peers.is_ready(&id(with)) {
                         let mut effects = Vec::new();
-                        peers.make_known(&id(with), now_ms, &mut effects);
-                        self.carry_out(index, effects);
+                        peers.advertise(&id(with), now_ms, &mut effects);
+                        self.apply(index, effects);
                     }
                 }
             }
-            Happening::Said { from, message } => self.hear(index, from, message),
-            Happening::Down { with } => {
+            OverlayEvent::Message { from, message } => self.receive(index, from, message),
+            OverlayEvent::Down { with } => {
                 self.nodes[index].links.remove(&with);
                 self.nodes[index].peers.disconnected(&id(with), now_ms);
             }
         }
     }
 
-    fn knock(&mut self, index: usize, from: usize) {
+    fn on_dial(&mut self, index: usize, from: usize) {
         if index == 0 {
-            self.knocks.push((self.now_ms(), from));
+            self.seed_dials.push((self.now_ms(), from));
         }
         if self.has_routers && index != 0 {
-            self.schedule(self.now_us + NO_ANSWER_MS * 1_000, from, Happening::Failed { peer: id(index) });
+            self.schedule(self.now_us + DIAL_TIMEOUT_MS * 1_000, from, OverlayEvent::Failed { peer: id(index) });
             return;
         }
         let node = &self.nodes[index];
         let is_cut = self.split_at.is_some_and(|at| (index < at) != (from < at));
-        if is_cut || !node.online || !self.nodes[from].online || node.links.len() >= MOST + VISITORS {
-            self.later(from, 1, Happening::Failed { peer: id(index) });
+        if is_cut || !node.online || !self.nodes[from].online || node.links.len() >= MAX_SESSIONS + MAX_TRANSIENT {
+            self.later(from, 1, OverlayEvent::Failed { peer: id(index) });
             return;
         }
         if node.links.contains(&from) {
@@ -226,11 +230,11 @@ impl Fleet {
         let node = &mut self.nodes[index];
         node.busy_until_us = done_us;
         node.links.insert(from);
-        node.most_links = node.most_links.max(node.links.len());
+        node.peak_links = node.peak_links.max(node.links.len());
         self.nodes[from].links.insert(index);
         let handshake_us = 3 * LATENCY_MS * 1_000;
-        self.schedule(done_us + handshake_us, index, Happening::Up { with: from, outbound: both_dialled });
-        self.schedule(done_us + handshake_us, from, Happening::Up { with: index, outbound: true });
+        self.schedule(done_us + handshake_us, index, OverlayEvent::Up { with: from, outbound: both_dialled });
+        self.schedule(done_us + handshake_us, from, OverlayEvent::Up { with: index, outbound: true });
     }
 
     /// Dials that start within a second meet: the system repeats the first packet.
@@ -243,7 +247,7 @@ impl Fleet {
         }
     }
 
-    fn hear(&mut self, index: usize, from: usize, message: Control) {
+    fn receive(&mut self, index: usize, from: usize, message: ControlMessage) {
         let now_ms = self.now_ms();
         let peer = id(from);
         if !self.nodes[index].links.contains(&from) {
@@ -252,64 +256,64 @@ impl Fleet {
         let peers = &mut self.nodes[index].peers;
         let mut effects = Vec::new();
         match message {
-            Control::Hello(hello) => {
-                peers.hello(&peer, hello).expect("one hello");
-                peers.make_known(&peer, now_ms, &mut effects);
+            ControlMessage::Hello(hello) => {
+                peers.on_hello(&peer, hello).expect("one hello");
+                peers.advertise(&peer, now_ms, &mut effects);
             }
-            Control::Peers(records) => {
+            ControlMessage::Peers(records) => {
                 let alone = records.len() == 1;
                 for record in records {
                     peers.on_exchanged_peer(&peer, &record.peer, &record.addresses, alone, now_ms);
                 }
                 peers.dial_due(now_ms, &mut effects);
             }
-            Control::Introduce { peer: other } => peers.introduce(&peer, &other, now_ms, &mut effects),
-            Control::Meet { peer: other, addresses, leads } => {
-                peers.meet(&peer, &other, &addresses, leads, now_ms, &mut effects);
+            ControlMessage::Introduce { peer: other } => peers.introduce(&peer, &other, now_ms, &mut effects),
+            ControlMessage::Meet { peer: other, addresses, leads } => {
+                peers.on_introduction(&peer, &other, &addresses, leads, now_ms, &mut effects);
             }
-            Control::Goodbye { .. } => {
+            ControlMessage::Goodbye { .. } => {
                 peers.pruned(&peer, now_ms);
                 effects.push(SwarmEffect::Disconnect { peer }.into());
             }
             _ => {}
         }
-        self.carry_out(index, effects);
+        self.apply(index, effects);
     }
 
-    fn carry_out(&mut self, index: usize, effects: Vec<Effect>) {
+    fn apply(&mut self, index: usize, effects: Vec<Effect>) {
         for effect in effects {
             let Effect::Swarm(effect) = effect else { continue };
             match effect {
                 SwarmEffect::Dial { peer, .. } => {
                     if let Some(other) = self.ids.get(&peer).copied() {
-                        self.later(other, 1, Happening::Knock { from: index });
+                        self.later(other, 1, OverlayEvent::Dial { from: index });
                     }
                 }
-                SwarmEffect::Meet { peer, .. } => self.meet(index, self.ids[&peer]),
+                SwarmEffect::HolePunch { peer, .. } => self.meet(index, self.ids[&peer]),
                 SwarmEffect::Control { peer, message } => {
                     let other = self.ids[&peer];
-                    self.later(other, 1, Happening::Said { from: index, message });
+                    self.later(other, 1, OverlayEvent::Message { from: index, message });
                 }
                 SwarmEffect::Disconnect { peer } => {
                     let other = self.ids[&peer];
-                    self.part(index, other);
+                    self.disconnect(index, other);
                 }
                 _ => {}
             }
         }
     }
 
-    pub(super) fn part(&mut self, one: usize, other: usize) {
+    pub(super) fn disconnect(&mut self, one: usize, other: usize) {
         if self.nodes[one].links.remove(&other) {
-            self.later(one, 0, Happening::Down { with: other });
-            self.later(other, 1, Happening::Down { with: one });
+            self.later(one, 0, OverlayEvent::Down { with: other });
+            self.later(other, 1, OverlayEvent::Down { with: one });
         }
     }
 
     pub(super) fn stop(&mut self, index: usize) {
         self.nodes[index].online = false;
         for other in self.nodes[index].links.clone() {
-            self.part(index, other);
+            self.disconnect(index, other);
         }
     }
 

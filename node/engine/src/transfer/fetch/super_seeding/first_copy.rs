@@ -12,8 +12,8 @@ pub(super) struct FirstCopy {
     began_ms: Option<u64>,
     out_ms: Option<u64>,
     /// Pieces that neighbours announced.
-    gained: u64,
-    helps: bool,
+    announced: u64,
+    allows_repeats: bool,
 }
 
 impl FirstCopy {
@@ -23,14 +23,14 @@ impl FirstCopy {
     }
 
     /// The first copy is out: here, or by others before this node began.
-    pub(super) fn is_out(&mut self, now_ms: u64) {
+    pub(super) fn mark_out(&mut self, now_ms: u64) {
         self.begin(now_ms);
         self.out_ms.get_or_insert(now_ms);
     }
 
     /// A neighbour announced a piece.
-    pub(super) fn gained(&mut self) {
-        self.gained += 1;
+    pub(super) fn on_have(&mut self) {
+        self.announced += 1;
     }
 
     /// Time passed; neighbours want so many pieces still.
@@ -38,10 +38,10 @@ impl FirstCopy {
         let (Some(began_ms), Some(out_ms)) = (self.began_ms, self.out_ms) else { return };
         let took_ms = out_ms.saturating_sub(began_ms).max(Tuning::REVEAL_MS);
         let elapsed_ms = now_ms.saturating_sub(began_ms);
-        let left_ms = missing.saturating_mul(elapsed_ms) / self.gained.max(1);
+        let left_ms = missing.saturating_mul(elapsed_ms) / self.announced.max(1);
         // The first announcements say nothing about the pace: pieces spread faster the more neighbours have them.
         let is_pace_known = elapsed_ms >= Tuning::REVEAL_MS;
-        self.helps |= now_ms.saturating_sub(out_ms) >= took_ms || (is_pace_known && left_ms > took_ms);
+        self.allows_repeats |= now_ms.saturating_sub(out_ms) >= took_ms || (is_pace_known && left_ms > took_ms);
     }
 
     /// Whether the first copy has left.
@@ -50,7 +50,7 @@ impl FirstCopy {
     }
 
     /// Whether neighbours may have again what others hold.
-    pub(super) fn helps(&self) -> bool {
-        self.helps
+    pub(super) fn allows_repeats(&self) -> bool {
+        self.allows_repeats
     }
 }

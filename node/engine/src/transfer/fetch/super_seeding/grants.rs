@@ -4,8 +4,8 @@ use updraft_protocol::manifest::PieceIndex;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use super::recipient::{Due, Reach, Recipient};
-use super::{SuperSeeding, Surroundings};
+use super::recipient::{PeerReach, SeedRecipient, SendKind};
+use super::{SeedingContext, SuperSeeding};
 use crate::transfer::fetch::tuning::Tuning;
 
 /// Bytes on the wire for 100 bytes of payload: headers of Ethernet, IP, TCP, TLS and the multiplexer.
@@ -13,34 +13,34 @@ const WIRE_PERCENT: u64 = 105;
 
 impl SuperSeeding {
     /// Whether a repeat is within the budget.
-    pub(super) fn within_budget(&self, around: &Surroundings<'_>) -> bool {
-        let Some(percent) = around.uplink.budget_percent else { return true };
-        let open = self.open * u64::from(around.manifest.piece_length());
-        let spent = around.sent_bytes.total() + open + self.due_repeats;
-        u128::from(spent) * u128::from(WIRE_PERCENT) < u128::from(around.manifest.length()) * u128::from(percent)
+    pub(super) fn within_budget(&self, context: &SeedingContext<'_>) -> bool {
+        let Some(percent) = context.uplink.budget_percent else { return true };
+        let open = self.open * u64::from(context.manifest.piece_length());
+        let spent = context.sent_bytes.total() + open + self.due_repeats;
+        u128::from(spent) * u128::from(WIRE_PERCENT) < u128::from(context.manifest.length()) * u128::from(percent)
     }
 
     /// Whether nobody has a piece, or gets it from here. Seeds that have it do not count until it left here, too.
-    pub(super) fn is_unique(&self, piece: u32, around: &Surroundings<'_>) -> bool {
-        let is_out = |index| around.sent_bytes.of(index) >= u64::from(around.manifest.length_of(index));
-        let has_left = around.manifest.index(piece).is_some_and(is_out);
-        let holders = if has_left { around.availability.all(piece) } else { around.availability.peers(piece) };
-        holders == 0 && self.open_of[piece as usize] == 0
+    pub(super) fn is_unique(&self, piece: u32, context: &SeedingContext<'_>) -> bool {
+        let is_out = |index| context.sent_bytes.of(index) >= u64::from(context.manifest.length_of(index));
+        let has_left = context.manifest.index(piece).is_some_and(is_out);
+        let holders = if has_left { context.availability.all(piece) } else { context.availability.peers(piece) };
+        holders == 0 && self.open_by_piece[piece as usize] == 0
     }
 
     /// Whether a neighbour got nothing for so long that it seems to reach nobody else.
-    pub(super) fn starves(&self, recipient: &Recipient, now_ms: u64) -> bool {
-        now_ms.saturating_sub(recipient.gained_ms) >= self.pace.patience_ms(Tuning::PATIENCE_MS)
+    pub(super) fn is_starving(&self, recipient: &SeedRecipient, now_ms: u64) -> bool {
+        now_ms.saturating_sub(recipient.last_have_ms) >= self.pace.timeout_ms(Tuning::STALL_TIMEOUT_MS)
     }
 
     /// Neighbours that seem to reach only this node. If somebody gets nothing, that may be all that got something here
     /// and nothing from others.
-    pub(super) fn dead_ends(&self, waiting: &Recipient, now_ms: u64) -> Vec<(&PeerId, &Recipient)> {
-        let starves = self.starves(waiting, now_ms);
-        let is_dead_end = |recipient: &Recipient| match recipient.reach {
-            Reach::Unknown => starves && recipient.bytes() > 0 && !std::ptr::eq(recipient, waiting),
-            Reach::Others => false,
-            Reach::OnlyHere => true,
+    pub(super) fn dead_ends(&self, waiting: &SeedRecipient, now_ms: u64) -> Vec<(&PeerId, &SeedRecipient)> {
+        let starves = self.is_starving(waiting, now_ms);
+        let is_dead_end = |recipient: &SeedRecipient| match recipient.reach {
+            PeerReach::Unknown => starves && recipient.bytes() > 0 && !std::ptr::eq(recipient, waiting),
+            PeerReach::Others => false,
+            PeerReach::Isolated => true,
         };
         self.recipients.iter().filter(|(_, recipient)| is_dead_end(recipient)).collect()
     }
@@ -49,22 +49,24 @@ impl SuperSeeding {
     pub(super) fn is_stranded(
         &self,
         piece: u32,
-        dead_ends: &[(&PeerId, &Recipient)],
-        around: &Surroundings<'_>,
+        dead_ends: &[(&PeerId, &SeedRecipient)],
+        context: &SeedingContext<'_>,
     ) -> bool {
-        let Some(index) = around.manifest.index(piece).filter(|_| !dead_ends.is_empty()) else { return false };
-        let holders = dead_ends.iter().filter(|(_, recipient)| recipient.had(around.manifest, index)).count();
-        self.open_of[piece as usize] == 0 && holders >= around.availability.peers(piece) as usize
+        let Some(index) = context.manifest.index(piece).filter(|_| !dead_ends.is_empty()) else { return false };
+        let holders = dead_ends.iter().filter(|(_, recipient)| recipient.had(context.manifest, index)).count();
+        self.open_by_piece[piece as usize] == 0 && holders >= context.availability.peers(piece) as usize
     }
 
     /// Whether a neighbour may have a piece that others have.
-    pub(super) fn may_repeat(&self, recipient: &Recipient, around: &Surroundings<'_>) -> bool {
-        let now_ms = around.uplink.now_ms;
-        if self.within_budget(around) {
-            return recipient.reach == Reach::OnlyHere || self.starves(recipient, now_ms) || self.first_copy.helps();
+    pub(super) fn may_repeat(&self, recipient: &SeedRecipient, context: &SeedingContext<'_>) -> bool {
+        let now_ms = context.uplink.now_ms;
+        if self.within_budget(context) {
+            return recipient.reach == PeerReach::Isolated
+                || self.is_starving(recipient, now_ms)
+                || self.first_copy.allows_repeats();
         }
-        now_ms.saturating_sub(recipient.reached_ms) >= self.pace.patience_ms(Tuning::CUT_OFF_MS)
-            && !recipient.had_two_copies(around.manifest)
+        now_ms.saturating_sub(recipient.reached_ms) >= self.pace.timeout_ms(Tuning::ISOLATION_TIMEOUT_MS)
+            && !recipient.had_two_copies(context.manifest)
     }
 
     /// Whether a request is served. Counts the block as due if so.
@@ -73,36 +75,37 @@ impl SuperSeeding {
         peer: &PeerId,
         index: PieceIndex,
         block: BlockRange,
-        around: &Surroundings<'_>,
+        context: &SeedingContext<'_>,
     ) -> bool {
-        let now_ms = around.uplink.now_ms;
+        let now_ms = context.uplink.now_ms;
         self.wanted_by(peer, now_ms);
-        let gives_freely = self.gives_freely && self.within_budget(around);
-        if self.gives_freely && !gives_freely {
-            self.hold_back(around.have);
+        let serves_all = self.serves_all && self.within_budget(context);
+        if self.serves_all && !serves_all {
+            self.start_revealing(context.have);
         }
         let Some(recipient) = self.recipients.get(peer) else { return false };
         if recipient.due.contains_key(&block) {
             return true;
         }
         let piece = index.get();
-        let had = recipient.had(around.manifest, index);
+        let had = recipient.had(context.manifest, index);
         let is_open = recipient.open.contains_key(&piece);
         // A revealed piece that was not taken up in time is revealed to another neighbour, which may have the piece by now. A piece
         // that was wrong is requested again.
-        let was_revealed =
-            || recipient.told.get(piece) && self.within_budget(around) && !recipient.had_two_copies(around.manifest);
-        let due = if gives_freely {
+        let was_revealed = || {
+            recipient.visible.get(piece) && self.within_budget(context) && !recipient.had_two_copies(context.manifest)
+        };
+        let due = if serves_all {
             // Nothing is revealed: all of it counts.
-            Due::Repeat
-        } else if !had && (is_open || self.is_unique(piece, around)) {
-            Due::First
-        } else if was_revealed() || self.may_repeat(recipient, around) {
-            Due::Repeat
+            SendKind::Repeat
+        } else if !had && (is_open || self.is_unique(piece, context)) {
+            SendKind::First
+        } else if was_revealed() || self.may_repeat(recipient, context) {
+            SendKind::Repeat
         } else {
             return false;
         };
-        if due == Due::First && !is_open && (recipient.open.len() as u64) < self.share(around) {
+        if due == SendKind::First && !is_open && (recipient.open.len() as u64) < self.fair_share(context) {
             // Others that request it now get it from this neighbour.
             self.reveal(peer, piece, now_ms);
         }
@@ -110,7 +113,7 @@ impl SuperSeeding {
         if let Some(recipient) = self.recipients.get_mut(peer) {
             recipient.due.insert(block, due);
             if let Some(reveal) = recipient.open.get_mut(&piece) {
-                reveal.asked_ms.get_or_insert(now_ms);
+                reveal.requested_ms.get_or_insert(now_ms);
             }
         }
         true

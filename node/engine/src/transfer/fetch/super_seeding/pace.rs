@@ -6,9 +6,9 @@ use crate::transfer::fetch::tuning::Tuning;
 
 /// How long neighbours take, all together.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct SwarmPace {
     /// From revealing a piece to its last byte, for the quickest neighbour of late.
-    quick_ms: Option<u64>,
+    fastest_ms: Option<u64>,
     /// From a request to the announcement of the piece, for most neighbours.
     usual_ms: Option<u64>,
 }
@@ -25,19 +25,20 @@ impl ResponseTime {
 
     /// It announced a piece so long after its request.
     pub(super) fn add(&mut self, ms: u64) {
-        self.0 = Some(self.0.map_or(ms, |mean_ms| towards(mean_ms, ms)));
+        self.0 = Some(self.0.map_or(ms, |mean_ms| moving_mean(mean_ms, ms)));
     }
 }
 
 /// Moves a mean by one measurement.
-fn towards(mean_ms: u64, ms: u64) -> u64 {
-    (mean_ms * (Tuning::MEAN_OF - 1) + ms).div_ceil(Tuning::MEAN_OF)
+fn moving_mean(mean_ms: u64, ms: u64) -> u64 {
+    (mean_ms * (Tuning::MEAN_SAMPLES - 1) + ms).div_ceil(Tuning::MEAN_SAMPLES)
 }
 
-impl Pace {
+impl SwarmPace {
     /// A piece was sent so long after it was revealed.
     pub(super) fn delivered(&mut self, took_ms: u64) {
-        self.quick_ms = Some(self.quick_ms.map_or(took_ms, |quick_ms| took_ms.min(towards(quick_ms, took_ms))));
+        self.fastest_ms =
+            Some(self.fastest_ms.map_or(took_ms, |fastest_ms| took_ms.min(moving_mean(fastest_ms, took_ms))));
     }
 
     /// Looks at all neighbours that got anything. What a quarter of them takes at most is usual: one that pretends to
@@ -56,11 +57,12 @@ impl Pace {
 
     /// Whether a neighbour is slow that takes so long for a piece, or took so long until now.
     pub(super) fn is_slow(&self, took_ms: u64) -> bool {
-        took_ms > Tuning::REVEAL_MS && self.quick_ms.is_some_and(|quick_ms| took_ms > Tuning::SLOW_FACTOR * quick_ms)
+        took_ms > Tuning::REVEAL_MS
+            && self.fastest_ms.is_some_and(|fastest_ms| took_ms > Tuning::SLOW_FACTOR * fastest_ms)
     }
 
     /// How long to wait for something: `least_ms`, or longer if neighbours usually take long.
-    pub(super) fn patience_ms(&self, least_ms: u64) -> u64 {
-        least_ms.max((Tuning::LATE_FACTOR * self.usual_ms.unwrap_or(0)).min(Tuning::MAX_PATIENCE_MS))
+    pub(super) fn timeout_ms(&self, min_ms: u64) -> u64 {
+        min_ms.max((Tuning::LATE_FACTOR * self.usual_ms.unwrap_or(0)).min(Tuning::MAX_TIMEOUT_MS))
     }
 }

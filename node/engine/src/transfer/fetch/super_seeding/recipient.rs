@@ -12,30 +12,30 @@ use super::pace::ResponseTime;
 /// A piece that is revealed to a neighbour, and of which something is still to be sent.
 #[derive(Debug, Clone, Copy)]
 #[expect(clippy::struct_field_names, reason = "times end with their unit")]
-pub(super) struct Revealed {
+pub(super) struct RevealedPiece {
     pub(super) made_ms: u64,
     /// When the neighbour first requested something of it.
-    pub(super) asked_ms: Option<u64>,
+    pub(super) requested_ms: Option<u64>,
     /// When something of it was last sent, or when it was revealed.
     pub(super) since_ms: u64,
 }
 
 /// A piece that was sent, and that the neighbour has not announced yet.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Unconfirmed {
-    pub(super) asked_ms: u64,
+pub(super) struct UnconfirmedPiece {
+    pub(super) requested_ms: u64,
     pub(super) sent_ms: u64,
 }
 
 /// Why a block is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::transfer::fetch) enum Due {
+pub(in crate::transfer::fetch) enum SendKind {
     /// It is revealed, or nobody else has it.
     First,
     Repeat,
 }
 
-impl Due {
+impl SendKind {
     /// Bytes of a block that are a repeat.
     pub(super) fn repeated(self, block: BlockRange) -> u64 {
         if self == Self::Repeat { u64::from(block.length) } else { 0 }
@@ -44,67 +44,67 @@ impl Due {
 
 /// Whether others can get from a neighbour what it has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum PeerReach {
     Unknown,
     /// Others reach this neighbour: the last piece that it announced may have come from one of them.
     Others,
     /// Only this node seems to reach the neighbour. It got no piece from others for a while, or others waited in vain for
     /// its pieces. Until it gets a piece from others, this node sends it everything.
-    OnlyHere,
+    Isolated,
 }
 
 /// One neighbour, as long as it is connected.
 #[derive(Debug)]
-pub(super) struct Recipient {
+pub(super) struct SeedRecipient {
     /// It wants pieces. Most of the rest matters only then.
     pub(super) wants: bool,
     /// Pieces that it was told of.
-    pub(super) told: Bitmap,
-    pub(super) open: BTreeMap<u32, Revealed>,
+    pub(super) visible: Bitmap,
+    pub(super) open: BTreeMap<u32, RevealedPiece>,
     /// It takes far longer for a piece than others.
     pub(super) is_slow: bool,
-    pub(super) unconfirmed: BTreeMap<u32, Unconfirmed>,
+    pub(super) unconfirmed: BTreeMap<u32, UnconfirmedPiece>,
     /// When it last announced one of these.
     pub(super) confirmed_ms: u64,
     pub(super) response: ResponseTime,
     /// When it last announced a piece, or began to want.
-    pub(super) gained_ms: u64,
+    pub(super) last_have_ms: u64,
     /// When it last announced a piece that it did not get here, or began to want.
     pub(super) reached_ms: u64,
-    pub(super) reach: Reach,
+    pub(super) reach: PeerReach,
     pub(super) sent: SentBytes,
     /// It announced once that it has everything. All that it requests is a repeat.
     pub(super) had_all: bool,
     /// Blocks that it is to get still.
-    pub(super) due: BTreeMap<BlockRange, Due>,
-    pub(super) turn: u64,
+    pub(super) due: BTreeMap<BlockRange, SendKind>,
+    pub(super) position: u64,
 }
 
-impl Recipient {
+impl SeedRecipient {
     /// A neighbour that wants nothing yet.
     pub(super) fn new(pieces: u32) -> Self {
         Self {
             wants: false,
-            told: Bitmap::empty(pieces),
+            visible: Bitmap::empty(pieces),
             open: BTreeMap::new(),
             is_slow: false,
             unconfirmed: BTreeMap::new(),
             confirmed_ms: 0,
             response: ResponseTime::default(),
-            gained_ms: 0,
+            last_have_ms: 0,
             reached_ms: 0,
-            reach: Reach::Unknown,
+            reach: PeerReach::Unknown,
             sent: SentBytes::default(),
             had_all: false,
             due: BTreeMap::new(),
-            turn: 0,
+            position: 0,
         }
     }
 
     /// It begins to want pieces.
-    pub(super) fn begin(&mut self, turn: u64, now_ms: u64) {
-        (self.wants, self.is_slow, self.turn) = (true, false, turn);
-        (self.confirmed_ms, self.gained_ms, self.reached_ms) = (now_ms, now_ms, now_ms);
+    pub(super) fn begin(&mut self, position: u64, now_ms: u64) {
+        (self.wants, self.is_slow, self.position) = (true, false, position);
+        (self.confirmed_ms, self.last_have_ms, self.reached_ms) = (now_ms, now_ms, now_ms);
         self.response = ResponseTime::default();
     }
 

@@ -17,11 +17,11 @@ const PIECE: u64 = 16 * 1024;
 const TICK_MS: u64 = 25;
 
 /// A seed, and what surrounds it.
-struct Seed {
+struct SeedFixture {
     manifest: Manifest,
     super_seeding: SuperSeeding,
     sent_bytes: SentBytes,
-    availability: Availability,
+    availability: PieceAvailability,
     holders: BTreeMap<PeerId, Bitmap>,
     budget_percent: Option<u32>,
     now_ms: u64,
@@ -39,7 +39,7 @@ static MANIFEST: LazyLock<Manifest> = LazyLock::new(|| {
     builder.finish().expect("not empty")
 });
 
-impl Seed {
+impl SeedFixture {
     fn new(budget_percent: Option<u32>) -> Self {
         let manifest = MANIFEST.clone();
         assert_eq!((manifest.piece_count(), u64::from(manifest.piece_length())), (PIECES, PIECE));
@@ -47,7 +47,7 @@ impl Seed {
             super_seeding: SuperSeeding::new(&Bitmap::full(PIECES)),
             manifest,
             sent_bytes: SentBytes::default(),
-            availability: Availability::new(PIECES),
+            availability: PieceAvailability::new(PIECES),
             holders: BTreeMap::new(),
             budget_percent,
             now_ms: 0,
@@ -62,10 +62,10 @@ impl Seed {
     }
 
     /// A neighbour asks for a piece, and gets it where it is served.
-    fn asks(&mut self, peer: &PeerId, piece: u32) -> bool {
+    fn request(&mut self, peer: &PeerId, piece: u32) -> bool {
         let Self { manifest, availability, sent_bytes, budget_percent, now_ms, .. } = self;
-        let uplink = Uplink { rate_bytes_per_second: 1 << 20, budget_percent: *budget_percent, now_ms: *now_ms };
-        let around = Surroundings { manifest, have: &Bitmap::full(PIECES), availability, sent_bytes, uplink };
+        let uplink = UplinkState { rate_bytes_per_second: 1 << 20, budget_percent: *budget_percent, now_ms: *now_ms };
+        let around = SeedingContext { manifest, have: &Bitmap::full(PIECES), availability, sent_bytes, uplink };
         let index = manifest.index(piece).expect("it exists");
         let block = BlockRange::new(manifest.offset_of(index), manifest.length_of(index)).expect("a leaf");
         let served = self.super_seeding.grants(peer, index, block, &around);
@@ -79,36 +79,36 @@ impl Seed {
     /// Pieces that are revealed now, and to whom.
     fn reveals(&mut self) -> Vec<(PeerId, u32)> {
         let Self { manifest, availability, sent_bytes, budget_percent, now_ms, super_seeding, holders, rng } = self;
-        let uplink = Uplink { rate_bytes_per_second: 1 << 20, budget_percent: *budget_percent, now_ms: *now_ms };
-        let around = Surroundings { manifest, have: &Bitmap::full(PIECES), availability, sent_bytes, uplink };
+        let uplink = UplinkState { rate_bytes_per_second: 1 << 20, budget_percent: *budget_percent, now_ms: *now_ms };
+        let around = SeedingContext { manifest, have: &Bitmap::full(PIECES), availability, sent_bytes, uplink };
         super_seeding.reveals(&around, |peer| holders.get(peer), rng)
     }
 
     /// Time has passed.
     fn tick(&mut self) {
         if (0..PIECES).all(|piece| self.availability.all(piece) > 0 || self.sent_bytes.has_begun(piece)) {
-            self.super_seeding.is_out(self.now_ms);
+            self.super_seeding.mark_out(self.now_ms);
         }
         self.super_seeding.tick(u64::from(PIECES), self.now_ms);
     }
 
     /// A neighbour announces a piece.
-    fn gains(&mut self, peer: &PeerId, piece: u32) {
+    fn announce(&mut self, peer: &PeerId, piece: u32) {
         if self.holders.get_mut(peer).is_some_and(|have| have.set(piece)) {
-            self.availability.gain(piece, PeerSupply { is_counted: true, is_near: false, is_seed: false });
-            self.super_seeding.gained(peer, &self.manifest, piece, self.now_ms);
+            self.availability.add_piece(piece, PeerSupply { is_counted: true, is_near: false, is_seed: false });
+            self.super_seeding.on_have(peer, &self.manifest, piece, self.now_ms);
         }
     }
 }
 
 #[test]
-fn a_copy_that_left_before_anything_was_revealed_is_no_riddle() {
-    let mut seed = Seed::new(None);
+fn a_copy_sent_before_any_reveal_counts_as_the_first_copy() {
+    let mut seed = SeedFixture::new(None);
     let [first, second] = ["first", "second"].map(peer);
     // The first never said that it wants the artifact.
     for piece in 0..PIECES {
         seed.now_ms += 1;
-        assert!(seed.asks(&first, piece));
+        assert!(seed.request(&first, piece));
     }
     seed.tick();
     // Both do now, and the first has it all: a second copy is a repeat.
@@ -119,36 +119,36 @@ fn a_copy_that_left_before_anything_was_revealed_is_no_riddle() {
     }
     assert!(!seed.reveals().is_empty());
     for piece in 0..PIECES - 1 {
-        seed.gains(&first, piece);
+        seed.announce(&first, piece);
     }
-    assert!(seed.asks(&second, 0), "the first copy took 128 ms, and is out for a second");
+    assert!(seed.request(&second, 0), "the first copy took 128 ms, and is out for a second");
 }
 
 /// Pieces that a neighbour gets that asks for each of them again and again, for a minute.
-fn drawn(seed: &mut Seed, greedy: &PeerId) -> u32 {
+fn drawn(seed: &mut SeedFixture, greedy: &PeerId) -> u32 {
     let mut drawn = 0;
     for _ in 0..600 {
         seed.now_ms += 100;
         seed.tick();
         seed.reveals();
-        drawn += (0..PIECES).map(|piece| u32::from(seed.asks(greedy, piece))).sum::<u32>();
+        drawn += (0..PIECES).map(|piece| u32::from(seed.request(greedy, piece))).sum::<u32>();
     }
     drawn
 }
 
 #[test]
-fn one_that_says_nothing_draws_no_more_than_the_budget_and_what_one_that_is_cut_off_gets() {
+fn a_greedy_neighbour_draws_no_more_than_the_budget_and_the_allowance_for_isolation() {
     let greedy = peer("greedy");
     // It says that it wants nothing; that it wants all; that it has all.
     for announced in [None, Some(0), Some(PIECES)] {
-        let mut seed = Seed::new(Some(120));
+        let mut seed = SeedFixture::new(Some(120));
         if let Some(pieces) = announced {
             seed.wants(&greedy);
             for piece in 0..pieces {
-                seed.gains(&greedy, piece);
+                seed.announce(&greedy, piece);
             }
             if pieces == PIECES {
-                seed.super_seeding.rest(&greedy, true);
+                seed.super_seeding.unwanted_by(&greedy, true);
             }
         }
         let drawn = drawn(&mut seed, &greedy);
@@ -157,20 +157,20 @@ fn one_that_says_nothing_draws_no_more_than_the_budget_and_what_one_that_is_cut_
 }
 
 #[test]
-fn what_left_for_a_neighbour_is_remembered_while_it_wants_nothing() {
+fn bytes_sent_to_a_neighbour_are_remembered_while_it_wants_nothing() {
     let greedy = peer("greedy");
     for has_all in [false, true] {
-        let mut seed = Seed::new(Some(100));
+        let mut seed = SeedFixture::new(Some(100));
         seed.wants(&greedy);
         let mut drawn = 0;
         for _ in 0..10 {
-            drawn += (0..PIECES).map(|piece| u32::from(seed.asks(&greedy, piece))).sum::<u32>();
-            seed.super_seeding.rest(&greedy, has_all);
+            drawn += (0..PIECES).map(|piece| u32::from(seed.request(&greedy, piece))).sum::<u32>();
+            seed.super_seeding.unwanted_by(&greedy, has_all);
             seed.now_ms += 1_000;
         }
         assert_eq!(drawn, PIECES, "{has_all}");
         seed.super_seeding.forget(&greedy);
-        assert!(seed.asks(&greedy, 0), "who was gone may have lost it, and nobody else has it");
+        assert!(seed.request(&greedy, 0), "who was gone may have lost it, and nobody else has it");
     }
 }
 
@@ -178,48 +178,48 @@ fn what_left_for_a_neighbour_is_remembered_while_it_wants_nothing() {
 fn the_only_neighbour_that_lost_a_piece_gets_it_again_budget_or_not() {
     let only = peer("only");
     for budget_percent in [None, Some(100)] {
-        let mut seed = Seed::new(budget_percent);
+        let mut seed = SeedFixture::new(budget_percent);
         seed.wants(&only);
-        assert!((0..PIECES).all(|piece| seed.asks(&only, piece)));
-        seed.now_ms += Tuning::CUT_OFF_MS;
-        assert!(seed.asks(&only, 7), "{budget_percent:?}");
+        assert!((0..PIECES).all(|piece| seed.request(&only, piece)));
+        seed.now_ms += Tuning::ISOLATION_TIMEOUT_MS;
+        assert!(seed.request(&only, 7), "{budget_percent:?}");
         // It had everything, and lost all of it.
-        seed.super_seeding.rest(&only, true);
+        seed.super_seeding.unwanted_by(&only, true);
         seed.wants(&only);
-        seed.now_ms += Tuning::CUT_OFF_MS;
-        assert!(seed.asks(&only, 7), "{budget_percent:?}");
+        seed.now_ms += Tuning::ISOLATION_TIMEOUT_MS;
+        assert!(seed.request(&only, 7), "{budget_percent:?}");
     }
 }
 
 #[test]
-fn what_only_a_neighbour_has_that_reaches_nobody_is_revealed_again_though_the_budget_is_used_up() {
+fn a_piece_stranded_at_an_isolated_neighbour_is_revealed_again_despite_the_budget() {
     for reaches_others in [false, true] {
-        let mut seed = Seed::new(Some(100));
+        let mut seed = SeedFixture::new(Some(100));
         let [lone, first, second] = ["lone", "first", "second"].map(peer);
         for peer in [&lone, &first, &second] {
             seed.wants(peer);
         }
         for piece in 0..PIECES {
             let peer = if piece < 40 { &lone } else { &first };
-            assert!(seed.asks(peer, piece));
-            seed.gains(peer, piece);
+            assert!(seed.request(peer, piece));
+            seed.announce(peer, piece);
         }
-        seed.gains(&second, 100);
+        seed.announce(&second, 100);
         if reaches_others {
-            seed.gains(&lone, 100);
+            seed.announce(&lone, 100);
         }
         seed.tick();
         assert_eq!(seed.reveals(), [], "they may come from the others");
-        seed.now_ms += Tuning::PATIENCE_MS;
-        seed.gains(&first, 1);
+        seed.now_ms += Tuning::STALL_TIMEOUT_MS;
+        seed.announce(&first, 1);
         seed.tick();
         let reveals = seed.reveals();
         assert_eq!(reveals.is_empty(), reaches_others);
         assert!(reveals.iter().all(|(peer, piece)| peer != &lone && *piece < 40), "{reveals:?}");
         // It does not wait as long for each of them.
         for (peer, piece) in &reveals {
-            assert!(seed.asks(peer, *piece));
-            seed.gains(peer, *piece);
+            assert!(seed.request(peer, *piece));
+            seed.announce(peer, *piece);
         }
         seed.tick();
         assert_eq!(seed.reveals().is_empty(), reaches_others);
@@ -227,22 +227,22 @@ fn what_only_a_neighbour_has_that_reaches_nobody_is_revealed_again_though_the_bu
 }
 
 #[test]
-fn a_revealed_piece_that_nobody_takes_up_goes_to_somebody_else() {
-    let mut seed = Seed::new(None);
+fn an_unrequested_reveal_goes_to_another_neighbour() {
+    let mut seed = SeedFixture::new(None);
     let [idle, busy] = ["idle", "busy"].map(peer);
     seed.wants(&idle);
     let first = seed.reveals();
     assert!(!first.is_empty());
     seed.wants(&busy);
-    seed.now_ms = Tuning::LATE_MS;
+    seed.now_ms = Tuning::BLOCK_TIMEOUT_MS;
     seed.tick();
     let mut again = BTreeSet::new();
     for _ in 0..200 {
         seed.now_ms += TICK_MS;
         seed.tick();
         for (to, piece) in seed.reveals().into_iter().filter(|(to, _)| *to == busy) {
-            assert!(seed.asks(&to, piece));
-            seed.gains(&to, piece);
+            assert!(seed.request(&to, piece));
+            seed.announce(&to, piece);
             again.insert(piece);
         }
     }
@@ -250,8 +250,8 @@ fn a_revealed_piece_that_nobody_takes_up_goes_to_somebody_else() {
 }
 
 #[test]
-fn what_was_revealed_to_slow_neighbours_goes_to_others_before_long() {
-    let mut seed = Seed::new(None);
+fn pieces_revealed_to_slow_neighbours_soon_go_to_others() {
+    let mut seed = SeedFixture::new(None);
     let slow: Vec<PeerId> = (0..15).map(|number| peer(&format!("slow {number}"))).collect();
     let fast = peer("fast");
     for peer in slow.iter().chain([&fast]) {
@@ -269,8 +269,8 @@ fn what_was_revealed_to_slow_neighbours_goes_to_others_before_long() {
             }
         }
         for piece in of_fast {
-            assert!(seed.asks(&fast, piece));
-            seed.gains(&fast, piece);
+            assert!(seed.request(&fast, piece));
+            seed.announce(&fast, piece);
         }
         // The slow ones get a little of each piece now and then, and never the end.
         if seed.now_ms.is_multiple_of(1_000) {
@@ -287,15 +287,15 @@ fn what_was_revealed_to_slow_neighbours_goes_to_others_before_long() {
     // All of it is in the books still, and out of them in the end.
     for piece in 0..PIECES {
         for peer in &slow {
-            seed.gains(peer, piece);
+            seed.announce(peer, piece);
         }
     }
-    assert_eq!((seed.super_seeding.open, seed.super_seeding.open_of.iter().sum::<u16>()), (0, 0));
+    assert_eq!((seed.super_seeding.open, seed.super_seeding.open_by_piece.iter().sum::<u16>()), (0, 0));
 }
 
 #[test]
 fn a_revealed_piece_that_went_to_somebody_else_is_no_way_around_the_budget() {
-    let mut seed = Seed::new(Some(100));
+    let mut seed = SeedFixture::new(Some(100));
     let [late, busy] = ["late", "busy"].map(peer);
     for peer in [&late, &busy] {
         seed.wants(peer);
@@ -306,35 +306,35 @@ fn a_revealed_piece_that_went_to_somebody_else_is_no_way_around_the_budget() {
         seed.tick();
         for (to, piece) in seed.reveals() {
             if to == busy {
-                assert!(seed.asks(&to, piece));
-                seed.gains(&to, piece);
+                assert!(seed.request(&to, piece));
+                seed.announce(&to, piece);
             } else {
                 lapsed.insert(piece);
             }
         }
     }
-    seed.now_ms += Tuning::LATE_MS;
+    seed.now_ms += Tuning::BLOCK_TIMEOUT_MS;
     seed.tick();
-    assert!(!lapsed.is_empty() && seed.now_ms < Tuning::CUT_OFF_MS);
-    let served = lapsed.iter().filter(|piece| seed.asks(&late, **piece)).count();
+    assert!(!lapsed.is_empty() && seed.now_ms < Tuning::ISOLATION_TIMEOUT_MS);
+    let served = lapsed.iter().filter(|piece| seed.request(&late, **piece)).count();
     assert_eq!(served, 0, "of {} pieces that the other has", lapsed.len());
 }
 
 #[test]
-fn what_somebody_takes_and_does_not_announce_goes_to_others_before_long_budget_or_not() {
+fn unconfirmed_pieces_soon_go_to_others_budget_or_not() {
     for budget_percent in [None, Some(120)] {
-        let mut seed = Seed::new(budget_percent);
+        let mut seed = SeedFixture::new(budget_percent);
         let [silent, honest] = ["silent", "honest"].map(peer);
         seed.wants(&silent);
         seed.wants(&honest);
         while !seed.holders[&honest].is_full() {
             seed.now_ms += TICK_MS;
-            assert!(seed.now_ms < Tuning::CUT_OFF_MS / 2, "{budget_percent:?}: {:?}", seed.holders[&honest]);
+            assert!(seed.now_ms < Tuning::ISOLATION_TIMEOUT_MS / 2, "{budget_percent:?}: {:?}", seed.holders[&honest]);
             seed.tick();
             for (to, piece) in seed.reveals() {
                 // The silent one has had some of it before.
-                if seed.asks(&to, piece) && to == honest {
-                    seed.gains(&to, piece);
+                if seed.request(&to, piece) && to == honest {
+                    seed.announce(&to, piece);
                 }
             }
         }
@@ -342,11 +342,11 @@ fn what_somebody_takes_and_does_not_announce_goes_to_others_before_long_budget_o
 }
 
 #[test]
-fn what_left_for_a_neighbour_after_it_said_that_it_wants_nothing_counts() {
-    let mut seed = Seed::new(Some(100));
+fn bytes_sent_after_a_neighbour_lost_interest_are_counted() {
+    let mut seed = SeedFixture::new(Some(100));
     let fickle = peer("fickle");
     seed.wants(&fickle);
-    seed.super_seeding.rest(&fickle, false);
+    seed.super_seeding.unwanted_by(&fickle, false);
     for piece in 0..PIECES {
         let index = seed.manifest.index(piece).expect("it exists");
         let block = BlockRange { offset: seed.manifest.offset_of(index), length: seed.manifest.length_of(index) };
@@ -354,5 +354,5 @@ fn what_left_for_a_neighbour_after_it_said_that_it_wants_nothing_counts() {
         seed.super_seeding.sent(&fickle, &seed.manifest, index, block, seed.now_ms);
     }
     seed.wants(&fickle);
-    assert!((0..PIECES).all(|piece| !seed.asks(&fickle, piece)));
+    assert!((0..PIECES).all(|piece| !seed.request(&fickle, piece)));
 }

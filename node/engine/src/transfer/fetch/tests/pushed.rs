@@ -4,14 +4,14 @@
 use super::*;
 
 /// What a fetcher told `peer` that it holds.
-fn told(outcome: &Outcome, peer: &PeerId, count: u32) -> Bitmap {
+fn announced_to(outcome: &FetchOutcome, peer: &PeerId, count: u32) -> Bitmap {
     let mut told = Bitmap::empty(count);
     for effect in &outcome.effects {
         match effect {
-            SwarmEffect::Control { peer: to, message: Control::Announce { have, .. } } if to == peer => {
+            SwarmEffect::Control { peer: to, message: ControlMessage::Announce { have, .. } } if to == peer => {
                 told = Bitmap::from_bytes(have, count).expect("as long as it must be");
             }
-            SwarmEffect::Control { peer: to, message: Control::Have { pieces, .. } } if to == peer => {
+            SwarmEffect::Control { peer: to, message: ControlMessage::Have { pieces, .. } } if to == peer => {
                 for piece in pieces {
                     told.set(*piece);
                 }
@@ -23,10 +23,10 @@ fn told(outcome: &Outcome, peer: &PeerId, count: u32) -> Bitmap {
 }
 
 /// What a neighbour that wants the artifact hears.
-fn newcomer(fetch: &mut Fetch, artifact: Digest, count: u32, now_ms: u64) -> Outcome {
+fn newcomer(fetch: &mut PieceScheduler, artifact: Digest, count: u32, now_ms: u64) -> FetchOutcome {
     let _ = fetch.connected(&neighbour(), false);
     let have = Bitmap::empty(count).as_bytes().to_vec();
-    fetch.control(&neighbour(), Control::Announce { handle: 5, artifact, wants: true, have }, now_ms)
+    fetch.control(&neighbour(), ControlMessage::Announce { handle: 5, artifact, wants: true, have }, now_ms)
 }
 
 fn publisher() -> PeerId {
@@ -34,16 +34,16 @@ fn publisher() -> PeerId {
 }
 
 /// A node to which a release was pushed whole, by one that is still there.
-fn pushed_to(is_seed: bool) -> (Fetch, Digest, u32) {
+fn pushed_to(is_seed: bool) -> (PieceScheduler, Digest, u32) {
     let (artifact, manifest) = coarse(64);
     let count = manifest.piece_count();
-    let mut fetch = Fetch::new(me(), is_seed, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), is_seed, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest.clone(), Bitmap::empty(count)));
     let _ = fetch.want(artifact, 0);
     let publisher = publisher();
     let _ = fetch.connected(&publisher, false);
     let have = Bitmap::full(count).as_bytes().to_vec();
-    let _ = fetch.control(&publisher, Control::Announce { handle: 1, artifact, wants: false, have }, STARTED_MS);
+    let _ = fetch.control(&publisher, ControlMessage::Announce { handle: 1, artifact, wants: false, have }, STARTED_MS);
     let mut news = Vec::new();
     for piece in 0..count {
         let index = manifest.index(piece).expect("it exists");
@@ -60,7 +60,7 @@ fn a_release_that_was_pushed_to_a_seed_is_revealed_piece_by_piece() {
     let (mut fetch, artifact, count) = pushed_to(true);
     let _ = fetch.disconnected(&publisher(), STARTED_MS);
     let outcome = newcomer(&mut fetch, artifact, count, 1_000);
-    let revealed = told(&outcome, &neighbour(), count).ones();
+    let revealed = announced_to(&outcome, &neighbour(), count).ones();
     assert!((1..count / 4).contains(&revealed), "{revealed} of {count} pieces were revealed");
 }
 
@@ -69,17 +69,17 @@ fn a_seed_reveals_nothing_while_its_uploads_are_paused() {
     let (mut fetch, artifact, count) = pushed_to(true);
     let _ = fetch.disconnected(&publisher(), STARTED_MS);
     fetch.set_caps(Some(0), None);
-    assert_eq!(told(&newcomer(&mut fetch, artifact, count, 1_000), &neighbour(), count).ones(), 0);
+    assert_eq!(announced_to(&newcomer(&mut fetch, artifact, count, 1_000), &neighbour(), count).ones(), 0);
     fetch.set_caps(None, None);
-    assert!(told(&fetch.tick(2_000), &neighbour(), count).ones() > 0);
+    assert!(announced_to(&fetch.tick(2_000), &neighbour(), count).ones() > 0);
 }
 
 #[test]
-fn a_peer_says_at_once_that_it_holds_all_of_a_release() {
+fn a_peer_announces_all_of_a_release_at_once() {
     let (mut fetch, artifact, count) = pushed_to(false);
     let _ = fetch.disconnected(&publisher(), STARTED_MS);
     let outcome = newcomer(&mut fetch, artifact, count, 1_000);
-    assert_eq!(told(&outcome, &neighbour(), count), Bitmap::full(count));
+    assert_eq!(announced_to(&outcome, &neighbour(), count), Bitmap::full(count));
 }
 
 #[test]
@@ -88,13 +88,13 @@ fn a_publisher_that_stays_does_not_hold_up_what_it_pushed() {
     fetch.pushed_by(&artifact, &publisher());
     // It says again what it has, and comes again.
     let full = Bitmap::full(count).as_bytes().to_vec();
-    let announce = Control::Announce { handle: 1, artifact, wants: false, have: full };
+    let announce = ControlMessage::Announce { handle: 1, artifact, wants: false, have: full };
     let _ = fetch.control(&publisher(), announce.clone(), STARTED_MS + 1);
     let _ = fetch.disconnected(&publisher(), STARTED_MS + 2);
     let _ = fetch.connected(&publisher(), false);
     let _ = fetch.control(&publisher(), announce, STARTED_MS + 3);
     let outcome = newcomer(&mut fetch, artifact, count, 1_000);
-    let revealed = told(&outcome, &neighbour(), count).ones();
+    let revealed = announced_to(&outcome, &neighbour(), count).ones();
     assert!((1..count / 4).contains(&revealed), "{revealed} of {count} pieces were revealed at once");
 }
 
@@ -102,19 +102,21 @@ fn a_publisher_that_stays_does_not_hold_up_what_it_pushed() {
 fn a_seed_does_not_reveal_a_piece_that_is_damaged() {
     let (artifact, manifest) = coarse(64);
     let count = manifest.piece_count();
-    let mut fetch = Fetch::new(me(), true, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), true, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest.clone(), Bitmap::full(count)));
     assert!(fetch.lose(&artifact, &[3]).is_some());
     assert!(fetch.lose(&artifact, &[3]).is_none(), "that is no news");
     let mut have = Bitmap::full(count);
     have.clear(3);
     let outcome = newcomer(&mut fetch, artifact, count, 1_000);
-    let mut announced = told(&outcome, &neighbour(), count);
+    let mut announced = announced_to(&outcome, &neighbour(), count);
     for now_ms in (1_020..5_000).step_by(20) {
         // It gets what is revealed to it.
         let pieces = announced.iter().collect();
-        let reveals = [fetch.control(&neighbour(), Control::Have { handle: 5, pieces }, now_ms), fetch.tick(now_ms)];
-        for piece in reveals.iter().flat_map(|outcome| told(outcome, &neighbour(), count).iter().collect::<Vec<u32>>())
+        let reveals =
+            [fetch.control(&neighbour(), ControlMessage::Have { handle: 5, pieces }, now_ms), fetch.tick(now_ms)];
+        for piece in
+            reveals.iter().flat_map(|outcome| announced_to(outcome, &neighbour(), count).iter().collect::<Vec<u32>>())
         {
             announced.set(piece);
         }
@@ -123,37 +125,38 @@ fn a_seed_does_not_reveal_a_piece_that_is_damaged() {
     // Who asks all the same hears that it is not there, and nothing is sent.
     let damaged = manifest.index(3).expect("it exists");
     let block = BlockRange::new(manifest.offset_of(damaged), 16_384).expect("a leaf");
-    let outcome = fetch.control(&neighbour(), Control::Request { handle: 5, block }, 5_000);
-    let [SwarmEffect::Control { message: Control::Busy { retry_after_ms: 0, .. }, .. }] = &outcome.effects[..] else {
+    let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 5_000);
+    let [SwarmEffect::Control { message: ControlMessage::Busy { retry_after_ms: 0, .. }, .. }] = &outcome.effects[..]
+    else {
         panic!("{:?}", outcome.effects);
     };
 }
 
 #[test]
-fn what_a_neighbour_takes_back_does_not_leave_whatever_it_calls_the_artifact() {
+fn a_cancelled_block_is_not_sent_whichever_handle_the_neighbour_uses() {
     let (mut fetch, artifact, count) = pushed_to(false);
     let _ = fetch.disconnected(&publisher(), STARTED_MS);
     let _ = newcomer(&mut fetch, artifact, count, 1_000);
     let have = Bitmap::empty(count).as_bytes().to_vec();
-    let _ = fetch.control(&neighbour(), Control::Announce { handle: 6, artifact, wants: true, have }, 1_000);
+    let _ = fetch.control(&neighbour(), ControlMessage::Announce { handle: 6, artifact, wants: true, have }, 1_000);
     let manifest = fetch.transfers[&artifact].manifest.clone();
     let blocks: Vec<BlockRange> = (0..count)
         .map(|piece| manifest.index(piece).expect("it exists"))
         .map(|piece| BlockRange { offset: manifest.offset_of(piece), length: manifest.length_of(piece) })
         .collect();
-    let ask = |fetch: &mut Fetch| {
+    let ask = |fetch: &mut PieceScheduler| {
         for block in &blocks {
-            let _ = fetch.control(&neighbour(), Control::Request { handle: 5, block: *block }, 1_000);
+            let _ = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block: *block }, 1_000);
         }
         assert_eq!(fetch.uploads.blocks_of(&neighbour(), &artifact).len(), blocks.len());
     };
     ask(&mut fetch);
     for block in &blocks {
-        let _ = fetch.control(&neighbour(), Control::Cancel { handle: 6, block: *block }, 1_000);
+        let _ = fetch.control(&neighbour(), ControlMessage::Cancel { handle: 6, block: *block }, 1_000);
     }
     assert_eq!(fetch.uploads.blocks_of(&neighbour(), &artifact), []);
     ask(&mut fetch);
-    let outcome = fetch.control(&neighbour(), Control::Forget { handle: 6 }, 1_000);
+    let outcome = fetch.control(&neighbour(), ControlMessage::Forget { handle: 6 }, 1_000);
     assert!(outcome.effects.iter().any(|effect| matches!(effect, SwarmEffect::DropBlock { handle: 5, .. })));
     assert_eq!(fetch.uploads.blocks_of(&neighbour(), &artifact), []);
 }

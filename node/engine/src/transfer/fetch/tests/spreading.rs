@@ -7,39 +7,41 @@ fn peer(name: &str) -> PeerId {
 }
 
 /// Pieces that a neighbour is told of, by message.
-fn told(outcome: &Outcome, to: &PeerId) -> Vec<Vec<u32>> {
+fn announced_to(outcome: &FetchOutcome, to: &PeerId) -> Vec<Vec<u32>> {
     let told = outcome.effects.iter().filter_map(|effect| match effect {
-        SwarmEffect::Control { peer, message: Control::Have { pieces, .. } } if peer == to => Some(pieces.clone()),
+        SwarmEffect::Control { peer, message: ControlMessage::Have { pieces, .. } } if peer == to => {
+            Some(pieces.clone())
+        }
         _ => None,
     });
     told.collect()
 }
 
 /// A seed, and two neighbours that want what it holds. The first got a piece of it.
-fn seed() -> (Fetch, Digest, Arc<Manifest>, u32) {
+fn seed() -> (PieceScheduler, Digest, Arc<Manifest>, u32) {
     let (artifact, manifest) = coarse(64);
     let count = manifest.piece_count();
-    let mut fetch = Fetch::new(me(), true, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), true, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest.clone(), Bitmap::full(count)));
     let mut revealed = Vec::new();
     for name in ["first", "second"] {
         let _ = fetch.connected(&peer(name), false);
         let have = Bitmap::empty(count).as_bytes().to_vec();
-        let announce = Control::Announce { handle: 5, artifact, wants: true, have };
-        revealed.extend(told(&fetch.control(&peer(name), announce, 0), &peer("first")).concat());
+        let announce = ControlMessage::Announce { handle: 5, artifact, wants: true, have };
+        revealed.extend(announced_to(&fetch.control(&peer(name), announce, 0), &peer("first")).concat());
     }
     let piece = *revealed.first().expect("something is revealed");
-    let _ = fetch.control(&peer("first"), Control::Have { handle: 5, pieces: vec![piece] }, 10);
+    let _ = fetch.control(&peer("first"), ControlMessage::Have { handle: 5, pieces: vec![piece] }, 10);
     (fetch, artifact, manifest, piece)
 }
 
 #[test]
-fn a_neighbour_that_asks_for_what_another_holds_hears_when_to_ask_again() {
+fn a_request_for_a_piece_that_another_peer_holds_gets_a_retry_time() {
     let (mut fetch, _, manifest, piece) = seed();
     let index = manifest.index(piece).expect("it exists");
     let block = BlockRange::new(manifest.offset_of(index), 16_384).expect("a leaf");
-    let outcome = fetch.control(&peer("second"), Control::Request { handle: 5, block }, 20);
-    let answers: Vec<&Control> = outcome
+    let outcome = fetch.control(&peer("second"), ControlMessage::Request { handle: 5, block }, 20);
+    let answers: Vec<&ControlMessage> = outcome
         .effects
         .iter()
         .filter_map(|effect| match effect {
@@ -48,18 +50,18 @@ fn a_neighbour_that_asks_for_what_another_holds_hears_when_to_ask_again() {
         })
         .collect();
     let handle = fetch.transfers.values().next().expect("one").handle;
-    let busy = Control::Busy { handle, block, retry_after_ms: 1_000 };
+    let busy = ControlMessage::Busy { handle, block, retry_after_ms: 1_000 };
     assert_eq!(answers, vec![&busy]);
     // The deadline: one that got nothing meanwhile is served.
-    let outcome = fetch.control(&peer("second"), Control::Request { handle: 5, block }, 2_000);
+    let outcome = fetch.control(&peer("second"), ControlMessage::Request { handle: 5, block }, 2_000);
     assert!(outcome.effects.iter().any(|effect| matches!(effect, SwarmEffect::SendBlock { .. })), "{outcome:?}");
 }
 
 #[test]
-fn a_busy_neighbour_is_left_alone_for_as_long_as_it_says() {
-    let (mut fetch, asked) = asking();
+fn a_busy_neighbour_gets_no_request_before_its_retry_time() {
+    let (mut fetch, asked) = requesting();
     for block in &asked {
-        let busy = Control::Busy { handle: 5, block: *block, retry_after_ms: 1_000 };
+        let busy = ControlMessage::Busy { handle: 5, block: *block, retry_after_ms: 1_000 };
         assert!(requests(&fetch.control(&neighbour(), busy, 200)).is_empty());
     }
     assert!(requests(&fetch.tick(1_100)).is_empty());
@@ -69,7 +71,7 @@ fn a_busy_neighbour_is_left_alone_for_as_long_as_it_says() {
 #[test]
 fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
     let [lone, first, second] = ["lone", "first", "second"].map(peer);
-    let mut fetch = Fetch::new(me(), true, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), true, SmallRng::seed_from_u64(1));
     fetch.set_budget(Some(100));
     for peer in [&lone, &first, &second] {
         let _ = fetch.connected(peer, false);
@@ -85,7 +87,7 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
         let mut effects = VecDeque::new();
         for peer in [&lone, &first, &second] {
             let have = Bitmap::empty(count).as_bytes().to_vec();
-            let announce = Control::Announce { handle, artifact, wants: true, have };
+            let announce = ControlMessage::Announce { handle, artifact, wants: true, have };
             effects.extend(fetch.control(peer, announce, start_ms).effects);
         }
         // All take what is revealed to them. The first and the second one pass it on to each other.
@@ -98,11 +100,11 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
                 continue;
             };
             match effect {
-                SwarmEffect::Control { peer, message: Control::Have { pieces, .. } } => {
+                SwarmEffect::Control { peer, message: ControlMessage::Have { pieces, .. } } => {
                     for piece in pieces {
                         let index = manifest.index(piece).expect("it exists");
                         let block = BlockRange::new(manifest.offset_of(index), manifest.length_of(index));
-                        let request = Control::Request { handle, block: block.expect("a leaf") };
+                        let request = ControlMessage::Request { handle, block: block.expect("a leaf") };
                         effects.extend(fetch.control(&peer, request, now_ms).effects);
                     }
                 }
@@ -114,7 +116,7 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
                         passed_on.extend(pieces.clone());
                     }
                     for holder in holders {
-                        let have = Control::Have { handle, pieces: pieces.clone() };
+                        let have = ControlMessage::Have { handle, pieces: pieces.clone() };
                         effects.extend(fetch.control(holder, have, now_ms).effects);
                     }
                 }
@@ -127,17 +129,17 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
 }
 
 #[test]
-fn news_of_bytes_that_are_gone_does_not_keep_a_piece_for_ever() {
+fn a_stale_block_report_does_not_block_a_piece_for_ever() {
     let (artifact, manifest) = coarse(4);
     let count = manifest.piece_count();
     let mut have = Bitmap::full(count);
     have.clear(0);
-    let mut fetch = Fetch::new(me(), false, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest, have));
     let _ = fetch.want(artifact, 0);
     let _ = fetch.connected(&neighbour(), false);
     let have = Bitmap::full(count).as_bytes().to_vec();
-    let announce = Control::Announce { handle: 5, artifact, wants: false, have };
+    let announce = ControlMessage::Announce { handle: 5, artifact, wants: false, have };
     let mut asked = requests(&fetch.control(&neighbour(), announce, STARTED_MS));
     // The store has none of what the first of these says: it was of an attempt that was wrong.
     let mut now_ms = STARTED_MS;

@@ -7,9 +7,9 @@ fn web_seed() -> PeerId {
 }
 
 /// A fetcher that knows a web seed, wants 8 pieces at 0, and has a neighbour that holds these.
-fn wanting(held: &[u32]) -> (Fetch, Digest) {
+fn wanting(held: &[u32]) -> (PieceScheduler, Digest) {
     let (artifact, manifest) = coarse(8);
-    let mut fetch = Fetch::new(me(), false, SmallRng::seed_from_u64(1));
+    let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     fetch.add_web_seed(&web_seed());
     assert!(fetch.add(artifact, manifest, Bitmap::empty(8)));
     assert_eq!(fetch.want(artifact, 0).effects, [], "nobody announces anything to a web seed");
@@ -18,13 +18,13 @@ fn wanting(held: &[u32]) -> (Fetch, Digest) {
     for piece in held {
         have.set(*piece);
     }
-    let announce = Control::Announce { handle: 5, artifact, wants: true, have: have.as_bytes().to_vec() };
+    let announce = ControlMessage::Announce { handle: 5, artifact, wants: true, have: have.as_bytes().to_vec() };
     let _ = fetch.control(&neighbour(), announce, STARTED_MS);
     (fetch, artifact)
 }
 
 /// The pieces that the web seed is asked for.
-fn asked(outcome: &Outcome) -> BTreeSet<u64> {
+fn requested(outcome: &FetchOutcome) -> BTreeSet<u64> {
     let of = outcome.effects.iter().filter_map(|effect| match effect {
         SwarmEffect::Request { peer, block, .. } if *peer == web_seed() => Some(block.offset / u64::from(PIECE)),
         _ => None,
@@ -33,9 +33,9 @@ fn asked(outcome: &Outcome) -> BTreeSet<u64> {
 }
 
 /// Passes the time until the web seed is asked for something.
-fn until_asked(fetch: &mut Fetch, from_ms: u64) -> (u64, BTreeSet<u64>) {
+fn until_requested(fetch: &mut PieceScheduler, from_ms: u64) -> (u64, BTreeSet<u64>) {
     for now_ms in (from_ms..from_ms + 600_000).step_by(100) {
-        let pieces = asked(&fetch.tick(now_ms));
+        let pieces = requested(&fetch.tick(now_ms));
         if !pieces.is_empty() {
             return (now_ms, pieces);
         }
@@ -48,13 +48,13 @@ fn whole(piece: u32) -> BlockRange {
 }
 
 #[test]
-fn a_web_seed_is_asked_for_what_nobody_else_has_once_the_swarm_is_silent() {
+fn a_web_seed_serves_pieces_that_no_neighbour_has_once_the_swarm_is_silent() {
     let (mut fetch, artifact) = wanting(&[0, 1, 2, 3]);
     for (piece, now_ms) in (0..4).zip((1_000..).step_by(1_000)) {
-        assert_eq!(asked(&fetch.tick(now_ms)), BTreeSet::new());
+        assert_eq!(requested(&fetch.tick(now_ms)), BTreeSet::new());
         let _ = fetch.block_arrived(&neighbour(), artifact, whole(piece), BlockOutcome::PieceVerified(piece), now_ms);
     }
-    let (at_ms, pieces) = until_asked(&mut fetch, 4_000);
+    let (at_ms, pieces) = until_requested(&mut fetch, 4_000);
     assert!((13_000..16_000).contains(&at_ms), "at {at_ms} ms");
     assert!(pieces.iter().all(|piece| *piece >= 4), "{pieces:?}");
     let arrived = fetch.block_arrived(&web_seed(), artifact, whole(4), BlockOutcome::PieceVerified(4), at_ms);
@@ -65,57 +65,58 @@ fn a_web_seed_is_asked_for_what_nobody_else_has_once_the_swarm_is_silent() {
 }
 
 #[test]
-fn a_web_seed_is_asked_for_whole_pieces() {
+fn a_web_seed_gets_requests_for_whole_pieces() {
     let (mut fetch, artifact) = wanting(&[]);
-    until_asked(&mut fetch, STARTED_MS);
+    until_requested(&mut fetch, STARTED_MS);
     let asked = fetch.transfers[&artifact].peers[&web_seed()].outstanding.keys();
     assert!(asked.clone().count() > 0 && asked.clone().all(|block| block.length == PIECE), "{asked:?}");
 }
 
 #[test]
-fn a_web_seed_is_left_alone_again_when_somebody_who_has_everything_is_back() {
+fn the_fallback_ends_when_a_complete_neighbour_is_back() {
     let (mut fetch, artifact) = wanting(&[]);
-    let (at_ms, _) = until_asked(&mut fetch, STARTED_MS);
+    let (at_ms, _) = until_requested(&mut fetch, STARTED_MS);
     let _ = fetch.disconnected(&web_seed(), at_ms);
     fetch.add_web_seed(&web_seed());
-    let announce = Control::Announce { handle: 5, artifact, wants: false, have: Bitmap::full(8).as_bytes().to_vec() };
+    let announce =
+        ControlMessage::Announce { handle: 5, artifact, wants: false, have: Bitmap::full(8).as_bytes().to_vec() };
     let _ = fetch.control(&neighbour(), announce, at_ms);
     let _ = fetch.block_arrived(&neighbour(), artifact, whole(0), BlockOutcome::PieceVerified(0), at_ms);
     for now_ms in (at_ms..at_ms + 9_000).step_by(100) {
-        assert_eq!(asked(&fetch.tick(now_ms)), BTreeSet::new(), "at {now_ms} ms");
+        assert_eq!(requested(&fetch.tick(now_ms)), BTreeSet::new(), "at {now_ms} ms");
     }
 }
 
 #[test]
-fn a_web_seed_that_failed_is_not_asked_before_its_time() {
+fn a_web_seed_that_failed_gets_no_request_during_its_backoff() {
     let (mut fetch, artifact) = wanting(&[]);
-    let (at_ms, pieces) = until_asked(&mut fetch, STARTED_MS);
+    let (at_ms, pieces) = until_requested(&mut fetch, STARTED_MS);
     let until_ms = at_ms + 15_000;
     let blocks: Vec<BlockRange> = fetch.transfers[&artifact].peers[&web_seed()].outstanding.keys().copied().collect();
     assert!(!blocks.is_empty() && !pieces.is_empty());
     for block in blocks {
-        assert_eq!(asked(&fetch.web_seed_failed(&web_seed(), &artifact, block, until_ms, at_ms)), BTreeSet::new());
+        assert_eq!(requested(&fetch.web_seed_failed(&web_seed(), &artifact, block, until_ms, at_ms)), BTreeSet::new());
     }
-    assert!(until_asked(&mut fetch, at_ms).0 >= until_ms);
+    assert!(until_requested(&mut fetch, at_ms).0 >= until_ms);
 }
 
 #[test]
 fn a_web_seed_may_take_its_time() {
     let (mut fetch, _) = wanting(&[]);
-    let (at_ms, _) = until_asked(&mut fetch, STARTED_MS);
+    let (at_ms, _) = until_requested(&mut fetch, STARTED_MS);
     for now_ms in (at_ms..at_ms + 120_000).step_by(100) {
-        assert_eq!(withdrawn(&fetch.tick(now_ms)), BTreeSet::new(), "after {} ms", now_ms - at_ms);
+        assert_eq!(cancellations(&fetch.tick(now_ms)), BTreeSet::new(), "after {} ms", now_ms - at_ms);
     }
 }
 
 #[test]
-fn what_a_web_seed_was_asked_for_is_withdrawn_when_it_is_removed() {
+fn requests_to_a_web_seed_are_cancelled_when_it_is_removed() {
     let (mut fetch, artifact) = wanting(&[]);
-    let (at_ms, _) = until_asked(&mut fetch, STARTED_MS);
+    let (at_ms, _) = until_requested(&mut fetch, STARTED_MS);
     let open: BTreeSet<BlockRange> =
         fetch.transfers[&artifact].peers[&web_seed()].outstanding.keys().copied().collect();
     assert!(!open.is_empty());
-    assert_eq!(withdrawn(&fetch.remove_web_seed(&web_seed(), at_ms)), open);
+    assert_eq!(cancellations(&fetch.remove_web_seed(&web_seed(), at_ms)), open);
 }
 
 #[test]
@@ -123,16 +124,16 @@ fn a_pause_of_downloads_is_no_silence() {
     let (mut fetch, _) = wanting(&[]);
     fetch.set_caps(None, Some(0));
     for now_ms in (0..60_000).step_by(100) {
-        assert_eq!(asked(&fetch.tick(now_ms)), BTreeSet::new());
+        assert_eq!(requested(&fetch.tick(now_ms)), BTreeSet::new());
     }
     fetch.set_caps(None, None);
-    assert!(until_asked(&mut fetch, 60_000).0 >= 69_000, "neighbours have their time first");
+    assert!(until_requested(&mut fetch, 60_000).0 >= 69_000, "neighbours have their time first");
 }
 
 #[test]
 fn a_web_seed_makes_no_piece_more_common() {
     let (mut fetch, artifact) = wanting(&[]);
-    let (at_ms, _) = until_asked(&mut fetch, STARTED_MS);
+    let (at_ms, _) = until_requested(&mut fetch, STARTED_MS);
     let view = fetch.view(&artifact).expect("it is fetched");
     assert_eq!((view.holders, view.is_silent), (0, true));
     let _ = fetch.disconnected(&web_seed(), at_ms);

@@ -6,16 +6,16 @@ use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::manifest::PieceIndex;
 use updraft_protocol::peer::PeerId;
 
-use super::Transfer;
+use super::ArtifactTransfer;
 use crate::transfer::fetch::tuning::Tuning;
 
-impl Transfer {
+impl ArtifactTransfer {
     /// What `peer` is told that this node has. A neighbour that may send what is missing here learns everything.
-    pub(in crate::transfer::fetch) fn told(&self, peer: &PeerId, is_seed: bool) -> Bitmap {
+    pub(in crate::transfer::fetch) fn visible_to(&self, peer: &PeerId, is_seed: bool) -> Bitmap {
         let reveals = || is_seed || self.peers.get(peer).is_some_and(|state| !state.wants);
         let is_source = self.is_active() && reveals();
         match &self.super_seeding {
-            Some(super_seeding) if !is_source => super_seeding.told(peer, &self.have),
+            Some(super_seeding) if !is_source => super_seeding.visible_to(peer, &self.have),
             _ => self.have.clone(),
         }
     }
@@ -23,7 +23,7 @@ impl Transfer {
     /// A piece is here. Neighbours that lack it learn that, unless it will be revealed to them, and so do all that
     /// have the artifact: a seed watches how its pieces spread.
     pub(in crate::transfer::fetch) fn announce_piece(&mut self, piece: u32) {
-        let reveals = self.super_seeding.as_ref().is_some_and(|super_seeding| !super_seeding.gives_freely());
+        let reveals = self.super_seeding.as_ref().is_some_and(|super_seeding| !super_seeding.serves_all());
         for state in self.peers.values_mut() {
             let is_source = state.class.is_seed || !(state.wants || state.have.is_full());
             let lacks_it = !(reveals || state.have.is_full() || state.have.get(piece));
@@ -45,11 +45,11 @@ impl Transfer {
     /// What neighbours are to learn now.
     pub(in crate::transfer::fetch) fn take_announcements(&mut self, now_ms: u64) -> Vec<(PeerId, Vec<u32>)> {
         let at_once = self.have.is_full();
-        let elapsed_ms = now_ms.saturating_sub(self.asks_from_ms);
-        let pause_ms = (elapsed_ms / Tuning::ANNOUNCE_PART).min(Tuning::ANNOUNCE_MS);
+        let elapsed_ms = now_ms.saturating_sub(self.start_ms);
+        let interval_ms = (elapsed_ms / Tuning::ANNOUNCE_DIVISOR).min(Tuning::ANNOUNCE_INTERVAL_MS);
         let mut due = Vec::new();
         for (peer, state) in &mut self.peers {
-            let is_time = at_once || now_ms.saturating_sub(state.announced_ms) >= pause_ms;
+            let is_time = at_once || now_ms.saturating_sub(state.announced_ms) >= interval_ms;
             if is_time && !state.unannounced.is_empty() {
                 state.announced_ms = now_ms;
                 due.push((peer.clone(), std::mem::take(&mut state.unannounced)));
@@ -62,10 +62,10 @@ impl Transfer {
     /// downloads them.
     pub(in crate::transfer::fetch) fn take_fetch_intents(&mut self, now_ms: u64) -> Vec<(PeerId, u32, Vec<u32>)> {
         let site_fetches = &mut self.locality.site_fetches;
-        if site_fetches.is_time_to_repeat(now_ms) {
+        if site_fetches.is_repeat_due(now_ms) {
             let far = self.peers.values().filter(|state| state.class.is_far());
-            let under_way = far.flat_map(|state| state.outstanding.keys());
-            let pieces = under_way.filter_map(|block| self.manifest.piece_at(block.offset)).map(PieceIndex::get);
+            let in_flight = far.flat_map(|state| state.outstanding.keys());
+            let pieces = in_flight.filter_map(|block| self.manifest.piece_at(block.offset)).map(PieceIndex::get);
             site_fetches.repeat(&pieces.collect::<BTreeSet<u32>>(), now_ms);
         }
         if site_fetches.is_sent() {
@@ -76,7 +76,7 @@ impl Transfer {
             let intents = site_fetches.intents_for(peer, |piece| state.have.get(piece));
             due.extend(intents.into_iter().map(|(rank, pieces)| (peer.clone(), rank, pieces)));
         }
-        site_fetches.sent();
+        site_fetches.mark_sent();
         due
     }
 }

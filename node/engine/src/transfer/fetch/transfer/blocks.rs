@@ -3,12 +3,12 @@
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use super::Transfer;
+use super::ArtifactTransfer;
 use crate::transfer::fetch::locality::PeerClass;
 use crate::transfer::fetch::peer_state::PeerState;
 use crate::transfer::fetch::tuning::Tuning;
 
-impl Transfer {
+impl ArtifactTransfer {
     /// A block arrived and was stored. Returns the neighbours whose request for it is now pointless.
     pub(in crate::transfer::fetch) fn stored(
         &mut self,
@@ -29,23 +29,23 @@ impl Transfer {
             }
         }
         let others = self.peers.iter_mut().filter(|(_, state)| state.outstanding.contains_key(&block));
-        let mut pointless = Vec::new();
+        let mut redundant = Vec::new();
         for (other, state) in others {
             state.request_ended(block);
-            pointless.push(other.clone());
+            redundant.push(other.clone());
         }
-        pointless
+        redundant
     }
 
     /// Whether a block that was stored in this attempt at its piece is gone: the piece turned out wrong since.
     /// Reports come in another order than the store wrote the blocks.
-    pub(in crate::transfer::fetch) fn is_gone(&self, block: BlockRange, attempt: u32) -> bool {
+    pub(in crate::transfer::fetch) fn is_stale(&self, block: BlockRange, attempt: u32) -> bool {
         let piece = self.manifest.piece_at(block.offset);
-        piece.and_then(|piece| self.wrong.get(&piece.get())).is_some_and(|times| attempt < *times)
+        piece.and_then(|piece| self.rejections.get(&piece.get())).is_some_and(|times| attempt < *times)
     }
 
     /// A report of a block that is gone. Its request ended with the piece; there may be another by now.
-    pub(in crate::transfer::fetch) fn gone(&mut self, block: BlockRange) {
+    pub(in crate::transfer::fetch) fn count_stale(&mut self, block: BlockRange) {
         self.bytes.counts.rejected += u64::from(block.length);
     }
 
@@ -60,7 +60,7 @@ impl Transfer {
             state.change(&mut self.availability, |state| state.arrived(block, now_ms));
             state.request_ended(block);
             if !state.class.is_web_seed {
-                self.fallback.alive(now_ms);
+                self.fallback.on_activity(now_ms);
             }
         }
     }
@@ -71,10 +71,10 @@ impl Transfer {
         let senders = progress.iter().flat_map(|progress| &progress.contributors);
         let from_near = progress.is_some()
             && senders.clone().all(|peer| self.peers.get(peer).is_some_and(|state| state.class.is_near));
-        self.locality.gained(piece, from_near, now_ms);
+        self.locality.on_piece(piece, from_near, now_ms);
         let mut neighbours = senders.filter_map(|peer| self.peers.get(peer)).filter(|state| !state.class.is_web_seed);
         if let Some(first) = neighbours.next() {
-            self.fallback.gained(first.have.is_full() || neighbours.any(|state| state.have.is_full()), now_ms);
+            self.fallback.on_piece(first.have.is_full() || neighbours.any(|state| state.have.is_full()), now_ms);
         }
         self.bytes.verified(piece);
         self.have.set(piece);
@@ -89,7 +89,7 @@ impl Transfer {
             self.taken.clear(piece);
         }
         self.bytes.rejected(piece);
-        *self.wrong.entry(piece).or_default() += 1;
+        *self.rejections.entry(piece).or_default() += 1;
         // A neighbour with an open request may have sent the block: the report is not here yet.
         let open = self.open_in(piece);
         for (peer, block) in &open {
@@ -108,8 +108,8 @@ impl Transfer {
     }
 
     fn open_in(&self, piece: u32) -> Vec<(PeerId, BlockRange)> {
-        let is_here = |block: BlockRange| self.manifest.piece_at(block.offset).is_some_and(|at| at.get() == piece);
-        self.open().filter(|(_, block)| is_here(*block)).collect()
+        let is_in_piece = |block: BlockRange| self.manifest.piece_at(block.offset).is_some_and(|at| at.get() == piece);
+        self.open().filter(|(_, block)| is_in_piece(*block)).collect()
     }
 
     /// All open requests.
@@ -118,19 +118,19 @@ impl Transfer {
     }
 
     /// The request for `block` is over without its bytes. Returns false if there was none.
-    pub(in crate::transfer::fetch) fn refused(&mut self, peer: &PeerId, block: BlockRange, rest_until_ms: u64) -> bool {
+    pub(in crate::transfer::fetch) fn refused(&mut self, peer: &PeerId, block: BlockRange, retry_at_ms: u64) -> bool {
         let Some(state) = self.peers.get_mut(peer) else { return false };
-        state.rest_until(rest_until_ms);
-        let asked = state.refused(block);
-        if asked {
+        state.back_off(retry_at_ms);
+        let was_open = state.refused(block);
+        if was_open {
             self.release(peer, block);
         }
-        asked
+        was_open
     }
 
     /// Whether a neighbour had a part in several wrong pieces.
-    pub(in crate::transfer::fetch) fn is_watched(&self, peer: &PeerId) -> bool {
-        self.suspects.is_watched(peer)
+    pub(in crate::transfer::fetch) fn is_on_parole(&self, peer: &PeerId) -> bool {
+        self.suspects.is_on_parole(peer)
     }
 
     /// A block is free to be requested from somebody else.
@@ -140,7 +140,7 @@ impl Transfer {
         {
             progress.mark_released(block);
             // The only source of a piece must send it, or others get a chance.
-            if progress.is_left_to(peer) {
+            if progress.is_reserved_for(peer) {
                 progress.sole_source = None;
                 self.suspects.request_timed_out(piece.get(), peer);
             }
@@ -153,11 +153,11 @@ impl Transfer {
             return Vec::new();
         }
         let late = |(peer, state): (&PeerId, &PeerState)| -> Vec<(PeerId, BlockRange)> {
-            state.late(now_ms).into_iter().map(|block| (peer.clone(), block)).collect()
+            state.late_blocks(now_ms).into_iter().map(|block| (peer.clone(), block)).collect()
         };
         let late: Vec<(PeerId, BlockRange)> = self.peers.iter().flat_map(late).collect();
         for (peer, block) in &late {
-            self.refused(peer, *block, now_ms + Tuning::REST_MS);
+            self.refused(peer, *block, now_ms + Tuning::BACKOFF_MS);
         }
         late
     }

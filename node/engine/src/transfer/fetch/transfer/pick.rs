@@ -1,6 +1,6 @@
 //! Which block is requested from a neighbour next.
 //!
-//! [`Transfer::may_ask`] says whether a neighbour is asked for a piece, and if not, why. Of the pieces that it
+//! [`ArtifactTransfer::may_request`] says whether a neighbour is asked for a piece, and if not, why. Of the pieces that it
 //! may be asked for
 //! - one that was started comes first, so that it is complete soon and can be passed on,
 //! - then one that was wrong before: it shows soon who lied,
@@ -15,16 +15,16 @@ use rand::rngs::SmallRng;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use super::Transfer;
+use super::ArtifactTransfer;
 use crate::transfer::fetch::peer_state::PeerState;
 use crate::transfer::fetch::progress::PieceProgress;
 use crate::transfer::fetch::tuning::Tuning;
 
 /// Why a neighbour is not asked for a piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::transfer::fetch) enum NotAsked {
+pub(in crate::transfer::fetch) enum SkipReason {
     /// It does not have the piece.
-    NotThere,
+    NotHeld,
     /// It is a web seed, and neighbours may still send the piece.
     WebSeedIsLast,
     /// It is at another site, and a neighbour at this site has the piece.
@@ -32,9 +32,9 @@ pub(in crate::transfer::fetch) enum NotAsked {
     /// It is at another site, and another node of this site is downloading the piece.
     FetchedForSite,
     /// It is at another site, and other nodes of this site download from there.
-    NotOurTurn,
+    NotFetcher,
     /// The piece was wrong before, or its sender sent wrong ones: another neighbour sends all of it.
-    LeftToAnother,
+    Reserved,
     /// The piece was wrong before, and a more reliable neighbour can send it.
     LessReliable,
     /// The neighbour had a part in wrong pieces. It gets whole pieces only, and this one was started.
@@ -43,13 +43,13 @@ pub(in crate::transfer::fetch) enum NotAsked {
 
 /// What is requested from a neighbour next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::transfer::fetch) struct Ask {
+pub(in crate::transfer::fetch) struct BlockPick {
     pub(in crate::transfer::fetch) block: BlockRange,
     /// Whose request for the block is cancelled.
     pub(in crate::transfer::fetch) instead_of: Option<PeerId>,
 }
 
-impl Transfer {
+impl ArtifactTransfer {
     /// The next block to request from `peer`, marked as requested. `None` if there is none for it, or it has enough
     /// to do.
     pub(in crate::transfer::fetch) fn next_request(
@@ -57,24 +57,24 @@ impl Transfer {
         peer: &PeerId,
         now_ms: u64,
         rng: &mut SmallRng,
-    ) -> Option<Ask> {
-        if !self.is_active() || !self.has_room(peer, now_ms) {
+    ) -> Option<BlockPick> {
+        if !self.is_active() || !self.has_capacity(peer, now_ms) {
             return None;
         }
         let state = self.peers.get(peer)?;
         let (class, leaves) = (state.class, state.block_leaves());
-        let watched = self.suspects.is_watched(peer);
+        let on_parole = self.suspects.is_on_parole(peer);
         let block = self
             .pick_begun(peer, leaves, now_ms)
             .or_else(|| {
                 let piece = self
-                    .pick_wrong(peer, now_ms)
+                    .pick_corrupt(peer, now_ms)
                     .or_else(|| self.pick_following(peer, now_ms))
                     .or_else(|| self.pick_rarest(peer, now_ms, rng))?;
-                self.locality.begins(class, piece, self.availability.near(piece));
+                self.locality.on_begin(class, piece, self.availability.near(piece));
                 self.begin(piece, leaves)
             })
-            .or_else(|| if watched { self.pick_abandoned(peer, leaves, now_ms) } else { None });
+            .or_else(|| if on_parole { self.pick_abandoned(peer, leaves, now_ms) } else { None });
         let (block, instead_of) = match block {
             Some(block) => (block, None),
             None => self.take_over(peer, now_ms)?,
@@ -88,72 +88,77 @@ impl Transfer {
         let piece = self.manifest.piece_at(block.offset)?;
         let suspect = self.suspects.contains(piece.get());
         let progress = self.progress.get_mut(&piece.get())?;
-        if (suspect || (watched && progress.is_untouched())) && progress.sole_source.is_none() {
+        if (suspect || (on_parole && progress.is_untouched())) && progress.sole_source.is_none() {
             progress.sole_source = Some(peer.clone());
         }
-        progress.mark_asked(block);
+        progress.mark_requested(block);
         progress.active_ms = now_ms;
-        self.peers.get_mut(peer)?.ask(block, now_ms);
-        self.locality.asked(class, piece.get(), self.availability.near(piece.get()), now_ms);
-        Some(Ask { block, instead_of })
+        self.peers.get_mut(peer)?.request(block, now_ms);
+        self.locality.on_request(class, piece.get(), self.availability.near(piece.get()), now_ms);
+        Some(BlockPick { block, instead_of })
     }
 
     /// Whether a neighbour can get another request now, whatever it is for.
-    fn has_room(&self, peer: &PeerId, now_ms: u64) -> bool {
+    fn has_capacity(&self, peer: &PeerId, now_ms: u64) -> bool {
         let Some(state) = self.peers.get(peer).filter(|state| state.have.ones() > 0) else { return false };
-        let start_is_delayed = state.have.is_full() && now_ms < self.asks_from_ms;
+        let start_is_delayed = state.have.is_full() && now_ms < self.start_ms;
         let is_shared_link = self.locality.is_shared_link(state.class);
         let others_behind_link = self.peers.values().filter(|state| state.class.is_far());
         !start_is_delayed
-            && self.may_ask_anything(state)
-            && state.has_room(is_shared_link, now_ms)
-            && (!is_shared_link || PeerState::have_room(others_behind_link))
+            && self.may_request_any(state)
+            && state.has_capacity(is_shared_link, now_ms)
+            && (!is_shared_link || PeerState::link_has_capacity(others_behind_link))
     }
 
     /// Whether a neighbour may be asked for any piece at all. Saves a search through all pieces.
-    fn may_ask_anything(&self, state: &PeerState) -> bool {
-        if state.class.is_web_seed { self.fallback.is_open() } else { self.locality.may_ask_anything(state.class) }
+    fn may_request_any(&self, state: &PeerState) -> bool {
+        if state.class.is_web_seed { self.fallback.is_open() } else { self.locality.may_request_any(state.class) }
     }
 
     /// Whether a neighbour is asked for a piece, and if not, why.
-    pub(in crate::transfer::fetch) fn may_ask(&self, peer: &PeerId, piece: u32, now_ms: u64) -> Result<(), NotAsked> {
-        self.is_source(self.peers.get(peer).ok_or(NotAsked::NotThere)?, piece)?;
+    pub(in crate::transfer::fetch) fn may_request(
+        &self,
+        peer: &PeerId,
+        piece: u32,
+        now_ms: u64,
+    ) -> Result<(), SkipReason> {
+        self.check_source(self.peers.get(peer).ok_or(SkipReason::NotHeld)?, piece)?;
         let progress = self.progress.get(&piece);
         if let Some(sole) = progress.and_then(|progress| progress.sole_source.as_ref()) {
-            return if sole == peer { Ok(()) } else { Err(NotAsked::LeftToAnother) };
+            return if sole == peer { Ok(()) } else { Err(SkipReason::Reserved) };
         }
         if self.suspects.contains(piece) {
-            return if self.is_best_for(peer, piece, now_ms) { Ok(()) } else { Err(NotAsked::LessReliable) };
+            return if self.is_best_for(peer, piece, now_ms) { Ok(()) } else { Err(SkipReason::LessReliable) };
         }
-        if self.suspects.is_watched(peer) && progress.is_some_and(|progress| !progress.is_untouched()) {
-            return Err(NotAsked::WholePiecesOnly);
+        if self.suspects.is_on_parole(peer) && progress.is_some_and(|progress| !progress.is_untouched()) {
+            return Err(SkipReason::WholePiecesOnly);
         }
         Ok(())
     }
 
     /// The part of the answer that does not depend on wrong pieces.
-    fn is_source(&self, state: &PeerState, piece: u32) -> Result<(), NotAsked> {
+    fn check_source(&self, state: &PeerState, piece: u32) -> Result<(), SkipReason> {
         if !state.have.get(piece) {
-            Err(NotAsked::NotThere)
+            Err(SkipReason::NotHeld)
         } else if !state.class.is_web_seed {
-            self.locality.may_ask(state.class, piece, self.availability.near(piece))
+            self.locality.may_request(state.class, piece, self.availability.near(piece))
         } else if self.fallback.allows(self.availability.all(piece)) {
             Ok(())
         } else {
-            Err(NotAsked::WebSeedIsLast)
+            Err(SkipReason::WebSeedIsLast)
         }
     }
 
     /// Whether no neighbour that can answer now is more reliable for a piece that was wrong.
     fn is_best_for(&self, peer: &PeerId, piece: u32, now_ms: u64) -> bool {
-        let suitability = self.suspects.suitability(piece, peer);
-        let is_better = |other: &PeerId| self.suspects.suitability(piece, other) < suitability;
-        let can_bring = |state: &PeerState| state.can_bring(now_ms) && self.is_source(state, piece).is_ok();
-        !self.peers.iter().any(|(other, state)| is_better(other) && can_bring(state))
+        let reliability = self.suspects.reliability(piece, peer);
+        let is_better = |other: &PeerId| self.suspects.reliability(piece, other) < reliability;
+        let can_send = |state: &PeerState| state.is_available(now_ms) && self.check_source(state, piece).is_ok();
+        !self.peers.iter().any(|(other, state)| is_better(other) && can_send(state))
     }
 
-    fn pick_wrong(&self, peer: &PeerId, now_ms: u64) -> Option<u32> {
-        self.suspects.pieces().find(|piece| !self.taken.get(*piece) && self.may_ask(peer, *piece, now_ms).is_ok())
+    fn pick_corrupt(&self, peer: &PeerId, now_ms: u64) -> Option<u32> {
+        self.suspects.pieces().find(|piece| !self.taken.get(*piece) && self.may_request(peer, *piece, now_ms).is_ok())
     }
 
     /// A part of a started piece, for a neighbour that gets whole pieces only, if no other neighbour can send it.
@@ -161,15 +166,15 @@ impl Transfer {
         let state = self.peers.get(peer)?;
         let others_can = |piece: u32| {
             let can = |(other, state): (&PeerId, &PeerState)| {
-                !self.suspects.is_watched(other)
-                    && now_ms >= state.rest_until_ms
-                    && self.is_source(state, piece).is_ok()
+                !self.suspects.is_on_parole(other)
+                    && now_ms >= state.retry_at_ms
+                    && self.check_source(state, piece).is_ok()
             };
             self.peers.iter().any(can)
         };
-        let is_for_it = |piece: u32| self.is_source(state, piece).is_ok() && !others_can(piece);
+        let is_eligible = |piece: u32| self.check_source(state, piece).is_ok() && !others_can(piece);
         let (_, progress) =
-            self.begun().find(|(piece, progress)| progress.sole_source.is_none() && is_for_it(*piece))?;
+            self.begun().find(|(piece, progress)| progress.sole_source.is_none() && is_eligible(*piece))?;
         progress.next_missing(leaves)
     }
 
@@ -179,7 +184,7 @@ impl Transfer {
     }
 
     fn pick_begun(&self, peer: &PeerId, leaves: usize, now_ms: u64) -> Option<BlockRange> {
-        let begun = self.begun().filter(|(piece, _)| self.may_ask(peer, *piece, now_ms).is_ok());
+        let begun = self.begun().filter(|(piece, _)| self.may_request(peer, *piece, now_ms).is_ok());
         let (_, progress) = begun.max_by_key(|(_, progress)| progress.stored())?;
         progress.next_missing(leaves)
     }
@@ -187,8 +192,8 @@ impl Transfer {
     /// The piece after the last one requested from a web seed: one HTTP request can bring both.
     fn pick_following(&self, peer: &PeerId, now_ms: u64) -> Option<u32> {
         let state = self.peers.get(peer).filter(|state| state.class.is_web_seed)?;
-        let piece = self.manifest.piece_at(state.asked_until?)?.get();
-        (!self.taken.get(piece) && self.may_ask(peer, piece, now_ms).is_ok()).then_some(piece)
+        let piece = self.manifest.piece_at(state.last_offset?)?.get();
+        (!self.taken.get(piece) && self.may_request(peer, piece, now_ms).is_ok()).then_some(piece)
     }
 
     fn pick_rarest(&self, peer: &PeerId, now_ms: u64, rng: &mut SmallRng) -> Option<u32> {
@@ -196,7 +201,7 @@ impl Transfer {
         let start = rng.random_range(0..self.manifest.piece_count());
         let missing = state.have.without(&self.taken, start);
         missing
-            .filter(|piece| self.may_ask(peer, *piece, now_ms).is_ok())
+            .filter(|piece| self.may_request(peer, *piece, now_ms).is_ok())
             .take(Tuning::MAX_CANDIDATES)
             .min_by_key(|piece| (self.availability.all(*piece), rng.random::<u32>()))
     }
@@ -215,41 +220,43 @@ impl Transfer {
     /// requested twice.
     fn take_over(&self, peer: &PeerId, now_ms: u64) -> Option<(BlockRange, Option<PeerId>)> {
         let mine = self.peers.get(peer)?;
-        if !mine.has_answered() && !mine.outstanding.is_empty() {
+        if !mine.has_responded() && !mine.outstanding.is_empty() {
             // One block shows how fast it is.
             return None;
         }
         // Others at this site may download the rest.
         let left = u64::from(self.taken.count() - self.taken.ones());
-        let is_end = left <= self.locality.site_fetches.of_others();
+        let is_end = left <= self.locality.site_fetches.claimed_count();
         // One that never answered may be silent, too.
-        let margin_ms = if is_end && mine.has_answered() { Tuning::ENDGAME_MS } else { Tuning::LATE_MS };
+        let margin_ms = if is_end && mine.has_responded() { Tuning::ENDGAME_GAIN_MS } else { Tuning::BLOCK_TIMEOUT_MS };
         let may_repeat = left == 0;
-        let least = if is_end && (!may_repeat || self.duplicates() < Tuning::MAX_DUPLICATES) { 1 } else { 2 };
-        let others = self.peers.iter().filter(|(other, state)| *other != peer && state.outstanding.len() >= least);
+        let min_open = if is_end && (!may_repeat || self.duplicates() < Tuning::MAX_DUPLICATES) { 1 } else { 2 };
+        let others = self.peers.iter().filter(|(other, state)| *other != peer && state.outstanding.len() >= min_open);
         let mut others: Vec<_> = others.map(|(other, state)| (state.eta_ms(0, now_ms), other, state)).collect();
         others.sort_by_key(|(eta_ms, ..)| Reverse(*eta_ms));
         others.into_iter().find_map(|(theirs_ms, other, state)| {
             let fits = |block: &BlockRange| {
-                let is_sooner = mine.eta_ms(u64::from(block.length), now_ms) * Tuning::FASTER + margin_ms < theirs_ms;
-                let piece = self.manifest.piece_at(block.offset).filter(|_| is_sooner && self.asked(*block) == Some(1));
-                piece.is_some_and(|piece| self.may_ask(peer, piece.get(), now_ms).is_ok())
+                let is_sooner =
+                    mine.eta_ms(u64::from(block.length), now_ms) * Tuning::MIN_SPEEDUP + margin_ms < theirs_ms;
+                let piece =
+                    self.manifest.piece_at(block.offset).filter(|_| is_sooner && self.request_count(*block) == Some(1));
+                piece.is_some_and(|piece| self.may_request(peer, piece.get(), now_ms).is_ok())
             };
             let open = state.outstanding.iter().filter(|(block, _)| fits(block));
-            let (block, _) = open.max_by_key(|(_, asked_ms)| **asked_ms)?;
+            let (block, _) = open.max_by_key(|(_, requested_ms)| **requested_ms)?;
             Some((*block, (state.outstanding.len() > 1 || !may_repeat).then(|| other.clone())))
         })
     }
 
     /// From how many neighbours a block is requested. `None` if it is here.
-    fn asked(&self, block: BlockRange) -> Option<u8> {
-        self.progress.get(&self.manifest.piece_at(block.offset)?.get())?.asked(block)
+    fn request_count(&self, block: BlockRange) -> Option<u8> {
+        self.progress.get(&self.manifest.piece_at(block.offset)?.get())?.request_count(block)
     }
 
     /// Blocks that are requested from two neighbours.
     fn duplicates(&self) -> usize {
         let open = self.peers.values().flat_map(|state| state.outstanding.keys());
-        open.filter(|block| self.asked(**block) == Some(2)).count() / 2
+        open.filter(|block| self.request_count(**block) == Some(2)).count() / 2
     }
 }
 

@@ -4,17 +4,18 @@
 //! store reports the last block. It lasts for ever if the disk failed and the store lost blocks that it had
 //! reported. Others wait for the only neighbour that may send them, and it does not.
 
-use super::Transfer;
+use super::ArtifactTransfer;
 use crate::transfer::fetch::tuning::Tuning;
 
-impl Transfer {
+impl ArtifactTransfer {
     /// Lets others send what one neighbour alone should send and does not, and starts pieces again that wait for
     /// nothing: the store drops what it has of them already.
     pub(super) fn free_stuck(&mut self, now_ms: u64) {
         if !self.is_active() {
             return;
         }
-        let silent = self.progress.iter_mut().filter(|(_, progress)| now_ms >= progress.active_ms + Tuning::GIVE_UP_MS);
+        let silent =
+            self.progress.iter_mut().filter(|(_, progress)| now_ms >= progress.active_ms + Tuning::IDLE_TIMEOUT_MS);
         let mut idle = Vec::new();
         for (piece, progress) in silent {
             // A slow neighbour may go on: if several sent the piece, and it was wrong again, nobody could tell who lied.
@@ -28,7 +29,7 @@ impl Transfer {
         for piece in idle {
             if !self.is_awaited(piece) {
                 self.progress.remove(&piece);
-                self.wrong.remove(&piece);
+                self.rejections.remove(&piece);
                 if !self.have.get(piece) {
                     self.taken.clear(piece);
                 }

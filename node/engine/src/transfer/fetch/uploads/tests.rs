@@ -10,37 +10,37 @@ fn peer(name: &str) -> PeerId {
     PeerId::from_bytes(Digest::of(name.as_bytes()).as_bytes()).expect("32 bytes")
 }
 
-fn upload(at: u64, leaves: u32) -> Upload {
+fn upload(at: u64, leaves: u32) -> BlockUpload {
     let artifact = Digest::of(b"artifact");
     let block = BlockRange::new(at * u64::from(LEAF), leaves * LEAF).expect("in bounds");
-    Upload { handle: 1, artifact, block }
+    BlockUpload { handle: 1, artifact, block }
 }
 
 /// So many blocks, each of so many leaves.
-fn asks(uploads: &mut Uploads, peer: &PeerId, blocks: u64, leaves: u32) {
+fn request(uploads: &mut UploadScheduler, peer: &PeerId, blocks: u64, leaves: u32) {
     for number in 0..blocks {
         assert!(uploads.push(peer, upload(number * u64::from(leaves), leaves)));
     }
 }
 
 /// One block of a leaf.
-fn asks_at(uploads: &mut Uploads, peer: &PeerId, number: u64) {
+fn request_at(uploads: &mut UploadScheduler, peer: &PeerId, number: u64) {
     assert!(uploads.push(peer, upload(number, 1)));
 }
 
 /// Serves one block, which the network takes at once.
-fn serve(uploads: &mut Uploads, now_ms: u64) -> Option<(PeerId, u64)> {
+fn serve(uploads: &mut UploadScheduler, now_ms: u64) -> Option<(PeerId, u64)> {
     let (peer, upload) = uploads.next(now_ms, |_, _| true)?;
-    uploads.ended(&peer, upload.artifact, upload.block, true, now_ms);
+    uploads.finish(&peer, upload.artifact, upload.block, true, now_ms);
     Some((peer, u64::from(upload.block.length)))
 }
 
 #[test]
-fn neighbours_get_as_many_bytes_whatever_they_ask_for_at_once() {
-    let mut uploads = Uploads::default();
+fn neighbours_get_equal_bytes_whatever_their_block_size() {
+    let mut uploads = UploadScheduler::default();
     let peers = ["small", "larger", "large", "huge"].map(peer);
     for (peer, (blocks, leaves)) in peers.iter().zip([(512, 1), (128, 4), (64, 8), (8, 64)]) {
-        asks(&mut uploads, peer, blocks, leaves);
+        request(&mut uploads, peer, blocks, leaves);
     }
     let mut bytes = BTreeMap::new();
     for now_ms in 0.. {
@@ -56,14 +56,14 @@ fn neighbours_get_as_many_bytes_whatever_they_ask_for_at_once() {
 }
 
 #[test]
-fn who_comes_late_waits_for_a_turn_and_not_for_all_that_was_asked_before() {
-    let mut uploads = Uploads::default();
+fn a_latecomer_waits_for_one_round_and_not_for_all_earlier_requests() {
+    let mut uploads = UploadScheduler::default();
     let [early, late] = ["early", "late"].map(peer);
-    asks(&mut uploads, &early, 512, 1);
+    request(&mut uploads, &early, 512, 1);
     for now_ms in 0..100 {
         assert_eq!(serve(&mut uploads, now_ms).map(|(peer, _)| peer), Some(early.clone()));
     }
-    asks(&mut uploads, &late, 8, 1);
+    request(&mut uploads, &late, 8, 1);
     let served: Vec<PeerId> = (100..116).filter_map(|now_ms| serve(&mut uploads, now_ms)).map(|(p, _)| p).collect();
     let of_late = served.iter().filter(|peer| **peer == late).count();
     assert_eq!(of_late, 8, "they take turns");
@@ -72,14 +72,14 @@ fn who_comes_late_waits_for_a_turn_and_not_for_all_that_was_asked_before() {
 }
 
 #[test]
-fn who_asks_for_one_block_at_a_time_gets_no_more_than_who_asks_for_many() {
-    let mut uploads = Uploads::default();
+fn requesting_one_block_at_a_time_gets_no_more_than_requesting_many() {
+    let mut uploads = UploadScheduler::default();
     let [patient, eager] = ["patient", "eager"].map(peer);
-    asks(&mut uploads, &patient, 512, 1);
+    request(&mut uploads, &patient, 512, 1);
     let mut of_eager = 0;
     for number in 0..100 {
         if !uploads.has_any(&eager) {
-            asks_at(&mut uploads, &eager, number);
+            request_at(&mut uploads, &eager, number);
         }
         let (peer, length) = serve(&mut uploads, number).expect("somebody asks");
         of_eager += if peer == eager { length } else { 0 };
@@ -89,17 +89,17 @@ fn who_asks_for_one_block_at_a_time_gets_no_more_than_who_asks_for_many() {
 
 #[test]
 fn a_neighbour_that_takes_nothing_holds_up_nobody() {
-    let mut uploads = Uploads::default();
+    let mut uploads = UploadScheduler::default();
     let [stuck, other] = ["stuck", "other"].map(peer);
-    asks(&mut uploads, &stuck, 512, 1);
-    asks(&mut uploads, &other, 64, 1);
+    request(&mut uploads, &stuck, 512, 1);
+    request(&mut uploads, &other, 64, 1);
     let mut stuck_bytes = 0;
     let mut served = 0;
     for now_ms in 0..4 * Tuning::REVEAL_MS {
         while let Some((peer, upload)) = uploads.next(now_ms, |_, _| true) {
             if peer == other {
                 served += 1;
-                uploads.ended(&peer, upload.artifact, upload.block, true, now_ms);
+                uploads.finish(&peer, upload.artifact, upload.block, true, now_ms);
             } else {
                 stuck_bytes += u64::from(upload.block.length);
             }
@@ -114,10 +114,10 @@ fn a_neighbour_that_takes_nothing_holds_up_nobody() {
 
 #[test]
 fn a_queue_is_bounded_and_the_same_block_is_in_it_once() {
-    let mut uploads = Uploads::default();
+    let mut uploads = UploadScheduler::default();
     let greedy = peer("greedy");
     let most = u64::try_from(MAX_QUEUED_REQUESTS).expect("a few");
-    asks(&mut uploads, &greedy, most, 1);
+    request(&mut uploads, &greedy, most, 1);
     assert!(uploads.push(&greedy, upload(0, 1)));
     assert!(!uploads.push(&greedy, upload(most, 1)));
     // What is on its way counts as well.
@@ -128,10 +128,10 @@ fn a_queue_is_bounded_and_the_same_block_is_in_it_once() {
 
 #[test]
 fn a_neighbour_that_a_limit_holds_back_does_not_hold_back_others() {
-    let mut uploads = Uploads::default();
+    let mut uploads = UploadScheduler::default();
     let [held, free] = ["held", "free"].map(peer);
-    asks(&mut uploads, &held, 4, 1);
-    asks(&mut uploads, &free, 4, 1);
+    request(&mut uploads, &held, 4, 1);
+    request(&mut uploads, &free, 4, 1);
     let mut served = 0;
     while let Some((peer, _)) = uploads.next(0, |peer, _| *peer == free) {
         assert_eq!(peer, free);
@@ -141,11 +141,11 @@ fn a_neighbour_that_a_limit_holds_back_does_not_hold_back_others() {
 }
 
 #[test]
-fn who_is_gone_leaves_nothing_behind() {
-    let mut uploads = Uploads::default();
+fn a_removed_neighbour_leaves_no_state() {
+    let mut uploads = UploadScheduler::default();
     let [gone, other] = ["gone", "other"].map(peer);
     for peer in [&gone, &other] {
-        asks(&mut uploads, peer, 2, 1);
+        request(&mut uploads, peer, 2, 1);
     }
     let _ = uploads.next(0, |_, _| true);
     uploads.forget(&gone);
@@ -155,12 +155,12 @@ fn who_is_gone_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_block_leaves_once_however_many_numbers_a_neighbour_gives_the_artifact() {
-    let mut uploads = Uploads::default();
+fn a_block_is_sent_once_however_many_handles_a_neighbour_gives_the_artifact() {
+    let mut uploads = UploadScheduler::default();
     let greedy = peer("greedy");
     let first = upload(0, 1);
     assert!(uploads.push(&greedy, first));
-    assert!(uploads.push(&greedy, Upload { handle: first.handle + 1, ..first }));
+    assert!(uploads.push(&greedy, BlockUpload { handle: first.handle + 1, ..first }));
     let (_, sent) = uploads.next(0, |_, _| true).expect("it waits");
     assert_eq!(sent.handle, first.handle + 1, "the last number holds");
     assert!(uploads.push(&greedy, first));
@@ -169,13 +169,13 @@ fn a_block_leaves_once_however_many_numbers_a_neighbour_gives_the_artifact() {
 
 #[test]
 fn a_crowd_of_guests_gets_as_much_as_one_neighbour() {
-    let mut uploads = Uploads::default();
+    let mut uploads = UploadScheduler::default();
     let honest = peer("honest");
-    asks(&mut uploads, &honest, 64, 8);
+    request(&mut uploads, &honest, 64, 8);
     for number in 0..20 {
         let one = peer(&format!("one of a crowd: {number}"));
         uploads.add_guest(&one);
-        asks(&mut uploads, &one, 64, 8);
+        request(&mut uploads, &one, 64, 8);
     }
     let served: Vec<PeerId> = (0..100).filter_map(|now_ms| serve(&mut uploads, now_ms)).map(|(peer, _)| peer).collect();
     let of_honest = served.iter().filter(|peer| **peer == honest).count();
@@ -184,14 +184,14 @@ fn a_crowd_of_guests_gets_as_much_as_one_neighbour() {
 
 #[test]
 fn guests_that_come_one_after_another_get_as_much_as_one_neighbour() {
-    let mut uploads = Uploads::default();
+    let mut uploads = UploadScheduler::default();
     let honest = peer("honest");
-    asks(&mut uploads, &honest, 64, 8);
+    request(&mut uploads, &honest, 64, 8);
     let mut of_honest = 0;
     for number in 0..40 {
         let guest = peer(&format!("guest {number}"));
         uploads.add_guest(&guest);
-        asks(&mut uploads, &guest, 1, 8);
+        request(&mut uploads, &guest, 1, 8);
         let (served, _) = serve(&mut uploads, number).expect("somebody asks");
         of_honest += u32::from(served == honest);
         uploads.forget(&guest);

@@ -26,11 +26,11 @@ static LEAVES: LazyLock<Arc<Manifest>> = LazyLock::new(|| {
 });
 
 /// A transfer of which nothing is here.
-fn transfer() -> Transfer {
+fn transfer() -> ArtifactTransfer {
     let manifest = Arc::clone(&LEAVES);
     let artifact = *manifest.artifact();
     let have = Bitmap::empty(manifest.piece_count());
-    let mut transfer = Transfer::new(&peer("me"), artifact, manifest, 0, have);
+    let mut transfer = ArtifactTransfer::new(&peer("me"), artifact, manifest, 0, have);
     transfer.want(0, &mut rng(0));
     transfer
 }
@@ -40,7 +40,7 @@ fn rng(seed: u64) -> SmallRng {
 }
 
 /// A neighbour that holds everything but these pieces comes.
-fn comes(transfer: &mut Transfer, name: &str, lacks: &[u32]) -> PeerId {
+fn add_peer(transfer: &mut ArtifactTransfer, name: &str, lacks: &[u32]) -> PeerId {
     let mut have = Bitmap::full(transfer.manifest.piece_count());
     for piece in lacks {
         have.clear(*piece);
@@ -50,7 +50,7 @@ fn comes(transfer: &mut Transfer, name: &str, lacks: &[u32]) -> PeerId {
 }
 
 /// It sends 1 MB/s, as far as anybody knows.
-fn is_fast(transfer: &mut Transfer, peer: &PeerId) {
+fn make_fast(transfer: &mut ArtifactTransfer, peer: &PeerId) {
     let holder = transfer.peers.get_mut(peer).expect("it is there");
     for step in 0..50 {
         holder.rate.add(20_000, step * 20);
@@ -58,26 +58,26 @@ fn is_fast(transfer: &mut Transfer, peer: &PeerId) {
 }
 
 /// Asks a neighbour for as much as it may be asked for.
-fn ask_all(transfer: &mut Transfer, peer: &PeerId, now_ms: u64) -> Vec<Ask> {
+fn request_all(transfer: &mut ArtifactTransfer, peer: &PeerId, now_ms: u64) -> Vec<BlockPick> {
     let mut rng = rng(1);
     std::iter::from_fn(|| transfer.next_request(peer, now_ms, &mut rng)).collect()
 }
 
-fn piece_of(transfer: &Transfer, ask: &Ask) -> u32 {
-    transfer.manifest.piece_at(ask.block.offset).expect("it exists").get()
+fn piece_of(transfer: &ArtifactTransfer, pick: &BlockPick) -> u32 {
+    transfer.manifest.piece_at(pick.block.offset).expect("it exists").get()
 }
 
 #[test]
-fn the_rarest_pieces_are_asked_for_first() {
+fn the_rarest_pieces_are_requested_first() {
     for seed in 0..20 {
         let mut transfer = transfer();
-        let all = comes(&mut transfer, "all", &[]);
-        comes(&mut transfer, "most", &[7, 100, 200]);
-        comes(&mut transfer, "many", &[7, 100, 201]);
+        let all = add_peer(&mut transfer, "all", &[]);
+        add_peer(&mut transfer, "most", &[7, 100, 200]);
+        add_peer(&mut transfer, "many", &[7, 100, 201]);
         let mut rng = rng(seed);
         let mut next = || {
-            let ask = transfer.next_request(&all, STARTED_MS, &mut rng).expect("there is something");
-            piece_of(&transfer, &ask)
+            let pick = transfer.next_request(&all, STARTED_MS, &mut rng).expect("there is something");
+            piece_of(&transfer, &pick)
         };
         assert_eq!(BTreeSet::from([next(), next()]), BTreeSet::from([7, 100]));
         assert_eq!(BTreeSet::from([next(), next()]), BTreeSet::from([200, 201]));
@@ -89,10 +89,10 @@ fn ties_are_broken_at_random_and_evenly() {
     let mut first = [0_u32; 4];
     for seed in 0..400 {
         let mut transfer = transfer();
-        let all = comes(&mut transfer, "all", &[]);
-        comes(&mut transfer, "most", &[0, 1, 100, 255]);
-        let ask = transfer.next_request(&all, STARTED_MS, &mut rng(seed)).expect("there is something");
-        let piece = piece_of(&transfer, &ask);
+        let all = add_peer(&mut transfer, "all", &[]);
+        add_peer(&mut transfer, "most", &[0, 1, 100, 255]);
+        let pick = transfer.next_request(&all, STARTED_MS, &mut rng(seed)).expect("there is something");
+        let piece = piece_of(&transfer, &pick);
         let at = [0, 1, 100, 255].iter().position(|rare| *rare == piece).expect("a rare one");
         first[at] += 1;
     }
@@ -100,7 +100,7 @@ fn ties_are_broken_at_random_and_evenly() {
 }
 
 /// A transfer of 256 blocks of which all but these, the first, are here; each was asked of one neighbour that is slow.
-fn nearly_done(slow: u32) -> (Transfer, Vec<PeerId>) {
+fn nearly_done(slow: u32) -> (ArtifactTransfer, Vec<PeerId>) {
     let mut transfer = transfer();
     for piece in slow..256 {
         transfer.verified(piece, STARTED_MS);
@@ -108,30 +108,30 @@ fn nearly_done(slow: u32) -> (Transfer, Vec<PeerId>) {
     let mut peers = Vec::new();
     for piece in 0..slow {
         let others: Vec<u32> = (0..256).filter(|other| *other != piece).collect();
-        let peer = comes(&mut transfer, &format!("slow {piece}"), &others);
-        assert_eq!(ask_all(&mut transfer, &peer, STARTED_MS).len(), 1);
+        let peer = add_peer(&mut transfer, &format!("slow {piece}"), &others);
+        assert_eq!(request_all(&mut transfer, &peer, STARTED_MS).len(), 1);
         peers.push(peer);
     }
     (transfer, peers)
 }
 
 #[test]
-fn an_endgame_asks_for_few_blocks_twice_and_takes_back_what_came_from_another() {
+fn an_endgame_requests_few_blocks_twice_and_cancels_the_slower_request() {
     let (mut transfer, slow) = nearly_done(8);
-    let fast = comes(&mut transfer, "fast", &[]);
-    is_fast(&mut transfer, &fast);
+    let fast = add_peer(&mut transfer, "fast", &[]);
+    make_fast(&mut transfer, &fast);
     let now_ms = STARTED_MS + 5_000;
-    let twice = ask_all(&mut transfer, &fast, now_ms);
+    let twice = request_all(&mut transfer, &fast, now_ms);
     assert_eq!(twice.len(), Tuning::MAX_DUPLICATES);
-    assert!(twice.iter().all(|ask| ask.instead_of.is_none()), "both are asked: it may be under way");
+    assert!(twice.iter().all(|pick| pick.instead_of.is_none()), "both are asked: it may be under way");
     // The first comes: the slow one need not send it, and one more may be asked for.
     let block = twice[0].block;
     let loser = slow[piece_of(&transfer, &twice[0]) as usize].clone();
     assert_eq!(transfer.stored(&fast, block, PeerClass::default(), now_ms + 10), vec![loser.clone()]);
     assert!(transfer.peers[&loser].outstanding.is_empty());
-    assert_eq!(ask_all(&mut transfer, &fast, now_ms + 10).len(), 1);
+    assert_eq!(request_all(&mut transfer, &fast, now_ms + 10).len(), 1);
     // No third is asked for what two were asked for.
-    let third = comes(&mut transfer, "third", &[]);
-    is_fast(&mut transfer, &third);
-    assert!(ask_all(&mut transfer, &third, now_ms + 20).is_empty());
+    let third = add_peer(&mut transfer, "third", &[]);
+    make_fast(&mut transfer, &third);
+    assert!(request_all(&mut transfer, &third, now_ms + 20).is_empty());
 }

@@ -1,0 +1,205 @@
+//! How many machines are alike, kept up to date with each report.
+//!
+//! There may be a hundred thousand machines. So what each of them adds to the numbers is remembered, and taken away before it
+//! is counted again. All are counted only when a channel changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use semver::Version;
+use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::node_status::ProductRecord;
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::time::UtcTime;
+
+use super::halt::{self, CountedBuilds, InstallTally, TallyQuery};
+use super::machine_status::{MachinePresence, MachineState, machine_status};
+use crate::install::gates::GateName;
+use crate::io::NodeRecord;
+use crate::metadata::catalog::CatalogView;
+
+type ChannelKey = (Product, Channel);
+
+/// What machines have in common that follow a channel.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StatusGroup {
+    pub state: MachineState,
+    pub gate: Option<GateName>,
+    /// Only where a person must act: each machine that waits has its own turn, and says so.
+    pub reason: Option<String>,
+    /// When the gate opens by itself.
+    pub opens_at: Option<UtcTime>,
+    pub runs: Option<Version>,
+}
+
+/// What a channel says.
+#[derive(Debug, PartialEq, Eq)]
+struct ChannelRules {
+    policy: Arc<ChannelPolicy>,
+    builds: CountedBuilds,
+}
+
+/// The machines that follow a channel.
+#[derive(Debug, Default)]
+pub struct ChannelCount {
+    /// None: there is no such channel.
+    rules: Option<ChannelRules>,
+    pub groups: BTreeMap<Arc<StatusGroup>, u64>,
+    /// When those that are current had installed the release.
+    pub installed: BTreeMap<UtcTime, u64>,
+    /// What became of the release, as they say.
+    tally: InstallTally,
+}
+
+/// What a machine adds to the numbers of a channel.
+#[derive(Debug)]
+struct ChannelShare {
+    followed: Arc<ChannelKey>,
+    group: Arc<StatusGroup>,
+    installed: Option<UtcTime>,
+    tally: InstallTally,
+}
+
+/// A machine as it was counted.
+#[derive(Debug)]
+struct CountedMachine {
+    state: Option<MachineState>,
+    shares: Box<[ChannelShare]>,
+}
+
+/// All machines.
+#[derive(Debug, Default)]
+pub struct FleetCounters {
+    /// By which the machines were counted.
+    view: Option<Arc<CatalogView>>,
+    machines: BTreeMap<PeerId, CountedMachine>,
+    /// Each machine counts once, as that of its products which needs somebody most.
+    pub states: BTreeMap<MachineState, u64>,
+    /// With machines or without.
+    pub channels: BTreeMap<Arc<ChannelKey>, ChannelCount>,
+}
+
+/// One more, or one less.
+fn adjust<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
+    let before = counts.get(&key).copied().unwrap_or(0);
+    let after = if is_added { before + 1 } else { before.saturating_sub(1) };
+    if after == 0 {
+        counts.remove(&key);
+    } else {
+        counts.insert(key, after);
+    }
+}
+
+impl ChannelCount {
+    fn adjust(&mut self, share: &ChannelShare, is_added: bool) {
+        adjust(&mut self.groups, share.group.clone(), is_added);
+        if let Some(at) = share.installed {
+            adjust(&mut self.installed, at, is_added);
+        }
+        self.tally.adjust(&share.tally, is_added);
+    }
+}
+
+/// What each channel says.
+fn rules(
+    channels: &BTreeMap<Arc<ChannelKey>, ChannelCount>,
+) -> impl Iterator<Item = (&Arc<ChannelKey>, &ChannelRules)> {
+    channels.iter().filter_map(|(followed, count)| Some((followed, count.rules.as_ref()?)))
+}
+
+impl FleetCounters {
+    /// Goes by these channels from now on. Returns whether all machines must be counted again.
+    pub(crate) fn set_view(&mut self, view: &Arc<CatalogView>) -> bool {
+        if self.view.as_ref().is_some_and(|before| Arc::ptr_eq(before, view)) {
+            return false;
+        }
+        self.view = Some(view.clone());
+        let channel = |(followed, policy): (&ChannelKey, &Arc<ChannelPolicy>)| {
+            let target = policy.version.as_ref();
+            let builds = target.map(|version| CountedBuilds::of(view, followed, version)).unwrap_or_default();
+            let rules = Some(ChannelRules { policy: policy.clone(), builds });
+            (Arc::new(followed.clone()), ChannelCount { rules, ..ChannelCount::default() })
+        };
+        let channels: BTreeMap<Arc<ChannelKey>, ChannelCount> = view.channels.iter().map(channel).collect();
+        if rules(&channels).eq(rules(&self.channels)) {
+            return false;
+        }
+        *self = Self { view: self.view.take(), channels, ..Self::default() };
+        true
+    }
+
+    /// Counts a machine as it is now. `None`: it was forgotten. `listening_since`: as in [`TallyQuery`].
+    pub(crate) fn count(
+        &mut self,
+        peer: &PeerId,
+        node: Option<(&NodeRecord, MachinePresence)>,
+        listening_since: Option<UtcTime>,
+        now: UtcTime,
+    ) {
+        if let Some(before) = self.machines.remove(peer) {
+            self.adjust(&before, false);
+        }
+        let Some((node, presence)) = node else { return };
+        let share = |product| self.share_of((peer, node), product, presence, listening_since, now);
+        let shares: Box<[ChannelShare]> = node.products.iter().map(share).collect();
+        let worst = shares.iter().map(|share| share.group.state).min();
+        let counted = CountedMachine {
+            state: worst.or((presence == MachinePresence::Gone).then_some(MachineState::Gone)),
+            shares,
+        };
+        self.adjust(&counted, true);
+        self.machines.insert(peer.clone(), counted);
+    }
+
+    fn share_of(
+        &self,
+        (peer, node): (&PeerId, &NodeRecord),
+        (followed, record): &(ChannelKey, ProductRecord),
+        presence: MachinePresence,
+        listening_since: Option<UtcTime>,
+        now: UtcTime,
+    ) -> ChannelShare {
+        let known = self.channels.get_key_value(followed);
+        let rules = known.and_then(|(_, count)| count.rules.as_ref());
+        let status = machine_status(node, followed, rules.map(|rules| rules.policy.as_ref()), presence, now);
+        let tally = rules.map(|ChannelRules { policy, builds }| {
+            halt::count(TallyQuery { followed, policy, builds, listening_since }, peer, node, now)
+        });
+        let installed = record.last.as_ref().filter(|_| status.state == MachineState::Current).map(|last| last.at);
+        let group = StatusGroup {
+            state: status.state,
+            gate: status.gate,
+            reason: status.reason.filter(|_| status.state <= MachineState::Blocked).map(str::to_owned),
+            opens_at: status.opens_at,
+            runs: record.runs.clone(),
+        };
+        // Machines that are alike share it.
+        let same = known.and_then(|(_, count)| Some(count.groups.get_key_value(&group)?.0.clone()));
+        ChannelShare {
+            followed: known.map_or_else(|| Arc::new(followed.clone()), |(followed, _)| followed.clone()),
+            group: same.unwrap_or_else(|| Arc::new(group)),
+            installed,
+            tally: tally.unwrap_or_default(),
+        }
+    }
+
+    fn adjust(&mut self, CountedMachine { state, shares }: &CountedMachine, is_added: bool) {
+        if let Some(state) = state {
+            adjust(&mut self.states, *state, is_added);
+        }
+        for share in shares {
+            let count = self.channels.entry(share.followed.clone()).or_default();
+            count.adjust(share, is_added);
+            // Machines can invent names.
+            if count.rules.is_none() && count.groups.is_empty() {
+                self.channels.remove(&share.followed);
+            }
+        }
+    }
+
+    /// What became of the release that a channel points to, as machines say.
+    pub(crate) fn tally(&self, followed: &ChannelKey) -> InstallTally {
+        self.channels.get(followed).map(|count| count.tally).unwrap_or_default()
+    }
+}

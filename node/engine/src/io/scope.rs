@@ -1,0 +1,143 @@
+//! Where an address is valid: on one machine, one link, one site, or everywhere.
+//!
+//! A loopback or private address means another machine to each peer. A stranger could report one to make this node
+//! dial itself or its own network. A DNS name can mean any address, and another one each time.
+
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::collections::BTreeSet;
+
+use super::addresses::{ip_of, is_near};
+
+/// Where an address can be reached from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AddressScope {
+    /// From the same machine.
+    Machine,
+    /// From the same link.
+    Link,
+    /// From the same private network.
+    Site,
+    /// From anywhere.
+    Global,
+}
+
+/// How far a multiaddress reaches.
+pub fn scope_of(address: &str) -> AddressScope {
+    match ip_of(address) {
+        Some(ip) => scope_of_ip(ip),
+        None if address.split('/').nth(2).is_some_and(|name| name.eq_ignore_ascii_case("localhost")) => {
+            AddressScope::Machine
+        }
+        None => AddressScope::Global,
+    }
+}
+
+/// How far an IP address reaches.
+pub fn scope_of_ip(ip: IpAddr) -> AddressScope {
+    match ip {
+        IpAddr::V4(ip) => scope_v4(ip),
+        IpAddr::V6(ip) => scope_v6(ip),
+    }
+}
+
+fn scope_v4(ip: Ipv4Addr) -> AddressScope {
+    // Carriers and virtual private networks use 100.64.0.0/10 (RFC 6598).
+    let is_shared = ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
+    if ip.is_loopback() || ip.octets()[0] == 0 {
+        AddressScope::Machine
+    } else if ip.is_link_local() {
+        AddressScope::Link
+    } else if ip.is_private() || is_shared {
+        AddressScope::Site
+    } else {
+        AddressScope::Global
+    }
+}
+
+fn scope_v6(ip: Ipv6Addr) -> AddressScope {
+    if ip.is_loopback() || ip.is_unspecified() {
+        AddressScope::Machine
+    } else if ip.is_unicast_link_local() {
+        AddressScope::Link
+    } else if ip.is_unique_local() {
+        AddressScope::Site
+    } else {
+        AddressScope::Global
+    }
+}
+
+/// Whether a peer at `remote` may be told of `address`. A private address is told to everybody: the peer may be at the
+/// same site, where only it can know.
+pub fn is_shared_with(address: &str, remote: &str) -> bool {
+    match scope_of(address) {
+        AddressScope::Global | AddressScope::Site => true,
+        narrow => scope_of(remote) <= narrow,
+    }
+}
+
+/// Whether a node with the addresses `own` believes what a peer at `remote` says of `address`. A name is never believed.
+pub(crate) fn is_plausible(address: &str, remote: &str, own: &BTreeSet<IpAddr>) -> bool {
+    ip_of(address).is_some()
+        && match scope_of(address) {
+            AddressScope::Global => true,
+            AddressScope::Site => scope_of(remote) <= AddressScope::Site || is_near(address, own),
+            narrow => scope_of(remote) <= narrow,
+        }
+}
+
+/// Whether two peers that are seen at these addresses can use them to reach each other.
+pub(crate) fn are_in_one_network(one: &str, other: &str) -> bool {
+    let is_v4 = |address| ip_of(address).map(|ip| ip.is_ipv4());
+    is_v4(one) == is_v4(other) && scope_of(one) == scope_of(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_addresses_are_known_in_every_spelling() {
+        for address in [
+            "/ip4/127.0.0.1/tcp/1",
+            "/ip4/127.9.9.9/udp/1/quic-v1",
+            "/ip4/0.0.0.0/tcp/1",
+            "/ip6/::1/tcp/1",
+            "/ip6/::/tcp/1",
+            "/ip6/0:0:0:0:0:0:0:1/tcp/1",
+            "/ip6/::ffff:127.0.0.1/tcp/1",
+            "/dns4/LocalHost/tcp/1",
+        ] {
+            assert_eq!(scope_of(address), AddressScope::Machine, "{address}");
+        }
+        for address in ["/ip4/169.254.1.2/tcp/1", "/ip6/fe80::1/tcp/1", "/ip6/febf::1/tcp/1", "/ip6zone/a/ip6/fe80::1"]
+        {
+            assert_eq!(scope_of(address), AddressScope::Link, "{address}");
+        }
+        for address in ["/ip4/10.0.0.1/tcp/1", "/ip4/100.127.0.1/tcp/1", "/ip6/fd00::1/tcp/1"] {
+            assert_eq!(scope_of(address), AddressScope::Site, "{address}");
+        }
+        for address in ["/ip4/192.0.2.1/tcp/1", "/ip6/2001:db8::1/tcp/1", "/dns/example.org/tcp/1", "", "nonsense"] {
+            assert_eq!(scope_of(address), AddressScope::Global, "{address}");
+        }
+    }
+
+    #[test]
+    fn narrow_addresses_are_shared_only_within_their_scope() {
+        let (machine, link, wide) = ("/ip4/127.0.0.1/tcp/1", "/ip6/fe80::1/tcp/1", "/ip4/192.0.2.1/tcp/1");
+        assert!(is_shared_with(machine, machine) && !is_shared_with(machine, link) && !is_shared_with(machine, wide));
+        assert!(is_shared_with(link, machine) && is_shared_with(link, link) && !is_shared_with(link, wide));
+        assert!(is_shared_with(wide, machine) && is_shared_with(wide, link) && is_shared_with(wide, wide));
+    }
+
+    #[test]
+    fn private_addresses_are_accepted_from_private_peers_and_names_from_none() {
+        let own = BTreeSet::from(["10.1.2.3".parse().expect("an address")]);
+        let (private, wide) = ("/ip4/10.77.0.1/tcp/1", "/ip4/192.0.2.1/tcp/1");
+        assert!(!is_plausible(private, wide, &own) && is_plausible(private, "/ip4/10.1.2.9/tcp/1", &own));
+        assert!(is_plausible("/ip4/10.1.2.9/tcp/1", wide, &own), "it is in the subnet of this node");
+        assert!(!is_plausible("/ip4/10.1.2.9/tcp/1", wide, &BTreeSet::new()));
+        for name in ["/dns4/localhost/tcp/22", "/dns/example.org/tcp/22", "/dnsaddr/example.org/tcp/22"] {
+            assert!(!is_plausible(name, "/ip4/127.0.0.1/tcp/1", &own), "{name}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! How long the node waits before it dials a peer again. The pause is random, so that a fleet does not reconnect to
+//! its seed within one second.
+
+use rand::RngExt as _;
+use rand::rngs::SmallRng;
+use updraft_protocol::members::Refusal;
+
+/// First pause after a failed dial, doubled with every further one.
+pub(super) const BASE_BACKOFF_MS: u64 = 1_000;
+/// Longest pause for a peer of the ticket, and for any peer while nobody is connected.
+pub(super) const URGENT_BACKOFF_MS: u64 = 8_000;
+/// Longest pause for other peers, and for all once they were dialled in vain for minutes.
+pub(super) const MAX_BACKOFF_MS: u64 = 60_000;
+/// Failed dials after which the longest pause for a near peer grows as well: some three minutes. A seed
+/// that is away for a night is not missed the less for being asked less often, and its fleet is large.
+const URGENT_ATTEMPTS: u32 = 32;
+/// Least and most milliseconds until a peer is dialled again that is most likely lost for good: another one answered in its
+/// place and is a neighbour now, or one of the two did not let the other one in.
+pub(super) const LOST_BACKOFF_MS: (u64, u64) = (600_000, 1_200_000);
+/// The same for a peer of the ticket that does not let this node in.
+const REFUSED_BACKOFF_MS: (u64, u64) = (60_000, 120_000);
+/// The same for a seed that has just started.
+const NOT_YET_BACKOFF_MS: (u64, u64) = (4_000, 6_000);
+/// Doublings after which the pause is beyond every bound above.
+const MAX_DOUBLINGS: u32 = 10;
+
+/// Milliseconds to wait after so many failures in a row, between half of the bound and all of it.
+pub(super) fn backoff_ms(failures: u32, is_urgent: bool, rng: &mut SmallRng) -> u64 {
+    let max_ms = if is_urgent && failures <= URGENT_ATTEMPTS {
+        URGENT_BACKOFF_MS
+    } else if is_urgent {
+        URGENT_BACKOFF_MS.saturating_mul(1 << (failures - URGENT_ATTEMPTS).min(MAX_DOUBLINGS)).min(MAX_BACKOFF_MS)
+    } else {
+        MAX_BACKOFF_MS
+    };
+    let bound_ms = BASE_BACKOFF_MS.saturating_mul(1 << failures.saturating_sub(1).min(MAX_DOUBLINGS)).min(max_ms);
+    rng.random_range(bound_ms / 2..=bound_ms)
+}
+
+/// Milliseconds to wait after a refusal.
+pub(super) fn refusal_backoff_ms(refusal: Refusal, is_bootstrap: bool, rng: &mut SmallRng) -> u64 {
+    let (min_ms, max_ms) = match refusal {
+        Refusal::NotYet => NOT_YET_BACKOFF_MS,
+        _ if is_bootstrap => REFUSED_BACKOFF_MS,
+        _ => LOST_BACKOFF_MS,
+    };
+    rng.random_range(min_ms..=max_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::SeedableRng as _;
+
+    #[test]
+    fn backoff_doubles_up_to_its_bound_and_has_jitter() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        for (failures, max_ms) in [(1, 1_000), (2, 2_000), (3, 4_000), (4, 8_000), (5, 16_000), (7, 60_000)] {
+            for _ in 0..100 {
+                let bound_ms = backoff_ms(failures, false, &mut rng);
+                assert!((max_ms / 2..=max_ms).contains(&bound_ms), "{bound_ms} after {failures}");
+            }
+        }
+        assert!(backoff_ms(u32::MAX, false, &mut rng) <= MAX_BACKOFF_MS);
+        let pauses: std::collections::BTreeSet<u64> = (0..100).map(|_| backoff_ms(9, true, &mut rng)).collect();
+        assert!(pauses.len() > 90, "{pauses:?}");
+    }
+
+    #[test]
+    fn urgent_dials_are_repeated_every_few_seconds_for_minutes_and_then_less() {
+        let mut rng = SmallRng::seed_from_u64(2);
+        let waited_ms: u64 = (1..=URGENT_ATTEMPTS).map(|failures| backoff_ms(failures, true, &mut rng)).sum();
+        assert!((120_000..=300_000).contains(&waited_ms), "{waited_ms}");
+        assert!((1..=URGENT_ATTEMPTS).all(|failures| backoff_ms(failures, true, &mut rng) <= URGENT_BACKOFF_MS));
+        assert!(backoff_ms(URGENT_ATTEMPTS + 4, true, &mut rng) >= MAX_BACKOFF_MS / 2);
+        assert!(backoff_ms(u32::MAX, true, &mut rng) <= MAX_BACKOFF_MS);
+    }
+}

@@ -1,0 +1,334 @@
+//! What a publisher wants to know about a tree before it is signed: whether it will run.
+//!
+//! Permissions are lost where CI systems hand files on, and on the way through Windows and FAT. A release without
+//! them installs well everywhere, and then nothing starts.
+
+use std::io::{self, Read};
+
+use super::attributes::EntryAttributes;
+use super::entry::{EntryError, EntryObject, ValidEntry, printable};
+use super::windows::WindowsValidator;
+
+/// Paths that one sentence lists.
+const MAX_LISTED_PATHS: usize = 3;
+
+/// Bytes of a file that show whether it is a program.
+pub(super) const HEAD_BYTES: usize = 4;
+
+/// Reads what shows whether a file is a program.
+pub(super) fn read_head(data: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::with_capacity(HEAD_BYTES);
+    data.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+/// What was seen of the entries of one archive.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct TreeLints {
+    has_executable: bool,
+    /// Programs that nobody may run.
+    non_executable: PathSample,
+    /// Sockets and fifos, which are not packed.
+    pub(super) skipped: PathSample,
+    /// Symbolic links to what is not in the tree.
+    external_links: PathSample,
+    /// Where Git keeps the history of a source, and CI systems keep the credentials that fetched it.
+    git: PathSample,
+    top: TopDirectory,
+    /// Programs with setuid, setgid or capabilities.
+    privileged: PathSample,
+    files: u64,
+    /// Files that only the owner may read.
+    private_files: u64,
+    windows: WindowsValidator,
+    not_on_windows: Option<EntryError>,
+}
+
+/// Some paths, and how many there are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct PathSample {
+    first: Vec<String>,
+    count: u64,
+}
+
+/// The directory at the top of a tree that holds everything else.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+enum TopDirectory {
+    /// There was no entry yet.
+    #[default]
+    Unknown,
+    /// All entries so far are this directory, or lie in it.
+    Directory(Box<[u8]>),
+    /// There is more than one entry at the top, or a file.
+    Several,
+}
+
+impl TreeLints {
+    /// Takes an entry into account. `head` is the first bytes of a file.
+    pub(super) fn add(&mut self, entry: &ValidEntry, attributes: &EntryAttributes, head: &[u8]) {
+        let mode = attributes.mode;
+        let path = entry.path.as_bytes();
+        self.top.add(path, matches!(entry.object, EntryObject::Directory));
+        if self.not_on_windows.is_none() {
+            self.not_on_windows = self.windows.check(entry).err();
+        }
+        if entry.object == EntryObject::Directory && entry.path.split().1 == b".git" {
+            self.git.add(path);
+        }
+        if let EntryObject::Symlink { target } = &entry.object
+            && escapes_tree(entry.path.split().0, target)
+        {
+            self.external_links.add(path);
+        }
+        if let EntryObject::File { .. } = entry.object {
+            if attributes.is_privileged() {
+                self.privileged.add(path);
+            }
+            self.files += 1;
+            self.private_files += u64::from(attributes.file_mode() & 0o044 == 0);
+            let is_executable = mode & 0o111 != 0;
+            self.has_executable |= is_executable;
+            if !is_executable && is_command(entry.path.split().1, head) {
+                self.non_executable.add(entry.path.as_bytes());
+            }
+        }
+    }
+
+    /// The first entry that cannot be on Windows.
+    pub(crate) fn not_on_windows(&self) -> Option<&EntryError> {
+        self.not_on_windows.as_ref()
+    }
+
+    /// Whether any file in the tree can be run.
+    pub(crate) fn has_executable(&self) -> bool {
+        self.has_executable
+    }
+
+    /// Why nothing in the tree will run, if that is so.
+    pub(crate) fn missing_executable(&self) -> Option<String> {
+        (!self.has_executable && self.non_executable.count > 0).then(|| {
+            format!(
+                "no file has execute permission, and {} would not start. Permissions get lost on the way through CI artifacts, Windows and FAT: set them again with `chmod +x`, or hand the files on in a tar archive",
+                self.non_executable
+            )
+        })
+    }
+
+    /// What was not packed, in a sentence.
+    pub(crate) fn skipped_warning(&self) -> Option<String> {
+        (self.skipped.count > 0)
+            .then(|| format!("left out, because sockets and fifos belong to a running program: {}", self.skipped))
+    }
+
+    /// What else the publisher should know, in sentences.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.has_executable && self.non_executable.count > 0 {
+            warnings.push(format!(
+                "{} has no execute permission and will not start; if it should, `chmod +x` it",
+                self.non_executable
+            ));
+        }
+        if self.privileged.count > 0 {
+            warnings.push(format!(
+                "{} has setuid or capabilities, and gets them only on machines whose subscription says `allow_setuid = true`",
+                self.privileged
+            ));
+        }
+        if self.files > 0 && self.private_files == self.files {
+            warnings.push(
+                "other users may read no file of it (it was built with umask 077?), so only the user of the node can run it; \
+                 if others should, `chmod -R go+rX` it"
+                    .to_owned(),
+            );
+        }
+        if self.git.count > 0 {
+            warnings.push(format!(
+                "{} has the history of the source, and often credentials of the CI system; publish what was built, without it",
+                self.git
+            ));
+        }
+        if self.external_links.count > 0 {
+            warnings.push(format!(
+                "{} leads out of the release: what it leads to must be on each machine, at the same place",
+                self.external_links
+            ));
+        }
+        warnings.extend(self.skipped_warning());
+        warnings
+    }
+
+    /// Why the paths of all programs change with every version, if they do: everything lies in `app-1.2.0/`.
+    pub(crate) fn versioned_top(&self) -> Option<String> {
+        let TopDirectory::Directory(name) = &self.top else { return None };
+        let name = name.iter().any(u8::is_ascii_digit).then(|| printable(name))?;
+        Some(format!(
+            "everything in it lies in the directory `{name}`, so programs are at `current/{name}/...`, at another path in each version; --strip-top leaves that directory out"
+        ))
+    }
+}
+
+impl TopDirectory {
+    fn add(&mut self, path: &[u8], is_directory: bool) {
+        let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
+        if first.is_empty() {
+            return;
+        }
+        let is_below = is_directory || first.len() < path.len();
+        match self {
+            Self::Unknown if is_below => *self = Self::Directory(first.into()),
+            Self::Directory(name) if is_below && **name == *first => {}
+            _ => *self = Self::Several,
+        }
+    }
+}
+
+impl PathSample {
+    pub(super) fn add(&mut self, path: &[u8]) {
+        self.count += 1;
+        if self.first.len() < MAX_LISTED_PATHS {
+            self.first.push(printable(path));
+        }
+    }
+}
+
+impl std::fmt::Display for PathSample {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "`{}`", self.first.join("`, `"))?;
+        match self.count - self.first.len() as u64 {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
+/// Whether a symbolic link in `directory` leads out of the tree.
+fn escapes_tree(directory: &[u8], target: &[u8]) -> bool {
+    let mut depth = directory.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).count();
+    for name in target.split(|byte| *byte == b'/') {
+        match name {
+            b"" | b"." => {}
+            b".." if depth == 0 => return true,
+            b".." => depth -= 1,
+            _ => depth += 1,
+        }
+    }
+    target.starts_with(b"/")
+}
+
+/// Whether a file that begins with `head` is run by the system: it is an ELF file or names its interpreter.
+pub(crate) fn is_program(head: &[u8]) -> bool {
+    head.starts_with(b"\x7fELF") || head.starts_with(b"#!")
+}
+
+/// Whether a file that begins with `head` is started by its name: a program without an extension, or a shell
+/// script. Libraries are ELF files too, and modules of Python or Node.js often begin with `#!`; both need no
+/// permission to run.
+fn is_command(name: &[u8], head: &[u8]) -> bool {
+    if !is_program(head) || name.windows(4).any(|part| part == b".so.") {
+        return false;
+    }
+    let extension = name.iter().rposition(|byte| *byte == b'.').filter(|dot| *dot > 0).map(|dot| &name[dot + 1..]);
+    // What follows the dot in `python3.12` and `app-1.2` is part of a version.
+    extension.is_none_or(|extension| {
+        extension == b"sh" || extension.first().is_none_or(|first| !first.is_ascii_alphabetic())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::entry::RelPath;
+
+    fn lint(files: &[(&str, u32, &[u8])]) -> TreeLints {
+        let mut survey = TreeLints::default();
+        for (path, mode, head) in files {
+            let path = RelPath::parse(path.as_bytes()).expect("a path");
+            survey.add(
+                &ValidEntry { path, object: EntryObject::File { size: 9 } },
+                &EntryAttributes::from_mode(*mode),
+                head,
+            );
+        }
+        survey
+    }
+
+    #[test]
+    fn a_tree_that_lost_its_execute_permissions_is_flagged() {
+        let lost =
+            lint(&[("bin/app", 0o644, b"\x7fELF"), ("bin/start.sh", 0o644, b"#!/b"), ("readme", 0o644, b"Hell")]);
+        let doubt = lost.missing_executable().expect("a doubt");
+        assert!(doubt.contains("`bin/app`, `bin/start.sh` would not start"), "{doubt}");
+    }
+
+    #[test]
+    fn privileged_files_and_owner_only_trees_get_a_warning() {
+        let warnings = |files| lint(files).warnings().join("; ");
+        let setuid = warnings(&[("chrome", 0o755, b"\x7fELF"), ("chrome-sandbox", 0o4755, b"\x7fELF")]);
+        assert!(
+            setuid.starts_with("`chrome-sandbox` has setuid") && setuid.contains("`allow_setuid = true`"),
+            "{setuid}"
+        );
+        let private = warnings(&[("app", 0o700, b"\x7fELF"), ("readme", 0o600, b"Hell")]);
+        assert!(private.contains("chmod -R go+rX"), "{private}");
+        assert_eq!(warnings(&[("app", 0o755, b"\x7fELF"), ("key", 0o600, b"----")]), "");
+    }
+
+    #[test]
+    fn a_working_copy_of_git_is_noted() {
+        let mut survey = TreeLints::default();
+        let path = RelPath::parse(b"app/.git").expect("a path");
+        survey.add(&ValidEntry { path, object: EntryObject::Directory }, &EntryAttributes::from_mode(0o755), b"");
+        assert!(survey.warnings()[0].starts_with("`app/.git` has the history"), "{survey:?}");
+    }
+
+    #[test]
+    fn links_that_lead_out_of_the_tree_are_named() {
+        let noted = |path: &str, target: &str| {
+            let mut survey = TreeLints::default();
+            let object = EntryObject::Symlink { target: target.as_bytes().into() };
+            let path = RelPath::parse(path.as_bytes()).expect("a path");
+            survey.add(&ValidEntry { path, object }, &EntryAttributes::from_mode(0o777), b"");
+            !survey.warnings().is_empty()
+        };
+        // A virtual environment of Python on a build machine.
+        assert!(noted("venv/bin/python", "/opt/hostedtoolcache/Python/3.12/x64/bin/python"));
+        assert!(noted("lib/x.so", "../../build/x.so") && noted("x", ".."));
+        assert!(!noted("lib/x.so", "../lib64/./x.so") && !noted("lib/x.so", "x.so.1") && !noted("a/b", ".."));
+    }
+
+    #[test]
+    fn data_libraries_and_modules_need_no_permission() {
+        for (name, head) in [
+            ("index.html", &b"<!DO"[..]),
+            ("lib/libx.so", b"\x7fELF"),
+            ("lib/libx.so.1.2", b"\x7fELF"),
+            ("lib/tool.py", b"#!/u"),
+            ("cli.js", b"#!/u"),
+            ("driver.ko", b"\x7fELF"),
+            ("short", b"#"),
+        ] {
+            assert_eq!(lint(&[(name, 0o644, head)]), lint(&[(name, 0o644, b"")]), "{name}");
+            assert_eq!(lint(&[(name, 0o644, head)]).missing_executable(), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn one_program_without_permission_among_others_only_gets_a_warning() {
+        let mixed = lint(&[("bin/app", 0o755, b"\x7fELF"), ("bin/helper-1.2", 0o644, b"\x7fELF")]);
+        assert_eq!(mixed.missing_executable(), None);
+        assert!(mixed.warnings()[0].starts_with("`bin/helper-1.2` has no execute permission"));
+    }
+
+    #[test]
+    fn a_top_directory_with_a_version_in_its_name_is_noted() {
+        let noted = |paths: &[&str]| {
+            let files: Vec<(&str, u32, &[u8])> = paths.iter().map(|path| (*path, 0o755, &b""[..])).collect();
+            lint(&files).versioned_top().is_some()
+        };
+        assert!(noted(&["app-1.2.0/bin/app", "app-1.2.0/readme"]));
+        assert!(!noted(&["bin/app", "bin/tool"]));
+        assert!(!noted(&["app-1.2.0/bin/app", "readme"]));
+        assert!(!noted(&["app-1.2.0"]));
+    }
+}

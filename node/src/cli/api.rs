@@ -1,0 +1,121 @@
+//! Asking a node: one request, its progress on stderr, its answer back.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::error::CommandError;
+use super::output::Output;
+use super::progress::ProgressDisplay;
+use super::run_node::block_on;
+use crate::config::{self, ConfigLayer};
+use crate::control::client::{ApiClient, ClientError, decode};
+use crate::control::messages::{ApiRequest, ResponseLine};
+use crate::platform::access;
+use crate::publisher::keys::PassphraseProvider;
+use crate::runtime::{RunningNode, start_offline};
+
+/// An answer, and whether the node that gave it has a network.
+#[derive(Debug)]
+pub(crate) struct NodeResponse<R> {
+    pub view: R,
+    /// The node was started for this request alone, and has no network.
+    pub is_offline: bool,
+}
+
+impl<R> NodeResponse<R> {
+    /// Says when peers receive what was signed just now.
+    pub(crate) fn note_if_offline(&self, output: &mut Output) {
+        if self.is_offline && !output.is_json() {
+            output.note("the seed is not running; peers are notified when it starts: updraft seed");
+        }
+    }
+}
+
+/// Asks the node in `data_dir` and waits for its answer, showing progress meanwhile.
+pub(crate) fn call<R: DeserializeOwned>(
+    data_dir: &Path,
+    request: &ApiRequest,
+    output: &mut Output,
+) -> Result<R, CommandError> {
+    Ok(decode(call_with(ApiClient::connect(data_dir)?, request, Vec::new(), output)?)?)
+}
+
+/// The same; if no node runs there, one is started in this process to answer, without a network and with the rights of
+/// the user that owns the directory. `files` are the open files of the paths in the request, in their order.
+pub(crate) fn call_or_start<R: DeserializeOwned>(
+    data_dir: &Path,
+    request: ApiRequest,
+    files: Vec<File>,
+    output: &mut Output,
+) -> Result<NodeResponse<R>, CommandError> {
+    let (response, is_offline) = match ApiClient::connect(data_dir) {
+        Ok(client) => (call_with(client, &request, files, output)?, false),
+        Err(ClientError::Unreachable { .. }) => (call_offline(data_dir, request, files, None, output)?, true),
+        Err(error) => return Err(error.into()),
+    };
+    Ok(NodeResponse { view: decode(response)?, is_offline })
+}
+
+/// The same where no node runs. `unlock` is asked for the passphrases of publishers' keys.
+pub(super) fn call_offline(
+    data_dir: &Path,
+    request: ApiRequest,
+    files: Vec<File>,
+    unlock: Option<Arc<dyn PassphraseProvider>>,
+    output: &mut Output,
+) -> Result<Value, CommandError> {
+    let flags = ConfigLayer { data_dir: Some(data_dir.to_owned()), ..ConfigLayer::default() };
+    let config = config::load(flags)?.config;
+    access::as_owner(data_dir, || {
+        block_on(async {
+            let node = start_offline(config).await?;
+            if let Some(unlock) = unlock {
+                node.unlock_keys(unlock);
+            }
+            let response = call_in_process(&node, request, files, output).await;
+            node.stop();
+            node.stopped().await;
+            response
+        })
+    })
+}
+
+/// As [`call`], over a connection that is there already, and with open files.
+pub(crate) fn call_with(
+    client: ApiClient,
+    request: &ApiRequest,
+    files: Vec<File>,
+    output: &mut Output,
+) -> Result<Value, CommandError> {
+    let mut stream = client.send_with(request, &files)?;
+    // On Windows, the node cannot replace a file that is open here.
+    drop(files);
+    let mut display = ProgressDisplay::new(output.is_live());
+    let result = loop {
+        match stream.receive() {
+            Ok(ResponseLine::Progress(progress)) => display.show(output.progress_stream(), &progress),
+            Ok(ResponseLine::Result(result)) => break Ok(result),
+            Ok(_) => {}
+            Err(error) => break Err(error.into()),
+        }
+    };
+    display.clear(output.progress_stream());
+    result
+}
+
+/// As [`call_with`], with a node of this process.
+pub(super) async fn call_in_process(
+    node: &RunningNode,
+    request: ApiRequest,
+    files: Vec<File>,
+    output: &mut Output,
+) -> Result<Value, CommandError> {
+    let mut display = ProgressDisplay::new(output.is_live());
+    let result = node.request_with(request, files, |progress| display.show(output.progress_stream(), progress)).await;
+    display.clear(output.progress_stream());
+    Ok(result?)
+}

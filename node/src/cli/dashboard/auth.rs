@@ -1,0 +1,178 @@
+//! Who may see the dashboard: a browser of the person who started it.
+//!
+//! The terminal shows a code. The page exchanges it for a key, which must be in each request. Browsers keep that to one
+//! port. A cookie would go to all ports of this machine, also to a server of another user.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use axum::http::{HeaderMap, Method, header};
+use data_encoding::HEXLOWER;
+use tokio::sync::watch;
+use updraft_protocol::digest::Digest;
+
+use crate::gateway::has_local_host;
+use crate::lock::lock;
+
+/// Browsers that are remembered. A newer one replaces the oldest.
+const MAX_SESSIONS: usize = 16;
+
+/// The header with a browser's key.
+const KEY_HEADER: &str = "x-updraft-key";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AuthFailure {
+    /// It is for another host.
+    WrongHost,
+    /// Another web page sent it.
+    CrossSite,
+    /// The browser has shown no code.
+    Unauthenticated,
+}
+
+pub(super) struct DashboardAuth {
+    /// It works once.
+    code: watch::Sender<String>,
+    /// Hashes, so that the time of a comparison tells nothing.
+    keys: Mutex<VecDeque<Digest>>,
+}
+
+fn random_secret() -> Result<String, getrandom::Error> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)?;
+    Ok(HEXLOWER.encode(&bytes))
+}
+
+impl DashboardAuth {
+    pub(super) fn new() -> Result<Self, getrandom::Error> {
+        Ok(Self { code: watch::Sender::new(random_secret()?), keys: Mutex::default() })
+    }
+
+    /// The code that works next.
+    pub(super) fn codes(&self) -> watch::Receiver<String> {
+        self.code.subscribe()
+    }
+
+    /// Checks where a request comes from. Every request must pass.
+    pub(super) fn check_origin(method: &Method, path: &str, headers: &HeaderMap) -> Result<(), AuthFailure> {
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+        let host = text(header::HOST.as_str()).unwrap_or_default();
+        if !has_local_host(headers) {
+            return Err(AuthFailure::WrongHost);
+        }
+        // A link to the page itself may be anywhere, such as in a chat. It shows nothing without the secrets.
+        let is_link = method == Method::GET && path == "/" && text("sec-fetch-dest") == Some("document");
+        let is_same_site = text("sec-fetch-site").is_none_or(|site| matches!(site, "same-origin" | "none"));
+        let origin = text(header::ORIGIN.as_str());
+        let is_same_origin = origin.map_or(method == Method::GET, |origin| origin == format!("http://{host}"));
+        if (is_same_site && is_same_origin) || is_link { Ok(()) } else { Err(AuthFailure::CrossSite) }
+    }
+
+    /// Checks that a browser has shown a code before.
+    pub(super) fn check_key(&self, headers: &HeaderMap) -> Result<(), AuthFailure> {
+        let key = headers.get(KEY_HEADER).map(|key| Digest::of(key.as_bytes()));
+        if key.is_some_and(|key| lock(&self.keys).contains(&key)) { Ok(()) } else { Err(AuthFailure::Unauthenticated) }
+    }
+
+    /// Takes a code, and returns a key for it. The next code takes its place.
+    pub(super) fn exchange(&self, code: &str) -> Result<String, AuthFailure> {
+        let [next, key] =
+            [random_secret(), random_secret()].map(|secret| secret.map_err(|_| AuthFailure::Unauthenticated));
+        let (next, key) = (next?, key?);
+        let is_valid = self.code.send_if_modified(|current| {
+            let is_valid = Digest::of(code.as_bytes()) == Digest::of(current.as_bytes());
+            if is_valid {
+                *current = next;
+            }
+            is_valid
+        });
+        if !is_valid {
+            return Err(AuthFailure::Unauthenticated);
+        }
+        let mut keys = lock(&self.keys);
+        keys.truncate(MAX_SESSIONS - 1);
+        keys.push_front(Digest::of(key.as_bytes()));
+        Ok(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        let pair = |(name, value): &(&'static str, &str)| (name.parse().expect("a name"), value.parse().expect("text"));
+        pairs.iter().map(pair).collect::<HeaderMap>()
+    }
+
+    #[test]
+    fn other_hosts_and_origins_are_rejected() {
+        let ok = Ok(());
+        let cross = Err(AuthFailure::CrossSite);
+        let site = |site| [("host", "127.0.0.1:1"), ("sec-fetch-site", site)];
+        for (method, path, pairs, expected) in [
+            ("GET", "/v1/fleet", &[("host", "127.0.0.1:4890")][..], ok),
+            ("GET", "/v1/fleet", &[("host", "localhost")], ok),
+            ("GET", "/v1/fleet", &[("host", "[::1]:4890")], ok),
+            ("GET", "/v1/fleet", &[("host", "[::1]")], ok),
+            ("GET", "/", &[("host", "evil.example:4890")], Err(AuthFailure::WrongHost)),
+            ("GET", "/", &[("host", "127.0.0.1.evil.example")], Err(AuthFailure::WrongHost)),
+            ("GET", "/", &[("host", "127.0.0.1:4890.evil.example")], Err(AuthFailure::WrongHost)),
+            ("GET", "/", &[], Err(AuthFailure::WrongHost)),
+            ("GET", "/v1/fleet", &site("same-origin"), ok),
+            ("GET", "/v1/fleet", &site("none"), ok),
+            ("GET", "/v1/fleet", &site("cross-site"), cross),
+            // Another port of this machine, perhaps of another user.
+            ("GET", "/v1/fleet", &site("same-site"), cross),
+            (
+                "GET",
+                "/",
+                &[("host", "localhost"), ("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document")],
+                ok,
+            ),
+            (
+                "GET",
+                "/",
+                &[("host", "localhost"), ("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "iframe")],
+                cross,
+            ),
+            ("POST", "/v1/change_channel", &[("host", "localhost:1"), ("origin", "http://localhost:1")], ok),
+            ("POST", "/v1/change_channel", &[("host", "localhost:1"), ("origin", "http://localhost:2")], cross),
+            ("POST", "/v1/change_channel", &[("host", "localhost:1")], cross),
+        ] {
+            let method: Method = method.parse().expect("a method");
+            assert_eq!(
+                DashboardAuth::check_origin(&method, path, &headers(pairs)),
+                expected,
+                "{method} {path} {pairs:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_code_works_once_and_gives_a_key() {
+        let access = DashboardAuth::new().expect("random numbers");
+        let code = access.codes().borrow().clone();
+        assert_eq!(access.exchange(""), Err(AuthFailure::Unauthenticated));
+        let key = access.exchange(&code).expect("the code is right");
+        assert_eq!(access.exchange(&code), Err(AuthFailure::Unauthenticated), "the code was used");
+        assert_ne!(*access.codes().borrow(), code);
+        assert_eq!(access.check_key(&headers(&[(KEY_HEADER, &key)])), Ok(()));
+        for pairs in [&[(KEY_HEADER, "x")][..], &[(KEY_HEADER, code.as_str())], &[]] {
+            assert_eq!(access.check_key(&headers(pairs)), Err(AuthFailure::Unauthenticated), "{pairs:?}");
+        }
+    }
+
+    #[test]
+    fn old_sessions_are_evicted() {
+        let access = DashboardAuth::new().expect("random numbers");
+        let login = || {
+            let code = access.codes().borrow().clone();
+            access.exchange(&code).expect("the code is right")
+        };
+        let known = |key: &String| access.check_key(&headers(&[(KEY_HEADER, key)])).is_ok();
+        let first = login();
+        let last: Vec<String> = (0..MAX_SESSIONS).map(|_| login()).collect();
+        assert!(!known(&first) && last.iter().all(known));
+    }
+}

@@ -1,0 +1,247 @@
+//! What the demo shows, and in which order. Nothing is played: each number was measured just now.
+
+use std::fmt::Display;
+use std::fs;
+use std::time::Instant;
+
+use serde_json::json;
+use updraft_protocol::units::bytes;
+
+use super::super::dashboard::{DashboardAction, DashboardServer};
+use super::super::output::{Style, shell_quote};
+use super::super::{CommandError, Output};
+use super::fleet::{DemoFleet, SEED, failed};
+use crate::control::channels::ChannelsView;
+use crate::control::messages::ApiRequest;
+use crate::control::views::{InstallState, StatusView};
+
+const STEPS: [&str; 5] = [
+    "Machines send a release to each other",
+    "An update is a patch, not a download",
+    "A bad release rolls itself back",
+    "A machine is shut out",
+    "The seed is killed, and machines still update each other",
+];
+
+/// The first one has the label `ring=first`.
+const MACHINES: [&str; 4] = ["machine-1", "machine-2", "machine-3", "machine-4"];
+const ANY_PORT: &str = "/ip4/127.0.0.1/tcp/0";
+const STATUS: ApiRequest = ApiRequest::Status { explain: false };
+
+/// The software is random bytes, which no compression makes smaller. Most of them stay the same in an update.
+const PICTURES_BYTES: usize = 16 << 20;
+const PROGRAM_BYTES: usize = 64 << 10;
+/// Starting the software is reading its settings, with this program: a container may have no other.
+const SETTINGS: &str = "name = \"hello\"\n";
+const BAD_SETTINGS: &str = "nmae = \"hello\"\n";
+
+struct DemoScript<'a> {
+    fleet: &'a mut DemoFleet,
+    output: &'a mut Output,
+    pictures: Vec<u8>,
+}
+
+/// Plays the demo. Returns at its end if that is wanted, else never.
+pub(super) async fn run(fleet: &mut DemoFleet, exit: bool, output: &mut Output) -> Result<(), CommandError> {
+    let began = Instant::now();
+    output.line(format_args!("A seed and four machines start in {}. You will see:", fleet.directory.display()))?;
+    for (number, step) in (1..).zip(STEPS) {
+        output.line(format_args!("  {number}. {step}"))?;
+    }
+    let mut script = DemoScript { fleet, output, pictures: random(PICTURES_BYTES)? };
+    let address = script.start().await?;
+
+    script.step(1)?;
+    script.publish("1.0.0", SETTINGS, "").await?;
+    let whole = script.await_release("1.0.0", &MACHINES).await?;
+
+    script.step(2)?;
+    script.publish("1.1.0", SETTINGS, "").await?;
+    let patch = script.await_release("1.1.0", &MACHINES).await?;
+    script.print(format_args!("Each machine needed {} instead of {}.", bytes(patch), bytes(whole)))?;
+
+    script.step(3)?;
+    script.bad_release().await?;
+
+    script.step(4)?;
+    let revoked_at = Instant::now();
+    script.command("revoke machine-4").await?;
+    let is_alone = |status: StatusView| (status.connected_peers == 0).then_some(());
+    script.fleet.poll(MACHINES[3], &STATUS, is_alone).await?;
+    script.print(format_args!("After {:.1} s, no other machine talks to it.", revoked_at.elapsed().as_secs_f64()))?;
+
+    script.step(5)?;
+    script.dead_seed().await?;
+
+    script.output.line(format_args!("\nAll of this took {} s.", began.elapsed().as_secs()))?;
+    if exit { Ok(()) } else { script.rollout_to_watch(&address).await }
+}
+
+impl DemoScript<'_> {
+    /// Starts all nodes. Returns the address of the seed.
+    async fn start(&mut self) -> Result<String, CommandError> {
+        self.fleet.run("init --product hello").await?;
+        self.fleet.start(SEED, &seed_at(ANY_PORT))?;
+        let address = |status: StatusView| Some(status.listen.first()?.split_once("/p2p/")?.0.to_owned());
+        let address = self.fleet.poll(SEED, &STATUS, address).await?;
+        let ticket = self.fleet.run("ticket").await?;
+        for machine in MACHINES {
+            let data_dir = self.fleet.directory.join(machine);
+            let settings = settings(self.fleet, machine, ticket.trim());
+            let written = fs::create_dir(&data_dir).and_then(|()| fs::write(data_dir.join("updraft.toml"), settings));
+            written.map_err(|error| failed(machine, error))?;
+            self.fleet.start(machine, &["peer"])?;
+        }
+        // What is measured from now on is updating, not joining.
+        for machine in MACHINES {
+            self.fleet.poll(machine, &STATUS, |status: StatusView| status.repository.head).await?;
+        }
+        Ok(address)
+    }
+
+    fn step(&mut self, number: usize) -> Result<(), CommandError> {
+        let title = format!("{number}. {}", STEPS[number - 1]);
+        let title = self.output.painter().paint(Style::Bold, &title);
+        self.output.line(format_args!("\n{title}"))
+    }
+
+    fn print(&mut self, text: impl Display) -> Result<(), CommandError> {
+        self.output.line(format_args!("  {text}"))
+    }
+
+    /// Shows a command, and runs it.
+    async fn command(&mut self, command: &str) -> Result<(), CommandError> {
+        self.output.line(format_args!("$ updraft {command}"))?;
+        self.fleet.run(command).await.map(drop)
+    }
+
+    async fn publish(&mut self, version: &str, settings: &str, options: &str) -> Result<(), CommandError> {
+        let software = self.fleet.directory.join(format!("hello-{version}"));
+        let program = random(PROGRAM_BYTES)?;
+        fs::create_dir(&software)
+            .and_then(|()| fs::write(software.join("pictures"), &self.pictures))
+            .and_then(|()| fs::write(software.join("program"), program))
+            .and_then(|()| fs::write(software.join("updraft.toml"), settings))
+            .map_err(|error| failed(software.display(), error))?;
+        self.command(&format!("publish hello-{version} --product hello --version {version}{options}")).await
+    }
+
+    /// Waits until a release runs on these machines, and says who sent it. Returns the bytes that one of them needed.
+    async fn await_release(&mut self, version: &str, machines: &[&str]) -> Result<u64, CommandError> {
+        let published = Instant::now();
+        let (mut from_seed, mut from_machines, mut needed) = (0, 0, 0);
+        for machine in machines {
+            let installed = |status: StatusView| {
+                let row = status.subscriptions.into_iter().next()?;
+                let runs = row.state == InstallState::Committed && row.installed.as_deref() == Some(version);
+                row.progress.filter(|_| runs)
+            };
+            let progress = self.fleet.poll(machine, &STATUS, installed).await?;
+            from_seed += progress.bytes_from_seed;
+            from_machines += progress.bytes_from_peers;
+            needed = progress.bytes_total;
+        }
+        let subject = match machines {
+            [machine] => (*machine).to_owned(),
+            _ => format!("{} machines", machines.len()),
+        };
+        self.print(format_args!(
+            "{version} runs on {subject} after {:.1} s. {} came from the seed, {} from other machines.",
+            published.elapsed().as_secs_f64(),
+            bytes(from_seed),
+            bytes(from_machines)
+        ))?;
+        Ok(needed)
+    }
+
+    /// One machine tries a release that does not start. The others never get it.
+    async fn bad_release(&mut self) -> Result<(), CommandError> {
+        self.print("machine-1 gets the next release first. One failure is enough to stop the rollout.")?;
+        self.command("channel set hello --halt-min-reports 1").await?;
+        self.publish("1.2.0", BAD_SETTINGS, " --rollout ring=first@now,100@+1h").await?;
+        let published = Instant::now();
+        let rolled_back = |status: StatusView| {
+            let row = status.subscriptions.into_iter().next()?;
+            row.installed.filter(|_| row.state == InstallState::Quarantined)
+        };
+        let version = self.fleet.poll(MACHINES[0], &STATUS, rolled_back).await?;
+        self.print(format_args!(
+            "1.2.0 does not start there, and {version} runs again after {:.1} s.",
+            published.elapsed().as_secs_f64()
+        ))?;
+        let channels = ApiRequest::Channels { product: None, channel: None };
+        let reason = |view: ChannelsView| view.channels.into_iter().next()?.policy.pause_reason;
+        let reason = self.fleet.poll(SEED, &channels, reason).await?;
+        self.print(format_args!("The seed stops the rollout before others get it: {reason}."))
+    }
+
+    async fn dead_seed(&mut self) -> Result<(), CommandError> {
+        let late = &MACHINES[1..3];
+        self.print("machine-2 and machine-3 are switched off. Everything in the next release is new.")?;
+        for machine in late {
+            self.fleet.kill(machine).await;
+        }
+        self.pictures = random(PICTURES_BYTES)?;
+        self.publish("1.3.0", SETTINGS, " --no-patches").await?;
+        self.command("channel resume hello").await?;
+        self.await_release("1.3.0", &MACHINES[..1]).await?;
+        self.fleet.kill(SEED).await;
+        self.print("The seed was killed just now. machine-2 and machine-3 are switched on again.")?;
+        for machine in late {
+            self.fleet.start(machine, &["peer"])?;
+        }
+        self.await_release("1.3.0", late).await?;
+        let installed = |status: StatusView| status.subscriptions.into_iter().next()?.installed;
+        let version = self.fleet.poll(MACHINES[3], &STATUS, installed).await?;
+        self.print(format_args!("machine-4, which was shut out, still runs {version}."))
+    }
+
+    /// Leaves the fleet to whoever looks, with a rollout that takes three minutes.
+    async fn rollout_to_watch(&mut self, address: &str) -> Result<(), CommandError> {
+        self.output
+            .line("\nThe seed starts again, and gives the next release to all machines within three minutes:")?;
+        self.fleet.start(SEED, &seed_at(address))?;
+        self.fleet.poll(SEED, &STATUS, |_: StatusView| Some(())).await?;
+        self.publish("1.4.0", SETTINGS, " --rollout ring=first@now,50@+1m,100@+3m").await?;
+        self.output.line("\nThe fleet runs until you press Ctrl-C. Try, in another terminal:")?;
+        let program = shell_quote(&self.fleet.program);
+        for (node, command) in [(SEED, "fleet"), (MACHINES[0], "status --explain"), (MACHINES[0], "rollback hello")] {
+            let data_dir = shell_quote(&self.fleet.directory.join(node));
+            self.output.line(format_args!("  {program} --data-dir {data_dir} {command}"))?;
+        }
+        self.output.line("Or watch the rollout in a browser on this machine. The address works once:")?;
+        let mut dashboard =
+            DashboardServer::start(self.fleet.directory.join(SEED), 0, &[DashboardAction::Rollout]).await?;
+        dashboard.print_urls(std::future::pending(), self.output).await
+    }
+}
+
+fn seed_at(address: &str) -> [&str; 7] {
+    ["seed", "--name", SEED, "--http", "off", "--listen", address]
+}
+
+/// The configuration file of a machine.
+fn settings(fleet: &DemoFleet, machine: &str, ticket: &str) -> String {
+    let ring = if machine == MACHINES[0] { "first" } else { "later" };
+    // A text in JSON is one in TOML, too.
+    let directory = json!(fleet.directory.join(format!("hello-on-{machine}")).display().to_string());
+    let program = json!(fleet.program.display().to_string());
+    format!(
+        r#"name = "{machine}"
+labels = {{ ring = "{ring}" }}
+listen = ["{ANY_PORT}"]
+ticket = "{ticket}"
+
+[[subscriptions]]
+product = "hello"
+directory = {directory}
+activate = [{program}, "--data-dir", ".", "config", "check"]
+"#
+    )
+}
+
+fn random(length: usize) -> Result<Vec<u8>, CommandError> {
+    let mut bytes = vec![0; length];
+    getrandom::fill(&mut bytes).map_err(|error| failed("no random numbers", error))?;
+    Ok(bytes)
+}

@@ -1,0 +1,342 @@
+//! How a subscription starts releases and checks that they work, as written in `updraft.toml`.
+//!
+//! Only this file decides what runs: nothing that a publisher signs, and no flag that other users can see.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use updraft_protocol::units::{duration_ms_text, duration_text};
+
+use super::subscription::SubscriptionTable;
+use super::text::{DurationMs, text_values};
+use crate::engine::io::{
+    Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, StartMethod,
+};
+use crate::platform::service;
+
+/// The value of `restart`, and of the unit that `health` asks about, where the node itself is what is installed.
+const SELF: &str = "self";
+
+const SECOND_MS: u64 = 1_000;
+const HOUR_MS: u64 = 3_600 * SECOND_MS;
+/// A start that takes longer is not waited for.
+const DEFAULT_ACTIVATE_TIMEOUT_MS: u64 = 60 * SECOND_MS;
+const DEFAULT_INTERVAL_MS: u64 = 5 * SECOND_MS;
+const DEFAULT_TIMEOUT_MS: u64 = 5 * SECOND_MS;
+const DEFAULT_PROBATION_MS: u64 = 30 * SECOND_MS;
+/// Of a node that installs itself: longer than `updraft launch` watches a start, so that its verdict comes
+/// while the release is on probation yet.
+const DEFAULT_SELF_PROBATION_MS: u64 = 60 * SECOND_MS;
+/// A program that does not say by then whether the machine may be disturbed says no.
+const DEFAULT_HOOK_TIMEOUT_MS: u64 = 10 * SECOND_MS;
+const DEFAULT_DEFERRAL_MS: u64 = 24 * HOUR_MS;
+/// The longest time for which a program may say no: 30 days. After that a machine is as good as lost for updates.
+const MAX_DEFERRAL_MS: u64 = 720 * HOUR_MS;
+const DEFAULT_SUCCESSES: u32 = 1;
+const DEFAULT_FAILURES: u32 = 2;
+/// Bounds how often a check runs: a misspelt unit must not make a busy loop.
+const MIN_WAIT_MS: u64 = 100;
+/// The longest probation: a week.
+const MAX_PROBATION_MS: u64 = 168 * HOUR_MS;
+/// Bounds rows of checks, and starts of one release.
+const MAX_COUNT: u32 = 100;
+/// Parts of one command, and bytes of each.
+const MAX_ARGS: usize = 64;
+const MAX_ARG_BYTES: usize = 4096;
+
+text_values! {
+    /// The name of a unit, or `self`.
+    pub(super) UnitName(String): unit_name, String::from;
+    /// The URL of a health check.
+    pub(super) HealthUrl(String): health_url, String::from;
+}
+
+fn unit_name(text: &str) -> Result<String, String> {
+    if text == SELF { Ok(text.to_owned()) } else { service::full_name(text) }
+}
+
+fn health_url(text: &str) -> Result<String, String> {
+    let is_valid = text.len() <= MAX_ARG_BYTES
+        && text.starts_with("http://")
+        && text.parse::<url::Url>().is_ok_and(|url| url.username().is_empty() && url.password().is_none());
+    if is_valid {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "'{text}' is not a valid health check; write it as http://127.0.0.1:8080/health (no https, no password)"
+    ))
+}
+
+/// A program and its arguments.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Vec<String>")]
+pub(super) struct CommandLine(pub(super) Vec<String>);
+
+impl TryFrom<Vec<String>> for CommandLine {
+    type Error = String;
+
+    fn try_from(parts: Vec<String>) -> Result<Self, String> {
+        let is_valid = |part: &String| part.len() <= MAX_ARG_BYTES && !part.contains('\0');
+        if parts.first().is_none_or(String::is_empty) || parts.len() > MAX_ARGS || !parts.iter().all(is_valid) {
+            return Err(format!(
+                "a command is a list of 1 to {MAX_ARGS} texts: [\"/usr/bin/program\", \"argument\"]; no shell reads it"
+            ));
+        }
+        Ok(Self(parts))
+    }
+}
+
+/// `health = {...}`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct HealthTable {
+    command: Option<CommandLine>,
+    http: Option<HealthUrl>,
+    unit: Option<UnitName>,
+    interval: Option<DurationMs>,
+    timeout: Option<DurationMs>,
+    successes: Option<u32>,
+    failures: Option<u32>,
+    probation: Option<DurationMs>,
+}
+
+/// `ask = {...}`, or `[subscriptions.ask]`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct HookTable {
+    command: CommandLine,
+    timeout: Option<DurationMs>,
+    at_most: Option<DurationMs>,
+}
+
+impl HookTable {
+    fn validate(self) -> Result<PreInstallHook, String> {
+        let at_most_ms =
+            duration_ms("at_most", self.at_most.as_ref(), DEFAULT_DEFERRAL_MS, SECOND_MS, MAX_DEFERRAL_MS)?;
+        Ok(PreInstallHook {
+            command: self.command.0,
+            timeout_ms: duration_ms("timeout", self.timeout.as_ref(), DEFAULT_HOOK_TIMEOUT_MS, MIN_WAIT_MS, HOUR_MS)?,
+            max_defer_s: u32::try_from(at_most_ms / SECOND_MS).expect("at most 30 days"),
+        })
+    }
+}
+
+fn in_range(key: &str, value: u32, min: u32, max: u32) -> Result<u32, String> {
+    if value < min || value > max {
+        return Err(format!("{key} is {value}; it must be {min} to {max}"));
+    }
+    Ok(value)
+}
+
+fn duration_ms(key: &str, set: Option<&DurationMs>, default_ms: u64, min_ms: u64, max_ms: u64) -> Result<u64, String> {
+    let value_ms = set.map_or(default_ms, |set| set.0);
+    if value_ms < min_ms || value_ms > max_ms {
+        let (min, max) = (duration_ms_text(min_ms), duration_ms_text(max_ms));
+        return Err(format!("{key} is {}; it must be {min} to {max}", duration_ms_text(value_ms)));
+    }
+    Ok(value_ms)
+}
+
+impl HealthTable {
+    fn validate(self) -> Result<HealthPolicy, String> {
+        let check = match (self.command, self.http, self.unit) {
+            (Some(command), None, None) => HealthProbe::Command(command.0),
+            (None, Some(url), None) => HealthProbe::Http(url.0),
+            (None, None, Some(unit)) if unit.0 == SELF => HealthProbe::Node,
+            (None, None, Some(unit)) => HealthProbe::Unit(unit.0),
+            _ => return Err("health asks one thing: give it either command, http or unit".to_owned()),
+        };
+        let health = HealthPolicy {
+            check,
+            interval_ms: duration_ms("interval", self.interval.as_ref(), DEFAULT_INTERVAL_MS, MIN_WAIT_MS, HOUR_MS)?,
+            timeout_ms: duration_ms("timeout", self.timeout.as_ref(), DEFAULT_TIMEOUT_MS, MIN_WAIT_MS, HOUR_MS)?,
+            successes: in_range("successes", self.successes.unwrap_or(DEFAULT_SUCCESSES), 1, MAX_COUNT)?,
+            failures: in_range("failures", self.failures.unwrap_or(DEFAULT_FAILURES), 1, MAX_COUNT)?,
+            probation_ms: duration_ms(
+                "probation",
+                self.probation.as_ref(),
+                DEFAULT_PROBATION_MS,
+                MIN_WAIT_MS,
+                MAX_PROBATION_MS,
+            )?,
+        };
+        if health.interval_ms.saturating_mul(u64::from(health.successes)) > health.probation_ms {
+            return Err(format!(
+                "{} successes {} apart do not fit into a probation of {}; make it longer, or the interval shorter",
+                health.successes,
+                duration_ms_text(health.interval_ms),
+                duration_ms_text(health.probation_ms)
+            ));
+        }
+        Ok(health)
+    }
+}
+
+/// How a subscription's releases are started and checked, defaults filled in.
+pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings, String> {
+    let starter = match (table.restart.clone(), table.activate.clone()) {
+        (Some(_), Some(_)) => return Err("give either restart or activate, not both".to_owned()),
+        (Some(unit), None) if unit.0 == SELF => Some(StartMethod::Node),
+        (Some(unit), None) => Some(StartMethod::Unit(unit.0)),
+        (None, Some(command)) => Some(StartMethod::Command(command.0)),
+        (None, None) if table.activate_timeout.is_some() => {
+            return Err("activate_timeout is of no use without restart or activate".to_owned());
+        }
+        (None, None) => None,
+    };
+    let timeout = table.activate_timeout.as_ref();
+    let timeout_ms = duration_ms("activate_timeout", timeout, DEFAULT_ACTIVATE_TIMEOUT_MS, MIN_WAIT_MS, HOUR_MS)?;
+    // By default a unit that is restarted must stay up.
+    let watch = |unit: &str| HealthTable { unit: Some(UnitName(unit.to_owned())), ..HealthTable::default() };
+    let health = match (table.health.clone(), &starter) {
+        (Some(health), _) => Some(health),
+        (None, Some(StartMethod::Unit(unit))) => Some(watch(unit)),
+        (None, Some(StartMethod::Node)) => {
+            Some(HealthTable { probation: Some(DurationMs(DEFAULT_SELF_PROBATION_MS)), ..watch(SELF) })
+        }
+        (None, _) => None,
+    };
+    let health = health.map(HealthTable::validate).transpose()?;
+    let checks_self = health.as_ref().is_some_and(|health| health.check == HealthProbe::Node);
+    if checks_self && starter != Some(StartMethod::Node) {
+        return Err("health = { unit = \"self\" } asks whether this node runs, which proves nothing about another \
+                    program; it goes with restart = \"self\""
+            .to_owned());
+    }
+    Ok(ActivationSettings {
+        hook: table.ask.clone().map(HookTable::validate).transpose()?,
+        activation: starter.map(|starter| Activation { starter, timeout_ms }),
+        health,
+        max_attempts: in_range("max_attempts", table.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS), 1, MAX_COUNT)?,
+        allow_setuid: table.allow_setuid.unwrap_or(false),
+    })
+}
+
+/// A trial as keys of `[[subscriptions]]`; empty if none was set.
+pub(super) fn to_table(settings: &ActivationSettings) -> Map<String, Value> {
+    let mut keys = Map::new();
+    if let Some(PreInstallHook { command, timeout_ms, max_defer_s: at_most_s }) = &settings.hook {
+        let at_most = duration_text(u64::from(*at_most_s));
+        let ask = json!({ "command": command, "timeout": duration_ms_text(*timeout_ms), "at_most": at_most });
+        keys.insert("ask".to_owned(), ask);
+    }
+    if let Some(activation) = &settings.activation {
+        match &activation.starter {
+            StartMethod::Unit(unit) => keys.insert("restart".to_owned(), json!(unit)),
+            StartMethod::Node => keys.insert("restart".to_owned(), json!(SELF)),
+            StartMethod::Command(command) => keys.insert("activate".to_owned(), json!(command)),
+        };
+        keys.insert("activate_timeout".to_owned(), json!(duration_ms_text(activation.timeout_ms)));
+    }
+    if let Some(health) = &settings.health {
+        let (key, target) = match &health.check {
+            HealthProbe::Command(command) => ("command", json!(command)),
+            HealthProbe::Http(url) => ("http", json!(url)),
+            HealthProbe::Unit(unit) => ("unit", json!(unit)),
+            HealthProbe::Node => ("unit", json!(SELF)),
+        };
+        keys.insert(
+            "health".to_owned(),
+            json!({
+                key: target,
+                "interval": duration_ms_text(health.interval_ms),
+                "timeout": duration_ms_text(health.timeout_ms),
+                "successes": health.successes,
+                "failures": health.failures,
+                "probation": duration_ms_text(health.probation_ms),
+            }),
+        );
+    }
+    if settings.can_fail() || settings.max_attempts != DEFAULT_MAX_ATTEMPTS {
+        keys.insert("max_attempts".to_owned(), json!(settings.max_attempts));
+    }
+    if settings.allow_setuid {
+        keys.insert("allow_setuid".to_owned(), json!(true));
+    }
+    keys
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::file::parse;
+
+    fn problem(keys: &str) -> String {
+        let text = format!("[[subscriptions]]\nproduct = \"editor\"\ndirectory = \"/opt/editor\"\n{keys}\n");
+        parse(&text).expect_err(keys).text
+    }
+
+    #[test]
+    fn invalid_settings_are_rejected_with_advice() {
+        for (keys, part) in [
+            ("restart = \"a\"\nactivate = [\"/a\"]", "either restart or activate"),
+            ("restart = \"-a\"", "not a valid name of a systemd unit"),
+            ("restart = \"a b\"", "not a valid name of a systemd unit"),
+            ("activate = []", "a list of 1 to 64"),
+            ("activate = \"/a\"", "sequence"),
+            ("activate_timeout = \"5s\"", "of no use"),
+            ("health = {}", "either command, http or unit"),
+            ("health = { unit = \"a\", http = \"http://a/\" }", "either command, http or unit"),
+            ("health = { http = \"https://a/\" }", "no https"),
+            ("health = { http = \"http://user:secret@a/\" }", "no password"),
+            ("health = { http = \"/health\" }", "not a valid health check"),
+            ("health = { unit = \"a\", interval = \"5\" }", "not a valid duration"),
+            ("health = { unit = \"a\", interval = \"1ms\" }", "interval is 1ms; it must be 100ms to 1h"),
+            ("health = { unit = \"a\", probation = \"8 days\" }", "not a valid duration"),
+            ("health = { unit = \"a\", probation = \"200h\" }", "probation is 1w1d8h; it must be 100ms to 1w"),
+            ("health = { unit = \"a\", successes = 0 }", "successes is 0"),
+            ("health = { unit = \"a\", successes = 7 }", "7 successes 5s apart do not fit"),
+            ("health = { unit = \"a\", probaton = \"5s\" }", "did you mean 'probation'"),
+            ("restart = \"a\"\nhealth = { unit = \"self\" }", "goes with restart"),
+            ("health = { unit = \"self\" }", "goes with restart"),
+            ("max_attempts = 0", "max_attempts is 0"),
+            ("ask = { timeout = \"5s\" }", "command"),
+            ("ask = { command = [\"a\"], at_most = \"31d\" }", "at_most is 4w3d; it must be 1s to 4w2d"),
+            ("ask = { command = [\"a\"], timout = \"5s\" }", "did you mean 'timeout'"),
+            ("restrat = \"a\"", "did you mean 'restart'"),
+        ] {
+            let found = problem(keys);
+            assert!(found.contains(part), "{keys}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_mirror_starts_nothing() {
+        let found = parse("[[subscriptions]]\nproduct = \"editor\"\nrestart = \"a\"\n").expect_err("a mirror");
+        assert!(found.text.contains("directory"), "{found:?}");
+    }
+
+    fn activation_of(keys: &str) -> ActivationSettings {
+        let text = format!("[[subscriptions]]\nproduct = \"editor\"\ndirectory = \"/opt/editor\"\n{keys}\n");
+        parse(&text).expect("valid").subscriptions.expect("one").remove(0).trial
+    }
+
+    #[test]
+    fn a_unit_that_is_restarted_is_watched_by_default() {
+        let health = activation_of("restart = \"a\"").health.expect("a default");
+        assert_eq!(health.check, HealthProbe::Unit("a.service".to_owned()));
+        assert_eq!((health.probation_ms, health.interval_ms), (30_000, 5_000));
+    }
+
+    #[test]
+    fn a_pre_install_hook_may_defer_for_a_day() {
+        let asks = activation_of("[subscriptions.ask]\ncommand = [\"may-restart\"]");
+        let ask = PreInstallHook { command: vec!["may-restart".to_owned()], timeout_ms: 10_000, max_defer_s: 86_400 };
+        assert_eq!(asks.hook.as_ref(), Some(&ask));
+        let written = json!({ "command": ["may-restart"], "timeout": "10s", "at_most": "1d" });
+        assert_eq!(to_table(&asks)["ask"], written);
+        let found = parse("[[subscriptions]]\nproduct = \"a\"\nask = { command = [\"a\"] }\n").expect_err("a mirror");
+        assert!(found.text.contains("directory"), "{found:?}");
+    }
+
+    #[test]
+    fn a_node_that_installs_itself_is_watched_for_longer_than_its_launcher_does() {
+        let by_default = activation_of("restart = \"self\"");
+        let health = by_default.health.as_ref().expect("a default");
+        assert_eq!((&health.check, health.probation_ms), (&HealthProbe::Node, 60_000));
+        let written = to_table(&by_default);
+        assert_eq!((&written["restart"], &written["health"]["unit"]), (&json!("self"), &json!("self")));
+        let health =
+            activation_of("restart = \"self\"\nhealth = { unit = \"self\", probation = \"5m\" }").health.expect("set");
+        assert_eq!((health.check, health.probation_ms), (HealthProbe::Node, 300_000));
+    }
+}

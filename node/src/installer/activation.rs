@@ -1,0 +1,160 @@
+//! Asks whether a release may start, starts it and asks for its health, as the operator configured it.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::http;
+use crate::engine::io::{Activation, FailureCause, HealthProbe, HookContext, PreInstallHook, StartMethod, StepFailure};
+use crate::platform::access;
+use crate::platform::command::{CommandOutcome, CommandSpec, run};
+use crate::platform::left_running::{self, RunningProcess};
+use crate::platform::link;
+use crate::platform::service;
+
+/// Names the install directory to everything that is started for it.
+const DIRECTORY_VARIABLE: &str = "UPDRAFT_DIRECTORY";
+
+/// Runs a command in `directory`, and tells it about a release.
+async fn run_for_release(
+    root: &Path,
+    subject: &HookContext,
+    command: &[String],
+    directory: &Path,
+    timeout: Duration,
+) -> CommandOutcome {
+    let previous = subject.previous.as_ref().map(ToString::to_string).unwrap_or_default();
+    let variables = [
+        ("UPDRAFT_PRODUCT", subject.product.to_string()),
+        ("UPDRAFT_VERSION", subject.version.to_string()),
+        ("UPDRAFT_PREVIOUS_VERSION", previous),
+        (DIRECTORY_VARIABLE, root.display().to_string()),
+    ];
+    run(&CommandSpec { command, directory, variables: &variables, timeout }).await
+}
+
+/// Asks whether what `current` in `root` points at may be replaced now. `subject` is about what would replace it.
+pub(crate) async fn run_pre_install_hook(root: &Path, hook: &PreInstallHook, subject: &HookContext) -> CommandOutcome {
+    let current = root.join("current");
+    // A release that takes the place of another product has none yet.
+    let directory = if current.exists() { current.as_path() } else { root };
+    run_for_release(root, subject, &hook.command, directory, Duration::from_millis(hook.timeout_ms)).await
+}
+
+/// Starts what `current` in `root` points at. Returns how that went, and the last of what was said.
+pub(crate) async fn activate(
+    root: &Path,
+    activation: &Activation,
+    subject: &HookContext,
+) -> (Result<(), StepFailure>, String) {
+    let (directory, timeout) = (link::follow(&root.join("current")), Duration::from_millis(activation.timeout_ms));
+    let (outcome, refusal) = match &activation.starter {
+        StartMethod::Unit(unit) => {
+            let outcome = service::restart(unit, &directory, timeout).await;
+            let refusal = service::refusal(&outcome).map(|refusal| {
+                format!("{refusal}; see that the unit is there and that the user the node runs as may restart it")
+            });
+            (outcome, refusal)
+        }
+        StartMethod::Node => {
+            // It is about to end, so that its supervisor starts it from `current`.
+            tokio::time::sleep(timeout).await;
+            (CommandOutcome::failed("this node was not started again"), None)
+        }
+        StartMethod::Command(command) => {
+            let outcome = run_for_release(root, subject, command, &directory, timeout).await;
+            let refusal = outcome.result.as_ref().err().filter(|_| !outcome.was_started).and_then(|refusal| {
+                // Then no release can be started, and none is at fault.
+                let is_forbidden = || access::is_noexec(root).then(|| refusal.clone());
+                let advice = || format!("{refusal}; correct `activate` in updraft.toml");
+                is_system_command(command, root).then(advice).or_else(is_forbidden)
+            });
+            (outcome, refusal)
+        }
+    };
+    let result = outcome.result.map_err(|reason| match refusal {
+        Some(reason) => StepFailure { reason, cause: FailureCause::Starter },
+        None => StepFailure { reason, cause: FailureCause::Release },
+    });
+    (result, outcome.output)
+}
+
+/// Stops what was started in `root`. An error is for people.
+pub(crate) async fn stop(root: &Path, activation: &Activation) -> Result<(), String> {
+    match &activation.starter {
+        StartMethod::Unit(unit) => service::stop(unit, root, Duration::from_millis(activation.timeout_ms)).await,
+        // The one has made way, and what the other started nobody knows.
+        StartMethod::Node | StartMethod::Command(_) => Ok(()),
+    }
+}
+
+/// Whether a command is the machine's own, and no part of the release that it starts.
+fn is_system_command(command: &[String], root: &Path) -> bool {
+    let program = command.first().map(Path::new);
+    program.is_some_and(|program| {
+        let is_name = program.components().count() == 1 && !program.starts_with(".");
+        is_name || (program.is_absolute() && !program.starts_with(root))
+    })
+}
+
+/// The processes that were started for the install directory `root` and still run.
+pub(crate) fn left_running(root: &Path) -> Vec<RunningProcess> {
+    left_running::left_running(root, DIRECTORY_VARIABLE)
+}
+
+/// Whether this process is what `activation` starts from `current` in `root`, and so proves by running that
+/// it was started.
+pub(crate) fn is_started(root: &Path, activation: &Activation) -> bool {
+    match &activation.starter {
+        StartMethod::Unit(unit) => service::runs_in(unit),
+        StartMethod::Node => {
+            let current = link::follow(&root.join("current")).canonicalize();
+            let program = std::env::current_exe().and_then(|path| path.canonicalize());
+            current.is_ok_and(|current| program.is_ok_and(|program| program.starts_with(current)))
+        }
+        StartMethod::Command(_) => false,
+    }
+}
+
+/// Asks whether what `current` in `root` points at works.
+pub(crate) async fn check_health(
+    root: &Path,
+    check: &HealthProbe,
+    timeout_ms: u64,
+    subject: &HookContext,
+) -> CommandOutcome {
+    let (directory, timeout) = (link::follow(&root.join("current")), Duration::from_millis(timeout_ms));
+    match check {
+        HealthProbe::Unit(unit) => service::is_active(unit, &directory, timeout).await,
+        HealthProbe::Http(url) => http::get(url, timeout).await,
+        HealthProbe::Node => CommandOutcome::new(Ok(()), String::new()),
+        HealthProbe::Command(command) => run_for_release(root, subject, command, &directory, timeout).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn fault(program: &str) -> Option<FailureCause> {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let root = scratch.path().join("app");
+        std::fs::create_dir_all(root.join("current")).expect("writable");
+        let program = program.replace("ROOT", root.to_str().expect("a plain name"));
+        let activation = Activation { starter: StartMethod::Command(vec![program]), timeout_ms: 30_000 };
+        let version = semver::Version::new(1, 0, 0);
+        let subject = HookContext { product: "app".parse().expect("a name"), version, previous: None };
+        activate(&root, &activation, &subject).await.0.err().map(|failure| failure.cause)
+    }
+
+    #[tokio::test]
+    async fn a_starter_that_is_missing_is_the_fault_of_whoever_should_have_it() {
+        for of_the_machine in ["no-such-program", "/nonexistent/start"] {
+            assert_eq!(fault(of_the_machine).await, Some(FailureCause::Starter), "{of_the_machine}");
+        }
+        for of_the_release in ["./start", "bin/start", "ROOT/current/start"] {
+            assert_eq!(fault(of_the_release).await, Some(FailureCause::Release), "{of_the_release}");
+        }
+        assert_eq!(fault("false").await, Some(FailureCause::Release), "it was run, and failed");
+        assert_eq!(fault("true").await, None);
+    }
+}

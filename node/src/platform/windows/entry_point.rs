@@ -1,0 +1,121 @@
+//! A process that the service control manager started. It hears from the manager what to do, and tells it how things are.
+//!
+//! If it is a launcher, the node is a process of its own. What concerns both is handed down to it: see [`adopt`].
+
+use std::ffi::OsString;
+use std::io;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::process::Command;
+use tokio::sync::Notify;
+use updraft_platform_windows::{CREATE_NO_WINDOW, NamedEvent};
+use windows_service::service::{
+    ServiceControl, ServiceControlAccept, ServiceExitCode, ServiceState, ServiceStatus, ServiceType,
+};
+use windows_service::service_control_handler::{self, ServiceControlHandlerResult, ServiceStatusHandle};
+use windows_service::{define_windows_service, service_dispatcher};
+
+/// How long a service may take to stop. A node with a large database takes its time.
+const STOP_TIMEOUT: Duration = Duration::from_secs(300);
+/// The exit code of a node whose configuration is wrong: another start would end the same.
+const EXIT_MISCONFIGURED: u8 = 2;
+
+/// The last argument of a process that is to be a service.
+pub(super) const SERVICE_FLAG: &str = "--service";
+
+/// Tells the node of a launcher which process the service is.
+const SERVICE_PID_VARIABLE: &str = "UPDRAFT_SERVICE_PROCESS";
+
+static PROGRAM: OnceLock<fn(Vec<OsString>) -> u8> = OnceLock::new();
+static SERVICE: OnceLock<ServiceStatusHandle> = OnceLock::new();
+
+/// Requests of the service control manager.
+pub(super) static STOP: Notify = Notify::const_new();
+pub(super) static RELOAD: Notify = Notify::const_new();
+
+define_windows_service!(begin, serve);
+
+/// Runs `program` with the arguments of this process, as a service if it is to be one. Returns its exit code.
+pub(crate) fn run(program: fn(Vec<OsString>) -> u8) -> ExitCode {
+    PROGRAM.get_or_init(|| program);
+    // The name counts only where several services share a process. Who starts a service by hand gets an error here.
+    if has_service_flag() && service_dispatcher::start("", begin).is_ok() {
+        return ExitCode::SUCCESS;
+    }
+    program(arguments()).into()
+}
+
+fn has_service_flag() -> bool {
+    std::env::args_os().next_back().is_some_and(|last| last == SERVICE_FLAG)
+}
+
+fn arguments() -> Vec<OsString> {
+    std::env::args_os().take(std::env::args_os().len() - usize::from(has_service_flag())).collect()
+}
+
+fn serve(_: Vec<OsString>) {
+    let Ok(service) = service_control_handler::register("", handle_control) else { return };
+    let _ = SERVICE.set(service);
+    // Before it does: the manager could not stop a service that is still starting.
+    set_status(ServiceState::Running, 0);
+    let code = PROGRAM.get().map_or(1, |program| program(arguments()));
+    set_status(ServiceState::Stopped, code);
+}
+
+fn handle_control(control: ServiceControl) -> ServiceControlHandlerResult {
+    match control {
+        ServiceControl::Stop | ServiceControl::Shutdown => {
+            set_status(ServiceState::StopPending, 0);
+            STOP.notify_one();
+        }
+        ServiceControl::ParamChange => RELOAD.notify_one(),
+        ServiceControl::Interrogate => {}
+        _ => return ServiceControlHandlerResult::NotImplemented,
+    }
+    ServiceControlHandlerResult::NoError
+}
+
+/// Whether this process is a service, or the node of one.
+pub(super) fn is_service() -> bool {
+    SERVICE.get().is_some() || service_pid().is_some()
+}
+
+/// The process that is the service, if this is its node.
+pub(super) fn service_pid() -> Option<String> {
+    std::env::var(SERVICE_PID_VARIABLE).ok()
+}
+
+/// The request that a service makes to its node: to read the configuration again.
+pub(super) fn reload_event(pid: &str) -> io::Result<NamedEvent> {
+    NamedEvent::open(&format!("updraft-reload-{pid}"))
+}
+
+/// Makes a program that this process starts a part of this service, if this is one.
+pub(crate) fn adopt(command: &mut Command) {
+    if SERVICE.get().is_some() {
+        // A service has no console. Without this flag, each program that it starts would open a hidden window.
+        command.env(SERVICE_PID_VARIABLE, std::process::id().to_string()).creation_flags(CREATE_NO_WINDOW);
+    }
+}
+
+/// Tells the manager, if there is one. It starts a service again whose `code` says that it failed.
+fn set_status(state: ServiceState, code: u8) {
+    let accepted = ServiceControlAccept::STOP | ServiceControlAccept::SHUTDOWN | ServiceControlAccept::PARAM_CHANGE;
+    let status = ServiceStatus {
+        service_type: ServiceType::OWN_PROCESS,
+        current_state: state,
+        controls_accepted: if state == ServiceState::Running { accepted } else { ServiceControlAccept::empty() },
+        exit_code: match code {
+            0 | EXIT_MISCONFIGURED => ServiceExitCode::NO_ERROR,
+            code => ServiceExitCode::ServiceSpecific(code.into()),
+        },
+        checkpoint: 0,
+        wait_hint: if state == ServiceState::StopPending { STOP_TIMEOUT } else { Duration::ZERO },
+        process_id: None,
+    };
+    if let Some(Err(error)) = SERVICE.get().map(|service| service.set_service_status(status)) {
+        tracing::warn!(%error, "the service control manager cannot be told how this service is");
+    }
+}

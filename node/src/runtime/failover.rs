@@ -1,0 +1,389 @@
+//! Which seed is in charge, if several share a bucket.
+//!
+//! The bucket has the repository, as web seeds have it, and an encrypted backup of the seed in charge. Whoever replaced the
+//! backup last is in charge, and the store lets a seed replace it only if nobody else has done so since. A seed does it before
+//! it publishes anything. So one that has lost learns that before anybody has seen what it signed, and two never sign against
+//! each other.
+//!
+//! A backup has the set that is about to be published. If the seed dies then, the next one publishes the same bytes.
+
+use std::fmt;
+use std::io;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use tokio::sync::{Mutex, Notify, mpsc};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+pub(super) use self::backup::has_key;
+use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup};
+pub(super) use self::election::open;
+use self::election::versions;
+pub(crate) use self::election::{import_key, stand_by, take_over};
+use self::publication::BucketUpload;
+use super::calls::{CallHandler, failure};
+use super::event_loop::EventLoop;
+use super::open::{NodeStorage, OpenError, wall_clock};
+use super::signing::SignError;
+use crate::config::bucket::BucketAddress;
+use crate::control::messages::{ErrorBody, ProgressPhase, RequestProgress};
+use crate::control::reply::ReplySender;
+use crate::engine::io::Input;
+use crate::lock::lock;
+use crate::mirror::bucket::{Bucket, BucketError};
+use crate::mirror::{self, MirrorFilter, MirrorTarget as _};
+use crate::store::SignedSet;
+use crate::tasks::blocking;
+
+mod backup;
+mod election;
+mod publication;
+mod refill;
+#[cfg(test)]
+mod tests;
+
+/// Where the backup is in the bucket.
+const BACKUP_PATH: &str = "seed/backup";
+/// The directory of its archives: this one, and the one before it, which somebody may be about to read.
+const ARCHIVES_DIR: &str = "seed/archives";
+const MAX_BACKUP_BYTES: u64 = 1024 * 1024 * 1024;
+/// Between two backups. A standby sees by them that the seed is there.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
+/// Between two archives.
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// Between two tries to write the rest of the bucket.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a node that stops waits for its last backup.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Between two looks how far a publication is.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why a seed that shares a bucket does not go on.
+#[derive(Debug, thiserror::Error)]
+pub enum FailoverError {
+    /// Another try would end in the same way.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Failed(String),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error("{0}")]
+    NotLeader(Box<OtherLeader>),
+}
+
+impl FailoverError {
+    /// Whether another start would fail in the same way.
+    pub(super) fn is_configuration(&self) -> bool {
+        match self {
+            Self::Refused(_) | Self::NotLeader(_) => true,
+            Self::Failed(_) => false,
+            Self::Open(error) => error.is_configuration(),
+        }
+    }
+}
+
+impl From<BucketError> for FailoverError {
+    fn from(error: BucketError) -> Self {
+        // Also rights and clocks are corrected while a supervisor tries again.
+        Self::Failed(error.to_string())
+    }
+}
+
+/// Another seed is in charge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OtherLeader {
+    pub leader: LeaderInfo,
+    pub address: BucketAddress,
+    /// That of its last backup.
+    etag: String,
+}
+
+impl fmt::Display for OtherLeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LeaderInfo { name, at, .. } = &self.leader;
+        write!(f, "the seed {name} is in charge: it wrote to {} at {at}", self.address)
+    }
+}
+
+/// Who writes backups.
+#[derive(Debug, Clone)]
+struct BackupWriter {
+    storage: NodeStorage,
+    key: BackupKey,
+    data_dir: PathBuf,
+    id: u64,
+    name: String,
+    /// The last archive.
+    archive: Arc<std::sync::Mutex<Option<Arc<BackupArchive>>>>,
+}
+
+impl BackupWriter {
+    /// A backup as of now, encrypted.
+    async fn backup(&self, signed: &Arc<SignedSet>) -> Result<Bytes, FailoverError> {
+        let (writer, signed) = (self.clone(), Arc::clone(signed));
+        let making = blocking(move || {
+            let leader = LeaderInfo { id: writer.id, name: writer.name.clone(), at: wall_clock() };
+            let archive = lock(&writer.archive).clone();
+            let backup = SeedBackup::of(&writer.storage, &writer.data_dir, leader, &signed, archive.as_deref())?;
+            writer.key.encrypt(&backup).map(Bytes::from)
+        });
+        making.await
+    }
+}
+
+/// The last backup.
+#[derive(Debug)]
+struct LastBackup {
+    /// `None`: somebody removed it.
+    etag: Option<String>,
+    signed: Arc<SignedSet>,
+}
+
+/// A seed in charge, and its bucket.
+#[derive(Debug)]
+pub(super) struct LeaderLease {
+    writer: BackupWriter,
+    address: BucketAddress,
+    bucket: Arc<Bucket>,
+    heartbeat: Duration,
+    last_backup: Mutex<LastBackup>,
+    /// Held while the rest of the bucket is written.
+    sync_lock: Mutex<()>,
+    /// The bucket shows the last set that was signed.
+    is_synced: AtomicBool,
+    /// From whom this seed took over, if it has not said so yet.
+    predecessor: Option<LeaderInfo>,
+    /// Something should be in the backup soon.
+    backup_due: Notify,
+    lost: CancellationToken,
+    stop: CancellationToken,
+}
+
+impl LeaderLease {
+    /// Ends when another seed has taken over.
+    pub(super) fn lost(&self) -> CancellationToken {
+        self.lost.clone()
+    }
+
+    /// What an operator should know after a start.
+    pub(super) fn failover_notice(&self) -> Option<String> {
+        let LeaderInfo { name, at, .. } = self.predecessor.as_ref()?;
+        Some(format!("this seed has taken over from {name}, which wrote its last backup at {at}"))
+    }
+
+    /// Why the bucket is not up to date.
+    pub(super) fn last_error(&self) -> Option<String> {
+        self.bucket.last_error().borrow().clone()
+    }
+
+    /// Writes a backup. After `Ok`, any seed that takes over knows what this one knows.
+    pub(super) async fn renew(&self) -> Result<(), FailoverError> {
+        self.write_backup(None).await
+    }
+
+    /// The same. `signed` is about to be published, in place of the last set.
+    async fn write_backup(&self, signed: Option<&Arc<SignedSet>>) -> Result<(), FailoverError> {
+        let mut last = self.last_backup.lock().await;
+        let mut signed = Arc::clone(signed.unwrap_or(&last.signed));
+        loop {
+            let bytes = self.writer.backup(&signed).await?;
+            if let Some(etag) = self.bucket.replace(BACKUP_PATH, &bytes, last.etag.as_deref()).await? {
+                *last = LastBackup { etag: Some(etag), signed };
+                return Ok(());
+            }
+            let Some(found) = self.bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await? else {
+                last.etag = None;
+                continue;
+            };
+            let (key, etag) = (self.writer.key.clone(), found.etag);
+            let backup: SeedBackup = blocking(move || key.decrypt(&found.bytes)).await?;
+            if backup.holder.id != self.writer.id {
+                self.lost.cancel();
+                let (leader, address) = (backup.holder.clone(), self.address.clone());
+                return Err(FailoverError::NotLeader(Box::new(OtherLeader { leader, address, etag })));
+            }
+            // An earlier request of this seed has arrived after all. What it was about to publish may be known by now.
+            if versions(&backup.signed) > versions(&signed) {
+                signed = Arc::new(backup.signed.clone());
+            }
+            last.etag = Some(etag);
+        }
+    }
+
+    /// Publishes a set. After `Ok` it counts, because whoever is in charge next goes on from it. If the bucket cannot show it
+    /// yet, that follows.
+    pub(super) async fn publish(&self, signed: &Arc<SignedSet>, client: Option<&ReplySender>) -> Result<(), SignError> {
+        let publication = BucketUpload::new(self, signed, false);
+        let progress = Arc::default();
+        let publishing = self.stop.run_until_cancelled(self.copy(&publication, &progress));
+        let end = self.report_progress(client, &progress, publishing).await;
+        let end = end.unwrap_or_else(|| Err(io::Error::other("the node is stopping")));
+        let Err(error) = end else { return Ok(()) };
+        if publication.is_committed() {
+            tracing::warn!(%error, "what was published is not in the bucket yet");
+            self.is_synced.store(false, Ordering::Relaxed);
+            return Ok(());
+        }
+        Err(match error.downcast::<FailoverError>() {
+            Ok(error) => error.into(),
+            Err(error) => FailoverError::Failed(error.to_string()).into(),
+        })
+    }
+
+    async fn copy(&self, publication: &BucketUpload<'_>, progress: &Arc<mirror::MirrorProgress>) -> io::Result<()> {
+        let _guard = self.sync_lock.lock().await;
+        Box::pin(mirror::copy(publication, publication, &MirrorFilter::default(), progress)).await?;
+        publication.prune().await
+    }
+
+    /// Waits for work, and tells a client how far it is.
+    async fn report_progress<T>(
+        &self,
+        client: Option<&ReplySender>,
+        progress: &mirror::MirrorProgress,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        let mut interval = tokio::time::interval(PROGRESS_INTERVAL);
+        loop {
+            tokio::select! {
+                end = &mut work => return end,
+                _ = interval.tick() => {
+                    let [done, total] = [&progress.done, &progress.total].map(|count| count.load(Ordering::Relaxed));
+                    let step = RequestProgress::local(ProgressPhase::Uploading, done, (total > 0).then_some(total));
+                    if let Some(client) = client {
+                        client.progress(RequestProgress { text: self.last_error(), ..step });
+                    }
+                }
+            }
+        }
+    }
+
+    /// Keeps the bucket up to date, until the node stops or another seed has taken over.
+    pub(super) async fn run(self: Arc<Self>, event_loop: EventLoop) {
+        let work = async {
+            tokio::join!(self.heartbeat_loop(), self.archive_loop(), self.sync_loop(), self.refill(&event_loop))
+        };
+        tokio::select! {
+            _ = work => {}
+            () = self.stop.cancelled() => {}
+            () = self.lost.cancelled() => {}
+        }
+    }
+
+    async fn heartbeat_loop(&self) {
+        while !self.lost.is_cancelled() {
+            if let Err(error) = self.renew().await {
+                tracing::warn!(%error, "the backup in the bucket is not up to date");
+            }
+            // Many machines may join one after another.
+            let min_delay = self.heartbeat / 5;
+            sleep(min_delay).await;
+            let _ = timeout(self.heartbeat.saturating_sub(min_delay), self.backup_due.notified()).await;
+        }
+    }
+
+    /// Whoever takes over soon should know the machine.
+    pub(super) fn machine_has_joined(&self) {
+        self.backup_due.notify_one();
+    }
+
+    async fn archive_loop(&self) {
+        while !self.lost.is_cancelled() {
+            sleep(ARCHIVE_INTERVAL).await;
+            if let Err(error) = self.write_archive().await {
+                tracing::warn!(%error, "the bucket has no new archive, so that backups become larger");
+            }
+        }
+    }
+
+    /// Writes what grows with the fleet into a file of its own, so that backups need to have only what is new since.
+    async fn write_archive(&self) -> io::Result<()> {
+        let before = self.bucket.list(ARCHIVES_DIR).await?;
+        let writer = self.writer.clone();
+        let reading = blocking(move || BackupArchive::of(&writer.storage, &writer.key));
+        let (archive, bytes) = reading.await.map_err(io::Error::other)?;
+        let (path, length) = (archive.path.clone(), bytes.len() as u64);
+        self.bucket.put(&path, length, stream::iter([Ok(Bytes::from(bytes))]).boxed()).await?;
+        let last = lock(&self.writer.archive).replace(Arc::new(archive));
+        // After it, this seed is still in charge: no other one has written anything of what was there before.
+        self.renew().await.map_err(io::Error::other)?;
+        for (path, _) in before.iter().filter(|(path, _)| last.as_ref().is_none_or(|last| last.path != *path)) {
+            self.bucket.remove(path).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes what the bucket lacks of the last set, and tries again if that fails.
+    async fn sync_loop(&self) {
+        while !self.lost.is_cancelled() {
+            if !self.is_synced.swap(true, Ordering::Relaxed) {
+                let signed = Arc::clone(&self.last_backup.lock().await.signed);
+                let synced = self.copy(&BucketUpload::new(self, &signed, true), &Arc::default()).await;
+                if let Err(error) = synced {
+                    tracing::warn!(%error, "the bucket does not have the whole repository yet");
+                    self.is_synced.store(false, Ordering::Relaxed);
+                }
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Hands an input on as soon as any seed that takes over would know what it says.
+    pub(super) async fn send_after_backup(self: Arc<Self>, input: Input, to: mpsc::Sender<Input>) {
+        while self.renew().await.is_err() {
+            if self.lost.is_cancelled() || self.stop.is_cancelled() {
+                return;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        // The channel is closed only while the node stops.
+        let _ = to.send(input).await;
+    }
+
+    /// Whether a sign of another seed with these keys is no reason for an alarm.
+    pub(super) async fn explains_second_seed(&self, head: Option<u64>) -> bool {
+        match self.renew().await {
+            Ok(()) => {
+                let newest = versions(&self.last_backup.lock().await.signed).1;
+                head.is_some_and(|head| head <= newest)
+            }
+            // This node makes way for it.
+            Err(FailoverError::NotLeader(_)) => true,
+            Err(_) => false,
+        }
+    }
+
+    /// The node stops: writes the last backup.
+    pub(super) async fn shut_down(&self) {
+        if !self.lost.is_cancelled() && !matches!(timeout(SHUTDOWN_TIMEOUT, self.renew()).await, Ok(Ok(()))) {
+            tracing::warn!("the last backup could not be written to the bucket; it follows when this seed runs again");
+        }
+    }
+}
+
+impl CallHandler {
+    /// Waits until what was changed is on disk, and known to any seed that takes over.
+    pub(super) async fn wait_until_durable(&self) -> Result<(), ErrorBody> {
+        let Ok(on_disk) = self.event_loop.run(|runtime| Box::pin(runtime.barrier())).await else { return Ok(()) };
+        // Without an answer the node stops, and writes a last backup.
+        if let Ok(Err(reason)) = on_disk.await {
+            let body = failure(format!("it is in force and not saved yet: {reason}"));
+            return Err(body.with_hint("if the node stops before that, it may be lost: repeat the command"));
+        }
+        let Some(lease) = &self.event_loop.lease else { return Ok(()) };
+        let progress = mirror::MirrorProgress::default();
+        let renewing = lease.report_progress(Some(&self.reply), &progress, lease.renew());
+        renewing.await.map_err(|error| {
+            failure(format!("it is in force here, and the bucket does not have it: {error}"))
+                .with_hint("if another seed takes over before the bucket has it, repeat the command there")
+        })
+    }
+}

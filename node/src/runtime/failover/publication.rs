@@ -1,0 +1,184 @@
+//! A set on its way into the bucket, in the order in which every copy of a repository is written.
+//!
+//! Releases come first. Before the first file of the set itself, the backup gets that set. From then on the set is certain.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::time::timeout;
+use tokio_util::io::ReaderStream;
+use updraft_protocol::digest::Digest;
+use updraft_protocol::limits::MAX_TIMESTAMP_BYTES;
+use updraft_protocol::members::ArtifactKey;
+use updraft_protocol::time::UtcTime;
+
+use super::{BACKUP_PATH, LeaderLease};
+use crate::cipher;
+use crate::engine::transfer::web_seeds::MANIFEST_SUFFIX;
+use crate::lock::lock;
+use crate::mirror::{ByteStream, MirrorSource, MirrorTarget};
+use crate::runtime::open::{NodeStorage, wall_clock};
+use crate::store::SignedSet;
+use crate::tasks::blocking;
+
+/// The only file that is ever replaced.
+const TIMESTAMP: &str = "metadata/timestamp.json";
+/// The fact under which the database has what left the lists, and when.
+const UNLISTED_KEY: &str = "bucket_left";
+/// Seconds for which that stays: machines may still download it.
+const RETENTION_S: i64 = 7 * 86_400;
+/// How long a change waits for a store that does not take the timestamp. It counts anyhow, and is shown later.
+const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes that are read at a time.
+const CHUNK_BYTES: usize = 256 * 1024;
+
+pub(super) struct BucketUpload<'a> {
+    lease: &'a LeaderLease,
+    signed: &'a Arc<SignedSet>,
+    /// The backup has this set.
+    is_committed: AtomicBool,
+    /// What no list names any more.
+    unlisted: Mutex<BTreeMap<String, UtcTime>>,
+}
+
+impl<'a> BucketUpload<'a> {
+    pub(super) fn new(lease: &'a LeaderLease, signed: &'a Arc<SignedSet>, is_committed: bool) -> Self {
+        Self { lease, signed, is_committed: is_committed.into(), unlisted: Mutex::default() }
+    }
+
+    /// Whether whoever is in charge next goes on from this set.
+    pub(super) fn is_committed(&self) -> bool {
+        self.is_committed.load(Ordering::Relaxed)
+    }
+
+    /// Removes what has left the lists long enough ago.
+    pub(super) async fn prune(&self) -> io::Result<()> {
+        let (mut unlisted, state) =
+            (std::mem::take(&mut *lock(&self.unlisted)), self.lease.writer.storage.state.clone());
+        let reading = state.clone();
+        let known = blocking(move || reading.fact::<BTreeMap<String, UtcTime>>(UNLISTED_KEY)).await;
+        let known = known.map_err(io::Error::other)?.unwrap_or_default();
+        let now = wall_clock();
+        for (path, since) in &mut unlisted {
+            *since = known.get(path).copied().unwrap_or(now);
+        }
+        let old: Vec<String> = unlisted
+            .iter()
+            .filter(|(_, since)| now.seconds_since(**since) >= RETENTION_S)
+            .map(|(path, _)| path.clone())
+            .collect();
+        for path in old {
+            self.lease.bucket.remove(&path).await?;
+            unlisted.remove(&path);
+        }
+        if unlisted != known {
+            blocking(move || state.put_fact(UNLISTED_KEY, &unlisted)).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Shows the set to everybody.
+    async fn replace_timestamp(&self) -> io::Result<()> {
+        let bucket = &self.lease.bucket;
+        let bytes = Bytes::from(self.signed.get("timestamp.json").cloned().unwrap_or_default());
+        loop {
+            let before = bucket.read(TIMESTAMP, MAX_TIMESTAMP_BYTES).await?;
+            if before.as_ref().is_some_and(|before| before.bytes == bytes[..]) {
+                return Ok(());
+            }
+            // After this look, another seed that takes over changes the timestamp, and the condition fails.
+            let is_leader = {
+                let last = self.lease.last_backup.lock().await;
+                bucket.etag(BACKUP_PATH).await? == last.etag
+            };
+            if !is_leader {
+                return Err(io::Error::other("another seed has taken over"));
+            }
+            let etag = before.as_ref().map(|before| before.etag.as_str());
+            if timeout(TIMESTAMP_TIMEOUT, bucket.replace(TIMESTAMP, &bytes, etag)).await??.is_some() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl MirrorSource for BucketUpload<'_> {
+    fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<ByteStream>>> {
+        let (storage, signed, path) = (self.lease.writer.storage.clone(), Arc::clone(self.signed), path.to_owned());
+        Box::pin(blocking(move || open_file(&storage, &signed, &path)))
+    }
+}
+
+/// A file of the repository. Waits for the disk.
+fn open_file(storage: &NodeStorage, signed: &SignedSet, path: &str) -> io::Result<Option<ByteStream>> {
+    let whole = |bytes: Vec<u8>| stream::iter([Ok(Bytes::from(bytes))]).boxed();
+    let text = |name: &str| signed.get(name).map(|text| text.clone().into_bytes());
+    if let Some(name) = path.strip_prefix("metadata/") {
+        return Ok(text(name).or_else(|| storage.read_metadata(name)).map(whole));
+    }
+    let id = path.rsplit('/').next().and_then(|name| name.split('.').next()).unwrap_or_default();
+    let Ok(sha256) = id.parse::<Digest>() else { return Ok(None) };
+    if let Some(bytes) = text(id) {
+        return Ok(Some(whole(bytes)));
+    }
+    if path.ends_with(MANIFEST_SUFFIX)
+        && let Some(bytes) = storage.store.manifest_bytes(&sha256)
+    {
+        return Ok(Some(whole(bytes)));
+    }
+    let Some(artifact) = storage.store.get(&sha256).filter(|artifact| artifact.is_complete()) else { return Ok(None) };
+    artifact.check(&(0..artifact.manifest().length())).map_err(io::Error::other)?;
+    let key = storage.artifact_keys.get(&sha256).filter(|_| path.starts_with("sealed/"));
+    if key.is_none() && path.starts_with("sealed/") {
+        return Ok(None);
+    }
+    Ok(Some(read(File::open(artifact.path())?, key)))
+}
+
+fn read(file: File, key: Option<ArtifactKey>) -> ByteStream {
+    let (file, mut offset) = (tokio::fs::File::from_std(file), 0);
+    let parts = ReaderStream::with_capacity(file, CHUNK_BYTES).map_ok(move |part| {
+        let Some(key) = &key else { return part };
+        let mut part = part.to_vec();
+        cipher::apply_keystream(key, offset, &mut part);
+        offset += part.len() as u64;
+        Bytes::from(part)
+    });
+    parts.boxed()
+}
+
+impl MirrorTarget for BucketUpload<'_> {
+    fn put<'a>(&'a self, path: &'a str, length: u64, content: ByteStream) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            if path.starts_with("metadata/") && !self.is_committed() {
+                self.lease.write_backup(Some(self.signed)).await.map_err(io::Error::other)?;
+                self.is_committed.store(true, Ordering::Relaxed);
+            }
+            if path == TIMESTAMP {
+                return self.replace_timestamp().await;
+            }
+            self.lease.bucket.put(path, length, content).await
+        })
+    }
+
+    fn get<'a>(&'a self, path: &'a str, max_bytes: u64) -> BoxFuture<'a, io::Result<Option<Vec<u8>>>> {
+        self.lease.bucket.get(path, max_bytes)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, io::Result<Vec<(String, u64)>>> {
+        self.lease.bucket.list(prefix)
+    }
+
+    /// Notes that no list names the file any more.
+    fn remove<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        lock(&self.unlisted).insert(path.to_owned(), wall_clock());
+        Box::pin(std::future::ready(Ok(())))
+    }
+}

@@ -1,0 +1,145 @@
+//! Who lied, where several neighbours had a part in a wrong piece.
+//!
+//! A piece that turns out wrong says that somebody lied and not who. Its leaves are kept with the names of their
+//! senders until the piece is right: whoever sent a leaf that is not the signed one is known then, whatever
+//! else was in the piece and however much of it came from others. Nobody is named without that comparison, but a
+//! sender that brought all of a wrong piece. A leaf of unknown origin accuses nobody.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use updraft_protocol::digest::Digest;
+use updraft_protocol::manifest::PieceIndex;
+use updraft_protocol::peer::PeerId;
+
+/// Wrong pieces that are kept, the oldest going first: 56 bytes for each of at most 256 leaves, under 1 MiB in all.
+const MAX_CORRUPT_PIECES: usize = 64;
+
+/// A leaf on disk: its digest, and who sent it where that is known.
+pub(super) type ReceivedLeaf = (Digest, Option<PeerId>);
+
+/// The wrong pieces of one artifact with their leaves, oldest first. One piece may be wrong several times.
+#[derive(Debug, Default)]
+pub(super) struct CorruptPieces(VecDeque<(PieceIndex, Vec<ReceivedLeaf>)>);
+
+impl CorruptPieces {
+    /// Returns the sender of all of a wrong piece, or else nobody yet.
+    pub(super) fn on_rejected(&mut self, piece: PieceIndex, leaves: Vec<ReceivedLeaf>) -> Vec<PeerId> {
+        if leaves.iter().all(|(_, from)| *from == leaves[0].1) {
+            return leaves.into_iter().filter_map(|(_, from)| from).take(1).collect();
+        }
+        if self.0.len() >= MAX_CORRUPT_PIECES {
+            self.0.pop_front();
+        }
+        self.0.push_back((piece, leaves));
+        Vec::new()
+    }
+
+    /// Returns whoever sent other leaves for a piece before it was `right`.
+    pub(super) fn on_verified(&mut self, piece: PieceIndex, verified: &[ReceivedLeaf]) -> Vec<PeerId> {
+        let mut culprits = BTreeSet::new();
+        self.0.retain(|(of, leaves)| {
+            if *of == piece {
+                let wrong = leaves.iter().zip(verified).filter(|((sent, _), (verified, _))| sent != verified);
+                culprits.extend(wrong.filter_map(|((_, from), _)| from.clone()));
+            }
+            *of != piece
+        });
+        culprits.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::LazyLock;
+
+    use super::*;
+    use proptest::prelude::*;
+    use updraft_protocol::manifest::{Manifest, ManifestBuilder};
+
+    fn manifest() -> Manifest {
+        let mut builder = ManifestBuilder::new();
+        builder.update(&vec![7; 17 << 20]);
+        builder.finish().expect("not empty")
+    }
+
+    fn peer(n: u8) -> PeerId {
+        PeerId::from_bytes(&[n; 8]).expect("in bounds")
+    }
+
+    /// The leaves of a piece came from these peers, right or wrong; who is accused then. Nobody knows who 0 is.
+    fn arrives(corrupt: &mut CorruptPieces, piece: PieceIndex, leaves: &[(u8, bool)]) -> Vec<PeerId> {
+        let digest = |at: usize, is_right| if is_right { Digest::of(&at.to_be_bytes()) } else { Digest::of(b"a lie") };
+        let sent = leaves.iter().enumerate();
+        let sent: Vec<ReceivedLeaf> =
+            sent.map(|(at, (n, is_right))| (digest(at, *is_right), (*n > 0).then(|| peer(*n)))).collect();
+        if leaves.iter().all(|(_, is_right)| *is_right) {
+            corrupt.on_verified(piece, &sent)
+        } else {
+            corrupt.on_rejected(piece, sent)
+        }
+    }
+
+    #[test]
+    fn the_sender_of_a_corrupt_leaf_is_known_once_the_piece_is_verified() {
+        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let piece = manifest.index(3).expect("a piece");
+        assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (2, false), (3, true)]), []);
+        assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (1, true), (1, true)]), [peer(2)]);
+        assert!(corrupt.0.is_empty(), "nothing is kept of a piece that is right");
+    }
+
+    #[test]
+    fn the_only_sender_of_a_corrupt_piece_is_known_at_once() {
+        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let piece = manifest.index(3).expect("a piece");
+        assert_eq!(arrives(&mut corrupt, piece, &[(2, true), (2, false)]), [peer(2)]);
+        assert!(corrupt.0.is_empty());
+    }
+
+    #[test]
+    fn a_piece_that_was_corrupt_several_times_reveals_all_culprits() {
+        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let piece = manifest.index(0).expect("a piece");
+        assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (2, false)]), []);
+        assert_eq!(arrives(&mut corrupt, piece, &[(3, false), (1, true)]), []);
+        assert_eq!(arrives(&mut corrupt, piece, &[(4, true), (1, true)]), [peer(2), peer(3)]);
+    }
+
+    #[test]
+    fn bytes_of_unknown_origin_accuse_nobody() {
+        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let piece = manifest.index(0).expect("a piece");
+        assert_eq!(arrives(&mut corrupt, piece, &[(0, false), (0, true)]), []);
+        assert_eq!(arrives(&mut corrupt, piece, &[(0, false), (1, true)]), []);
+        assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (1, true)]), []);
+    }
+
+    #[test]
+    fn only_a_few_corrupt_pieces_are_kept() {
+        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        for piece in manifest.indices().take(MAX_CORRUPT_PIECES + 9) {
+            assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (2, false)]), []);
+        }
+        assert_eq!(corrupt.0.len(), MAX_CORRUPT_PIECES);
+        let last = manifest.index(u32::try_from(MAX_CORRUPT_PIECES).expect("small")).expect("a piece");
+        assert_eq!(arrives(&mut corrupt, last, &[(1, true), (1, true)]), [peer(2)], "the newest stay");
+    }
+
+    proptest! {
+        #[test]
+        fn honest_peers_are_never_accused_and_misbehaving_ones_eventually_are(
+            attempts in prop::collection::vec(prop::collection::vec((1_u8..7, any::<bool>()), 4), 0..8)
+        ) {
+            static PIECE: LazyLock<PieceIndex> = LazyLock::new(|| manifest().index(0).expect("a piece"));
+            let (piece, mut corrupt) = (*PIECE, CorruptPieces::default());
+            let (mut accused, mut guilty) = (BTreeSet::new(), BTreeSet::new());
+            for attempt in attempts.into_iter().chain([vec![(9, true); 4]]) {
+                guilty.extend(attempt.iter().filter(|(_, is_right)| !is_right).map(|(n, _)| peer(*n)));
+                accused.extend(arrives(&mut corrupt, piece, &attempt));
+                prop_assert!(accused.is_subset(&guilty));
+            }
+            // Attempts before one that was right are settled with it, so nobody is left.
+            prop_assert_eq!(accused, guilty);
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Lets nodes in, as the last part of setting up a connection. Nothing above it ever sees a stranger.
+//!
+//! The client opens the first stream and shows its [`Credential`]. The server judges it by its [`Door`], and shows its
+//! own only to a node that it lets in. Then the client judges, too. So the client waits for one round trip, and the
+//! server for none: what it says next follows its answer at once.
+
+mod admitted;
+
+use std::error::Error;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::SystemTime;
+
+use futures::{AsyncReadExt as _, AsyncWriteExt as _};
+use libp2p::PeerId;
+use libp2p::core::ConnectedPoint;
+use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerExt as _, SubstreamBox};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use updraft_protocol::members::{Answer, Credential, Door, MAX_CREDENTIAL_BYTES, Member, Refusal};
+
+use self::admitted::AdmittedPeers;
+use super::addresses::split_peer;
+use super::{KeyLookup, translate};
+use crate::lock::lock;
+
+/// Why there is no connection. Its cause is a refusal, if a node was reached and one of the two did not let the other in.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(super) struct ConnectError {
+    pub(super) reason: String,
+    #[source]
+    pub(super) refusal: Option<Refusal>,
+}
+
+/// The refusal among the causes of an error.
+pub(super) fn refusal(error: &(dyn Error + 'static)) -> Option<Refusal> {
+    error.downcast_ref::<Refusal>().copied().or_else(|| refusal(error.source()?))
+}
+
+/// A node's transports and its driver share one.
+#[derive(Clone)]
+pub(super) struct AdmissionControl {
+    /// This node.
+    local: PeerId,
+    /// Until the engine has made one, everybody waits.
+    policy: watch::Sender<Option<Arc<Door>>>,
+    private_keys: KeyLookup,
+    admitted: AdmittedPeers,
+}
+
+impl AdmissionControl {
+    pub(super) fn new(local: PeerId, private_keys: KeyLookup) -> Self {
+        Self { local, policy: watch::Sender::new(None), private_keys, admitted: AdmittedPeers::default() }
+    }
+
+    /// From now on these rules hold.
+    pub(super) fn set_policy(&self, policy: Arc<Door>) {
+        self.policy.send_replace(Some(policy));
+    }
+
+    /// What a connected peer is in the repository.
+    pub(super) fn member(&self, peer: &PeerId) -> Option<Member> {
+        self.admitted.get(peer)
+    }
+
+    /// Lets a connection through if both ends let each other in. Before this node answers that it lets the other one in, it
+    /// calls `welcome`.
+    pub(super) async fn admit<M>(
+        self,
+        (peer, muxer): (PeerId, M),
+        endpoint: ConnectedPoint,
+        on_admit: impl FnOnce() + Send,
+    ) -> io::Result<(PeerId, StreamMuxerBox)>
+    where
+        M: StreamMuxer + Send + Unpin + 'static,
+        M::Substream: Send + 'static,
+        M::Error: Send + Sync + 'static,
+    {
+        let (is_client, expected) = match endpoint {
+            // Of two nodes that dial each other at the same moment, one takes the part of the server.
+            ConnectedPoint::Dialer { address, role_override, .. } => (role_override.is_dialer(), split_peer(address).1),
+            ConnectedPoint::Listener { .. } => (false, None),
+        };
+        let (entry, mut muxer) = self.admitted.connected(peer, muxer);
+        // libp2p ends a connection with another peer than the one that was dialled, and with this node itself.
+        if peer != self.local && expected.is_none_or(|expected| expected == peer) {
+            let member = if is_client {
+                self.run_client(&peer, &mut muxer).await?
+            } else {
+                self.run_server(&peer, &mut muxer, on_admit).await?
+            };
+            *lock(&entry) = Some(member);
+        }
+        Ok((peer, muxer))
+    }
+
+    /// The client's part.
+    async fn run_client(&self, peer: &PeerId, muxer: &mut StreamMuxerBox) -> io::Result<Member> {
+        let mut stream = next_stream(muxer, StreamMuxerBox::poll_outbound).await?;
+        send_message(&mut stream, &self.policy().await.credential).await?;
+        match receive_message::<Answer>(&mut stream).await? {
+            // Reasons are for those who are not let in: here it is the other node.
+            Answer::Welcome(credential) => {
+                let policy = self.policy().await;
+                self.verify(&policy, peer, &credential).map_err(|_| refused(Refusal::Unknown))
+            }
+            Answer::Refused(refusal) => Err(refused(refusal)),
+        }
+    }
+
+    /// The server's part.
+    async fn run_server(
+        &self,
+        peer: &PeerId,
+        muxer: &mut StreamMuxerBox,
+        on_admit: impl FnOnce() + Send,
+    ) -> io::Result<Member> {
+        let mut stream = next_stream(muxer, StreamMuxerBox::poll_inbound).await?;
+        let credential: Credential = receive_message(&mut stream).await?;
+        let policy = self.policy().await;
+        match self.verify(&policy, peer, &credential) {
+            Ok(member) => {
+                on_admit();
+                send_message(&mut stream, &Answer::Welcome(policy.credential.clone())).await?;
+                Ok(member)
+            }
+            Err(refusal) => {
+                // Strangers, too, are told that they are not let in, and no more: to a node that has a wrong ticket,
+                // silence would look like a lost connection.
+                send_message(&mut stream, &Answer::Refused(refusal)).await?;
+                // The other end leaves when it has read that. If this one did, the answer could be lost.
+                while next_stream(muxer, StreamMuxerBox::poll_inbound).await.is_ok() {}
+                Err(refused(refusal))
+            }
+        }
+    }
+
+    /// The rules that hold now.
+    async fn policy(&self) -> Arc<Door> {
+        let mut policies = self.policy.subscribe();
+        let policy = policies.wait_for(Option::is_some).await.map(|policy| Option::clone(&policy));
+        policy.ok().flatten().expect("the sender is here, and there is a door")
+    }
+
+    fn verify(&self, policy: &Door, peer: &PeerId, credential: &Credential) -> Result<Member, Refusal> {
+        let peer = translate::peer_to_protocol(peer);
+        let verdict = policy.judge(&peer, credential, SystemTime::now().into(), &*self.private_keys);
+        verdict.inspect_err(|refusal| tracing::debug!(%peer, ?refusal, "a node is not let in"))
+    }
+}
+
+fn refused(refusal: Refusal) -> io::Error {
+    io::Error::other(ConnectError { reason: refusal.to_string(), refusal: Some(refusal) })
+}
+
+type PollStream = fn(Pin<&mut StreamMuxerBox>, &mut Context<'_>) -> Poll<io::Result<SubstreamBox>>;
+
+/// The next stream that is opened, or an error when the connection ends.
+pub(super) async fn next_stream(muxer: &mut StreamMuxerBox, poll_stream: PollStream) -> io::Result<SubstreamBox> {
+    poll_fn(|cx| {
+        // Some connections tell of their end only here, others only below.
+        while muxer.poll_unpin(cx)?.is_ready() {}
+        poll_stream(Pin::new(&mut *muxer), cx)
+    })
+    .await
+}
+
+/// Sends the only message of this end of a stream.
+async fn send_message<T: Serialize>(stream: &mut SubstreamBox, message: &T) -> io::Result<()> {
+    let json = serde_json::to_vec(message)?;
+    let length = u32::try_from(json.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes()[..], &json].concat()).await?;
+    stream.close().await
+}
+
+async fn receive_message<T: DeserializeOwned>(stream: &mut SubstreamBox) -> io::Result<T> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length).await?;
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MAX_CREDENTIAL_BYTES {
+        return Err(io::Error::other(format!("a credential of {length} bytes; the most is {MAX_CREDENTIAL_BYTES}")));
+    }
+    let mut json = vec![0; length];
+    stream.read_exact(&mut json).await?;
+    Ok(serde_json::from_slice(&json)?)
+}

@@ -1,0 +1,121 @@
+//! Limits the streams that remotes open, over all connections.
+//!
+//! yamux grants every stream 256 KiB from the start, and libp2p negotiates new streams one after the other. A remote
+//! that opens many streams and fills them makes the node store all that data; with many connections it would be
+//! gigabytes. So each connection has a few streams of its own, more than a normal neighbour uses, and the others come
+//! from a shared budget. A stranger has one, and takes none from others. A stream without a place is reset.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::AsyncRead;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Streams of a node that was not let in yet: it shows what it has.
+const HANDSHAKE_STREAMS: usize = 1;
+/// Streams that every connection may have: the session's two, and two for questions.
+const RESERVED_STREAMS: usize = 4;
+/// Streams beyond those, of all connections: 64 MiB of first windows, a burst of questions from many newcomers.
+const SHARED_STREAMS: usize = 256;
+/// Of those, streams of one connection: the questions that a neighbour may have open.
+const STREAM_QUOTA: usize = super::meta::MAX_OPEN_PER_PEER;
+
+/// Places for the streams of one connection, or of those to come. A connection begins with those of a stranger.
+#[derive(Debug, Clone)]
+pub(super) struct StreamLimiter {
+    reserved: Arc<Semaphore>,
+    quota: Arc<Semaphore>,
+    shared: Arc<Semaphore>,
+}
+
+/// A place of a connection's own, or one of its share and of all.
+type StreamPermit = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+
+impl Default for StreamLimiter {
+    fn default() -> Self {
+        let permits = |count| Arc::new(Semaphore::new(count));
+        Self { reserved: permits(HANDSHAKE_STREAMS), quota: permits(0), shared: permits(SHARED_STREAMS) }
+    }
+}
+
+impl StreamLimiter {
+    /// Those of another connection.
+    pub(super) fn for_connection(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), ..Self::default() }
+    }
+
+    /// The node at the other end is no stranger any more.
+    pub(super) fn admit(&self) {
+        self.reserved.add_permits(RESERVED_STREAMS - HANDSHAKE_STREAMS);
+        self.quota.add_permits(STREAM_QUOTA);
+    }
+
+    /// Gives a remote's stream a place, for as long as it lives. `None` where there is none.
+    pub(super) fn try_accept<S>(&self, stream: S) -> Option<LimitedStream<S>> {
+        let take = |permits: &Arc<Semaphore>| Arc::clone(permits).try_acquire_owned().ok();
+        let reserved = take(&self.reserved).map(|permit| (permit, None));
+        let permit = reserved.or_else(|| Some((take(&self.quota)?, Some(take(&self.shared)?))))?;
+        Some(LimitedStream { inner: stream, _permit: Some(permit) })
+    }
+}
+
+/// A stream in its place.
+#[derive(Debug)]
+pub(super) struct LimitedStream<S> {
+    inner: S,
+    _permit: Option<StreamPermit>,
+}
+
+impl<S> LimitedStream<S> {
+    /// One that this node opened: it needs no place.
+    pub(super) fn outbound(stream: S) -> Self {
+        Self { inner: stream, _permit: None }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_read(cx, buffer)
+    }
+}
+
+super::pass_through::write_to_inner!(LimitedStream);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_remotes_with_many_streams_leave_every_other_connection_its_own() {
+        let all = StreamLimiter::default();
+        let take_all = |permits: &StreamLimiter| -> Vec<LimitedStream<()>> {
+            std::iter::from_fn(|| permits.try_accept(())).collect()
+        };
+        let member = || {
+            let permits = all.for_connection();
+            permits.admit();
+            permits
+        };
+        let mut held = take_all(&member());
+        assert_eq!(held.len(), RESERVED_STREAMS + STREAM_QUOTA);
+        for _ in 0..SHARED_STREAMS / STREAM_QUOTA {
+            held.extend(take_all(&member()));
+        }
+        let modest = member();
+        let streams = take_all(&modest);
+        assert_eq!(streams.len(), RESERVED_STREAMS);
+        held.clear();
+        assert!(modest.try_accept(()).is_some());
+    }
+
+    #[test]
+    fn unadmitted_nodes_have_one_stream_and_take_no_permit_from_members() {
+        let all = StreamLimiter::default();
+        let strangers: Vec<StreamLimiter> = (0..SHARED_STREAMS).map(|_| all.for_connection()).collect();
+        let streams: Vec<LimitedStream<()>> =
+            strangers.iter().flat_map(|permits| [permits.try_accept(()), permits.try_accept(())]).flatten().collect();
+        assert_eq!((streams.len(), all.shared.available_permits()), (strangers.len(), SHARED_STREAMS));
+    }
+}

@@ -1,0 +1,58 @@
+//! Finds old places near an expected one that begin with the same 6 bytes.
+//!
+//! Example: `a fox` stands at 0, 13 and 900. The new content has it where the last copy would continue at 14. The place
+//! 13 is the best, even if a few more bytes are equal at 900.
+
+/// All places by a hash of 6 bytes.
+pub(super) struct PositionIndex {
+    /// Sorted by hash, and then by place.
+    sorted: Vec<u32>,
+    /// Where each hash begins in `sorted`.
+    starts: Vec<u32>,
+    hash_bits: u32,
+}
+
+/// Needs 8 bytes.
+fn hash(bytes: &[u8], bits: u32) -> usize {
+    let long = u64::from_le_bytes(*bytes.first_chunk().expect("8 bytes"));
+    ((long << 16).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (64 - bits)) as usize
+}
+
+impl PositionIndex {
+    pub(super) fn new(old: &[u8]) -> Self {
+        // As many hashes as there are bytes.
+        let hash_bits = (usize::BITS - old.len().leading_zeros()).clamp(8, 25);
+        let hashes = || old.windows(8).map(|bytes| hash(bytes, hash_bits));
+        let mut starts = super::suffixes::starts(hashes(), 1 << hash_bits);
+        let mut sorted = vec![0; old.len().saturating_sub(7)];
+        for (hash, at) in hashes().zip(0..) {
+            sorted[starts[hash] as usize] = at;
+            starts[hash] += 1;
+        }
+        // Each hash begins where the one before it has ended.
+        starts.rotate_right(1);
+        starts[0] = 0;
+        Self { sorted, starts, hash_bits }
+    }
+
+    /// At most `count` places on each side of `expected` that begin as `new` does. A few may begin with other bytes.
+    pub(super) fn near(&self, new: &[u8], expected: usize, count: usize) -> &[u32] {
+        let hash = hash(new, self.hash_bits);
+        let positions = &self.sorted[self.starts[hash] as usize..self.starts[hash + 1] as usize];
+        let at = positions.partition_point(|&position| (position as usize) < expected);
+        &positions[at.saturating_sub(count)..(at + count).min(positions.len())]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nearest_positions_are_found() {
+        let old = b"a fox here, a fox there, a fox everywhere, and a fox at the end";
+        let positions = PositionIndex::new(old);
+        assert_eq!(positions.near(b"a fox jumps", 14, 1), [12, 25]);
+        assert_eq!(positions.near(b"a fox jumps", 60, 1), [47]);
+    }
+}

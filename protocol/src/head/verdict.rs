@@ -1,0 +1,233 @@
+//! The verdict on a head.
+
+use std::cmp::Ordering;
+
+use crate::limits::MAX_HEAD_INLINES;
+use crate::time::UtcTime;
+use crate::tuf::{
+    ExpiryCheck, HeadFormError, RoleName, Snapshot, TargetResolution, Timestamp, TrustedMetadata, TufError, Verified,
+};
+
+use super::evidence::Evidence;
+use super::wire::{Head, HeadError, InlineFile};
+
+/// What to do with a head.
+#[derive(Debug, Clone)]
+#[must_use]
+pub enum HeadVerdict {
+    /// Newer than what is trusted here, and verified: keep it.
+    Accept(Box<AcceptedHead>),
+    /// Not wrong, but nothing to keep.
+    Ignore(IgnoreReason),
+    /// Wrong in itself, whoever reads it: penalise the sender.
+    Reject(RejectReason),
+    /// Proof that a key of the repository signed two contradicting files. The head is not kept.
+    Equivocation(Box<Evidence>),
+}
+
+/// What an accepted head leads to.
+#[derive(Debug, Clone)]
+pub struct AcceptedHead {
+    /// What is trusted now: the new timestamp and snapshot, and the inline roles that could be applied.
+    /// [`TrustedMetadata::missing_roles`] says what remains to be fetched.
+    pub trusted: TrustedMetadata,
+    /// The inline targets, by path, each as the new metadata signs it.
+    pub targets: Vec<(String, Vec<u8>)>,
+    /// The root version that the sender stated. Not signed: above one's own it is a reason to ask for
+    /// roots, not to penalise anyone.
+    pub root_version: u64,
+}
+
+/// Why a head is not kept, though its sender may be honest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IgnoreReason {
+    /// It is the state trusted here.
+    Same,
+    /// It is older than what is trusted here: answer with the newer one.
+    Older { timestamp_version: u64 },
+    /// It, or the root trusted here, has expired.
+    Expired { since: UtcTime },
+    /// Its signatures do not hold under the root trusted here, and its sender has an older one: offer
+    /// roots.
+    OlderRoot,
+    /// Its signatures do not hold under the root trusted here, or that root has expired, and its sender
+    /// claims a newer one: fetch roots, and penalise a sender that has none.
+    NewerRoot {
+        /// The version that the sender claims.
+        version: u64,
+    },
+    /// Its timestamp is newer, but what it names goes back behind what is trusted here. A node that
+    /// holds less cannot see that, so the sender may be honest; the repository was restored from a
+    /// backup, or is attacked.
+    Rollback(TufError),
+}
+
+/// Why a head is wrong whoever reads it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RejectReason {
+    #[error(transparent)]
+    Encoding(#[from] HeadError),
+    /// The timestamp or snapshot is not a canonical envelope.
+    #[error("the head's {role} is not a canonical envelope")]
+    NotCanonical { role: RoleName },
+    /// Not exactly threshold many signatures, each valid and by a key of the role, under the root that
+    /// the sender claims to share.
+    #[error("the head's {role} is not exactly signed by its role's keys")]
+    Signatures { role: RoleName },
+    #[error("the head does not hold together: {0}")]
+    Metadata(TufError),
+    #[error("the inline file '{}' is not what the signed metadata says", path.escape_debug())]
+    InlineTarget { path: String },
+}
+
+/// Judges a received head against what is trusted here, at the time that `expiry` says. Changes nothing: the new state
+/// is in the verdict.
+pub fn evaluate(payload: &[u8], trusted: &TrustedMetadata, expiry: ExpiryCheck) -> HeadVerdict {
+    match accept(payload, trusted, expiry) {
+        Ok(accepted) => HeadVerdict::Accept(Box::new(accepted)),
+        Err(verdict) => verdict,
+    }
+}
+
+fn accept(payload: &[u8], trusted: &TrustedMetadata, expiry: ExpiryCheck) -> Result<AcceptedHead, HeadVerdict> {
+    let head = Head::decode(payload).map_err(|error| HeadVerdict::Reject(error.into()))?;
+    let is_current = trusted.missing_snapshot().is_none();
+    let same_timestamp = trusted.timestamp().is_some_and(|current| current.bytes() == head.timestamp);
+    let same_snapshot = trusted.snapshot().is_some_and(|current| current.bytes() == head.snapshot);
+    if is_current && same_timestamp && same_snapshot {
+        return Err(HeadVerdict::Ignore(IgnoreReason::Same));
+    }
+
+    let (timestamp, snapshot) = trusted
+        .read_pair(&head.timestamp, &head.snapshot)
+        .map_err(|error| form_verdict(error, head.root_version, trusted))?;
+    check_newer(trusted, is_current, &timestamp, &snapshot)?;
+
+    let mut next = trusted.clone();
+    let on_error = |error| update_verdict(error, head.root_version, trusted);
+    let _ = next.update_timestamp(timestamp.bytes(), expiry).map_err(on_error)?;
+    let _ = next.update_snapshot(snapshot.bytes(), expiry).map_err(on_error)?;
+    apply_roles(&mut next, &snapshot, &head.inlines, expiry).map_err(on_error)?;
+    let targets = verify_targets(&next, head.inlines)?;
+    Ok(AcceptedHead { trusted: next, targets, root_version: head.root_version })
+}
+
+/// Whether the verified head is newer than what is trusted here.
+fn check_newer(
+    trusted: &TrustedMetadata,
+    is_current: bool,
+    timestamp: &Verified<Timestamp>,
+    snapshot: &Verified<Snapshot>,
+) -> Result<(), HeadVerdict> {
+    if let Some(current) = trusted.timestamp() {
+        // Before its age is looked at: an older head, too, can show that this node was told another
+        // history than others.
+        if Timestamp::contradicts(current, timestamp) {
+            return Err(HeadVerdict::Equivocation(Box::new(Evidence::of_timestamps(current, timestamp))));
+        }
+        if timestamp.version < current.version {
+            return Err(HeadVerdict::Ignore(IgnoreReason::Older { timestamp_version: timestamp.version }));
+        }
+        if timestamp.version == current.version && is_current {
+            return Err(HeadVerdict::Ignore(IgnoreReason::Same));
+        }
+    }
+    if let Some(evidence) = Evidence::of_snapshots(trusted, timestamp.bytes(), snapshot) {
+        return Err(HeadVerdict::Equivocation(Box::new(evidence)));
+    }
+    Ok(())
+}
+
+/// Applies the inline roles, parents before children whatever their order in the head. A role whose
+/// delegator is not loaded yet is left for later: the snapshot pins its bytes, so it is no junk.
+fn apply_roles(
+    next: &mut TrustedMetadata,
+    snapshot: &Verified<Snapshot>,
+    inlines: &[InlineFile],
+    expiry: ExpiryCheck,
+) -> Result<(), TufError> {
+    let mut waiting: Vec<(&RoleName, &[u8])> = Vec::with_capacity(inlines.len());
+    for inline in inlines {
+        let InlineFile::Role { name, version, bytes } = inline else {
+            continue;
+        };
+        let meta = snapshot.role(name).ok_or_else(|| TufError::NotListed { role: name.clone() })?;
+        if meta.version != *version {
+            return Err(TufError::Version { role: name.clone(), expected: meta.version, found: *version });
+        }
+        if !meta.pins(bytes) {
+            return Err(TufError::Hash { role: name.clone(), algorithm: "sha256".to_owned() });
+        }
+        waiting.push((name, bytes));
+    }
+    // Each round applies one role at least or is the last.
+    for _ in 0..=MAX_HEAD_INLINES {
+        let before = waiting.len();
+        let mut deferred = Vec::new();
+        for (name, bytes) in waiting {
+            match next.update_targets(name, bytes, expiry) {
+                Ok(_) | Err(TufError::Expired { .. }) => {}
+                Err(TufError::NotDelegated { .. }) => deferred.push((name, bytes)),
+                Err(error) => return Err(error),
+            }
+        }
+        if deferred.is_empty() || deferred.len() == before {
+            break;
+        }
+        waiting = deferred;
+    }
+    Ok(())
+}
+
+/// Keeps the inline targets that the new metadata signs; those that nobody can judge before more
+/// roles are loaded are left out.
+fn verify_targets(next: &TrustedMetadata, inlines: Vec<InlineFile>) -> Result<Vec<(String, Vec<u8>)>, HeadVerdict> {
+    let mut targets = Vec::new();
+    for inline in inlines {
+        let InlineFile::Target { path, bytes } = inline else {
+            continue;
+        };
+        match next.resolve(&path) {
+            TargetResolution::Found { target, .. } if target.matches(&bytes) => {
+                targets.push((path, bytes));
+            }
+            TargetResolution::Found { .. } | TargetResolution::NotFound => {
+                return Err(HeadVerdict::Reject(RejectReason::InlineTarget { path }));
+            }
+            TargetResolution::Needs(_) => {}
+        }
+    }
+    Ok(targets)
+}
+
+/// Signatures that do not hold: a forgery if the sender has the same root, else perhaps another root.
+fn signature_verdict(role: RoleName, root_version: u64, trusted: &TrustedMetadata) -> HeadVerdict {
+    match root_version.cmp(&trusted.root().version) {
+        Ordering::Greater => HeadVerdict::Ignore(IgnoreReason::NewerRoot { version: root_version }),
+        Ordering::Less => HeadVerdict::Ignore(IgnoreReason::OlderRoot),
+        Ordering::Equal => HeadVerdict::Reject(RejectReason::Signatures { role }),
+    }
+}
+
+fn form_verdict(error: HeadFormError, root_version: u64, trusted: &TrustedMetadata) -> HeadVerdict {
+    match error {
+        HeadFormError::Signatures(role) => signature_verdict(role, root_version, trusted),
+        HeadFormError::NotCanonical(role) => HeadVerdict::Reject(RejectReason::NotCanonical { role }),
+        HeadFormError::Metadata(error) => update_verdict(error, root_version, trusted),
+    }
+}
+
+fn update_verdict(error: TufError, root_version: u64, trusted: &TrustedMetadata) -> HeadVerdict {
+    match error {
+        TufError::Expired { role, .. } if role == RoleName::root() && root_version > trusted.root().version => {
+            HeadVerdict::Ignore(IgnoreReason::NewerRoot { version: root_version })
+        }
+        TufError::Expired { since, .. } => HeadVerdict::Ignore(IgnoreReason::Expired { since }),
+        TufError::Rollback { .. } | TufError::Removed { .. } => HeadVerdict::Ignore(IgnoreReason::Rollback(error)),
+        TufError::Signatures { role, .. } => signature_verdict(role, root_version, trusted),
+        other => HeadVerdict::Reject(RejectReason::Metadata(other)),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,218 @@
+//! Disks and directories that refuse in the middle of something, and no more once somebody has seen to it.
+//!
+//! The peer makes the trouble itself, right after a step, so that it falls exactly between two. The harness
+//! ends it while the peer runs on: nobody starts it again.
+
+use std::fs::{self, OpenOptions, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use super::rig::{CrashRig, KillPoint, RunOptions};
+use super::scenario::CrashScenario;
+use crate::process::{DEADLINE, print_note};
+
+/// What fills a disk.
+const FILLER: &str = "filler";
+/// How long a trouble lasts at least once it is seen: the peer may have been done just before, and be in trouble only then.
+const MIN_FAULT_PERIOD: Duration = Duration::from_millis(250);
+/// How long it lasts if the peer neither tells of it nor is done.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two looks at a node.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What goes wrong.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskFault {
+    /// The disk takes not a byte more.
+    Full,
+    /// The directory and those in it may not be written any more.
+    Forbidden,
+}
+
+impl DiskFault {
+    /// The name, for the environment.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Forbidden => "forbidden",
+        }
+    }
+
+    /// What a peer that is in this trouble says.
+    fn message(self) -> &'static str {
+        match self {
+            Self::Full => "room",
+            Self::Forbidden => "has no right to it",
+        }
+    }
+
+    /// The trouble of this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Full, Self::Forbidden].into_iter().find(|fault| fault.name() == name)
+    }
+
+    /// Makes it, as far as the system lets it.
+    pub fn inject(self, directory: &Path) {
+        match self {
+            Self::Full => fill(&directory.join(FILLER), u64::MAX),
+            Self::Forbidden => set_modes(directory, 0o555),
+        }
+    }
+
+    pub fn is_active(self, directory: &Path) -> bool {
+        match self {
+            Self::Full => directory.join(FILLER).exists(),
+            Self::Forbidden => fs::metadata(directory).is_ok_and(|found| found.permissions().mode() & 0o200 == 0),
+        }
+    }
+
+    /// Somebody sees to it.
+    ///
+    /// # Panics
+    /// Where that does not work.
+    pub fn clear(self, directory: &Path) {
+        match self {
+            Self::Full => fs::remove_file(directory.join(FILLER)).expect("removable"),
+            Self::Forbidden => set_modes(directory, 0o755),
+        }
+        assert!(!self.is_active(directory), "{self:?} cannot be ended");
+    }
+}
+
+fn set_modes(directory: &Path, mode: u32) {
+    for path in [directory.to_owned(), directory.join("releases"), directory.join("staging")] {
+        // Not each of them is there at every step.
+        let _ = fs::set_permissions(path, Permissions::from_mode(mode));
+    }
+}
+
+/// Writes until the disk takes no more, or the file is so long.
+pub fn fill(path: &Path, max_bytes: u64) {
+    let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) else { return };
+    let block = vec![0xA5_u8; 1 << 16];
+    let mut written = 0;
+    while written < max_bytes && file.write_all(&block).is_ok() {
+        written += block.len() as u64;
+    }
+    // What is left is less than a block; the last bytes go one page at a time.
+    while written >= max_bytes || file.write_all(&block[..512]).is_ok() {
+        if written >= max_bytes {
+            return;
+        }
+    }
+}
+
+/// What came of a trouble.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FaultReport {
+    /// It was made: the peer took so many steps.
+    pub injected: bool,
+    /// The peer waited for its end.
+    pub waited: bool,
+    /// The peer said what the trouble is.
+    pub reported: bool,
+    /// What the peer said of itself meanwhile.
+    pub messages: Vec<String>,
+}
+
+impl CrashRig {
+    /// Plays a scene with a trouble in `directory` after `step`, which ends while the peer runs, and lets the
+    /// peer end what it began. It is killed then.
+    ///
+    /// # Panics
+    /// Where the peer ends by itself, or never goes on.
+    pub fn run_with_fault(
+        &self,
+        scenario: CrashScenario,
+        step: u64,
+        fault: DiskFault,
+        directory: &Path,
+    ) -> FaultReport {
+        self.restore(scenario);
+        let extra = RunOptions { fault: Some((step, fault, directory.to_owned())), ..RunOptions::default() };
+        let mut peer = self.start(scenario, KillPoint::WhenDone, &extra, false);
+        let mut seen = FaultReport { injected: false, waited: false, reported: false, messages: Vec::new() };
+        let (began, mut since, mut over, mut pending) = (Instant::now(), None, false, None);
+        loop {
+            peer.require_alive();
+            let waited = began.elapsed();
+            assert!(
+                waited < DEADLINE,
+                "{scenario:?}, {fault:?} at step {step}: the node hangs: {seen:?}\n{}",
+                peer.log()
+            );
+            std::thread::sleep(POLL_INTERVAL);
+            if since.is_none() && fault.is_active(directory) {
+                since = Some(Instant::now());
+            }
+            let has_lasted = |time| !over && since.is_some_and(|since: Instant| since.elapsed() >= time);
+            let Some(status) = self.status() else {
+                // It cannot even be asked before there is room.
+                let log = peer.log();
+                let told = log.contains(fault.message());
+                if has_lasted(REPORT_TIMEOUT) || has_lasted(MIN_FAULT_PERIOD) && told {
+                    seen = FaultReport { injected: true, waited: true, reported: told, messages: vec![log] };
+                    fault.clear(directory);
+                    over = true;
+                }
+                continue;
+            };
+            let done = self.is_done(&status, scenario);
+            let owes = status.warnings.iter().any(|warning| warning.contains("cannot be written"));
+            let reason = status.subscriptions.first().and_then(|subscription| subscription.reason.clone());
+            let said: Vec<String> = reason.into_iter().chain(status.warnings.iter().cloned()).collect();
+            let told = said.iter().any(|text| text.contains(fault.message()));
+            if has_lasted(REPORT_TIMEOUT) || has_lasted(MIN_FAULT_PERIOD) && (told || done && !owes) {
+                seen = FaultReport { injected: true, waited: !done || owes, reported: told, messages: said };
+                fault.clear(directory);
+                over = true;
+                continue;
+            }
+            self.request_once(scenario, &status, &mut pending);
+            if done && !owes && (over || since.is_none()) {
+                peer.kill();
+                if fault.is_active(directory) {
+                    // It came with the last step, and nothing was left to do.
+                    fault.clear(directory);
+                }
+                return seen;
+            }
+        }
+    }
+}
+
+/// A small disk of its own, where this user may have one.
+#[derive(Debug)]
+pub struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// Mounts one; `None`, and a word about it, where that is not permitted.
+    ///
+    /// # Panics
+    /// Where there is no such place.
+    pub fn mount(at: &Path, mib: u64) -> Option<Self> {
+        fs::create_dir_all(at).expect("writable");
+        let size = format!("size={mib}m,mode=1777");
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "updraft-test"]).arg(at).output();
+        let why = match mounted {
+            Ok(output) if output.status.success() => return Some(Self(at.to_owned())),
+            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+            Err(error) => error.to_string(),
+        };
+        print_note(&format!("skipped: no small disk: {why}"));
+        None
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.0).output();
+    }
+}

@@ -1,0 +1,79 @@
+//! Who gets a session: the doors of both nodes decide, as in the network shell.
+
+use updraft::engine::io::{DiscoverySource, Input, SwarmInput};
+use updraft_protocol::key::{PublicKey, SigningKey};
+use updraft_protocol::members::{Door, Grant, Holder, Member, Refusal};
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::transfer::ControlMessage;
+use updraft_protocol::tuf::RoleName;
+
+use super::VirtualNetwork;
+
+impl VirtualNetwork {
+    /// By which rules a node lets others in.
+    pub fn admission(&self, index: usize) -> &Door {
+        self.nodes[index].admission.as_ref().expect("an engine says so before anything else")
+    }
+
+    /// Whether a node lets `other` in.
+    fn admit(&self, index: usize, other: usize) -> Result<Member, Refusal> {
+        let private_keys = |wanted: &[PublicKey]| -> Vec<SigningKey> {
+            let key = self.keys.key(&RoleName::members());
+            if wanted.contains(&key.public()) { vec![key] } else { Vec::new() }
+        };
+        self.admission(index).judge(
+            &self.nodes[other].id,
+            &self.admission(other).credential,
+            self.wall(),
+            &private_keys,
+        )
+    }
+
+    pub(super) fn dial(&mut self, index: usize, peer: PeerId, addresses: Vec<String>) {
+        let me = self.nodes[index].id.clone();
+        let target = self.by_id.get(&peer).copied();
+        if self.session(index, &peer).is_some() {
+            return;
+        }
+        // Who has not heard yet that the last session is over cannot begin another.
+        let is_free = |other: &usize| self.reaches(index, *other) && !self.simulator.has_session(*other, index);
+        let Some(other) = target.filter(is_free) else {
+            let reason = "unreachable".to_owned();
+            self.later(index, SwarmInput::DialFailed { peer, addresses, reason, refusal: None });
+            return;
+        };
+        // Who was dialled judges first, and shows nothing to those that it refuses. Reasons are for them alone.
+        let judged = self.admit(other, index).and_then(|here| {
+            let there = self.admit(index, other).map_err(|_| Refusal::Unknown)?;
+            Ok((there, here))
+        });
+        let (there, here) = match judged {
+            Ok(members) => members,
+            Err(refusal) => {
+                let (reason, refusal) = (refusal.to_string(), Some(refusal));
+                self.later(index, SwarmInput::DialFailed { peer, addresses, reason, refusal });
+                return;
+            }
+        };
+        let them = self.nodes[other].id.clone();
+        self.simulator.connect(index, other);
+        for (node, peer, of, outbound, member) in [(index, them, other, true, there), (other, me, index, false, here)] {
+            let address = self.nodes[of].address.clone();
+            self.later(node, SwarmInput::Connected { peer: peer.clone(), address: address.clone(), outbound, member });
+            let source = DiscoverySource::Identify { remote: address.clone() };
+            self.later(node, SwarmInput::Discovered { peer, addresses: vec![address], source });
+        }
+    }
+
+    /// A seed signs a grant.
+    pub(super) fn grant(&mut self, index: usize, peer: &PeerId, grant: &Grant) {
+        let node = &self.nodes[index];
+        let key = self.keys.key(&RoleName::members());
+        let signed = grant.sign(Holder::Machine(peer), &node.start.config.repository, &key);
+        if node.id == *peer {
+            self.soon(index, Input::Granted(signed));
+        } else if let Some(other) = self.session(index, peer) {
+            self.simulator.send(index, other, ControlMessage::Grant(signed));
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! What a node has on its disk, and finds when it starts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rand::RngExt as _;
+use semver::Version;
+use updraft::engine::install::{Recovered, SubscriptionSpec};
+use updraft::engine::io::{
+    ActivationSettings, Effect, Input, MembershipRecord, NodeRecord, Now, SaveItem, SavedState, StoreEffect, TurnRecord,
+};
+use updraft::engine::{Engine, EngineConfig};
+use updraft_protocol::bitmap::Bitmap;
+use updraft_protocol::manifest::Manifest;
+use updraft_protocol::peer::PeerId;
+
+use super::VirtualNetwork;
+use crate::disk::StoredFiles;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct StoredState {
+    pub(super) disk: StoredFiles,
+    pub(super) membership: MembershipRecord,
+    /// Where it met others.
+    pub(super) peers: BTreeMap<PeerId, Vec<String>>,
+    /// On a seed: the machines of the fleet.
+    pub(super) machines: BTreeMap<PeerId, NodeRecord>,
+    /// On a seed: the machines whose turn it is.
+    pub(super) turns: BTreeMap<PeerId, TurnRecord>,
+    /// What its store holds.
+    pub(super) artifacts: Vec<(Arc<Manifest>, Option<Bitmap>)>,
+    /// By directory.
+    pub(super) installs: BTreeMap<String, Recovered>,
+    /// How it watches releases, by its configuration.
+    pub(super) activation: ActivationSettings,
+    /// Versions that are not healthy there.
+    pub(super) unhealthy: BTreeSet<Version>,
+    /// A process uses the releases, so that no product can be removed.
+    pub(super) is_in_use: bool,
+}
+
+impl StoredState {
+    pub(super) fn apply(&mut self, effect: &StoreEffect) {
+        match effect {
+            StoreEffect::Save(saves) => {
+                for save in saves {
+                    match save {
+                        SaveItem::Metadata { name, bytes } => {
+                            drop(self.disk.metadata.insert(name.clone(), bytes.clone()))
+                        }
+                        SaveItem::Target { sha256, bytes } => drop(self.disk.targets.insert(*sha256, bytes.clone())),
+                        SaveItem::Memory(_) | SaveItem::Original => {}
+                    }
+                }
+            }
+            StoreEffect::SaveMembership(membership) => self.membership = membership.clone(),
+            StoreEffect::SavePeer { peer, addresses, .. } => {
+                self.peers.insert(peer.clone(), addresses.clone());
+            }
+            StoreEffect::SaveNodes { kept: stored, forgotten } => {
+                self.machines.extend(stored.iter().cloned());
+                self.machines.retain(|peer, _| !forgotten.contains(peer));
+            }
+            StoreEffect::SaveTurn { peer, turn: Some(turn), .. } => drop(self.turns.insert(peer.clone(), turn.clone())),
+            StoreEffect::SaveTurn { peer, turn: None, .. } => drop(self.turns.remove(peer)),
+            _ => {}
+        }
+    }
+}
+
+/// How an engine starts.
+#[derive(Debug, Clone)]
+pub(super) struct EngineStart {
+    pub(super) config: EngineConfig,
+    pub(super) stored: StoredState,
+    pub(super) subscriptions: Vec<SubscriptionSpec>,
+    pub(super) at: Now,
+}
+
+impl EngineStart {
+    pub(super) fn engine(&self) -> (Engine, Vec<Effect>) {
+        self.stored.disk.start(self.config.clone(), self.at, |found| {
+            found.subscriptions =
+                self.subscriptions.iter().map(|spec| (spec.clone(), self.stored.recover(spec))).collect();
+            found.artifacts.clone_from(&self.stored.artifacts);
+            found.peers = self.stored.peers.clone().into_iter().collect();
+            found.membership = self.stored.membership.clone();
+        })
+    }
+}
+
+impl VirtualNetwork {
+    /// A node starts again with what it has on its disk.
+    pub fn restart(&mut self, index: usize) {
+        self.input(index, Input::Stopping);
+        self.kill(index);
+    }
+
+    /// The same without a warning.
+    pub fn kill(&mut self, index: usize) {
+        let random_seed = self.simulator.rng.random();
+        let node = &self.nodes[index];
+        let config = EngineConfig { random_seed, ..node.start.config.clone() };
+        let artifacts = node.artifacts.values().map(|store| (store.manifest.clone(), Some(store.have.clone())));
+        let stored = StoredState { artifacts: artifacts.collect(), ..node.stored.clone() };
+        let subscriptions = node.start.subscriptions.clone();
+        self.replace(index, EngineStart { config, stored, subscriptions, at: self.now() }, false);
+    }
+
+    /// Another engine takes the place of a node's.
+    pub(super) fn replace(&mut self, index: usize, start: EngineStart, is_copy: bool) {
+        self.disconnect(index);
+        let (engine, effects) = start.engine();
+        let nodes = start.stored.machines.clone().into_iter().collect();
+        let turns = start.stored.turns.clone();
+        let node = &mut self.nodes[index];
+        node.stored.clone_from(&start.stored);
+        (node.engine, node.start, node.log) = (engine, start, Vec::new());
+        node.online = true;
+        self.apply_effects(index, effects);
+        self.input(index, Input::Restore(Box::new(SavedState { nodes, turns, is_copy, ..SavedState::default() })));
+    }
+}

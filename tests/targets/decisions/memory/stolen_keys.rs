@@ -1,0 +1,115 @@
+//! What a thief of the online keys can sign, and what it can never install.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use semver::Version;
+use updraft::engine::install::gates::{Decision, Facts, Verdict, plan};
+use updraft::engine::metadata::catalog::CatalogView;
+use updraft_protocol::names::{Channel, Platform};
+use updraft_protocol::node_status::Labels;
+use updraft_protocol::rollout::{ChannelPolicy, PercentStage, Rollout};
+
+use super::*;
+
+fn attacker_view() -> CatalogView {
+    let (_, mut forge) = publisher(&[]);
+    for (number, channels) in
+        [("1.0.0", &["stable"][..]), ("1.1.0", &["stable", "beta"]), ("1.2.0", &["beta"]), ("1.3.0", &["stable"])]
+    {
+        forge.add(&release_of(&app(), number, "first", channels), at(0));
+    }
+    set_floor(&mut forge, Some("1.1.0"));
+    let signed = forge.sign(at(0));
+    CatalogView::new(&signed.trusted, &BTreeMap::new())
+}
+
+prop_compose! {
+    fn any_version()(minor in 0..5_u64, patch in 0..2_u64, pre in any::<bool>()) -> Version {
+        let text = format!("1.{minor}.{patch}{}", if pre { "-rc.1" } else { "" });
+        text.parse().expect("a version")
+    }
+}
+
+prop_compose! {
+    fn any_policy()(
+        version in prop::option::of(any_version()),
+        paused in prop::bool::weighted(0.2),
+        yanked in prop::collection::btree_set(any_version(), 0..3),
+        allow_downgrade_to in prop::option::of(any_version()),
+        max_head_age_s in prop::option::of(0..100_000_u64),
+        percent in prop::option::of(0..=100_u8),
+    ) -> ChannelPolicy {
+        let stages = percent.map(|percent| PercentStage { percent, at: at(-10) }).into_iter().collect();
+        let rollout = Rollout { start: at(-20), stages, ..Rollout::full() };
+        ChannelPolicy { version, rollout, paused, yanked, allow_downgrade_to, max_head_age_s, ..ChannelPolicy::default() }
+    }
+}
+
+fn decide(view: &CatalogView, policy: &ChannelPolicy, channel: &Channel, installed: Option<&Version>) -> Decision {
+    let mut view = view.clone();
+    // As it would arrive: signed, fetched and parsed.
+    let Ok(policy) = ChannelPolicy::parse(&policy.encode()) else { panic!("a thief signs what parses") };
+    view.channels.insert((app(), channel.clone()), policy.into());
+    let (product, platform) = (app(), Platform::any());
+    let facts = Facts {
+        product: &product,
+        channel,
+        platform: &platform,
+        installed,
+        node_id: Some(b"node"),
+        labels: &Labels::new(),
+        quarantine: None,
+        skip_rollout: None,
+        holds: None,
+        put_off: Vec::new(),
+        window: None,
+        asked: None,
+    };
+    plan(&view, &facts, at(5))
+}
+
+proptest! {
+    #[test]
+    fn no_policy_that_an_attacker_signs_installs_what_the_publisher_did_not_permit(
+        policy in any_policy(),
+        is_beta in any::<bool>(),
+        installed in prop::option::of(any_version()),
+        remembered in prop::option::of(any_version()),
+    ) {
+        let mut view = attacker_view();
+        if let Some(remembered) = remembered {
+            let signed = view.floors[&app()].clone();
+            view.floors.insert(app(), remembered.max(signed));
+        }
+        let channel: Channel = if is_beta { "beta" } else { "stable" }.parse().expect("a name");
+        let decision = decide(&view, &policy, &channel, installed.as_ref());
+        if decision.verdict != Verdict::Install {
+            return Ok(());
+        }
+        let release = decision.offered.expect("an install is of something");
+        let wanted = &release.id.version;
+        prop_assert!(*wanted >= view.floors[&app()], "below the floor");
+        prop_assert!(release.channels.contains(&channel), "on a channel that it does not list");
+        let signed = view.trusted.all_targets();
+        let entry = signed.iter().find(|(path, ..)| *path == release.path).expect("unsigned");
+        prop_assert_eq!(entry.1.sha256(), Some(release.artifact));
+        prop_assert!(!policy.yanked.contains(wanted) && !policy.paused);
+        if installed.as_ref().is_some_and(|installed| installed > wanted) {
+            prop_assert_eq!(policy.allow_downgrade_to.as_ref(), Some(wanted));
+        }
+    }
+
+    #[test]
+    fn a_yank_never_causes_an_install(policy in any_policy(), yanked in any_version(), installed in prop::option::of(any_version())) {
+        let view = attacker_view();
+        let before = decide(&view, &policy, &Channel::stable(), installed.as_ref());
+        let mut with = policy.clone();
+        with.yanked.insert(yanked);
+        let after = decide(&view, &with, &Channel::stable(), installed.as_ref());
+        if after.verdict == Verdict::Install {
+            prop_assert_eq!(before.verdict, Verdict::Install);
+            prop_assert_eq!(before.offered, after.offered);
+        }
+    }
+}

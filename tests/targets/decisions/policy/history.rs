@@ -1,0 +1,325 @@
+//! What a channel keeps from one release to the next: its stages, where a pause stopped them, and the way back.
+
+use std::sync::Arc;
+
+use updraft::engine::install::gates::Verdict;
+use updraft::engine::publish::policy::{Change, Setting, Settings, apply};
+use updraft::engine::publish::push_rule::check_version;
+use updraft_protocol::names::{Channel, ReleaseId};
+use updraft_protocol::node_status::Labels;
+use updraft_protocol::release::Release;
+use updraft_protocol::rollout::{ChannelPolicy, RolloutSchedule};
+
+use super::*;
+
+const HOUR_S: i64 = 3_600;
+
+/// A seed whose `stable` is at 1.0.0.
+struct ChannelSeed(CatalogView);
+
+impl ChannelSeed {
+    fn new() -> Self {
+        Self(view(pointing_to("1.0.0")))
+    }
+
+    fn change(&mut self, change: &Change, second: i64) -> Result<Changed, CommandRefusal> {
+        let stable = Channel::stable();
+        let done = apply(&self.0, &app(), &stable, change, at(second))?;
+        self.0.channels.insert((app(), stable), Arc::new(done.policy.clone()));
+        Ok(done)
+    }
+
+    fn set(&mut self, settings: Settings, second: i64) -> Changed {
+        self.change(&Change::Set(settings), second).expect("granted")
+    }
+
+    /// Offers a release, by these stages or by those of the channel.
+    fn offer(&mut self, number: &str, rollout: Option<&str>, second: i64) -> Changed {
+        let rollout = rollout.map(|rollout| rollout.parse().expect("a schedule"));
+        self.set(Settings { release: Some(version(number)), rollout, ..Settings::default() }, second)
+    }
+
+    fn pause(&mut self, second: i64) {
+        self.change(&Change::Pause { reason: None }, second).expect("granted");
+    }
+
+    fn resume(&mut self, second: i64) -> Changed {
+        self.change(&Change::Resume {}, second).expect("granted")
+    }
+
+    fn roll_back(&mut self, to: Option<&str>, second: i64) -> Result<Changed, CommandRefusal> {
+        self.change(&Change::Back { to: to.map(version) }, second)
+    }
+
+    fn policy(&self) -> &ChannelPolicy {
+        &self.0.channels[&(app(), Channel::stable())]
+    }
+}
+
+fn with_plan(text: &str) -> Settings {
+    Settings { plan: Some(Setting::To(text.parse().expect("a schedule"))), ..Settings::default() }
+}
+
+/// A machine of the lab.
+fn in_lab() -> NodeFacts<'static> {
+    let label = |text: &str| text.parse().expect("a label");
+    NodeFacts { labels: Labels::from([(label("ring"), label("lab"))]), ..NodeFacts::default() }
+}
+
+#[test]
+fn every_release_follows_the_plan_of_the_channel_unless_it_has_stages_of_its_own() {
+    let mut seed = ChannelSeed::new();
+    seed.set(with_plan("ring=lab@now,100@+1d"), 0);
+    let done = seed.offer("1.1.0", None, 5);
+    assert_eq!(done.changes[1], "rollout: ring=lab@now,100@+1d, the plan of the channel");
+    assert_eq!(decide(&seed.0, &in_lab(), at(5)).verdict, Verdict::Install);
+    let waiting = decide(&seed.0, &NodeFacts::default(), at(5));
+    assert_eq!(gate(&waiting, GateName::Rollout).opens_at, Some(at(5).plus_days(1)));
+
+    seed.offer("1.2.0", Some("100@now"), 10);
+    assert_eq!(decide(&seed.0, &NodeFacts::default(), at(10)).verdict, Verdict::Install);
+    let fixed = with_plan("10@now,100@2027-12-01T08:00:00Z");
+    is_refused(seed.change(&Change::Set(fixed), 10), "a plan is for every later release");
+    seed.set(Settings { plan: Some(Setting::Off), ..Settings::default() }, 10);
+    assert_eq!(seed.policy().plan, None);
+}
+
+#[test]
+fn a_pause_stops_the_clock_of_the_stages() {
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", Some("ring=lab@now,100@+2h"), 0);
+    seed.pause(HOUR_S);
+    let gates = decide(&seed.0, &NodeFacts::default(), at(20 * HOUR_S));
+    let rollout = gate(&gates, GateName::Rollout);
+    assert!(!rollout.open && rollout.opens_at.is_none(), "nobody knows when the pause ends: {rollout:?}");
+    assert!(!rollout.reason.contains("no stage reaches"), "{}", rollout.reason);
+    let resumed = seed.resume(20 * HOUR_S);
+    let next = at(21 * HOUR_S);
+    assert_eq!(
+        resumed.changes,
+        ["resumed".to_owned(), format!("1.1.0 goes to machines with ring=lab now, all machines from {next}")]
+    );
+    assert_eq!(gate(&decide(&seed.0, &NodeFacts::default(), at(20 * HOUR_S)), GateName::Rollout).opens_at, Some(next));
+    assert_eq!(decide(&seed.0, &NodeFacts::default(), next).verdict, Verdict::Install);
+}
+
+#[test]
+fn a_release_that_comes_during_a_pause_begins_when_it_ends() {
+    let monday = at(90 * HOUR_S);
+    for (rollout, opens_at) in [
+        ("ring=lab@now,100@+2h".to_owned(), at(52 * HOUR_S)),
+        // A time is moved only by what the pause still lasts.
+        (format!("ring=lab@now,100@{monday}"), at(100 * HOUR_S)),
+    ] {
+        let mut seed = ChannelSeed::new();
+        seed.pause(0);
+        seed.offer("1.1.0", None, 30 * HOUR_S);
+        seed.set(Settings { rollout: rollout.parse().ok(), ..Settings::default() }, 40 * HOUR_S);
+        seed.resume(50 * HOUR_S);
+        let waiting = decide(&seed.0, &NodeFacts::default(), at(50 * HOUR_S));
+        assert_eq!(gate(&waiting, GateName::Rollout).opens_at, Some(opens_at), "{rollout}");
+    }
+}
+
+#[test]
+fn a_rollback_takes_all_machines_to_the_last_good_release_at_once() {
+    let mut seed = ChannelSeed::new();
+    seed.set(with_plan("10@now,100@+1d"), 0);
+    seed.offer("1.1.0", None, 10);
+    let halt = |number| Change::Halt { version: version(number), reason: "it failed".to_owned() };
+    assert!(matches!(seed.change(&halt("1.0.0"), 20), Err(CommandRefusal::NothingToDo(_))), "the channel went on");
+    seed.change(&halt("1.1.0"), 20).expect("granted");
+    assert!(
+        matches!(seed.change(&halt("1.1.0"), 20), Err(CommandRefusal::NothingToDo(_))),
+        "the reason of the pause stays"
+    );
+    seed.offer("1.2.0", None, 30);
+    seed.resume(40);
+    let done = seed.roll_back(None, 50).expect("granted");
+    let changes = ["release: 1.2.0 -> 1.0.0", "1.2.0 is yanked"];
+    assert_eq!(done.changes[..2], changes, "1.1.0 was not good either");
+
+    let (windows, _) = closed_windows();
+    for installed in [Some("1.2.0"), Some("1.1.0"), None] {
+        let decision =
+            decide(&seed.0, &NodeFacts { installed, windows: windows.clone(), ..NodeFacts::default() }, at(50));
+        assert_eq!((decision.verdict, offered(&decision).as_deref()), (Verdict::Install, Some("1.0.0")));
+    }
+    let again = seed.roll_back(None, 60).expect_err("it does not go farther back by itself");
+    assert!(matches!(&again, CommandRefusal::NothingToDo(text) if text.contains("--to")), "{again}");
+
+    // A machine that was off meanwhile comes along with the next release, which is not urgent.
+    seed.offer("1.1.0", Some("100@now"), 70);
+    let still_bad = |windows| NodeFacts { installed: Some("1.2.0"), windows, ..NodeFacts::default() };
+    assert_eq!(decide(&seed.0, &still_bad(OwnWindows::default()), at(70)).verdict, Verdict::Install);
+    let closed = decide(&seed.0, &still_bad(windows), at(70));
+    assert_eq!(closed.blocked_by().map(|gate| gate.name), Some(GateName::Window));
+}
+
+#[test]
+fn a_machine_that_was_off_rolls_back_while_it_waits_for_the_next_release() {
+    let gets = |seed: &ChannelSeed, installed, second| {
+        let decision = decide(&seed.0, &NodeFacts { installed: Some(installed), ..NodeFacts::default() }, at(second));
+        offered(&decision).filter(|_| decision.verdict == Verdict::Install)
+    };
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 10);
+    seed.roll_back(None, 20).expect("granted");
+    seed.offer("1.2.0", Some("ring=lab@now,100@+2h"), 30);
+    assert_eq!(gets(&seed, "1.1.0", 40).as_deref(), Some("1.0.0"));
+    for good in ["1.0.0", "1.1.5", "1.2.0", "1.3.0"] {
+        assert_eq!(gets(&seed, good, 40), None, "{good}");
+    }
+    assert_eq!(gets(&seed, "1.1.0", 3 * HOUR_S).as_deref(), Some("1.2.0"));
+    seed.pause(60);
+    assert_eq!((gets(&seed, "1.1.0", 3 * HOUR_S).as_deref(), gets(&seed, "1.2.0", 70)), (Some("1.0.0"), None));
+    seed.change(&Change::Yank { version: version("1.1.0"), undo: true }, 80).expect("granted");
+    assert_eq!(gets(&seed, "1.1.0", 90), None, "it was good after all");
+
+    // A yank alone brings no machine back.
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 10);
+    seed.change(&Change::Yank { version: version("1.1.0"), undo: false }, 20).expect("granted");
+    seed.offer("1.2.0", Some("ring=lab@now,100@+2h"), 30);
+    assert_eq!(gets(&seed, "1.1.0", 40), None);
+}
+
+#[test]
+fn a_machine_that_is_older_than_the_last_good_release_waits_for_its_window() {
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 10);
+    seed.offer("1.2.0", None, 20);
+    seed.roll_back(None, 30).expect("granted");
+    let (windows, _) = closed_windows();
+    let closed = |installed| {
+        let node = NodeFacts { installed: Some(installed), windows: windows.clone(), ..NodeFacts::default() };
+        decide(&seed.0, &node, at(30)).blocked_by().map(|gate| gate.name)
+    };
+    assert_eq!((closed("1.2.0"), closed("1.0.0")), (None, Some(GateName::Window)));
+}
+
+#[test]
+fn a_new_machine_begins_with_the_last_good_release_until_the_rollout_reaches_it() {
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", Some("ring=lab@now,100@+2h"), 0);
+    for (node, hour, expected) in
+        [(NodeFacts::default(), 0, "1.0.0"), (in_lab(), 0, "1.1.0"), (NodeFacts::default(), 2, "1.1.0")]
+    {
+        let decision = decide(&seed.0, &NodeFacts { installed: None, ..node }, at(hour * HOUR_S));
+        assert_eq!((decision.verdict, offered(&decision).as_deref()), (Verdict::Install, Some(expected)));
+    }
+    seed.0.floors.insert(app(), version("1.1.0"));
+    let waiting = decide(&seed.0, &NodeFacts { installed: None, ..NodeFacts::default() }, at(0));
+    assert_eq!(waiting.blocked_by().map(|gate| gate.name), Some(GateName::Rollout), "the other one is not safe");
+}
+
+#[test]
+fn a_rollback_ends_a_pause_and_can_make_a_downgrade_urgent() {
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 10);
+    seed.pause(20);
+    assert!(!seed.roll_back(None, 30).expect("granted").policy.paused);
+
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 10);
+    let older = Settings {
+        release: Some(version("1.0.0")),
+        allow_downgrade: Some(Setting::To(version("1.0.0"))),
+        ..Settings::default()
+    };
+    seed.set(older, 20);
+    is_refused(seed.roll_back(None, 30), "no good release before it is known");
+    let urgent = seed.roll_back(Some("1.0.0"), 30).expect("granted").policy;
+    assert!(urgent.is_urgent && urgent.yanked.is_empty());
+    assert!(matches!(seed.roll_back(Some("1.0.0"), 40), Err(CommandRefusal::NothingToDo(_))));
+}
+
+#[test]
+fn a_release_that_no_machine_could_install_is_no_rollback_target() {
+    let mut seed = ChannelSeed::new();
+    seed.pause(10);
+    seed.offer("1.1.0", None, 20);
+    seed.offer("1.2.0", None, 30);
+    seed.resume(40);
+    assert_eq!(seed.roll_back(None, 50).expect("granted").policy.version, Some(version("1.0.0")));
+}
+
+#[test]
+fn a_release_that_few_machines_could_install_is_the_rollback_target_only_if_there_is_no_other() {
+    let few = "10@now,100@+1d";
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", Some(few), 10);
+    seed.offer("1.2.0", None, 20);
+    assert_eq!(seed.roll_back(None, 30).expect("granted").policy.version, Some(version("1.0.0")));
+
+    let rollout = few.parse::<RolloutSchedule>().expect("a schedule").resolve(at(0)).expect("in order");
+    let mut seed = ChannelSeed(view(ChannelPolicy { rollout, ..pointing_to("1.0.0") }));
+    seed.offer("1.1.0", None, 10);
+    assert_eq!(seed.roll_back(None, 20).expect("granted").policy.version, Some(version("1.0.0")));
+}
+
+#[test]
+fn an_invalid_rollback_is_refused_with_a_hint() {
+    let refused = |seed: &mut ChannelSeed, to| seed.roll_back(to, 20).expect_err("refused").to_string();
+    let nowhere = refused(&mut ChannelSeed::new(), None);
+    assert!(nowhere.contains("channel back app:stable --to VERSION"), "{nowhere}");
+    let forward = refused(&mut ChannelSeed::new(), Some("1.2.0"));
+    assert!(forward.contains("channel set --release 1.2.0"), "{forward}");
+
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 10);
+    seed.0.floors.insert(app(), version("1.1.0"));
+    let below = refused(&mut seed, None);
+    assert!(below.contains("publish what is in 1.0.0 again"), "{below}");
+
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 10);
+    seed.change(&Change::Yank { version: version("1.0.0"), undo: false }, 15).expect("granted");
+    is_refused(seed.roll_back(None, 20), "no good release before it is known");
+    is_refused(seed.roll_back(Some("1.0.0"), 20), "1.0.0 was yanked");
+}
+
+#[test]
+fn machines_without_a_build_of_the_last_good_release_are_named() {
+    let build = |number: &str, platform: &str| {
+        let release = release(number, None, &["stable"]);
+        let id = ReleaseId { platform: platform.parse().expect("a platform"), ..release.id.clone() };
+        Release { id, ..release }
+    };
+    let releases =
+        vec![build("1.0.0", "linux-x86_64"), build("1.1.0", "linux-x86_64"), build("1.1.0", "linux-aarch64")];
+    let mut seed = ChannelSeed(view_of(releases, pointing_to("1.0.0")));
+    seed.offer("1.1.0", None, 10);
+    let done = seed.roll_back(None, 20).expect("granted");
+    assert!(done.warnings[0].contains("no build for linux-aarch64; machines there keep 1.1.0"), "{:?}", done.warnings);
+}
+
+/// Whether a build for another platform may be published.
+fn may_publish(seed: &ChannelSeed, number: &str) -> bool {
+    let platform = "linux-aarch64".parse().expect("a platform");
+    let id = ReleaseId { product: app(), version: version(number), platform };
+    check_version(&seed.0, &id, &Channel::stable()).is_ok()
+}
+
+#[test]
+fn a_late_build_takes_no_machine_to_a_version_that_the_channel_left() {
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 10);
+    assert!(may_publish(&seed, "1.1.0"));
+    assert!(!may_publish(&seed, "1.1.0+42"), "a channel offers one of both");
+    seed.offer("1.2.0", None, 20);
+    seed.roll_back(Some("1.0.0"), 30).expect("granted");
+    for (number, expected) in [("1.0.0", true), ("1.1.0", false), ("1.2.0", false), ("1.2.1", true)] {
+        assert_eq!(may_publish(&seed, number), expected, "{number}");
+    }
+    assert!(may_publish(&seed, "1.3.0"), "its first build was for another channel");
+    seed.offer("1.1.0", None, 40);
+    assert!(may_publish(&seed, "1.1.0"), "somebody went there again");
+}
+
+#[test]
+fn a_release_that_no_machine_would_install_is_not_published() {
+    let mut seed = ChannelSeed::new();
+    seed.0.floors.insert(app(), version("2.0.0"));
+    assert_eq!(["1.9.0", "2.0.0"].map(|number| may_publish(&seed, number)), [false, true]);
+}
