@@ -1,9 +1,9 @@
-//! How a machine that can only make HTTP requests is let in: `GET /members/QUESTION` at a seed's HTTP server. Many proxies
-//! pass on nothing but `GET`.
+//! Admission of machines that can only make HTTP requests: `GET /members/REQUEST` at a seed's HTTP server. Many proxies
+//! forward nothing but `GET`.
 //!
-//! The answer has its grant, and the key of the artifact that it wants to read. TLS may end at a proxy or a CDN, which must
-//! not read software. So the machine signs its question with the key of its node, and the key in the answer is encrypted for
-//! this question alone (HPKE, RFC 9180).
+//! The response carries the machine's grant, and the key of the artifact that it wants to read. TLS may end at a proxy
+//! or a CDN, which must not read software. So the machine signs its request with its node key, and the artifact key is
+//! encrypted for this request alone (HPKE, RFC 9180).
 
 use std::fmt;
 
@@ -16,46 +16,45 @@ use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::members::{ArtifactKey, Credential, Signed};
 use updraft_protocol::peer::PeerId;
 
-/// Bytes of an answer.
 pub(crate) const MAX_RESPONSE_BYTES: u64 = 16 * 1024;
 
-/// What the answer is encrypted for, in the words of RFC 9180.
+/// The `info` parameter of RFC 9180, which binds the encryption to this purpose.
 const HPKE_INFO: &[u8] = b"updraft artifact key";
-/// Bytes with which an encrypted key begins: the public half of a key that was made for it.
+/// Length of the encapsulated key (an ephemeral public key) that precedes the ciphertext.
 const ENCAPSULATED_BYTES: usize = 32;
 
-/// What a machine asks.
+/// A machine's request for admission and for the key of one artifact.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct AdmissionRequest {
     pub peer: PeerId,
-    /// What it would show on a connection.
+    /// The credential that the machine would present in a handshake.
     pub credential: Credential,
-    /// What it wants to read.
+    /// The artifact that the machine wants to read.
     pub artifact: Digest,
-    /// The public key for the answer.
+    /// The HPKE public key to which the artifact key is encrypted.
     answer_key: String,
 }
 
-/// A question as it is sent.
+/// An [`AdmissionRequest`] with its signature, as it is sent.
 #[derive(Serialize, Deserialize)]
 struct RequestEnvelope {
-    /// In JSON, as it was signed.
+    /// The request in JSON, exactly as it was signed.
     question: String,
     signature: String,
 }
 
-/// What a node answers.
+/// A node's response to an [`AdmissionRequest`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct AdmissionResponse {
-    /// None: that of the machine lasts.
+    /// A new grant. `None` if the machine's current grant is still good.
     pub grant: Option<Signed>,
-    /// The encrypted key. None: this node has none, or the machine does not get this product.
+    /// The encrypted artifact key. `None` if this node has none, or the machine may not have this product.
     key: Option<String>,
 }
 
-/// A question that was asked, and what opens the answer.
+/// A signed request, and the private key that decrypts its response.
 pub(crate) struct PendingAdmission {
-    /// As a part of a URL: signed, in base64url.
+    /// The signed request in base64url, for use in a URL.
     pub request: String,
     artifact: Digest,
     private_key: HpkePrivateKey,
@@ -66,7 +65,7 @@ fn signed_bytes(repository: &Digest, request: &str) -> Vec<u8> {
 }
 
 impl AdmissionRequest {
-    /// The question in a URL, if the machine that it names has signed it.
+    /// Decodes a request from a URL. `None` unless the machine that it names has signed it.
     pub(crate) fn decode(request: &str, repository: &Digest) -> Option<Self> {
         let envelope = BASE64URL_NOPAD.decode(request.as_bytes()).ok()?;
         let RequestEnvelope { question: text, signature } = serde_json::from_slice(&envelope).ok()?;
@@ -89,7 +88,7 @@ impl AdmissionRequest {
 }
 
 impl PendingAdmission {
-    /// Asks for the key of an artifact. None: the system has no randomness.
+    /// Builds and signs a request for the key of an artifact. `None` if the system's random source fails.
     pub(crate) fn new(
         peer: &PeerId,
         credential: &Credential,
@@ -106,7 +105,7 @@ impl PendingAdmission {
         Some(Self { request: BASE64URL_NOPAD.encode(&envelope), artifact, private_key })
     }
 
-    /// The key in the answer.
+    /// Decrypts the artifact key in the response.
     pub(crate) fn decrypt_key(&self, response: &AdmissionResponse) -> Option<ArtifactKey> {
         let encrypted = BASE64URL_NOPAD.decode(response.key.as_ref()?.as_bytes()).ok()?;
         let (encapsulated, ciphertext) = encrypted.split_at_checked(ENCAPSULATED_BYTES)?;

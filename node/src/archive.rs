@@ -1,13 +1,13 @@
 //! Trees and artifacts: packing a directory, inspecting an artifact, unpacking one.
 //!
-//! An artifact is a single file, or a `tar.zst` in the one encoding that `pack` writes (`tarball`). What other
-//! programs pack is for the publisher to turn into that.
+//! An artifact is a single file, or a `tar.zst` in the canonical encoding that `pack` writes (`tarball`). The publisher
+//! converts archives of other programs to that encoding.
 //!
-//! One walk over an artifact (`walk`) and one rule for entries ([`entry`]) serve inspection and unpacking alike.
-//! Everything here streams: memory depends neither on the number of files nor on their size.
+//! Inspection and unpacking share one walk over an artifact (`walk`) and one set of rules for entries ([`entry`]). File
+//! data is streamed, so memory use does not depend on the size of the files.
 //!
-//! This module must never follow a symbolic link inside a tree, write outside the directory it was
-//! given, or report success for bytes that are not those that were expected.
+//! This module must never follow a symbolic link inside a tree, write outside the directory it was given, or report
+//! success for bytes other than the expected ones.
 
 mod attributes;
 mod directories;
@@ -56,37 +56,32 @@ pub(crate) use self::staging::{StagingWriter, UnpackedTree};
 pub use self::unpack::unpack;
 pub(crate) use self::walk::EntrySink;
 
-/// How far a pass over a tree or an artifact has come.
+/// Progress of a pass over a tree or an artifact.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ArchiveProgress {
-    /// Bytes done: of files while packing, of the artifact otherwise.
+    /// Bytes processed: of the files while packing, otherwise of the artifact.
     pub bytes_done: u64,
     pub bytes_total: u64,
 }
 
-/// What publishing needs to know about an artifact.
+/// The properties of an artifact that publishing needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArtifactInfo {
     /// Digest, length and pieces of the artifact.
     pub manifest: Manifest,
-    /// What it unpacks to: digest and length of the uncompressed tar stream or of the single file, and the number
-    /// of entries (1 for a single file).
+    /// Digest and length of the uncompressed tar stream or of the single file, and the number of entries (1 for a
+    /// single file).
     pub content: ReleaseContent,
-    /// Whether it will run.
+    /// Findings that show whether the release will run.
     pub(crate) lints: TreeLints,
 }
 
-/// Why a tree cannot be packed, or an artifact not be published or unpacked.
+/// An error in packing a tree, or in inspecting or unpacking an artifact.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The system refused.
+    /// A file system operation failed.
     #[error("cannot {action} `{}`: {}", path.display(), access::explain(path, cause))]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        /// What the system said.
-        cause: io::Error,
-    },
+    Io { action: &'static str, path: PathBuf, cause: io::Error },
     /// The packed bytes could not be compressed or written.
     #[error("cannot write the packed artifact: {0}")]
     Output(io::Error),
@@ -108,15 +103,15 @@ pub enum ArchiveError {
     /// The archive ends too early.
     #[error("`{}` is cut short: it ends inside the archive; build or copy it again", .0.display())]
     Truncated(PathBuf),
-    /// The archive is not what its format asks for.
+    /// The archive violates its format.
     #[error("`{}` is not a sound archive: {detail}", path.display())]
     Corrupt {
         /// The artifact.
         path: PathBuf,
-        /// What is wrong, in words.
+        /// Description of the defect.
         detail: String,
     },
-    /// The archive asks for something that is not supported.
+    /// The archive uses an unsupported feature.
     #[error("`{}` cannot be used: {detail}", path.display())]
     Unsupported {
         /// The artifact.
@@ -125,43 +120,42 @@ pub enum ArchiveError {
     },
     #[error("the artifact unpacks to more than the {declared} bytes its signed metadata declares{}", stopped_in(entry.as_deref()))]
     ContentTooLong {
-        /// Bytes in signed metadata.
+        /// Content length in the signed metadata.
         declared: u64,
-        /// The entry in which they ended; none where that is between entries.
+        /// The entry in which the limit was reached; `None` if that was between entries.
         entry: Option<String>,
     },
-    /// More entries than the signed metadata declares: unpacking stopped there.
+    /// The artifact has more entries than the signed metadata declares. Unpacking stopped at the first extra one.
     #[error(
         "the artifact has more than the {declared} entries its signed metadata declares: entry `{entry}` is one more"
     )]
     TooManyEntries {
-        /// Entries in signed metadata.
+        /// Number of entries in the signed metadata.
         declared: u64,
-        /// The first that was not declared.
+        /// The first undeclared entry.
         entry: String,
     },
-    /// The artifact, or what it unpacks to, is not what the signed metadata says.
+    /// The artifact or its content differs from the signed metadata.
     #[error("the {what} is {found}, the signed metadata says {expected}")]
     Mismatch {
-        /// Which of the declared values.
+        /// Name of the value that differs.
         what: &'static str,
-        /// Its value in signed metadata.
+        /// The value in the signed metadata.
         expected: String,
         found: String,
     },
-    /// What was unpacked is not there any more, or something else is.
+    /// The unpacked tree was changed before it was verified.
     #[error(
         "`{}` is not as it was unpacked: another program, such as a virus scanner, removed or changed something there; have it leave this directory alone",
         .0.display()
     )]
     Altered(PathBuf),
-    /// The staging directory holds something already.
     #[error("staging directory `{}` is not empty; remove what is in it", .0.display())]
     StagingNotEmpty(PathBuf),
-    /// The pieces could not be listed.
+    /// The manifest could not be built.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// The caller asked to stop.
+    /// The caller cancelled the operation.
     #[error("cancelled")]
     Cancelled,
 }
@@ -171,7 +165,7 @@ fn stopped_in(entry: Option<&str>) -> String {
 }
 
 impl ArchiveError {
-    /// The same error about `path`, where what failed was a private copy of it.
+    /// Replaces the error's path by `path`. For operations that ran on a private copy of that file.
     #[must_use]
     pub(crate) fn with_path(self, path: &Path) -> Self {
         let path = path.to_owned();

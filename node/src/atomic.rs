@@ -1,10 +1,9 @@
 //! The only way that a state file is replaced: a temporary file in the same directory, written,
 //! fsynced, renamed over the old one, and the directory fsynced.
 //!
-//! A reader sees the old bytes or the new ones, after a `kill -9` and after a power cut too. What a
-//! crash may leave behind is a temporary file whose name starts with [`TEMP_PREFIX`];
-//! [`remove_leftovers`] clears those at start-up. Nothing else in the node may write a state file
-//! in place.
+//! A reader sees the old bytes or the new ones, even after a `kill -9` or a power cut. A crash may leave a temporary
+//! file whose name starts with [`TEMP_PREFIX`]; [`remove_leftovers`] clears those at start-up. No other code in the
+//! node may write a state file in place.
 
 pub mod steps;
 
@@ -19,7 +18,7 @@ use self::steps::{DiskStep, emit_step};
 use crate::platform::dir::Dir;
 use crate::platform::file::{self, FileKind, FileStat, create_new, create_public_dir, set_mode, sync_directory};
 
-/// How the name of every temporary file and link begins. No state file may be named like this.
+/// Name prefix of every temporary file and link. No state file may have it.
 pub(crate) const TEMP_PREFIX: &str = ".updraft-tmp-";
 
 /// Whether `name` is that of a temporary file made here.
@@ -27,12 +26,12 @@ pub(crate) fn is_temp_name(name: &std::ffi::OsStr) -> bool {
     name.as_encoded_bytes().starts_with(TEMP_PREFIX.as_bytes())
 }
 
-/// The directory that something lies in.
+/// The parent directory of `path`, or `.` if the path names none.
 pub(crate) fn parent_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Has `create` make something in `directory` under a temporary name. It is removed unless it is put in its place.
+/// Calls `create` with a temporary name in `directory`. The new entry is removed on drop unless it is persisted.
 pub(crate) fn with_temp_name<T>(
     directory: &Path,
     create: impl FnMut(&Path) -> io::Result<T>,
@@ -48,19 +47,19 @@ pub(crate) fn persist(temp: TempPath, path: &Path) -> io::Result<()> {
 fn persist_unsynced(temp: TempPath, path: &Path) -> io::Result<()> {
     file::rename(&temp, path)?;
     emit_step(|| DiskStep::Rename { from: temp.to_path_buf(), to: path.into() });
-    // Nothing is left to remove.
+    // The temporary name is gone, so skip its removal.
     let _ = temp.keep();
     Ok(())
 }
 
-/// Replaces the file at `path` by `bytes`, readable by whom `mode` says (`0o600`, `0o644`; the
-/// process's umask still applies). After `Ok` the new bytes survive a power cut.
+/// Replaces the file at `path` by `bytes`, with permissions `mode` (`0o600`, `0o644`; the process's umask still
+/// applies). After `Ok` the new bytes survive a power cut.
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_synced(path, mode, |_| Ok(bytes.to_vec()))
 }
 
-/// The same; the first line of the file is its own time of birth. No tool can set that time, so a copy states another one
-/// than it has: see [`is_copy`].
+/// Like [`write()`], but the first line of the file is its own creation time (birth time). No tool can set that time,
+/// so in a copy the line does not match: see [`is_copy`].
 pub(crate) fn write_with_birth(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_synced(path, mode, |new| Ok([birth_line(new)?.as_bytes(), bytes].concat()))
 }
@@ -72,12 +71,12 @@ pub(crate) fn is_copy(path: &Path) -> io::Result<bool> {
     Ok(stated != birth_line(path)?)
 }
 
-/// Replaces the file at `path` without a sync: a power cut may leave anything of it. Only for what can be made again.
+/// Replaces the file at `path` without a sync, so a power cut may corrupt it. Only for files that can be recreated.
 pub(crate) fn write_unsynced(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     persist_unsynced(write_temp(path, mode, |_| Ok(bytes.to_vec()))?.1, path)
 }
 
-/// The time at which a file was made, or its number where the system does not know that time.
+/// A line with the creation time of a file, or with its inode number if the system does not record that time.
 fn birth_line(path: &Path) -> io::Result<String> {
     let since = file::birth_time(path).and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
     Ok(match since {
@@ -86,7 +85,7 @@ fn birth_line(path: &Path) -> io::Result<String> {
     })
 }
 
-/// Writes what is to become the file at `path`. `content` gets its present name.
+/// Writes the temporary file that will replace `path`. `content` receives the temporary path.
 fn write_temp(
     path: &Path,
     mode: u32,
@@ -115,15 +114,15 @@ pub(crate) fn sync_dir(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the directory at `path` and those above it where they are missing, for everybody to enter. After `Ok`
-/// they survive a power cut, as do names that others put into the directories above.
+/// Creates the directory at `path` and its missing ancestors, open to all users. After `Ok` they survive a power cut,
+/// as do other new names in the synced parent directories.
 pub(crate) fn make_dirs(path: &Path) -> io::Result<()> {
     match create_public_dir(path) {
         Ok(()) => {}
-        // Whoever made it may have been killed before that was durable.
+        // The process that created it may have been killed before the sync.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {
             return match sync_dir(parent_of(path)) {
-                // It lies where others rule, and was there before.
+                // The directory existed already, in a parent that belongs to another user.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
                 synced => synced,
             };
@@ -131,7 +130,7 @@ pub(crate) fn make_dirs(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound && path.parent().is_some() => {
             make_dirs(parent_of(path))?;
             match create_public_dir(path) {
-                // Not tried again and again: some file systems, such as `/proc`, say for ever that it is not there.
+                // No further retries: some file systems, such as `/proc`, always return `NotFound`.
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
             }
@@ -149,9 +148,8 @@ pub(crate) fn make_dir(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a directory and all that is in it, following no link. What a crash leaves of it is a part of a
-/// tree: nothing that is meant to be whole is removed under the name that says so. That it is gone is
-/// durable some time later.
+/// Removes a directory and its contents, without following links. A crash may leave a partial tree, so never call this
+/// on a path whose name promises a complete one. The removal is not synced.
 pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     let removed = match file::remove_dir_all(path) {
         // Releases may have directories that their own owner may not write in.
@@ -198,7 +196,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<bool> {
     Ok(removed)
 }
 
-/// The same for a file that may come back: that it is gone is durable some time later.
+/// Like [`remove`], but without a sync: the file may reappear after a power cut.
 pub(crate) fn remove_unsynced(path: &Path) -> io::Result<bool> {
     match file::remove_file(path) {
         Ok(()) => {

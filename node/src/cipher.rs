@@ -1,8 +1,8 @@
 //! Encrypts artifacts for web servers, which must not read them (AES-256 in counter mode).
 //!
-//! Each artifact has a key of its own, so that no two share a key stream, and any range can be decrypted alone. The signed
-//! hashes are those of the plain artifact. Whoever decrypts it checks them as always, and so nothing else protects the bytes
-//! from changes.
+//! Each artifact has a key of its own, so that no two share a key stream, and any range can be decrypted alone. The
+//! cipher is not authenticated: integrity comes from the signed hashes of the plaintext, which the receiver verifies as
+//! always.
 
 use aes::Aes256;
 use ctr::Ctr128BE;
@@ -35,7 +35,8 @@ mod tests {
         }
     }
 
-    /// Mirrors keep these bytes for years. They are AES-256 of the numbers 0 and 1, as `openssl enc -aes-256-ctr` makes them.
+    /// Mirrors keep these bytes for years. They are the AES-256 encryptions of the counters 0 and 1, as `openssl enc
+    /// -aes-256-ctr` produces them.
     #[test]
     fn what_web_servers_keep_never_changes() {
         let mut bytes = [0; 32];

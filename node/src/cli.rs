@@ -1,8 +1,8 @@
 //! The command line: arguments in, an exit code out.
 //!
-//! Commands that belong together share a file: what the user typed (`...Args`, clap's), and a function that does it.
-//! Answers go to stdout, everything else to stderr; with `--json` an answer is one object with `"schema": 1`. This is
-//! the only place of the program that prints.
+//! Related commands share a file, with their arguments (`...Args`, parsed by clap) and a function that runs each.
+//! Results go to stdout, everything else to stderr; with `--json` a result is one object with `"schema": 1`. No other
+//! part of the program prints.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -57,28 +57,28 @@ mod trust;
 use error::{CommandError, ExitCode};
 use output::Output;
 
-/// Signed software updates, sent from machine to machine and installed atomically.
+/// Peer-to-peer distribution of signed software updates, with staged rollouts, atomic installs and automatic rollback.
 #[derive(Debug, Parser)]
 #[command(name = "updraft", version, disable_help_subcommand = true)]
 #[command(
     after_help = "Start with `updraft demo`. Packages for Linux have the documentation in /usr/share/doc/updraft."
 )]
 pub(crate) struct Cli {
-    /// What holds for every command.
+    /// Options of every command.
     #[command(flatten)]
     pub global: GlobalArgs,
-    /// Which command.
+    /// The command to run.
     #[command(subcommand)]
     pub command: CliCommand,
 }
 
-/// The part of the help that comes after what a command has of its own.
+/// Help heading of the global options, which follow a command's own.
 const GLOBAL_HEADING: &str = "Options of every command";
 
 /// Flags of every command.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GlobalArgs {
-    /// The node's directory [default: /var/lib/updraft for root, else the user's data directory]
+    /// The node's data directory [default: /var/lib/updraft for root, else the user's data directory]
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_name = "DIR", env = "UPDRAFT_DATA_DIR", hide_env_values = true)]
     pub data_dir: Option<PathBuf>,
     /// Print one JSON object (`events`: one per line)
@@ -93,7 +93,7 @@ pub(crate) struct GlobalArgs {
 }
 
 impl GlobalArgs {
-    /// The node's directory, absolute.
+    /// The node's data directory, as an absolute path.
     pub(crate) fn data_dir(&self) -> Result<PathBuf, CommandError> {
         match &self.data_dir {
             Some(directory) => absolute(directory),
@@ -101,13 +101,13 @@ impl GlobalArgs {
         }
     }
 
-    /// The settings that flags give, with the data directory.
+    /// Adds `--data-dir` to the settings from a command's flags.
     fn settings(&self, flags: ConfigLayer) -> Result<ConfigLayer, CommandError> {
         Ok(ConfigLayer { data_dir: self.data_dir.as_deref().map(absolute).transpose()?, ..flags })
     }
 }
 
-/// A path made absolute, symlinks left alone.
+/// Makes a path absolute without resolving symlinks.
 pub(crate) fn absolute(path: &std::path::Path) -> Result<PathBuf, CommandError> {
     std::path::absolute(path).map_err(|error| {
         CommandError::usage(format!("the path '{}' cannot be made absolute: {error}", path.display()))
@@ -117,116 +117,116 @@ pub(crate) fn absolute(path: &std::path::Path) -> Result<PathBuf, CommandError> 
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CliCommand {
-    /// See what Updraft does: a seed and four machines, all on this one, without setup
+    /// Run a local demo: a seed and four peers on this machine, without setup
     Demo(demo::DemoArgs),
-    /// Create a repository with its keys
+    /// Create a repository and its signing keys
     Init(init::InitArgs),
-    /// Run a seed: it publishes releases, renews signatures and serves HTTP
+    /// Run a seed: the node that publishes releases, renews signatures and serves HTTP
     Seed(seed::SeedArgs),
-    /// Run a peer: it installs or mirrors products, and sends them to other peers
+    /// Run a peer: a node that installs or mirrors products, and shares them peer to peer
     Peer(peer::PeerArgs),
     /// Set up this machine: write the configuration and start the service (as root)
     #[command(subcommand)]
     Setup(setup::SetupCommand),
-    /// Print a ticket with which machines join (at a seed, running or not)
+    /// Print a ticket to enrol machines (at a seed, running or not)
     Ticket(TicketRequest),
-    /// Shut machines out, or close a ticket (at a seed, running or not, or at any machine with a key)
+    /// Revoke machines, a ticket or a token (at a seed, running or not, or at any machine with a key)
     Revoke(RevokeRequest),
-    /// Print a token for a program or a device on another machine (at a seed, running or not)
+    /// Print an access token for an HTTP client or a device (at a seed, running or not)
     Token(TokenRequest),
-    /// Let everybody download, or members only (at a seed, running or not)
+    /// Allow or deny guest access, with which everybody can download (at a seed, running or not)
     #[command(subcommand)]
     Guests(members::GuestsCommand),
     /// Publish a directory or a file as a release (at a seed, running or not, or from another machine)
     Publish(publish::PublishArgs),
-    /// List the releases that the node knows
+    /// List the releases known to this node
     Releases(releases::ReleasesArgs),
     /// Remove old releases from a product's list, and free their disk space (at a seed, running or not)
     Retire(publish::RetireArgs),
-    /// Show what the node does, and why it waits
+    /// Show the node's status, and why an update is waiting
     Status(status::StatusArgs),
-    /// List connected peers, what they have and how fast they are
+    /// List connected peers with their artifacts and transfer rates
     Peers(peers::PeersArgs),
-    /// Show and change channels: release, rollout, pause, yank (at a seed, running or not)
+    /// Manage channels: staged rollout, rolling update, promote, pause, roll back, yank (at a seed, running or not)
     #[command(subcommand)]
     Channel(channel::ChannelCommand),
-    /// Have machines with a label install a product (at a seed, running or not)
+    /// Deploy a product to the machines with a label (at a seed, running or not)
     Assign(channel::AssignArgs),
-    /// Have machines stop a product and remove it (at a seed, running or not)
+    /// Stop and uninstall an assigned product (at a seed, running or not)
     Unassign(channel::UnassignArgs),
-    /// List machines with their versions, states and errors (at a seed)
+    /// Show the inventory: machines with their versions, states and errors (at a seed)
     Fleet(fleet::FleetArgs),
-    /// Show the fleet in a browser (at a peer: this machine)
+    /// Serve a web dashboard of the fleet (at a peer: of this machine)
     Dashboard(dashboard::DashboardArgs),
-    /// Check that alarms reach you
+    /// Test alarm notifications (webhooks and commands)
     #[command(subcommand)]
     Notify(notify::NotifyCommand),
-    /// Accept this machine's clock
+    /// Override the check of this machine's clock
     #[command(subcommand)]
     Clock(trust::ClockCommand),
-    /// Let a restored seed continue
+    /// Let a seed sign again after a restore from backup
     #[command(subcommand)]
     Metadata(trust::MetadataCommand),
-    /// Copy the repository for a web server, or for machines without a network
+    /// Copy the repository for a web server, a CDN or air-gapped machines
     Mirror(mirror::MirrorArgs),
     /// Download and verify a release without installing it
     Fetch(fetch::FetchArgs),
     /// Install the release that the channel offers
     Install(install::InstallArgs),
-    /// Go back to an older release that is still on the disk
+    /// Roll back this machine to an older release that is still on the disk
     Rollback(install::RollbackArgs),
     /// Check every file of an installed release, and repair damage
     Verify(install::VerifyArgs),
-    /// Delete releases that are not needed
+    /// Collect garbage: delete releases that are no longer needed
     Gc(gc::GcArgs),
-    /// Block updates of a product, or one version
+    /// Pin a product by blocking its updates, or block one version
     Hold(install::HoldArgs),
-    /// Permit blocked updates again
+    /// Release a hold, so that updates are installed again
     Unhold(install::UnholdArgs),
-    /// List what was installed and when
+    /// Show the install history
     History(history::HistoryArgs),
-    /// Supervise a node that updates itself
+    /// Supervise a self-updating node, and roll it back if it fails to start
     Launch(launch::LaunchArgs),
-    /// Show what happens on the node
+    /// Show or follow the node's events
     Events(events::EventsArgs),
-    /// Create, list, export and replace keys
+    /// Generate, list, export, rotate and revoke signing keys
     #[command(subcommand)]
     Key(key::KeyCommand),
-    /// Change the keys of the repository
+    /// Change the repository's keys in a signing ceremony
     #[command(subcommand)]
     Root(ceremony::CeremonyCommand),
-    /// Add products, replace publishers, renew signatures
+    /// Add products, replace publishers and renew signatures in a signing ceremony
     #[command(subcommand)]
     Targets(ceremony::CeremonyCommand),
-    /// Find problems (on any node, running or not)
+    /// Troubleshoot: check for common problems (on any node, running or not)
     Doctor,
     /// Show or check the configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Print a completion script for a shell
     Completions(manual::CompletionsArgs),
-    /// Print the manual, or write all manual pages
+    /// Print the manual page, or write all manual pages
     Man(manual::ManArgs),
 }
 
 impl CliCommand {
-    /// Whether it runs a node until it is stopped.
+    /// Whether the command runs a node until it is stopped.
     fn runs_node(&self) -> bool {
         matches!(self, Self::Seed(_) | Self::Peer(_) | Self::Launch(_))
     }
 }
 
-/// The program, from arguments to exit code.
+/// The program's entry point.
 pub fn main() -> std::process::ExitCode {
     crate::platform::entry_point::run(|arguments| run(arguments) as u8)
 }
 
-/// Runs one command line, the program's name first.
+/// Runs one command line. The first argument is the program's name.
 pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version are answers; nobody is left to tell where they cannot be written.
+            // Help and version go to stdout. A failure to print them cannot be reported anywhere.
             let _ = error.print();
             return if error.use_stderr() { ExitCode::Usage } else { ExitCode::Ok };
         }
@@ -300,7 +300,7 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
     }
 }
 
-/// clap's description of the whole command line, for completions and the manual.
+/// Returns clap's description of the whole command line, for completions and the manual.
 pub fn description() -> clap::Command {
     Cli::command()
 }

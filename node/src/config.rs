@@ -1,7 +1,7 @@
 //! The configuration of a node: `<data-dir>/updraft.toml`, and the flags that override it.
 //!
 //! [`settings`] defines every setting. An unknown key is an error, because a misspelt limit would be no limit. The
-//! configuration decides what this machine does; it never weakens the check of a signature.
+//! configuration decides what this machine does, but never weakens signature verification.
 
 mod activation;
 pub(crate) mod address;
@@ -40,29 +40,29 @@ use web_seed::WebSeedUrl;
 /// The configuration file's name in the data directory.
 pub(crate) const CONFIG_NAME: &str = "updraft.toml";
 
-/// The variable in which `updraft launch` tells the node where releases of it are installed.
+/// The variable in which `updraft launch` passes the node its own install directory.
 pub(crate) const LAUNCHED_FROM: &str = "UPDRAFT_LAUNCHED_FROM";
 
 /// The port that nodes accept peers on, TCP and UDP (QUIC) alike.
 const DEFAULT_PORT: u16 = 4880;
 
-/// The port of a seed's HTTP server, which apps ask for updates.
+/// The default port of a seed's HTTP server, which apps query for updates.
 const DEFAULT_HTTP_PORT: u16 = 8888;
 
-/// Releases that an install directory has at least: the running one, and the one to go back to.
+/// Minimum number of releases in an install directory: the running one and the rollback target.
 const MIN_KEEP_RELEASES: u32 = 2;
 
-/// Why there is no usable configuration.
+/// Error from loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("no data directory: neither XDG_DATA_HOME nor HOME is set; name one with --data-dir or UPDRAFT_DATA_DIR")]
     NoDataDirectory,
     #[error("cannot read {}: {}", file.display(), access::explain(file, source))]
     Unreadable { file: PathBuf, source: std::io::Error },
-    /// The file has a mistake.
+    /// The file has a syntax error or an invalid value.
     #[error("{}:{}: {}", file.display(), problem.line, problem.text)]
     Invalid { file: PathBuf, problem: ConfigProblem },
-    /// Values that do not fit together.
+    /// Settings are out of range or conflict with each other.
     #[error("the configuration cannot be used: {0}")]
     Conflict(String),
 }
@@ -70,7 +70,7 @@ pub enum ConfigError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {
-    /// Owns the repository: publishes, re-signs freshness, answers HTTP.
+    /// Owns the repository: publishes releases, renews signatures and serves HTTP.
     Seed,
     /// Follows products and installs or mirrors them.
     Peer,
@@ -88,39 +88,39 @@ impl FromStr for NodeRole {
     }
 }
 
-/// The settings as a node uses them: complete and checked.
+/// The complete, validated settings of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
     pub data_dir: PathBuf,
     pub role: NodeRole,
-    /// A node that has joined before needs none.
+    /// The join ticket. A node that has already enrolled needs none.
     pub ticket: Option<String>,
     pub listen: Vec<String>,
     pub external: Vec<String>,
     pub map_port: bool,
-    /// `None` opens no socket.
+    /// Address of the HTTP server. `None` disables it.
     pub http: Option<SocketAddr>,
     pub public_url: Option<WebSeedUrl>,
-    /// `None` serves them on the HTTP server.
+    /// Separate address for metrics. `None` serves them on the HTTP server.
     pub metrics: Option<SocketAddr>,
     pub mdns: bool,
     pub platform: Platform,
     pub subscriptions: Vec<SubscriptionConfig>,
     pub assigned: Option<AssignedTemplate>,
-    /// Where releases of the node itself are installed, if `updraft launch` runs it.
+    /// The node's own install directory, if `updraft launch` runs it.
     pub launched_from: Option<PathBuf>,
     pub adopt_wait_seconds: u32,
-    /// `None`: the one that the directory remembers.
+    /// The seed's bucket. `None` keeps the one stored in the data directory.
     pub bucket: Option<BucketOrOff>,
-    /// `None`: never by itself.
+    /// Time without a heartbeat of the leader after which a standby takes over. `None` disables automatic failover.
     pub take_over_after: Option<Duration>,
     pub web_seeds: Vec<WebSeedUrl>,
-    /// What the engine decides by.
+    /// The settings that the engine uses.
     pub settings: io::LiveSettings,
     pub notify: Vec<NotifyTarget>,
 }
 
-/// Where a value came from.
+/// The origin of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SettingSource {
@@ -137,21 +137,21 @@ updraft_protocol::display_as_in_json!(NodeRole, SettingSource);
 /// One value, as `config show` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct SettingView {
-    /// Its key in the file; `data_dir` has none there.
+    /// The setting's key in the file. `data_dir` cannot be set there.
     pub key: &'static str,
     /// The value as it is written in the file.
     pub value: Value,
     pub source: SettingSource,
 }
 
-/// A configuration and where each value came from.
+/// A configuration with the source of each value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EffectiveConfig {
     pub config: NodeConfig,
     pub(crate) file: Option<PathBuf>,
-    /// The values in the words of the file.
+    /// The values in the notation of the file.
     pub(crate) values: Vec<SettingView>,
-    /// Settings that are allowed and probably not meant so, for people.
+    /// Warnings about settings that are valid but probably unintended.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -165,7 +165,11 @@ pub(crate) fn load(flags: ConfigLayer) -> Result<EffectiveConfig, ConfigError> {
 }
 
 impl EffectiveConfig {
-    /// The configuration that a node reads from a file with this text.
+    /// Builds the configuration from the text of a configuration file.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError::Invalid`] if the text does not parse, [`ConfigError::Conflict`] if its values fail validation.
     pub fn from_text(data_dir: &Path, text: &str) -> Result<Self, ConfigError> {
         let file =
             file::parse(text).map_err(|problem| ConfigError::Invalid { file: data_dir.join(CONFIG_NAME), problem })?;
@@ -174,14 +178,18 @@ impl EffectiveConfig {
 }
 
 impl NodeConfig {
-    /// The defaults.
+    /// Creates the default configuration for a role.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError::Conflict`] if the defaults fail validation, as with a damaged time zone database.
     pub fn new(data_dir: &Path, role: NodeRole) -> Result<Self, ConfigError> {
         let settings = ConfigLayer { role: Some(role), ..ConfigLayer::default() };
         Ok(merge(data_dir.to_owned(), ConfigLayer::default(), settings)?.config)
     }
 }
 
-/// Chooses the value of one setting, and remembers it for `config show`.
+/// Chooses a setting's value (flag, else file, else default), and records it for `config show`.
 fn pick<T: Serialize>(
     values: &mut Vec<SettingView>,
     key: &'static str,
@@ -283,7 +291,7 @@ fn resolve(
     })
 }
 
-/// Refuses a command that does not fit the file.
+/// Rejects a command whose role differs from the one in the file.
 fn check_role(data_dir: &Path, file: Option<NodeRole>, flag: Option<NodeRole>) -> Result<(), ConfigError> {
     match (file, flag) {
         (Some(role), Some(flag)) if flag != role => Err(ConfigError::Conflict(format!(
@@ -295,7 +303,7 @@ fn check_role(data_dir: &Path, file: Option<NodeRole>, flag: Option<NodeRole>) -
     }
 }
 
-/// Warns if subscriptions on the command line replace how the file starts and checks releases.
+/// Warns if subscriptions on the command line override the file's activation, health or serving settings.
 fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
     let replaced = file.subscriptions.iter().filter(|_| flags.subscriptions.is_some()).flatten();
     replaced
@@ -310,7 +318,7 @@ fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
         .collect()
 }
 
-/// Warns of a health check of a release that nothing starts.
+/// Warns of a health check without an activation that starts the new release.
 fn activation_warning(subscription: &SubscriptionConfig) -> Option<String> {
     let settings = &subscription.trial;
     (settings.health.is_some() && settings.activation.is_none()).then(|| {
@@ -322,7 +330,7 @@ fn activation_warning(subscription: &SubscriptionConfig) -> Option<String> {
     })
 }
 
-/// Warns of a product that should be served over HTTP and is not.
+/// Warns of a product with `serve` while the HTTP server is off.
 fn serve_warning(config: &NodeConfig) -> Option<String> {
     let unserved = config.subscriptions.iter().find(|one| one.serve && config.http.is_none())?;
     Some(format!(
@@ -331,7 +339,7 @@ fn serve_warning(config: &NodeConfig) -> Option<String> {
     ))
 }
 
-/// TCP and QUIC, IPv4 and IPv6.
+/// The default listen addresses: TCP and QUIC, on IPv4 and IPv6.
 fn default_listen() -> Vec<ListenAddress> {
     let addresses = ["/ip4/0.0.0.0", "/ip6/::"]
         .iter()
@@ -339,18 +347,18 @@ fn default_listen() -> Vec<ListenAddress> {
     addresses.map(ListenAddress).collect()
 }
 
-/// What this program was built for: `linux-x86_64`.
+/// The platform that this program was built for, such as `linux-x86_64`.
 pub fn this_platform() -> Platform {
-    // Rust's names of systems and architectures are short and lower-case: this is always a name.
+    // Rust's names of systems and architectures are short and lower-case, so this always parses.
     format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH).parse().unwrap_or_else(|_| Platform::any())
 }
 
-/// The name that the machine has in its network, if it can be shown.
+/// The machine's host name, if it is a valid label.
 fn host_name() -> Option<Label> {
     machine::host_name()?.trim().parse().ok()
 }
 
-/// Where a node of this user keeps its data, unless it is told otherwise.
+/// The default data directory for the current user.
 pub(crate) fn default_data_dir() -> Result<PathBuf, ConfigError> {
     machine::data_dir().ok_or(ConfigError::NoDataDirectory)
 }

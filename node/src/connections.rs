@@ -1,7 +1,7 @@
-//! A limited number of connections that any client can open.
+//! A bounded table of the connections that any client can open.
 //!
-//! A newcomer always gets a place. If all are taken, the connection of the largest network that was idle longest is
-//! dropped ([`eviction`]). So a few clients cannot keep all others out.
+//! A new connection always gets a slot. If all slots are taken, the longest idle connection of the network with the
+//! most connections is evicted ([`eviction`]). So a few clients cannot lock all others out.
 
 mod stall;
 
@@ -20,7 +20,7 @@ pub(crate) use stall::StallGuard;
 #[derive(Debug)]
 struct OpenConnection {
     networks: NetworkPrefixes,
-    /// Microseconds after the start of the table.
+    /// Time of the last activity, in microseconds since the table was created.
     used_us: Arc<AtomicU64>,
     evicted: CancellationToken,
 }
@@ -39,7 +39,7 @@ pub(crate) struct ConnectionTable {
     entries: Arc<Mutex<OpenConnections>>,
 }
 
-/// A connection's place, for as long as it lives.
+/// A connection's slot in the table. Dropping the slot frees it.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
     id: u64,
@@ -49,12 +49,11 @@ pub(crate) struct ConnectionSlot {
 }
 
 impl ConnectionTable {
-    /// Room for `most` connections.
     pub(crate) fn new(capacity: usize) -> Self {
         Self { capacity, started: Instant::now(), entries: Arc::default() }
     }
 
-    /// Gives a connection from `remote` a place. Another connection may be dropped for it.
+    /// Gives a connection from `remote` a slot, and evicts another connection if the table is full.
     pub(crate) fn add(&self, remote: Option<IpAddr>) -> ConnectionSlot {
         let (used_us, evicted) = (Arc::new(AtomicU64::new(self.now_us())), CancellationToken::new());
         let entry = OpenConnection {
@@ -83,12 +82,12 @@ impl ConnectionTable {
 }
 
 impl ConnectionSlot {
-    /// The connection did something useful: it is not idle.
+    /// Records activity on the connection, so that it does not count as idle.
     pub(crate) fn touch(&self) {
         self.used_us.store(self.table.now_us(), Ordering::Relaxed);
     }
 
-    /// Waits until the connection has to go because a newer one needs its place.
+    /// Waits until the connection is evicted in favour of a newer one.
     pub(crate) async fn evicted(&self) {
         self.evicted.cancelled().await;
     }

@@ -1,10 +1,11 @@
 //! The local API: HTTP with JSON over a Unix socket in the node's data directory, as `docs/api.md` describes it.
 //!
-//! The command line asks a running node through it, and so can scripts. The socket's file permissions decide who may.
+//! The command line and scripts send their requests to a running node through this API. The socket's file permissions
+//! control access.
 //!
-//! Architecture invariant: this shell knows nothing of the swarm, the store or the installer. It
-//! turns HTTP requests into `ApiCall`s, and the runtime's replies into HTTP answers. It never holds more than a
-//! bounded amount for a client, and it never makes the runtime wait.
+//! Architecture invariant: this shell knows nothing of the swarm, the store or the installer. It turns HTTP requests
+//! into `ApiCall`s, and the runtime's replies into HTTP responses. It buffers a bounded amount for each client, and
+//! never makes the runtime wait.
 
 pub mod channels;
 pub mod client;
@@ -28,29 +29,29 @@ use std::fs::File;
 use messages::ApiRequest;
 use reply::ReplySender;
 
-/// Clients served at once. Bounds the memory that a faulty script can cost the node. A new client replaces the one that
-/// received nothing for longest.
+/// Maximum number of concurrent clients. Bounds the memory that a faulty script can cost the node. A new client evicts
+/// the one that has received nothing for longest.
 pub(crate) const MAX_CLIENTS: usize = 64;
 
-/// Bytes of release notes in a publish request.
+/// Maximum size of the release notes in a publish request.
 pub(crate) const MAX_NOTES_BYTES: usize = updraft_protocol::limits::MAX_INLINE_NOTES_BYTES;
 
-/// Bytes of a request's body: the longest notes with every byte escaped (`\u0000`), and room.
+/// Maximum size of a request body: the longest notes with every byte escaped (`\u0000`), plus a margin.
 pub(crate) const MAX_REQUEST_BYTES: usize = 6 * MAX_NOTES_BYTES + 64 * 1024;
 
-/// Bytes of one line of an answer that a client reads: the status or release list of a very large node.
+/// Maximum size of one response line that a client reads: the status or release list of a very large node.
 pub(crate) const MAX_REPLY_BYTES: usize = 16 * 1024 * 1024;
 
-/// Events that wait for one client: as many as the node remembers. If there are more, the oldest of the most frequent
-/// kind is dropped and counted.
+/// Maximum number of queued events per client: as many as the node remembers. Beyond it, the oldest of the most
+/// frequent kind is dropped and counted.
 pub(crate) const MAX_QUEUED_EVENTS: usize = 1_024;
 
-/// A request and the way to answer it: what the runtime receives.
+/// A request with its reply channel, as the runtime receives it.
 #[derive(Debug)]
 pub(crate) struct ApiCall {
     pub request: ApiRequest,
     /// Files that the client opened, in the order in which the request names their paths.
     pub files: Vec<File>,
-    /// Where progress, events and the end go. Dropping it unanswered tells the client so.
+    /// Channel for progress, events and the result. Dropping it without a result sends the client an error.
     pub reply: ReplySender,
 }

@@ -16,14 +16,14 @@
 //! | `/metrics` | `OpenMetrics` text, unless it has an address of its own |
 //! | `/token/TOKEN/...` | any of these, with a token: see `access` |
 //!
-//! TUF percent-encodes role names in URLs. A path is decoded exactly once, here; the repository sees
-//! the name as it stands in metadata, and never one with an empty, `.` or `..` component.
+//! TUF percent-encodes role names in URLs. A path is decoded exactly once, here; the repository sees the name as it is
+//! written in metadata, and never one with an empty, `.` or `..` component.
 //!
-//! Architecture invariant: this shell knows a [`ServedRepository`] and nothing of the swarm, the store or
-//! the publisher. It only reads, and passes on what devices report. A client can cause only a limited amount of
-//! work for a limited time: there are [`MAX_CONNECTIONS`], of which the idlest of the busiest network is dropped for
-//! a newer one; headers have a deadline, bodies have one buffer and a deadline for progress. Releases obey the node's
-//! upload limit; signed metadata does not wait.
+//! Architecture invariant: this shell knows a [`ServedRepository`] and nothing of the swarm, the store or the
+//! publisher. It only reads, and forwards the reports of devices. A client can cause only a limited amount of work for
+//! a limited time: at [`MAX_CONNECTIONS`], the idlest connection of the busiest network is evicted for a newer one;
+//! headers have a timeout, and bodies have one buffer and a stall timeout. Releases are subject to the node's upload
+//! limit; signed metadata is not.
 
 mod access;
 mod base_url;
@@ -76,17 +76,17 @@ pub(crate) use throttle::UploadThrottle;
 pub use update::UpdateQuery;
 pub(crate) use update::{UpdateOffer, UpdateResponse};
 
-/// Connections served at once: a site may have hundreds of machines that all ask in the morning. Bounds memory and
+/// Connections served at once: a site may have hundreds of machines that all poll in the morning. Bounds memory and
 /// descriptors.
 pub(crate) const MAX_CONNECTIONS: usize = 1_024;
 
-/// Calls that read files at once; more of them wait for their turn. The threads that make them are those that the node
-/// stores blocks and signs with, and each of them keeps memory for as long as it is in use.
+/// Blocking calls that run at once; further ones queue. They share their threads with storing blocks and signing, and
+/// each thread holds memory while it is in use.
 const MAX_BLOCKING_CALLS: u32 = 2;
 static BLOCKING_PERMITS: Semaphore = Semaphore::const_new(MAX_BLOCKING_CALLS as usize);
 
-/// Time for a request's headers, and for the next request on an open connection. Load balancers keep theirs open for 60 s:
-/// if the node closed it first, they would answer 502 to whoever asks at that moment.
+/// Timeout for a request's headers, and for the next request on an open connection. Load balancers keep theirs open for
+/// 60 s: if the node closed first, a request at that moment would get 502.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Time without progress after which a reader of a body loses its connection.
@@ -99,26 +99,26 @@ const MAX_HEADER_BYTES: usize = 16 * 1024;
 /// connection.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Seconds after which a client may repeat a request that could not be answered now.
+/// `Retry-After` of a 503 response, in seconds.
 const RETRY_AFTER_S: u64 = 60;
 
-/// Time that open requests have to end once the node stops.
+/// Grace period for open requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Wait after a failed accept, so that a lack of descriptors does not become a busy loop.
+/// Backoff after a failed accept, so that a lack of descriptors does not become a busy loop.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Between two tries to listen on an address that this machine does not have yet.
+/// Interval between attempts to bind an address that this machine does not have yet.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the gateway needs from the node. Whatever reads files is called by [`run_blocking`]. The rest answers from memory, so
-/// that it never waits for a disk or for somebody's download.
+/// The gateway's interface to the node. Methods that read files are called through [`run_blocking`]. The others respond
+/// from memory, so that they never wait for a disk or for a download.
 pub(crate) trait ServedRepository: Send + Sync + 'static {
     /// A metadata file by its name in the repository (decoded once), whole. Reads a file, except for `timestamp.json`.
     fn metadata(&self, file: &str) -> Option<Vec<u8>>;
 
-    /// A target by its consistent-snapshot path, `releases/P/1.0.0/any/<sha256>.name`. `is_sealed`: for web servers, which
-    /// must not read artifacts. Reads files.
+    /// A target by its consistent-snapshot path, `releases/P/1.0.0/any/<sha256>.name`. `is_encrypted` is for web
+    /// servers, which must not read artifacts. Reads files.
     fn target(&self, path: &str, is_encrypted: bool) -> Option<TargetFile>;
 
     /// The artifact of a release by its target path, `releases/P/1.0.0/any/name`, if all of it is here. Reads files.
@@ -127,37 +127,39 @@ pub(crate) trait ServedRepository: Send + Sync + 'static {
     /// The URL, relative to this server, of the newest release of a product whose artifact has this name.
     fn artifact_url(&self, product: &Product, name: &str) -> Option<String>;
 
-    /// Where clients reach this server, without a slash at the end; `None`: where their requests say.
+    /// The configured public URL of this server, without a trailing slash. `None`: it is derived from each request.
     fn public_url(&self) -> Option<&str>;
 
     /// A file of the installed release of a product, by its path there (decoded once). Reads files.
     fn site_file(&self, product: &str, path: &str) -> Option<TargetFile>;
 
-    /// What a caller of `/update` may have. [`UpdateQuery::Newest`] takes long: it is asked by [`run_blocking`], too.
+    /// The update that a caller of `/update` may have. [`UpdateQuery::Newest`] is slow, and so goes through
+    /// [`run_blocking`].
     fn update(&self, query: &UpdateQuery) -> UpdateResponse;
 
-    /// What a device may install that takes its updates through hawkBit's API.
+    /// The update that a device may install through hawkBit's API.
     fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse>;
 
-    /// What such a device says. Ends when that is on disk; false if it cannot be kept now.
+    /// Records the feedback of a hawkBit device. Completes once it is on disk; false if it cannot be stored now.
     fn report(&self, feedback: DeviceFeedback) -> BoxFuture<'_, bool>;
 
     /// Whether everybody may fetch.
     fn admits_guests(&self) -> bool;
 
-    /// What a token permits; `None`: nothing, or not any more.
+    /// The claims of a token; `None` if it is not valid, or not any more.
     fn token_claims(&self, token: &Signed) -> Option<Terms>;
 
-    /// Answers a [question](crate::admission::Question) of a machine at this address. Reads private keys [`run_blocking`].
+    /// Handles an [admission request](crate::admission::Question) from a machine at this address. Reads private keys
+    /// through [`run_blocking`].
     fn admit<'a>(&'a self, request: &'a str, address: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>>;
 
-    /// These bytes of a target are about to be sent. An error where they are not right any more. Reads files.
+    /// Verifies a range of a target that is about to be sent. Fails if the bytes are corrupt. Reads files.
     fn verify_range(&self, target: &Digest, range: Range<u64>) -> io::Result<()>;
 
-    /// What targets leave through.
+    /// The upload limiter for targets.
     fn throttle(&self) -> &UploadThrottle;
 
-    /// Whether the node is well.
+    /// The node's health.
     fn health(&self) -> HealthReport;
 
     /// The node's metrics.
@@ -170,18 +172,18 @@ pub(crate) struct TargetFile {
     /// The file, opened for reading.
     pub file: File,
     pub length: u64,
-    /// Its SHA-256.
+    /// The SHA-256 of the file.
     pub sha256: Digest,
-    /// When it was last written, if other programs can write to it: then it is served only while that stays the same.
+    /// The modification time, if other programs can write to the file: it is served only while that time is unchanged.
     pub modified: Option<SystemTime>,
-    /// The date of its content, if its name can get other content: for clients that know no entity tags.
+    /// The date for `Last-Modified`, if the name can get other content. For clients that know no entity tags.
     pub last_modified: Option<UtcTime>,
-    /// It leaves this node encrypted with this key.
+    /// The key with which the file is encrypted as it is sent.
     pub key: Option<ArtifactKey>,
 }
 
 impl TargetFile {
-    /// What tells its bytes from others as they leave this node.
+    /// A digest that identifies the bytes as they are sent, encrypted or not.
     fn identity(&self) -> Digest {
         match &self.key {
             Some(ArtifactKey(key)) => Digest::of(&[&key[..], self.sha256.as_bytes()].concat()),
@@ -190,14 +192,14 @@ impl TargetFile {
     }
 }
 
-/// Whether the node is well.
+/// The node's health, as `/healthz` reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct HealthReport {
-    /// What is wrong, in sentences; nothing is well.
+    /// Problems, in sentences; empty if the node is healthy.
     pub problems: Vec<String>,
 }
 
-/// What one address answers.
+/// The routes that one listening address serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RouteSet {
     Full,
@@ -207,7 +209,7 @@ pub(crate) enum RouteSet {
     MetricsOnly,
 }
 
-/// Why the HTTP server does not start.
+/// A failure to start the HTTP server.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
     #[error("cannot listen for HTTP on {address}: {source}; choose another address (--http ADDR:PORT, or off)")]
@@ -216,13 +218,13 @@ pub enum GatewayError {
 
 pub(crate) type SharedRepository = Arc<dyn ServedRepository>;
 
-/// Where a request comes from; [`throttle::LOCAL_COMMAND`]: a command of this machine.
+/// The source address of a request; [`throttle::LOCAL_COMMAND`] for a command of this machine.
 #[derive(Debug, Clone, Copy)]
 struct ClientAddr(IpAddr);
 
-/// Binds `address` and serves `face` of `repository` until `shutdown`. Returns the address that it really has, port 0
-/// resolved, and a task that ends after `shutdown`, once open requests are done or out of time. Nothing waits for an address
-/// that a VPN or a slow network gives this machine later.
+/// Binds `address` and serves `route_set` of `repository` until `shutdown`. Returns the bound address, with port 0
+/// resolved, and a task that ends after `shutdown`, once open requests have finished or timed out. An address that this
+/// machine gets only later, from a VPN or a slow network, is bound in the background.
 pub(crate) async fn serve(
     address: SocketAddr,
     repository: Arc<dyn ServedRepository>,
@@ -257,12 +259,12 @@ async fn accept_later(address: SocketAddr, routes: Router, shutdown: Cancellatio
     }
 }
 
-/// The files of the repository alone, for a command of this machine that copies them.
+/// A router with only the files of the repository, for a command of this machine that copies them.
 pub(crate) fn local_router(repository: SharedRepository) -> Router {
     mirrored_routes().fallback(fallback).with_state(repository).layer(Extension(ClientAddr(throttle::LOCAL_COMMAND)))
 }
 
-/// What web seeds have.
+/// The routes that web seeds mirror.
 fn mirrored_routes() -> Router<SharedRepository> {
     Router::new()
         .route("/metadata/{*file}", get(files::metadata))
@@ -288,7 +290,7 @@ fn routes(repository: SharedRepository, route_set: RouteSet) -> Router {
             .route("/v2/{*path}", get(registry::handle));
     }
     let routes: Router = routes.fallback(fallback).with_state(SharedRepository::clone(&repository));
-    // Outside, because it changes the path by which the route is chosen.
+    // Access control wraps the router, because it rewrites the path by which the route is chosen.
     Router::new().fallback_service(routes).layer(from_fn_with_state(repository, access::authorise))
 }
 
@@ -323,13 +325,13 @@ pub(crate) async fn accept(listener: TcpListener, routes: Router, shutdown: Canc
 
 async fn serve_connection(stream: TcpStream, slot: ConnectionSlot, routes: Router, shutdown: CancellationToken) {
     let slot = Arc::new(slot);
-    // Small answers leave at once; failing to ask for that costs time, not correctness.
+    // Small responses are sent at once. A failure here costs time, not correctness.
     let _ = stream.set_nodelay(true);
     let io = TokioIo::new(StallGuard::new(stream, STALL_TIMEOUT, Arc::clone(&slot)));
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     server.max_header_size(MAX_HEADER_BYTES).max_buf_size(CHUNK_BYTES);
-    // Boot loaders and other small clients know `Content-Length` only like this.
+    // Boot loaders and other small clients recognise `Content-Length` only in title case.
     server.title_case_headers(true);
     let mut serving = std::pin::pin!(server.serve_connection(io, TowerToHyperService::new(routes)));
     let result = tokio::select! {
@@ -355,11 +357,11 @@ async fn fallback() -> Response {
     error_response(StatusCode::NOT_FOUND, "there is nothing here; try /update, /metadata/timestamp.json, /healthz")
 }
 
-/// Runs a call that reads files, or takes long, away from the threads that serve connections, when its turn comes.
+/// Runs a call that reads files, or is slow, on a blocking thread as soon as a permit is free.
 pub(crate) async fn run_blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
     let permit = BLOCKING_PERMITS.acquire().await;
     let task = blocking(move || {
-        // A client that leaves does not end the call.
+        // The call keeps its permit even if the client disconnects.
         let _permit = permit;
         call()
     });
@@ -376,7 +378,7 @@ pub(crate) fn error_response(status: StatusCode, reason: impl fmt::Display) -> R
 }
 
 pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    // Plain data with text for keys: none of it can fail.
+    // Serialising plain data with string keys cannot fail.
     let text = serde_json::to_string(value).unwrap_or_default();
     (status, [(header::CONTENT_TYPE, "application/json")], text + "\n").into_response()
 }

@@ -1,9 +1,9 @@
-//! Two kinds of HTTP clients: one for a server on the internet, with proxies and certificates, and one for programs and
+//! Two kinds of HTTP client: one for servers on the internet, with proxies and certificates, and one for programs and
 //! routers nearby. Their errors say what an operator can do.
 //!
-//! Proxies come from the environment (`HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY`, `NO_PROXY`), trusted certificates from the
-//! system's store or from where `SSL_CERT_FILE` and `SSL_CERT_DIR` say. Both are read when the first request is made, and
-//! again after a failure: a certificate that was installed meanwhile counts without a restart.
+//! Proxies come from the environment (`HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY`, `NO_PROXY`), trusted certificates from
+//! the system's store or from `SSL_CERT_FILE` and `SSL_CERT_DIR`. Both are read at the first request, and again after a
+//! failure: a newly installed certificate applies without a restart.
 
 use std::error::Error as _;
 use std::sync::{LazyLock, Mutex};
@@ -17,19 +17,20 @@ use crate::lock::lock;
 
 /// A server that takes longer to accept a connection cannot be reached.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// A server that says nothing for so long has failed. Some proxies check a whole file before they send its first byte. That
-/// nobody is there any more, TCP finds out sooner.
+/// A server that sends nothing for so long has failed. Some proxies scan a whole file before they send its first byte.
+/// TCP detects a dead server sooner.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
-/// Redirects that are followed: from a name to a place nearby, and once more.
+/// Redirects that are followed: from a name to a nearby server, and once more.
 const MAX_REDIRECTS: usize = 4;
-/// Pauses before a request is sent again that a server cannot answer just now. Few: many machines may ask it.
+/// Delays before the retries of a request that failed temporarily. They are few, because many machines may use one
+/// server.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
-/// A server that asks for a longer pause has failed: somebody else may have the file.
+/// A server with a longer `Retry-After` has failed: another source may have the file.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 const USER_AGENT: &str = concat!("updraft/", env!("CARGO_PKG_VERSION"));
 
-/// For simple servers on this machine and in its network: each request has a connection of its own, without TLS.
+/// The client for simple servers on this machine and in its network: one connection per request, without TLS.
 pub(crate) static DIRECT_CLIENT: LazyLock<Client> = LazyLock::new(|| {
     let client = Client::builder()
         .user_agent(USER_AGENT)
@@ -37,12 +38,12 @@ pub(crate) static DIRECT_CLIENT: LazyLock<Client> = LazyLock::new(|| {
         .pool_max_idle_per_host(0)
         .redirect(redirect::Policy::none())
         .no_proxy()
-        // Those of the system may be missing.
+        // The system's certificates may be missing.
         .tls_certs_only([]);
     client.build().expect("it needs nothing of the system")
 });
 
-/// Makes the client when it is needed.
+/// An HTTP client that is built on first use.
 #[derive(Debug, Default)]
 pub(crate) struct LazyClient(Mutex<Option<Client>>);
 
@@ -65,7 +66,7 @@ impl LazyClient {
         Ok(client)
     }
 
-    /// The next request gets a new client.
+    /// Drops the client, so that the next request builds a new one.
     pub(crate) fn reset(&self) {
         *lock(&self.0) = None;
     }
@@ -80,13 +81,13 @@ fn is_loopback(url: &Url) -> bool {
     }
 }
 
-/// Whether the same request may be answered soon: the server limits how often it is asked, or something behind it fails.
+/// Whether a retry may succeed soon: the server limits the request rate, or something behind it fails.
 pub(crate) fn is_temporary(status: StatusCode) -> bool {
     let is_busy = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status);
     is_busy || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
 }
 
-/// Sends a request without a body; a few times, if the server cannot answer just now.
+/// Sends a request without a body, and retries a few times after a temporary failure.
 pub(crate) async fn send(request: RequestBuilder) -> Result<Response, String> {
     for delay in RETRY_DELAYS {
         let Some(attempt) = request.try_clone() else { break };
@@ -103,7 +104,7 @@ pub(crate) async fn send(request: RequestBuilder) -> Result<Response, String> {
     request.send().await.map_err(|error| describe_error(&error))
 }
 
-/// Reads the body of an answer: the file `name`, which has at most so many bytes.
+/// Reads a response body of at most `max_bytes`. `name` names it in the error.
 pub(crate) async fn read_body(mut response: Response, name: &str, max_bytes: u64) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| describe_error(&error))? {
@@ -115,7 +116,7 @@ pub(crate) async fn read_body(mut response: Response, name: &str, max_bytes: u64
     Ok(bytes)
 }
 
-/// An error with its causes. The URL is known to whoever reads it.
+/// Describes an error by its root cause, without the URL, which the reader knows.
 pub(crate) fn describe_error(error: &reqwest::Error) -> String {
     let mut cause = None;
     let mut next = error.source();

@@ -1,5 +1,4 @@
-//! The installer shell: directories, links and nothing else. It is told what to do by the engine
-//! and decides nothing.
+//! The installer shell: directories, links and nothing else. It applies the engine's effects and decides nothing.
 //!
 //! Layout of a subscription's directory:
 //!
@@ -44,10 +43,10 @@ use crate::platform::{access, link, mounts};
 
 pub(crate) use activation::{activate, check_health, is_started, left_running, run_pre_install_hook, stop};
 
-/// What the system's words do not say where a file exists already.
+/// Advice for an `AlreadyExists` error, whose system message does not name the cause.
 const CASE_CONFLICT_ADVICE: &str = "; the release has another file whose name differs only in case, and this file system takes both names for one: install into a directory on a file system that keeps them apart";
 
-/// Why a step failed.
+/// The failure of an install step.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
     /// The file system refused.
@@ -66,13 +65,13 @@ pub enum InstallError {
         "{path} has room for {available} more files, and {needed} are needed, whatever space is free: its file system has too few inodes; remove files there (`df -i` counts them)"
     )]
     NoInodes { path: PathBuf, available: u64, needed: u64 },
-    /// Directories in `kept/` that should go, for a command line.
+    /// Directories in `kept/` that belong to another user and should be removed, joined for a command line.
     #[error("files of another user cannot be removed by the node and take space: as root, run rm -r {0}")]
     OwnedByOthers(String),
-    /// Something that is not ours is in the way.
+    /// A path that updraft needs is occupied by something that it did not make.
     #[error("{path} exists and was not made by updraft; move it away")]
     Occupied {
-        /// What is in the way.
+        /// The occupied path.
         path: PathBuf,
     },
     /// The release that `current` should point at is not there.
@@ -81,18 +80,18 @@ pub enum InstallError {
         /// The missing tree.
         path: PathBuf,
     },
-    /// Something changed a release before `current` led to it.
+    /// A release was modified before `current` pointed at it.
     #[error("{path} is not as it was unpacked ({what}): see whether a virus scanner or another program did that")]
     Altered { path: PathBuf, what: String },
-    /// What must be renamed into each other lies on two file systems.
+    /// Directories between which trees are renamed lie on different file systems.
     #[error("{path} lies on another file system than {other}; keep the whole install directory on one")]
     CrossDevice { path: PathBuf, other: PathBuf },
     #[error(transparent)]
     UnsafeDirectory(#[from] UnsafeDirectory),
-    /// Paths that the releases should share, each with what keeps it from that.
+    /// Paths that the releases should share but cannot, each with the reason.
     #[error("cannot share {0}")]
     NotShared(String),
-    /// The tree that would be replaced is run from, by a process that outlived its release.
+    /// A process that outlived its release runs from the tree that would be replaced.
     #[error("process {pid} uses {path}, which would be replaced; end it")]
     InUse {
         /// The tree.
@@ -100,7 +99,7 @@ pub enum InstallError {
         /// One of the processes.
         pid: u32,
     },
-    /// A tree that should go.
+    /// A tree could not be removed, because it is in use.
     #[error("{path} is still there: a process uses it, or something is mounted in it")]
     StillUsed { path: PathBuf },
     /// The artifact cannot be unpacked.
@@ -121,11 +120,11 @@ impl InstallError {
         move |source| Self::Io { action, path, source }
     }
 
-    /// The failure as the engine takes it.
+    /// Converts the error for the engine, and attributes the fault.
     pub(crate) fn into_failure(self) -> StepFailure {
         use ArchiveError as E;
         let is_release_fault = match &self {
-            // A file that somebody touched while it was read says nothing of the release.
+            // A file that was modified while it was read is no fault of the release.
             Self::Archive(error) => {
                 !matches!(error, E::Cancelled | E::Changed(_) | E::Altered(_) | E::Io { .. } | E::Output(_))
             }
@@ -136,14 +135,14 @@ impl InstallError {
             None if is_release_fault => FailureCause::Release,
             None => FailureCause::Environment,
         };
-        // The guard admits each name once.
+        // The archive guard admits each name once, so an existing file means that two names differ only in case.
         let is_case_conflict =
             matches!(&self, Self::Archive(E::Io { cause, .. }) if cause.kind() == io::ErrorKind::AlreadyExists);
         let advice = if is_case_conflict { CASE_CONFLICT_ADVICE } else { "" };
         StepFailure { reason: format!("{self}{advice}"), cause: fault }
     }
 
-    /// Bytes of disk space that are missing, or 1 if nobody knows how many. `None`: something else is wrong.
+    /// Bytes of disk space that are missing, or 1 if the amount is unknown. `None` for other errors.
     pub(crate) fn missing_bytes(&self) -> Option<u64> {
         match self {
             Self::NoSpace { available, needed, .. } => Some(needed.saturating_sub(*available)),
@@ -161,7 +160,7 @@ impl InstallError {
 pub struct InstallDir {
     root: PathBuf,
     allow_setuid: bool,
-    /// What all releases share.
+    /// The paths that all releases share.
     shared: Shared,
 }
 
@@ -171,7 +170,7 @@ impl InstallDir {
         Self { root: root.to_owned(), allow_setuid: false, shared: Shared::default() }
     }
 
-    /// The same directory, where files may get setuid, setgid and capabilities or not.
+    /// Sets whether files may get setuid, setgid and capabilities.
     #[must_use]
     pub(crate) fn with_setuid(self, allow_setuid: bool) -> Self {
         Self { allow_setuid, ..self }
@@ -190,7 +189,7 @@ impl InstallDir {
         self.root.join("current")
     }
 
-    /// The name below `releases/` that `current` points at, however it was made to.
+    /// The name below `releases/` that `current` points at, in whatever form the link was written.
     pub(crate) fn current(&self) -> Option<String> {
         self.current_relative().or_else(|| {
             let target = fs::canonicalize(self.current_link()).ok()?;
@@ -220,7 +219,7 @@ impl InstallDir {
             if !is_in_use || !directory.is_dir() {
                 atomic::make_dirs(directory).map_err(InstallError::io("create", directory))?;
             }
-            // A file system that was mounted read-only, or went so, says it here.
+            // Detects a file system that was mounted read-only, or has become so.
             access::check_write(directory).map_err(InstallError::io("write in", directory))?;
             let found = Dir::open(directory).and_then(|found| FileStat::of(found.file()));
             let (found, _) = found.map_err(InstallError::io("look at", directory))?.id;
@@ -234,14 +233,14 @@ impl InstallDir {
                 Err(InstallError::Occupied { path: self.current_link() })
             }
             Ok(_) => Ok(()),
-            // Before the first release is unpacked: whether `current` can be made.
+            // Before the first release is unpacked, checks that `current` can be created.
             Err(_) => {
                 link::probe(&self.staging(".link")).map_err(InstallError::io("create a symbolic link in", &self.root))
             }
         }
     }
 
-    /// Refuses a directory that belongs to another user, or in which one may write, if this process is root.
+    /// If this process is root, refuses a directory that another user owns or may write in.
     pub(crate) fn require_safe_owner(&self) -> Result<(), InstallError> {
         for name in ["releases", "staging", "kept", "listings"] {
             let path = self.root.join(name);
@@ -250,12 +249,17 @@ impl InstallDir {
         Ok(())
     }
 
-    /// Points `current` at `releases/<release_dir>`. An error says that it does not.
+    /// Points `current` at `releases/<release_dir>`. After an error it does not point there.
+    ///
+    /// # Errors
+    ///
+    /// If the release is missing, the directory is unsafe or not writable, a path cannot be shared, or the link cannot
+    /// be replaced.
     pub fn switch(&self, release_dir: &str) -> Result<(), InstallError> {
         self.point_at(release_dir, false).or_else(|error| self.ok_if_switched(release_dir, error))
     }
 
-    /// The same on the way back, which does not wait for files of the release that is left: they stay there.
+    /// As [`Self::switch`], for a rollback: files of the abandoned release that cannot be shared stay there.
     pub(crate) fn roll_back(&self, release_dir: &str) -> Result<(), InstallError> {
         self.point_at(release_dir, true).or_else(|error| self.ok_if_switched(release_dir, error))
     }
@@ -266,7 +270,7 @@ impl InstallDir {
         if !target.is_dir() {
             return Err(InstallError::NotARelease { path: target });
         }
-        // What the program wrote until now is what the next release finds.
+        // Shares what the program has written so far, so that the next release finds it.
         match self.current().map_or(Ok(()), |current| self.share(&current)) {
             Err(error @ InstallError::NotShared(_)) if is_rollback => {
                 tracing::warn!(%error, "the release that comes back lacks what the other one has saved");
@@ -279,8 +283,8 @@ impl InstallDir {
         link::replace(&link, &relative).map_err(InstallError::io("switch", &link))
     }
 
-    /// The link may have moved before the error came. Then it is the new release that runs, and whoever
-    /// decides what follows must know; that the link survives a power cut is tried once more.
+    /// Drops `error` if the link moved before it occurred. Then the new release runs, and the engine must know that.
+    /// The link is synced once more, so that it survives a power cut.
     fn ok_if_switched(&self, release_dir: &str, error: InstallError) -> Result<(), InstallError> {
         if self.current().as_deref() != Some(release_dir) || !self.has_release(release_dir) {
             return Err(error);
@@ -297,12 +301,12 @@ impl InstallDir {
         Self::remove_tree(&self.staging(transaction))
     }
 
-    /// Whether releases were ever installed here. Not while the disk is missing that the directory is on.
+    /// Whether releases were ever installed here. False while the directory's disk is missing.
     pub(crate) fn exists(&self) -> bool {
         self.releases().is_dir()
     }
 
-    /// Whether the tree of this name is there, which means that it is whole.
+    /// Whether the tree of this name exists, which means that it is complete.
     pub(crate) fn has_release(&self, release_dir: &str) -> bool {
         self.releases().join(release_dir).is_dir()
     }

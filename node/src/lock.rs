@@ -1,4 +1,4 @@
-//! Mutexes that a panic does not close.
+//! Locking that ignores mutex poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,9 +1,8 @@
-//! The program.
+//! Entry point of the `updraft` program.
 
 use mimalloc::MiMalloc;
 
-/// Blocks come and go in sizes for which the system's allocator asks the kernel each time
-/// (decision 21).
+/// Blocks are so large that the system's allocator would call the kernel for each one (decision 21).
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -1,8 +1,8 @@
-//! Copies of the repository: in a directory, or wherever else a [`MirrorTarget`] keeps files.
+//! Copies of the repository, in a directory or in any other [`MirrorTarget`].
 //!
-//! A file is written before any other that names it, and the timestamp last. So a reader never finds half a release, whenever
-//! a copy is interrupted. All names but that of the timestamp hold a hash or a version: the next copy goes on where the last one
-//! stopped.
+//! A file is written before any file that names it, and the timestamp last. So a reader never finds half a release,
+//! even if a copy is interrupted. Every name except the timestamp's holds a hash or a version, so the next copy resumes
+//! where the last one stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -29,42 +29,42 @@ pub(crate) mod directory;
 mod signed;
 mod target;
 
-/// The places below which a copy has its files.
+/// The top-level directories of a mirror.
 const PREFIXES: [&str; 3] = ["metadata", "targets", "sealed"];
 
-/// How often the metadata is read again if it was replaced meanwhile.
+/// Most attempts to read a consistent set of metadata, which may be replaced during a read.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Where the files come from, by the paths that they get: a node.
+/// The node from which files are copied. Files are addressed by their paths in the mirror.
 pub(crate) trait MirrorSource: Send + Sync {
-    /// The bytes of a file; `None` if it is not there.
+    /// Opens a file for reading; `None` if it does not exist.
     fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<ByteStream>>>;
 }
 
-/// What a copy is to have.
+/// Selects the contents of a mirror.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MirrorFilter {
-    /// Of these products alone. Empty: of all.
+    /// The products to copy. Empty means all.
     pub(crate) products: BTreeSet<Product>,
-    /// Releases as they are, also if only members may have them.
+    /// Copy releases unencrypted, even if only members may have them.
     pub(crate) is_plain: bool,
 }
 
-/// How many bytes of releases are written, of how many.
+/// Bytes of releases written so far, and in total.
 #[derive(Debug, Default)]
 pub(crate) struct MirrorProgress {
     pub(crate) done: AtomicU64,
     pub(crate) total: AtomicU64,
 }
 
-/// What was done.
+/// The result of one copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MirrorReport {
     /// The version of the timestamp.
     pub(crate) version: u64,
-    /// Machines install from the copy until then.
+    /// The time until which machines install from the mirror.
     pub(crate) valid_until: UtcTime,
-    /// Everybody who has the copy can read its releases.
+    /// Releases are unencrypted: anybody who has the mirror can read them.
     pub(crate) is_plain: bool,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
@@ -73,12 +73,12 @@ pub(crate) struct MirrorReport {
     pub(crate) missing: u64,
 }
 
-/// The newest timestamp of a node. It changes with everything else.
+/// Reads a node's newest timestamp, which changes whenever anything else does.
 pub(crate) async fn timestamp(from: &dyn MirrorSource) -> io::Result<Option<Vec<u8>>> {
     read(from, TIMESTAMP.to_owned(), MAX_TIMESTAMP_BYTES).await
 }
 
-/// Makes `to` what the repository is now. Whatever left it is removed in the end.
+/// Brings `to` up to date with the repository. Files that have left the repository are removed last.
 pub(crate) async fn copy(
     from: &dyn MirrorSource,
     to: &dyn MirrorTarget,
@@ -105,13 +105,13 @@ pub(crate) async fn copy(
         missing: 0,
     };
     let mut job = MirrorJob { from, to, existing, progress: Arc::clone(progress), report };
-    // Somebody may have read the last timestamp just now, and look for what it names.
+    // A client may have just read the previous timestamp, and still needs the files that it names.
     let mut kept = BTreeSet::new();
     for signed in [&new].into_iter().chain(&old) {
         kept.extend(signed.files.iter().map(|(path, _)| path.clone()));
         kept.extend(signed.channel_files().into_iter().map(|file| file.path));
     }
-    // What an interrupted copy left may take the room that this one needs.
+    // Leftovers of an interrupted copy may take up the space that this copy needs.
     let mut named = kept.clone();
     named.extend(release_files(&view));
     if let Some(old) = &old {
@@ -135,7 +135,7 @@ pub(crate) async fn copy(
     Ok(job.report)
 }
 
-/// Where copies have the releases and patches that a set lists, encrypted or not.
+/// The mirror paths, both encrypted and plain, of the releases and patches that a set lists.
 fn release_files(view: &CatalogView) -> Vec<String> {
     let files = view.downloads().flat_map(|download| [manifest_path_of(&download), path_of(&download)]);
     files.flat_map(|path| [encrypted_path(&path), path]).collect()
@@ -149,7 +149,7 @@ fn valid_until(signed: &MetadataSet) -> UtcTime {
     }
 }
 
-/// The newest set that a node has, its catalog, and the files of channels.
+/// Reads a node's newest metadata set, its catalog and the channel files.
 async fn newest(from: &dyn MirrorSource) -> io::Result<(MetadataSet, CatalogView, Vec<(String, Vec<u8>)>)> {
     for _ in 0..MAX_ATTEMPTS {
         let Some(signed) = MetadataSet::read(|path, max_bytes| read(from, path, max_bytes)).await? else { continue };
@@ -168,7 +168,7 @@ async fn newest(from: &dyn MirrorSource) -> io::Result<(MetadataSet, CatalogView
     Err(io::Error::other("this node has no complete metadata yet; `updraft status` says why"))
 }
 
-/// A whole file that has at most so many bytes.
+/// Reads a whole file of at most `max_bytes`.
 async fn read(from: &dyn MirrorSource, path: String, max_bytes: u64) -> io::Result<Option<Vec<u8>>> {
     let Some(mut content) = from.open(&path).await? else { return Ok(None) };
     let mut bytes = Vec::new();
@@ -181,7 +181,7 @@ async fn read(from: &dyn MirrorSource, path: String, max_bytes: u64) -> io::Resu
     Ok(Some(bytes))
 }
 
-/// The set that a copy has now, if it is whole. An error if it must not be replaced by `new`.
+/// Reads the mirror's current metadata set, if it is complete. Fails if `new` must not replace it.
 async fn previous(to: &dyn MirrorTarget, new: &MetadataSet) -> io::Result<Option<MetadataSet>> {
     if let Some(root) = to.get(FIRST_ROOT, MAX_ROOT_BYTES).await?
         && repository_id(&root).ok() != new.trusted.repository()
@@ -202,14 +202,14 @@ async fn previous(to: &dyn MirrorTarget, new: &MetadataSet) -> io::Result<Option
 struct MirrorJob<'a> {
     from: &'a dyn MirrorSource,
     to: &'a dyn MirrorTarget,
-    /// The files that were there before, and their lengths.
+    /// The files that the target had before, and their lengths.
     existing: BTreeMap<String, u64>,
     progress: Arc<MirrorProgress>,
     report: MirrorReport,
 }
 
 impl MirrorJob<'_> {
-    /// Copies releases and patches. Returns the paths of all files that they have.
+    /// Copies releases and patches. Returns the paths of all their files.
     async fn copy_releases(
         &mut self,
         view: &CatalogView,
@@ -229,7 +229,7 @@ impl MirrorJob<'_> {
         let new = files.iter().flatten().filter(|(path, length)| !self.has(path, *length));
         self.progress.total.store(new.map(|(_, length)| length).sum(), Ordering::Relaxed);
         for ((_, release), [manifest, artifact]) in wanted.iter().zip(&files) {
-            // Whoever has the list of pieces looks for the artifact.
+            // The artifact comes first: a client that finds the manifest expects the artifact too.
             let is_present = self.copy(&artifact.0, artifact.1).await? && self.copy(&manifest.0, manifest.1).await?;
             match release {
                 Some(release) if !is_present && is_offered(view, release) => return Err(missing_release(release)),
@@ -245,7 +245,7 @@ impl MirrorJob<'_> {
         self.existing.get(path) == Some(&length)
     }
 
-    /// Copies a file, unless it is there. False: the node does not have it.
+    /// Copies a file unless the target has it. Returns `false` if the source does not have it.
     async fn copy(&mut self, path: &str, length: u64) -> io::Result<bool> {
         if self.has(path, length) {
             return Ok(true);
@@ -297,7 +297,7 @@ fn missing_release(release: &Release) -> io::Error {
     ))
 }
 
-/// Whether a copy gives files such names, with a hash or a version. What else is there is not ours to remove.
+/// Whether a file is named like those of a mirror, with a hash or a version. Other files are not ours to remove.
 fn is_mirror_file(path: &str) -> bool {
     let (prefix, name) = path.rsplit_once('/').unwrap_or(("", path));
     let id = name.split('.').next().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Tells people of alarms: runs a command of the operator, or posts JSON to a URL.
+//! Delivers alarms to people: runs an operator's command, or posts JSON to a webhook.
 //!
-//! Each target has a task and a short queue of its own. One that fails delays neither the node nor other targets. What
-//! waits is lost if the node stops; `updraft history` has all alarms.
+//! Each target has its own task and a short queue, so a failing target delays neither the node nor other targets.
+//! Queued alarms are lost if the node stops; `updraft history` has all alarms.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -19,29 +19,29 @@ use crate::lock::lock;
 use crate::platform::command::{CommandSpec, run};
 use crate::tasks::spawn;
 
-/// Alarms that wait for one target. Later ones are dropped until there is room.
+/// Most alarms queued for one target. Further alarms are dropped while the queue is full.
 const QUEUE_CAPACITY: usize = 64;
-/// How long a command, or an answer to a request, may take.
+/// Timeout of a command or an HTTP request.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Until the second attempt; doubled each time.
+/// Delay before the first retry. It doubles with each attempt.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(900);
 /// An alarm that cannot be delivered for this long is dropped.
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(86_400);
-/// How every warning of [`Notifier::errors`] begins.
+/// Prefix of every warning from [`Notifier::errors`].
 pub(crate) const ERROR_PREFIX: &str = "alarms cannot be sent to ";
 
 #[derive(Debug, Clone)]
 pub(crate) struct AlarmMessage {
-    /// What kind of event it is, such as `channel_halted`.
+    /// The kind of event, such as `channel_halted`.
     pub kind: String,
-    /// In one line, with the name of the machine.
+    /// One line of text, with the name of the machine.
     pub text: String,
-    /// Everything, as JSON.
+    /// The whole alarm as JSON.
     pub json: String,
 }
 
-/// Everybody who is told.
+/// Sends alarms to all configured targets.
 #[derive(Debug, Default)]
 pub(crate) struct Notifier(Vec<AlarmQueue>);
 
@@ -65,7 +65,7 @@ impl Notifier {
         Self(targets.iter().map(start).collect())
     }
 
-    /// Tells everybody, without waiting.
+    /// Queues an alarm for every target, without waiting.
     pub(crate) fn notify(&self, alarm: AlarmMessage) {
         let alarm = Arc::new(alarm);
         for target in &self.0 {
@@ -75,7 +75,7 @@ impl Notifier {
         }
     }
 
-    /// Which targets fail now, and why.
+    /// The current error of each failing target.
     pub(crate) fn errors(&self) -> Vec<String> {
         let errors = self.0.iter().filter_map(|target| lock(&target.error).clone());
         errors.collect()
@@ -108,7 +108,7 @@ async fn deliver_all(
     }
 }
 
-/// Tries once to tell one target.
+/// Makes one attempt to deliver an alarm to one target.
 pub(crate) async fn send(
     target: &NotifyTarget,
     client: &LazyClient,

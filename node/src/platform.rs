@@ -1,5 +1,5 @@
-//! What the node needs of an operating system. Nothing else names one: another system gets a folder beside these, with the
-//! same functions and types.
+//! The node's interface to the operating system. No other module names a system: a new one gets a folder beside these,
+//! with the same functions and types.
 
 pub(crate) mod command;
 mod common;

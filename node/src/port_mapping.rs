@@ -1,7 +1,8 @@
-//! Asks the router to forward a port to this node, so that peers behind any other router can dial it.
+//! Port mapping: has the router forward a port to this node, so that peers behind any other router can dial it.
 //!
-//! The node asks by PCP or NAT-PMP, then by UPnP (`port_mapping/upnp.rs`). It repeats the whole request every two minutes.
-//! That renews the lease, and it also works after the router was restarted, or the machine has moved to another network.
+//! The node tries PCP (RFC 6887) or NAT-PMP (RFC 6886), then UPnP (`port_mapping/upnp.rs`). It repeats the whole
+//! request every two minutes. That renews the lease, and it also works after the router was restarted, or the machine
+//! has moved to another network.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::num::NonZeroU16;
@@ -22,17 +23,17 @@ use crate::tasks::spawn;
 
 mod upnp;
 
-/// The router forgets a port after this time, if the node was killed or has left the network.
+/// Lifetime of a mapping: the router drops it after this time if the node was killed or has left the network.
 const LEASE_TTL: Duration = Duration::from_secs(600);
-/// Pause between two requests. A router that was restarted forwards nothing for so long.
+/// Interval between renewals. A router that was restarted forwards nothing for up to this long.
 const RENEW_INTERVAL: Duration = Duration::from_secs(120);
-/// Pause after the first failure: the machine may be joining a network. It doubles with each further failure.
+/// Backoff after the first failure: the machine may be joining a network. It doubles with each further failure.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// A router that is silent for 2 s does not know the protocol.
 const PCP_TIMEOUT: TimeoutConfig =
     TimeoutConfig { initial_timeout: Duration::from_millis(250), max_retries: 2, max_retry_timeout: None };
-/// A node that stops waits so long for the router.
+/// Timeout for removing the mapping at shutdown.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A port that the router forwards to this node.
@@ -58,7 +59,7 @@ impl RouterMapping {
     }
 }
 
-/// The router, and where it finds this node.
+/// The router, and the internal address of this node that it forwards to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct MappingTarget {
     router: Ipv4Addr,
@@ -85,14 +86,15 @@ impl MappingTarget {
     }
 }
 
-/// A PCP server lets only those change a mapping who know its number. So a node that was killed gets its port back.
+/// The PCP mapping nonce, which is needed to change a mapping. It derives from the node's id, so that a node that was
+/// killed gets its port back.
 fn nonce(me: &PeerId) -> pcp::Nonce {
     let hash = Digest::of(me.as_bytes());
     let (numbers, _) = hash.as_bytes().as_chunks::<4>();
     [numbers[0], numbers[1], numbers[2]].map(u32::from_be_bytes)
 }
 
-/// Has a port forwarded by PCP, or by NAT-PMP if the router is older. Some of these ignore what they do not understand.
+/// Requests a mapping by PCP, or by NAT-PMP if the router is older. Some older routers ignore PCP requests.
 async fn map_by_pcp(
     target: &MappingTarget,
     external_port: NonZeroU16,
@@ -120,7 +122,7 @@ async fn map_by_pcp(
     Ok((external_ip, natpmp::port_mapping(router, InternetProtocol::Tcp, target.local_port, options).await?))
 }
 
-/// Has a port forwarded by any protocol that the router speaks: `outer_port`, or another one if that is taken.
+/// Requests a mapping by any protocol that the router speaks: for `external_port`, or another port if that is taken.
 async fn map_port(
     target: &MappingTarget,
     external_port: NonZeroU16,
@@ -145,8 +147,8 @@ async fn map_port(
     }
 }
 
-/// Keeps a port forwarded until `stop`, and then has it closed. Reports each answer of the router, and a failure only when
-/// no earlier answer is valid any more.
+/// Keeps a port mapped until `stop`, and then removes the mapping. Reports each success, and a failure only once no
+/// earlier lease is valid.
 pub(crate) fn start(
     me: &PeerId,
     mut listening: watch::Receiver<Vec<String>>,

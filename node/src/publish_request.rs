@@ -1,4 +1,4 @@
-//! What is to be published: the arguments of `updraft publish`, and the body of `POST /v1/publish`.
+//! The request to publish a release: the arguments of `updraft publish`, and the body of `POST /v1/publish`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::bounded;
 use crate::engine::publish::retire::KEPT_VERSIONS;
 use crate::platform::access;
 
-/// The comments are the help of `updraft publish`.
+/// A request to publish a release. The field comments are the help of `updraft publish`.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
@@ -39,12 +39,12 @@ pub struct PublishRequest {
     #[arg(long, value_name = "C")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_on: Vec<Channel>,
-    /// Stages of the rollout: 10@now,50@+1d,100@+3d for shares in percent, or ring=lab@now for machines with a label
-    /// [default: the plan of the channel, or all machines now]
+    /// Staged rollout: 10@now,50@+1d,100@+3d for percentages of the fleet, or ring=lab@now for canary machines with a
+    /// label [default: the plan of the channel, or all machines now]
     #[arg(long, value_name = "STAGES")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutSchedule>,
-    /// The platform: linux-x86_64, or any
+    /// The target platform, such as linux-x86_64, or any
     #[arg(long, value_name = "T", default_value_t = Platform::any())]
     pub platform: Platform,
     /// The oldest version that may update directly to this one
@@ -55,20 +55,19 @@ pub struct PublishRequest {
     #[arg(long, value_name = "FILE", value_parser = read_notes)]
     #[serde(default)]
     pub notes: Option<String>,
-    /// Mark the release as urgent: it does not wait for maintenance windows
+    /// Mark the release as critical: it does not wait for maintenance windows
     #[arg(long)]
     #[serde(default)]
     pub critical: bool,
-    /// What other update clients need to know of the artifact, such as `tauri.signature`.
+    /// Attributes of the artifact for other update clients, such as `tauri.signature`.
     #[arg(skip)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
-    /// Leave out the single top directory (app-1.2.0/), as `tar --strip-components=1` does
+    /// Strip the single top directory (app-1.2.0/), as `tar --strip-components=1` does
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strip_top: bool,
-    /// Publish an archive as one file, which machines do not unpack. So are archives for macOS and Windows, and those
-    /// with an --attribute
+    /// Publish an archive as one file, which machines do not unpack. Implied for macOS and Windows, and by --attribute
     #[arg(long, conflicts_with = "strip_top")]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub as_file: bool,
@@ -76,14 +75,14 @@ pub struct PublishRequest {
     #[arg(long)]
     #[serde(default)]
     pub dry_run: bool,
-    /// Publish even if a check says that the release will not run
+    /// Publish even if a check predicts that the release will not run
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub yes: bool,
-    /// The zstd level for a directory or an archive
+    /// The zstd compression level for a directory or an archive
     #[arg(long, value_name = "N", default_value_t = DEFAULT_LEVEL, value_parser = clap::value_parser!(i32).range(i64::from(MIN_LEVEL)..=i64::from(MAX_LEVEL)))]
     pub level: i32,
-    /// Replaces later file times, in seconds since 1970.
+    /// Later modification times are clamped to this time, in seconds since 1970.
     #[arg(skip)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_date_epoch: Option<i64>,
@@ -91,11 +90,11 @@ pub struct PublishRequest {
     #[arg(long, value_name = "N", default_value_t = KEPT_VERSIONS, value_parser = clap::value_parser!(u32).range(1..))]
     #[serde(default = "kept_versions")]
     pub keep: u32,
-    /// Make no binary patches from earlier versions
+    /// Disable delta updates: make no patches from earlier versions
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_patches: bool,
-    /// Make a patch from this version; repeatable [default: the versions that most machines run]
+    /// Make a delta update (patch) from this version; repeatable [default: the versions that most machines run]
     #[arg(long, value_name = "V", value_parser = parse_version, conflicts_with = "no_patches")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub patch_from: Vec<Version>,
@@ -118,7 +117,7 @@ fn read_notes(path: &str) -> Result<String, String> {
 }
 
 impl PublishRequest {
-    /// A release for every machine, on the channel `stable`.
+    /// Creates a request for every platform, on the channel `stable`.
     pub fn new(path: PathBuf, product: Product, version: Version, level: i32) -> Self {
         Self {
             path,
@@ -145,7 +144,7 @@ impl PublishRequest {
         }
     }
 
-    /// Product, version and platform.
+    /// The release's product, version and platform.
     pub(crate) fn id(&self) -> ReleaseId {
         let (product, version, platform) = (self.product.clone(), self.version.clone(), self.platform.clone());
         ReleaseId { product, version, platform }

@@ -1,9 +1,8 @@
-//! What makes a node a seed: taking an artifact as built or packing one, cutting it into pieces,
-//! signing.
+//! Publishing: takes an artifact as built or packs one, cuts it into pieces, and signs the metadata.
 //!
-//! A publication is three steps, so that nothing is ever half published. [`prepare`] does the long work and leaves a
+//! A publication has three steps, so that nothing is ever half published. [`prepare`] does the long work and leaves a
 //! verified artifact in the store and no trace in the metadata. [`pushed::sign`] signs the product's role with the
-//! publisher's key, and [`pushed::take`] makes the next set with it, in memory.
+//! publisher's key, and [`pushed::accept`] makes the next metadata set with it, in memory.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read as _, Seek as _, Write as _};
@@ -46,13 +45,13 @@ mod signed;
 pub(crate) use self::patches::PreparedPatch;
 pub use self::signed::SignedMetadata;
 
-/// Why something cannot be published.
+/// A failure to publish.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
-    /// There is nothing to publish there.
+    /// The file or directory to publish cannot be read.
     #[error("cannot read {}: {}", path.display(), access::explain(path, source))]
     Source {
-        /// What was to be published.
+        /// The path that was to be published.
         path: PathBuf,
         source: io::Error,
     },
@@ -61,7 +60,7 @@ pub enum PublishError {
     /// The tree or the file cannot be packed or read.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// It would take working programs away.
+    /// The release would take working programs away from machines.
     #[error(
         "{why}. Machines that run {before} would lose its programs. Nothing was published; if you want this, add --yes"
     )]
@@ -75,16 +74,16 @@ pub enum PublishError {
         "machines that run {newest} could not update to it: they need {from} or newer first. Publish that before, or add --yes"
     )]
     NoUpgradePath {
-        /// The newest release before it.
+        /// The newest release before the new one.
         newest: Version,
         from: Version,
     },
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The store has no room for temporary files.
+    /// A temporary file cannot be written in the store.
     #[error("cannot write to the store: {0}")]
     Temporary(io::Error),
-    /// It cannot be signed.
+    /// The metadata cannot be signed.
     #[error(transparent)]
     Draft(#[from] DraftError),
     /// A key cannot be used or made.
@@ -95,10 +94,10 @@ pub enum PublishError {
         "{product} is new here, and the targets keys that could add it are not on this machine; make a file for their holders: `updraft targets draft --add-product {product}=NAME.pub --output FILE`"
     )]
     NewProduct { product: Product },
-    /// The version exists, or the channel would go back.
+    /// The version exists, or the channel would move to an older version.
     #[error(transparent)]
     Rule(#[from] RuleError),
-    /// What was made just now does not verify.
+    /// The new repository does not verify.
     #[error("the new repository does not verify: {0}")]
     Verify(TufError),
 }
@@ -108,7 +107,7 @@ pub enum PublishError {
 pub(crate) struct PreparedRelease {
     /// The release as it will be signed.
     pub release: Release,
-    /// Its pieces.
+    /// The manifest of the artifact.
     pub manifest: Arc<Manifest>,
     /// The zstd level at which the artifact was packed. None: it is a single file.
     pub level: Option<u8>,
@@ -116,9 +115,9 @@ pub(crate) struct PreparedRelease {
     pub patches: Vec<PreparedPatch>,
     /// The artifact was in the store before.
     pub was_stored: bool,
-    /// It was published before, the very same.
+    /// The identical release was published before.
     pub is_published: bool,
-    /// What the publisher should know, in sentences.
+    /// Warnings for the publisher, in sentences.
     pub warnings: Vec<String>,
 }
 
@@ -152,7 +151,7 @@ pub(crate) fn create(keys: &KeyStore, products: &[Product], now: UtcTime) -> Res
     Ok(NewRepository { id, signed })
 }
 
-/// The artifact that a publication becomes: packed, or copied into the store's temporary place.
+/// Builds the artifact of a publication in a temporary file of the store, by packing or copying.
 fn build_artifact(
     request: &PublishRequest,
     client_file: Option<&File>,
@@ -234,9 +233,9 @@ pub(crate) fn pack(
     Ok(packed)
 }
 
-/// Checks, packs and hashes; puts the artifact into the store unless this is a dry run. `opened` is the file at the
-/// path of the request, or what the directory there was packed to, if the client opened it: this process may have no
-/// right to read the path, which then ends with `/` for a directory.
+/// Validates, packs and hashes a release; puts the artifact into the store unless this is a dry run. `client_file` is
+/// the file at the request's path, or the archive of the directory there, if the client opened it: this process may
+/// have no right to read the path, which then ends with `/` for a directory.
 pub(crate) fn prepare(
     request: &PublishRequest,
     client_file: Option<&File>,
@@ -250,7 +249,7 @@ pub(crate) fn prepare(
     let built = if existing.is_some() { built } else { built.validate(request, view, store)? };
     let (temp, mut prepared) = into_prepared(request, built);
     if let Some(existing) = existing {
-        // A publication whose end was not seen may be repeated. Only the very same artifact will do.
+        // A publication whose result was lost may be repeated, but only with the identical artifact.
         if prepared.release.artifact != existing.artifact {
             let (wanted, existing) = (request.version.clone(), existing.id.version.clone());
             return Err(RuleError::Exists { wanted, existing }.into());
@@ -296,7 +295,7 @@ fn same_files_warning(new: &Release, view: &CatalogView) -> Option<String> {
     ))
 }
 
-/// The artifact, and its release.
+/// Splits a built artifact into its file and its release.
 fn into_prepared(request: &PublishRequest, built: BuiltArtifact) -> (NamedTempFile, PreparedRelease) {
     let BuiltArtifact { temp, packed, format, name, warnings, hashes, .. } = built;
     let mut release = Release {
@@ -340,8 +339,8 @@ fn release_template(request: &PublishRequest, file_name: FileName) -> Release {
     }
 }
 
-/// Refuses what cannot be published whatever is in it: a version that exists, or that would move its channel back.
-/// Returns the release if there is one that may be the very same.
+/// Refuses a request that is invalid whatever its content: a version that exists, or that would move its channel back.
+/// Returns the existing release if it may be identical.
 pub(crate) fn validate_request<'a>(
     request: &PublishRequest,
     view: &'a CatalogView,
@@ -358,7 +357,8 @@ pub(crate) fn validate_request<'a>(
     Ok(None)
 }
 
-/// Refuses `--min-from` where no release leads there. That one could not come later: channels do not move back.
+/// Refuses `--min-from` if no release leads there. Such a release could not be published later: channels do not move
+/// back.
 fn check_upgrade_path(request: &PublishRequest, view: &CatalogView) -> Result<(), PublishError> {
     let Some(from) = request.min_from.as_ref().filter(|_| !request.yes) else { return Ok(()) };
     let is_before = |old: &&Arc<Release>| {
@@ -374,7 +374,7 @@ fn check_upgrade_path(request: &PublishRequest, view: &CatalogView) -> Result<()
     }
 }
 
-/// Whether the keys are here that can add a product.
+/// Fails unless the keys that can add a product are on this machine.
 pub(crate) fn check_new_product(product: &Product, view: &CatalogView, keys: &KeyStore) -> Result<(), PublishError> {
     let signers = view.trusted.signers(&RoleName::targets());
     let can_sign = signers.is_some_and(|signers| keys.can_sign(&signers));
@@ -407,7 +407,7 @@ pub(crate) fn admit_guests(
     Ok(draft.sign(keys)?)
 }
 
-/// Signs the same set again, with a new timestamp.
+/// Signs the current metadata set again, with a new timestamp.
 pub(crate) fn renew(view: &CatalogView, keys: &KeyStore, now: UtcTime) -> Result<SignedMetadata, PublishError> {
     Ok(MetadataDraft::of(view, now).sign(keys)?)
 }

@@ -1,10 +1,9 @@
 //! One running node: the only place where the engine meets the shells.
 //!
-//! A single task owns the engine. It takes one input at a time (from the network, the disk, the
-//! control socket, the clock), lets the engine decide, and hands the effects to the shells in order.
-//! Nothing here waits for a disk: steps on disk are on the worker's threads, and long work has tasks of its own
-//! (`event_loop`). Shells never see each other; what two of them share (blocks, the HTTP server's snapshot)
-//! goes through a seam that is defined here.
+//! A single task owns the engine. It takes one input at a time (from the network, the disk, the control socket, the
+//! clock), lets the engine decide, and passes the effects to the shells in order. This task never blocks on a disk:
+//! disk I/O runs on worker threads, and long work has its own tasks (`event_loop`). Shells never see each other; what
+//! two of them share (blocks, the HTTP server's snapshot) goes through an interface that is defined here.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -93,20 +92,20 @@ mod worker;
 /// Software and version, as sent to peers.
 pub(crate) const AGENT: &str = concat!("updraft/", env!("CARGO_PKG_VERSION"));
 
-/// Inputs taken in one go before anything else gets its turn.
+/// Most network inputs handled in a row before other sources are polled.
 const MAX_BATCH_INPUTS: usize = 64;
-/// The engine receives the time this often.
+/// Interval between two ticks of the engine.
 const TICK: Duration = Duration::from_millis(100);
-/// And this often while blocks move.
+/// Interval between two ticks while blocks are being transferred.
 const QUICK_TICK: Duration = Duration::from_millis(20);
-/// Progress of downloads is saved this often.
+/// Interval between two saves of download progress.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-/// Metrics are this old at most.
+/// Interval between two refreshes of the metrics.
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Runtime {
     config: NodeConfig,
-    /// It has a network and does things by itself. Else it only answers calls.
+    /// The node has a network and acts by itself. An offline node only serves local calls.
     is_online: bool,
     peer_id: PeerId,
     storage: NodeStorage,
@@ -114,19 +113,19 @@ struct Runtime {
     swarm: SwarmSender,
     counters: Arc<SwarmCounters>,
     web_seeds: WebSeedClients,
-    /// Ends when the node stops and the router has closed the port.
+    /// The port mapping task. It ends once the node stops and the router has closed the port.
     port_mapping: Option<JoinHandle<()>>,
     disk_jobs: mpsc::Sender<DiskJob>,
-    /// Why rows wait for the disk.
+    /// The error that keeps pending writes off the disk.
     write_error: WriteError,
     notifier: Notifier,
     installs: InstallWorkers,
     programs: ProgramMonitor,
     results: mpsc::Receiver<Input>,
     backlog: VecDeque<Input>,
-    /// For tasks that need this loop.
+    /// Handle for tasks that need this loop.
     event_loop: EventLoop,
-    /// How many installs and rollbacks operators asked for.
+    /// The number of installs and rollbacks that operators have requested.
     request_count: u64,
     expiry: alarms::NextExpiryCheck,
     disk: disk::DiskUsage,
@@ -158,7 +157,7 @@ impl Runtime {
         if self.is_online {
             self.apply_effects(first).await;
             self.restart_programs();
-            // A seed has its own grant before anybody asks.
+            // A seed issues its own grant before it handles any request.
             self.drain_backlog().await;
         }
         let mut tick = tokio::time::interval(TICK);
@@ -198,14 +197,14 @@ impl Runtime {
         Box::pin(self.shut_down(swarm, inputs)).await;
     }
 
-    /// Takes the results that came in meanwhile.
+    /// Handles the inputs that were set aside meanwhile.
     async fn drain_backlog(&mut self) {
         while let Some(input) = self.backlog.pop_front() {
             self.input(input).await;
         }
     }
 
-    /// Waits for the change that is being signed: it may be on disk already. Others are not begun any more.
+    /// Waits for the change that is being signed, which may be on disk already. No further change begins.
     async fn finish_signing(&mut self, mut steps: mpsc::Receiver<LoopStep>) {
         let signing = self.event_loop.signing.clone();
         let mut locking = pin!(signing.lock());
@@ -213,7 +212,7 @@ impl Runtime {
             tokio::select! {
                 _guard = &mut locking => return,
                 Some(step) = steps.recv() => step(self).await,
-                // A disk thread that waits to hand over a result would not get to what is being signed.
+                // A disk thread that is blocked on sending a result would never reach the change that is being signed.
                 Some(result) = self.results.recv() => self.backlog.push_back(result),
             }
         }
@@ -255,22 +254,22 @@ impl Runtime {
         }
     }
 
-    /// The receiver has its answer as soon as the disk worker has done everything that it was told. An error says why rows
-    /// still wait for the disk.
+    /// Queues a barrier. The receiver resolves once the disk worker has done all earlier jobs. An error says why writes
+    /// are still pending.
     async fn barrier(&mut self) -> oneshot::Receiver<PersistResult> {
         let (sender, reached) = oneshot::channel();
         self.disk_job(DiskJob::Barrier(sender)).await;
         reached
     }
 
-    /// Takes what a device says over HTTP. It is answered when that is on disk.
+    /// Handles a device's input from HTTP. The receiver resolves once the input is on disk.
     async fn device_input(&mut self, input: DeviceInput) -> oneshot::Receiver<PersistResult> {
         self.input(Input::Device(input)).await;
         self.http_backend.set(|snapshot| snapshot.devices = self.engine.devices().clone());
         self.barrier().await
     }
 
-    /// Takes over what needs no restart.
+    /// Applies the settings that need no restart.
     async fn configure(&mut self, config: NodeConfig) {
         let started_with = &self.config.settings;
         let settings = LiveSettings {
@@ -283,14 +282,14 @@ impl Runtime {
         self.input(Input::Configure(Box::new(settings))).await;
     }
 
-    /// Tells the engine what the HTTP server sent, and the server its part of the upload limit.
+    /// Passes the bytes sent over HTTP to the engine, and gives the HTTP server its share of the upload limit.
     async fn share_uplink(&mut self) {
         let sent = self.http_backend.throttle().take_unreported();
         self.input(Input::SentOverHttp(sent)).await;
         self.http_backend.throttle().set_limit(self.engine.http_limit());
     }
 
-    /// Gives a command of an operator to the engine. Returns what follows, or why the command is refused.
+    /// Passes an operator's command to the engine. Returns its effects, or the reason for a refusal.
     fn command_effects(&mut self, command: OperatorCommand) -> Result<Vec<Effect>, ErrorBody> {
         let now = self.now();
         let effects = self.engine.handle(Input::Operator(command), now);
@@ -300,14 +299,14 @@ impl Runtime {
         }
     }
 
-    /// Gives a command of an operator to the engine, and does what follows.
+    /// Passes an operator's command to the engine and applies its effects.
     async fn handle_command(&mut self, command: OperatorCommand) -> Result<(), ErrorBody> {
         let effects = self.command_effects(command)?;
         self.apply_effects(effects).await;
         Ok(())
     }
 
-    /// Hands an input to the engine and does what follows.
+    /// Passes an input to the engine and applies its effects.
     async fn input(&mut self, input: Input) {
         if let Input::Swarm(SwarmInput::Control {
             peer: from,
@@ -321,7 +320,7 @@ impl Runtime {
             let address = format!("{address}/p2p/{}", self.peer_id);
             tracing::info!(%address, "listening");
             self.listening.send_modify(|all| {
-                // It is told again if its mask changes, or if another network has the same one.
+                // An address is reported again if its mask changes, or if another network has the same one.
                 if !all.contains(&address) {
                     all.push(address);
                 }
@@ -337,7 +336,8 @@ impl Runtime {
         self.apply_effects(effects).await;
     }
 
-    /// Does what the engine wants, in order. In a box, because many futures hold this one: each would have all of its code.
+    /// Applies the engine's effects in order. Boxed, because many futures contain this one and each would have all of
+    /// its code.
     fn apply_effects(&mut self, effects: Vec<Effect>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             for effect in effects {
@@ -359,14 +359,14 @@ impl Runtime {
             }
             Effect::Swarm(effect) => self.swarm_effect(effect).await,
             Effect::Store(effect) => self.disk_job(DiskJob::Store(effect)).await,
-            // `command` has told whoever asked.
+            // `command_effects` has already returned the refusal to the caller.
             Effect::Refused(_) => {}
             Effect::RespondFromStore { channel, file } => self.respond_from_store(channel, file).await,
             Effect::Journal(entry) => {
                 let directory = entry.directory.clone();
                 self.install_step(&directory, InstallJob::Journal(entry)).await;
             }
-            // A client that waits for it has `Runtime::hold` write it.
+            // A hold that a client waits for is written by `Runtime::hold` instead.
             Effect::Hold(hold) => drop(self.write_hold(hold).await),
             Effect::Install { directory, effect } => {
                 if let InstallEffect::Discard { transaction } = &effect {
@@ -411,7 +411,7 @@ impl Runtime {
         self.submit(queue, step).await;
     }
 
-    /// Has a hold written. What is to be done in its directory from now on waits until it is.
+    /// Queues the write of a hold. Later steps in its directory wait until it is on disk.
     async fn write_hold(&mut self, hold: HoldChange) -> oneshot::Receiver<PersistResult> {
         let (sender, written) = oneshot::channel();
         let (reached, barrier) = oneshot::channel();
@@ -421,8 +421,8 @@ impl Runtime {
         written
     }
 
-    /// Queues a job. While the queue is full results are taken: a worker that waits to hand one over
-    /// would never empty it.
+    /// Queues a job. While the queue is full, results go to the backlog: a worker that is blocked on sending one would
+    /// never empty the queue.
     async fn submit<T>(&mut self, queue: mpsc::Sender<T>, job: T) {
         loop {
             tokio::select! {
@@ -452,14 +452,14 @@ impl Runtime {
         if event.kind.is_alarm() {
             self.notifier.notify(alarms::alarm(self.config.settings.name.as_ref(), &message));
         }
-        // How installs end is written to the history together with what that changes.
+        // The outcome of an install is written to the history together with the state that it changes.
         let written = matches!(event.kind, EventKind::Installed | EventKind::RolledBack | EventKind::InstallFailed);
         if event.kind.is_history() && !written {
             self.disk_job(DiskJob::History { event, at: now }).await;
         }
     }
 
-    /// Shows the catalog in force over HTTP.
+    /// Serves the current catalog over HTTP.
     fn refresh_view(&mut self) {
         let view = self.engine.catalog();
         let same = match (view, &self.served_catalog) {

@@ -10,12 +10,12 @@
 //! <data>/targets/<sha256>                          small verified files
 //! ```
 //!
-//! An artifact's directory is made complete under another name and renamed into place, and without its manifest it is
-//! none: at every instruction it is there as a whole or not at all. What is made lies beside it, because `artifacts` may be
-//! a disk of its own. What rotted nonetheless never keeps the node from starting.
+//! An artifact's directory is completed under a temporary name and then renamed, and a directory without a manifest
+//! does not count. So at every moment an artifact exists as a whole or not at all. Temporary files are in `artifacts`
+//! too, because it may be a separate disk. Corrupt files never keep the node from starting.
 //!
-//! The store blocks; callers bring their own threads. It trusts no file that it reads back, and
-//! knows nothing of networks, signatures or releases.
+//! The store blocks, so callers supply their own threads. It trusts no file that it reads back, and knows nothing of
+//! networks, signatures or releases.
 
 mod artifact;
 mod attribution;
@@ -54,7 +54,7 @@ use crate::atomic;
 use crate::lock::lock;
 use crate::platform::file::{create_private_dirs, free_space};
 
-/// What artifacts share with the store, and keep alive when they outlive it: above all the lock.
+/// Resources that artifacts share with the store and keep alive if they outlive it, above all the lock.
 #[derive(Debug)]
 struct StoreResources {
     readers: OpenFileCache,
@@ -80,8 +80,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens the store in `data_dir`, making it if needed: takes its lock, clears what a crash left, and loads the
-    /// artifacts.
+    /// Opens the store in `data_dir`, creating it if needed: takes its lock, removes the leftovers of a crash, and
+    /// loads the artifacts.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, StoreError> {
         let create = |path: &Path| create_private_dirs(path).map_err(StoreError::io("create", path));
         create(data_dir)?;
@@ -97,28 +97,28 @@ impl Store {
         Ok(Self { inner: Arc::new(StoreInner { root, shared, targets, artifacts, changes, damaged, warnings }) })
     }
 
-    /// What [`Store::open`] found wrong, for people.
+    /// Warnings for the operator about problems that [`Store::open`] found.
     pub(crate) fn warnings(&self) -> &[String] {
         &self.inner.warnings
     }
 
-    /// Artifacts that were here when the store was opened and that it does not list, for their manifests cannot be
-    /// used; with the bytes of their data. [`Store::begin`] takes them up again, [`Store::remove`] removes them.
+    /// Artifacts that were on disk when the store was opened but are unlisted, because their manifests are unusable;
+    /// each with the size of its data. [`Store::begin`] adopts them again, and [`Store::remove`] removes them.
     pub(crate) fn damaged(&self) -> Vec<(Digest, u64)> {
         self.inner.damaged.clone()
     }
 
-    /// Where the state database belongs: see [`state::StateDb::open`].
+    /// Path of the state database: see [`state::StateDb::open`].
     pub(crate) fn state_path(&self) -> PathBuf {
         self.inner.root.join("state.db")
     }
 
-    /// Where artifacts are, and what is to become one. It may be a disk of its own.
+    /// The directory of artifacts and their temporary files. It may be a separate disk.
     pub(crate) fn artifacts_path(&self) -> PathBuf {
         self.inner.root.join("artifacts")
     }
 
-    /// The artifact of `manifest`: the one there is, with the pieces it has, or a new empty one.
+    /// Returns the artifact of `manifest`: the existing one with its pieces, or a new empty one.
     ///
     /// A manifest that differs from the one held replaces it and its pieces, unless the artifact is
     /// complete: then the caller decides ([`StoreError::ManifestConflict`], [`Store::remove`]).
@@ -130,7 +130,7 @@ impl Store {
         }
         let directory = self.artifact_dir(manifest.artifact());
         let empty = Bitmap::empty(manifest.piece_count());
-        // Unlisted after its manifest rotted: its data may still be good.
+        // The artifact is unlisted because its manifest was corrupt; its data may still be good.
         if self.get(manifest.artifact()).is_none() && directory.join("data").is_file() {
             write_sidecars(&directory, manifest, &empty)?;
             return Ok(self.add(manifest, directory, empty, true));
@@ -170,12 +170,12 @@ impl Store {
         Builder::new().prefix(atomic::TEMP_PREFIX).tempfile_in(self.temp_parent()?)
     }
 
-    /// A new directory there, removed when dropped.
+    /// A new directory on the disk of the artifacts, removed when dropped.
     pub(crate) fn temp_dir(&self) -> io::Result<TempDir> {
         Builder::new().prefix(atomic::TEMP_PREFIX).tempdir_in(self.temp_parent()?)
     }
 
-    /// Somebody may have removed `artifacts` while the node runs.
+    /// The parent of temporary files. Recreates `artifacts`, which may have been removed while the node runs.
     fn temp_parent(&self) -> io::Result<PathBuf> {
         let artifacts = self.artifacts_path();
         create_private_dirs(&artifacts).map(|()| artifacts)
@@ -216,7 +216,7 @@ impl Store {
         MetadataDir::open(self.inner.root.join("metadata").join(repository.to_string()))
     }
 
-    /// Bytes that the disk of the artifacts offers this process.
+    /// Free space that this process may use on the disk of the artifacts.
     pub(crate) fn available_bytes(&self) -> Result<u64, StoreError> {
         let artifacts = self.artifacts_path();
         Ok(free_space(&artifacts).map_err(StoreError::io("measure", &artifacts))?.bytes)
@@ -230,7 +230,7 @@ impl Store {
         self.temp_dir().map_err(StoreError::io("create a directory in", &self.artifacts_path()))
     }
 
-    /// The artifact held under this very manifest. An error where it is complete under another.
+    /// The artifact that is stored under exactly this manifest. Fails if it is complete under another one.
     fn find_matching(&self, manifest: &Manifest) -> Result<Option<Arc<ArtifactHandle>>, StoreError> {
         match self.get(manifest.artifact()) {
             Some(existing) if existing.manifest() == manifest => Ok(Some(existing)),
@@ -247,7 +247,7 @@ impl Store {
         write_sidecars(staged.path(), manifest, &have)?;
         self.clear(manifest.artifact())?;
         atomic::rename(staged.path(), &directory).map_err(StoreError::io("create", &directory))?;
-        // Nothing is left at its path.
+        // The temporary directory was renamed, so skip its removal.
         let _ = staged.keep();
         Ok(self.add(manifest, directory, have, false))
     }
@@ -259,11 +259,11 @@ impl Store {
         artifact
     }
 
-    /// Removes what there is of an artifact, listed or not, while nobody uses it.
+    /// Removes all files of an artifact, listed or not, while no operation uses it.
     fn clear(&self, artifact: &Digest) -> Result<(), StoreError> {
         let directory = self.artifact_dir(artifact);
         let remove = || {
-            // Without it, the next start removes what a crash leaves of the rest.
+            // The manifest goes first: without it, the next start removes whatever a crash leaves behind.
             atomic::remove_unsynced(&directory.join("manifest"))?;
             atomic::remove_tree(&directory)
         };

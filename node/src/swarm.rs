@@ -1,21 +1,21 @@
-//! The network shell: owns libp2p, carries out [effects](crate::engine::io::SwarmEffect), reports [`SwarmInput`]s.
+//! The network shell: owns libp2p, applies [effects](crate::engine::io::SwarmEffect), emits [`SwarmInput`]s.
 //!
-//! It makes no decisions about updates: the engine decides which peers to connect, what to request and what to
-//! forward. Its memory is limited, a slow peer must not delay others, and it never waits for the engine while the
-//! engine waits for it (`driver.rs`). Only this module uses libp2p.
+//! The shell makes no decisions about updates: the engine decides which peers to connect, what to request and what to
+//! forward. The shell's memory is bounded, a slow peer must not delay others, and the shell never waits for the engine
+//! while the engine waits for it (`driver.rs`). Only this module uses libp2p.
 //!
-//! | file | is about |
+//! | file | subject |
 //! |---|---|
-//! | `transport.rs`, `names.rs`, `own_address.rs` | TCP and QUIC; names; addresses of this machine that go |
-//! | `listening_port.rs` | connections that come from the listening port, or fail |
+//! | `transport.rs`, `dns.rs`, `own_address.rs` | TCP and QUIC; name resolution; loss of a local address |
+//! | `listening_port.rs` | TCP dials that must use the listening port |
 //! | `read_ahead.rs`, `tls.rs`, `write_coalescer.rs`, `windows.rs`, `muxer.rs` | TLS, then yamux, over TCP |
-//! | `behaviour.rs` | what runs on the connections, limits |
-//! | `streams.rs`, `links.rs` | one session per peer, on which connection |
+//! | `behaviour.rs` | the protocols that run on connections, and their limits |
+//! | `streams.rs`, `links.rs` | one session per peer, and the choice of its connection |
 //! | `session.rs`, `session/`, `sessions.rs` | control messages and blocks of one peer; all sessions |
 //! | `meta.rs` | metadata requests |
-//! | `doorkeeper.rs`, `doorkeeper/` | who is let in, and what connected nodes are in the repository |
-//! | `half_open.rs`, `inbound_limit.rs` | how many connections there are, and which one goes for a newcomer |
-//! | `dials.rs`, `addresses.rs` | reaching peers, and what is told about addresses |
+//! | `admission.rs`, `admission/` | the admission handshake, and the membership of connected peers |
+//! | `half_open.rs`, `inbound_limit.rs` | connection limits and eviction |
+//! | `dials.rs`, `addresses.rs` | dialling peers; announcing and accepting addresses |
 //! | `driver.rs`, `translate.rs` | the task that ties them together |
 
 mod addresses;
@@ -75,16 +75,16 @@ pub(crate) use self::sessions::SwarmSender;
 use crate::engine::io::{BlockOutcome, SwarmInput};
 use crate::tasks;
 
-/// Effects that may wait for the shell.
+/// Capacity of the channel that carries effects to the driver.
 const MAX_QUEUED_EFFECTS: usize = 256;
-/// Calls of [`BlockIo`] on other threads that run at once, at most; no more than the machine has cores, for each of
-/// them hashes or copies and more would only contend.
+/// Maximum number of concurrent [`BlockIo`] calls on blocking threads. The number of cores limits them too: each call
+/// hashes or copies, so more would only contend.
 const MAX_IO_THREADS: usize = 8;
 /// Addresses of one peer that are dialled at once.
 const DIAL_CONCURRENCY: NonZeroU8 = NonZeroU8::new(8).expect("not zero");
 /// Streams of one connection that the remote may have under negotiation.
 const MAX_NEGOTIATING: usize = 64;
-/// Longer than any deadline of ours: [`streams`] decides when a connection ends.
+/// libp2p's idle timeout. Longer than any deadline of ours, because [`streams`] decides when a connection ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node's key on the network. Its debug form shows the peer id only.
@@ -104,7 +104,7 @@ impl SwarmIdentity {
         Self { keypair: keypair.expect("any 32 bytes are an ed25519 secret key") }
     }
 
-    /// The id that others know this node by.
+    /// The id by which peers know this node.
     pub(crate) fn peer_id(&self) -> PeerId {
         translate::peer_to_protocol(&self.keypair.public().to_peer_id())
     }
@@ -116,27 +116,28 @@ impl fmt::Debug for SwarmIdentity {
     }
 }
 
-/// Finds the private halves of these keys, as far as they are on this machine.
+/// Looks up the private keys for these public keys, as far as this machine has them.
 pub(crate) type KeyLookup = Arc<dyn Fn(&[PublicKey]) -> Vec<SigningKey> + Send + Sync>;
 
-/// How a node appears on the network.
+/// Settings of the network shell.
 #[derive(Clone)]
 pub(crate) struct SwarmConfig {
-    /// Its key.
+    /// The node's key.
     pub identity: SwarmIdentity,
     /// Multiaddresses to listen on, TCP (`/ip6/::/tcp/4880`) or QUIC (`/ip6/::/udp/4880/quic-v1`).
     pub listen: Vec<String>,
-    /// Listen on another port if one cannot be had. Only a node that nobody looks for at its port may do that.
+    /// Listen on another port if a configured one is unavailable. Only for a node that no peer expects at a fixed port.
     pub port_fallback: bool,
     /// Multiaddresses at which others reach the node, announced to all peers.
     pub external: Vec<String>,
-    /// Find and be found on local links by multicast DNS. Off means that no socket is opened.
+    /// Enables discovery on local links by multicast DNS. If off, no multicast socket is opened.
     pub mdns: bool,
-    /// Peers of the ticket. They always have a place, and see an address at which others can reach this node.
+    /// The peers named in the ticket. They are exempt from the inbound limit, and are dialled from the listening port
+    /// so that they observe an address at which others can reach this node.
     pub bootstrap: Vec<PeerId>,
-    /// Peers that the node wants at most; a few connections more are let in.
+    /// Maximum number of neighbours. Some transient connections are accepted beyond it.
     pub max_peers: usize,
-    /// Asked when a machine comes with a ticket.
+    /// Key lookup, called when a machine presents a ticket.
     pub private_keys: KeyLookup,
 }
 
@@ -152,48 +153,48 @@ impl SwarmConfig {
     }
 }
 
-/// Where blocks are read from and written to.
+/// Storage that blocks are read from and written to.
 pub(crate) trait BlockIo: Send + Sync + 'static {
-    /// Fills `buffer`, which is as long as `block`. Waits for the disk. An error is for people.
+    /// Fills `buffer`, which is as long as `block`. Blocks on the disk. The error is a message for people.
     fn read(&self, artifact: &Digest, block: BlockRange, buffer: &mut [u8]) -> Result<(), String>;
 
-    /// The same if the bytes are in memory. Else returns false at once, and `buffer` may hold anything.
+    /// Like `read`, but only if the bytes are in memory. Otherwise returns false at once, and `buffer` may hold
+    /// anything.
     fn read_cached(&self, _: &Digest, _: BlockRange, _: &mut [u8]) -> bool {
         false
     }
 
-    /// Stores a block. Waits for the disk only if the system makes it, because too much is to be written.
+    /// Stores a block. Blocks on the disk only if the kernel throttles the writer because too much data is dirty.
     fn write(&self, received: &ReceivedBlock<'_>) -> BlockWriteResult;
 
-    /// Waits until the disk keeps what was written of an artifact. See [`BlockWriteResult::is_save_due`].
+    /// Waits until the written blocks of an artifact are durable. See [`BlockWriteResult::is_save_due`].
     fn save(&self, _: &Digest) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// A block that a peer sent because it was asked for it.
+/// A requested block that a peer has sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReceivedBlock<'a> {
     pub from: &'a PeerId,
     pub artifact: Digest,
     pub block: BlockRange,
-    /// So many as the block has. Nothing else is known about them.
+    /// Unverified bytes, of the block's length.
     pub bytes: &'a [u8],
 }
 
-/// What became of a block, and what it brought to light.
+/// The result of storing a block, and any corruption that it revealed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BlockWriteResult {
-    /// What the store made of it.
     pub outcome: BlockOutcome,
-    /// Who is proven by it to have sent wrong bytes for its piece, now or before.
+    /// Peers that are now proven to have sent corrupt bytes for the block's piece, in this attempt or an earlier one.
     pub culprits: Vec<PeerId>,
-    /// The outcome holds after [`BlockIo::save`].
+    /// The outcome is valid only after [`BlockIo::save`].
     pub is_save_due: bool,
 }
 
 impl BlockWriteResult {
-    /// Waits for the disk if that is due.
+    /// Calls [`BlockIo::save`] if that is due.
     #[must_use]
     pub(crate) fn save_if_due(self, io: &dyn BlockIo, artifact: &Digest) -> Self {
         match if self.is_save_due { io.save(artifact) } else { Ok(()) } {
@@ -224,22 +225,22 @@ impl From<BlockOutcome> for BlockWriteResult {
     }
 }
 
-/// Why the network shell does not start.
+/// An error that keeps the network shell from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum SwarmError {
-    /// A configured address makes no sense.
+    /// A configured address is invalid.
     #[error("the address {address} cannot be used: {reason}; give a multiaddress such as /ip4/0.0.0.0/tcp/4880")]
     Address {
-        /// As configured.
+        /// The address as configured.
         address: String,
         reason: String,
     },
     /// The system refuses to listen on an address.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// As configured.
+        /// The address as configured.
         address: String,
-        /// The system's answer.
+        /// The operating system's error.
         source: io::Error,
     },
     #[error("the network cannot be set up: {0}")]
@@ -302,10 +303,11 @@ fn parse(text: &str) -> Result<Multiaddr, SwarmError> {
     addresses::transport_of(&address).map(|_| address).ok_or_else(|| invalid("neither TCP nor QUIC".to_owned()))
 }
 
-/// Listens on every address that this machine has, and returns the others: a VPN may bring them later. It must have one.
+/// Listens on every configured address that this machine has, and returns the others: a VPN may bring them later. Fails
+/// if the machine has none of them.
 fn listen(swarm: &mut Swarm<behaviour::Behaviour>, config: &SwarmConfig) -> Result<Vec<Multiaddr>, SwarmError> {
     let addresses: Vec<Multiaddr> = config.listen.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
-    // All before the first: a socket of this node must not look like that of another program.
+    // Check all ports before listening on any: a socket of this node must not look like that of another program.
     let free: Vec<io::Result<()>> = addresses.iter().map(check_port).collect();
     let (mut absent, mut unavailable) = (Vec::new(), None);
     for ((text, address), free) in config.listen.iter().zip(addresses).zip(free) {
@@ -337,7 +339,7 @@ fn listen_on(swarm: &mut Swarm<behaviour::Behaviour>, address: Multiaddr) -> io:
     }
 }
 
-/// The same address with a port that the system chooses.
+/// Returns `address` with port 0, so that the system chooses the port.
 fn with_any_port(address: &Multiaddr) -> Multiaddr {
     let free = |part| match part {
         Protocol::Tcp(_) => Protocol::Tcp(0),
@@ -347,8 +349,8 @@ fn with_any_port(address: &Multiaddr) -> Multiaddr {
     address.iter().map(free).collect()
 }
 
-/// Finds out whether the system gives a port to this node, and why not: libp2p hides the reason. It also listens with
-/// `SO_REUSEPORT`, so that two nodes of one user could listen on the same TCP port, and each would get half of the other's
+/// Checks that a port can be bound, because libp2p hides the reason of a failure. libp2p also listens with
+/// `SO_REUSEPORT`, so two nodes of one user could listen on the same TCP port, and each would get half of the other's
 /// connections.
 fn check_port(address: &Multiaddr) -> io::Result<()> {
     let mut parts = address.iter();
@@ -366,12 +368,12 @@ fn check_port(address: &Multiaddr) -> io::Result<()> {
     };
     match bound {
         Err(error) if matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied) => Err(error),
-        // This machine may lack the address, which is no matter of the port.
+        // This machine may lack the address, which does not mean that the port is taken.
         _ => Ok(()),
     }
 }
 
-/// Whether this node could have all these ports now.
+/// Whether this node could bind all these ports now.
 pub(crate) fn ports_are_free(listen: &[String]) -> bool {
     listen.iter().filter_map(|text| parse(text).ok()).all(|address| check_port(&address).is_ok())
 }
@@ -386,7 +388,8 @@ pub(crate) struct SwarmHandle {
 }
 
 impl SwarmHandle {
-    /// No network: effects go nowhere, and no input ever comes. Must be called inside a runtime.
+    /// Creates a handle without a network: effects are discarded, and no input ever arrives. Must be called inside a
+    /// runtime.
     pub(crate) fn offline() -> Self {
         let (driver, _) = mpsc::channel(1);
         let effects = SwarmSender { driver, sessions: SessionTable::default() };
@@ -398,7 +401,7 @@ impl SwarmHandle {
         self.effects.clone()
     }
 
-    /// Bytes moved so far.
+    /// The traffic counters.
     pub(crate) fn counters(&self) -> Arc<SwarmCounters> {
         Arc::clone(&self.counters)
     }

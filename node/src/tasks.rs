@@ -1,5 +1,5 @@
-//! Where tasks begin, and how they end with a value. Tasks and values are put into boxes: tokio has kilobytes of code for
-//! each type of them, and so there is one type.
+//! Spawns tasks and passes their results. Tasks and values are boxed: tokio generates kilobytes of code for each type,
+//! so all share one.
 
 use std::any::Any;
 
@@ -12,22 +12,22 @@ pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 's
     tokio::spawn(task.boxed())
 }
 
-/// Takes one value from one task to another. The future ends with `None` if the value cannot come any more.
+/// A one-shot channel for a boxed value. The future ends with `None` if the sender is dropped.
 pub(crate) fn boxed_oneshot<T: Send + 'static>()
 -> (impl FnOnce(T) + Send + 'static, impl Future<Output = Option<T>> + Send + 'static) {
     let (sender, receiver) = oneshot::channel::<Box<dyn Any + Send>>();
-    // Nobody may wait any more.
+    // The receiver may be gone.
     let send = move |value: T| drop(sender.send(Box::new(value)));
     (send, receiver.map(|value| value.ok().map(|value| *value.downcast::<T>().expect("`tell` takes nothing else"))))
 }
 
-/// Starts what takes long, or waits for a disk, on a thread for that.
+/// Starts slow or blocking work on the blocking pool.
 pub(crate) fn spawn_blocking(work: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
     let work: Box<dyn FnOnce() + Send> = Box::new(work);
     tokio::task::spawn_blocking(work)
 }
 
-/// The same, and waits for its end.
+/// Runs `work` on the blocking pool and returns its result.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (send, done) = boxed_oneshot::<T>();
     let working = spawn_blocking(move || send(work()));
@@ -35,7 +35,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
         Some(done) => done,
         None => match working.await.map_err(JoinError::try_into_panic) {
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The program ends before the work began, and nobody waits for it any more.
+            // The program is exiting before the work began, so no caller needs the result.
             _ => std::future::pending().await,
         },
     }

@@ -1,11 +1,11 @@
-//! What the program says about itself while it runs: on stderr, never on stdout.
+//! Logging: always to stderr, never to stdout.
 //!
-//! stdout belongs to answers that scripts read. `UPDRAFT_LOG` filters like `RUST_LOG` does
-//! elsewhere (`info`, `updraft=debug,libp2p=info`). Nothing here, and nothing that this program
-//! configures, reads `SSLKEYLOGFILE`: session keys are not telemetry.
+//! stdout is reserved for results that scripts read. `UPDRAFT_LOG` filters like `RUST_LOG` does elsewhere (`info`,
+//! `updraft=debug,libp2p=info`). Neither this module nor any library that this program configures reads
+//! `SSLKEYLOGFILE`: session keys are not telemetry.
 //!
-//! Logging never harms the program: see `telemetry::background`. A panic ends it, whichever thread or task it comes
-//! from: a node that lost a part of itself would look alive and do nothing.
+//! Logging never blocks or fails the program: see `telemetry::background`. A panic in any thread or task ends the
+//! process, because a node that lost a part of itself would look alive and do nothing.
 
 mod background;
 
@@ -24,17 +24,17 @@ pub(crate) const FILTER_VARIABLE: &str = "UPDRAFT_LOG";
 /// The exit code after a panic: Rust's own.
 const PANIC_CODE: i32 = 101;
 
-/// How long the last lines may take when the program ends.
+/// Time for flushing the log when the program exits.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How much is said where nobody asked for anything else.
+/// The log level that applies unless `UPDRAFT_LOG` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogLevel {
-    /// A command: only what is wrong.
+    /// For a command: only warnings and errors.
     Command,
-    /// A node: also what it does.
+    /// For a node: also Updraft's informational messages.
     Node,
-    /// `--verbose`: also why.
+    /// With `--verbose`: also Updraft's debug messages.
     Verbose,
 }
 
@@ -42,25 +42,25 @@ impl LogLevel {
     fn directives(self) -> &'static str {
         match self {
             Self::Command => "warn",
-            // QUIC finds out how large packets may be, and warns of each that Windows does not take.
+            // QUIC's path MTU discovery warns of each probe that Windows rejects.
             Self::Node => "warn,quinn_udp=error,updraft=info",
             Self::Verbose => "info,updraft=debug",
         }
     }
 }
 
-/// Why nothing can be said.
+/// Error from initialising logging.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TelemetryError {
-    /// The filter makes no sense.
+    /// The filter does not parse.
     #[error("{FILTER_VARIABLE}='{text}' is not a filter such as 'info' or 'updraft=debug': {reason}")]
     Filter { text: String, reason: String },
-    /// Someone else installed a subscriber first.
+    /// Another subscriber is already installed.
     #[error("telemetry was started twice")]
     AlreadyStarted,
 }
 
-/// Starts logging to `log`, in colour where `color` says so. From now on a panic ends the program.
+/// Starts logging to `log`, in colour if `color` is set. From now on a panic ends the program.
 pub(crate) fn init(level: LogLevel, color: bool, log: &BackgroundWriter) -> Result<(), TelemetryError> {
     let filter = filter(level, std::env::var(FILTER_VARIABLE).ok().as_deref())?;
     exit_on_panic(log.clone());
@@ -72,13 +72,13 @@ pub(crate) fn init(level: LogLevel, color: bool, log: &BackgroundWriter) -> Resu
     tracing_subscriber::registry().with(lines).with(filter).try_init().map_err(|_| TelemetryError::AlreadyStarted)
 }
 
-/// A panic in any thread or task is written to `log` and ends the program.
+/// Installs a hook that writes a panic of any thread or task to `log` and exits.
 fn exit_on_panic(log: BackgroundWriter) {
     std::panic::set_hook(Box::new(move |panic| {
         let backtrace = Backtrace::capture();
         let trace = if backtrace.status() == BacktraceStatus::Captured { backtrace.to_string() } else { String::new() };
         let mut log = log.clone();
-        // It never fails.
+        // Writing to a background writer never fails.
         let _ = log.write_all(format!("internal error, please report it: {panic}\n{trace}").as_bytes());
         log.wait_until_written(FLUSH_TIMEOUT);
         std::process::exit(PANIC_CODE);
@@ -115,7 +115,7 @@ mod tests {
     fn a_task_that_panics() {
         let [log] = BackgroundWriter::start([Box::new(std::io::stderr())]);
         init(LogLevel::Node, false, &log).expect("the first");
-        // Nobody waits for what became of it.
+        // The task is never joined.
         let _ = std::thread::spawn(|| panic!("a part of the node is gone")).join();
     }
 

@@ -1,10 +1,9 @@
-//! Fetches from web seeds: plain HTTP servers, asked for ranges of whole artifacts, and for metadata files
-//! (`web_seeds/files.rs`). What they must not read is encrypted there (`web_seeds/keys.rs`). A directory can take the place
-//! of a server (`web_seeds/directory.rs`).
+//! Fetches from web seeds: plain HTTP servers that serve ranges of whole artifacts, and metadata files
+//! (`web_seeds/files.rs`). Artifacts that they must not read are encrypted there (`web_seeds/keys.rs`). A directory can
+//! act as a server (`web_seeds/directory.rs`).
 //!
-//! What is asked for comes block by block, as from any neighbour; blocks that follow each other are asked for in one
-//! request. Nothing that a server says is believed: the store checks every piece. What a request can take is bounded
-//! in time, and in memory to one block, whatever comes back.
+//! Data arrives block by block, as from any neighbour; consecutive blocks share one request. No server is trusted: the
+//! store verifies every piece. Whatever the response, a request is bounded in time, and in memory to one block.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -36,48 +35,48 @@ mod directory;
 mod files;
 mod keys;
 
-/// Requests to one server at a time. One fills a link unless the way is long; two more hide that.
+/// Concurrent requests to one server. One fills a link unless the latency is high; two more hide that.
 const MAX_REQUESTS: usize = 3;
-/// While a request is under way, another begins only if so many bytes wait: servers are paid by requests, too.
+/// Bytes that must be queued before a further concurrent request begins: servers are also paid per request.
 const MIN_REQUEST_BYTES: u64 = 512 * 1024;
-/// The first request waits so long for more blocks that belong to it.
+/// Delay before a request, in which more blocks can be batched into it.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Bytes that one request asks for at most, so that others get their turn.
+/// Bytes of one request at most, so that other blocks are not starved.
 const MAX_REQUEST_BYTES: u64 = 8 * 1024 * 1024;
-/// The answer of a server that ignores ranges stays open for so long while nothing else is asked for: limits may slow a
-/// download.
+/// Time for which the response of a server that ignores ranges stays open while no block is requested: limits may slow
+/// a download.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A request that takes longer for a block has failed. The scheduler waits for it.
+/// Timeout for one block of a response. The scheduler waits for it.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(300);
-/// A metadata file that takes longer has failed. The largest has some megabytes.
+/// Timeout for a metadata file. The largest has some megabytes.
 const FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What web seeds need of the node. Calls may wait for the disk.
+/// The interface of web seeds to the node. Calls may wait for the disk.
 pub(crate) trait WebSeedBackend: Send + Sync + 'static {
-    /// Stores a block that came from somebody, and says what there is to know about it.
+    /// Stores a received block, and returns the resulting inputs for the engine.
     fn store_block(&self, from: &PeerId, artifact: &Digest, block: BlockRange, bytes: &[u8]) -> Vec<SwarmInput>;
 
-    /// The key with which the first piece of an artifact was encrypted, if somebody has sent it.
+    /// The received key, if any, with which the first piece of an artifact was encrypted.
     fn matching_key(&self, artifact: &Digest, first_piece: &[u8]) -> Option<ArtifactKey>;
 
-    /// What to ask a seed's HTTP server for, to get the key. `None`: the node cannot ask now.
+    /// The request that gets an artifact's key from a seed's HTTP server. `None` if the node cannot make one now.
     fn key_request(&self, artifact: &Digest) -> Option<PendingAdmission>;
 
-    /// Somebody sent a key.
+    /// Records a key that was received.
     fn receive_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey);
 }
 
-/// A block that is wanted of a web seed.
+/// A block to fetch from a web seed.
 #[derive(Debug, Clone)]
 pub(crate) struct WebBlockRequest {
-    /// The number under which it is asked for and cancelled.
+    /// The number under which the block is requested and cancelled.
     pub handle: u32,
     pub artifact: Digest,
-    /// Its bytes.
+    /// The length of the artifact in bytes.
     pub length: u64,
-    /// Where the server keeps it, below its base URL.
+    /// The path of the artifact below the server's base URL.
     pub path: String,
-    /// Bytes of its first piece, if the server has it encrypted: they show with which key.
+    /// The length of the artifact's first piece, if the server has it encrypted: that piece identifies the key.
     pub first_piece: Option<u32>,
     pub block: BlockRange,
 }
@@ -87,21 +86,21 @@ pub(crate) struct WebSeedClients {
     seeds: BTreeMap<PeerId, Arc<WebSeedClient>>,
 }
 
-/// One server, and what is asked of it. The engine bounds how much that is.
+/// One web seed and its pending requests. The engine bounds their number.
 struct WebSeedClient {
     id: PeerId,
     base: Url,
     client: LazyClient,
-    /// All servers of the node. One may be a seed's.
+    /// All HTTP web seeds of the node. One may be the HTTP server of a seed.
     servers: Arc<[Url]>,
     backend: Arc<dyn WebSeedBackend>,
     verified_keys: VerifiedKeys,
     inputs: mpsc::Sender<Input>,
     stop: CancellationToken,
     queue: Mutex<BlockQueue>,
-    /// Something was put into the queue.
+    /// Notified when a block is queued.
     queued: Notify,
-    /// Metadata files on their way, and the request that gets the answer.
+    /// Metadata files in flight, each with the id of the request that gets the response.
     files: Mutex<BTreeMap<WebFileRequest, u64>>,
     last_head: Mutex<Option<CachedHead>>,
 }
@@ -109,15 +108,15 @@ struct WebSeedClient {
 #[derive(Default)]
 struct BlockQueue {
     waiting: VecDeque<WebBlockRequest>,
-    /// What is wanted still, waiting or on its way.
+    /// Blocks that are still wanted, queued or in flight.
     pending: BTreeSet<(u32, BlockRange)>,
     workers: usize,
-    /// It ignores ranges: a second request would bring the same file once more.
+    /// The server ignores ranges: a second request would fetch the same file again.
     ignores_ranges: bool,
 }
 
 impl BlockQueue {
-    /// Blocks that follow each other, for one request: the one that has waited longest, and its neighbours.
+    /// Takes consecutive blocks for one request: the one that has waited longest, and those adjacent to it.
     fn take_run(&mut self) -> VecDeque<WebBlockRequest> {
         let joins = |one: &WebBlockRequest, next: &WebBlockRequest| {
             one.artifact == next.artifact && one.block.end() == next.block.offset
@@ -151,7 +150,7 @@ impl BlockQueue {
 }
 
 impl WebSeedClients {
-    /// Web seeds by their ids and base URLs. What comes of requests goes to `inputs` until `stop`.
+    /// Creates web seeds from their ids and base URLs. Results go to `inputs` until `stop`.
     pub(crate) fn new(
         urls: impl IntoIterator<Item = (PeerId, Url)>,
         backend: &Arc<dyn WebSeedBackend>,
@@ -191,7 +190,7 @@ impl WebSeedClients {
         self.seeds.get(id).is_some_and(|seed| seed.is_directory())
     }
 
-    /// Asks a web seed for a block.
+    /// Requests a block from a web seed.
     pub(crate) fn request(&self, id: &PeerId, wanted: WebBlockRequest) {
         let Some(seed) = self.seeds.get(id) else { return };
         let mut queue = lock(&seed.queue);
@@ -204,7 +203,7 @@ impl WebSeedClients {
             queue.workers += 1;
             let seed = Arc::clone(seed);
             spawn(async move {
-                // Blocks are asked for one by one, in a row.
+                // The engine requests consecutive blocks one by one.
                 tokio::time::sleep(BATCH_DELAY).await;
                 let stop = seed.stop.clone();
                 stop.run_until_cancelled(seed.drain_queue()).await;
@@ -212,7 +211,7 @@ impl WebSeedClients {
         }
     }
 
-    /// A block is not wanted any more.
+    /// Cancels the request for a block.
     pub(crate) fn cancel(&self, id: &PeerId, handle: u32, block: BlockRange) {
         let Some(seed) = self.seeds.get(id) else { return };
         let mut queue = lock(&seed.queue);
@@ -233,7 +232,7 @@ impl WebSeedClient {
         url
     }
 
-    /// Carries out what waits, until nothing does.
+    /// Fetches queued blocks until the queue is empty.
     async fn drain_queue(&self) {
         loop {
             let mut run = {
@@ -247,7 +246,7 @@ impl WebSeedClient {
             };
             if let Err(reason) = self.fetch_all(&mut run).await {
                 for (index, WebBlockRequest { handle, artifact, block, .. }) in run.into_iter().enumerate() {
-                    // What is not wanted any more is not open. One failure is told all the same.
+                    // Cancelled blocks are no longer pending. One failure is reported even so.
                     if lock(&self.queue).pending.remove(&(handle, block)) || index == 0 {
                         let (seed, reason) = (self.id.clone(), reason.clone());
                         self.emit(Input::WebSeedFailed { seed, artifact, block, reason }).await;
@@ -257,8 +256,8 @@ impl WebSeedClient {
         }
     }
 
-    /// Gets blocks that follow each other. Some servers and proxies end long answers: what is left is asked for again, as long
-    /// as something comes.
+    /// Fetches consecutive blocks. Some servers and proxies cut long responses: the rest is requested again, as long as
+    /// there is progress.
     async fn fetch_all(&self, run: &mut VecDeque<WebBlockRequest>) -> Result<(), String> {
         loop {
             let before = run.len();
@@ -271,11 +270,11 @@ impl WebSeedClient {
     }
 
     async fn emit(&self, input: Input) {
-        // Nobody listens to a node that stops.
+        // The receiver is gone once the node stops.
         let _ = self.inputs.send(input).await;
     }
 
-    /// Asks for an artifact from a block on, up to `end`.
+    /// Requests an artifact from a block on, up to `end`.
     async fn request_range(&self, first: &WebBlockRequest, end: u64) -> Result<Response, String> {
         let range = format!("bytes={}-{}", first.block.offset, end - 1);
         let request = self.client.get(&self.base)?.get(self.url(&first.path)).header(RANGE, range);
@@ -284,8 +283,8 @@ impl WebSeedClient {
         Ok(response)
     }
 
-    /// Gets them with one request. What has come leaves `run`. If the answer is the whole file, it also brings what is asked
-    /// for meanwhile.
+    /// Fetches `run` with one request, and removes the received blocks from it. A response with the whole file also
+    /// serves blocks that are requested meanwhile.
     async fn fetch(&self, run: &mut VecDeque<WebBlockRequest>) -> Result<(), String> {
         if self.is_directory() {
             return self.read_blocks(run).await;
@@ -300,7 +299,7 @@ impl WebSeedClient {
             let (artifact, mut queue) = (first.artifact, lock(&self.queue));
             queue.ignores_ranges = is_whole;
             if is_whole {
-                // Something else may come sooner.
+                // Another queued block may lie earlier in the file.
                 queue.waiting.extend(run.drain(..));
                 run.extend(queue.take_from(&artifact, 0));
             }
@@ -312,7 +311,7 @@ impl WebSeedClient {
             if !run.iter().any(is_pending) {
                 return Ok(());
             }
-            // Of a whole file, what nobody asked for is passed over.
+            // In a whole file, bytes that were not requested are skipped.
             let gap = u32::try_from(next.block.offset.saturating_sub(offset)).unwrap_or(MAX_BLOCK_BYTES);
             let length = if gap > 0 { gap.min(MAX_BLOCK_BYTES) } else { next.block.length };
             let reading = read_block(&mut response, &mut left_over, length as usize);
@@ -331,7 +330,7 @@ impl WebSeedClient {
         Ok(())
     }
 
-    /// What else is wanted of an artifact from `offset` on. Waits for that, unless something else is wanted.
+    /// The next queued block of an artifact from `offset` on. Waits for one, unless other blocks are queued.
     async fn next_queued(&self, artifact: &Digest, offset: u64) -> Option<WebBlockRequest> {
         let next = async {
             loop {
@@ -368,7 +367,7 @@ impl WebSeedClient {
     }
 }
 
-/// Reads the next bytes of an answer; what is left of the last chunk stays for the next block.
+/// Reads the next `length` bytes of a response; the rest of the last chunk stays in `left_over`.
 async fn read_block(response: &mut Response, left_over: &mut Bytes, length: usize) -> Result<Vec<u8>, String> {
     let mut block = Vec::with_capacity(length);
     while block.len() < length {
@@ -382,7 +381,7 @@ async fn read_block(response: &mut Response, left_over: &mut Bytes, length: usiz
     Ok(block)
 }
 
-/// Whether the body is what was asked for, or the whole artifact: some servers and proxies ignore ranges.
+/// Fails unless the body is the requested range or the whole artifact: some servers and proxies ignore ranges.
 fn require_artifact(response: &Response, wanted: &WebBlockRequest) -> Result<(), String> {
     let (status, start) = (response.status(), wanted.block.offset);
     let range = response.headers().get(CONTENT_RANGE).and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -394,7 +393,7 @@ fn require_artifact(response: &Response, wanted: &WebBlockRequest) -> Result<(),
         StatusCode::PARTIAL_CONTENT => {
             return Err(format!("it answered with another range than was asked for: '{range}'"));
         }
-        // Networks with a login page answer so for every server. This one must not pass for a liar.
+        // Captive portals respond like this for every server, which must not be banned for it.
         StatusCode::OK if is_page && response.content_length().is_none() => {
             return Err("it sends a web page, not the artifact; does this network ask for a login?".to_owned());
         }
@@ -402,7 +401,7 @@ fn require_artifact(response: &Response, wanted: &WebBlockRequest) -> Result<(),
         StatusCode::NOT_FOUND => return Err("it does not have the artifact (404)".to_owned()),
         _ => return Err(format!("it answered {status}")),
     };
-    // Some hosts answer with a page for people where they have no file.
+    // Some hosts respond with a web page if they have no file.
     match length.filter(|length| *length != wanted.length) {
         Some(length) => Err(format!("it sends something else of {length} bytes, not the artifact")),
         None => Ok(()),

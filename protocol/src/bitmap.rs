@@ -1,4 +1,4 @@
-//! Which pieces a node holds, as it travels in `Announce` and lies on disk.
+//! The set of pieces that a node holds, in the encoding of `Announce` and of the disk.
 
 /// A set of piece indices below a fixed count: bit `i % 8`, from the most significant, of byte
 /// `i / 8`. Spare bits of the last byte are zero.
@@ -14,12 +14,12 @@ fn bit_position(index: u32) -> (usize, u8) {
 }
 
 impl Bitmap {
-    /// No pieces out of `count`.
+    /// A bitmap of `count` pieces, none of them held.
     pub fn empty(count: u32) -> Self {
         Self { bytes: vec![0; count.div_ceil(8) as usize], count, ones: 0 }
     }
 
-    /// All `count` pieces.
+    /// A bitmap of `count` pieces, all of them held.
     pub fn full(count: u32) -> Self {
         let mut bitmap = Self { bytes: vec![0xff; count.div_ceil(8) as usize], count, ones: count };
         if let (Some(last), spare @ 1..) = (bitmap.bytes.last_mut(), (8 - count % 8) % 8) {
@@ -41,17 +41,17 @@ impl Bitmap {
         Some(Self { bytes: bytes.to_vec(), count, ones })
     }
 
-    /// The encoding.
+    /// The encoded bitmap.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Pieces in all, held or not.
+    /// Total number of pieces, held or not.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Pieces held.
+    /// Number of pieces held.
     pub fn ones(&self) -> u32 {
         self.ones
     }
@@ -94,8 +94,8 @@ impl Bitmap {
         (0..self.count).filter(|index| self.get(*index))
     }
 
-    /// The indices held here and not in `other`, in order from the byte of `start` on and around to it.
-    /// What only one of the two counts is left out.
+    /// The indices held here and not in `other`, starting at the byte of `start` and wrapping around. Indices beyond
+    /// the shorter bitmap are left out.
     pub fn without<'a>(&'a self, other: &'a Self, start: u32) -> impl Iterator<Item = u32> + 'a {
         let count = self.count.min(other.count);
         let bytes = count.div_ceil(8);

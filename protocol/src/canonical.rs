@@ -1,9 +1,9 @@
-//! Canonical JSON (OLPC form): the exact bytes that signatures cover.
+//! Canonical JSON (OLPC form, TUF 4.1): the exact bytes that signatures cover.
 //!
-//! TUF signs the canonical encoding of a JSON value, so two readers that disagree about what a text
-//! means, or about how a value is written, disagree about what was signed. Reading is therefore
-//! strict (a duplicate key is refused, not resolved) and writing normalises nothing: two different
-//! strings never encode alike. It must never accept a number that is not a 64-bit integer.
+//! TUF signs the canonical encoding of a JSON value, so two implementations that parse or encode a value differently
+//! disagree about what was signed. Parsing is therefore strict (a duplicate key is refused, not resolved) and encoding
+//! normalises nothing: two different strings never encode alike. The parser must never accept a number that is not a
+//! 64-bit integer.
 
 use std::fmt;
 
@@ -12,15 +12,17 @@ use serde_json::{Map, Value};
 
 use crate::limits::MAX_JSON_DEPTH;
 
-/// Why bytes are not the JSON that signed metadata is made of.
+/// Error for bytes that are not the strict JSON of signed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not strict JSON: {0}")]
 pub struct JsonError(String);
 
 /// Parses exactly one strict JSON value. The caller bounds the length of `bytes`.
 ///
-/// Refused beside broken syntax: duplicate keys, numbers that are not 64-bit integers, nesting
-/// deeper than [`MAX_JSON_DEPTH`], anything after the value.
+/// # Errors
+///
+/// Fails on broken syntax, a duplicate key, a number that is not a 64-bit integer, nesting deeper than
+/// [`MAX_JSON_DEPTH`], or trailing data.
 pub fn parse(bytes: &[u8]) -> Result<Value, JsonError> {
     let refuse = |error: serde_json::Error| JsonError(error.to_string());
     let mut reader = serde_json::Deserializer::from_slice(bytes);
@@ -39,13 +41,13 @@ pub fn encode(value: &Value) -> Vec<u8> {
     out
 }
 
-/// Canonical bytes as JSON that any parser reads: the canonical form leaves control characters inside
-/// texts as they are, JSON wants them escaped. Without control characters both forms are one.
+/// Turns canonical JSON into standard JSON by escaping the control characters in strings, which the canonical form
+/// leaves raw. Without control characters, both forms are equal.
 pub(crate) fn escape_controls(canonical: Vec<u8>) -> Vec<u8> {
     if !canonical.iter().any(u8::is_ascii_control) {
         return canonical;
     }
-    // Nothing outside a text is a control character: the canonical form has no white space.
+    // Control characters occur only inside strings, because the canonical form has no white space.
     let mut json = Vec::with_capacity(canonical.len() + 16);
     for byte in canonical {
         if byte.is_ascii_control() {
@@ -57,7 +59,7 @@ pub(crate) fn escape_controls(canonical: Vec<u8>) -> Vec<u8> {
     json
 }
 
-/// The value of a type of this crate, whose map keys are texts and whose numbers are integers.
+/// Converts a type of this crate, whose map keys are strings and whose numbers are integers, to a JSON value.
 pub(crate) fn value_of<T: serde::Serialize>(data: &T) -> Value {
     serde_json::to_value(data).expect("text keys and integers are all that JSON needs")
 }
@@ -85,8 +87,8 @@ fn write_value(value: &Value, out: &mut Vec<u8>) {
             out.push(b']');
         }
         Value::Object(fields) => {
-            // Sorted here, because the map keeps insertion order as soon as any crate of the build
-            // asks serde_json for that. UTF-8 bytes sort as code points do.
+            // Sorted here, because the map keeps insertion order as soon as any crate of the build enables that feature
+            // of serde_json. UTF-8 bytes sort as code points do.
             let mut sorted: Vec<(&String, &Value)> = fields.iter().collect();
             sorted.sort_unstable_by_key(|(key, _)| *key);
             out.push(b'{');
@@ -114,10 +116,10 @@ fn write_text(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// Builds a [`Value`] while refusing what two readers could understand differently.
+/// Builds a [`Value`], and refuses input that two parsers could interpret differently.
 #[derive(Clone, Copy)]
 struct StrictVisitor {
-    /// Arrays and objects around the value being read.
+    /// Number of arrays and objects around the value being read.
     depth: usize,
 }
 

@@ -39,7 +39,7 @@ impl Digest {
         &self.0
     }
 
-    /// The first eight bytes, where a number will do.
+    /// The first eight bytes as a big-endian integer.
     pub fn prefix_u64(&self) -> u64 {
         u64::from_be_bytes(*self.0.first_chunk().expect("a digest has 32 bytes"))
     }
@@ -50,8 +50,8 @@ impl Digest {
     }
 }
 
-/// Hashes a stream: with the processor's own instructions where it has them, else with `ring`'s assembly, which
-/// does nearly twice as much in the same time as `sha2`'s portable code.
+/// A streaming SHA-256 hasher. Uses the processor's SHA instructions if it has them, else `ring`'s assembly, which is
+/// nearly twice as fast as `sha2`'s portable code.
 #[derive(Clone)]
 pub struct Hasher(HashBackend);
 

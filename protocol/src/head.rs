@@ -1,11 +1,11 @@
-//! The head that nodes hand on to each other: the newest timestamp and snapshot, and small files that belong to them.
+//! The head that nodes gossip: the newest timestamp and snapshot, and small files that belong to them.
 //!
-//! Nodes keep what a head brings, and send it on. So one head has one encoding: anything that could be altered without
-//! breaking a signature (white space, order, surplus signatures, unknown fields) makes the head invalid. If it
-//! did not, copies with junk could be spread in place of the head, until they are too long to be sent.
+//! Nodes store and forward a head, so its encoding must not be malleable: anything that could be altered without
+//! breaking a signature (white space, order, surplus signatures, unknown fields) makes the head invalid. Otherwise
+//! copies padded with junk could displace the head, until they are too long to be sent.
 //!
-//! The verdict on a head that is wrong in itself is `Reject`; on one that is wrong only for what this
-//! node holds, `Ignore`: its sender may be honest and behind, or ahead.
+//! A head that is invalid in itself gets the verdict `Reject`. A head that only conflicts with this node's state gets
+//! `Ignore`: its sender may be honest, and behind or ahead.
 
 mod evidence;
 mod verdict;

@@ -1,4 +1,4 @@
-//! Public keys as TUF metadata states them, and the private keys that sign it.
+//! Public keys as TUF metadata states them (TUF 4.2), and the private keys that sign metadata.
 //!
 //! A key that this version cannot use (an unknown scheme, a broken value) is kept as it was signed
 //! and simply never verifies anything: metadata that also serves newer clients stays readable. A
@@ -25,28 +25,28 @@ mod low_s;
 mod spki;
 mod verifying;
 
-/// Why a text is not a usable key or key id.
+/// Errors of parsing a key or a key id, and of encoding a private key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// A key id of no bytes or too many.
+    /// A key id that is empty or too long.
     #[error("a key id has {found} bytes; 1 to {MAX_KEY_ID_BYTES} are allowed")]
     KeyIdLength { found: usize },
     /// Not a PKCS#8 PEM file of an ed25519 key. The reason never quotes key material.
     #[error("not an unencrypted ed25519 private key in PKCS#8 PEM form: {reason}")]
     PrivateKey {
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
     /// A private key that could not be written as PKCS#8 PEM.
     #[error("cannot write the private key as PKCS#8 PEM: {reason}")]
     Encode {
-        /// What the encoder said.
+        /// The encoder's error message.
         reason: String,
     },
 }
 
-/// The name of a key inside one key table. Opaque to a verifier: the specification does not let
-/// clients rely on it being a hash.
+/// The name of a key inside one key table (TUF 4.2 `KEYID`). Opaque to a verifier, which does not rely on it being a
+/// hash.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(String);
 
@@ -156,8 +156,7 @@ impl From<PublicKey> for KeyObject {
 }
 
 impl PublicKey {
-    /// The ed25519 public key of these 32 bytes. Bytes that are no curve point make a key that
-    /// verifies nothing.
+    /// The ed25519 public key of these 32 bytes. Bytes that are not a curve point give a key that verifies nothing.
     pub fn ed25519(bytes: [u8; 32]) -> Self {
         Self::from(KeyObject {
             keytype: "ed25519".to_owned(),
@@ -193,20 +192,20 @@ impl PublicKey {
         self.usable.is_some()
     }
 
-    /// Whether `signature` is this key's over `message`. False for a key that is not usable.
+    /// Whether `signature` is a valid signature of `message` by this key. False for a key that is not usable.
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         self.usable.as_ref().is_some_and(|key| key.verify(message, signature))
     }
 
-    /// The one form of a signature that [`PublicKey::verify`] takes: of several that anybody can turn
-    /// into one another without the key, always the same. What must have one encoding carries this one
-    /// alone. `None` for what is no signature, and for a key that is not usable.
+    /// Normalises a malleable signature: of the equivalent forms that [`PublicKey::verify`] accepts, always returns the
+    /// same one. Data that must have a unique encoding carries only this form. `None` for a malformed signature, and
+    /// for a key that is not usable.
     pub(crate) fn canonical_signature(&self, signature: &[u8]) -> Option<Vec<u8>> {
         self.usable.as_ref()?.canonical_signature(signature)
     }
 
-    /// Whether both objects name one key, however their text or their key ids differ. Two names of
-    /// one key must not count twice.
+    /// Whether both objects hold the same key, even if their encodings or key ids differ. One key must not count twice
+    /// towards a threshold.
     pub fn is_same_key(&self, other: &Self) -> bool {
         match (&self.usable, &other.usable) {
             (Some(mine), Some(theirs)) => mine == theirs,
@@ -233,6 +232,10 @@ impl SigningKey {
     }
 
     /// Reads a PKCS#8 PEM file (`-----BEGIN PRIVATE KEY-----`), with or without its public key.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError::PrivateKey`] if `pem` is not an unencrypted ed25519 key.
     pub fn from_pkcs8_pem(pem: &str) -> Result<Self, KeyError> {
         ed25519_dalek::SigningKey::from_pkcs8_pem(pem)
             .map(Self)
@@ -240,6 +243,10 @@ impl SigningKey {
     }
 
     /// The key as a PKCS#8 PEM file, version 1 (without the public key), which every tool reads.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError::Encode`] if the encoder fails.
     pub fn to_pkcs8_pem(&self) -> Result<Zeroizing<String>, KeyError> {
         KeypairBytes { secret_key: self.0.to_bytes(), public_key: None }
             .to_pkcs8_pem(LineEnding::LF)
@@ -250,7 +257,7 @@ impl SigningKey {
         PublicKey::ed25519(self.0.verifying_key().to_bytes())
     }
 
-    /// Signs `message`: 64 bytes.
+    /// Signs `message`, and returns the 64 bytes of the signature.
     pub fn sign(&self, message: &[u8]) -> Vec<u8> {
         self.0.sign(message).to_bytes().to_vec()
     }

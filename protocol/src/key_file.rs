@@ -1,10 +1,9 @@
 //! Keys as files: a private key in PKCS#8 PEM, plain or under a passphrase, and the public key
 //! beside it.
 //!
-//! The encrypted form is PBES2 (RFC 8018, 6.2): scrypt and AES-256-CBC when written here, PBKDF2 too
-//! when read, which is what `openssl pkcs8` reads and writes. A file says itself how much work its
-//! passphrase costs; the work is bounded before any of it is done. Neither a passphrase nor private
-//! bytes ever appear in debug output or errors.
+//! The encrypted form is PBES2 (RFC 8018, 6.2), which `openssl pkcs8` reads and writes. Files are written with scrypt
+//! and AES-256-CBC; PBKDF2 is read, too. A file states its own key derivation cost, which is bounded before any work is
+//! done. Passphrases and private bytes never appear in debug output or errors.
 
 use std::fmt;
 
@@ -27,57 +26,61 @@ pub const MAX_PASSPHRASE_BYTES: usize = 1024;
 /// Random bytes that [`encrypt`] takes: the salt and the initialisation vector.
 pub const ENTROPY_BYTES: usize = 32;
 
-/// scrypt's N, r and p for new files: 16 MiB. More memory than this openssl does not grant by itself.
+/// scrypt's N, r and p for new files: 16 MiB. By default, openssl does not allow more memory.
 const SCRYPT_N: u64 = 1 << 14;
 const SCRYPT_R: u16 = 8;
 const SCRYPT_P: u16 = 5;
 
-/// Bytes that scrypt may be made to fill. Bounds the memory that a file somebody gave us takes.
+/// Maximum memory that a key file can make scrypt use.
 const MAX_SCRYPT_BYTES: u64 = 256 * 1024 * 1024;
-/// scrypt's p, and PBKDF2's rounds. Bounds the time.
+/// Maximum of scrypt's p, and of PBKDF2's rounds. Bounds the time of a key derivation.
 const MAX_SCRYPT_P: u16 = 16;
 const MAX_PBKDF2_ROUNDS: u32 = 10_000_000;
 
 const PLAIN_LABEL: &str = "PRIVATE KEY";
 const ENCRYPTED_LABEL: &str = "ENCRYPTED PRIVATE KEY";
 
-/// Why a file is not a usable key.
+/// Errors of reading or writing a key file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFileError {
-    /// No passphrase, or far too much of one.
+    /// The passphrase is empty or too long.
     #[error("a passphrase has 1 to {MAX_PASSPHRASE_BYTES} bytes; this one has {found}")]
     PassphraseLength { found: usize },
     /// Not a PKCS#8 PEM file. The reason never quotes it.
     #[error("not a private key in PKCS#8 PEM form: {reason}")]
     Malformed {
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
-    /// Encrypted in a way that is not read, or that would take too long.
+    /// The encryption scheme is not supported, or its key derivation is too costly.
     #[error("the key is encrypted in a way that is not read: {reason}")]
     Unsupported { reason: String },
-    /// The passphrase opens nothing.
+    /// The passphrase does not decrypt the key.
     #[error("the passphrase is wrong")]
     WrongPassphrase,
     /// The key could not be written.
     #[error("the private key cannot be encrypted: {reason}")]
     Encode {
-        /// What the encoder said.
+        /// The encoder's error message.
         reason: String,
     },
-    /// The decrypted or plain bytes are no ed25519 key.
+    /// The decrypted or plain bytes are not an ed25519 key.
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error("not a public key: {reason}; a public key file is written by `updraft key generate`, as NAME.pub")]
     Public { reason: String },
 }
 
-/// What a person types to open a key. Wiped when dropped, never shown.
+/// The passphrase of a key file. Wiped when dropped, never shown.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Passphrase(Zeroizing<String>);
 
 impl Passphrase {
     /// A passphrase of this text, used as it is.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyFileError::PassphraseLength`] if `text` is empty or longer than [`MAX_PASSPHRASE_BYTES`].
     pub fn new(text: Zeroizing<String>) -> Result<Self, KeyFileError> {
         if text.is_empty() || text.len() > MAX_PASSPHRASE_BYTES {
             return Err(KeyFileError::PassphraseLength { found: text.len() });
@@ -99,8 +102,12 @@ pub enum KeyFileKind {
     Encrypted,
 }
 
-/// What `pem` is, by its label alone. As in all files here, there may be empty lines around the key: variables of a CI
-/// system often have them.
+/// Detects from its PEM label whether a key is encrypted. As in all key files, empty lines around the key are allowed:
+/// variables of a CI system often have them.
+///
+/// # Errors
+///
+/// [`KeyFileError::Malformed`] if the first line is not the header of a PKCS#8 private key.
 pub fn detect_kind(pem: &str) -> Result<KeyFileKind, KeyFileError> {
     let malformed = |reason: &str| KeyFileError::Malformed { reason: reason.to_owned() };
     let first = pem.trim_start().lines().next().ok_or_else(|| malformed("it is empty"))?;
@@ -116,7 +123,11 @@ pub fn detect_kind(pem: &str) -> Result<KeyFileKind, KeyFileError> {
     }
 }
 
-/// Writes `key` under `passphrase`. `entropy` must be drawn at random for every call.
+/// Encrypts `key` under `passphrase`. `entropy` must be drawn at random for every call.
+///
+/// # Errors
+///
+/// Fails if the key cannot be encoded or encrypted.
 pub fn encrypt(
     key: &SigningKey,
     passphrase: &Passphrase,
@@ -146,12 +157,21 @@ pub fn encrypt(
     document.to_pem(ENCRYPTED_LABEL, LineEnding::LF).map_err(|error| failed(&error))
 }
 
-/// Reads a plain file.
+/// Parses an unencrypted key file.
+///
+/// # Errors
+///
+/// [`KeyFileError::Key`] if `pem` is not an unencrypted ed25519 key.
 pub fn read(pem: &str) -> Result<SigningKey, KeyFileError> {
     Ok(SigningKey::from_pkcs8_pem(pem.trim())?)
 }
 
-/// Opens an encrypted file.
+/// Decrypts an encrypted key file.
+///
+/// # Errors
+///
+/// Fails if the file is malformed, its encryption is unsupported or too costly, the passphrase is wrong, or the key is
+/// not ed25519.
 pub fn decrypt(pem: &str, passphrase: &Passphrase) -> Result<SigningKey, KeyFileError> {
     let malformed = |error: pkcs8::der::Error| KeyFileError::Malformed { reason: error.to_string() };
     let (label, document) = SecretDocument::from_pem(pem.trim()).map_err(malformed)?;
@@ -169,7 +189,7 @@ pub fn decrypt(pem: &str, passphrase: &Passphrase) -> Result<SigningKey, KeyFile
         Err(pkcs8::pkcs5::Error::DecryptFailed) => return Err(KeyFileError::WrongPassphrase),
         Err(error) => return Err(KeyFileError::Unsupported { reason: error.to_string() }),
     };
-    // The one time the padding was right by chance, the bytes are no PKCS#8.
+    // If the padding was right by chance, the bytes are not PKCS#8.
     let document = SecretDocument::try_from(plain.as_slice()).map_err(|_| KeyFileError::WrongPassphrase)?;
     let pem = document.to_pem(PLAIN_LABEL, LineEnding::LF).map_err(malformed)?;
     Ok(SigningKey::from_pkcs8_pem(&pem)?)
@@ -202,8 +222,12 @@ pub fn encode_public(key: &PublicKey) -> Vec<u8> {
     bytes
 }
 
-/// Reads a public key file. A key that this version cannot verify with is refused: nobody should
-/// hand a role to a key that nothing accepts.
+/// Parses a public key file.
+///
+/// # Errors
+///
+/// [`KeyFileError::Public`] if the file is too large or malformed, or this version cannot verify with the key: such a
+/// key must not be given a role.
 pub fn parse_public(bytes: &[u8]) -> Result<PublicKey, KeyFileError> {
     let refused = |reason: String| KeyFileError::Public { reason };
     if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_KEY_FILE_BYTES) {

@@ -1,4 +1,4 @@
-//! What two Updraft nodes must agree on: names, signed metadata, messages and file formats.
+//! The Updraft protocol: names, signed metadata, messages and file formats that all nodes must agree on.
 //!
 //! `docs/protocol.md` describes all of it for other implementations.
 //!

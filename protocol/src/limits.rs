@@ -2,19 +2,20 @@
 //!
 //! A bound is checked before the bytes it bounds are buffered.
 
-/// Bytes of one `root.json`. Bounds memory while a hostile mirror answers a root request.
+/// Bytes of one `root.json`. Bounds memory if a hostile mirror sends endless data (TUF 5.3.3).
 pub const MAX_ROOT_BYTES: u64 = 512 * 1024;
 
-/// Bytes of one `timestamp.json`. Bounds memory for the one file whose length nothing signed tells.
+/// Bytes of one `timestamp.json`, whose length no signed file states. Bounds memory (TUF 5.4.1).
 pub const MAX_TIMESTAMP_BYTES: u64 = 16 * 1024;
 
-/// Bytes of one `snapshot.json` where the timestamp states no length.
+/// Bytes of one `snapshot.json` where the timestamp states no length (TUF 5.5.1).
 pub const MAX_SNAPSHOT_BYTES: u64 = 2 * 1024 * 1024;
 
-/// Bytes of one targets role (top level or delegated) where the snapshot states no length.
+/// Bytes of one targets role (top level or delegated) where the snapshot states no length (TUF 5.6.1).
 pub const MAX_TARGETS_BYTES: u64 = 5 * 1024 * 1024;
 
-/// Delegated roles visited while one target path is resolved. Bounds delegation graphs made to blow up.
+/// Delegated roles visited while one target path is resolved. Bounds the search in a hostile delegation graph (TUF
+/// 5.6.7).
 pub const MAX_DELEGATIONS_VISITED: usize = 64;
 
 /// Nesting of JSON values. Bounds the stack while a hostile document is parsed.
@@ -66,8 +67,9 @@ pub const MAX_ROLLOUT_STAGES: usize = 32;
 /// Bytes of one head that are read. It fits into a control frame.
 pub const MAX_HEAD_BYTES: usize = 96 * 1024;
 
-/// Bytes at which a head is full: it takes no further products, and no other files. Every node gets every head. More is read,
-/// because what is listed grows a little each time it is signed, and a later version may permit more products.
+/// Bytes at which a head is full and takes no further products or other files, because every node receives every head.
+/// Larger heads are still read: the metadata grows a little each time it is signed, and a later version may permit more
+/// products.
 pub const FULL_HEAD_BYTES: usize = 29 * 1024;
 
 /// Files carried inside one head.
@@ -77,29 +79,29 @@ pub const MAX_HEAD_INLINES: usize = 64;
 /// hours, four days of history in about a kilobyte.
 pub const MAX_ANCESTORS: usize = 15;
 
-/// Bytes of a node's words on how an install ended, or why there is none. They end with what to do, which must not be cut
-/// off. Bounds what a stranger makes a seed keep and show.
+/// Bytes of a node's message on the outcome of an install, or on why it does not install. The message ends with advice,
+/// which must not be cut off. Bounds what an untrusted node makes a seed store and show.
 pub const MAX_OUTCOME_TEXT_BYTES: usize = 384;
 
 /// Bytes of the name of a machine, and of the key and the value of a label. Host names have at most 64.
 pub const MAX_LABEL_BYTES: usize = 64;
 
-/// Labels of one machine. Bounds what a stranger makes a seed keep and show.
+/// Labels of one machine. Bounds what an untrusted node makes a seed store and show.
 pub const MAX_LABELS: usize = 16;
 
-/// Closed gates that a node tells its seed of. Bounds the same.
+/// Closed gates that a node reports to its seed. Bounds what the seed stores and shows.
 pub const MAX_CLOSED_GATES: usize = 32;
 
-/// Products of one node, each on each of its channels, that its seed is told of. Bounds the same.
+/// Pairs of product and channel that a node reports to its seed. Bounds what the seed stores and shows.
 pub const MAX_REPORTED_PRODUCTS: usize = 64;
 
-/// Entries that one message names of those that were shut out. Bounds a frame; further ones follow in others.
+/// Revocations in one message. Bounds the frame; the rest follow in further messages.
 pub const MAX_REVOCATIONS: usize = 64;
 
 /// Bytes of one piece of evidence: two files that contradict each other.
 pub const MAX_EVIDENCE_BYTES: usize = 256 * 1024;
 
-/// Pieces of evidence that a node keeps and that one message may name: one a role is enough.
+/// Pieces of evidence that a node stores and that one message may name. One per role is enough.
 pub const MAX_EVIDENCE: usize = 8;
 
 /// Bytes of a leaf of the hash tree (BEP 52).
@@ -114,16 +116,16 @@ pub const MAX_PIECES: u32 = 1 << 18;
 /// Bytes of one manifest: its pieces at 32 bytes each and a small header.
 pub const MAX_MANIFEST_BYTES: u64 = MAX_PIECES as u64 * 32 + 256;
 
-/// Bytes of the largest block one request may ask for.
+/// Bytes of the largest block in one request.
 pub const MAX_BLOCK_BYTES: u32 = 1024 * 1024;
 
-/// Bytes of one control frame: all that a machine may say of itself to a seed, and room.
+/// Bytes of one control frame: the largest node status, plus a margin.
 pub const MAX_CONTROL_FRAME_BYTES: u32 = 128 * 1024;
 
 /// Pieces that one `Have`, or one `FetchIntent`, may name.
 pub const MAX_HAVE_PIECES: usize = 4096;
 
-/// Artifacts that one neighbour may talk about in one session. Bounds per-session tables.
+/// Artifacts that one neighbour may announce in one session. Bounds per-session tables.
 pub const MAX_SESSION_ARTIFACTS: u32 = 4096;
 
 /// Requests that one neighbour may have outstanding at us. Bounds upload queues.
@@ -141,10 +143,10 @@ pub const MAX_ADDRESS_BYTES: usize = 256;
 /// Bytes of one metadata request: a pushed release with the longest rollout.
 pub const MAX_META_REQUEST_BYTES: u64 = 8 * 1024;
 
-/// Bytes of one metadata answer: the largest file that may be asked for, and room.
+/// Bytes of one metadata response: the largest file that can be requested, plus a margin.
 pub const MAX_META_RESPONSE_BYTES: u64 = MAX_MANIFEST_BYTES + 1024;
 
-/// Bytes of a reason that travels in an answer. Bounds what a stranger can make us show.
+/// Bytes of the reason in a response. Bounds what an untrusted peer can make a node show.
 pub const MAX_REASON_BYTES: usize = 512;
 
 /// Patches that come with one release. Bounds what a seed downloads for one push.
@@ -171,9 +173,10 @@ pub const MAX_CONTENT_ENTRIES: u64 = 2_000_000;
 /// Names that one release may list as critical. Bounds comparisons and messages.
 pub const MAX_CRITICAL_FIELDS: usize = 32;
 
-/// Bytes of one ceremony file: the largest targets role twice, escaped, and a chain of roots. Bounds
-/// what a key holder's machine reads of a file that somebody sent.
+/// Bytes of one ceremony file: the largest targets role twice, escaped, and a chain of roots. Bounds what a key
+/// holder's machine reads of an untrusted file.
 pub const MAX_CEREMONY_BYTES: u64 = 24 * 1024 * 1024;
 
-/// Bytes of the root chain that a ceremony file carries along whole; of a longer one only the end.
+/// Bytes of the longest root chain that a ceremony file carries in full. Of a longer chain it carries only the last
+/// root.
 pub const MAX_CEREMONY_CHAIN_BYTES: usize = 1024 * 1024;

@@ -4,8 +4,8 @@
 //! hashed at its own length, missing leaves taken as zero digests. A manifest carries the piece
 //! layer of that tree. Blocks inside a piece are whole leaves that many cores can hash side by side.
 //!
-//! A manifest decoded from the wire is trusted only after its own digest met the one in signed
-//! targets metadata; [`Manifest::decode`] takes that digest so that there is no other way.
+//! A received manifest is trusted only if its digest matches the one in signed targets metadata. [`Manifest::decode`]
+//! takes that digest, so the check cannot be skipped.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use prost::Message;
 use crate::digest::{Digest, Hasher};
 use crate::limits::{LEAF_BYTES, MAX_MANIFEST_BYTES, MAX_PIECE_BYTES, MAX_PIECES};
 
-/// Pieces an artifact is cut into where its length and the piece bounds allow: at most this many,
-/// and so at least half as many.
+/// Target number of pieces. Where the bounds on the piece length allow, an artifact has at most this many, and at least
+/// half as many.
 const TARGET_PIECE_COUNT: u64 = 1024;
 
-/// Why bytes are not a usable manifest.
+/// Errors of decoding or building a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     /// The bytes are not those that the signed metadata names.
@@ -30,7 +30,7 @@ pub enum ManifestError {
     },
     #[error("the manifest cannot be decoded: {0}")]
     Encoding(String),
-    /// Decodes, and contradicts itself.
+    /// The manifest decodes, but is inconsistent.
     #[error("the manifest is invalid: {0}")]
     Invalid(&'static str),
     #[error("the artifact is empty; there is nothing to distribute")]
@@ -40,7 +40,7 @@ pub enum ManifestError {
     TooLong {
         /// Bytes of the artifact.
         length: u64,
-        /// Most bytes of an artifact.
+        /// Maximum bytes of an artifact.
         limit: u64,
     },
 }
@@ -71,7 +71,7 @@ impl PieceIndex {
         self.0
     }
 
-    /// The index for slices.
+    /// The index as a `usize`, for slices.
     pub fn as_usize(self) -> usize {
         usize::try_from(self.0).expect("u32 fits usize on every supported target")
     }
@@ -97,7 +97,7 @@ pub(crate) fn piece_length_for(length: u64) -> u32 {
     piece
 }
 
-/// The digests of the leaves of `bytes`, which begin with a leaf: 16 KiB each, the last as long as it is.
+/// The digests of the 16 KiB leaves of `bytes`, which must start at a leaf boundary. The last leaf may be shorter.
 pub fn leaf_digests(bytes: &[u8]) -> Vec<Digest> {
     bytes.chunks(LEAF_BYTES as usize).map(Digest::of).collect()
 }
@@ -118,6 +118,10 @@ pub fn subtree_root(leaves: &[Digest], width: usize) -> Digest {
 
 impl Manifest {
     /// Decodes `bytes` whose digest must be `expected` (from signed metadata).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the digest differs, or the manifest is too long, malformed, inconsistent or not canonically encoded.
     pub fn decode(bytes: &[u8], expected: &Digest) -> Result<Self, ManifestError> {
         if bytes.len() as u64 > MAX_MANIFEST_BYTES {
             return Err(ManifestError::Invalid("longer than any manifest"));
@@ -143,7 +147,7 @@ impl Manifest {
             pieces: digests.iter().copied().map(Digest::from).collect(),
         };
         manifest.check()?;
-        // A node keeps the manifest, not its bytes, and serves the encoding of what it keeps.
+        // A node stores the manifest, not its bytes, and encodes it again to serve it.
         if manifest.encode() != bytes {
             return Err(ManifestError::Invalid("it is not in its one encoding"));
         }
@@ -170,7 +174,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// The one encoding of this manifest.
+    /// The canonical encoding of this manifest.
     pub fn encode(&self) -> Vec<u8> {
         WireManifest {
             schema: 1,
@@ -275,7 +279,7 @@ impl Default for ManifestBuilder {
 }
 
 impl ManifestBuilder {
-    /// A builder that has seen nothing.
+    /// An empty builder.
     pub fn new() -> Self {
         Self {
             whole: Hasher::new(),
@@ -334,6 +338,10 @@ impl ManifestBuilder {
     }
 
     /// The manifest of everything appended.
+    ///
+    /// # Errors
+    ///
+    /// [`ManifestError::Empty`] if no bytes were appended, [`ManifestError::TooLong`] if more than 1 TiB were.
     pub fn finish(mut self) -> Result<Manifest, ManifestError> {
         let limit = u64::from(MAX_PIECES) * u64::from(MAX_PIECE_BYTES);
         if self.length == 0 {

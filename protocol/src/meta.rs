@@ -1,9 +1,9 @@
-//! Request and answer of `/updraft/meta/1`: heads, metadata files, manifests and evidence from any peer,
-//! and pushes of new releases to the seed ([`crate::push`]).
+//! Requests and responses of `/updraft/meta/1`: heads, metadata files, manifests and evidence from any peer, and pushes
+//! of new releases to the seed ([`crate::push`]).
 //!
-//! One request and one answer a stream, each a big-endian `u32` length and that many bytes. Requests are JSON. Every
-//! answer is bounded by what was asked ([`MetaRequest::max_response_bytes`]) before it is read, and is worth nothing until
-//! it is verified.
+//! Each stream carries one request and one response, each a big-endian `u32` length and that many bytes. Requests are
+//! JSON. The request bounds the size of its response ([`MetaRequest::max_response_bytes`]) before that is read, and a
+//! response is untrusted until it is verified.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,15 +18,15 @@ use crate::push::{PushRequest, PushResponse};
 
 pub const META_PROTOCOL: &str = "/updraft/meta/1";
 
-/// Bytes of an answer without a file: a reason, or several hashes. JSON may have six bytes in place of one.
+/// Maximum size of a JSON response: a reason, or several hashes. JSON escapes may turn one byte into six.
 const MAX_JSON_RESPONSE_BYTES: u64 = 4 * 1024;
-/// What an answer begins with that is a file. All others are JSON.
+/// First byte of a response that carries a file. All other responses are JSON.
 const FILE_TAG: u8 = 0;
 
-/// Why received bytes are not a request or an answer.
+/// Errors of decoding a metadata request or response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MetaError {
-    /// Over the limit, announced before any of it was buffered.
+    /// A message, or a field in it, is longer than its limit.
     #[error("a message of {found} bytes; the most here is {limit}")]
     TooLong {
         /// Announced bytes.
@@ -37,7 +37,7 @@ pub enum MetaError {
     Encoding(String),
 }
 
-/// What is asked for.
+/// The subject of a metadata request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MetaFile {
@@ -56,7 +56,7 @@ pub enum MetaFile {
     Target {
         /// Target path.
         path: String,
-        /// Its SHA-256.
+        /// SHA-256 of the target.
         sha256: Digest,
     },
     /// The manifest of an artifact, by the manifest's own digest.
@@ -66,10 +66,10 @@ pub enum MetaFile {
     },
     /// Evidence that a key signed two contradicting files ([`crate::head::Evidence`]).
     Evidence {
-        /// SHA-256 of its bytes.
+        /// SHA-256 of the encoded evidence.
         sha256: Digest,
     },
-    /// No file: that the other side take and publish one which the asker holds.
+    /// Not a file: a request that the receiver fetch and publish a role that the sender holds.
     Push(PushRequest),
 }
 
@@ -78,7 +78,7 @@ pub enum MetaFile {
 pub struct MetaRequest {
     pub repository: Digest,
     pub file: MetaFile,
-    /// Bytes of the file, where the asker knows them: more are not read.
+    /// The length of the file, if the requester knows it. No more bytes are read.
     #[serde(skip)]
     pub limit: Option<u64>,
 }
@@ -89,11 +89,11 @@ pub enum MetaResponse {
     /// The file's exact bytes.
     #[serde(skip)]
     File(Vec<u8>),
-    /// This peer does not have it. Proves nothing about others.
+    /// This peer does not have the file. Other peers may have it.
     NotFound,
-    /// This peer will not answer.
+    /// This peer refuses the request.
     Refused { reason: String },
-    /// Where a push stands.
+    /// The status of a push.
     Push(PushResponse),
 }
 
@@ -112,6 +112,9 @@ impl MetaRequest {
         serde_json::to_vec(self).expect("plain data")
     }
 
+    /// # Errors
+    ///
+    /// Fails if the request is malformed, or it or a name in it is too long.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         check_limit(bytes.len(), MAX_META_REQUEST_BYTES)?;
         let request: Self = from_json(bytes)?;
@@ -126,7 +129,7 @@ impl MetaRequest {
         Ok(request)
     }
 
-    /// Most bytes that an honest answer to this request can have.
+    /// Maximum size of an honest response to this request.
     pub fn max_response_bytes(&self) -> u64 {
         let max = match &self.file {
             MetaFile::Head => MAX_HEAD_BYTES as u64,
@@ -143,7 +146,7 @@ impl MetaRequest {
 }
 
 impl MetaResponse {
-    /// The answer as bytes, without its length.
+    /// The response as bytes, without its length.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::File(bytes) => [&[FILE_TAG], &bytes[..]].concat(),
@@ -151,6 +154,9 @@ impl MetaResponse {
         }
     }
 
+    /// # Errors
+    ///
+    /// Fails if the response is malformed, or it or a field in it is too long.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         check_limit(bytes.len(), MAX_META_RESPONSE_BYTES)?;
         if let Some(file) = bytes.strip_prefix(&[FILE_TAG]) {

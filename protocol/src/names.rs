@@ -11,25 +11,25 @@ use serde::de::{Deserialize as _, Deserializer, Error as _};
 
 use crate::limits::{MAX_FILE_NAME_BYTES, MAX_NAME_BYTES, MAX_VERSION_BYTES};
 
-/// Why a text is not a usable name.
+/// Errors of parsing a name, a version or a target path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
-    /// Nothing, or too much.
+    /// The name is empty or too long.
     #[error("{what} '{text}' has {found} bytes; 1 to {limit} are allowed")]
     Length {
-        /// What was being named.
+        /// The kind of name, such as `product`.
         what: &'static str,
         /// The text, shortened.
         text: String,
-        /// Its bytes.
+        /// Length of the text in bytes.
         found: usize,
-        /// The most bytes allowed.
+        /// Maximum length in bytes.
         limit: usize,
     },
     /// A character outside the allowed set.
     #[error("{what} '{text}' has the character {character:?}; only {allowed} are allowed")]
     Character {
-        /// What was being named.
+        /// The kind of name, such as `product`.
         what: &'static str,
         text: String,
         /// The first character that is not allowed.
@@ -40,13 +40,13 @@ pub enum InvalidName {
     /// A first or last character that some system treats specially.
     #[error("{what} '{text}' must start with a letter or digit and must not end with a dot")]
     Edge {
-        /// What was being named.
+        /// The kind of name, such as `product`.
         what: &'static str,
         text: String,
     },
     #[error("{what} '{text}' is a device name on Windows; choose another")]
     Reserved {
-        /// What was being named.
+        /// The kind of name, such as `product`.
         what: &'static str,
         text: String,
     },
@@ -54,7 +54,7 @@ pub enum InvalidName {
     Version {
         /// The text, shortened.
         text: String,
-        /// What semver said.
+        /// The parser's error message.
         reason: String,
     },
     #[error("'{text}' is not a release path (releases/PRODUCT/VERSION/PLATFORM/NAME)")]
@@ -84,7 +84,8 @@ pub fn is_windows_reserved(name: &str) -> bool {
     }
 }
 
-/// Why Windows can have no file of this name, as a sentence. Some of these names would lead to another directory.
+/// The reason why Windows does not allow this file name, if it does not. Some of these names would lead to another
+/// directory.
 pub fn windows_name_error(name: &[u8]) -> Option<&'static str> {
     let Ok(name) = str::from_utf8(name) else { return Some("names there are Unicode") };
     if name.contains(|c: char| c < ' ' || r#"\/:*?"<>|"#.contains(c)) {
@@ -165,7 +166,7 @@ macro_rules! name {
 }
 
 name!(
-    /// What is shipped: `editor`, `kiosk-app`.
+    /// The name of a product: `editor`, `kiosk-app`.
     Product, "product", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_name_char
 );
 name!(
@@ -173,7 +174,7 @@ name!(
     Channel, "channel", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_name_char
 );
 name!(
-    /// What a release runs on: `linux-x86_64`, or `any`.
+    /// The platform that a release runs on: `linux-x86_64`, or `any`.
     Platform, "platform", MAX_NAME_BYTES, "a-z 0-9 . _ -", is_name_char
 );
 name!(
@@ -182,7 +183,7 @@ name!(
 );
 
 impl Channel {
-    /// The channel that is meant where none is named.
+    /// The default channel.
     pub fn stable() -> Self {
         Self("stable".to_owned())
     }
@@ -193,6 +194,10 @@ impl Channel {
     }
 
     /// Parses a channel policy's target path.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` is not `channels/PRODUCT/CHANNEL.json` with valid names.
     pub fn from_path(path: &str) -> Result<(Product, Self), InvalidName> {
         let bad = || InvalidName::ChannelPath { text: shorten(path) };
         let rest = path.strip_prefix("channels/").and_then(|p| p.strip_suffix(".json")).ok_or_else(bad)?;
@@ -213,7 +218,8 @@ impl Platform {
     }
 }
 
-/// What platforms call a system and a processor for which others have other names, such as `darwin` and `amd64`.
+/// Maps other names of an operating system and an architecture, such as `darwin` and `amd64`, to those that platforms
+/// use.
 pub fn normalise_platform<'a>(os: &'a str, arch: &'a str) -> (&'a str, &'a str) {
     let os = match os {
         "darwin" | "mac" | "osx" => "macos",
@@ -231,6 +237,10 @@ pub fn normalise_platform<'a>(os: &'a str, arch: &'a str) -> (&'a str, &'a str) 
 }
 
 /// Parses a semantic version within its byte limit.
+///
+/// # Errors
+///
+/// Fails if `text` is too long or not a semantic version.
 pub fn parse_version(text: &str) -> Result<Version, InvalidName> {
     if text.len() > MAX_VERSION_BYTES {
         return Err(InvalidName::Length {
@@ -244,11 +254,19 @@ pub fn parse_version(text: &str) -> Result<Version, InvalidName> {
 }
 
 /// Reads a version from JSON, for serde's `deserialize_with`.
+///
+/// # Errors
+///
+/// Fails unless the value is a string that [`parse_version`] accepts.
 pub fn version_from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Version, D::Error> {
     parse_version(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// The same for a version that may be missing.
+/// Reads an optional version from JSON, for serde's `deserialize_with`.
+///
+/// # Errors
+///
+/// Fails unless the value is null or a string that [`parse_version`] accepts.
 pub fn optional_version_from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Version>, D::Error> {
     let text = Option::<String>::deserialize(deserializer)?;
     text.map(|text| parse_version(&text).map_err(D::Error::custom)).transpose()
@@ -259,7 +277,7 @@ pub fn optional_version_from_json<'de, D: Deserializer<'de>>(deserializer: D) ->
 pub struct ReleaseId {
     pub product: Product,
     pub version: Version,
-    /// What this build runs on.
+    /// The platform that this build runs on.
     pub platform: Platform,
 }
 
@@ -269,7 +287,11 @@ impl ReleaseId {
         format!("releases/{}/{}/{}/{name}", self.product, self.version, self.platform)
     }
 
-    /// Parses a release's target path; refuses any text that [`ReleaseId::path`] would not make.
+    /// Parses a release's target path.
+    ///
+    /// # Errors
+    ///
+    /// Fails for any text that [`ReleaseId::path`] would not produce.
     pub fn from_path(path: &str) -> Result<(Self, FileName), InvalidName> {
         let bad = || InvalidName::ReleasePath { text: shorten(path) };
         let rest = path.strip_prefix("releases/").ok_or_else(bad)?;
@@ -290,7 +312,8 @@ impl fmt::Display for ReleaseId {
     }
 }
 
-/// Why semantic versions call `older` the older one, if people may expect the opposite; begins with `; `, or is empty.
+/// Explains why `older` precedes `newer` in semantic versioning, if people may expect the opposite. The text begins
+/// with `; `, or is empty.
 pub fn explain_order(older: &Version, newer: &Version) -> String {
     let core = |version: &Version| (version.major, version.minor, version.patch);
     if core(older) != core(newer) || older.pre.is_empty() {

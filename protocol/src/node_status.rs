@@ -1,5 +1,5 @@
-//! What a node says about its machine to a seed: a name, labels, what it runs, how its installs go, and what keeps it from
-//! updating.
+//! The status that a node reports to a seed: its machine's name and labels, installed versions, install outcomes, and
+//! closed gates.
 //!
 //! A machine can be stolen, so everything is small, and is shown as text only.
 
@@ -69,26 +69,26 @@ crate::json_as_text!(Label);
 /// Labels by key, such as `site = "berlin"`.
 pub type Labels = BTreeMap<Label, Label>;
 
-/// A label as people write it: `site=berlin`.
+/// Parses a label as people write it: `site=berlin`.
 pub fn parse_label(text: &str) -> Option<(Label, Label)> {
     let (key, value) = text.split_once('=')?;
     Some((key.trim().parse().ok()?, value.trim().parse().ok()?))
 }
 
-/// What a node says about its machine. Each message replaces the one before.
+/// The status that a node reports about its machine. Each report replaces the previous one.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeStatus {
     /// The name of the machine.
     pub name: Option<Label>,
     /// At most [`MAX_LABELS`](crate::limits::MAX_LABELS).
     pub labels: Labels,
-    /// The program that runs there, such as `updraft/0.1.0`.
+    /// The node's software and version, such as `updraft/0.1.0`.
     pub agent: Option<Label>,
-    /// Of each product that the node would update now: the closed gate that opens last. At most
+    /// For each product with a pending update, the closed gate that opens last. At most
     /// [`MAX_CLOSED_GATES`](crate::limits::MAX_CLOSED_GATES).
     pub closed: Vec<ClosedGate>,
-    /// What the node installs, or devices behind it do. A seed keeps it apart from the rest, and forgets other products. At
-    /// most [`MAX_REPORTED_PRODUCTS`](crate::limits::MAX_REPORTED_PRODUCTS).
+    /// The products that the node, or devices behind it, install. A seed stores them apart from the rest, and forgets
+    /// products that are not listed. At most [`MAX_REPORTED_PRODUCTS`](crate::limits::MAX_REPORTED_PRODUCTS).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(serialize_with = "as_list", deserialize_with = "from_list")]
     pub products: BTreeMap<(Product, Channel), ProductRecord>,
@@ -96,7 +96,7 @@ pub struct NodeStatus {
 
 type ProductRecords = BTreeMap<(Product, Channel), ProductRecord>;
 
-/// In JSON, only a text can be a key.
+/// Serialises the map as a list of pairs, because a JSON key must be a string.
 fn as_list<S: Serializer>(products: &ProductRecords, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(products)
 }
@@ -106,24 +106,24 @@ fn from_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ProductRecord
     Ok(products.into_iter().collect())
 }
 
-/// What is known of a product that a node installs from a channel.
+/// The state of a product that a node installs from a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ProductRecord {
     #[serde(default, deserialize_with = "optional_version_from_json")]
     pub runs: Option<Version>,
-    /// Its last install.
+    /// The last install of the product.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<InstallReport>,
 }
 
-/// Why a node does not install what its channel offers.
+/// A gate that keeps a node from installing the release of its channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClosedGate {
     pub product: Product,
     pub channel: Channel,
     /// The name of the gate, such as `rollout`. Later versions may have others.
     pub gate: String,
-    /// The node's words, at most [`MAX_OUTCOME_TEXT_BYTES`](crate::limits::MAX_OUTCOME_TEXT_BYTES).
+    /// The node's explanation, at most [`MAX_OUTCOME_TEXT_BYTES`](crate::limits::MAX_OUTCOME_TEXT_BYTES).
     pub reason: String,
     pub opens_at: Option<UtcTime>,
 }

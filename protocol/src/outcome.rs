@@ -1,6 +1,6 @@
-//! How installs go: what a node tells a seed of the last one of each product.
+//! Install outcomes: a node reports the last one of each product to a seed.
 //!
-//! It is the node's own word about itself. That it is true nothing can prove.
+//! Outcomes are self-reported, and cannot be verified.
 
 use semver::Version;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -11,57 +11,62 @@ use crate::names::version_from_json;
 use crate::text::truncate;
 use crate::time::UtcTime;
 
-/// How far an install came.
+/// The outcome of an install so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstallOutcome {
-    /// It is unpacked and is about to be switched to.
+    /// The release is unpacked, and the node is about to switch to it.
     Began,
     Installed,
-    /// It could not be installed, or did not prove itself. What ran before runs again, if there was anything.
+    /// The release could not be installed, or failed its health checks. The previous release, if any, runs again.
     Failed,
-    /// An operator left it for the release before it.
+    /// An operator rolled back to the previous release.
     RolledBack,
 }
 
 crate::display_as_in_json!(InstallOutcome);
 
 impl InstallOutcome {
-    /// Whether the release did not do.
+    /// Whether the release failed or was rolled back.
     pub fn is_failure(self) -> bool {
         matches!(self, Self::Failed | Self::RolledBack)
     }
 }
 
-/// An install of a product, and how far it came.
+/// A report on one install of a product.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstallReport {
-    /// Random. It tells this install from others of the same release.
+    /// A random number that distinguishes this install from others of the same release.
     pub number: u64,
     #[serde(deserialize_with = "version_from_json")]
     pub version: Version,
     pub artifact: Digest,
     pub outcome: InstallOutcome,
-    /// When a seed heard of it, by the clock of the seed. The node itself does not say.
+    /// Time at which a seed received the report, by the seed's clock. The node does not set it.
     pub at: UtcTime,
-    /// The node's words, at most [`MAX_OUTCOME_TEXT_BYTES`].
+    /// The node's message, at most [`MAX_OUTCOME_TEXT_BYTES`].
     pub text: String,
 }
 
 impl InstallReport {
-    /// Whether both tell of the same. A node repeats what it said.
+    /// Whether both report the same outcome of the same install. Nodes repeat their reports.
     pub fn is_same(&self, other: &Self) -> bool {
         (self.number, self.artifact, self.outcome) == (other.number, other.artifact, other.outcome)
     }
 }
 
-/// Reads an attempt that is a part of something else. If only later versions know its outcome, the attempt is missing, and
-/// the rest still counts.
+/// Reads an install report inside another value. A report that this version cannot parse, such as one with a newer
+/// outcome, becomes `None`, so that the rest is still read.
+///
+/// # Errors
+///
+/// Fails only if the input is not valid JSON.
 pub fn if_understood<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<InstallReport>, D::Error> {
     serde_json::Value::deserialize(deserializer).map(|attempt| serde_json::from_value(attempt).ok())
 }
 
-/// The beginning of `text` that fits a message, in one line. JSON would take six bytes for each control character.
+/// Truncates `text` to [`MAX_OUTCOME_TEXT_BYTES`], and replaces control characters with spaces, since JSON would take
+/// six bytes for each.
 pub fn truncate_message(text: &str) -> String {
     truncate(text, MAX_OUTCOME_TEXT_BYTES).replace(char::is_control, " ")
 }

@@ -1,8 +1,8 @@
-//! What a signed target says about a binary patch.
+//! Patches (delta updates), as signed targets describe them.
 //!
-//! A patch makes the artifact of one release from that of another, byte for byte. The target path names both:
-//! `patches/PRODUCT/FROM/TO`, each by its SHA-256. What a patch makes counts only if it is the signed artifact, so a wrong
-//! patch costs time and nothing else. Nodes that cannot use a patch ignore it, and fetch the artifact.
+//! A patch rebuilds the artifact of one release from that of another, byte for byte. The target path names both by
+//! their SHA-256: `patches/PRODUCT/FROM/TO`. The output is accepted only if it is the signed artifact, so a wrong patch
+//! costs only time. Nodes that cannot use a patch ignore it, and fetch the artifact.
 
 use crate::digest::Digest;
 use crate::limits::{MAX_ARTIFACT_BYTES, MAX_MANIFEST_BYTES};
@@ -10,8 +10,8 @@ use crate::names::Product;
 use crate::release::{ArtifactFormat, ManifestRef, Release};
 use crate::tuf::{CustomJson, TargetInfo};
 
-/// The version of `custom.updraft`. It also stands for the bytes that packing a tree gives: if another packer, or another
-/// version of zstd, gives others, raise it.
+/// The version of `custom.updraft`. It also identifies the bytes that packing a tree produces: raise it if another
+/// packer, or another version of zstd, produces different ones.
 const SCHEMA: u64 = 1;
 
 /// The highest zstd level of an artifact that nodes pack again.
@@ -24,15 +24,15 @@ const PREFIX: &str = "patches/";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Patch {
     pub product: Product,
-    /// SHA-256 of the artifact that it needs.
+    /// SHA-256 of the base artifact.
     pub from: Digest,
-    /// SHA-256 of the artifact that it makes.
+    /// SHA-256 of the resulting artifact.
     pub to: Digest,
     /// SHA-256 of the patch itself.
     pub sha256: Digest,
     /// Bytes of the patch itself.
     pub length: u64,
-    /// Where its pieces are listed.
+    /// The manifest that lists the patch's pieces.
     pub manifest: ManifestRef,
     /// The zstd level at which the new artifact was packed. None: the artifact is one file, as it is.
     pub level: Option<u8>,
@@ -53,12 +53,13 @@ impl Patch {
         format!("{PREFIX}{}/{}/{}", self.product, self.from, self.to)
     }
 
-    /// Whether the installed files of `from` can take the place of its artifact: both releases are directories.
+    /// Whether the installed files of `from` can serve as the base instead of its artifact: both releases are
+    /// directories.
     pub fn applies_to_tree_of(&self, from: &Release) -> bool {
         self.level.is_some() && from.format == ArtifactFormat::TarZst
     }
 
-    /// The product and the two artifacts that the path of a patch names. `None` if it is another target's.
+    /// Parses the product and the two artifacts from the path of a patch. `None` for any other path.
     pub fn parse_path(path: &str) -> Option<(Product, Digest, Digest)> {
         let mut parts = path.strip_prefix(PREFIX)?.split('/');
         let (product, from, to) = (parts.next()?, parts.next()?, parts.next()?);
@@ -66,8 +67,8 @@ impl Patch {
         parts.next().is_none().then_some(names)
     }
 
-    /// Reads the patch that `target`, from verified metadata, is at `path`. `None` if it is no patch that this version can
-    /// use.
+    /// Reads the patch that `target`, from verified metadata, describes at `path`. `None` unless it is a patch that
+    /// this version can use.
     pub fn from_target(path: &str, target: &TargetInfo) -> Option<Self> {
         let (product, from, to) = Self::parse_path(path)?;
         let custom = target.custom.as_ref()?.value();
@@ -106,7 +107,7 @@ mod tests {
         }
     }
 
-    /// The same patch with a field of `custom.updraft` changed.
+    /// The test patch with one field of `custom.updraft` changed.
     fn with(field: &str, value: impl Into<serde_json::Value>) -> Option<Patch> {
         let mut target = patch().to_target();
         let mut custom = target.custom.as_ref().expect("a description").value();

@@ -1,4 +1,4 @@
-//! Peer ids as every layer but the network shell sees them: opaque bytes with a base58 text.
+//! Peer ids as every layer but the network layer sees them: opaque bytes with a base58 text.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,11 +7,11 @@ use std::sync::Arc;
 /// Bytes of the longest peer id: a multihash over 64 bytes would hold a key type nobody uses.
 pub const MAX_PEER_ID_BYTES: usize = 64;
 
-/// What a peer id begins with that is an ed25519 key: the identity multihash of a protobuf of type 1.
+/// Prefix of a peer id that holds an ed25519 key: the identity multihash of a protobuf with key type 1.
 const ED25519_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
-/// A node's identity on the network: a libp2p peer id in binary form. Whatever goes to or comes from a peer
-/// carries a copy, so that copies cost nothing.
+/// A node's identity on the network: a libp2p peer id in binary form. Cheap to clone, because every message to or from
+/// a peer carries a copy.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerId(Arc<[u8]>);
 
@@ -21,7 +21,11 @@ pub struct PeerId(Arc<[u8]>);
 pub struct InvalidPeerId;
 
 impl PeerId {
-    /// From the binary form. Only its length is checked: the network shell knows the rest.
+    /// Wraps the binary form. Only its length is checked; the network layer validates the rest.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless `bytes` has 2 to [`MAX_PEER_ID_BYTES`] bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, InvalidPeerId> {
         if (2..=MAX_PEER_ID_BYTES).contains(&bytes.len()) { Ok(Self(bytes.into())) } else { Err(InvalidPeerId) }
     }
@@ -31,7 +35,7 @@ impl PeerId {
         &self.0
     }
 
-    /// The ed25519 public key in it: the ids of Updraft's nodes are such keys, not hashes of them.
+    /// The ed25519 public key in the id. The ids of Updraft's nodes contain their keys, not hashes of them.
     pub fn ed25519(&self) -> Option<[u8; 32]> {
         self.0.strip_prefix(&ED25519_PREFIX)?.try_into().ok()
     }

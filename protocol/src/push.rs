@@ -1,10 +1,10 @@
-//! A push: a publisher's machine has signed the next version of its product's role, and asks the
-//! node that holds the online keys to publish it.
+//! Pushes: a publisher's machine has signed the next version of its product's role, and requests that the node with the
+//! online keys publish it.
 //!
-//! A push carries no file. The seed fetches the role, the manifest and the artifact from whoever
-//! pushes, as it would from anybody, and believes only what is signed. The channel and the
-//! rollout are unsigned wishes, and the release's own signed list bounds the channels. A push is repeated until it is published
-//! or refused: the answer says how far it is, and the repetition that somebody still wants it.
+//! A push carries no file. The seed fetches the role, the manifest and the artifact from the publisher as from any
+//! peer, and trusts only what is signed. The channel and the rollout are not signed, but the release's own signed list
+//! restricts the channels. The publisher repeats a push until it is published or refused: the response reports the
+//! progress, and the repetition shows that the push is still wanted.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,94 +15,94 @@ use crate::rollout::RolloutSchedule;
 use crate::text::truncate;
 use crate::tuf::RoleName;
 
-/// A next version of a product's role.
+/// A request to publish the next version of a product's role.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PushRequest {
     /// The delegated role: `releases-PRODUCT`.
     pub role: RoleName,
-    /// The version of the pushed file: one more than the version in force.
+    /// The version of the pushed file: the current version plus one.
     pub version: u64,
     pub sha256: Digest,
     /// Bytes of the file.
     pub length: u64,
-    /// The release that is new in it; `None` where it only expires later.
+    /// The release that the file adds; `None` if the file only extends the expiry.
     pub release: Option<PushedRelease>,
-    /// Publish nothing yet: the publisher asks from which releases it should make patches.
+    /// Publish nothing yet: the publisher only queries from which releases it should make patches.
     pub asks_bases: bool,
 }
 
 /// The release that is new in a pushed role.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PushedRelease {
-    /// Its target path.
+    /// The target path of the release.
     pub path: String,
-    /// The channel that is to point to it.
+    /// The channel that is to point to the release.
     pub channel: Channel,
-    /// Who may install it when; everybody at once where absent.
+    /// The stages of the rollout; `None` for all machines at once.
     pub rollout: Option<RolloutSchedule>,
 }
 
-/// Where a push stands.
+/// The status of a push.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PushResponse {
-    /// It is worked on. Whoever pushes asks again.
+    /// The push is in progress. The publisher polls by repeating it.
     Taken {
-        /// What is being done.
+        /// The seed's current step.
         stage: PushStage,
         /// Bytes of the artifact that have arrived and are verified.
         bytes_done: u64,
         /// Bytes of the artifact.
         bytes_total: u64,
     },
-    /// It is part of the signed set with this timestamp, or of an earlier one.
+    /// The role is published, with this timestamp or an earlier one.
     Published { timestamp_version: u64 },
-    /// Not now: the same push may be taken later.
+    /// The seed is busy, and may accept the same push later.
     Busy {
         reason: String,
-        /// Milliseconds after which to ask again.
+        /// Milliseconds to wait before a retry.
         retry_after_ms: u32,
     },
-    /// The role has this version already, and it is another: sign on top of it.
+    /// Another file has this version already: the publisher must sign on top of it.
     Overtaken {
-        /// The version in force.
+        /// The current version of the role.
         version: u64,
     },
-    /// It will not be published.
+    /// The push will not be published.
     Refused { reason: String },
-    /// From which releases patches help most machines.
+    /// The base releases from which patches help most machines.
     Bases {
         /// SHA-256 of their artifacts, the most useful first.
         artifacts: Vec<Digest>,
     },
 }
 
-/// What the seed does with a push.
+/// The step that a push has reached at the seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PushStage {
     /// Fetching and checking the role.
     Checking,
     Fetching,
-    /// Signing the set that names it.
+    /// Signing the metadata that lists the role.
     Signing,
-    /// Something that a newer seed does.
+    /// A step of a newer seed, unknown to this version.
     #[serde(other)]
     Other,
 }
 
-/// A reason cut to what an answer may carry, at a character.
+/// Truncates a reason to the limit of a response, at a character boundary.
 fn truncate_reason(text: &str) -> String {
     truncate(text, MAX_REASON_BYTES).to_owned()
 }
 
 impl PushResponse {
-    /// A refusal for this reason, cut to what an answer may carry.
+    /// A refusal with this reason, truncated to the limit of a response.
     pub fn refused(reason: &str) -> Self {
         Self::Refused { reason: truncate_reason(reason) }
     }
 
-    /// "Not now", for this reason.
+    /// A `Busy` response with this reason, truncated to the limit of a response.
     pub fn busy(reason: &str, retry_after_ms: u32) -> Self {
         Self::Busy { reason: truncate_reason(reason), retry_after_ms }
     }

@@ -1,9 +1,8 @@
-//! What a signed target says about a release.
+//! Releases, as signed targets describe them.
 //!
-//! A release is a TUF target whose `custom.updraft` describes it. The description and the target
-//! path say the same things twice, and they must agree: a release signed for one product, version or
-//! platform must not pass for another. What a node does not understand it may ignore, unless the
-//! release says that it must not (`critical_fields`).
+//! A release is a TUF target (TUF 4.5) whose `custom.updraft` describes it. The description and the target path both
+//! state product, version and platform, and must agree, so that one release cannot pass for another. A node ignores
+//! fields that it does not know, unless `critical_fields` lists them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +24,7 @@ const SCHEMA: u64 = 1;
 /// Bytes of a notes file that is not inline. Bounds what showing release notes may fetch.
 const MAX_NOTES_FILE_BYTES: u64 = 1024 * 1024;
 
-/// Why a target is not a release that this node can use.
+/// Reasons why a target is not a release that this node can use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReleaseError {
     /// The path is not a release path.
@@ -34,7 +33,7 @@ pub enum ReleaseError {
     /// The description is missing or has the wrong shape.
     #[error("the release's description is malformed: {0}")]
     Malformed(String),
-    /// Described in a form that this version does not know.
+    /// The description has a schema that this version does not know.
     #[error(
         "the release is described by schema {0}; this version of updraft reads schema {SCHEMA}. Update updraft first"
     )]
@@ -44,7 +43,7 @@ pub enum ReleaseError {
     Contradiction {
         /// The component that differs.
         field: &'static str,
-        /// What the description says.
+        /// The value in the description.
         stated: String,
         path: String,
     },
@@ -54,10 +53,10 @@ pub enum ReleaseError {
     /// A number or list beyond its limit.
     #[error("the release's {what} is {found}; at most {limit} is allowed")]
     TooLarge {
-        /// What is too large.
+        /// The name of the number or list.
         what: &'static str,
         found: u64,
-        /// The largest allowed.
+        /// The largest value allowed.
         limit: u64,
     },
     /// The target states no SHA-256.
@@ -65,7 +64,7 @@ pub enum ReleaseError {
     NoDigest,
 }
 
-/// How an artifact is packed.
+/// The packaging format of an artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub enum ArtifactFormat {
     /// A directory, as `publish` packs it: a tar archive, compressed with zstd.
@@ -84,11 +83,11 @@ pub struct ReleaseContent {
     /// SHA-256 of the stream.
     pub sha256: Digest,
     pub length: u64,
-    /// Files, directories and links in it.
+    /// Number of files, directories and links.
     pub entries: u64,
 }
 
-/// The manifest that lists the artifact's pieces.
+/// A reference to the manifest that lists the artifact's pieces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ManifestRef {
     /// SHA-256 of the manifest.
@@ -96,7 +95,7 @@ pub struct ManifestRef {
     pub length: u64,
 }
 
-/// What the publisher says about a release to people.
+/// The publisher's release notes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 #[serde(untagged)]
 pub enum ReleaseNotes {
@@ -127,21 +126,20 @@ pub struct Release {
     pub artifact: Digest,
     /// Bytes of the artifact.
     pub length: u64,
-    /// How the artifact is packed.
+    /// The packaging format of the artifact.
     pub format: ArtifactFormat,
-    /// What it unpacks to.
+    /// The unpacked content of the artifact.
     pub content: ReleaseContent,
-    /// Where its pieces are listed.
+    /// The manifest that lists the artifact's pieces.
     pub manifest: ManifestRef,
-    /// The channels that may point to it. A channel not listed here must not.
+    /// The only channels that may point to this release.
     pub channels: BTreeSet<Channel>,
-    /// The lowest installed version that can go to this one in one step.
+    /// The lowest installed version that can update directly to this one.
     pub min_from: Option<Version>,
-    /// What it says to people.
     pub notes: ReleaseNotes,
-    /// Whether it is urgent: wanted sooner than an ordinary update.
+    /// Whether the release is more urgent than an ordinary update.
     pub critical: bool,
-    /// What update clients other than Updraft need to know of the artifact, such as `tauri.signature`.
+    /// Attributes of the artifact for update clients other than Updraft, such as `tauri.signature`.
     pub attributes: BTreeMap<String, String>,
 }
 
@@ -185,7 +183,7 @@ const KNOWN_FIELDS: [&str; 13] = [
     "critical_fields",
 ];
 
-/// What decides whether the rest can be read at all, read before the rest.
+/// The fields that decide whether this version can read the rest of a description. Parsed first.
 #[derive(serde::Deserialize)]
 struct ReleasePreamble {
     schema: u64,
@@ -210,7 +208,12 @@ fn check_match(field: &'static str, stated: &str, path: &str) -> Result<(), Rele
 }
 
 impl Release {
-    /// Reads the release that `target`, from verified metadata, is at `path`.
+    /// Reads the release that `target`, from verified metadata, describes at `path`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the path is invalid, the SHA-256 is missing, or the description is malformed, too new, over a limit or
+    /// contradicts the path.
     pub fn from_target(path: &str, target: &TargetInfo) -> Result<Self, ReleaseError> {
         let (id, file_name) = ReleaseId::from_path(path)?;
         let custom = target.custom.as_ref().map(CustomJson::value);
@@ -243,8 +246,11 @@ impl Release {
         Ok(release)
     }
 
-    /// Checks every number and list against its limit: what a publisher asks before signing, and a
-    /// node before believing.
+    /// Checks every number and list against its limit. A publisher does so before signing, and a node before accepting.
+    ///
+    /// # Errors
+    ///
+    /// [`ReleaseError::TooLarge`] for the first value over its limit.
     pub fn check_limits(&self) -> Result<(), ReleaseError> {
         check_limit("artifact length", self.length, MAX_ARTIFACT_BYTES)?;
         check_limit("content length", self.content.length, MAX_CONTENT_BYTES)?;

@@ -1,10 +1,10 @@
-//! A channel's policy: which release it points to, and whose turn it is. Pure rules over `now`.
+//! A channel's policy: the release that it points to, and its staged rollout. Pure functions of `now`.
 //!
-//! A node finds its own place in a rollout from the artifact and its own identity, so no server has
-//! to count nodes. A rollout only ever opens wider as time passes: a node that may install now may
-//! install later, whatever its clock does in between is the caller's to judge.
+//! A node computes its own rollout percentile from the artifact and its identity, so no server has to count nodes. A
+//! rollout only widens as time passes: a node that may install now may also install later. The caller must handle a
+//! clock that jumps.
 //!
-//! A label can bring the turn of a node forward, and never back.
+//! A node installs at the earliest stage that matches it, by label or by percentage.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -35,10 +35,10 @@ const SCHEMA: u64 = 1;
 /// Bytes of the reason of a pause. Bounds what a policy makes every node show.
 pub const MAX_PAUSE_REASON_BYTES: usize = 512;
 
-/// Buckets that nodes fall into: a hundredth of a percent each.
+/// Number of rollout percentiles: each is a hundredth of a percent.
 pub const PERCENTILE_STEPS: u16 = 10_000;
 
-/// Why a channel file is not a usable policy.
+/// Reasons why a channel file is not a usable policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
     /// More bytes than a channel file may have.
@@ -46,7 +46,7 @@ pub enum PolicyError {
     TooLarge { found: usize },
     #[error("the channel file is malformed: {0}")]
     Malformed(String),
-    /// Written in a form that this version does not know.
+    /// The file has a schema that this version does not know.
     #[error("the channel file has schema {0}; this version of updraft reads schema {SCHEMA}. Update updraft first")]
     Schema(u64),
     #[error("the channel file lists {found} {what}; at most {limit} are allowed")]
@@ -59,91 +59,92 @@ pub enum PolicyError {
     },
     #[error("the threshold of the automatic halt makes no sense: {0}")]
     Halt(&'static str),
-    /// Stages for every later release that name a day.
+    /// A plan with an absolute time.
     #[error("a plan is for every later release, so its times are relative, such as 10@now,100@+2d")]
     Plan,
-    /// More text than everybody is to be shown.
+    /// The reason of the pause is too long.
     #[error("the reason of the pause has {found} bytes; at most {MAX_PAUSE_REASON_BYTES} are allowed")]
     Reason { found: usize },
 }
 
-/// What a channel says: one small signed file, which has these fields and the number of its schema.
+/// The policy of a channel: one small signed file with these fields and a schema number.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct ChannelPolicy {
     /// The version that the channel points to.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
     pub version: Option<Version>,
-    /// Whose turn it is to go there.
+    /// The stages in which machines install `version`.
     pub rollout: Rollout,
-    /// Since when the channel points there. What a node ended with before has nothing to do with it.
+    /// Time since which the channel points to `version`. Earlier install outcomes do not count.
     #[serde(skip_serializing_if = "is_default")]
     pub since: Option<UtcTime>,
-    /// Whether nobody is to install now.
+    /// Whether installs are paused.
     pub paused: bool,
-    /// Why nobody is to, for people.
+    /// The reason for the pause, for display.
     #[serde(skip_serializing_if = "is_default")]
     pub pause_reason: Option<String>,
-    /// When the last pause was ended: what had been counted against the release by then is forgiven.
+    /// Time at which the last pause ended. Earlier failures no longer count against the release.
     #[serde(skip_serializing_if = "is_default")]
     pub resumed_at: Option<UtcTime>,
-    /// Versions that nobody is to install any more.
+    /// Yanked versions, which no further machine installs.
     pub yanked: BTreeSet<Version>,
-    /// Those of them from which the channel went back. Machines do not keep these while they wait for `version`.
+    /// The yanked versions from which the channel rolled back. Machines do not keep these while they wait for
+    /// `version`.
     #[serde(skip_serializing_if = "is_default")]
     pub recalled: BTreeSet<Version>,
-    /// How far nodes may go back.
+    /// The lowest version to which nodes may downgrade.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
     pub allow_downgrade_to: Option<Version>,
-    /// Seconds after which a head that carries this policy is too old to install by.
+    /// Maximum age of the head, in seconds, at which nodes still install under this policy.
     #[serde(skip_serializing_if = "is_default")]
     pub max_head_age_s: Option<u64>,
-    /// When the seed pauses the channel by itself.
+    /// The failure threshold at which the seed halts the rollout.
     #[serde(skip_serializing_if = "is_default")]
     pub halt: Option<HaltThreshold>,
     /// The stages of every release that is published without stages of its own.
     #[serde(skip_serializing_if = "is_default")]
     pub plan: Option<RolloutSchedule>,
-    /// When the pause began: the stages that were to come then come later by as much as it lasts.
+    /// Time at which the pause began. Stages that were still to come are postponed by its duration.
     #[serde(skip_serializing_if = "is_default")]
     pub paused_at: Option<UtcTime>,
-    /// What the channel pointed to before, if that was good: the way back.
+    /// The last known good release before `version`: the target of a rollback.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
     pub previous: Option<Version>,
-    /// The seed paused it because the release failed: there is no way back to this one.
+    /// The seed halted the rollout because the release failed, so it is never a rollback target.
     #[serde(skip_serializing_if = "is_default")]
     pub is_halted: bool,
-    /// The way back is under way: neither maintenance windows nor people at the machines delay it.
+    /// A rollback is in progress, which neither maintenance windows nor users at the machines delay.
     #[serde(skip_serializing_if = "is_default")]
     pub is_urgent: bool,
-    /// Machines that install in turns.
+    /// The groups of machines that install in a rolling update.
     #[serde(skip_serializing_if = "is_default")]
     pub turns: Vec<RollingGroup>,
     /// Machines that install the product although their own settings do not name it.
     #[serde(skip_serializing_if = "is_default")]
     pub assigned_to: BTreeSet<Assignee>,
-    /// Products that go from these machines once this one can take their place.
+    /// Products that are uninstalled from the assigned machines once this one can replace them.
     #[serde(skip_serializing_if = "is_default")]
     pub instead_of: BTreeSet<Product>,
-    /// What a later version of Updraft wrote and this one does not know: kept, whoever signs next.
+    /// Fields of a later version of Updraft, which are preserved when the policy is signed again.
     #[serde(flatten)]
     pub unknown: Map<String, Value>,
 }
 
-/// When which share of the nodes may install.
+/// A staged rollout: the times from which each share of the nodes may install.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Rollout {
-    /// Nobody installs before.
+    /// The earliest time at which any node installs.
     pub start: UtcTime,
-    /// How the share grows. None: everybody from the start.
+    /// The stages by percentage. If empty, all nodes may install from `start`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stages: Vec<PercentStage>,
-    /// Labels whose nodes need not wait for their share.
+    /// The stages by label, such as canaries, which need not wait for their percentile.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<LabelStage>,
 }
 
-/// From when on which share of the nodes may install.
+/// A stage from which a percentage of the nodes may install.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PercentStage {
     /// Percent of the nodes, 0 to 100.
@@ -151,7 +152,7 @@ pub struct PercentStage {
     pub at: UtcTime,
 }
 
-/// From when on all nodes with a label may install.
+/// A stage from which all nodes with a label may install.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LabelStage {
     pub key: Label,
@@ -165,33 +166,34 @@ impl fmt::Display for LabelStage {
     }
 }
 
-/// Machines of which only some may install at once, such as those behind one load balancer.
+/// A group for rolling updates: machines of which only some may install at once, such as those behind one load
+/// balancer.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RollingGroup {
     /// All machines with this label are one group, whatever they install.
     pub key: Label,
     pub value: Label,
-    /// At least 1.
+    /// Maximum number of machines that install at once (max unavailable); at least 1.
     pub at_once: u32,
 }
 
-/// When a node's turn comes.
+/// The time at which a rollout reaches a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RolloutOpening {
     Now,
-    /// It comes at this time, if the policy stays as it is.
+    /// The rollout reaches the node at this time, unless the policy changes.
     At(UtcTime),
-    /// It does not come under this policy.
+    /// The rollout does not reach the node under this policy.
     Never,
 }
 
-/// The bucket, below [`PERCENTILE_STEPS`], of the node `node_id` in every rollout of `artifact`. Another
+/// The rollout percentile, below [`PERCENTILE_STEPS`], of the node `node_id` in every rollout of `artifact`. Each
 /// artifact shuffles the nodes anew, so that the same few are not always first.
 pub fn percentile_of(artifact: &Digest, node_id: &[u8]) -> u16 {
     let mut hasher = Hasher::new();
     hasher.update(artifact.as_bytes());
     hasher.update(node_id);
-    // 2^64 is so much larger than the number of buckets that the remainder favours none noticeably.
+    // 2^64 is so much larger than the number of percentiles that the modulo bias is negligible.
     u16::try_from(hasher.finish().prefix_u64() % u64::from(PERCENTILE_STEPS))
         .expect("less than BUCKETS, which is a u16")
 }
@@ -203,7 +205,7 @@ impl Default for Rollout {
 }
 
 impl Rollout {
-    /// Everybody, at once.
+    /// A rollout to all nodes at once.
     pub fn full() -> Self {
         Self { start: UtcTime::from_unix(0), stages: Vec::new(), labels: Vec::new() }
     }
@@ -227,13 +229,13 @@ impl Rollout {
         self.labels.iter().filter(move |stage| is_partial && stage.at.max(self.start) <= now)
     }
 
-    /// The first stage for a node with `labels`, apart from its share.
+    /// The earliest label stage that matches `labels`.
     pub fn stage_of(&self, labels: &Labels) -> Option<&LabelStage> {
         let matching = self.labels.iter().filter(|stage| labels.get(&stage.key) == Some(&stage.value));
         matching.min_by_key(|stage| stage.at)
     }
 
-    /// When the turn of the nodes in `bucket` with `labels` comes, as seen at `now`.
+    /// The time, as seen at `now`, at which the rollout reaches a node with this `percentile` and these `labels`.
     pub fn opens_at(&self, percentile: u16, labels: &Labels, now: UtcTime) -> RolloutOpening {
         let by_share = if self.stages.is_empty() {
             Some(self.start)
@@ -250,7 +252,7 @@ impl Rollout {
         }
     }
 
-    /// Moves every time after `from` by so many seconds.
+    /// Shifts every time after `from` by `seconds`.
     pub fn shift(&mut self, from: UtcTime, seconds: i64) {
         let shares = self.stages.iter_mut().map(|stage| &mut stage.at);
         let labels = self.labels.iter_mut().map(|stage| &mut stage.at);
@@ -289,13 +291,17 @@ fn check_file_size(found: usize) -> Result<(), PolicyError> {
 }
 
 impl ChannelPolicy {
-    /// The time by which the stages count: a pause stops their clock.
+    /// The time against which stages are evaluated: `now`, or the start of the current pause.
     pub fn rollout_time(&self, now: UtcTime) -> UtcTime {
         self.paused_at.filter(|_| self.paused).map_or(now, |paused_at| paused_at.min(now))
     }
 
     /// Reads a channel file whose hash verified metadata states. Unknown fields are kept and change
     /// nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is too large or malformed, has another schema, or holds an invalid value.
     pub fn parse(bytes: &[u8]) -> Result<Self, PolicyError> {
         check_file_size(bytes.len())?;
         let malformed = PolicyError::Malformed;
@@ -312,7 +318,11 @@ impl ChannelPolicy {
         Ok(policy)
     }
 
-    /// Checks what [`ChannelPolicy::parse`] would refuse: a publisher asks before it encodes.
+    /// Checks that the policy can be published. A publisher calls this before encoding.
+    ///
+    /// # Errors
+    ///
+    /// Fails if [`ChannelPolicy::parse`] would refuse the encoded policy.
     pub fn validate(&self) -> Result<(), PolicyError> {
         self.check_lists()?;
         // The seed cannot change a channel again once it has signed a file that it cannot read.

@@ -1,12 +1,12 @@
-//! Types that JSON has as a text, and texts that must not be too long.
+//! Truncation of text, and macros for types that are strings in JSON.
 
-/// As much of `text` as fits into so many bytes, cut at a character.
+/// Truncates `text` to at most `max_bytes`, at a character boundary.
 pub fn truncate(text: &str, max_bytes: usize) -> &str {
     let end = (0..=max_bytes.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
 
-/// As much of a wrong value as an error repeats.
+/// A short excerpt of an invalid value, without control characters, for an error message.
 pub fn quote(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(40).collect()
 }

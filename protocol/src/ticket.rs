@@ -1,9 +1,9 @@
-//! The string that lets a peer join: the trust anchor and where to look first.
+//! Join tickets: the trust anchor of a repository, and bootstrap addresses.
 //!
-//! `updraft1:` and base32 (RFC 4648 alphabet in lower case, no padding) of a protobuf message and a
-//! checksum of four bytes. The checksum catches typing errors, not forgers: a ticket travels by a
-//! trusted way, and both ends can compare its [`Ticket::fingerprint`]. Altered addresses cannot
-//! alter what a joiner trusts; an altered hash can. With a [`Pass`], a ticket is a secret: it lets in whoever holds it.
+//! A ticket is `updraft1:` and base32 (RFC 4648 alphabet in lower case, no padding) of a protobuf message and a
+//! checksum of four bytes. The checksum catches typing errors, not forgery: a ticket travels over a trusted channel,
+//! and both ends can compare its [`Ticket::fingerprint`]. Altered addresses cannot change what the joining node trusts;
+//! an altered hash can. With a [`Pass`], a ticket is a secret: any holder can enrol a machine.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,10 +18,10 @@ use crate::members::Pass;
 const PREFIX: &str = "updraft1:";
 const CHECKSUM_BYTES: usize = 4;
 
-/// Why a text is not a usable ticket.
+/// Errors of parsing a ticket.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
-    /// Some other text.
+    /// The text does not start with the ticket prefix.
     #[error("not a join ticket: it must start with '{PREFIX}' (print one at the seed: updraft ticket)")]
     Prefix,
     /// A character was lost or changed on the way.
@@ -32,7 +32,7 @@ pub enum TicketError {
     Invalid(&'static str),
 }
 
-/// What a joiner needs to know of a repository.
+/// The data that a node needs to join a repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ticket {
     /// SHA-256 of the signed part of root version 1.
@@ -41,15 +41,15 @@ pub struct Ticket {
     pub root_version: u64,
     /// SHA-256 of that root's signed part.
     pub root_sha256: Digest,
-    /// Version of the timestamp then: nothing older is believed.
+    /// Version of the timestamp when the ticket was made. Older timestamps are refused.
     pub min_timestamp_version: u64,
-    /// Where to look first: multiaddresses ending in `/p2p/PEER`.
+    /// Bootstrap addresses: multiaddresses ending in `/p2p/PEER`.
     pub addresses: Vec<String>,
     /// URLs of HTTP servers that hold the repository, for joiners that can only make HTTP requests.
     pub web_seeds: Vec<String>,
-    /// The ed25519 key with which the seed signs who is a member, until the joiner has the metadata.
+    /// The ed25519 key with which the seed signs grants. Used until the joining node has the metadata.
     pub members_key: [u8; 32],
-    /// What lets its holder in; none in a ticket for guests.
+    /// The secret with which the holder enrols; `None` in a ticket for guests.
     pub pass: Option<Pass>,
 }
 
@@ -69,7 +69,7 @@ struct WireTicket {
     web_seeds: Vec<String>,
     #[prost(bytes = "vec", tag = "7")]
     members_key: Vec<u8>,
-    /// Empty: no pass.
+    /// Empty in a ticket for guests.
     #[prost(string, tag = "8")]
     terms: String,
     #[prost(bytes = "vec", tag = "9")]

@@ -1,11 +1,11 @@
-//! Wall-clock time as signed metadata states it. The caller brings `now`.
+//! Wall-clock time as signed metadata states it. The caller supplies `now`.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A point in time, whole seconds, UTC. Shown and parsed as RFC 3339 with a `Z`, no fraction
-/// (TUF 4.2.1): `2026-11-22T14:31:00Z`.
+/// A point in time, whole seconds, UTC. Shown and parsed as RFC 3339 with a `Z` and no fraction (TUF 4.2, date-time):
+/// `2026-11-22T14:31:00Z`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UtcTime(i64);
 
@@ -28,13 +28,13 @@ impl UtcTime {
         self.0
     }
 
-    /// This time and `seconds` more (or less), clamped like [`UtcTime::from_unix`].
+    /// Adds `seconds`, which may be negative, and clamps like [`UtcTime::from_unix`].
     #[must_use]
     pub fn plus_seconds(self, seconds: i64) -> Self {
         Self::from_unix(self.0.saturating_add(seconds))
     }
 
-    /// This time and `days` of 86,400 seconds more.
+    /// Adds `days` of 86,400 seconds each.
     #[must_use]
     pub fn plus_days(self, days: i64) -> Self {
         self.plus_seconds(days.saturating_mul(86_400))

@@ -5,9 +5,8 @@
 //! carry blocks: a fixed header ([`BlockHeader`]) and the block's bytes, nothing else, so that bulk
 //! needs no parsing and never holds up a control message.
 //!
-//! Each side numbers the artifacts that it speaks of with *handles* of its own. `Announce` binds a
-//! handle; every later message names the handle of its sender. What a side does not know (a
-//! message, a field) it ignores.
+//! Each side numbers the artifacts that it refers to with *handles* of its own. `Announce` binds a handle; every later
+//! message names the handle of its sender. Unknown messages and fields are ignored.
 
 mod codec;
 #[cfg(test)]
@@ -28,7 +27,7 @@ pub const CONTROL_PROTOCOL: &str = "/updraft/transfer/1/control";
 /// Protocol id of the data streams.
 pub const DATA_PROTOCOL: &str = "/updraft/transfer/1/data";
 
-/// Why received bytes are not a control message.
+/// Errors of decoding a control message or a block header.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// A frame over the limit, announced before any of it was buffered.
@@ -36,7 +35,7 @@ pub enum TransferError {
     FrameTooLong(u32),
     #[error("a control message cannot be decoded: {0}")]
     Encoding(String),
-    /// Decodes, and breaks a bound.
+    /// The message decodes, but exceeds a limit.
     #[error("a control message is invalid: {0}")]
     Invalid(&'static str),
 }
@@ -58,13 +57,14 @@ pub struct PeerRecord {
     pub addresses: Vec<String>,
 }
 
-/// In JSON, each message is an object with its name: `{"goodbye":{"reason":"it is full"}}`.
+/// A message on the control stream. In JSON, each is an object keyed by its name: `{"goodbye":{"reason":"it is
+/// full"}}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlMessage {
     /// First message of each side.
     Hello(Hello),
-    /// Binds `handle` to an artifact and says what the sender holds of it. Sent again to replace.
+    /// Binds `handle` to an artifact, and lists the pieces that the sender holds. A later `Announce` replaces it.
     #[serde(skip)]
     Announce {
         /// The sender's number for the artifact.
@@ -82,13 +82,13 @@ pub enum ControlMessage {
         handle: u32,
         pieces: Vec<u32>,
     },
-    /// Pieces that the sender, or another node of its site, has begun to fetch from afar: they need not cross the
-    /// link to the site again.
+    /// Pieces that the sender, or another node of its site, has begun to fetch from outside the site, so that they need
+    /// not cross the site's uplink again.
     #[serde(skip)]
     FetchIntent {
         /// The sender's handle.
         handle: u32,
-        /// Place of the node that fetches them in the order of its site.
+        /// Rank of the fetching node within its site.
         rank: u32,
         pieces: Vec<u32>,
     },
@@ -98,30 +98,30 @@ pub enum ControlMessage {
         /// The sender's handle.
         handle: u32,
     },
-    /// Asks for a block.
+    /// Requests a block.
     #[serde(skip)]
     Request {
         /// The sender's handle.
         handle: u32,
         block: BlockRange,
     },
-    /// The sender no longer wants a block that it asked for.
+    /// Cancels a request for a block.
     #[serde(skip)]
     Cancel {
         /// The sender's handle.
         handle: u32,
         block: BlockRange,
     },
-    /// Answer to a request that will not be served now.
+    /// Response to a request that will not be served now.
     #[serde(skip)]
     Busy {
         /// The sender's handle.
         handle: u32,
         block: BlockRange,
-        /// Ask again after this time. Zero: the sender does not have the block.
+        /// Delay before a retry. Zero: the sender does not have the block.
         retry_after_ms: u32,
     },
-    /// Where the sender can be reached, and where it sees the receiver.
+    /// The sender's own addresses, and the address at which it observes the receiver.
     Addresses {
         /// Multiaddresses.
         own: Vec<String>,
@@ -132,62 +132,65 @@ pub enum ControlMessage {
     /// The newest [head](crate::head) of the sender, for a neighbour that may lack it.
     #[serde(skip)]
     NewHead(Vec<u8>),
-    /// Which metadata the sender has. The receiver may ask for what it lacks.
+    /// The versions of the sender's metadata. The receiver may request what it lacks.
     Head {
         root_version: u64,
         timestamp_version: u64,
         /// SHA-256 of the timestamp's signed part.
         timestamp_sha256: Option<Digest>,
     },
-    /// Evidence that the sender holds, by the digests of its bytes: it may be asked for.
+    /// The digests of the evidence that the sender holds, which the receiver may request.
     Evidence {
         /// At most [`MAX_EVIDENCE`](crate::limits::MAX_EVIDENCE).
         sha256: Vec<Digest>,
     },
-    /// What the sender's machine is called and runs, how its installs go, and why it does not update, for a seed.
+    /// The sender's status report to a seed: its name, versions, install outcomes and closed gates.
     Status(Box<NodeStatus>),
-    /// Asks a neighbour of both to let the sender and another peer dial each other at the same moment.
+    /// Requests hole punching: the receiver, a neighbour of both, is to make the sender and another peer dial each
+    /// other at the same moment.
     Introduce {
         /// The other peer.
         peer: PeerId,
     },
-    /// Another peer dials the receiver now, and the receiver is to dial it now. So each opens its own router for the other.
+    /// Starts hole punching: the receiver and another peer dial each other now, so that each opens its own NAT for the
+    /// other.
     Meet {
         /// The other peer.
         peer: PeerId,
-        /// Multiaddresses at which the sender sees it.
+        /// Multiaddresses at which the sender observes the other peer.
         addresses: Vec<String>,
         /// The receiver is the client of the connection, although both dial.
         leads: bool,
     },
     /// The sender ends the session.
     Goodbye { reason: String },
-    /// Another running machine has the receiver's peer id. From a seed: the receiver needs a new one. To a seed: there are
-    /// two with the same keys.
+    /// Duplicate identity: another running machine has the receiver's peer id. From a seed, it means that the receiver
+    /// needs a new id. To a seed, it means that two seeds have the same keys.
     IdentityInUse {
-        /// Where the other one was seen, and what it is called, for people.
+        /// The address and name of the other machine, for display.
         by: String,
     },
-    /// A seed lets the receiver in for longer: a [`Grant`](crate::members::Grant) in place of the one that it has.
+    /// A seed renews the receiver's membership: this [`Grant`](crate::members::Grant) replaces the previous one.
     Grant(Signed),
-    /// [Entries](crate::members::Revocation) of what was shut out, at most
-    /// [`MAX_REVOCATIONS`](crate::limits::MAX_REVOCATIONS).
+    /// Signed [revocations](crate::members::Revocation), at most [`MAX_REVOCATIONS`](crate::limits::MAX_REVOCATIONS).
     Revoked(Vec<Signed>),
-    /// With this key, an artifact can be read that comes from a web server.
+    /// The key that decrypts an artifact from a web seed.
     ArtifactKey { artifact: Digest, key: ArtifactKey },
-    /// Asks a seed for the sender's turn to install. Of the machines with some labels, only so many install at once.
+    /// Requests the sender's turn in a rolling update from a seed. Only a limited number of machines with a label
+    /// install at once.
     AskTurn {
         product: Product,
         channel: Channel,
         #[serde(deserialize_with = "version_from_json")]
         version: Version,
-        /// The install is under way. So the seed cannot say no: it only counts it.
+        /// The install has begun, so the seed cannot refuse the turn, and only counts it.
         has_begun: bool,
     },
-    /// A seed's answer. From another machine: it gives its turn back, which the seed answers, too.
+    /// From a seed: the response to a request for a turn. From another machine: releases its turn, to which the seed
+    /// responds, too.
     Turn {
         granted: bool,
-        /// Why not yet, for people.
+        /// The reason why the turn is not granted yet, for display.
         reason: String,
     },
     /// A message of a later version.
@@ -201,29 +204,30 @@ pub enum ControlMessage {
 pub struct Hello {
     /// Software and version, for people.
     pub agent: String,
-    /// The sender follows no product, such as a build machine: it is no part of the fleet.
+    /// The connection is transient: the sender, such as a build machine, follows no product and is not part of the
+    /// fleet.
     pub visitor: bool,
     /// The sender's root version.
     pub root_version: u64,
     /// The sender's timestamp version; 0 when it has none.
     pub timestamp_version: u64,
-    /// SHA-256 of the timestamp's signed part: two nodes that were told different things under one
-    /// version number notice it here.
+    /// SHA-256 of the timestamp's signed part. Reveals a split view, in which two nodes hold different timestamps of
+    /// one version.
     pub timestamp_sha256: Option<Digest>,
-    /// A random number that the sender chose when it started. Two of them from one peer id, in turns, are two running
-    /// machines that share a key.
+    /// A random number that the sender chose at start. Two numbers that alternate for one peer id reveal a duplicate
+    /// identity: two running machines that share a key.
     pub instance: u64,
-    /// The name of the sender's site, as [`site_hash`] hides it.
+    /// The name of the sender's site, hashed by [`site_hash`].
     pub site: Option<Digest>,
-    /// What the sender knows of those that were shut out ([`Revoked::digest`](crate::members::Revoked::digest)). Who knows
-    /// something else sends all of it.
+    /// Digest of the revocations that the sender knows ([`Revoked::digest`](crate::members::Revoked::digest)). A
+    /// receiver with another digest sends all of its revocations.
     pub revoked: u64,
-    /// What the machine is called, if it is a seed. Only seeds learn the names of others.
+    /// The name of the sender's machine, if it is a seed. Only seeds learn the names of other machines.
     pub name: Option<Label>,
 }
 
-/// What `peer` sends in place of the name of its site. Only a node that knows the name understands it, and no other peer
-/// can repeat it to pass for a machine of that site.
+/// The hash that `peer` sends instead of the name of its site. Only a node that knows the name can recognise it, and
+/// another peer cannot replay it to pass for a machine of that site.
 pub fn site_hash(site: &str, peer: &PeerId) -> Digest {
     Digest::of(&[b"updraft site ", peer.as_bytes(), b" ", site.as_bytes()].concat())
 }
@@ -233,8 +237,12 @@ fn require(condition: bool, what: &'static str) -> Result<(), TransferError> {
 }
 
 impl BlockRange {
-    /// A block inside the bounds that every artifact shares. The artifact's own length and pieces are
-    /// checked by who knows its manifest.
+    /// A block within the limits that apply to all artifacts. The caller checks it against the artifact's manifest.
+    ///
+    /// # Errors
+    ///
+    /// [`TransferError::Invalid`] if `offset` is not at a leaf boundary, `length` is zero or too large, or the end
+    /// overflows.
     pub fn new(offset: u64, length: u32) -> Result<Self, TransferError> {
         require(offset.is_multiple_of(u64::from(LEAF_BYTES)), "a block starts inside a leaf")?;
         require(length > 0 && length <= MAX_BLOCK_BYTES, "a block's length is out of bounds")?;
@@ -253,7 +261,7 @@ impl BlockRange {
 pub struct BlockHeader {
     /// The handle that the *receiver* used in its request.
     pub handle: u32,
-    /// Which bytes follow.
+    /// The range of the bytes that follow.
     pub block: BlockRange,
 }
 
@@ -270,6 +278,10 @@ impl BlockHeader {
     }
 
     /// Decodes a header and checks its bounds, before any of the block is buffered.
+    ///
+    /// # Errors
+    ///
+    /// [`TransferError::Invalid`] if the handle or the block is out of bounds.
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Result<Self, TransferError> {
         let (handle, rest) = bytes.split_first_chunk::<4>().expect("16 bytes");
         let (offset, length) = rest.split_first_chunk::<8>().expect("12 bytes");

@@ -1,8 +1,8 @@
 //! The Update Framework (specification 1.0.34): signed metadata, and the client workflow over it.
 //!
-//! Bytes become typed metadata only by passing the signature check ([`Verified`]); [`TrustedMetadata`] is
-//! the workflow of section 5 without input or output. Building and signing new metadata starts from
-//! the plain structs and ends in [`sign_role`].
+//! Bytes become typed metadata only by passing the signature check ([`Verified`]). [`TrustedMetadata`] implements the
+//! client workflow (TUF 5) without I/O. Building and signing new metadata starts from the plain structs and ends in
+//! [`sign_role`].
 
 mod ceremony;
 mod custom;

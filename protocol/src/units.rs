@@ -5,7 +5,7 @@
 
 use crate::text::quote;
 
-/// Units of a size or rate, in bits. Lines are sold in bits.
+/// Units of a size or rate, in bits, because network links are rated in bits.
 const UNITS: [(&str, u64); 13] = [
     ("B", 8),
     ("KB", 8_000),
@@ -21,7 +21,7 @@ const UNITS: [(&str, u64); 13] = [
     ("Mbit", 1_000_000),
     ("Gbit", 1_000_000_000),
 ];
-/// Digits after the point.
+/// Maximum number of decimal places.
 const MAX_DECIMALS: usize = 3;
 /// The lowest rate: one leaf of the hash tree a second. A slower transfer would time out.
 const MIN_BYTES_PER_SECOND: u64 = 16 * 1024;
@@ -60,7 +60,7 @@ pub enum InvalidRate {
 )]
 pub struct InvalidDuration(String);
 
-/// Bytes of `1.5MiB`, rounded down; `None` if it is not a number with a known unit.
+/// Parses a size such as `1.5MiB` into bytes, rounded down. `None` unless it is a number with a known unit.
 fn parse_bytes(text: &str) -> Option<u128> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
     let (_, bits) = UNITS.iter().find(|(name, _)| *name == unit.trim_start())?;
@@ -68,13 +68,17 @@ fn parse_bytes(text: &str) -> Option<u128> {
     if whole.is_empty() || decimals.is_empty() || decimals.len() > MAX_DECIMALS || decimals.contains('.') {
         return None;
     }
-    // More than any u64: the caller refuses it.
+    // Saturates above `u64::MAX`, which the caller refuses.
     let whole = whole.parse().unwrap_or(u128::MAX).min(1 << 64);
     let thousandths = format!("{decimals:0<MAX_DECIMALS$}").parse::<u128>().ok()?;
     Some((whole * 1_000 + thousandths) * u128::from(*bits) / 8_000)
 }
 
-/// Bytes of `20GiB`; `None` for `off`.
+/// Parses a size such as `20GiB` into bytes; `None` for `off`.
+///
+/// # Errors
+///
+/// Fails unless `text` is `off`, or a positive size with a known unit that fits a `u64`.
 pub fn parse_size(text: &str) -> Result<Option<u64>, InvalidSize> {
     if text.trim() == "off" {
         return Ok(None);
@@ -83,7 +87,7 @@ pub fn parse_size(text: &str) -> Result<Option<u64>, InvalidSize> {
     bytes.map(Some).ok_or_else(|| InvalidSize(quote(text)))
 }
 
-/// `20GiB`: the largest unit without a fraction; `off` for `None`.
+/// Formats a size in the largest unit without a fraction, such as `20GiB`; `off` for `None`.
 pub fn size_text(bytes: Option<u64>) -> String {
     let Some(bytes) = bytes else { return "off".to_owned() };
     let whole = UNITS.iter().filter(|(name, bits)| !name.ends_with("bit") && bytes % (bits / 8) == 0);
@@ -91,7 +95,11 @@ pub fn size_text(bytes: Option<u64>) -> String {
     format!("{}{name}", bytes / (bits / 8))
 }
 
-/// Bytes per second of `5MiB/s`; `None` for `off`.
+/// Parses a rate such as `5MiB/s` into bytes per second; `None` for `off`.
+///
+/// # Errors
+///
+/// Fails if `text` is malformed, or a rate other than 0 has no unit or is outside 16 KiB/s to 1024 GiB/s.
 pub fn parse_rate(text: &str) -> Result<Option<u64>, InvalidRate> {
     let trimmed = text.trim();
     if trimmed == "off" {
@@ -113,7 +121,7 @@ pub fn parse_rate(text: &str) -> Result<Option<u64>, InvalidRate> {
     }
 }
 
-/// `5MiB/s`; `off` for `None`.
+/// Formats a rate exactly, such as `5MiB/s`; `off` for `None`.
 pub fn rate_text(bytes_per_second: Option<u64>) -> String {
     match bytes_per_second {
         None => "off".to_owned(),
@@ -122,7 +130,11 @@ pub fn rate_text(bytes_per_second: Option<u64>) -> String {
     }
 }
 
-/// Seconds of a duration such as `1d12h`.
+/// Parses a duration such as `1d12h` into seconds.
+///
+/// # Errors
+///
+/// Fails if `text` is empty or malformed, its units are out of order, or it exceeds ten years.
 pub fn parse_duration(text: &str) -> Result<u64, InvalidDuration> {
     let invalid = || InvalidDuration(quote(text));
     let mut rest = text;
@@ -141,7 +153,7 @@ pub fn parse_duration(text: &str) -> Result<u64, InvalidDuration> {
     if text.is_empty() { Err(invalid()) } else { Ok(total) }
 }
 
-/// `1d12h`.
+/// Formats a duration exactly, such as `1d12h`.
 pub fn duration_text(seconds: u64) -> String {
     let mut left = seconds;
     let mut text = String::new();
@@ -155,7 +167,11 @@ pub fn duration_text(seconds: u64) -> String {
     if text.is_empty() { "0s".to_owned() } else { text }
 }
 
-/// Milliseconds of a duration such as `500ms` or `5m`.
+/// Parses a duration such as `500ms` or `5m` into milliseconds.
+///
+/// # Errors
+///
+/// Fails unless `text` is a whole number of `ms`, or a duration that [`parse_duration`] accepts.
 pub fn parse_duration_ms(text: &str) -> Result<u64, InvalidDuration> {
     match text.strip_suffix("ms") {
         Some(number) => number.parse().map_err(|_| InvalidDuration(quote(text))),
@@ -163,7 +179,7 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, InvalidDuration> {
     }
 }
 
-/// `500ms` or `5m`.
+/// Formats a duration exactly, such as `500ms` or `5m`.
 pub fn duration_ms_text(milliseconds: u64) -> String {
     if milliseconds.is_multiple_of(1_000) { duration_text(milliseconds / 1_000) } else { format!("{milliseconds}ms") }
 }
@@ -184,7 +200,7 @@ pub fn bytes(count: u64) -> String {
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
-/// `3.2 MiB/s`.
+/// Formats a rounded rate, such as `3.2 MiB/s`.
 pub fn rate(bytes_per_second: u64) -> String {
     format!("{}/s", bytes(bytes_per_second))
 }

@@ -1,7 +1,7 @@
 //! Chromium, as a person would use it: opens pages, runs scripts in them, and takes pictures.
 //!
-//! It is told what to do through the pipes that `--remote-debugging-pipe` reads, so that no driver is needed. The
-//! messages are those of the Chrome `DevTools` protocol, each followed by a zero byte.
+//! Commands go through the pipes that `--remote-debugging-pipe` reads, so that no driver is needed. The messages are
+//! those of the Chrome `DevTools` protocol, each followed by a zero byte.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::process::until;
 
-/// Names under which distributions install it.
+/// Names under which distributions install Chromium.
 const NAMES: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
 /// A browser with one page. It ends when this is dropped.
@@ -28,7 +28,7 @@ impl Browser {
     /// Starts Chromium with an empty profile. `None` if this machine has none.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub fn start(profile: &Path) -> Option<Self> {
         let works =
             |name: &&&str| Command::new(name).arg("--version").output().is_ok_and(|ended| ended.status.success());
@@ -53,10 +53,10 @@ impl Browser {
         Some(browser)
     }
 
-    /// Sends a command of the protocol and waits for its answer.
+    /// Sends a protocol command and waits for its response.
     ///
     /// # Panics
-    /// Where the browser refuses it or has ended.
+    /// If the browser refuses it or has ended.
     pub fn call(&mut self, method: &str, parameters: &Value) -> Value {
         self.last += 1;
         let mut message = json!({ "id": self.last, "method": method, "params": parameters });
@@ -95,7 +95,7 @@ impl Browser {
     /// Waits until the page shows `part`.
     ///
     /// # Panics
-    /// Where it does not within the deadline.
+    /// If it does not within the deadline.
     pub fn wait_for_text(&mut self, part: &str) {
         until(&format!("the page showing '{part}'"), || self.text().contains(part).then_some(()));
     }

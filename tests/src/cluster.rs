@@ -25,9 +25,9 @@ pub const DEADLINE: Duration = Duration::from_secs(180);
 #[derive(Debug)]
 pub struct TestNode {
     pub node: RunningNode,
-    /// Its data directory.
+    /// The node's data directory.
     pub data_dir: PathBuf,
-    /// Where it installs `app`.
+    /// The install directory of `app`.
     pub install_dir: PathBuf,
 }
 
@@ -55,7 +55,7 @@ pub fn subscription(directory: Option<PathBuf>) -> SubscriptionConfig {
     SubscriptionConfig { directory, ..SubscriptionConfig::mirror(product(), Channel::stable()) }
 }
 
-/// What a node of a test is told: everything on loopback, nothing that reaches farther.
+/// The configuration of a test node: everything is on loopback, and nothing reaches farther.
 pub fn config(data_dir: &Path, role: NodeRole, ticket: Option<String>) -> NodeConfig {
     NodeConfig {
         ticket,
@@ -66,13 +66,13 @@ pub fn config(data_dir: &Path, role: NodeRole, ticket: Option<String>) -> NodeCo
     }
 }
 
-/// Asks a node as the command line would, without the socket.
+/// Sends a request to a node as the command line would, without the socket.
 ///
 /// # Errors
-/// What the node answers.
+/// The node's error response.
 ///
 /// # Panics
-/// Where the node does not answer within the deadline.
+/// If the node does not respond within the deadline.
 pub async fn call<R: DeserializeOwned>(node: &RunningNode, request: ApiRequest) -> Result<R, ErrorBody> {
     tokio::time::timeout(DEADLINE, node.request(request)).await.expect("an answer within the deadline")
 }
@@ -80,7 +80,7 @@ pub async fn call<R: DeserializeOwned>(node: &RunningNode, request: ApiRequest) 
 /// A node's status.
 ///
 /// # Panics
-/// Where the node gives none.
+/// If the node gives none.
 pub async fn status(node: &RunningNode) -> StatusView {
     call(node, ApiRequest::Status { explain: true }).await.expect("a status")
 }
@@ -88,7 +88,7 @@ pub async fn status(node: &RunningNode) -> StatusView {
 /// Waits until `holds`, and panics with the node's status where it takes too long.
 ///
 /// # Panics
-/// Where it takes longer than the deadline.
+/// If it takes longer than the deadline.
 pub async fn until(node: &RunningNode, what: &str, holds: impl Fn(&StatusView) -> bool) -> StatusView {
     let started = std::time::Instant::now();
     loop {
@@ -101,10 +101,10 @@ pub async fn until(node: &RunningNode, what: &str, holds: impl Fn(&StatusView) -
     }
 }
 
-/// Waits until `look` finds something.
+/// Polls until `poll` returns a value.
 ///
 /// # Panics
-/// Where it takes longer than the deadline.
+/// If it takes longer than the deadline.
 pub async fn until_found<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let started = std::time::Instant::now();
     loop {
@@ -123,7 +123,7 @@ pub fn has_installed(status: &StatusView, version: &str) -> bool {
     })
 }
 
-/// The version of the head in force; 0 without one.
+/// The version of the trusted head; 0 without one.
 pub fn head_version(status: &StatusView) -> u64 {
     status.repository.head.as_ref().map_or(0, |head| head.timestamp_version)
 }
@@ -137,18 +137,18 @@ pub fn running(fleet: &FleetView, version: &str) -> usize {
 /// A node's ticket with these addresses; with its own where there are none.
 ///
 /// # Panics
-/// Where the node gives none.
+/// If the node gives none.
 pub async fn ticket(node: &RunningNode, addresses: &[&str]) -> String {
     let addresses = addresses.iter().map(ToString::to_string).collect();
     let request = ApiRequest::Ticket(TicketRequest { addresses, ..TicketRequest::default() });
     call::<TicketView>(node, request).await.expect("a ticket").ticket
 }
 
-/// Waits until a node that has stopped lets go of its directory, where there was one: its last threads end after it, and
-/// write there until then.
+/// Waits until a stopped node releases its data directory, if it had one: its last threads outlive it, and write there
+/// until they end.
 ///
 /// # Panics
-/// Where they do not end.
+/// If they do not end.
 pub async fn until_free(data_dir: &Path) {
     let started = std::time::Instant::now();
     let Ok(lock) = File::open(data_dir.join("lock")) else { return };
@@ -173,7 +173,7 @@ impl Cluster {
     /// A seed with the product `app`, and peers that install it.
     ///
     /// # Panics
-    /// Where a node does not start.
+    /// If a node does not start.
     pub async fn start(peers: usize) -> Self {
         let mut cluster = Self::start_seed(|_| {}).await;
         for _ in 0..peers {
@@ -185,7 +185,7 @@ impl Cluster {
     /// A seed with the product `app` and a configuration of one's choice.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub async fn start_seed(change: impl FnOnce(&mut NodeConfig)) -> Self {
         descriptors::raise_limit().expect("up to the maximum it may be raised");
         let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -199,15 +199,15 @@ impl Cluster {
     /// The seed.
     ///
     /// # Panics
-    /// Where it was stopped.
+    /// If it was stopped.
     pub fn seed(&self) -> &RunningNode {
         &self.seed.as_ref().expect("the seed runs").node
     }
 
-    /// Starts a seed on a directory that was one's before; the cluster's ticket says where it is now.
+    /// Starts a seed on an existing seed directory, and updates the cluster's ticket to its address.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub async fn start_seed_in(&mut self, data_dir: PathBuf, change: impl FnOnce(&mut NodeConfig)) {
         let mut config = config(&data_dir, NodeRole::Seed, None);
         change(&mut config);
@@ -229,7 +229,7 @@ impl Cluster {
         call::<Value>(self.seed(), ApiRequest::Guests { admitted: true }).await.expect("a seed says so");
     }
 
-    /// The seed's HTTP face.
+    /// The address of the seed's HTTP server.
     ///
     /// # Panics
     /// Never: seeds of a cluster have one.
@@ -240,7 +240,7 @@ impl Cluster {
     /// Adds a peer that installs `app`.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub async fn add_peer(&mut self) {
         let data_dir = self.scratch.path().join(format!("peer-{}", self.peers.len()));
         let install_dir = data_dir.join("app");
@@ -254,7 +254,7 @@ impl Cluster {
     /// starts them all at once.
     ///
     /// # Panics
-    /// Where one of them does not start.
+    /// If one of them does not start.
     pub async fn add_mirrors(&mut self, count: usize, change: impl Fn(&mut NodeConfig)) {
         let first = self.peers.len();
         let mut starting = Vec::new();
@@ -275,21 +275,21 @@ impl Cluster {
     /// Publishes a directory or file.
     ///
     /// # Errors
-    /// What the seed answers.
+    /// The seed's error response.
     ///
     /// # Panics
-    /// On a version that is no version.
+    /// If `version` is invalid.
     pub async fn publish(&self, path: &Path, version: &str) -> Result<PublishView, ErrorBody> {
         self.publish_with(path, version, false).await
     }
 
-    /// The same, perhaps with binary patches. These take a while.
+    /// Like [`Self::publish`], optionally with patches, which take a while.
     ///
     /// # Errors
-    /// What the seed answers.
+    /// The seed's error response.
     ///
     /// # Panics
-    /// On a version that is no version.
+    /// If `version` is invalid.
     pub async fn publish_with(&self, path: &Path, version: &str, patches: bool) -> Result<PublishView, ErrorBody> {
         let request = ApiRequest::Publish(Box::new(PublishRequest {
             no_patches: !patches,
@@ -312,11 +312,11 @@ impl Cluster {
     }
 }
 
-/// Everything below a directory: relative path to kind, mode and content, for comparing trees. What a program removes
-/// meanwhile is missing, and what it hides is empty.
+/// Describes everything below a directory, for comparing trees: relative path to kind, mode and content. Entries that a
+/// program removes meanwhile are missing, and those that it hides are empty.
 ///
 /// # Panics
-/// Where the tree cannot be read.
+/// If the tree cannot be read.
 pub fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
     use std::os::unix::fs::PermissionsExt as _;
     let mut found = BTreeMap::new();

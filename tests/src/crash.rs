@@ -1,8 +1,7 @@
-//! A node that is crashed: the program as it is, with a listener at the seam where it tells its steps
-//! ([`updraft::steps`]).
+//! Crash injection: the unchanged program, with a listener on the hook where it emits its steps ([`updraft::steps`]).
 //!
-//! The environment says what happens; without any of it the program is `updraft`. Steps count where they
-//! touch the directory [`WATCH`], or are transactions of the state database.
+//! Environment variables control the listener; without them the program is `updraft`. A step counts if it touches the
+//! directory [`WATCH`], or is a transaction of the state database.
 
 pub mod campaign;
 pub mod fault;
@@ -29,13 +28,13 @@ use crate::process::print_note;
 pub const WATCH: &str = "CRASH_WATCH";
 /// SIGKILL once so many steps were taken, 1 being the first.
 pub const KILL_AT: &str = "CRASH_KILL_AT";
-/// SIGKILL when the first directory is made in [`WATCH`], if set at all: so begins the unpacking.
+/// If set, SIGKILL when the first directory is made in [`WATCH`], which is how unpacking begins.
 pub const KILL_ON_TOUCH: &str = "CRASH_KILL_ON_TOUCH";
-/// Make [`FAULT`] once so many steps were taken.
+/// Inject [`FAULT`] once so many steps were taken.
 pub const FAULT_AT: &str = "CRASH_TROUBLE_AT";
-/// Names what kind of trouble: see [`fault::DiskFault`].
+/// Names the kind of fault: see [`fault::DiskFault`].
 pub const FAULT: &str = "CRASH_TROUBLE";
-/// Names the directory that is in trouble.
+/// Names the directory that gets the fault.
 pub const FAULT_IN: &str = "CRASH_TROUBLE_IN";
 /// Names the trees as they were signed, but for the end of each name: `-VERSION`.
 pub const SIGNED: &str = "CRASH_SIGNED";
@@ -44,14 +43,14 @@ pub const RECORD: &str = "CRASH_RECORD";
 /// Names the state database; with [`RECORD`], its files are copied next to the record at each transaction.
 pub const STATE: &str = "CRASH_STATE";
 
-/// One step as it is written down.
+/// One step in the record file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CrashStep {
     /// The kind of step, one word in snake case.
     pub step: String,
-    /// What it was about.
+    /// The path that the step touched.
     pub path: PathBuf,
-    /// Where to: the new name, or a link's text.
+    /// The new name of a rename, or the target of a link.
     pub to: PathBuf,
     /// Bytes that were added, in hexadecimal digits.
     pub bytes: String,
@@ -96,7 +95,7 @@ fn kind(step: &DiskStep<'_>) -> &'static str {
     }
 }
 
-/// What the environment asks for.
+/// The crash and fault injection that the environment requests.
 #[derive(Debug)]
 struct CrashPlan {
     watch: PathBuf,
@@ -116,10 +115,10 @@ struct StepProgress {
     record: Option<File>,
 }
 
-/// Has the steps of this process counted, recorded and cut short as the environment says.
+/// Installs the listener that counts and records the steps of this process, and kills it as the environment says.
 ///
 /// # Panics
-/// Where the environment asks for nonsense.
+/// If an environment variable is invalid.
 pub fn listen() {
     let path = |name: &str| std::env::var_os(name).map(PathBuf::from);
     let number = |name: &str| {
@@ -162,7 +161,7 @@ impl CrashPlan {
         }
         progress.steps += 1;
         if let Some(record) = &mut progress.record {
-            // The line goes last: whoever reads it finds the state whole, whenever this process is killed.
+            // The line is written last, so that its reader finds the state complete whenever this process is killed.
             if matches!(step, DiskStep::Committed) {
                 self.keep_state(progress.steps);
             }
@@ -182,7 +181,7 @@ impl CrashPlan {
         }
     }
 
-    /// `current` moves to `release` next, which must be what was signed. Ends the process where it is not.
+    /// Checks that `release`, which `current` is about to point to, is as it was signed. Ends the process if not.
     fn require_signed(&self, release: &Path) {
         let name = release.to_string_lossy();
         let version = name.trim_start_matches("releases/").rsplit_once('-').map_or("", |(version, _)| version);

@@ -1,9 +1,9 @@
-//! Every decoder of bytes from outside, each behind one function that takes any bytes at all.
+//! Fuzz targets: every decoder of untrusted bytes, each behind one function (its body) that takes any input.
 //!
-//! A body asserts what must hold for whatever it is given: what was decoded survives its encoding, what
-//! is exact has one form, what is refused changed nothing, what is accepted is signed. `tests/fuzz`
-//! feeds the bodies with what it invents; `tests/targets/decisions/corpus.rs` feeds them with what was kept,
-//! on every run of the tests. A body depends on its argument alone: the same bytes do the same again.
+//! A body asserts invariants for any input: decoded values survive a round trip, canonical formats have one encoding,
+//! refused input changes nothing, and accepted input is signed. `tests/fuzz` feeds the bodies with generated input;
+//! `tests/targets/decisions/corpus.rs` feeds them with the saved corpus on every test run. A body is deterministic: it
+//! depends on its argument alone.
 
 mod archive;
 mod config;
@@ -32,10 +32,10 @@ pub use wire::{control_socket, meta, transfer};
 /// One decoder under test.
 #[derive(Debug, Clone, Copy)]
 pub struct FuzzTarget {
-    /// Its name, and that of the directory with its corpus.
+    /// The name of the decoder and of its corpus directory.
     pub name: &'static str,
-    /// Takes any bytes, and panics where something does not hold. Tells whether they were accepted, in
-    /// any of the roles that the body offers them in: where nothing ever is, only refusals are tested.
+    /// Takes any bytes, and panics if an invariant is violated. Returns whether they were accepted in any of the roles
+    /// that the body tries: if no input ever is, only refusals are tested.
     pub body: fn(&[u8]) -> bool,
 }
 

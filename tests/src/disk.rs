@@ -1,4 +1,4 @@
-//! What an engine finds when it starts, as maps.
+//! The files that an engine finds at its start, as maps.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,10 @@ pub struct StoredFiles {
 }
 
 impl StoredFiles {
-    /// An engine that starts with these files, and with what `change` adds to them. The node was let in before.
+    /// Starts an engine with these files, and with what `change` adds to them. The node is already enrolled.
     ///
     /// # Panics
-    /// Where the engine refuses its own repository.
+    /// If the engine refuses its own repository.
     pub fn start(
         &self,
         config: EngineConfig,

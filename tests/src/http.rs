@@ -22,7 +22,7 @@ impl TestResponse {
     /// The body as JSON.
     ///
     /// # Panics
-    /// Where it is none.
+    /// If it is not JSON.
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("no JSON ({error}): {}", self.text()))
     }
@@ -36,7 +36,7 @@ impl TestResponse {
 /// `GET path` from `address`, with more headers.
 ///
 /// # Panics
-/// Where there is no answer, or one that breaks its own framing.
+/// If there is no response, or one that breaks its own framing.
 pub fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> TestResponse {
     send(address, "GET", path, headers, "")
 }

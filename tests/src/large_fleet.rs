@@ -32,7 +32,7 @@ const HOUR_S: i64 = 3_600;
 /// Starts a seed with two releases, and `machines` machines in the middle of a rollout. Returns its data directory, too.
 ///
 /// # Panics
-/// Where the seed does not start or publish.
+/// If the seed does not start or publish.
 pub async fn start(machines: u32) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::start(0).await;
     for version in [OLD, NEW] {
@@ -64,7 +64,7 @@ pub async fn start(machines: u32) -> (Cluster, PathBuf) {
     (cluster, data_dir)
 }
 
-/// What such a fleet has downloaded: nearly all from each other.
+/// The download traffic of such a fleet: nearly all between peers.
 fn traffic(installs: u64) -> LifetimeView {
     let moved = TrafficTotals { installs, bytes_needed: installs << 20, bytes_sent: 3 << 20 };
     let release = |version: &str| ReleaseTraffic { product: product(), version: version.to_owned(), moved };
@@ -89,8 +89,8 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
     };
     let is_gone = number % 200 == 4;
     let is_current = gate.is_empty() && outcome == InstallOutcome::Installed && !is_gone;
-    // Many install soon after their turn comes, and some much later. The last ones install when the seed runs again: it
-    // corrects times in the future.
+    // Many install soon after the rollout reaches them, and some much later. The last ones install when the seed runs
+    // again: it corrects times in the future.
     let place = i64::from(number % 97);
     let installed_s = 5 * HOUR_S * (96_i64.pow(3) - place.pow(3)) / 96_i64.pow(3) - 60;
     let label = |text: &str| text.parse::<Label>().expect("a label");
@@ -114,7 +114,7 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
     };
     let runs = Some(version(if is_current { NEW } else { OLD }));
     let status = NodeStatus {
-        // Somebody tries to get a script into the page.
+        // An attempt to inject a script into the page.
         name: Some(label(&match number {
             0 => "<img src=x onerror=alert(1)>".to_owned(),
             100 => "W".repeat(64),

@@ -1,9 +1,8 @@
 //! A machine with a real systemd: the first process of namespaces of its own, with units of its own only.
 //!
-//! It shares the network and the file system of this machine, and sees its own `/run`, `/dev`, `/proc` and
-//! control groups; what belongs to the kernel is read-only there. Its mounts are nobody else's, and it and
-//! everything that it started are killed with the value that stands for it. It needs root and a mounted
-//! cgroup2; where it cannot be, [`SystemdMachine::boot`] says why.
+//! The machine shares the host's network and file system, and has its own `/run`, `/dev`, `/proc` and control groups;
+//! the kernel's files are read-only there. Its mounts are private, and dropping the value kills it and everything that
+//! it started. It needs root and a mounted cgroup2; otherwise [`SystemdMachine::boot`] returns the reason.
 
 use std::fs;
 use std::io::Read as _;
@@ -14,9 +13,9 @@ use std::time::{Duration, Instant};
 use crate::process::{CommandRun, DEADLINE, run_to_end, until, write};
 use crate::self_update::{children_of, program_of};
 
-/// What the first process starts.
+/// The target that systemd starts.
 const TARGET: &str = "test.target";
-/// Where distributions keep it.
+/// The paths at which distributions install systemd.
 const SYSTEMD_PATHS: [&str; 2] = ["/usr/lib/systemd/systemd", "/lib/systemd/systemd"];
 
 /// Moves itself into the group `$1`, and becomes the root of a hierarchy there.
@@ -49,12 +48,12 @@ exec env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin co
     "$2" --system --unit=test.target
 "#;
 
-/// A machine; it ends with the value.
+/// A machine with systemd. Killed when dropped.
 #[derive(Debug)]
 pub struct SystemdMachine {
     keeper: Child,
     init: u32,
-    // Removed after the others are gone: fields end in this order, and after the value itself.
+    // Removed last: fields are dropped in this order, and after the value itself.
     group: ControlGroup,
 }
 
@@ -93,14 +92,14 @@ fn hierarchies() -> Vec<PathBuf> {
 }
 
 impl SystemdMachine {
-    /// A machine with these units beside those without which systemd starts nothing. `scratch` is its own. If
-    /// there are `etc`, `opt`, `usr/local` or `var/lib` in `scratch/root`, they take the place of this machine's.
+    /// Boots a machine with these units, beside those without which systemd starts nothing. `scratch` is its own
+    /// directory. If `etc`, `opt`, `usr/local` or `var/lib` exist in `scratch/root`, they replace the host's.
     ///
     /// # Errors
-    /// Why there can be none here.
+    /// If this host cannot run such a machine.
     ///
     /// # Panics
-    /// Where `scratch` cannot be written.
+    /// If `scratch` cannot be written.
     pub fn boot(scratch: &Path, units: &[(&str, String)]) -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() {
             return Err("only root makes namespaces and mounts in them".to_owned());
@@ -134,7 +133,7 @@ impl SystemdMachine {
             if self.keeper.try_wait().is_ok_and(|ended| ended.is_some()) {
                 let mut said = String::new();
                 if let Some(mut pipe) = self.keeper.stderr.take() {
-                    // What cannot be read is not told.
+                    // Error output that cannot be read is left out.
                     let _ = pipe.read_to_string(&mut said);
                 }
                 return Err(format!("systemd could not be started: {}", said.trim()));
@@ -157,7 +156,7 @@ impl SystemdMachine {
     /// Runs `systemctl` there, to its end.
     ///
     /// # Panics
-    /// Where it does not end.
+    /// If it does not end.
     pub fn systemctl<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> CommandRun {
         self.run(std::iter::once("systemctl").chain(arguments))
     }
@@ -165,7 +164,7 @@ impl SystemdMachine {
     /// Runs a program there, to its end.
     ///
     /// # Panics
-    /// Where it does not end.
+    /// If it does not end.
     pub fn run<'a>(&self, command: impl IntoIterator<Item = &'a str>) -> CommandRun {
         let words: Vec<&str> = command.into_iter().collect();
         let mut command = Command::new("nsenter");
@@ -176,7 +175,7 @@ impl SystemdMachine {
     /// A property of a unit.
     ///
     /// # Panics
-    /// Where systemd does not know it.
+    /// If systemd does not know it.
     pub fn property(&self, unit: &str, name: &str) -> String {
         let answer = self.systemctl(["show", "--value", "--property", name, unit]).succeeded();
         answer.stdout.trim().to_owned()
@@ -185,7 +184,7 @@ impl SystemdMachine {
     /// Waits until a property of a unit has this value.
     ///
     /// # Panics
-    /// Where it takes too long.
+    /// If it takes too long.
     pub fn until(&self, unit: &str, name: &str, value: &str) {
         until(&format!("{name}={value} of {unit}"), || (self.property(unit, name) == value).then_some(()));
     }

@@ -1,5 +1,4 @@
-//! Network namespaces. They end with the values that stand for them, and nothing in them touches the network of this
-//! machine.
+//! Network namespaces. Each ends when its value is dropped, and nothing in it touches the network of this machine.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -70,7 +69,7 @@ impl NetworkNamespace {
     ) -> NodeProcess {
         let path = data_dir.with_extension("program");
         script(&path, &format!("exec nsenter --net={} -- {} \"$@\"", self.path(), program.0));
-        // As long as the process: a test starts few.
+        // Leaked for the life of the process: a test starts few.
         NodeProcess::start_at(TestProgram(path.display().to_string().leak()), data_dir, listen, arguments)
     }
 }

@@ -1,5 +1,5 @@
-//! An object store with the protocol of S3, as far as seeds use it: one in memory that loses answers on purpose, and a real
-//! one.
+//! S3-compatible object stores, as far as seeds use the protocol: one in memory that loses responses on purpose, and a
+//! real one.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,19 +18,19 @@ use crate::process::write;
 
 mod seaweedfs;
 
-/// Where seeds look for their credentials, below the data directory.
+/// The path of a seed's credentials, below the data directory.
 const CREDENTIALS: &str = ".aws/credentials";
 
 /// Lets a node with this data directory use the store.
 ///
 /// # Panics
-/// Where the file cannot be written.
+/// If the file cannot be written.
 pub fn give_credentials(data_dir: &Path) {
     let text = "[default]\naws_access_key_id = test-key\naws_secret_access_key = test-secret\n";
     write(&data_dir.join(CREDENTIALS), text);
 }
 
-/// A request that writes a file, to be sent once more.
+/// A write request, kept so that it can be replayed.
 #[derive(Debug, Clone)]
 struct WriteRequest {
     path: String,
@@ -43,9 +43,9 @@ struct FakeBucket {
     files: BTreeMap<String, Bytes>,
     parts: BTreeMap<(String, u16), Bytes>,
     ignores_conditions: bool,
-    /// Ends of paths, and how many answers to requests that write there are lost. The requests are carried out.
+    /// Path suffixes, each with the number of responses to writes there that are lost. The writes still take effect.
     lost: BTreeMap<&'static str, usize>,
-    /// Ends of paths that cannot be written.
+    /// Path suffixes that cannot be written.
     refused: Vec<&'static str>,
     written: Vec<WriteRequest>,
 }
@@ -168,10 +168,10 @@ impl FakeBucket {
 }
 
 impl FakeObjectStore {
-    /// Starts it. Must be called inside a runtime, and ends with that.
+    /// Starts the store. Must be called inside a runtime, and ends with it.
     ///
     /// # Panics
-    /// Where there is no port.
+    /// If there is no port.
     pub async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (address, state) = (listener.local_addr().expect("bound"), Arc::<Mutex<FakeBucket>>::default());
@@ -185,22 +185,22 @@ impl FakeObjectStore {
         Self { address, state }
     }
 
-    /// The address of its bucket.
+    /// The address of the bucket.
     pub fn bucket(&self) -> String {
         format!("s3://updates?endpoint=http://{}", self.address)
     }
 
-    /// From now on, it writes whatever a condition says.
+    /// From now on, the store ignores the preconditions of writes.
     pub fn ignore_conditions(&self) {
         lock(&self.state).ignores_conditions = true;
     }
 
-    /// The answers to the next requests that write a file whose path ends so are lost. The file is written.
+    /// Loses the responses to the next `count` writes to paths with this suffix. The file is still written.
     pub fn lose_responses(&self, end: &'static str, count: usize) {
         lock(&self.state).lost.insert(end, count);
     }
 
-    /// Files whose paths end so cannot be written, until [`FakeObjectStore::permit`].
+    /// Refuses writes to paths with this suffix, until [`FakeObjectStore::permit`].
     pub fn refuse(&self, end: &'static str) {
         lock(&self.state).refused.push(end);
     }
@@ -210,7 +210,7 @@ impl FakeObjectStore {
         lock(&self.state).refused.clear();
     }
 
-    /// All requests of before that wrote a file arrive once more, late. Returns how many changed something.
+    /// Replays all earlier write requests, late. Returns how many changed something.
     pub fn replay_all(&self) -> usize {
         let mut state = lock(&self.state);
         let all = state.written.clone();

@@ -1,5 +1,5 @@
-//! A store as models of nodes have it: no bytes, only who sent which leaf of a piece and whether that was right.
-//! It proves lies as the real one does: by all of a wrong piece, or by a part of it once the piece is right.
+//! A model of the piece store: no bytes, only the sender of each leaf and whether it was valid. It proves misbehaviour
+//! as the real store does: by a corrupt piece from one sender, or by a corrupt block once the piece is verified.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,14 @@ use updraft_protocol::limits::LEAF_BYTES;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::transfer::BlockRange;
 
-/// What became of a block.
+/// Result of storing a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredBlock<S> {
-    /// What the store made of it.
+    /// The store's result for the block.
     pub outcome: BlockOutcome,
-    /// Who is proven by it to have sent wrong bytes.
+    /// Senders that this block proves to have sent corrupt bytes.
     pub culprits: BTreeSet<S>,
-    /// Who spoilt the piece that it made whole.
+    /// Senders of corrupt blocks in the piece that this block completed.
     pub polluters: BTreeSet<S>,
 }
 
@@ -25,7 +25,7 @@ pub struct StoredBlock<S> {
 pub struct PieceStore<S> {
     leaves: BTreeMap<u32, BTreeMap<u64, (S, bool)>>,
     wrong: BTreeMap<u32, BTreeSet<S>>,
-    /// How often each piece was wrong.
+    /// Number of times that each piece was corrupt.
     attempts: BTreeMap<u32, u32>,
 }
 
@@ -36,7 +36,7 @@ impl<S> Default for PieceStore<S> {
 }
 
 impl<S: Ord + Clone> PieceStore<S> {
-    /// Whether somebody other than `sender` has a part in an unfinished piece.
+    /// Whether a sender other than `sender` contributed to an unfinished piece.
     pub fn has_other_senders(&self, piece: u32, sender: &S) -> bool {
         self.leaves.get(&piece).is_some_and(|leaves| leaves.values().any(|(other, _)| other != sender))
     }
@@ -44,7 +44,7 @@ impl<S: Ord + Clone> PieceStore<S> {
     /// Stores a block that `from` sent. `have` are the pieces that are verified.
     ///
     /// # Panics
-    /// Where the block lies outside of the artifact.
+    /// If the block lies outside of the artifact.
     pub fn write(
         &mut self,
         manifest: &Manifest,
@@ -88,12 +88,12 @@ impl<S: Ord + Clone> PieceStore<S> {
         StoredBlock { outcome: BlockOutcome::PieceRejected(number), culprits, polluters }
     }
 
-    /// How many pieces are begun and not whole.
+    /// Number of pieces that are started and incomplete.
     pub fn unfinished(&self) -> usize {
         self.leaves.len()
     }
 
-    /// The node died: what was not verified is gone.
+    /// Drops all unverified blocks, as in a crash of the node.
     pub fn lose(&mut self) {
         *self = Self::default();
     }

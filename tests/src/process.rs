@@ -1,8 +1,7 @@
 //! Real processes: nodes and commands of the `updraft` binary, as an operator would run them.
 //!
-//! Every node listens on loopback with port 0 and lives in a directory of its own. Whatever is
-//! waited for has a deadline. A process never outlives the value that stands for it; the log of a
-//! node is printed where a test fails.
+//! Every node listens on loopback with port 0 and has a directory of its own. Every wait has a deadline. A process
+//! never outlives its value, and the log of a node is printed if a test fails.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -21,7 +20,7 @@ pub use crate::cluster::DEADLINE;
 
 mod node;
 
-/// Pause between two looks at something that is waited for.
+/// Interval between two polls of an awaited condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Starts a process.
@@ -30,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// written just then, it cannot be run for a moment.
 ///
 /// # Errors
-/// What the system answers.
+/// If the system cannot start the process.
 pub fn start(command: &mut Command) -> io::Result<Child> {
     loop {
         match command.spawn() {
@@ -40,7 +39,7 @@ pub fn start(command: &mut Command) -> io::Result<Child> {
     }
 }
 
-/// Says something to whoever runs the tests.
+/// Prints a note for the person who runs the tests.
 #[expect(clippy::print_stderr, reason = "the reader of a test's output is whom this is for")]
 pub fn print_note(text: &str) {
     eprintln!("{text}");
@@ -49,7 +48,7 @@ pub fn print_note(text: &str) {
 /// A value of the `status` of a process, in bytes.
 ///
 /// # Panics
-/// Where the system does not tell.
+/// If the system does not report it.
 pub fn memory(process: &str, key: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{process}/status")).expect("Linux");
     let line = status.lines().find(|line| line.starts_with(key)).expect("a line of it");
@@ -60,7 +59,7 @@ pub fn memory(process: &str, key: &str) -> u64 {
 /// Seconds of processor time that this process and those it waited for have taken.
 ///
 /// # Panics
-/// Where the system does not tell.
+/// If the system does not report it.
 pub fn processor_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/self/stat").expect("Linux");
     // The name before may hold anything; times are in hundredths of a second.
@@ -69,10 +68,10 @@ pub fn processor_seconds() -> f64 {
     f64::from(ticks) / 100.0
 }
 
-/// Waits until `look` finds something.
+/// Polls until `poll` returns a value.
 ///
 /// # Panics
-/// Where it finds nothing within the deadline.
+/// If it finds nothing within the deadline.
 pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -88,45 +87,42 @@ pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
 #[derive(Debug, Clone, Copy)]
 pub struct TestProgram(pub &'static str);
 
-/// A command that ended.
+/// The result of a command that has ended.
 #[derive(Debug, Clone)]
 pub struct CommandRun {
-    /// What was run, for messages.
+    /// The command line, for messages.
     pub what: String,
-    /// Its exit code; none where a signal ended it.
+    /// The exit code; `None` if a signal ended the command.
     pub code: Option<i32>,
-    /// What it answered.
     pub stdout: String,
-    /// What else it said.
     pub stderr: String,
 }
 
 #[allow(clippy::return_self_not_must_use, reason = "most tests want the check, few the command that passed it")]
 impl CommandRun {
-    /// The same, once it is sure that the command did what it was told.
+    /// Asserts that the command succeeded.
     ///
     /// # Panics
-    /// Where it failed.
+    /// If it failed.
     pub fn succeeded(self) -> Self {
         assert_eq!(self.code, Some(0), "{self:#?}");
         self
     }
 
-    /// The same, once it is sure that the command ended with `code` and said `part`, to which case
-    /// does not matter.
+    /// Asserts that the command ended with `code` and printed `part`, ignoring case.
     ///
     /// # Panics
-    /// Where it did something else.
+    /// If it did something else.
     pub fn failed(self, code: i32, part: &str) -> Self {
         assert_eq!(self.code, Some(code), "{self:#?}");
         assert!(self.stderr.to_lowercase().contains(&part.to_lowercase()), "'{part}' is not in {self:#?}");
         self
     }
 
-    /// The answer as JSON.
+    /// The standard output as JSON.
     ///
     /// # Panics
-    /// Where it is not JSON.
+    /// If it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}): {self:#?}"))
     }
@@ -150,7 +146,7 @@ impl TestProgram {
     /// Runs a command to its end.
     ///
     /// # Panics
-    /// Where it does not end within the deadline.
+    /// If it does not end within the deadline.
     pub fn run<A: AsRef<OsStr>>(self, data_dir: &Path, arguments: impl IntoIterator<Item = A>) -> CommandRun {
         let arguments: Vec<OsString> = arguments.into_iter().map(|argument| argument.as_ref().to_owned()).collect();
         run_to_end(&mut self.command(data_dir, &arguments), &format!("updraft {arguments:?}"))
@@ -159,7 +155,7 @@ impl TestProgram {
     /// Runs a command with `--json`.
     ///
     /// # Panics
-    /// Where it fails, or its answer is not of schema 1.
+    /// If it fails, or its output is not of schema 1.
     pub fn json<A: AsRef<OsStr>>(self, data_dir: &Path, arguments: impl IntoIterator<Item = A>) -> Value {
         let arguments = arguments.into_iter().map(|argument| argument.as_ref().to_owned());
         let ended = self.run(data_dir, arguments.chain([OsString::from("--json")])).succeeded();
@@ -171,15 +167,15 @@ impl TestProgram {
     /// Starts a command and leaves it running, its output in files next to `data_dir`.
     ///
     /// # Panics
-    /// Where it cannot be started.
+    /// If it cannot be started.
     pub fn spawn<A: AsRef<OsStr>>(self, data_dir: &Path, arguments: impl IntoIterator<Item = A>) -> ChildProcess {
         self.spawn_in(&[], data_dir, arguments)
     }
 
-    /// The same with variables of its environment.
+    /// Like [`Self::spawn`], with environment variables.
     ///
     /// # Panics
-    /// Where it cannot be started.
+    /// If it cannot be started.
     pub fn spawn_in<A: AsRef<OsStr>>(
         self,
         environment: &[(&str, String)],
@@ -201,7 +197,7 @@ fn duplicate(file: &File) -> File {
     file.try_clone().expect("a descriptor is free")
 }
 
-/// What a process has written. It shares the position in the file, which must stay where it is.
+/// Reads what a process has written. The process shares the file position, which must not move.
 fn text(file: &File) -> String {
     let length = file.metadata().expect("a temporary file is readable").len();
     let mut bytes = vec![0; usize::try_from(length).expect("it fits memory")];
@@ -212,7 +208,7 @@ fn text(file: &File) -> String {
 /// Starts any command and leaves it running.
 ///
 /// # Panics
-/// Where it cannot be started.
+/// If it cannot be started.
 pub fn spawn(command: &mut Command, what: &str) -> ChildProcess {
     let (out, err) = (anonymous(), anonymous());
     command.stdin(Stdio::null()).stdout(duplicate(&out)).stderr(duplicate(&err));
@@ -223,7 +219,7 @@ pub fn spawn(command: &mut Command, what: &str) -> ChildProcess {
 /// Runs any command to its end, under the deadline.
 ///
 /// # Panics
-/// Where it cannot be started or does not end.
+/// If it cannot be started or does not end.
 pub fn run_to_end(command: &mut Command, what: &str) -> CommandRun {
     let mut running = spawn(command, what);
     let status = running.wait(what);
@@ -239,33 +235,32 @@ pub struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Its process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What it has written to stdout so far.
+    /// The standard output so far.
     pub fn stdout(&self) -> String {
         text(&self.out)
     }
 
-    /// What it has written to stderr so far.
+    /// The standard error output so far.
     pub fn stderr(&self) -> String {
         text(&self.err)
     }
 
-    /// How it ended, if it did.
+    /// The exit status, if the process has ended.
     ///
     /// # Panics
-    /// Where the system cannot tell.
+    /// If the system does not report it.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("a child of this process")
     }
 
-    /// Waits for its end.
+    /// Waits until the process ends.
     ///
     /// # Panics
-    /// Where it does not end within the deadline.
+    /// If it does not end within the deadline.
     pub fn wait(&mut self, what: &str) -> ExitStatus {
         until(&format!("the end of {what}"), || self.ended())
     }
@@ -280,7 +275,7 @@ impl ChildProcess {
     /// SIGTERM, and waits for its end.
     ///
     /// # Panics
-    /// Where it does not end within the deadline.
+    /// If it does not end within the deadline.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait("a process that was told to terminate")
@@ -289,7 +284,7 @@ impl ChildProcess {
     /// Sends a signal.
     ///
     /// # Panics
-    /// Where the process id is not one.
+    /// If the process id is not one.
     pub fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).expect("a process id");
         // A process that has ended but was not waited for still takes signals.
@@ -317,7 +312,7 @@ pub fn differences(expected: &BTreeMap<PathBuf, String>, found: &BTreeMap<PathBu
 /// A seed on a fresh repository of the product `app`, below `scratch`.
 ///
 /// # Panics
-/// Where it does not start.
+/// If it does not start.
 pub fn seed(program: TestProgram, scratch: &Path) -> NodeProcess {
     let data_dir = scratch.join("seed");
     program.run(&data_dir, ["init", "--product", "app"]).succeeded();
@@ -327,7 +322,7 @@ pub fn seed(program: TestProgram, scratch: &Path) -> NodeProcess {
 /// A peer below `scratch` that installs `app` in the returned directory.
 ///
 /// # Panics
-/// Where it does not start.
+/// If it does not start.
 pub fn installing_peer(program: TestProgram, scratch: &Path, name: &str, ticket: &str) -> (NodeProcess, PathBuf) {
     let install_dir = scratch.join(format!("{name}-apps")).join("app");
     let subscription = format!("app={}", install_dir.display());
@@ -339,7 +334,7 @@ pub fn installing_peer(program: TestProgram, scratch: &Path, name: &str, ticket:
 /// A path as an argument of a command.
 ///
 /// # Panics
-/// Where it is no UTF-8.
+/// If it is no UTF-8.
 pub fn plain(path: &Path) -> &str {
     path.to_str().expect("a temporary directory has a plain name")
 }
@@ -347,7 +342,7 @@ pub fn plain(path: &Path) -> &str {
 /// Creates a shell script and the directories above it.
 ///
 /// # Panics
-/// Where the disk refuses.
+/// If the disk operation fails.
 pub fn script(path: &Path, text: &str) {
     write(path, format!("#!/bin/sh\n{text}\n"));
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("our own file");
@@ -356,7 +351,7 @@ pub fn script(path: &Path, text: &str) {
 /// Creates a file and the directories above it.
 ///
 /// # Panics
-/// Where the disk refuses.
+/// If the disk operation fails.
 pub fn write(path: &Path, content: impl AsRef<[u8]>) {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).expect("writable");

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 /// Bytes forwarded at a time.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Pause between two looks at whether something may pass again.
+/// Interval between two checks whether bytes may pass again.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A relay. Its threads end with the connections that they forward, at the latest with the process.
 #[derive(Debug)]
 pub struct TcpRelay {
-    /// Where to connect instead.
+    /// The address to connect to instead of the target.
     pub address: SocketAddr,
     /// From the target.
     pace: Arc<LinkShaper>,
@@ -24,7 +24,7 @@ pub struct TcpRelay {
     upload: Arc<LinkShaper>,
 }
 
-/// What all connections of a relay together may forward in one direction.
+/// The limits on what all connections of a relay together forward in one direction.
 #[derive(Debug)]
 struct LinkShaper {
     bytes_per_second: AtomicU64,
@@ -71,7 +71,7 @@ impl TcpRelay {
     /// Forwards connections to `target`, as fast as they go.
     ///
     /// # Panics
-    /// Where there is no free port on loopback.
+    /// If there is no free port on loopback.
     pub fn start(target: SocketAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");
@@ -95,7 +95,7 @@ impl TcpRelay {
         self.pace.left.store(bytes, Ordering::Relaxed);
     }
 
-    /// The same for bytes to the target.
+    /// Like [`Self::let_through`], for bytes to the target.
     pub fn let_upload_through(&self, bytes: u64) {
         self.upload.left.store(bytes, Ordering::Relaxed);
     }

@@ -28,7 +28,7 @@ pub mod members;
 /// Keys made from the names of their roles: the same in every run.
 #[derive(Debug, Clone, Default)]
 pub struct TestKeys {
-    /// How often each was replaced.
+    /// Number of rotations of each key.
     replaced: BTreeMap<RoleName, u32>,
 }
 
@@ -65,11 +65,11 @@ pub struct TestRepository {
     pub signed: SignedRoles,
     /// Every file that was ever signed, but for timestamps and snapshots.
     pub files: BTreeMap<MetaFile, Vec<u8>>,
-    /// What the next releases of [`Self::publish`] claim to be.
+    /// The format that the next releases of [`Self::publish`] declare.
     pub format: ArtifactFormat,
     roles: BTreeMap<RoleName, Targets>,
     pub(crate) keys: TestKeys,
-    /// Of the timestamp and the snapshot.
+    /// The version of the timestamp and the snapshot.
     version: u64,
 }
 
@@ -108,7 +108,7 @@ pub fn release_of(
     }
 }
 
-/// The same of one file, and its pieces.
+/// A release of one file, and its manifest.
 ///
 /// # Panics
 /// On invalid names, and without bytes.
@@ -133,7 +133,7 @@ impl TestRepository {
     /// A repository with the product `app` and no releases.
     ///
     /// # Panics
-    /// Where signing in memory fails, which would be a bug.
+    /// If signing in memory fails, which would be a bug.
     pub fn new(now: UtcTime) -> Self {
         let keys = TestKeys::default();
         let root = TopRole::ALL.into_iter().fold(Root::new(1, now.plus_days(365)), |root, top| {
@@ -188,7 +188,7 @@ impl TestRepository {
         });
     }
 
-    /// Says what `stable` is at.
+    /// Sets the policy of `stable`.
     pub fn set_channel(&mut self, policy: &ChannelPolicy, now: UtcTime) {
         self.put_channel(&product(), &Channel::stable(), policy.encode(), now);
     }
@@ -204,7 +204,7 @@ impl TestRepository {
     /// Publishes `bytes` as `version` on `stable`.
     ///
     /// # Panics
-    /// On a version that is no version.
+    /// If `version` is invalid.
     pub fn publish(&mut self, version: &str, bytes: &[u8], now: UtcTime) -> Arc<Manifest> {
         let (release, manifest) = release("app", version, bytes);
         let release = Release { format: self.format, ..release };
@@ -246,7 +246,7 @@ impl TestRepository {
     /// Replaces the key of a role by a new root. The next set is signed with the new one.
     ///
     /// # Panics
-    /// Where the new root does not verify, which would be a bug.
+    /// If the new root does not verify, which would be a bug.
     pub fn rotate(&mut self, top: TopRole, now: UtcTime) {
         let (name, signer) = (top.name(), self.keys.key(&RoleName::root()));
         *self.keys.replaced.entry(name.clone()).or_default() += 1;
@@ -281,10 +281,10 @@ impl TestRepository {
         self.sign_as_of(now, now)
     }
 
-    /// The same, and the set claims to be signed at `signed_at`.
+    /// Like [`Self::sign`], but the set claims to be signed at `signed_at`.
     ///
     /// # Panics
-    /// Where the set does not verify, which would be a bug of the test.
+    /// If the set does not verify, which would be a bug of the test.
     pub fn sign_as_of(&mut self, now: UtcTime, signed_at: UtcTime) -> SignedRoles {
         self.version += 1;
         let expires = now.plus_days(14);
@@ -328,7 +328,7 @@ impl TestRepository {
         self.signed.clone()
     }
 
-    /// What a node that has all of it keeps on disk.
+    /// The files on the disk of a node that has the whole repository.
     pub fn disk(&self) -> StoredFiles {
         let name = |file: &MetaFile| match file {
             MetaFile::Root { version } => Some(format!("{version}.root.json")),

@@ -1,10 +1,10 @@
 //! Machines behind routers, on an internet of their own.
 //!
-//! Each site has a router with the rules of nftables, and a network behind it. All of it is in network namespaces. It
-//! needs root, `ip` and `nft`; where it cannot be, [`TestInternet::new`] says why.
+//! Each site has a router with nftables rules, and a network behind it. All of it is in network namespaces. It needs
+//! root, `ip` and `nft`; otherwise [`TestInternet::new`] returns the reason.
 //!
-//! There are no delays. So of two peers that dial each other, the first packet of one arrives too early. Only a router that
-//! drops it without an answer lets the next one through, and all routers here do that.
+//! There are no delays. So of two peers that dial each other, the first packet of one arrives too early. Only a router
+//! that drops it silently lets the next one through, and all routers here do that.
 //!
 //! The outer addresses look public, because `miniupnpd` forwards no ports to addresses that are reserved for tests.
 
@@ -18,12 +18,12 @@ use tempfile::TempDir;
 use crate::namespace::NetworkNamespace;
 use crate::process::{CommandRun, DEADLINE, NodeProcess, TestProgram, until};
 
-/// How a site is connected.
+/// The kind of router that connects a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouterKind {
     /// The machines have public addresses, and everybody reaches them.
     Open,
-    /// They have public addresses, and only answers reach them.
+    /// The machines have public addresses behind a stateful firewall: only replies reach them.
     Firewall,
     /// Address translation that keeps the port if it can, as most routers do.
     SamePort,
@@ -31,11 +31,12 @@ pub enum RouterKind {
     OtherPort,
     /// Two routers with address translation, as with some providers.
     Double,
-    /// Address translation to another port for each destination. Nobody can be introduced to such a machine.
+    /// Address translation to another port for each destination (symmetric NAT). Hole punching cannot reach such a
+    /// machine.
     Symmetric,
 }
 
-/// How machines ask a router to forward a port.
+/// The protocol by which machines request a port mapping from a router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForwardingProtocol {
     Pcp,
@@ -74,7 +75,7 @@ struct RoutedSite {
 pub struct TestInternet {
     core: NetworkNamespace,
     sites: Vec<RoutedSite>,
-    /// What new machines send and receive at most, in Mbit/s.
+    /// The upload and download limits of new machines, in Mbit/s.
     limits: Option<[u32; 2]>,
 }
 
@@ -93,7 +94,8 @@ const WITHOUT_PCP: &str = "nft 'table ip old {
     chain arriving { type filter hook input priority -10; udp dport 5351 @th,64,8 2 drop; }
 }'";
 
-/// What a router does to packets that leave. All of them drop what nobody behind them asked for.
+/// The nftables rules of a router, with `translation` for outgoing packets. Every router drops unsolicited incoming
+/// packets.
 fn rules(translation: &str) -> String {
     let answers = "ct state established,related accept; ct status dnat accept; iifname wan drop";
     format!(
@@ -105,8 +107,8 @@ fn rules(translation: &str) -> String {
     )
 }
 
-/// Answers a question of NAT-PMP (RFC 6886): the port at `victim` is forwarded. A question of PCP, which is version 2, gets
-/// the answer that this router knows only version 0.
+/// Forges the response to a NAT-PMP request (RFC 6886): the port at `victim` is forwarded. A PCP request, which is
+/// version 2, gets the response that this router knows only version 0.
 fn forged_response(request: &[u8], victim: SocketAddrV4) -> Vec<u8> {
     let [version, operation, ..] = request else { return Vec::new() };
     // The last number says that the router has run for a second.
@@ -122,7 +124,7 @@ fn forged_response(request: &[u8], victim: SocketAddrV4) -> Vec<u8> {
 /// Whether routers can forward ports here ([`TestInternet::forward_ports`]).
 ///
 /// # Errors
-/// Why they cannot.
+/// If `miniupnpd` cannot be used here.
 pub fn find_miniupnpd() -> Result<(), String> {
     let found = Command::new("miniupnpd").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     found.map(|_| ()).map_err(|error| format!("miniupnpd of the package miniupnpd-nftables cannot be run: {error}"))
@@ -132,7 +134,7 @@ impl TestInternet {
     /// An internet without sites.
     ///
     /// # Errors
-    /// Why there can be none here.
+    /// If this host cannot run such a network.
     pub fn new() -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() {
             return Err("only root makes network namespaces".to_owned());
@@ -156,7 +158,7 @@ impl TestInternet {
     /// Adds a site and returns its number.
     ///
     /// # Panics
-    /// Where the system refuses.
+    /// If the system refuses.
     pub fn site(&mut self, router: RouterKind) -> usize {
         let number = self.sites.len();
         let (same_port, open) = (rules("oifname wan masquerade;"), String::from("true"));
@@ -208,10 +210,10 @@ impl TestInternet {
         number
     }
 
-    /// Lets the machines of a site ask their router to forward ports to them.
+    /// Lets the machines of a site request port mappings from their router.
     ///
     /// # Panics
-    /// Where `miniupnpd` cannot be run.
+    /// If `miniupnpd` cannot be run.
     pub fn forward_ports(&mut self, site: usize, protocol: ForwardingProtocol) {
         let site = &mut self.sites[site];
         let router = site.routers.last().expect("each site has one");
@@ -232,7 +234,7 @@ impl TestInternet {
         let mut command = router.command("miniupnpd");
         command.arg("-d").arg("-f").arg(file).arg("-P").arg(pid_file).stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.spawn().expect("miniupnpd can be run");
-        // Ports 1900 and 5351. A node that asks earlier must ask again, and others dial it in vain until then.
+        // Ports 1900 and 5351. A node that sends its request earlier must retry, and others dial it in vain until then.
         let port = if protocol == ForwardingProtocol::Upnp { ":076C " } else { ":14E7 " };
         until("a router that forwards ports", || {
             let sockets = std::fs::read_to_string(format!("/proc/{}/net/udp", process.id())).ok()?;
@@ -241,10 +243,10 @@ impl TestInternet {
         site.forwarder = Some(MiniUpnpd { process, _directory: directory });
     }
 
-    /// Lets the router of a site lie: it says that it forwards the port at `victim` to whoever asks.
+    /// Makes the router of a site answer every request with a forged mapping to `victim`.
     ///
     /// # Panics
-    /// Where the router forwards ports.
+    /// If the router forwards ports.
     pub fn forge_mappings(&self, site: usize, victim: SocketAddrV4) {
         let router = self.sites[site].routers.last().expect("each site has one");
         let socket =
@@ -262,17 +264,17 @@ impl TestInternet {
     /// One more machine of a site. It is no node, and listens on a port.
     ///
     /// # Panics
-    /// Where the system refuses.
+    /// If the system refuses.
     pub fn bystander(&mut self, site: usize) -> TcpListener {
         let (machine, address) = self.machine(site);
         let address: Ipv4Addr = address.parse().expect("an address");
         machine.call(move || TcpListener::bind((address, 0))).expect("it has this address")
     }
 
-    /// How many ports the router of a site forwards because a machine asked for it.
+    /// Number of ports that the router of a site forwards on request.
     ///
     /// # Panics
-    /// Where the router cannot be asked.
+    /// If the router cannot be queried.
     pub fn forwarded_ports(&self, site: usize) -> usize {
         let router = self.sites[site].routers.last().expect("each site has one");
         let rules = router.run("nft list chain inet filter prerouting_miniupnpd").succeeded().stdout;
@@ -282,7 +284,7 @@ impl TestInternet {
     /// Starts a node on one more machine of a site. All of them listen on port 4880.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub fn start<'a>(
         &mut self,
         site: usize,
@@ -294,10 +296,10 @@ impl TestInternet {
         machine.start(program, data_dir, &format!("/ip4/{address}/tcp/4880"), arguments)
     }
 
-    /// The same on a machine that has only an address of IPv6.
+    /// Like [`Self::start`], on a machine that has only an IPv6 address.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub fn start_without_ipv4<'a>(
         &mut self,
         site: usize,

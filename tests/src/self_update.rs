@@ -1,4 +1,4 @@
-//! The program as a product of its own: releases of it that differ, and what runs of them.
+//! Updraft as its own product: builds releases of the program that differ, and finds out which one runs.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,19 +13,19 @@ use updraft::control::views::StatusView;
 
 use crate::process::{DEADLINE, NodeProcess, TestProgram, write};
 
-/// What is in `bin/updraft` of a release.
+/// The content of `bin/updraft` in a release.
 #[derive(Debug, Clone, Copy)]
 pub enum ReleaseBinary<'a> {
     /// The program itself.
     Program,
-    /// A shell script in its place.
+    /// A shell script instead of the program.
     Script(&'a str),
 }
 
 /// The program without what only a debugger needs, so that releases of it are small.
 ///
 /// # Panics
-/// Where `directory` cannot be written.
+/// If `directory` cannot be written.
 pub fn stripped(program: TestProgram, directory: &Path) -> PathBuf {
     let path = directory.join("stripped");
     fs::create_dir_all(directory).expect("writable");
@@ -39,7 +39,7 @@ pub fn stripped(program: TestProgram, directory: &Path) -> PathBuf {
 /// Publishes `app` at `seed`: `bin/updraft`, a file that names the version, and these files.
 ///
 /// # Panics
-/// Where that fails.
+/// If that fails.
 pub fn publish(
     seed: &NodeProcess,
     program: &Path,
@@ -52,7 +52,7 @@ pub fn publish(
     match binary {
         ReleaseBinary::Program => {
             let mut bytes = fs::read(program).expect("readable");
-            // What follows the sections of a program is nobody's: the hash differs, nothing else does.
+            // Bytes after the sections of an executable are ignored: the hash differs, and nothing else does.
             bytes.extend_from_slice(version.as_bytes());
             write(&inside, bytes);
         }
@@ -67,12 +67,12 @@ pub fn publish(
     fs::remove_dir_all(tree).expect("our own tree");
 }
 
-/// Asks the node of a data directory; none where none answers.
+/// Sends a request to the node of a data directory. `None` if no node responds.
 pub fn call<R: DeserializeOwned>(data_dir: &Path, request: &ApiRequest) -> Option<R> {
     ApiClient::connect(data_dir).ok()?.send(request).ok()?.finish().ok()
 }
 
-/// What a node that may be away just now says of itself.
+/// The status of a node that may be down just now.
 pub fn status(data_dir: &Path) -> Option<StatusView> {
     call(data_dir, &ApiRequest::Status { explain: true })
 }
@@ -80,7 +80,7 @@ pub fn status(data_dir: &Path) -> Option<StatusView> {
 /// Waits until the node of a data directory is as it should be, whichever process that is.
 ///
 /// # Panics
-/// Where it takes too long; with its last status.
+/// If it takes too long; with its last status.
 pub fn until_status(data_dir: &Path, what: &str, holds: impl Fn(&StatusView) -> bool) -> StatusView {
     let started = Instant::now();
     let mut last = None;
@@ -99,7 +99,7 @@ pub fn until_status(data_dir: &Path, what: &str, holds: impl Fn(&StatusView) -> 
 pub fn children_of(pid: u32) -> Vec<u32> {
     let parent_of = |pid: u32| -> Option<u32> {
         let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name before it may hold anything.
+        // The process name before that field may hold anything.
         line.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
     };
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();

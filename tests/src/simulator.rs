@@ -1,4 +1,4 @@
-//! Virtual time, and a network in it: sessions, requests and blocks on links of limited rates.
+//! A discrete-event network simulator in virtual time: sessions, requests and blocks on links of limited rates.
 //!
 //! The nodes on it are whole engines ([`crate::virtual_network`]) or download schedulers alone
 //! ([`crate::swarm_model`]). Everything follows from one seed, so a run can be replayed.
@@ -16,12 +16,12 @@ use self::links::SimUplink;
 
 mod links;
 
-/// Microseconds between two looks at whether a run is over.
+/// Interval between two checks of whether a run is over.
 const POLL_INTERVAL_US: u64 = 5_000;
 /// One-way delay between two nodes of one of two sites.
 const SITE_LATENCY_US: u64 = 1_000;
 
-/// What lies between the nodes.
+/// Properties of the network between the nodes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NetworkProfile {
     /// One-way delay in microseconds.
@@ -32,7 +32,7 @@ pub(crate) struct NetworkProfile {
     pub between_sites: Option<u64>,
 }
 
-/// How a node is attached. Rates are in bytes per second.
+/// The access link of a node. Rates are in bytes per second.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AccessLink {
     pub upload: u64,
@@ -45,33 +45,33 @@ pub(crate) struct AccessLink {
 pub(crate) struct SimEndpoint {
     link: AccessLink,
     pub sessions: BTreeSet<usize>,
-    /// Open requests: to whom, the artifact's handle there, and which bytes.
+    /// Open requests: the neighbour, the artifact's handle, and the block.
     pub requests: BTreeSet<(usize, u32, BlockRange)>,
     pub sent_bytes: u64,
     uplink: SimUplink,
     downlink_free_us: u64,
 }
 
-/// What happens at a node.
+/// An event that the simulator delivers to a node.
 #[derive(Debug)]
 pub(crate) enum SimArrival<E> {
     Control {
         from: usize,
         message: ControlMessage,
     },
-    /// A block that it waits for.
+    /// A requested block arrives.
     Block {
         from: usize,
         artifact: Digest,
         block: BlockRange,
     },
-    /// The network has taken a block from it.
+    /// The network has accepted a block from the node.
     Sent {
         to: usize,
         artifact: Digest,
         block: BlockRange,
     },
-    /// What the nodes have scheduled themselves.
+    /// An event that the nodes scheduled themselves.
     Own(E),
 }
 
@@ -89,7 +89,7 @@ struct QueueEntry<E> {
     due: QueuedAction<E>,
 }
 
-/// The time, the network, and what happens next.
+/// The virtual clock, the network, and the event queue.
 #[derive(Debug)]
 pub(crate) struct Simulator<E> {
     paths: NetworkProfile,
@@ -102,7 +102,7 @@ pub(crate) struct Simulator<E> {
     pub now_us: u64,
     /// Bytes that went from one site to the other.
     pub crossed_bytes: u64,
-    /// Bytes that arrived after their request was withdrawn.
+    /// Bytes that arrived after their request was cancelled.
     pub late_bytes: u64,
 }
 
@@ -174,7 +174,7 @@ impl<E> Simulator<E> {
         });
     }
 
-    /// Lets something happen at a node later.
+    /// Schedules an event at a node.
     pub(crate) fn schedule(&mut self, after_us: u64, node: usize, event: E) {
         self.push(after_us, node, QueuedAction::Arrival(SimArrival::Own(event)));
     }
@@ -189,7 +189,7 @@ impl<E> Simulator<E> {
         self.endpoints[other].sessions.insert(one);
     }
 
-    /// Ends a session at one end: what has not left there is lost. Returns whether there was one.
+    /// Ends a session at one end, and drops its unsent data. Returns whether there was one.
     pub(crate) fn disconnect(&mut self, node: usize, from: usize) -> bool {
         let here = &mut self.endpoints[node];
         here.requests.retain(|(to, ..)| *to != from);
@@ -208,7 +208,7 @@ impl<E> Simulator<E> {
         }
     }
 
-    /// Does what a node has decided for its session with `to`.
+    /// Applies a node's effect to its session with `to`.
     pub(crate) fn apply(&mut self, node: usize, to: usize, effect: SwarmEffect) {
         match effect {
             SwarmEffect::Control { message, .. } => self.send(node, to, message),
@@ -250,7 +250,7 @@ impl<E> Simulator<E> {
         Some(*first.remove())
     }
 
-    /// Returns what the node learns of it.
+    /// Runs a queued action. Returns the event for the node, if there is one.
     fn dispatch(&mut self, node: usize, due: QueuedAction<E>) -> Option<SimArrival<E>> {
         match due {
             QueuedAction::Arrival(arrival) => return Some(arrival),

@@ -1,8 +1,8 @@
-//! Download schedulers in the simulator: the very code that decides in a node what is asked of whom
-//! and who is served next. Without the rest of the engine, a test decides who is connected to whom.
+//! Piece schedulers in the simulator: the production code that chooses a node's requests and uploads. Without the rest
+//! of the engine, a test decides the topology.
 //!
-//! What must always hold is checked at every step, in `invariants`; what was wasted is counted in [`WastedBytes`]. Who is
-//! connected to whom is in `sessions`, and what happens at a node in `events`.
+//! The invariants are checked at every step, in `invariants`; wasted bytes are counted in [`WastedBytes`]. The topology
+//! is in `sessions`, and event handling in `events`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -25,34 +25,33 @@ mod events;
 mod invariants;
 mod sessions;
 
-/// How a node treats others.
+/// Behaviour of a node towards its neighbours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostBehaviour {
-    /// As it should.
+    /// Follows the protocol.
     Honest,
-    /// What it sends is wrong.
+    /// Sends only corrupt bytes.
     Corrupt,
-    /// It sends wrong bytes, and only where others have a part in the piece already: it knows that.
+    /// Sends corrupt bytes, but only for pieces to which others have already contributed.
     Pollutes,
-    /// It answers nothing.
+    /// Responds to no request.
     Silent,
-    /// It asks everybody to come again in a minute.
+    /// Refuses every request, with a retry time of a minute.
     Refuses,
 }
 
-/// What a node is like.
+/// Properties of a simulated node.
 #[derive(Debug, Clone, Copy)]
 pub struct HostProfile {
-    /// Bytes per second that it sends at most.
+    /// Upload capacity in bytes per second.
     pub upload: u64,
-    /// Bytes per second that it receives at most, where that is less than what others can send.
+    /// Download capacity in bytes per second, if that is less than what others can send.
     pub download: Option<u64>,
     pub site: u8,
-    /// How it treats others.
     pub behaviour: HostBehaviour,
-    /// Bytes per second that its operator lets it send.
+    /// Configured upload limit in bytes per second.
     pub upload_limit: Option<u64>,
-    /// Bytes per second that its operator lets it receive.
+    /// Configured download limit in bytes per second.
     pub download_limit: Option<u64>,
 }
 
@@ -70,7 +69,7 @@ impl HostProfile {
     }
 }
 
-/// Everything that is not a host.
+/// Parameters of a simulation, apart from its hosts.
 #[derive(Debug, Clone, Copy)]
 pub struct SwarmParams {
     /// Bytes of the artifact.
@@ -87,7 +86,7 @@ pub struct SwarmParams {
     pub neighbours: usize,
     /// Sessions that the seed holds at most.
     pub seed_sessions: usize,
-    /// Hundredths of a copy that may leave the seed.
+    /// Egress budget of the seed, in percent of the artifact's length.
     pub budget_percent: Option<u32>,
     /// Seed of every random choice.
     pub random_seed: u64,
@@ -96,13 +95,13 @@ pub struct SwarmParams {
 /// Bytes that were of no use, over all nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WastedBytes {
-    /// Received twice.
+    /// Bytes that were received twice.
     pub duplicate: u64,
-    /// Of pieces that were wrong.
+    /// Bytes of corrupt pieces.
     pub rejected: u64,
 }
 
-/// What happens at a node, beside what the network brings.
+/// An event at a node that does not come from the network.
 #[derive(Debug)]
 pub(crate) enum ModelEvent {
     Tick,
@@ -113,22 +112,22 @@ pub(crate) enum ModelEvent {
     Misbehaved { culprit: usize },
 }
 
-/// One node and what surrounds it.
+/// One simulated node.
 #[derive(Debug)]
 struct ModelNode {
     id: PeerId,
     fetch: PieceScheduler,
-    /// It spares its uplink.
+    /// The node is super-seeding.
     is_seed: bool,
     host: HostProfile,
     online: bool,
     have: Bitmap,
     pieces: PieceStore<usize>,
-    /// Pieces that each other node spoilt here.
+    /// Number of pieces that each other node corrupted at this node.
     corrupted: BTreeMap<usize, u32>,
     first_request_us: Option<u64>,
     done_us: Option<u64>,
-    /// It is online and has nothing left to get, or never will.
+    /// The node counts as done: it is online and has nothing left to get, or never will.
     counted: bool,
     bans: BTreeSet<usize>,
     monitor: NodeMonitor,
@@ -204,7 +203,7 @@ impl SwarmModel {
         self.add(host, after_us, false, false)
     }
 
-    /// A further node that holds everything, and spares its uplink as seeds do.
+    /// Adds a further seed that holds everything.
     pub fn second_seed(&mut self, host: HostProfile) -> usize {
         self.add(host, 0, true, true)
     }
@@ -214,7 +213,7 @@ impl SwarmModel {
         self.add(host, 0, false, true)
     }
 
-    /// A peer that holds everything already, and says so.
+    /// Adds a peer that already holds and announces everything.
     pub fn complete_peer(&mut self, host: HostProfile) -> usize {
         self.add(host, 0, true, false)
     }
@@ -264,12 +263,12 @@ impl SwarmModel {
         self.simulator.now_us
     }
 
-    /// When a node had everything.
+    /// Time at which a node had everything.
     pub fn done_us(&self, node: usize) -> Option<u64> {
         self.nodes[node].done_us
     }
 
-    /// When a node first asked for a block from one that had everything when it joined.
+    /// Time of a node's first request to a neighbour that had everything when it joined.
     pub fn first_request_us(&self, node: usize) -> Option<u64> {
         self.nodes[node].first_request_us
     }
@@ -295,7 +294,7 @@ impl SwarmModel {
         self.simulator.crossed_bytes
     }
 
-    /// Bytes that arrived after their request was withdrawn.
+    /// Bytes that arrived after their request was cancelled.
     pub fn late(&self) -> u64 {
         self.simulator.late_bytes
     }
@@ -305,12 +304,12 @@ impl SwarmModel {
         f64::from(self.nodes[node].have.ones()) / f64::from(self.manifest.piece_count())
     }
 
-    /// Those whom a node banned.
+    /// The nodes that a node banned.
     pub fn bans(&self, node: usize) -> &BTreeSet<usize> {
         &self.nodes[node].bans
     }
 
-    /// Pieces that others spoilt at a node.
+    /// Number of pieces that each other node corrupted at a node.
     pub fn corrupted(&self, node: usize) -> &BTreeMap<usize, u32> {
         &self.nodes[node].corrupted
     }

@@ -1,4 +1,4 @@
-//! Swarms worth a look, of any size, and how close they come to the bound.
+//! Benchmark scenarios for swarms of any size, and how close they come to the lower bound on time.
 //!
 //! The bound is the fluid one: the seed has to send every byte once, the slowest has to receive it all,
 //! and all uplinks together have to send it to everybody: T* = max(F/us, F/dmin, N F/(us + sum u)).
@@ -9,15 +9,15 @@ use crate::swarm_model::{HostProfile, SwarmModel, SwarmParams, WastedBytes};
 
 /// Bytes per second of 100 Mbit/s.
 pub const FAST: u64 = 12_500_000;
-/// Virtual time after which a run has failed, in bounds.
+/// Virtual time after which a run has failed, as a multiple of the bound.
 const TIMEOUT_FACTOR: u64 = 40;
 
-/// What is special about a swarm.
+/// The distinguishing feature of a swarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SwarmScenario {
-    /// All at once.
+    /// All peers join at once.
     FlashCrowd,
-    /// Evenly over the time of the bound.
+    /// Peers join evenly over the time of the bound.
     Staggered,
     /// One in five sends and receives at a fifth of the rate.
     SlowFifth,
@@ -40,7 +40,7 @@ impl fmt::Display for SwarmScenario {
     }
 }
 
-/// How a run ended.
+/// Result of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct SwarmReport {
     /// Everybody has everything.
@@ -60,14 +60,14 @@ pub struct SwarmReport {
 }
 
 impl SwarmReport {
-    /// Time in bounds.
+    /// The time taken, as a multiple of the bound.
     #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
     pub fn ratio(&self) -> f64 {
         self.took_us as f64 / self.bound_us as f64
     }
 }
 
-/// A world in which nothing is special.
+/// Default parameters of a simulation.
 pub fn plain(length: u64, random_seed: u64) -> SwarmParams {
     SwarmParams {
         length,
@@ -103,7 +103,8 @@ pub fn run(scenario: SwarmScenario, peers: usize, length: u64, random_seed: u64)
         SwarmScenario::FlashCrowd => {}
         SwarmScenario::Staggered => {
             spread_us = bound;
-            // Nobody sends before it comes, half of that time on the average: this much is missing from all uplinks.
+            // A peer sends nothing before it joins, on average half of that time: this much is missing from all
+            // uplinks.
             let peers = peers as u64;
             let missed_us = spread_us * (peers - 1) / 2;
             bound = bound.max((peers * spread_us + missed_us) / (peers + 1));

@@ -1,7 +1,7 @@
 //! Many engines in the simulator.
 //!
-//! Every node is the engine that a real node runs; the store and the installer around it are models: stores remember which
-//! blocks came. The links are all alike. The doors are real.
+//! Every node runs the real engine. The store and the installer around it are models: a store only records which blocks
+//! arrived. All links are alike. Admission is real.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,12 +32,12 @@ mod stored;
 
 /// The wall clock at virtual time zero.
 const START_UNIX: i64 = 1_800_000_000;
-/// Milliseconds between two ticks of a node.
+/// Interval between two ticks of a node.
 const TICK_MS: u64 = 100;
 const PATHS: NetworkProfile = NetworkProfile { latency_us: 5_000, loss_ppm: 0, between_sites: None };
 const LINK: AccessLink = AccessLink { upload: 12_500_000, download: None, site: 0 };
 
-/// A store that knows which bytes are there, not what they are.
+/// A store that tracks which bytes are present, but not their contents.
 #[derive(Debug)]
 struct StoreModel {
     manifest: Arc<Manifest>,
@@ -45,7 +45,7 @@ struct StoreModel {
     pieces: PieceStore<PeerId>,
 }
 
-/// One step of an engine, to be repeated.
+/// One recorded step of an engine, for replay.
 #[derive(Debug)]
 struct RecordedStep {
     now: Now,
@@ -57,14 +57,14 @@ fn digest_of(effects: &[Effect]) -> Digest {
     Digest::of(format!("{effects:?}").as_bytes())
 }
 
-/// One node and what surrounds it.
+/// One engine, and the models of its shells.
 #[derive(Debug)]
 struct VirtualNode {
     id: PeerId,
     engine: Engine,
     start: EngineStart,
     stored: StoredState,
-    /// By which rules it lets others in.
+    /// The node's admission policy.
     admission: Option<Arc<Door>>,
     /// Every input since the start, if the network records.
     log: Vec<RecordedStep>,
@@ -72,7 +72,7 @@ struct VirtualNode {
     files: BTreeMap<MetaFile, Vec<u8>>,
     artifacts: BTreeMap<Digest, StoreModel>,
     online: bool,
-    /// It is in the part of the network that was split off.
+    /// The node is on the far side of a network partition.
     is_partitioned: bool,
     events: Vec<(u64, NodeEvent)>,
 }
@@ -85,9 +85,9 @@ pub struct VirtualNetwork {
     simulator: Simulator<Input>,
     next_channel: u64,
     channels: BTreeMap<u64, (usize, u64, usize)>,
-    /// Of the repository.
+    /// The keys of the repository.
     keys: TestKeys,
-    /// Days that passed beside.
+    /// Days by which the wall clock was advanced beyond virtual time.
     skipped_days: i64,
     records: bool,
 }
@@ -131,7 +131,7 @@ impl SimulatedNodes for VirtualNetwork {
             SimArrival::Own(Input::Swarm(SwarmInput::Disconnected { peer, .. })) => {
                 self.end_session(index, self.by_id[&peer]);
             }
-            // The session that it came from is over.
+            // The session of this message has ended.
             SimArrival::Control { .. } => {}
             SimArrival::Own(Input::Swarm(SwarmInput::Connected { peer, .. }))
                 if self.session(index, &peer).is_none() => {}
@@ -158,12 +158,12 @@ impl VirtualNetwork {
         self.apply_effects(index, effects);
     }
 
-    /// The number of a peer with which a node has a session.
+    /// The index of a peer with which a node has a session.
     fn session(&self, index: usize, peer: &PeerId) -> Option<usize> {
         self.by_id.get(peer).copied().filter(|other| self.simulator.has_session(index, *other))
     }
 
-    /// Whether there is a way between two nodes.
+    /// Whether there is a route between two nodes.
     fn reaches(&self, one: usize, other: usize) -> bool {
         let (one, other) = (&self.nodes[one], &self.nodes[other]);
         one.online && other.online && one.is_partitioned == other.is_partitioned
@@ -254,13 +254,13 @@ impl VirtualNetwork {
             SwarmEffect::Disconnect { peer } | SwarmEffect::Ban { peer } => {
                 let Some(other) = self.session(index, &peer) else { return };
                 if self.simulator.has_session(other, index) {
-                    // It hears everything that was said before.
+                    // The peer still receives everything that was sent before.
                     let (peer, reason) = (self.nodes[index].id.clone(), "the other left".to_owned());
                     self.later(other, SwarmInput::Disconnected { peer, reason });
                 }
                 self.end_session(index, other);
             }
-            // Every node can be dialled here: nobody needs an introduction.
+            // Every node can be dialled here, so no hole punching is needed.
             SwarmEffect::Unban { .. } | SwarmEffect::HolePunch { .. } | SwarmEffect::Announce { .. } => {}
             SwarmEffect::RequestMeta { request_id, peer, request } => {
                 let Some(other) = self.session(index, &peer) else {

@@ -1,6 +1,6 @@
-//! The engine of one node: takes an input, passes it to the parts that it concerns, and collects what follows.
+//! The engine of one node: takes an input, passes it to the parts that it concerns, and collects their effects.
 //!
-//! The decisions are in the folders beside this one. What is here connects them.
+//! The sibling modules make the decisions. This module connects them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,40 +72,40 @@ pub use self::web_seeds::WebSeedView;
 
 /// Faults after which a session ends. A fault may be an honest mistake.
 const MAX_FAULTS: u32 = 8;
-/// Milliseconds between two reminders to neighbours that are behind, before jitter.
+/// Interval between two reminders to neighbours with older metadata, before jitter.
 const REMIND_INTERVAL_MS: u64 = 30_000;
-/// Seconds after which a seed signs its timestamp again, a tenth more or less. So seeds that started together do not
-/// sign together.
+/// Interval after which a seed signs its timestamp again. A jitter of 10 % keeps seeds that started together from
+/// signing together.
 const RESIGN_INTERVAL_S: i64 = 6 * 3_600;
-/// Milliseconds between two looks at everything that depends on the time.
+/// Interval between two reconciliations of everything that depends on the time.
 const RECONCILE_INTERVAL_MS: u64 = 1_000;
 
-/// What an engine is told about its node.
+/// The identity, role and settings of the node that an engine runs in.
 #[derive(Debug, Clone)]
 pub struct EngineConfig {
     pub me: PeerId,
     pub repository: Digest,
-    /// The ticket it joined by; `None` on the seed.
+    /// The ticket with which the node joined; `None` on the seed.
     pub ticket: Option<Ticket>,
-    /// It owns the repository.
+    /// The node owns the repository.
     pub is_seed: bool,
-    /// It shares a bucket with other seeds. They have its identity, and only one of them signs.
+    /// The seed shares a bucket with other seeds. All have the same identity, and only the leader signs.
     pub has_bucket: bool,
     pub platform: Platform,
     pub agent: String,
     /// Seed of every random choice.
     pub random_seed: u64,
-    /// Milliseconds that a seed waits for the peers it knows before it signs first; 0: not at all.
+    /// Time that a seed waits for its known peers before it first signs; 0 for no wait.
     pub adopt_wait_ms: u64,
     /// Base URLs of HTTP servers that have the repository.
     pub web_seeds: Vec<String>,
-    /// It installs products that are assigned to it.
+    /// The node installs products that are assigned to it.
     pub installs_assigned: bool,
-    /// What can be changed while the node runs.
+    /// Settings that can change while the node runs.
     pub settings: LiveSettings,
 }
 
-/// What a node finds on disk when it starts.
+/// The state that a node reads from disk when it starts.
 #[expect(missing_debug_implementations, reason = "functions have nothing to show")]
 pub struct RestoredState<'a> {
     /// Metadata by file name.
@@ -114,23 +114,23 @@ pub struct RestoredState<'a> {
     pub target: &'a dyn Fn(&Digest) -> Option<Vec<u8>>,
     /// Artifacts and their verified pieces. `None`: the store does not know which pieces it has, and must check.
     pub artifacts: Vec<(Arc<Manifest>, Option<Bitmap>)>,
-    /// Subscriptions and what was found in their directories.
+    /// Subscriptions, each with the state recovered from its install directory.
     pub subscriptions: Vec<(SubscriptionSpec, Recovered)>,
     /// Peers that were reached before.
     pub peers: Vec<(PeerId, Vec<String>)>,
-    /// What earlier sets taught.
+    /// Facts retained from earlier metadata.
     pub memory: MetadataMemory,
-    /// Peers that lied provably.
+    /// Peers that provably sent corrupt data.
     pub bans: Vec<PeerBan>,
-    /// Who belongs to the repository.
+    /// The node's own grant, the revocations, and the used tickets.
     pub membership: MembershipRecord,
 }
 
-/// One node's decisions.
+/// The state machine that makes all decisions of one node, without I/O.
 #[derive(Debug)]
 pub struct Engine {
     config: EngineConfig,
-    /// Tells this start of the node from others ([`updraft_protocol::transfer::Hello::instance`]).
+    /// Distinguishes this run of the node from others ([`updraft_protocol::transfer::Hello::instance`]).
     instance: u64,
     catalog: Catalog,
     requests: MetadataRequests,
@@ -141,12 +141,12 @@ pub struct Engine {
     pushes: PushState,
     subscriptions: Vec<Subscription>,
     assigned: AssignmentState,
-    /// Releases that an operator asked for, installed or not.
+    /// Artifacts that an operator requested, whether or not they get installed.
     requested: BTreeSet<Digest>,
     rng: SmallRng,
-    /// The time of the last tick.
+    /// Time of the last tick.
     last_tick: Now,
-    /// When the clocks last jumped, and when that was because this machine woke up.
+    /// Time of the last clock jump. `woke_ms` is that of the last jump caused by a suspend.
     jumped_ms: u64,
     woke_ms: u64,
     remind_at_ms: u64,
@@ -154,8 +154,8 @@ pub struct Engine {
     resign_requested_ms: Option<u64>,
     resign_after_s: i64,
     startup_sync: StartupSync,
-    /// How many bytes of the wanted artifacts have arrived (`None` if nothing is wanted), when that changed last, and
-    /// when to look for a seed because nothing arrives.
+    /// Received bytes of the wanted artifacts; `None` if nothing is wanted. `progress_ms` is when that last changed,
+    /// and `seek_at_ms` when to connect to a seed because the download has stalled.
     awaited_bytes: Option<u64>,
     progress_ms: u64,
     seek_at_ms: u64,
@@ -163,7 +163,7 @@ pub struct Engine {
     bans: BanList,
     members: Members,
     retention: RetentionState,
-    /// Artifacts that were checked because a block could not be read, and when they may be checked again.
+    /// Artifacts that were hashed after a read error, and when each may be hashed again.
     checks: BTreeMap<Digest, u64>,
     limited: RateLimitCounts,
     limits: limits::ActiveLimits,
@@ -175,23 +175,23 @@ pub struct Engine {
     duplicate_seed: Option<DuplicateSeed>,
     turns: TurnState,
     web_seeds: WebSeedTable,
-    /// Where the last dial went that failed, and why.
+    /// Addresses and reason of the last failed dial.
     dial_error: Option<String>,
-    /// When a web seed is asked for the newest metadata; `None` before the first review.
+    /// Time of the next poll of a web seed for new metadata; `None` before the first reconciliation.
     poll_at_ms: Option<u64>,
     effects: Vec<Effect>,
 }
 
-/// What neighbours asked too much of, since the start.
+/// Counts of neighbours' messages that exceeded a rate limit since the start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RateLimitCounts {
-    /// Heads of neighbours that were not looked at.
+    /// Heads that were dropped unverified.
     pub heads: u64,
     /// Metadata requests that were refused.
     pub requests: u64,
 }
 
-/// When a timestamp is signed again: about every six hours, at a random minute.
+/// Draws the time until the timestamp is signed again: about six hours, with jitter.
 fn resign_after_s(rng: &mut SmallRng) -> i64 {
     rng.random_range(RESIGN_INTERVAL_S - RESIGN_INTERVAL_S / 10..=RESIGN_INTERVAL_S + RESIGN_INTERVAL_S / 10)
 }
@@ -208,7 +208,7 @@ fn known_peers(config: &EngineConfig, stored: &[(PeerId, Vec<String>)], rng: Sma
     peers
 }
 
-/// A seed asks the peers that it knows for newer metadata before it signs.
+/// Starts the sync in which a seed queries its known peers for newer metadata before it signs.
 fn startup_sync(
     config: &EngineConfig,
     catalog: &Catalog,
@@ -226,7 +226,11 @@ fn startup_sync(
 }
 
 impl Engine {
-    /// An engine that continues from what is on disk, and its first effects.
+    /// Creates an engine from the state on disk, and returns it with its first effects.
+    ///
+    /// # Errors
+    ///
+    /// [`CatalogError`] if the stored metadata cannot be restored.
     pub fn restore(
         config: EngineConfig,
         restored: RestoredState<'_>,
@@ -244,7 +248,7 @@ impl Engine {
         let peers = known_peers(&config, &restored.peers, SmallRng::seed_from_u64(rng.random()));
         let startup_sync = startup_sync(&config, &catalog, &restored.peers, &restored.bans, now);
         let mut engine = Self {
-            // Other peers see it, and must not learn the random seed from it.
+            // Hashed, because other peers see it and must not learn the random seed.
             instance: Digest::of(&config.random_seed.to_be_bytes()).prefix_u64(),
             startup_sync,
             awaited_bytes: None,
@@ -281,7 +285,7 @@ impl Engine {
             woke_ms: now.mono_ms,
             remind_at_ms: now.mono_ms,
             reconcile_at_ms: now.mono_ms,
-            // A seed that knows no peers learns from those that dial it, for a minute.
+            // A seed without known peers waits a minute, to learn from those that dial it.
             resign_requested_ms: Some(now.mono_ms),
             resign_after_s: resign_after_s(&mut rng),
             dial_error: None,
@@ -298,7 +302,7 @@ impl Engine {
         Ok((engine, effects))
     }
 
-    /// Goes on with the installs that were found, and returns the first effects.
+    /// Resumes the recovered installs, and returns the first effects.
     fn resume_installs(&mut self, subscriptions: Vec<(SubscriptionSpec, Recovered)>, now: Now) -> Vec<Effect> {
         for (spec, recovered) in subscriptions {
             let mut subscription = Subscription::restore(spec, recovered, now.mono_ms);
@@ -311,7 +315,7 @@ impl Engine {
         std::mem::take(&mut self.effects)
     }
 
-    /// Takes one input and returns its effects, to be carried out in order.
+    /// Handles one input and returns its effects, to be applied in order.
     #[must_use]
     pub fn handle(&mut self, input: Input, now: Now) -> Vec<Effect> {
         match input {
@@ -352,7 +356,7 @@ impl Engine {
         std::mem::take(&mut self.effects)
     }
 
-    /// Other settings hold from now on.
+    /// Applies changed settings.
     fn configure(&mut self, settings: LiveSettings, now: Now) {
         self.peers.set_limits(settings.max_peers, self.config.is_seed);
         self.windows = settings.maintenance.of_node(self.config.me.as_bytes());
@@ -362,7 +366,7 @@ impl Engine {
         self.apply_limits(now);
     }
 
-    /// Continues with what an earlier run left.
+    /// Restores the state that an earlier run saved.
     fn restore_saved(&mut self, saved: SavedState, now: Now) {
         if saved.is_copy {
             self.distrust_metadata(now);
@@ -381,7 +385,7 @@ impl Engine {
     }
 
     fn event(&self, kind: EventKind, peer: Option<&PeerId>, text: String) -> NodeEvent {
-        // The id of a web seed is invented, and means nothing to people.
+        // The peer id of a web seed is synthetic, and means nothing to an operator.
         let peer = peer.filter(|peer| !self.web_seeds.contains_key(*peer));
         NodeEvent { kind, product: None, version: None, peer: peer.cloned(), text }
     }
@@ -407,7 +411,7 @@ impl Engine {
         let before = self.effects.len();
         self.each_subscription(|subscription| subscription.tick(now.mono_ms));
         if self.effects.len() > before {
-            // What ended just now closes or opens gates.
+            // A step that just ended may close or open gates.
             self.reconcile_at_ms = now.mono_ms;
         }
         self.each_subscription(|subscription| subscription.inspect(now.mono_ms));
@@ -431,7 +435,7 @@ impl Engine {
         self.collect_garbage(now);
     }
 
-    /// Reminds neighbours that are behind, at random intervals.
+    /// Reminds neighbours with older metadata of the current head, at random intervals.
     fn remind(&mut self, now: Now) {
         self.remind_at_ms = now.mono_ms + self.rng.random_range(REMIND_INTERVAL_MS / 2..REMIND_INTERVAL_MS * 3 / 2);
         if self.catalog.head().is_none() {
@@ -454,7 +458,7 @@ impl Engine {
     fn resign(&mut self, now: Now) {
         let Some(view) = self.catalog.view().filter(|_| self.config.is_seed) else { return };
         let signed_at = view.trusted.timestamp().and_then(|timestamp| timestamp.signed_at);
-        // Where the last signature is from the future, all machines wait for a right one.
+        // A signature dated in the future blocks all machines, so it is replaced at once.
         let is_due = |signed_at| !(0..self.resign_after_s).contains(&now.wall.seconds_since(signed_at));
         let due = signed_at.is_none_or(is_due);
         let requested = self.resign_requested_ms.is_some_and(|asked_ms| now.mono_ms.saturating_sub(asked_ms) < 60_000);

@@ -1,4 +1,4 @@
-//! What the nodes of a fleet report of their installs, and whether a rollout is paused for it.
+//! The install reports of a fleet's nodes, and the automatic halt of a rollout that they show to be failing.
 
 pub mod counters;
 pub mod devices;

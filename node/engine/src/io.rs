@@ -1,6 +1,6 @@
-//! What passes between the engine and the shells, as plain data, and small tools that every part uses.
+//! The inputs and effects that pass between the engine and the shells, as plain data, and small shared utilities.
 //!
-//! Nothing here knows a feature: what two features share is here or in the protocol.
+//! This module depends on no feature. Types that two features share live here or in the protocol crate.
 
 mod activation;
 pub mod addresses;

@@ -1,22 +1,22 @@
 //! Every decision of an Updraft node, as pure functions: inputs and the time come in, effects go out.
 //!
-//! [`Engine::handle`] takes one input and returns what is to be done. Nothing in this crate touches a socket, a file,
-//! a clock, a random source or an executor: the time is in [`io::Now`], and randomness comes from a seed that is given
-//! at the start. So a test can run thousands of engines in virtual time, and replay any of it.
+//! [`Engine::handle`] takes one input and returns its effects. This crate is sans-I/O: it touches no socket, file,
+//! clock, random source or executor. The time is in [`io::Now`], and randomness comes from a seed that is given at the
+//! start. So a test can run thousands of engines in virtual time, and replay any of it.
 //!
-//! The folders are what an update goes through. Each imports only folders above it in this list
+//! The folders follow the stages of an update. Each imports only folders above it in this list
 //! (`tests/targets/decisions/architecture.rs` checks that):
 //!
 //! | folder | what it decides |
 //! |---|---|
 //! | [`io`] | nothing: inputs, effects, events and small tools that all share |
-//! | [`metadata`] | which signed metadata is in force, and which files are asked for |
-//! | [`peers`] | who is dialled, kept, let go and banned |
-//! | [`transfer`] | which piece is asked of whom, and how fast bytes move |
-//! | [`install`] | whether a release may be installed, each step of the install, and the way back |
+//! | [`metadata`] | which signed metadata is trusted, and which files are requested |
+//! | [`peers`] | which peers are dialled, kept, pruned and banned |
+//! | [`transfer`] | which piece is requested from which peer, and how fast bytes move |
+//! | [`install`] | whether a release may be installed, each step of the install, and rollback |
 //! | [`publish`] | what a seed may publish, and releases that are pushed to it |
-//! | [`fleet`] | what the nodes report, and whether a rollout is paused for it |
-//! | `engine` | who is let in and shut out; for the rest, it passes inputs to the others and connects them |
+//! | [`fleet`] | what the nodes report, and whether a rollout is halted for it |
+//! | `engine` | admission and revocation; for the rest, it passes inputs to the others and connects them |
 
 mod engine;
 pub mod fleet;

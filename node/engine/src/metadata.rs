@@ -1,4 +1,4 @@
-//! Signed metadata: which set is in force, what an earlier set taught, and which files are asked for.
+//! Signed metadata: the current set, the facts remembered from earlier sets, and requests for missing files.
 
 pub mod catalog;
 pub mod clock;

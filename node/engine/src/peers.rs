@@ -1,16 +1,16 @@
-//! Peers: who is connected, who is known, and whom to dial next.
+//! Peer management: sessions, known peers, and the choice of peers to dial.
 //!
 //! | file | about |
 //! |---|---|
-//! | `peers/session.rs` | what is known of one connected peer, and what it may ask for |
-//! | `peers/discovery.rs` | how peers and their addresses become known |
-//! | `peers/addresses.rs` | the addresses of one peer, and who reported them |
-//! | `peers/reachability.rs` | how others reach this node |
-//! | `peers/neighbours.rs` | how many sessions there are, and with whom |
-//! | `peers/exchange.rs` | which peers are told of each other |
-//! | `peers/introductions.rs` | how peers behind routers reach each other |
-//! | `peers/back_off.rs` | pauses after failed dials |
-//! | `peers/bans.rs` | peers that are refused |
+//! | `peers/session.rs` | the state and rate limits of one connected peer |
+//! | `peers/discovery.rs` | discovery of peers and their addresses |
+//! | `peers/addresses.rs` | the addresses of one peer, and their sources |
+//! | `peers/reachability.rs` | whether other nodes can reach this node |
+//! | `peers/neighbours.rs` | the number of sessions, and the choice of neighbours |
+//! | `peers/exchange.rs` | peer exchange (PEX) |
+//! | `peers/hole_punching.rs` | NAT traversal |
+//! | `peers/backoff.rs` | backoff after failed dials |
+//! | `peers/bans.rs` | banned peers |
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,37 +42,37 @@ mod neighbours;
 pub mod reachability;
 mod session;
 
-/// Peers that dialled this node and are written to disk for the next start. Bounds what a stream of visitors costs the disk.
+/// Rate at which inbound peers are saved for the next start. Bounds the disk writes that transient connections cause.
 const SAVE_RATE: TokenRate = TokenRate { per_second: 2, burst: 64 };
-/// To write a neighbour down takes as much of what it may tell as so many peers.
+/// Cost of saving a neighbour's addresses, in tokens of its peer record limit.
 const SAVE_COST: u64 = 16;
-/// Addresses that are dialled although only others said that a peer is there: enough for a newcomer to find its neighbours at
-/// once. Bounds what false addresses make a node do to a third party.
+/// Rate of dials to unverified addresses, which only third parties reported. The burst lets a newcomer find its
+/// neighbours at once. Bounds the traffic that false addresses can direct at a victim.
 const UNVERIFIED_DIAL_RATE: TokenRate = TokenRate { per_second: 4, burst: 64 };
 
 #[cfg(test)]
 mod tests;
 
-/// Peers remembered. Bounds what peer exchange and visitors can fill.
+/// Most peers remembered. Bounds the memory that peer exchange and transient connections can fill.
 const MAX_KNOWN: usize = 1_024;
-/// Peers never reached that one neighbour may have told of. Bounds its share of the memory above, so
-/// that inventing peers crowds out nobody else's word.
+/// Most unverified peers that one neighbour may have reported. Bounds its share of [`MAX_KNOWN`], so that invented
+/// peers do not crowd out the reports of others.
 const MAX_UNVERIFIED: usize = 64;
-/// A session without a hello is ended after this.
+/// Time after which a session without a hello is closed.
 const HELLO_DEADLINE_MS: u64 = 10_000;
-/// Failed dials after which a peer that nobody vouches for is forgotten.
+/// Failed dials after which a peer is forgotten, unless it is a bootstrap peer.
 const MAX_FAILURES: u32 = 12;
-/// Least and most milliseconds before a peer that is named by itself is dialled: it is a newcomer, told
-/// of us as well and in greater need, so that it dials first and the two do not meet half way.
+/// Range of the delay before dialling a peer that was reported alone. Such a peer is a newcomer that has learned of
+/// this node too and needs neighbours more. The delay lets it dial first, which avoids simultaneous dials.
 const NEWCOMER_DELAY_MS: (u64, u64) = (300, 800);
 
-/// Neighbours that are remembered of those that told of a peer.
+/// Most neighbours remembered as having reported one peer.
 const MAX_REPORTERS: usize = 4;
 
-/// Starts that are remembered of one peer id, to notice that two running machines share it.
+/// Most instances (process starts) remembered for one peer id, to detect a duplicate identity.
 const MAX_INSTANCES: usize = 16;
 
-/// A node that has known the teller for less than this is a newcomer itself.
+/// A node whose session with the reporter is younger than this counts as a newcomer itself.
 const NEWCOMER_PERIOD_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
@@ -80,32 +80,32 @@ struct KnownPeer {
     addresses: PeerAddresses,
     failures: u32,
     next_dial_ms: u64,
-    /// Not dialled before: it made too many faults.
+    /// End of the backoff after a session with too many faults.
     penalty_until_ms: u64,
-    /// When a session with it ended because one side had enough neighbours, and until when it is let be.
+    /// Start and end of the backoff after a session was closed because one side had enough neighbours.
     pruned: Option<(u64, u64)>,
-    /// The ticket names it, or it proved that it is a seed.
+    /// The peer is a bootstrap peer: the ticket names it, or it proved to be a seed.
     is_bootstrap: bool,
-    /// What it was when it was here last.
+    /// The peer's role in its last session.
     role: Option<Standing>,
-    /// When there was a session with it last.
+    /// Time at which the peer last had a session with this node.
     seen_ms: Option<u64>,
-    /// Who told of it; `None` once it was reached, or where it was found in another way.
+    /// The neighbour that first reported the peer; `None` once it was reached, or if it was discovered otherwise.
     reported_by: Option<PeerId>,
-    /// Private addresses that it told, although it is seen at another one. They are valid behind its router.
+    /// Private addresses that the peer advertised although it is seen at a public one. They are valid behind its NAT.
     private_addresses: Vec<String>,
-    /// Who told of it, the last one first: probably neighbours of it.
+    /// Neighbours that reported the peer, the latest first. They are probably connected to it.
     reporters: Vec<PeerId>,
-    /// It did not let this node in when it was dialled last, or the other way round.
+    /// Admission failed at the last dial, on either side.
     has_refused: bool,
-    /// Another peer that answered where this one was dialled last.
+    /// Another peer that responded at this peer's address at the last dial.
     replaced_by: Option<PeerId>,
-    /// Numbers of the node's starts ([`Hello::instance`]), and where each was seen, the newest last.
+    /// The peer's instances ([`Hello::instance`]) and where each was seen, the newest last.
     instances: Vec<(u64, String)>,
 }
 
 impl KnownPeer {
-    /// A neighbour told of it.
+    /// Records that a neighbour reported this peer.
     fn add_reporter(&mut self, reporter: &PeerId) {
         self.reporters.retain(|other| other != reporter);
         self.reporters.insert(0, reporter.clone());
@@ -113,25 +113,25 @@ impl KnownPeer {
     }
 }
 
-/// All peers that a node knows of.
+/// All peers that a node knows, and its sessions with them.
 #[derive(Debug)]
 pub(crate) struct PeerManager {
     me: PeerId,
-    /// This node has a ticket and no grant yet: only a seed lets it in.
+    /// This node has a ticket but no grant yet, so only a seed admits it.
     needs_grant: bool,
     sessions: BTreeMap<PeerId, PeerSession>,
     known: BTreeMap<PeerId, KnownPeer>,
-    /// Dials without an outcome yet, and since when.
+    /// Pending dials, with their start times.
     dialing: BTreeMap<PeerId, u64>,
     banned: BTreeSet<PeerId>,
-    /// Where this node listens.
+    /// IP addresses on which this node listens.
     own_ips: BTreeSet<IpAddr>,
     nat: NatState,
     unverified_dials: TokenBucket,
     punches: HolePunches,
     saves: TokenBucket,
     degree: DegreeControl,
-    /// When a neighbour is told of a few others next; 0 before the first look.
+    /// Time of the next peer exchange; 0 before the first tick.
     exchange_at_ms: u64,
     rng: SmallRng,
 }
@@ -161,9 +161,10 @@ impl PeerManager {
         }
     }
 
-    /// Notes the start that a peer speaks of. If that start was seen before and another one since, two running machines have
-    /// this peer id: returns where the other one is. Two seeds both keep their identity, so both are told. Any other node that
-    /// is told takes a new identity, so its start is forgotten.
+    /// Records a peer's instance, and detects a duplicate identity: if the instance was seen before and another one
+    /// since, two running machines share this peer id. Returns the location of the other machine. Two seeds both keep
+    /// their identity, so both are notified. Any other node takes a new identity when notified, so its instance is
+    /// forgotten.
     pub(crate) fn detect_duplicate(&mut self, peer: &PeerId, instance: u64) -> Option<String> {
         let (known, session) = (self.known.get_mut(peer)?, self.sessions.get(peer)?);
         let (last, other) = known.instances.last().cloned().unzip();
@@ -182,13 +183,14 @@ impl PeerManager {
         other.filter(|_| is_back)
     }
 
-    /// What this node is, and whether it can show that. A member that cannot yet dials only the peers of its ticket.
+    /// Sets this node's role, and whether it has a grant to prove it. A member without a grant dials only the peers of
+    /// its ticket.
     pub(crate) fn set_own_role(&mut self, role: Standing, has_grant: bool) {
         self.needs_grant = role != Standing::Guest && !has_grant;
         self.degree.rescan();
     }
 
-    /// This node has another grant: who refused it may let it in now.
+    /// Clears the backoff of peers that refused this node. Called when it has a new grant, which they may accept.
     pub(crate) fn forget_refusals(&mut self) {
         for known in self.known.values_mut() {
             if std::mem::take(&mut known.has_refused) {
@@ -203,9 +205,9 @@ impl PeerManager {
         let punch = self.punches.connected(peer);
         let is_punched = punch.is_some();
         self.record_session(&address, outbound, is_punched);
-        // What a peer has brought about by an introduction is not this node's choice.
+        // A connection that the peer initiated by hole punching is not this node's choice.
         let outbound = outbound && (was_dialled || punch != Some(false));
-        // Where there is no room at all, the session alone knows of it.
+        // If the table is full, only the session records the peer.
         if self.known.contains_key(peer) || self.free_slot() {
             let known = self.known.entry(peer.clone()).or_default();
             known.failures = 0;
@@ -215,7 +217,7 @@ impl PeerManager {
             known.seen_ms = Some(now_ms);
             known.role = Some(member.standing);
             known.is_bootstrap |= member.standing == Standing::Seed;
-            // After an introduction, the router at this address accepts only this node: others must not be sent there.
+            // After hole punching, the NAT at this address accepts only this node, so the address must not be shared.
             if outbound && !is_punched {
                 known.addresses.add_own(&address);
             }
@@ -253,8 +255,8 @@ impl PeerManager {
         }
     }
 
-    /// A peer answered, and it or this node did not let the other one in. In most cases a person has to change something
-    /// first, so the next dial waits.
+    /// Handles a dial on which admission failed, on either side. An operator usually has to change something first, so
+    /// the backoff is long.
     pub(crate) fn refused(&mut self, peer: &PeerId, refusal: Refusal, now_ms: u64) {
         self.dial_failed(peer, now_ms);
         self.punches.refused(peer);
@@ -266,7 +268,11 @@ impl PeerManager {
         }
     }
 
-    /// Takes a peer's hello. `Err` is the reason to part.
+    /// Records a peer's hello.
+    ///
+    /// # Errors
+    ///
+    /// If there is no session, or the peer has already sent a hello. The text is the reason to disconnect.
     pub(crate) fn on_hello(&mut self, peer: &PeerId, hello: Hello) -> Result<(), String> {
         let Some(session) = self.sessions.get_mut(peer) else { return Err("there is no session".to_owned()) };
         if session.hello.is_some() {
@@ -276,7 +282,7 @@ impl PeerManager {
         Ok(())
     }
 
-    /// The peer now has this head.
+    /// Records the versions of the head that the peer now has.
     pub(crate) fn on_head(&mut self, peer: &PeerId, root_version: u64, timestamp_version: u64) {
         if let Some(hello) = self.sessions.get_mut(peer).and_then(|session| session.hello.as_mut()) {
             // Under a new root, the timestamp versions may start anew.
@@ -285,20 +291,20 @@ impl PeerManager {
         }
     }
 
-    /// Whether the peer said that it checks with root `version` or a newer one.
+    /// Whether the peer claims to have root `version` or a newer one.
     pub(crate) fn claims_root(&self, peer: &PeerId, version: u64) -> bool {
         let hello = self.sessions.get(peer).and_then(|session| session.hello.as_ref());
         hello.is_some_and(|hello| hello.root_version >= version)
     }
 
-    /// Whether a peer that claims root `version` is to be asked for it (again). Notes that it is. A
-    /// claim costs its sender nothing, so it must not cost us a request each time.
+    /// Whether root `version` may be requested now from a peer that claims it. Records the request if so. A claim costs
+    /// its sender nothing, so it must not trigger a request each time.
     pub(crate) fn try_request_root(&mut self, peer: &PeerId, version: u64, now_ms: u64) -> bool {
         self.sessions.get_mut(peer).is_some_and(|session| session.try_request_root(version, now_ms))
     }
 
     pub(crate) fn ban(&mut self, peer: &PeerId) {
-        // What the ticket says of it is kept: it is dialled again once the ban is over.
+        // A bootstrap peer stays known, so that it is dialled again when the ban ends.
         if self.known.get(peer).is_some_and(|known| !known.is_bootstrap) {
             self.known.remove(peer);
         }
@@ -322,31 +328,31 @@ impl PeerManager {
         hellos.map(|(peer, hello)| (peer.clone(), versions(hello))).collect()
     }
 
-    /// Whether a dial to this peer failed and none has succeeded since, or it is not dialled at all.
+    /// Whether the last dial to this peer failed, or the peer is unknown and so never dialled.
     pub(crate) fn has_failed(&self, peer: &PeerId) -> bool {
         self.known.get(peer).is_none_or(|known| known.failures > 0)
     }
 
-    /// The session, to be counted in.
+    /// The session with a peer, for updating its counters and rate limits.
     pub(crate) fn session_mut(&mut self, peer: &PeerId) -> Option<&mut PeerSession> {
         self.sessions.get_mut(peer)
     }
 
-    /// A block came from a neighbour or went to it.
+    /// Records that a block was sent to or received from a neighbour.
     pub(crate) fn on_block(&mut self, peer: &PeerId, now_ms: u64) {
         if let Some(session) = self.sessions.get_mut(peer) {
             session.last_block_ms = Some(now_ms);
         }
     }
 
-    /// A session ended for its faults: the peer is not dialled for a while.
+    /// Suspends dials to a peer whose session was closed for too many faults.
     pub(crate) fn penalise(&mut self, peer: &PeerId, now_ms: u64) {
         if let Some(known) = self.known.get_mut(peer) {
             known.penalty_until_ms = now_ms + MAX_BACKOFF_MS;
         }
     }
 
-    /// Counts a fault; true once the peer has used up its credit.
+    /// Counts a fault. Returns true once the peer has reached `max`.
     pub(crate) fn count_fault(&mut self, peer: &PeerId, max: u32) -> bool {
         self.sessions.get_mut(peer).is_some_and(|session| {
             session.faults += 1;
@@ -368,7 +374,7 @@ impl PeerManager {
         self.sessions.iter().filter(|(_, session)| session.hello.is_some()).map(|(peer, _)| peer.clone()).collect()
     }
 
-    /// The same, the most trusted first: seeds, members, guests, and of each those that have been here longest.
+    /// The ready peers, the most trusted first: seeds, members, guests, and within each role the oldest session first.
     pub(crate) fn ready_by_trust(&self) -> Vec<PeerId> {
         let mut ready = self.ready();
         ready.sort_by_cached_key(|peer| {
@@ -381,17 +387,17 @@ impl PeerManager {
         self.sessions.get(peer).is_some_and(|session| session.hello.is_some())
     }
 
-    /// Whether the ticket names it, or it proved that it is a seed.
+    /// Whether the ticket names the peer, or it proved to be a seed.
     pub(crate) fn is_bootstrap(&self, peer: &PeerId) -> bool {
         self.known.get(peer).is_some_and(|known| known.is_bootstrap)
     }
 
-    /// What a connected peer is in the repository.
+    /// The membership of a connected peer.
     pub(crate) fn member(&self, peer: &PeerId) -> Option<&Member> {
         self.sessions.get(peer).map(|session| &session.member)
     }
 
-    /// Whether a peer is connected that is a seed.
+    /// Whether the peer is a connected seed.
     pub(crate) fn is_seed(&self, peer: &PeerId) -> bool {
         self.member(peer).is_some_and(|member| member.standing == Standing::Seed)
     }
@@ -401,13 +407,13 @@ impl PeerManager {
         self.known.get(peer).map(|known| known.addresses.all().cloned().collect()).unwrap_or_default()
     }
 
-    /// What is to be written down about a neighbour, where that is new: each time costs a disk a write, and a
-    /// fleet that joins at once would wait for them.
+    /// A neighbour's addresses, if they changed and may be saved now. Saves are rate limited: each costs a disk write,
+    /// and a fleet that joins at once would wait for them.
     pub(crate) fn addresses_to_save(&mut self, peer: &PeerId, now_ms: u64) -> Option<Vec<String>> {
         let verified = |known: &KnownPeer| known.addresses.verified().cloned().collect();
         let addresses: Vec<String> = self.known.get(peer).map(verified).unwrap_or_default();
         let session = self.sessions.get_mut(peer).filter(|session| session.saved != addresses)?;
-        // A neighbour could say something else of itself all the time.
+        // A neighbour could advertise new addresses all the time.
         if !session.records.take(SAVE_COST, now_ms) || (!session.outbound && !self.saves.take(1, now_ms)) {
             return None;
         }
@@ -415,7 +421,7 @@ impl PeerManager {
         (!addresses.is_empty()).then_some(addresses)
     }
 
-    /// Ends sessions without a hello.
+    /// Closes sessions whose hello is overdue.
     pub(crate) fn expire_handshakes(&self, now_ms: u64, effects: &mut Vec<Effect>) {
         let is_late = |session: &PeerSession| {
             session.hello.is_none() && now_ms.saturating_sub(session.since_ms) > HELLO_DEADLINE_MS

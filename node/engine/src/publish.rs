@@ -1,4 +1,4 @@
-//! What a seed may publish: channel policies, old releases that may go, and releases that are pushed to it.
+//! The rules for publishing at a seed: channel policies, retirement of old releases, and pushed releases.
 
 pub(crate) mod incoming_pushes;
 pub mod outgoing_push;

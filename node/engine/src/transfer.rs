@@ -1,4 +1,4 @@
-//! How artifacts come and go: pieces, patches, rates, and web seeds.
+//! Transfer of artifacts: pieces, patches, rate limits, and web seeds.
 
 pub mod fetch;
 pub mod limits;

@@ -1,4 +1,4 @@
-//! Who may do what: access lists, in the text form that Windows documents as SDDL.
+//! Security descriptors and access control lists (ACLs), written in SDDL.
 
 use std::ffi::OsStr;
 use std::io;
@@ -22,13 +22,13 @@ use windows_sys::Win32::UI::Shell::IsUserAnAdmin;
 
 use crate::{check, wide};
 
-/// An access list in the form that calls take.
+/// An owned security descriptor, in the binary form that Win32 calls take.
 struct SecurityDescriptor(PSECURITY_DESCRIPTOR);
 
 impl SecurityDescriptor {
     fn parse(sddl: &str) -> io::Result<Self> {
         let (sddl, mut descriptor) = (wide(sddl), null_mut());
-        // SAFETY: the text ends with a zero, and `made` is a place for the result.
+        // SAFETY: the string is NUL-terminated, and `descriptor` is a valid out-pointer.
         let result = unsafe {
             ConvertStringSecurityDescriptorToSecurityDescriptorW(
                 sddl.as_ptr(),
@@ -40,20 +40,20 @@ impl SecurityDescriptor {
         check(result).map(|()| Self(descriptor))
     }
 
-    /// `wanted`: the parts that the text is to have.
+    /// Formats the given `parts` of the descriptor as SDDL.
     fn to_sddl(&self, parts: OBJECT_SECURITY_INFORMATION) -> io::Result<String> {
         let (mut text, mut length) = (null_mut(), 0);
-        // SAFETY: this is valid, and the others are places for the results.
+        // SAFETY: the descriptor is valid, and the other pointers are valid out-pointers.
         check(unsafe {
             let (text, length) = (&raw mut text, &raw mut length);
             ConvertSecurityDescriptorToStringSecurityDescriptorW(self.0, SDDL_REVISION_1, parts, text, length)
         })?;
         let text = take_string(text, usize::try_from(length).unwrap_or_default());
-        // The length counts what ends it, too.
+        // The length includes the terminating NUL.
         Ok(text.trim_end_matches('\0').to_owned())
     }
 
-    /// What new things get. Valid as long as `self`.
+    /// Attributes that give a new object this descriptor. Valid as long as `self`.
     fn attributes(&self) -> SECURITY_ATTRIBUTES {
         let length = size_of::<SECURITY_ATTRIBUTES>();
         SECURITY_ATTRIBUTES {
@@ -66,24 +66,28 @@ impl SecurityDescriptor {
 
 impl Drop for SecurityDescriptor {
     fn drop(&mut self) {
-        // SAFETY: the conversion allocated it in this way, and nobody else frees it.
+        // SAFETY: Windows allocated the descriptor for `LocalFree`, and this value is its only owner.
         unsafe { LocalFree(self.0) };
     }
 }
 
-/// Makes a directory with this access list.
+/// Creates a directory with the access control list `sddl`.
+///
+/// # Errors
+///
+/// Fails if `sddl` is invalid, or the directory exists or cannot be created.
 pub fn create_dir(path: &Path, sddl: &str) -> io::Result<()> {
     let (path, descriptor) = (wide(path), SecurityDescriptor::parse(sddl)?);
     let attributes = descriptor.attributes();
-    // SAFETY: the path ends with a zero, and `rights` lives until the call is over.
+    // SAFETY: the path is NUL-terminated, and `descriptor` outlives the call.
     check(unsafe { CreateDirectoryW(path.as_ptr(), &raw const attributes) })
 }
 
-/// The owner of a file or directory, and its access list.
+/// The owner and the DACL of a file or directory, as SDDL.
 pub(crate) fn read_sddl(path: &Path) -> io::Result<String> {
     let (path, mut descriptor) = (wide(path), null_mut());
     let parts = OWNER_SECURITY_INFORMATION | DACL_SECURITY_INFORMATION;
-    // SAFETY: the path ends with a zero, and `found` is a place for the result. Nothing else is asked for.
+    // SAFETY: the path is NUL-terminated, and `descriptor` is a valid out-pointer. The null outputs are optional.
     let code = unsafe {
         let (owner, group, dacl, sacl) = (null_mut(), null_mut(), null_mut(), null_mut());
         GetNamedSecurityInfoW(path.as_ptr(), SE_FILE_OBJECT, parts, owner, group, dacl, sacl, &raw mut descriptor)
@@ -95,29 +99,29 @@ pub(crate) fn read_sddl(path: &Path) -> io::Result<String> {
     }
 }
 
-/// An access list in which this process may do everything, and nobody else anything.
+/// A DACL, as SDDL, that grants full access to this process's user and no access to others.
 pub(crate) fn current_user_sddl() -> io::Result<String> {
     let mut token = null_mut();
-    // SAFETY: `token` is a place for the result.
+    // SAFETY: `token` is a valid out-pointer.
     check(unsafe { OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &raw mut token) })?;
     let token = crate::owned(token)?;
-    // With room for the longest number of a user, at an address as its parts need it.
+    // Large enough for the longest SID, and aligned for `TOKEN_USER`.
     let (mut user, mut used) = ([0_usize; 32], 0);
     let capacity = u32::try_from(size_of_val(&user)).unwrap_or_default();
     let (handle, buffer) = (token.as_raw_handle(), user.as_mut_ptr().cast());
-    // SAFETY: the token is open, and `user` has so much room.
+    // SAFETY: the token is open, and `user` holds `capacity` bytes.
     check(unsafe { GetTokenInformation(handle, TokenUser, buffer, capacity, &raw mut used) })?;
     let mut text = null_mut();
-    // SAFETY: `user` begins with a `TOKEN_USER` now, which points into `user`. `text` is a place for the result.
+    // SAFETY: `user` now begins with a `TOKEN_USER`, which points into `user`. `text` is a valid out-pointer.
     check(unsafe { ConvertSidToStringSidW((*user.as_ptr().cast::<TOKEN_USER>()).User.Sid, &raw mut text) })?;
-    // SAFETY: the conversion made a text that ends with a zero.
+    // SAFETY: the conversion returned a NUL-terminated string.
     let length = unsafe { (0..).take_while(|at| *text.add(*at) != 0).count() };
     SecurityDescriptor::parse(&format!("D:(A;;FA;;;{})", take_string(text, length)))?.to_sddl(DACL_SECURITY_INFORMATION)
 }
 
-/// Takes over a text that a conversion allocated.
+/// Copies and frees a wide string that a Win32 conversion allocated.
 fn take_string(text: *mut u16, length: usize) -> String {
-    // SAFETY: it has so many characters, and nobody else frees it.
+    // SAFETY: `text` has `length` characters, and no other code frees it.
     unsafe {
         let string = String::from_utf16_lossy(std::slice::from_raw_parts(text, length));
         LocalFree(text.cast());
@@ -125,17 +129,21 @@ fn take_string(text: *mut u16, length: usize) -> String {
     }
 }
 
-/// Makes one end of a named pipe with this access list. Must be called within a runtime of tokio.
+/// Creates a named pipe instance with the access control list `sddl`. Must be called within a tokio runtime.
+///
+/// # Errors
+///
+/// Fails if `sddl` is invalid, or the instance cannot be created.
 pub fn listen(options: &ServerOptions, name: &OsStr, sddl: &str) -> io::Result<NamedPipeServer> {
     let descriptor = SecurityDescriptor::parse(sddl)?;
     let mut attributes = descriptor.attributes();
-    // SAFETY: this points to valid attributes, and `rights` lives until the call is over.
+    // SAFETY: the pointer refers to valid attributes, and `descriptor` outlives the call.
     unsafe { options.create_with_security_attributes_raw(name, (&raw mut attributes).cast()) }
 }
 
-/// Whether this process has the rights of an administrator, or of the system itself.
+/// Whether this process runs as an administrator or as `SYSTEM`.
 pub fn is_administrator() -> bool {
-    // SAFETY: it takes nothing.
+    // SAFETY: the call has no arguments.
     unsafe { IsUserAnAdmin() != 0 }
 }
 
@@ -152,7 +160,7 @@ mod tests {
         std::fs::write(path.join("file"), "").expect("its owner may");
         assert_eq!(create_dir(&path, list).expect_err("it is there").kind(), io::ErrorKind::AlreadyExists);
         assert!(create_dir(&scratch.path().join("other"), "nonsense").is_err());
-        // Wine keeps only a part of a list.
+        // Wine stores only part of an ACL.
         let descriptor = read_sddl(&path).expect("it can be read");
         assert!(descriptor.starts_with("O:") && descriptor.contains("D:"), "{descriptor}");
     }

@@ -1,4 +1,4 @@
-//! Input that a user types, and escape sequences in the output of a console.
+//! Console modes: echo of typed input, and ANSI escape sequences in output.
 
 use std::io;
 use std::os::windows::io::{AsRawHandle as _, RawHandle};
@@ -9,14 +9,18 @@ use windows_sys::Win32::System::Console::{
 
 use crate::check;
 
-/// Standard input shows nothing of what is typed until this is dropped.
+/// Disables the echo of standard input until dropped.
 #[derive(Debug)]
 pub struct ConsoleEchoGuard {
     saved_mode: CONSOLE_MODE,
 }
 
 impl ConsoleEchoGuard {
-    /// Fails where standard input is no console.
+    /// Disables the echo.
+    ///
+    /// # Errors
+    ///
+    /// Fails if standard input is not a console.
     pub fn disable() -> io::Result<Self> {
         let input = io::stdin().as_raw_handle();
         let saved_mode = mode(input)?;
@@ -27,13 +31,17 @@ impl ConsoleEchoGuard {
 
 impl Drop for ConsoleEchoGuard {
     fn drop(&mut self) {
-        // The console is gone if this fails, and its mode with it.
+        // A failure means that the console is gone, and its mode with it.
         let _ = set_mode(io::stdin().as_raw_handle(), self.saved_mode);
     }
 }
 
-/// Has the consoles of this process's output read escape sequences, which they show as text otherwise. Fails for one that is
-/// too old. Output to a file or a pipe stays as it is.
+/// Makes the consoles of standard output and standard error interpret ANSI escape sequences instead of printing them.
+/// Output to a file or a pipe is unaffected.
+///
+/// # Errors
+///
+/// Fails if a console is too old to support them.
 pub fn enable_ansi() -> io::Result<()> {
     for output in [io::stdout().as_raw_handle(), io::stderr().as_raw_handle()] {
         if let Ok(before) = mode(output) {
@@ -45,13 +53,13 @@ pub fn enable_ansi() -> io::Result<()> {
 
 fn mode(console: RawHandle) -> io::Result<CONSOLE_MODE> {
     let mut mode = 0;
-    // SAFETY: `mode` is a place for the result; a handle that is no console is an error.
+    // SAFETY: `mode` is a valid out-pointer; a handle that is not a console only makes the call fail.
     check(unsafe { GetConsoleMode(console, &raw mut mode) })?;
     Ok(mode)
 }
 
 fn set_mode(console: RawHandle, mode: CONSOLE_MODE) -> io::Result<()> {
-    // SAFETY: a handle that is no console is an error.
+    // SAFETY: a handle that is not a console only makes the call fail.
     check(unsafe { SetConsoleMode(console, mode) })
 }
 

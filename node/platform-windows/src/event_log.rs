@@ -1,4 +1,4 @@
-//! The event log.
+//! The Windows event log.
 
 use std::io;
 use std::ptr::{null, null_mut};
@@ -10,10 +10,14 @@ use windows_sys::Win32::System::EventLog::{
 
 use crate::{check, wide};
 
-/// Characters that an event can have.
+/// Maximum length of an event's text, in UTF-16 code units.
 const MAX_EVENT_CHARS: usize = 31_000;
 
-/// Writes a text to the event log, as the message number `id` of `source`.
+/// Writes `text` to the event log, as event `id` of `source`.
+///
+/// # Errors
+///
+/// Fails if the source cannot be opened or the event cannot be written.
 pub fn report_event(source: &str, id: u32, is_error: bool, is_warning: bool, text: &str) -> io::Result<()> {
     let kind = match (is_error, is_warning) {
         (true, _) => EVENTLOG_ERROR_TYPE,
@@ -26,7 +30,7 @@ pub fn report_event(source: &str, id: u32, is_error: bool, is_warning: bool, tex
         text.push(0);
     }
     let texts = [text.as_ptr()];
-    // SAFETY: all texts end with a zero and live until the calls are over. The handle is closed once.
+    // SAFETY: all strings are NUL-terminated and outlive the calls. The handle is closed once.
     unsafe {
         let log = RegisterEventSourceW(null(), source.as_ptr());
         if log.is_null() {

@@ -1,4 +1,4 @@
-//! Files and directories, where `std` does not say enough.
+//! File and directory operations that `std` lacks.
 
 use std::fs::File;
 use std::io;
@@ -18,28 +18,32 @@ use windows_sys::Win32::System::SystemServices::IO_REPARSE_TAG_MOUNT_POINT;
 
 use crate::{check, wide};
 
-/// What tells a file from all others.
+/// The unique identity of a file, with its link count and change time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileIdentity {
-    /// The number of its volume.
+    /// Serial number of the volume.
     pub volume: u32,
-    /// Its number there.
+    /// File index, unique within the volume.
     pub index: u64,
-    /// How many names it has.
+    /// Number of hard links.
     pub links: u32,
-    /// When anything of it was last changed, in units of 100 ns since 1601.
+    /// Time of the last change to content or attributes, in units of 100 ns since 1601.
     pub changed: i64,
 }
 
 /// Identifies an open file or directory.
+///
+/// # Errors
+///
+/// Fails if Windows cannot query the handle.
 pub fn identify(file: &File) -> io::Result<FileIdentity> {
     let handle = file.as_raw_handle();
     // SAFETY: both are plain data, for which zeros are valid.
     let (mut info, mut times): (BY_HANDLE_FILE_INFORMATION, FILE_BASIC_INFO) = unsafe { (zeroed(), zeroed()) };
-    // SAFETY: the handle is open, and `found` is a place for the result.
+    // SAFETY: the handle is open, and `info` is a valid out-pointer.
     check(unsafe { GetFileInformationByHandle(handle, &raw mut info) })?;
     let length = u32::try_from(size_of::<FILE_BASIC_INFO>()).unwrap_or_default();
-    // SAFETY: the handle is open, and `times` has room for `length` bytes.
+    // SAFETY: the handle is open, and `times` holds `length` bytes.
     check(unsafe { GetFileInformationByHandleEx(handle, FileBasicInfo, (&raw mut times).cast(), length) })?;
     Ok(FileIdentity {
         volume: info.dwVolumeSerialNumber,
@@ -50,18 +54,26 @@ pub fn identify(file: &File) -> io::Result<FileIdentity> {
 }
 
 /// Bytes that this user may still write on the volume of a directory.
+///
+/// # Errors
+///
+/// Fails if the directory does not exist or its volume cannot be queried.
 pub fn free_bytes(directory: &Path) -> io::Result<u64> {
     let (directory, mut free) = (wide(directory), 0);
-    // SAFETY: the path ends with a zero, and `free` is a place for the result.
+    // SAFETY: the path is NUL-terminated, and `free` is a valid out-pointer.
     check(unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &raw mut free, null_mut(), null_mut()) })?;
     Ok(free)
 }
 
-/// Makes an empty directory a junction to `target`, or leads a junction there. At every moment it leads to the old target or
-/// the new one. `link`: the directory itself, opened for writing. `target`: a full path on a local disk.
+/// Turns an empty directory into a junction to `target`, or retargets a junction atomically. `link` is the directory
+/// itself, opened for writing. `target` is an absolute path on a local disk.
+///
+/// # Errors
+///
+/// Fails if `target` is too long, or the file system refuses the junction or has no junctions.
 pub fn set_junction(link: &File, target: &Path) -> io::Result<()> {
     let target: Vec<u16> = target.as_os_str().encode_wide().collect();
-    // A path that `canonicalize` made begins like this.
+    // The prefix that `canonicalize` adds.
     let verbatim: Vec<u16> = r"\\?\".encode_utf16().collect();
     let data =
         junction_data(target.strip_prefix(&*verbatim).unwrap_or(&target)).ok_or(io::ErrorKind::InvalidFilename)?;
@@ -83,12 +95,12 @@ pub fn set_junction(link: &File, target: &Path) -> io::Result<()> {
     })
 }
 
-/// A `REPARSE_DATA_BUFFER`: the tag, the length of what follows 8 bytes in, and two texts with their places in bytes: where
-/// the junction leads, and how people are told.
+/// Builds a `REPARSE_DATA_BUFFER`: the tag, the length of the data after the 8-byte header, the byte offsets and
+/// lengths of two names, and the names: the substitute name (the target) and the print name (shown to users).
 fn junction_data(print: &[u16]) -> Option<Vec<u8>> {
     let target: Vec<u16> = r"\??\".encode_utf16().chain(print.iter().copied()).collect();
     let (target_bytes, print_bytes) = (u16::try_from(target.len() * 2).ok()?, u16::try_from(print.len() * 2).ok()?);
-    // Four numbers, and two texts that end with a zero.
+    // Four 16-bit fields, and two NUL-terminated names.
     let length = target_bytes.checked_add(print_bytes)?.checked_add(8 + 4)?;
     let numbers = [length, 0, 0, target_bytes, target_bytes + 2, print_bytes];
     let texts = target.iter().chain([&0]).chain(print).chain([&0]);
@@ -122,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_junction_is_retargeted_in_place() {
-        /// As Wine answers.
+        /// The error code that Wine returns.
         const NOT_SUPPORTED: i32 = 50;
         let scratch = tempfile::tempdir().expect("a directory");
         let [link, old, new] = ["link", "old", "new"].map(|name| scratch.path().join(name));

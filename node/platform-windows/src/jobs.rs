@@ -1,4 +1,4 @@
-//! Processes that end together.
+//! Job objects: groups of processes that are terminated together.
 
 use std::io;
 use std::mem::zeroed;
@@ -14,14 +14,18 @@ use windows_sys::Win32::System::JobObjects::{
 
 use crate::check;
 
-/// A process and all that it starts.
+/// A job object that holds a process and its descendants.
 #[derive(Debug)]
 pub struct JobObject(OwnedHandle);
 
 impl JobObject {
-    /// Takes a process that was just started.
+    /// Creates a job object and assigns a newly spawned process to it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the job object cannot be created, or the process has exited or cannot be assigned.
     pub fn of(child: &Child) -> io::Result<Self> {
-        // SAFETY: nothing is passed.
+        // SAFETY: both arguments are optional.
         let job = Self(crate::owned(unsafe { CreateJobObjectW(null(), null()) })?);
         let process = child.raw_handle().unwrap_or(null_mut());
         // SAFETY: the job is open, and so is the process while its `Child` lives. Null is an error.
@@ -29,10 +33,14 @@ impl JobObject {
         Ok(job)
     }
 
-    /// From now on the process ends when this is dropped, however this process ends. What it starts from now on is its own
-    /// affair.
+    /// Makes Windows kill the process when this handle closes, even if the current process crashes. Processes that it
+    /// starts from now on break away from the job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the limits of the job cannot be set.
     pub fn kill_on_close(&self) -> io::Result<()> {
-        // SAFETY: it is plain data, for which zeros are valid.
+        // SAFETY: the struct is plain data, for which zeros are valid.
         let mut limits: JOBOBJECT_EXTENDED_LIMIT_INFORMATION = unsafe { zeroed() };
         limits.BasicLimitInformation.LimitFlags =
             JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE | JOB_OBJECT_LIMIT_SILENT_BREAKAWAY_OK;
@@ -42,9 +50,9 @@ impl JobObject {
         check(unsafe { SetInformationJobObject(job, class, (&raw const limits).cast(), length) })
     }
 
-    /// Ends all of them by force.
+    /// Terminates all processes of the job.
     pub fn kill(&self) {
-        // SAFETY: the job is open. Whoever has ended needs no end.
+        // SAFETY: the job is open. Processes that have exited already are unaffected.
         unsafe { TerminateJobObject(self.0.as_raw_handle(), 1) };
     }
 }

@@ -1,6 +1,6 @@
-//! The calls of Windows for which there is no safe crate. Each function wraps one of them, and is safe for every caller.
+//! Safe wrappers for the Win32 calls that no other crate wraps safely.
 //!
-//! On other systems this is empty.
+//! On other systems this crate is empty.
 
 #![cfg(windows)]
 
@@ -24,12 +24,13 @@ pub use named_event::NamedEvent;
 pub use processes::{programs, terminate, wait_for_exit};
 pub use rights::{inherited_writer, untrusted_replacer, untrusted_writer};
 
-/// How `std::fs::OpenOptions` opens directories, links themselves, and files that others may use meanwhile.
+/// Flags for `std::fs::OpenOptions`, to open directories, links themselves, and files that are shared with other
+/// processes.
 pub use windows_sys::Win32::Storage::FileSystem::{
     FILE_ATTRIBUTE_REPARSE_POINT, FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, FILE_READ_ATTRIBUTES,
     FILE_SHARE_READ, FILE_SHARE_WRITE,
 };
-/// How `std::os::windows::process::CommandExt` starts a program whose console has no window.
+/// Flag for `std::os::windows::process::CommandExt`, to start a program without a console window.
 pub use windows_sys::Win32::System::Threading::CREATE_NO_WINDOW;
 
 use std::ffi::OsStr;
@@ -40,21 +41,21 @@ use std::os::windows::io::{FromRawHandle as _, OwnedHandle};
 use windows_sys::Win32::Foundation::HANDLE;
 use windows_sys::core::BOOL;
 
-/// Text as these calls take it.
+/// Encodes `text` as NUL-terminated UTF-16.
 fn wide(text: impl AsRef<OsStr>) -> Vec<u16> {
     text.as_ref().encode_wide().chain([0]).collect()
 }
 
-/// What a call that answers with a truth value came to.
+/// Converts the `BOOL` that a Win32 call returned into a result.
 fn check(result: BOOL) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Takes over a handle that a call just made, or null where it failed.
+/// Takes ownership of a handle that a call just returned. Null means that the call failed.
 fn owned(handle: HANDLE) -> io::Result<OwnedHandle> {
     if handle.is_null() {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: it was made for this caller, and nobody else closes it.
+    // SAFETY: the handle was created for this caller, and no other code closes it.
     Ok(unsafe { OwnedHandle::from_raw_handle(handle) })
 }

@@ -6,12 +6,12 @@ use windows_sys::Win32::System::SystemInformation::{GlobalMemoryStatusEx, MEMORY
 
 use crate::check;
 
-/// Bytes of memory that programs can still get.
+/// Bytes of physical memory that are available.
 pub fn free_memory() -> Option<u64> {
-    // SAFETY: it is plain data, for which zeros are valid.
+    // SAFETY: the struct is plain data, for which zeros are valid.
     let mut status: MEMORYSTATUSEX = unsafe { zeroed() };
     status.dwLength = u32::try_from(size_of_val(&status)).ok()?;
-    // SAFETY: `status` says its own length.
+    // SAFETY: `status.dwLength` is the size of `status`.
     check(unsafe { GlobalMemoryStatusEx(&raw mut status) }).ok()?;
     Some(status.ullAvailPhys)
 }

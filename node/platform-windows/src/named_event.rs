@@ -1,4 +1,4 @@
-//! Requests from one process to another, which know each other's by a name.
+//! Named events, with which one process signals another.
 
 use std::io;
 use std::os::windows::io::{AsRawHandle as _, OwnedHandle};
@@ -9,25 +9,37 @@ use windows_sys::Win32::System::Threading::{CreateEventW, INFINITE, SetEvent, Wa
 
 use crate::{check, wide};
 
-/// A request that can be made again and again. It says nothing but its name.
+/// A named auto-reset event. The event carries no data, and can be signalled repeatedly.
 #[derive(Debug)]
 pub struct NamedEvent(OwnedHandle);
 
 impl NamedEvent {
-    /// The request of this name, which exists as long as a process has it.
+    /// Opens or creates the event `name`, which exists as long as a process holds it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if access is denied, or an object of another type has the name.
     pub fn open(name: &str) -> io::Result<Self> {
         let name = wide(name);
-        // SAFETY: the name ends with a zero, and nothing else is passed.
+        // SAFETY: the name is NUL-terminated, and the attributes are optional.
         crate::owned(unsafe { CreateEventW(null(), 0, 0, name.as_ptr()) }).map(Self)
     }
 
-    /// Makes it.
+    /// Signals the event.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `SetEvent` does.
     pub fn signal(&self) -> io::Result<()> {
         // SAFETY: the event is open.
         check(unsafe { SetEvent(self.0.as_raw_handle()) })
     }
 
-    /// Returns once it was made.
+    /// Blocks until the event is signalled.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `WaitForSingleObject` does.
     pub fn wait(&self) -> io::Result<()> {
         // SAFETY: the event is open.
         match unsafe { WaitForSingleObject(self.0.as_raw_handle(), INFINITE) } {

@@ -14,17 +14,21 @@ use windows_sys::Win32::System::Threading::{
 
 use crate::check;
 
-/// Characters of the longest path.
+/// Maximum length of a path, in UTF-16 code units.
 const MAX_PATH_CHARS: usize = 32_768;
-/// Processes that are asked for at first.
+/// Initial capacity of the buffer for process ids.
 const INITIAL_CAPACITY: usize = 1024;
 
 fn open(id: u32, rights: u32) -> io::Result<OwnedHandle> {
-    // SAFETY: a process that is not there is an error.
+    // SAFETY: an unknown id only makes the call fail.
     crate::owned(unsafe { OpenProcess(rights, 0, id) })
 }
 
-/// The processes whose program this user may know, each with its id.
+/// The id and executable path of every process that this user may inspect.
+///
+/// # Errors
+///
+/// Fails if the processes cannot be enumerated.
 pub fn programs() -> io::Result<Vec<(u32, PathBuf)>> {
     Ok(ids()?.into_iter().filter_map(|id| Some((id, program(id).ok()?))).collect())
 }
@@ -33,13 +37,13 @@ fn ids() -> io::Result<Vec<u32>> {
     let mut ids = vec![0; INITIAL_CAPACITY];
     loop {
         let (capacity, mut used) = (u32::try_from(ids.len() * size_of::<u32>()).map_err(io::Error::other)?, 0);
-        // SAFETY: `ids` has room for so many bytes, and `used` is a place for the result.
+        // SAFETY: `ids` holds `capacity` bytes, and `used` is a valid out-pointer.
         check(unsafe { K32EnumProcesses(ids.as_mut_ptr(), capacity, &raw mut used) })?;
         if used < capacity {
             ids.truncate(usize::try_from(used).unwrap_or_default() / size_of::<u32>());
             return Ok(ids);
         }
-        // There may be more.
+        // The buffer is full, so there may be more processes.
         ids.resize(ids.len() * 2, 0);
     }
 }
@@ -49,20 +53,28 @@ fn program(id: u32) -> io::Result<PathBuf> {
     let mut path = vec![0; MAX_PATH_CHARS];
     let mut length = u32::try_from(path.len()).map_err(io::Error::other)?;
     let handle = process.as_raw_handle();
-    // SAFETY: the process is open, and `path` has room for `length` characters.
+    // SAFETY: the process is open, and `path` holds `length` characters.
     check(unsafe { QueryFullProcessImageNameW(handle, PROCESS_NAME_WIN32, path.as_mut_ptr(), &raw mut length) })?;
     path.truncate(usize::try_from(length).unwrap_or_default());
     Ok(OsString::from_wide(&path).into())
 }
 
-/// Ends a process by force. Its exit code says that it did well: it was to end.
+/// Terminates a process with exit code 0, because the exit is intended.
+///
+/// # Errors
+///
+/// Fails if the process does not exist or this user may not terminate it.
 pub fn terminate(id: u32) -> io::Result<()> {
     let process = open(id, PROCESS_TERMINATE)?;
     // SAFETY: the process is open.
     check(unsafe { TerminateProcess(process.as_raw_handle(), 0) })
 }
 
-/// Returns once a process has ended.
+/// Blocks until a process has exited.
+///
+/// # Errors
+///
+/// Fails if the process does not exist or cannot be opened.
 pub fn wait_for_exit(id: u32) -> io::Result<()> {
     let process = open(id, PROCESS_SYNCHRONIZE)?;
     // SAFETY: the process is open.

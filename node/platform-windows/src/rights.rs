@@ -1,21 +1,21 @@
-//! Who may change a directory, read from the text of its access list: `O:` and the owner, `D:` and entries of six fields. The
-//! third field lists the rights, and the last one names the user or group that has them.
+//! Finds untrusted users who may change a directory, from its SDDL: `O:` and the owner, then `D:` and access control
+//! entries of six fields. The third field lists the rights, and the last names the trustee (a user or group).
 //!
-//! The directories of Windows itself let all users add things, and what they add belongs to them.
+//! Windows's own directories let every user add entries, which that user then owns.
 
 use std::io;
 use std::path::Path;
 
 use crate::access::{current_user_sddl, read_sddl};
 
-/// To remove or replace what is in a directory, the directory itself, or its access list.
+/// Access mask to remove or replace a directory, its entries or its ACL.
 const REPLACE: u32 = 0x000D_0040;
-/// The same, and to add files and directories.
+/// Access mask of `REPLACE`, plus adding files and subdirectories.
 const WRITE: u32 = REPLACE | 0x6;
-/// To remove or rename the directory itself.
+/// Access mask to remove or rename the directory itself.
 const DELETE: u32 = 0x0001_0000;
 
-/// The system, administrators, the installer of Windows, and owners: by their short names and by their numbers.
+/// Trusted SIDs and their SDDL aliases: `SYSTEM`, administrators, owners and `TrustedInstaller`.
 const TRUSTED_SIDS: [&str; 9] = [
     "SY",
     "S-1-5-18",
@@ -28,22 +28,35 @@ const TRUSTED_SIDS: [&str; 9] = [
     "S-1-5-80-956008885-3418522649-1831038044-1853292631-2271478464",
 ];
 
-/// Who else may write in the directory at `path`.
+/// An untrusted user or group that may write in the directory at `path`, if any.
+///
+/// # Errors
+///
+/// Fails if the directory's ACL or this process's user cannot be read.
 pub fn untrusted_writer(path: &Path) -> io::Result<Option<String>> {
     find_untrusted(path, WRITE, |flags| !flags.contains("IO"))
 }
 
-/// Who else may put something in the place of the directory at `path`, or of what is in it.
+/// An untrusted user or group that may replace the directory at `path` or its entries, if any.
+///
+/// # Errors
+///
+/// Fails if the directory's ACL or this process's user cannot be read.
 pub fn untrusted_replacer(path: &Path) -> io::Result<Option<String>> {
     find_untrusted(path, replace_mask(path), |flags| !flags.contains("IO"))
 }
 
-/// On most drives but the system drive, all users have the right to delete the root. Windows never lets them use it.
+/// The access mask that allows replacing `path`. On most drives but the system drive, all users have the right to
+/// delete the root, but Windows never lets them use it.
 fn replace_mask(path: &Path) -> u32 {
     if path.parent().is_some() { REPLACE } else { REPLACE & !DELETE }
 }
 
-/// Who else may write in directories that are made in the one at `path`, if they get no access list of their own.
+/// An untrusted user or group that would inherit write access to new subdirectories of `path`, if any.
+///
+/// # Errors
+///
+/// Fails if the directory's ACL or this process's user cannot be read.
 pub fn inherited_writer(path: &Path) -> io::Result<Option<String>> {
     find_untrusted(path, WRITE, |flags| flags.contains("CI"))
 }
@@ -54,10 +67,11 @@ fn find_untrusted(path: &Path, wanted: u32, applies: impl Fn(&str) -> bool) -> i
     Ok(find(&read_sddl(path)?, own, wanted, applies))
 }
 
-/// `own`: the name of this process's user.
+/// Finds an untrusted owner, or an untrusted trustee with any of the `wanted` rights. `own` is the SID of this
+/// process's user.
 fn find(sddl: &str, own: &str, wanted: u32, applies: impl Fn(&str) -> bool) -> Option<String> {
     let is_untrusted = |sid: &str| sid != own && !TRUSTED_SIDS.contains(&sid);
-    // An owner may change the list, whatever it says.
+    // An owner may always change the ACL.
     let owner = sddl.strip_prefix("O:").and_then(|sddl| sddl.split_once("D:"));
     if let Some((owner, _)) = owner.filter(|(owner, _)| is_untrusted(owner)) {
         return Some(owner.to_owned());
@@ -71,7 +85,8 @@ fn find(sddl: &str, own: &str, wanted: u32, applies: impl Fn(&str) -> bool) -> O
     })
 }
 
-/// Rights are a number, or words of two letters. Those that change nothing count nothing.
+/// Parses SDDL rights, a hexadecimal number or two-letter codes, into an access mask. Codes that permit no change are
+/// ignored.
 fn mask(rights: &str) -> u32 {
     let number = rights.strip_prefix("0x").and_then(|digits| u32::from_str_radix(digits, 16).ok());
     if let Some(number) = number {
@@ -96,10 +111,10 @@ fn mask(rights: &str) -> u32 {
 mod tests {
     use super::*;
 
-    /// That of `C:\`.
+    /// The SDDL of `C:\`.
     const ROOT: &str =
         "D:PAI(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;0x1200a9;;;BU)(A;;LC;;;AU)(A;OICIIO;SDGXGWGR;;;AU)";
-    /// That of `C:\ProgramData`.
+    /// The SDDL of `C:\ProgramData`.
     const DATA: &str =
         "D:PAI(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICIIO;GA;;;CO)(A;OICI;0x1200a9;;;BU)(A;CI;DCLCRPCR;;;BU)";
 

@@ -1,30 +1,29 @@
-//! What an entry has beside its name and its data: permissions, the time of its last modification, and
-//! file capabilities.
+//! The attributes of an entry: permissions, modification time and file capabilities.
 //!
-//! An installed tree has what was published, with three exceptions. Nobody but the owner may write. The
-//! owner may always read, or the node could neither check nor remove the tree. What gives privileges
-//! ([`EntryAttributes::is_privileged`]) is for the machine's own configuration to allow.
+//! An installed tree has the published attributes, with three exceptions. Only the owner may write. The owner may
+//! always read, or the node could neither check nor remove the tree. Privileges ([`EntryAttributes::is_privileged`])
+//! apply only if the machine's own configuration allows them.
 
-/// The time of what has none of its own, such as a single file. The same on every machine. 1980-02-01 UTC: zip tools
-/// refuse times before 1980, and this is not before it in any time zone.
+/// Modification time of entries that have none, such as a single file. It is the same on every machine. 1980-02-01 UTC:
+/// zip tools refuse times before 1980, and this is not before 1980 in any time zone.
 pub(crate) const DEFAULT_MTIME: i64 = 318_211_200;
 
 /// setuid and setgid.
 const PRIVILEGED_BITS: u32 = 0o6000;
 
-/// What an entry has beside its name and its data.
+/// The permissions, modification time and capabilities of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EntryAttributes {
     /// Permission bits as published, with setuid, setgid and sticky.
     pub mode: u32,
-    /// Seconds since 1970.
+    /// Modification time, in seconds since 1970.
     pub modified: i64,
     /// The value of the extended attribute `security.capability`.
     pub capabilities: Option<Box<[u8]>>,
 }
 
 impl EntryAttributes {
-    /// No time, no capabilities.
+    /// Attributes with the default modification time and no capabilities.
     pub(crate) fn from_mode(mode: u32) -> Self {
         Self { mode, modified: DEFAULT_MTIME, capabilities: None }
     }
@@ -42,7 +41,7 @@ impl EntryAttributes {
     pub(super) fn directory_mode(&self) -> u32 {
         match self.mode & 0o777 {
             0 => 0o755,
-            // Some programs give directories the mode of files: whoever may list a directory may enter it.
+            // Some programs give directories the mode of files, so read permission implies search permission here.
             mode => (mode | (mode & 0o444) >> 2) & 0o755 | 0o500,
         }
     }
@@ -52,7 +51,7 @@ impl EntryAttributes {
         self.mode & PRIVILEGED_BITS
     }
 
-    /// Whether a file with these attributes gives privileges to those who run it.
+    /// Whether a file with these attributes runs with extra privileges.
     pub(super) fn is_privileged(&self) -> bool {
         self.privileged_bits() != 0 || self.capabilities.is_some()
     }

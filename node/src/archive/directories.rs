@@ -1,7 +1,7 @@
-//! The modes and times of directories. They are set last: filling a directory needs the permission to write in
-//! it, and changes its time.
+//! The modes and times of directories. These are set last, because filling a directory needs write permission and
+//! changes its time.
 //!
-//! Only inode numbers are remembered, so that long names cost no memory.
+//! Directories are identified by inode number, so that long names cost no memory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,10 +13,10 @@ use crate::platform::file::{FileKind, FileStat, set_mode, set_modified};
 /// The mode of a directory while it is filled.
 pub(super) const WRITABLE_MODE: u32 = 0o755;
 
-/// What the directories of one tree will have.
+/// The final modes and times of the directories of one tree.
 #[derive(Debug, Default)]
 pub(super) struct DirectoryAttributes {
-    /// Modes, and seconds since 1970.
+    /// Mode and modification time (seconds since 1970) of each directory.
     by_inode: BTreeMap<u64, (u32, i64)>,
 }
 
@@ -25,14 +25,14 @@ fn inode(directory: &Dir) -> io::Result<u64> {
 }
 
 impl DirectoryAttributes {
-    /// Keeps what the archive says of `directory`.
+    /// Records the archive's attributes for `directory`.
     pub(super) fn record(&mut self, directory: &Dir, attributes: &EntryAttributes) -> io::Result<()> {
         self.by_inode.insert(inode(directory)?, (attributes.directory_mode(), attributes.modified));
         Ok(())
     }
 
-    /// Sets modes and times at and below `root`, which itself gets no other mode than 0755: everybody who runs the
-    /// program must get in, and a directory that nobody may write in cannot be moved.
+    /// Sets modes and times at and below `root`. The root always gets mode 0755: every user who runs the program must
+    /// be able to enter it, and a read-only directory cannot be moved.
     pub(super) fn apply(&mut self, root: &Dir) -> io::Result<()> {
         if let Some((mode, _)) = self.by_inode.get_mut(&inode(root)?) {
             *mode = WRITABLE_MODE;
@@ -46,7 +46,7 @@ impl DirectoryAttributes {
                 self.apply_below(&directory.dir(&name)?)?;
             }
         }
-        // The directory of a single file is in no list.
+        // The directory of a single file has no entry of its own.
         let (mode, modified) = self.by_inode.get(&inode(directory)?).copied().unwrap_or((WRITABLE_MODE, DEFAULT_MTIME));
         set_mode(directory.file(), mode)?;
         set_modified(directory.file(), modified)

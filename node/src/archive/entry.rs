@@ -1,19 +1,19 @@
-//! Archive entries, and the one rule for them. Packer, inspector and unpacker all pass every entry
-//! through [`EntryValidator::validate`], so that publishing refuses what installing would refuse.
+//! Archive entries and their validation. Packing, inspection and unpacking all pass every entry through
+//! [`EntryValidator::validate`], so that publishing refuses whatever installing would refuse.
 //!
-//! The rule, in full:
+//! The rules:
 //! - A path is relative. Its components are 1 to 255 bytes, never `.` or `..`; at most 128 of them,
 //!   4096 bytes in all. `.` alone is the root. Names are bytes: real trees hold names that are not UTF-8, and
 //!   spaces, quotes, backslashes and line ends. Only NUL is refused, for no Linux name can hold it.
 //! - An entry is a directory, a regular file, a symbolic link, or a hard link to a file before it.
-//! - A symbolic link is kept verbatim, absolute and dangling ones too: what it points to is the
-//!   concern of who follows it. Nothing is ever placed below one.
-//! - The root comes first. Then each directory is followed by what is in it, sorted by name. So nothing comes
-//!   twice, and no names have to be remembered.
-//! - Names that differ only in case are different names, as on Linux. A file system that takes them for one
-//!   refuses the second when the archive is unpacked there.
+//! - A symbolic link is kept verbatim, even if it is absolute or dangling: its target matters only to the program that
+//!   follows it. No entry is ever created below a link.
+//! - The root comes first. Each directory is followed by its contents, sorted by name. This rules out duplicates
+//!   without a list of all names.
+//! - Names that differ only in case are different names, as on Linux. A case-insensitive file system refuses the second
+//!   one during unpacking.
 //!
-//! Windows can hold less than that, see `windows`.
+//! Windows has further restrictions; see `windows`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -21,30 +21,30 @@ use std::path::Path;
 
 use crate::platform::dir::to_path;
 
-/// Bytes of one path component. Linux file systems stop here.
+/// Maximum length of a path component: the limit of Linux file systems.
 pub(crate) const MAX_COMPONENT_BYTES: usize = 255;
 
-/// Bytes of one path. Linux's `PATH_MAX`; bounds what one entry costs.
+/// Maximum length of a path: Linux's `PATH_MAX`. Bounds the memory of one entry.
 pub(crate) const MAX_PATH_BYTES: usize = 4096;
 
-/// Components of one path. Bounds open directories and recursion while a tree is unpacked.
+/// Maximum number of components in a path. Bounds open directories and recursion while a tree is unpacked.
 pub(crate) const MAX_DEPTH: usize = 128;
 
-/// Bytes of a symbolic link's target. Linux's `PATH_MAX`.
+/// Maximum length of a symbolic link's target: Linux's `PATH_MAX`.
 pub(crate) const MAX_TARGET_BYTES: usize = 4096;
 
-/// Entries of one archive. Bounds inodes.
+/// Maximum number of entries in an archive. Bounds the use of inodes.
 pub(crate) const MAX_ENTRIES: u64 = 2_000_000;
 
-/// Characters of a name shown in an error.
+/// Maximum length of a name in an error message.
 const MAX_PRINTED_CHARS: usize = 200;
 
-/// A path that obeys the rule: relative, without `.` and `..`. Empty means the root of the tree.
+/// A validated relative path, without `.` and `..`. The empty path is the root of the tree.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct RelPath(Box<[u8]>);
 
 impl RelPath {
-    /// Checks `raw`.
+    /// Validates `raw` as a path.
     pub(crate) fn parse(raw: &[u8]) -> Result<Self, EntryError> {
         check_path(raw).map_err(|problem| EntryError::new(raw, problem))
     }
@@ -74,7 +74,7 @@ impl RelPath {
 }
 
 impl Ord for RelPath {
-    /// A directory comes before what is in it, and that before what follows the directory.
+    /// Orders a directory before its contents, and its contents before the directory's next sibling.
     fn cmp(&self, other: &Self) -> Ordering {
         fn names(path: &[u8]) -> impl Iterator<Item = &[u8]> {
             path.split(|byte| *byte == b'/')
@@ -101,54 +101,52 @@ impl fmt::Debug for RelPath {
     }
 }
 
-/// What to place.
+/// The type of an entry, with its size or link target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum EntryObject {
     Directory,
     File {
-        /// Bytes of the file.
         size: u64,
     },
     /// A symbolic link.
     Symlink {
-        /// Where it points, verbatim.
+        /// The link target, verbatim.
         target: Box<[u8]>,
     },
     /// Another name of an earlier regular file.
     HardLink {
-        /// That file's path.
+        /// Path of the earlier file.
         target: RelPath,
     },
 }
 
-/// An entry that may be placed.
+/// An entry that passed validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ValidEntry {
     pub path: RelPath,
     pub object: EntryObject,
 }
 
-/// Admits the entries of one archive, in their order.
+/// Validates the entries of one archive, in archive order.
 #[derive(Debug, Default)]
 pub(crate) struct EntryValidator {
     last: Option<RelPath>,
-    /// The last entry if it is a directory, else the one that it is in.
+    /// The last entry if it is a directory, otherwise its parent.
     directory: Box<[u8]>,
     entries: u64,
 }
 
 impl EntryValidator {
-    /// A guard that has seen no entry.
     pub(crate) fn new() -> Self {
         Self::default()
     }
 
-    /// Entries admitted, the root included.
+    /// Number of valid entries so far, including the root.
     pub(crate) fn entries(&self) -> u64 {
         self.entries
     }
 
-    /// Checks one entry against the rule and against those before it.
+    /// Checks one entry against the rules and against the entries before it.
     pub(crate) fn validate(&mut self, path: RelPath, object: EntryObject) -> Result<ValidEntry, EntryError> {
         match self.check(&path, &object) {
             Ok(()) => Ok(ValidEntry { path, object }),
@@ -202,7 +200,7 @@ impl EntryError {
     }
 }
 
-/// Why an entry is refused. Reads as the end of a sentence that begins with the entry's name.
+/// The reason why an entry is refused. The message continues a sentence that begins with the entry's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EntryProblem {
     #[error("is an absolute path; pack it relative to the tree's root")]
@@ -211,7 +209,7 @@ pub enum EntryProblem {
         "has a `..` component, which could leave the install directory; unpack the archive and publish the directory"
     )]
     ParentComponent,
-    /// Has an empty or `.` component, or no name at all.
+    /// The path has an empty or `.` component, or is empty.
     #[error("has an empty or `.` component")]
     EmptyComponent,
     #[error("has a NUL byte in its name or link target")]
@@ -220,13 +218,12 @@ pub enum EntryProblem {
     ComponentTooLong,
     #[error("is a path over {MAX_PATH_BYTES} bytes")]
     PathTooLong,
-    /// Too many components.
     #[error("is over {MAX_DEPTH} directories deep")]
     TooDeep,
-    /// A device, or something that only one system knows.
+    /// A device, or a file type specific to one operating system.
     #[error("is {0}; only files, directories, symbolic links and hard links can be installed; leave it out")]
     Unsupported(&'static str),
-    /// Everybody would get its private keys.
+    /// A node's data directory. Publishing it would disclose the node's private keys.
     #[error("is the data directory of an Updraft node, which has private keys; leave it out")]
     DataDirectory,
     #[error("is a link without a target")]
@@ -235,10 +232,10 @@ pub enum EntryProblem {
     TargetTooLong,
     #[error("is a hard link to `{0}`, which is not an earlier regular file of this archive")]
     BadHardLink(String),
-    /// It comes twice, or not in order, or not in a directory.
+    /// The entry is a duplicate, is out of order, or has no parent directory.
     #[error("is not in its place: a directory comes before what is in it, sorted by name, and nothing comes twice")]
     OutOfOrder,
-    /// Its header has other bytes than Updraft writes for this entry.
+    /// The entry's header differs from the one that Updraft writes for it.
     #[error("is not written as Updraft writes it; `updraft publish` packs archives of other programs anew")]
     NonCanonical,
     #[error("is a directory in one place of the archive and something else in another")]
@@ -282,14 +279,14 @@ fn check_target(target: &[u8]) -> Result<(), EntryProblem> {
     match target {
         [] => Err(EntryProblem::NoTarget),
         _ if target.contains(&0) => Err(EntryProblem::Nul),
-        // The system's bound counts a final NUL.
+        // The system's limit includes the final NUL.
         _ if target.len() >= MAX_TARGET_BYTES => Err(EntryProblem::TargetTooLong),
         _ => Ok(()),
     }
 }
 
-/// A name made safe for a terminal and a log line: control characters and bytes that are not UTF-8
-/// are escaped, and a very long name is cut.
+/// Makes a name safe for a terminal or a log line: escapes control characters and invalid UTF-8, and truncates a very
+/// long name.
 pub(crate) fn printable(raw: &[u8]) -> String {
     let mut text = String::new();
     for (count, chunk) in raw.utf8_chunks().flat_map(|chunk| escaped(&chunk)).enumerate() {
@@ -324,7 +321,7 @@ mod tests {
         RelPath::parse(path).expect_err("refused").problem
     }
 
-    /// Why the last of these entries is refused. Names that end in a slash are directories.
+    /// The reason why the last of these entries is refused. Names that end in a slash are directories.
     fn last_refusal(paths: &[&str]) -> Option<EntryProblem> {
         let mut guard = EntryValidator::new();
         guard.validate(path("."), EntryObject::Directory).expect("the root");

@@ -1,8 +1,8 @@
-//! Hashing beside the work whose bytes are hashed: unpacking is then as quick as its slowest part, not as
-//! all of them one after the other.
+//! Hashing in the background, so that unpacking takes as long as its slowest stage and not as long as all stages
+//! together.
 //!
-//! What is small is hashed at once. Beyond that a thread of its own takes copies of the bytes, a few
-//! blocks behind at most: memory does not grow with what is hashed. The thread ends with its hasher.
+//! Small inputs are hashed inline. For larger ones, a thread receives copies of the bytes and lags by a few blocks at
+//! most, so memory use is bounded. The thread ends with its hasher.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{self, Receiver, SyncSender};
@@ -12,24 +12,24 @@ use updraft_protocol::digest::{Digest, Hasher};
 
 use super::source::BLOCK_BYTES;
 
-/// Bytes up to which starting a thread costs more than it saves.
+/// Input size up to which starting a thread costs more than it saves.
 const MAX_INLINE_BYTES: usize = 1024 * 1024;
 
-/// Blocks that may wait to be hashed.
+/// Capacity of the hashing thread's queue.
 const MAX_QUEUED_BLOCKS: usize = 8;
 
-/// Hashes bytes in order, on a thread of its own once there are many.
+/// Hashes bytes in order, and moves to a thread of its own once the input is large.
 #[derive(Debug)]
 pub(super) enum BackgroundHasher {
     Inline { hasher: Hasher, until_thread: Option<usize> },
     Threaded(HashThread),
 }
 
-/// A thread that hashes.
+/// The handle of a hashing thread.
 #[derive(Debug)]
 pub(super) struct HashThread {
     blocks: SyncSender<Vec<u8>>,
-    /// Blocks that were hashed, to be filled again.
+    /// Buffers that the thread returns for reuse.
     recycled: Receiver<Vec<u8>>,
     filling: Vec<u8>,
     thread: JoinHandle<Hasher>,
@@ -48,7 +48,7 @@ impl BackgroundHasher {
                 let Some(left) = until_thread else { return };
                 *left = left.saturating_sub(bytes.len());
                 if *left == 0 {
-                    // Where no thread is to be had, this one goes on and asks no more.
+                    // If no thread can be spawned, hashing stays inline and does not try again.
                     *until_thread = None;
                     if let Some(thread) = HashThread::spawn(hasher.clone()) {
                         *self = Self::Threaded(thread);
@@ -66,7 +66,7 @@ impl BackgroundHasher {
     }
 }
 
-/// Hashes and counts what it passes on.
+/// A writer that hashes and counts the bytes that it passes on.
 pub(super) struct HashingWriter<W> {
     hasher: BackgroundHasher,
     length: u64,
@@ -78,7 +78,7 @@ impl<W: Write> HashingWriter<W> {
         Self { hasher: BackgroundHasher::new(), length: 0, inner }
     }
 
-    /// The hash and the length of all of it, and where it went.
+    /// Returns the digest and length of all bytes written, and the inner writer.
     pub(super) fn finish(self) -> (Digest, u64, W) {
         (self.hasher.finish(), self.length, self.inner)
     }
@@ -86,7 +86,7 @@ impl<W: Write> HashingWriter<W> {
 
 impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // All or an error: how much the other side takes at once must not decide what is hashed.
+        // No short writes: how much the inner writer accepts at once must not affect the digest.
         self.inner.write_all(bytes)?;
         self.hasher.update(bytes);
         self.length += bytes.len() as u64;
@@ -100,7 +100,7 @@ impl<W: Write> Write for HashingWriter<W> {
 }
 
 impl HashThread {
-    /// Goes on with what `hasher` has seen. `None` where the system has no thread to give.
+    /// Spawns a thread that continues from the state of `hasher`. `None` if no thread can be spawned.
     fn spawn(mut hasher: Hasher) -> Option<Self> {
         let (blocks, queue) = mpsc::sync_channel::<Vec<u8>>(MAX_QUEUED_BLOCKS);
         let (empty, recycled) = mpsc::sync_channel(MAX_QUEUED_BLOCKS + 1);
@@ -108,7 +108,7 @@ impl HashThread {
             for mut block in queue {
                 hasher.update(&block);
                 block.clear();
-                // There is room for every block there is; nobody takes them any more only at the end.
+                // The channel has capacity for every buffer, so this fails only after the receiver is dropped.
                 let _ = empty.try_send(block);
             }
             hasher

@@ -1,8 +1,8 @@
-//! Inspecting an artifact as it was built, before it is published: one pass that checks every entry by
-//! the rule that installing applies, and yields what the signed metadata will declare.
+//! Inspection of an artifact before it is published. One pass validates every entry by the rules that installing
+//! applies, and computes the values that the signed metadata will declare.
 //!
-//! Nothing is written. Every byte is decompressed, so that an archive that could not be unpacked
-//! is never published.
+//! Inspection writes no files. It decompresses every byte, so that an archive that cannot be unpacked is never
+//! published.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -18,6 +18,11 @@ use super::walk::{EntrySink, walk};
 use super::{ArchiveError, ArchiveProgress, ArtifactInfo};
 
 /// Checks the artifact at `path`. `progress` counts bytes of the file.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read, is empty or changes meanwhile, or if it is not a canonical archive of valid
+/// entries.
 pub fn inspect(
     path: &Path,
     format: ArtifactFormat,
@@ -38,7 +43,7 @@ pub fn inspect(
     Ok(ArtifactInfo { manifest, content, lints })
 }
 
-/// Reads data to its end and keeps nothing of it.
+/// Lints each entry and discards its data.
 impl EntrySink for TreeLints {
     fn accept(&mut self, entry: ValidEntry, attributes: &EntryAttributes, data: &mut dyn Read) -> io::Result<()> {
         self.add(&entry, attributes, &read_head(data)?);

@@ -1,7 +1,7 @@
-//! What a publisher wants to know about a tree before it is signed: whether it will run.
+//! Lints for a tree before it is signed: above all, whether it will run.
 //!
-//! Permissions are lost where CI systems hand files on, and on the way through Windows and FAT. A release without
-//! them installs well everywhere, and then nothing starts.
+//! Permissions are lost in CI artifacts, and on the way through Windows and FAT. A release without them installs
+//! without error, and then does not start.
 
 use std::io::{self, Read};
 
@@ -9,30 +9,30 @@ use super::attributes::EntryAttributes;
 use super::entry::{EntryError, EntryObject, ValidEntry, printable};
 use super::windows::WindowsValidator;
 
-/// Paths that one sentence lists.
+/// Maximum number of paths that one message lists.
 const MAX_LISTED_PATHS: usize = 3;
 
 /// Bytes of a file that show whether it is a program.
 pub(super) const HEAD_BYTES: usize = 4;
 
-/// Reads what shows whether a file is a program.
+/// Reads the first bytes of a file, which show whether it is a program.
 pub(super) fn read_head(data: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
     data.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
     Ok(head)
 }
 
-/// What was seen of the entries of one archive.
+/// Findings about the entries of one archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TreeLints {
     has_executable: bool,
-    /// Programs that nobody may run.
+    /// Programs without execute permission.
     non_executable: PathSample,
     /// Sockets and fifos, which are not packed.
     pub(super) skipped: PathSample,
-    /// Symbolic links to what is not in the tree.
+    /// Symbolic links that point out of the tree.
     external_links: PathSample,
-    /// Where Git keeps the history of a source, and CI systems keep the credentials that fetched it.
+    /// `.git` directories. They hold the history of the source, and often the credentials of a CI system.
     git: PathSample,
     top: TopDirectory,
     /// Programs with setuid, setgid or capabilities.
@@ -44,7 +44,7 @@ pub(crate) struct TreeLints {
     not_on_windows: Option<EntryError>,
 }
 
-/// Some paths, and how many there are.
+/// The first few paths of a set, and the size of the set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PathSample {
     first: Vec<String>,
@@ -64,7 +64,7 @@ enum TopDirectory {
 }
 
 impl TreeLints {
-    /// Takes an entry into account. `head` is the first bytes of a file.
+    /// Lints an entry. `head` is the first bytes of a file.
     pub(super) fn add(&mut self, entry: &ValidEntry, attributes: &EntryAttributes, head: &[u8]) {
         let mode = attributes.mode;
         let path = entry.path.as_bytes();
@@ -94,7 +94,7 @@ impl TreeLints {
         }
     }
 
-    /// The first entry that cannot be on Windows.
+    /// The first entry that Windows does not support.
     pub(crate) fn not_on_windows(&self) -> Option<&EntryError> {
         self.not_on_windows.as_ref()
     }
@@ -104,7 +104,7 @@ impl TreeLints {
         self.has_executable
     }
 
-    /// Why nothing in the tree will run, if that is so.
+    /// An explanation if the tree has programs, but no file has execute permission.
     pub(crate) fn missing_executable(&self) -> Option<String> {
         (!self.has_executable && self.non_executable.count > 0).then(|| {
             format!(
@@ -114,13 +114,13 @@ impl TreeLints {
         })
     }
 
-    /// What was not packed, in a sentence.
+    /// A warning that lists the skipped sockets and fifos, if there are any.
     pub(crate) fn skipped_warning(&self) -> Option<String> {
         (self.skipped.count > 0)
             .then(|| format!("left out, because sockets and fifos belong to a running program: {}", self.skipped))
     }
 
-    /// What else the publisher should know, in sentences.
+    /// All other warnings for the publisher.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.has_executable && self.non_executable.count > 0 {
@@ -158,7 +158,8 @@ impl TreeLints {
         warnings
     }
 
-    /// Why the paths of all programs change with every version, if they do: everything lies in `app-1.2.0/`.
+    /// A warning if everything lies in a directory such as `app-1.2.0/`, so that the paths of all programs change with
+    /// every version.
     pub(crate) fn versioned_top(&self) -> Option<String> {
         let TopDirectory::Directory(name) = &self.top else { return None };
         let name = name.iter().any(u8::is_ascii_digit).then(|| printable(name))?;

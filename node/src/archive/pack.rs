@@ -6,9 +6,9 @@
 //! attributes only capabilities. zstd is always fed through its multi-threaded path, whose output depends on the
 //! level and not on the number of workers, with a content checksum.
 //!
-//! Two builds of one source have different times. [`PackOptions::max_mtime`] makes them equal.
+//! Two builds of one source have different modification times. [`PackOptions::max_mtime`] makes them equal.
 //!
-//! A tree that is written to meanwhile is never packed half old and half new: it is an error.
+//! Packing fails if the tree is modified meanwhile, so an artifact is never half old and half new.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -28,23 +28,22 @@ use super::tarball::TarWriter;
 use super::{ArchiveError, ArchiveProgress, ArtifactInfo};
 use crate::platform::file::{self, FileExt as _};
 
-/// The quickest level.
+/// The fastest zstd level.
 pub const MIN_LEVEL: i32 = 1;
 
-/// The slowest level. Above it, zstd's window would demand over 8 MiB of memory from every node.
+/// The slowest zstd level. Above it, zstd's window would demand over 8 MiB of memory from every node.
 pub(crate) const MAX_LEVEL: i32 = 19;
 
-/// The level where nobody asks for another.
 pub(crate) const DEFAULT_LEVEL: i32 = 9;
 
-/// Workers of the compressor. Bounds its memory: each takes up to about 100 MiB at the slowest level.
+/// Maximum number of compression threads. Bounds memory: each takes up to about 100 MiB at the slowest level.
 const MAX_WORKERS: u32 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackOptions {
     /// zstd level, `MIN_LEVEL` to `MAX_LEVEL`.
     pub level: i32,
-    /// Later times are packed as this one, in seconds since 1970: `SOURCE_DATE_EPOCH`.
+    /// Upper limit for modification times, in seconds since 1970: `SOURCE_DATE_EPOCH`.
     pub max_mtime: Option<i64>,
 }
 
@@ -57,6 +56,11 @@ impl Default for PackOptions {
 /// Packs the tree at `dir` into `out`. `progress` counts bytes of files.
 ///
 /// `out` holds a whole artifact only when this returned without error.
+///
+/// # Errors
+///
+/// Fails if the level is out of range, if the tree is empty, unreadable, has an invalid entry or changes meanwhile, or
+/// if writing to `out` fails.
 pub fn pack(
     dir: &Path,
     out: &mut impl Write,
@@ -94,7 +98,7 @@ pub(super) fn pack_with(
     Ok(packed)
 }
 
-/// Threads that compress on this machine.
+/// Number of compression threads for this machine.
 fn workers() -> u32 {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     u32::try_from(cores).unwrap_or(MAX_WORKERS).min(MAX_WORKERS)
@@ -107,7 +111,7 @@ fn encoder<W: Write>(out: W, level: i32, workers: u32) -> io::Result<Encoder<'st
     Ok(encoder)
 }
 
-/// A canonical archive that is being written.
+/// Writes a canonical archive.
 pub(super) struct ArchiveWriter<'a, W: Write> {
     tar: TarWriter<BufWriter<HashingWriter<Encoder<'static, ManifestWriter<'a, W>>>>>,
     entries: u64,
@@ -115,15 +119,15 @@ pub(super) struct ArchiveWriter<'a, W: Write> {
 }
 
 impl<'a, W: Write> ArchiveWriter<'a, W> {
-    /// At a zstd level. The number of `workers` has no influence on the bytes; each takes memory.
+    /// Starts an archive at zstd level `level`. The number of `workers` does not affect the output; each takes memory.
     pub(super) fn new(out: &'a mut W, level: i32, workers: u32) -> Result<Self, ArchiveError> {
         let encoder = encoder(ManifestWriter::new(out), level, workers).map_err(ArchiveError::Output)?;
         let tar = TarWriter::new(BufWriter::with_capacity(BLOCK_BYTES, HashingWriter::new(encoder)));
         Ok(Self { tar, entries: 0, lints: TreeLints::default() })
     }
 
-    /// Writes the header of `entry`. `head` is the first bytes of a file. Exactly its size of data and
-    /// [`Self::pad`] follow.
+    /// Writes the header of `entry`. For a file, `head` is its first bytes, and the caller then writes exactly its size
+    /// of data and calls [`Self::pad`].
     pub(super) fn header(
         &mut self,
         entry: &ValidEntry,
@@ -167,7 +171,7 @@ struct TreePacker<'a, W: Write> {
 impl<W: Write> TreePacker<'_, W> {
     fn entry(&mut self, planned: &PlannedEntry) -> Result<(), ArchiveError> {
         if let EntryObject::File { size } = planned.entry.object {
-            // Opened before its header is written, so that a file that cannot be read says so first.
+            // Opened before its header is written, so that an unreadable file is reported first.
             let file = self.plan.open(planned)?;
             let capabilities = file::capabilities(&file);
             let capabilities = capabilities
@@ -203,7 +207,7 @@ impl<W: Write> TreePacker<'_, W> {
     }
 }
 
-/// The bytes of an artifact, cut into pieces on their way out.
+/// A writer that builds the manifest of the artifact bytes that it passes on.
 pub(super) struct ManifestWriter<'a, W> {
     out: &'a mut W,
     pub(super) manifest: ManifestBuilder,

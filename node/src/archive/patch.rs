@@ -32,15 +32,15 @@ use crate::platform::file::FileExt as _;
 /// The path of a single file. Its real name may have the version in it, and is no part of the artifact.
 const SINGLE_FILE: &[u8] = b"file";
 
-/// Bytes that are compared at once, and the memory that this takes. Measured with programs of 10 to 126 MB.
+/// Maximum number of bytes compared at once, and the memory that this takes. Measured with programs of 10 to 126 MB.
 const MAX_COMPARED_BYTES: u64 = 256 << 20;
 const MEMORY_PER_BYTE: u64 = 12;
 const FIXED_MEMORY_BYTES: u64 = 200 << 20;
 
-/// How compressed files begin: gzip, xz, zstd, bzip2 and zip.
+/// Magic numbers of compressed files: gzip, xz, zstd, bzip2 and zip.
 const COMPRESSED_MAGIC: [&[u8]; 5] = [b"\x1f\x8b", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"BZh", b"PK\x03\x04"];
 
-/// Why there is no patch, or why it did not help.
+/// An error in making or applying a patch.
 #[derive(Debug, thiserror::Error)]
 pub enum PatchError {
     /// An artifact cannot be read.
@@ -58,15 +58,20 @@ pub enum PatchError {
 #[derive(Debug)]
 pub struct ArtifactFiles {
     entries: Vec<TreeEntry>,
-    /// Where each entry's data begins.
+    /// Offset of each entry's data in `content`.
     starts: Vec<u64>,
     content: File,
-    /// Something that the entries do not show.
+    /// A feature of the artifact that `entries` cannot describe.
     unsupported: Option<&'static str>,
 }
 
 impl ArtifactFiles {
-    /// Unpacks the artifact at `path` into `content`, an empty file, and no more of it than was `signed`.
+    /// Unpacks the artifact at `path` into `content`, an empty file, up to the limits in `signed`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the artifact is unreadable, invalid or larger than `signed` declares, or if `content` cannot be
+    /// written.
     pub fn read(
         path: &Path,
         format: ArtifactFormat,
@@ -91,7 +96,7 @@ impl ArtifactFiles {
         Ok(files)
     }
 
-    /// Programs that patches understand only in part.
+    /// Paths of the programs that the patch creator can parse only in part.
     pub(crate) fn partly_parsed(&self) -> io::Result<Vec<&str>> {
         let (mut paths, mut bytes) = (Vec::new(), Vec::new());
         for (entry, start) in self.entries.iter().zip(&self.starts) {
@@ -107,8 +112,8 @@ impl ArtifactFiles {
         Ok(paths)
     }
 
-    /// Compressed files of `least_bytes` or more that `old` does not have. A patch cannot make them smaller: all of their
-    /// bytes differ if one byte inside does.
+    /// Paths of compressed files of at least `min_bytes` that `old` does not have. A patch cannot make them smaller:
+    /// all of their bytes differ if one byte inside does.
     pub(crate) fn changed_compressed(&self, old: &Self, min_bytes: u64) -> io::Result<Vec<&str>> {
         let known = old.files()?;
         let mut paths = Vec::new();
@@ -158,7 +163,7 @@ impl EntrySink for ArtifactFiles {
     }
 }
 
-/// Copies a file of `length` bytes. Unlike `io::copy`, this says on which side it failed.
+/// Copies a file of `length` bytes. Unlike `io::copy`, the error shows whether reading or writing failed.
 fn copy(from: &mut dyn Read, length: u64, to: &mut File) -> io::Result<()> {
     let mut block = block_for(length);
     loop {
@@ -174,7 +179,7 @@ fn block_for(length: u64) -> Vec<u8> {
     vec![0; usize::try_from(length).unwrap_or(BLOCK_BYTES).min(BLOCK_BYTES)]
 }
 
-/// One file within the temporary file. The patch says how much of it is read.
+/// A reader of one file within the temporary file. It does not stop at the file's end: the caller limits the length.
 struct SectionReader<'a> {
     content: &'a File,
     start: u64,
@@ -200,7 +205,7 @@ impl Seek for SectionReader<'_> {
     }
 }
 
-/// About how many bytes of memory [`make_patch`] takes: it depends on the files that changed.
+/// Estimates the memory that [`make_patch`] needs, in bytes, from the size of the changed files.
 pub(crate) fn memory_for_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> io::Result<u64> {
     let (old, new) = (old.files()?, new.files()?);
     let changed = |files: &BTreeMap<Digest, u64>, others: &BTreeMap<Digest, u64>| -> u64 {
@@ -211,6 +216,11 @@ pub(crate) fn memory_for_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> io::
 }
 
 /// Makes a patch from one artifact to another. Takes seconds to minutes.
+///
+/// # Errors
+///
+/// [`PatchError::Unsupported`] if `new` has file capabilities or names that are not UTF-8. [`PatchError::Delta`] if the
+/// files cannot be read or exceed the limits of the format.
 pub fn make_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> Result<Vec<u8>, PatchError> {
     if let Some(what) = new.unsupported {
         return Err(PatchError::Unsupported(what));
@@ -222,8 +232,8 @@ pub fn make_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> Result<Vec<u8>, P
 /// Writes the artifact that a patch makes to `out`, and returns its pieces. The caller compares them with the signed
 /// ones.
 ///
-/// `level` is the zstd level of the artifact, or `None` for a single file. An artifact whose files have more than
-/// `most_bytes` is an error.
+/// `level` is the zstd level of the artifact, or `None` for a single file. Fails if the files have more than
+/// `max_bytes` in total.
 pub(crate) fn apply_patch(
     old: &ArtifactFiles,
     patch: impl Read + Seek,
@@ -249,7 +259,7 @@ pub(crate) fn apply_patch(
     }
 }
 
-/// Checks an entry of a patch like one of an archive.
+/// Validates an entry of a patch like one of an archive.
 pub(super) fn validate_entry(
     validator: &mut EntryValidator,
     entry: &TreeEntry,
@@ -264,14 +274,14 @@ pub(super) fn validate_entry(
     Ok((valid, EntryAttributes { mode: entry.mode, modified: entry.modified, capabilities: None }))
 }
 
-/// Packs the entries that a patch gives.
+/// Packs the entries that a patch produces.
 struct PatchedArtifact<'a, W: Write> {
     old: &'a ArtifactFiles,
     output: PatchOutput<'a, W>,
-    /// Bytes of the last file, and how many of them are still to come.
+    /// Size of the current file, and how many of its bytes are still to come.
     size: u64,
     left: u64,
-    /// Bytes that all further files may have.
+    /// Remaining size limit for all further files.
     bytes_left: u64,
 }
 

@@ -1,6 +1,6 @@
 //! Makes the tree of a release from that of an older one, and a patch. Only what changed is written.
 //!
-//! Then the new tree is packed again, because other nodes may need the artifact.
+//! The new tree is then packed again, because other nodes may need the artifact.
 //!
 //! Files that stayed the same are copied by the system. If the file system can do that (XFS, Btrfs), both copies share
 //! their blocks until one is changed, which takes neither time nor space.
@@ -24,7 +24,7 @@ use super::staging::{StagingWriter, UnpackedTree, append};
 use super::unpack::require_equal;
 use super::walk::EntrySink as _;
 
-/// An installed tree. A file that is not as the release brought it is an error.
+/// An installed tree. Its methods fail for a file that has changed since it was installed.
 pub(crate) trait BaseTree {
     fn open(&self, path: &str) -> io::Result<File>;
 
@@ -32,8 +32,9 @@ pub(crate) trait BaseTree {
     fn copy(&self, path: &str, to: &mut File) -> io::Result<()>;
 }
 
-/// Makes the tree that `patch` makes from `old` in `staging`, an empty directory. `record`: the entries of the old
-/// release's artifact. `expected`: what was signed; nothing beyond that is written. `go_on` is asked now and then.
+/// Applies `patch` to `old`, and writes the new tree into `staging`, an empty directory. `record` lists the entries of
+/// the old release's artifact. Writing stops at the limits in `expected`, the signed content. `should_continue` is
+/// polled regularly.
 pub(crate) fn unpack_patched(
     old: &dyn BaseTree,
     record: EntryList,
@@ -56,12 +57,12 @@ pub(crate) fn unpack_patched(
     };
     tree::apply(SourceTree { entries: &entries, open: &open }, patch, &mut new)?;
     let unpacked = new.staging.finish()?;
-    // The thief of a publisher's key can sign a patch that makes other files.
+    // A stolen publisher key can sign a patch that produces other files.
     require_equal("content's sha256", &expected.sha256, &unpacked.content.sha256)?;
     Ok(unpacked)
 }
 
-/// Packs a tree as the artifact was packed from which it came. `record`: the entries of that artifact.
+/// Packs a tree into the artifact that it was unpacked from. `record` lists the entries of that artifact.
 pub(crate) fn repack(
     tree: &dyn BaseTree,
     record: EntryList,
@@ -93,12 +94,12 @@ struct PatchedTree<'a> {
     staging: StagingWriter<'a>,
     validator: EntryValidator,
     writing: Option<PartialFile>,
-    /// Entries that may follow, and bytes that their files may have.
+    /// Remaining limits for the number of entries and for the bytes of their files.
     entries_left: u64,
     bytes_left: u64,
 }
 
-/// A new file whose content arrives.
+/// A new file whose content is still being written.
 struct PartialFile {
     file: File,
     path: RelPath,

@@ -1,7 +1,8 @@
-//! Reads a tree that was just made, and compares it with what was signed. A tree has one encoding (`tarball`). So the
-//! files on the disk give the stream whose hash was signed, without compressing or writing anything.
+//! Reads a freshly written tree back, for comparison with the signed metadata. A tree has one canonical encoding
+//! (`tarball`), so the files on disk reproduce the stream whose hash was signed, without compressing or writing
+//! anything.
 //!
-//! It does not matter whether the tree came from an artifact or from a patch, nor who else writes there.
+//! The check works for trees from artifacts and from patches, and detects changes by other processes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,11 +20,11 @@ use super::tarball::TarWriter;
 use crate::platform::dir::{Dir, is_path_escape};
 use crate::platform::file::{FileKind, FileStat};
 
-/// The hash of each file, by its path below the tree, and how it looked when it was read.
+/// The digest of each file, and its metadata when it was read, by its path in the tree.
 pub(crate) type FileDigests = BTreeMap<Vec<u8>, (Digest, FileStat)>;
 
-/// Reads `root`, the directory at `path`, in which `entries` were placed. Fails if anything is missing or is there
-/// beside them. `go_on` is asked now and then.
+/// Reads `root`, the directory at `path` into which `entries` were written. Fails if an entry is missing or an extra
+/// one exists. `should_continue` is polled regularly.
 pub(super) fn read_back(
     root: &Dir,
     path: &Path,
@@ -72,14 +73,14 @@ struct TreeReader<'a> {
     root: &'a Dir,
     stream: TarWriter<HashingWriter<io::Sink>>,
     files: FileDigests,
-    /// Names in all directories.
+    /// Number of names found in all directories.
     names: usize,
     block: Vec<u8>,
     should_continue: &'a mut dyn FnMut() -> bool,
 }
 
 impl TreeReader<'_> {
-    /// False if something else is there.
+    /// Reads one entry. Returns `false` if the disk has something different at its path.
     fn read(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> io::Result<bool> {
         let path = entry.path.as_bytes();
         self.stream.header(entry, attributes)?;

@@ -1,5 +1,5 @@
-//! The list of an artifact's entries, as patches see it. It is written down when the artifact is unpacked: an installed
-//! tree does not show all of it, such as permissions that were left out.
+//! The list of an artifact's entries, in the form that patches use. It is saved when the artifact is unpacked, because
+//! an installed tree lacks some details, such as permissions that were dropped.
 
 use serde::{Deserialize, Serialize};
 use updraft_delta::tree::{EntryKind, TreeEntry};
@@ -17,7 +17,7 @@ impl EntryList {
     }
 }
 
-/// An entry as patches see it. Names that are not UTF-8 are not as they were.
+/// Converts an entry to the form that patches use. Lossy for names that are not UTF-8.
 pub(super) fn to_tree_entry(entry: &ValidEntry, attributes: &EntryAttributes) -> TreeEntry {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let path = if entry.path.is_root() { ".".to_owned() } else { text(entry.path.as_bytes()) };

@@ -1,9 +1,8 @@
 //! Listing the tree that is to be packed, before any of it is read.
 //!
-//! The list is what makes a pack trustworthy: every entry passes the guard before the first byte is
-//! compressed, and each carries a [`FileStat`], so that a tree that changed between the listing and the
-//! last byte is found out: files, links and directories are all looked at again at the end
-//! ([`PackPlan::require_unchanged`]), and an entry that was added or removed changes its directory.
+//! The list makes packing reliable. Every entry is validated before the first byte is compressed. Each also carries a
+//! [`FileStat`], which reveals a change between the listing and the last byte: files, links and directories are all
+//! inspected again at the end ([`PackPlan::require_unchanged`]), and adding or removing an entry changes its directory.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -17,7 +16,7 @@ use super::lints::PathSample;
 use crate::platform::dir::{Dir, is_path_escape, to_path};
 use crate::platform::file::{FileKind, FileStat};
 
-/// Names by which the data directory of a node is known.
+/// Names that together identify the data directory of a node.
 const DATA_DIRECTORY_NAMES: [&[u8]; 4] = [b"artifacts", b"lock", b"metadata", b"state.db"];
 
 /// An entry to pack.
@@ -33,15 +32,15 @@ pub(super) struct PlannedEntry {
 pub(super) struct PackPlan {
     path: PathBuf,
     root: Dir,
-    /// Sorted: a directory comes before what it holds, and the root before all others.
+    /// All entries, sorted: the root first, and each directory before its contents.
     pub(super) entries: Vec<PlannedEntry>,
     /// Paths of sockets and fifos.
     pub(super) skipped: PathSample,
-    /// Bytes of all files.
+    /// Total size of all files.
     pub(super) bytes: u64,
 }
 
-/// What was seen of an entry, not yet checked.
+/// An entry as found on disk, not yet validated.
 struct ScannedEntry {
     path: RelPath,
     stat: FileStat,
@@ -49,8 +48,8 @@ struct ScannedEntry {
 }
 
 impl PackPlan {
-    /// Lists the tree at `path`. Symbolic links inside it are not followed. No time in the archive is later
-    /// than `latest`, in seconds since 1970.
+    /// Lists the tree at `path`, without following symbolic links in it. Modification times are capped at `max_mtime`,
+    /// in seconds since 1970.
     pub(super) fn scan(path: &Path, max_mtime: Option<i64>) -> Result<Self, ArchiveError> {
         let root = Dir::open(path).map_err(|error| ArchiveError::io("open directory", path, error))?.entering_mounts();
         let stat = FileStat::of(root.file()).map_err(|error| ArchiveError::io("inspect", path, error))?;
@@ -82,7 +81,7 @@ impl PackPlan {
                 }
                 (FileKind::Directory, _) => EntryObject::Directory,
                 (_, Some(target)) => EntryObject::Symlink { target: target.into() },
-                // They belong to a running program, which makes them again.
+                // Sockets and fifos belong to a running program, which creates them again.
                 (FileKind::FIFO | FileKind::SOCKET, _) => {
                     skipped.add(path.as_bytes());
                     continue;
@@ -106,13 +105,13 @@ impl PackPlan {
         Ok(file)
     }
 
-    /// Fails where `file` is no longer as it was listed.
+    /// Fails if `file` has changed since it was listed.
     pub(super) fn require_same(&self, planned: &PlannedEntry, file: &File) -> Result<(), ArchiveError> {
         let stat = FileStat::of(file).map_err(|error| self.error("inspect", &planned.entry.path, error))?;
         if stat == planned.stat { Ok(()) } else { Err(self.changed(&planned.entry.path)) }
     }
 
-    /// Looks at every entry again.
+    /// Inspects every entry again, and fails if one has changed.
     pub(super) fn require_unchanged(&self) -> Result<(), ArchiveError> {
         for planned in &self.entries {
             let path = &planned.entry.path;
@@ -128,7 +127,7 @@ impl PackPlan {
         ArchiveError::Changed(self.path.join(path.as_path()))
     }
 
-    /// What is no longer where it was has changed.
+    /// Converts an I/O error. An entry that has disappeared counts as changed.
     fn changed_or(&self, action: &'static str, path: &RelPath, error: io::Error) -> ArchiveError {
         let is_gone = error.kind() == io::ErrorKind::NotFound || is_path_escape(&error);
         if is_gone { self.changed(path) } else { self.error(action, path, error) }
@@ -151,7 +150,7 @@ impl TreeScanner<'_> {
             let name: &[u8] = if prefix.is_empty() { b"." } else { prefix };
             return Err(EntryError::new(name, EntryProblem::DataDirectory).into());
         }
-        // The guard refuses what is too much, by name; here it is only not gone into.
+        // The validator refuses the first excess entry by name; the scan only stops here.
         let too_much = |listed: &[ScannedEntry]| u64::try_from(listed.len()).unwrap_or(u64::MAX) > MAX_ENTRIES;
         for entry in directory.entries().map_err(|error| self.error("list", prefix, error))? {
             let (name, _) = entry.map_err(|error| self.error("list", prefix, error))?;

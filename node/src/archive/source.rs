@@ -1,7 +1,8 @@
-//! Reading an artifact file. Whoever reads it sees all of its bytes, and a file that changes meanwhile is found out.
+//! Reading an artifact file. The caller can observe all of its bytes, and a change to the file during the read is
+//! detected.
 //!
-//! Decoders sit between this and the code that reads entries. They pass errors through, and [`decode_error`] finds ours
-//! among them.
+//! Decoders sit between this module and the code that reads entries. They pass errors through, and [`decode_error`]
+//! recovers an [`ArchiveError`] from them.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -28,7 +29,7 @@ impl From<EntryError> for io::Error {
     }
 }
 
-/// What an error while decoding `path` means: one of ours, the disk, an early end, or bad data.
+/// Classifies an error in decoding `path`: a wrapped [`ArchiveError`], a disk error, truncation, or corrupt data.
 pub(crate) fn decode_error(path: &Path, error: io::Error) -> ArchiveError {
     match error.downcast::<ArchiveError>() {
         Ok(error) => error,
@@ -67,7 +68,7 @@ impl ArtifactFile {
         self.stat.size
     }
 
-    /// Fails where the file is no longer what it was when it was opened.
+    /// Fails if the file has changed since it was opened.
     pub(super) fn require_unchanged(&self) -> Result<(), ArchiveError> {
         match FileStat::of(&self.file) {
             Ok(stat) if stat == self.stat => Ok(()),
@@ -77,7 +78,7 @@ impl ArtifactFile {
     }
 }
 
-/// Shows all bytes that are read to `see`, which may refuse them.
+/// A reader that passes all bytes to `observe`, which may fail the read.
 pub(super) struct ObservedReader<R, F> {
     inner: R,
     observe: F,
@@ -97,7 +98,7 @@ impl<R: Read, F: FnMut(&[u8]) -> io::Result<()>> Read for ObservedReader<R, F> {
     }
 }
 
-/// The hash of what is left in `content`.
+/// Hashes the rest of `content`.
 pub(crate) fn digest(mut content: impl Read) -> io::Result<Digest> {
     let (mut hasher, mut block) = (Hasher::new(), vec![0; BLOCK_BYTES]);
     loop {
@@ -108,7 +109,7 @@ pub(crate) fn digest(mut content: impl Read) -> io::Result<Digest> {
     }
 }
 
-/// One read that is not disturbed by signals.
+/// Reads once, and retries if a signal interrupts the read.
 pub(super) fn read_some(reader: &mut (impl Read + ?Sized), buffer: &mut [u8]) -> io::Result<usize> {
     loop {
         match reader.read(buffer) {

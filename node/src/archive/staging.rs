@@ -1,8 +1,8 @@
-//! Placing checked entries in the staging directory.
+//! Writing validated entries to the staging directory.
 //!
-//! Every name is created below the open staging directory, which [`Dir`] leaves through nothing. So a tree stays
-//! inside even where the guard had a hole or somebody else writes there at the same time: what exists already is
-//! an error, never overwritten, and no link is followed.
+//! Every name is created relative to the open staging directory, which [`Dir`] never escapes. So a tree stays inside
+//! even if validation has a gap or another process writes there: an existing name is an error and is never overwritten,
+//! and no link is followed.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
@@ -27,13 +27,13 @@ use crate::platform::file::{self, FileKind, FileStat, set_mode};
 /// Files that were published with setuid, setgid or capabilities, and were installed without.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DroppedPrivileges {
-    /// The first of them, printable.
+    /// Printable path of the first such file.
     pub first: Option<String>,
     pub count: u64,
 }
 
 impl DroppedPrivileges {
-    /// What the operator should know, in a sentence; none if nothing was left out.
+    /// A warning for the operator; `None` if no privileges were dropped.
     pub(crate) fn warning(&self) -> Option<String> {
         let first = self.first.as_ref()?;
         let files = match self.count {
@@ -62,19 +62,19 @@ pub(crate) struct StagingWriter<'a> {
     should_continue: &'a mut dyn FnMut() -> bool,
 }
 
-/// A tree that is complete.
+/// A completely unpacked tree.
 #[derive(Debug)]
 pub struct UnpackedTree {
     /// Files that lack privileges.
     pub(crate) unprivileged: DroppedPrivileges,
     pub(crate) record: EntryList,
-    /// What is on the disk.
+    /// Digest, length and entry count of the tree, as read back from disk.
     pub(super) content: ReleaseContent,
     pub(crate) files: FileDigests,
 }
 
-/// Appends to a file. Zeros become a hole, so that a sparse file stays one. Those at the end are written: they give the file
-/// its length.
+/// Appends to a file. Zeros become a hole, so that a sparse file stays sparse. Zeros at the end are written, because
+/// they give the file its length.
 pub(super) fn append(file: &mut File, bytes: &[u8], is_end: bool) -> io::Result<()> {
     if is_end || bytes.iter().any(|byte| *byte != 0) {
         return file.write_all(bytes);
@@ -83,7 +83,7 @@ pub(super) fn append(file: &mut File, bytes: &[u8], is_end: bool) -> io::Result<
 }
 
 impl<'a> StagingWriter<'a> {
-    /// Opens the directory at `path`, which must be empty. `go_on` is asked now and then.
+    /// Opens the directory at `path`, which must be empty. `should_continue` is polled regularly.
     pub(crate) fn open(
         path: &Path,
         allow_setuid: bool,
@@ -118,7 +118,7 @@ impl<'a> StagingWriter<'a> {
         Ok(UnpackedTree { unprivileged: self.unprivileged, record: EntryList::of(&self.written), content, files })
     }
 
-    /// Gives all directories their modes and times. Nothing can be placed after that.
+    /// Gives all directories their modes and times. No entry can be written afterwards.
     pub(crate) fn complete_directories(&mut self) -> Result<(), ArchiveError> {
         let applied = self.directories.apply(&self.root);
         applied.map_err(|error| ArchiveError::io("set modes and times of directories in", &self.path, error))
@@ -182,7 +182,7 @@ impl<'a> StagingWriter<'a> {
         Ok(file)
     }
 
-    /// Gives a file that has all its data what else it has.
+    /// Sets the mode, privileges and time of a file whose data is complete.
     pub(super) fn complete(
         &mut self,
         path: &RelPath,
@@ -197,7 +197,8 @@ impl<'a> StagingWriter<'a> {
         file::set_modified(file, attributes.modified).map_err(|error| self.error("set the time of", path, error))
     }
 
-    /// Gives a file what its users get privileges by, or counts it. After its data: writing takes that away.
+    /// Sets the setuid and setgid bits and the capabilities of a file, or counts them as dropped. Must follow the data,
+    /// because writing clears them.
     fn set_privileges(
         &mut self,
         path: &RelPath,
@@ -261,7 +262,7 @@ impl<'a> StagingWriter<'a> {
         copied.map_err(|error| decode_error(&self.full_path(target.as_bytes()), error))
     }
 
-    /// The path of an entry, for people and for [`DiskStep`]s only.
+    /// The full path of an entry, only for messages and for each [`DiskStep`].
     fn full_path(&self, path: &[u8]) -> PathBuf {
         self.path.join(to_path(path))
     }

@@ -1,11 +1,11 @@
-//! The tar streams of releases: one encoding of a tree, written here and read here.
+//! The canonical tar encoding of a tree: its writer and its reader.
 //!
 //! Headers are those of GNU tar. Names and targets that do not fit are in records `L` and `K` (pax would require
 //! UTF-8), capabilities in a pax record: readers that do not know it unpack the file without. The owner is 0:0
 //! without names, times are whole seconds. Two blocks of zeros end the stream.
 //!
-//! The reader accepts nothing else. It writes each entry once more and compares: so there is no second way to write
-//! an entry, and nothing in a header that this reader does not look at.
+//! The reader accepts only this encoding. It encodes each entry again and compares the bytes, so an entry has no second
+//! encoding, and no part of a header goes unchecked.
 
 use std::io::{self, Read, Write};
 
@@ -23,15 +23,15 @@ const LONG_NAME: &[u8] = b"././@LongLink";
 
 const ZEROS: [u8; 1024] = [0; 1024];
 
-/// Reads entries one after the other. [`Read`] yields the data of the present one.
+/// Reads entries one after the other. [`Read`] yields the data of the current one.
 #[derive(Debug)]
 pub(super) struct TarReader<R> {
     inner: R,
     validator: EntryValidator,
-    /// Bytes of data that were not read yet, and of zeros that follow them.
+    /// Unread bytes of the current entry's data, and of the padding after it.
     data_left: u64,
     padding: u64,
-    /// The blocks before the data of the present entry.
+    /// The header blocks of the current entry.
     head: Vec<u8>,
 }
 
@@ -40,7 +40,7 @@ impl<R: Read> TarReader<R> {
         Self { inner, validator: EntryValidator::new(), data_left: 0, padding: 0, head: Vec::new() }
     }
 
-    /// Entries so far.
+    /// Number of entries read so far.
     pub(super) fn entries(&self) -> u64 {
         self.validator.entries()
     }
@@ -108,7 +108,7 @@ impl<R: Read> TarReader<R> {
         Ok(valid)
     }
 
-    /// Reads the second block of zeros, after which there is nothing.
+    /// Reads the second block of zeros, and checks that the stream ends there.
     fn end<T>(&mut self) -> io::Result<Option<T>> {
         self.read_blocks(BLOCK_BYTES)?;
         if self.head == ZEROS && self.inner.read(&mut [0])? == 0 {
@@ -117,9 +117,9 @@ impl<R: Read> TarReader<R> {
         Err(invalid_data("it goes on after its end"))
     }
 
-    /// Reads what did not fit into the next header.
+    /// Reads the data of an extension record: a long name, a long link target or a pax record.
     fn read_extension(&mut self, size: u64) -> io::Result<Vec<u8>> {
-        // With room for the final NUL. Bounds what a header makes us buffer.
+        // One more byte for the final NUL. Bounds how much a header can make the reader buffer.
         if size > MAX_PATH_BYTES as u64 + 1 || self.head.len() > 8 * MAX_PATH_BYTES {
             return Err(invalid_data("a name or a header in it is too long"));
         }
@@ -129,7 +129,7 @@ impl<R: Read> TarReader<R> {
         Ok(bytes.strip_suffix(&[0]).unwrap_or(bytes).into())
     }
 
-    /// Appends so many bytes to the head. Returns where they are in it.
+    /// Reads `bytes` bytes into `head`. Returns their range in it.
     fn read_blocks(&mut self, bytes: u64) -> io::Result<std::ops::Range<usize>> {
         let at = self.head.len();
         self.head.resize(at + usize::try_from(bytes).map_err(io::Error::other)?, 0);
@@ -155,7 +155,7 @@ fn invalid_data(detail: &'static str) -> io::Error {
 }
 
 fn padding(size: u64) -> u64 {
-    // A size near the largest number is refused where there is no such data.
+    // A size that overflows here is refused later, when its data turns out to be missing.
     size.checked_next_multiple_of(BLOCK_BYTES).unwrap_or(size) - size
 }
 
@@ -171,7 +171,7 @@ fn pax_value(record: &[u8]) -> &[u8] {
     value.strip_suffix(b"\n").unwrap_or(value)
 }
 
-/// Writes the one encoding of a tree.
+/// Writes the canonical encoding of a tree.
 #[derive(Debug)]
 pub(super) struct TarWriter<W> {
     inner: W,
@@ -185,7 +185,7 @@ impl<W: Write> TarWriter<W> {
     /// Writes the header of `entry`. For a file, exactly its size of data and [`Self::pad`] follow.
     pub(super) fn header(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> io::Result<()> {
         let (entry_type, mode, size) = match &entry.object {
-            // Everybody who runs the program must get in.
+            // Every user who runs the program must be able to enter the root.
             EntryObject::Directory if entry.path.is_root() => (EntryType::Directory, 0o755, 0),
             EntryObject::Directory => (EntryType::Directory, attributes.directory_mode(), 0),
             EntryObject::File { size } => {
@@ -217,7 +217,8 @@ impl<W: Write> TarWriter<W> {
         self.inner.write_all(header.as_bytes())
     }
 
-    /// The part of `text` that goes into the header; all of it into a record before where it is longer.
+    /// Returns the part of `text` that fits into a header field. If that is not all, first writes the whole text as an
+    /// extension record.
     fn fit<'t>(&mut self, text: &'t [u8], capacity: usize, long: EntryType) -> io::Result<&'t [u8]> {
         // A name that fills the field exactly has no NUL, which some readers trip over.
         if text.len() < capacity {
@@ -228,7 +229,7 @@ impl<W: Write> TarWriter<W> {
         Ok(&text[..capacity - 1])
     }
 
-    /// Writes what the next header has no room for.
+    /// Writes an extension record, for data that does not fit into the next header.
     fn write_extension(&mut self, kind: EntryType, name: &[u8], bytes: &[u8]) -> io::Result<()> {
         let size = u64::try_from(bytes.len()).map_err(io::Error::other)?;
         let mut header = blank_header(kind, 0o644, size);

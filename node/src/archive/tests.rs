@@ -24,7 +24,7 @@ use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release, ReleaseNot
 use super::*;
 use crate::installer::InstallDir;
 
-/// What a tree holds, by path.
+/// The entries of a tree, by path.
 type TestTree = BTreeMap<PathBuf, TestEntry>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -179,7 +179,7 @@ impl UnpackFixture {
         unpack(&self.artifact(), &release, &self.staging(), false, &mut || true).map(drop)
     }
 
-    /// Nothing appeared beside the artifact and the staging directory.
+    /// Asserts that only the artifact and the staging directory exist.
     fn assert_contained(&self) {
         let mut names: Vec<_> = fs::read_dir(self.directory.path())
             .expect("a directory")
@@ -201,7 +201,7 @@ fn anything(artifact: &[u8]) -> Release {
     Release { content, ..signed(ArtifactFormat::TarZst, artifact) }
 }
 
-/// A release that a thief of signing keys might sign: its artifact as it is, and room for much content.
+/// A release that an attacker with stolen keys might sign: the true artifact, and generous limits for its content.
 fn signed(format: ArtifactFormat, artifact: &[u8]) -> Release {
     let file_name = "tool".parse().expect("a file name");
     let id = ReleaseId {
@@ -226,7 +226,7 @@ fn signed(format: ArtifactFormat, artifact: &[u8]) -> Release {
     }
 }
 
-/// What the installer answers to `release`, having left nothing in staging and nothing in releases.
+/// The installer's error for `release`. Asserts that staging and releases are left empty.
 fn install_refusal(release: &Release, artifact: &Path) -> String {
     let scratch = temporary();
     let root = scratch.path().join("app");

@@ -1,9 +1,9 @@
 //! Unpacking a verified artifact into a staging directory, in one pass that also compares the artifact
 //! and what it holds with the signed metadata.
 //!
-//! Nothing is trusted before the end of that pass: on any error the staging directory holds a partial
-//! tree, which the caller removes. On success the tree is complete and on stable storage. Modes and times are
-//! those of the archive, as [`attributes`](super::attributes) says; owners are the caller's.
+//! The tree is untrusted until that pass ends: on any error the staging directory holds a partial tree, which the
+//! caller removes. On success the tree is complete and on stable storage. Modes and times come from the archive, as
+//! [`attributes`](super::attributes) describes; the caller's user owns the files.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -17,11 +17,16 @@ use super::source::ArtifactFile;
 use super::staging::{StagingWriter, UnpackedTree};
 use super::walk::walk;
 
-/// Unpacks `artifact`, that of `release`, into `staging`, an empty directory that exists.
+/// Unpacks the `artifact` of `release` into `staging`, an existing empty directory.
 ///
-/// A single file is placed as an executable. Unpacking stops at the first entry or byte beyond what was signed. `go_on`
-/// is asked now and then; its no is [`ArchiveError::Cancelled`]. Only with `allow_setuid` do files get setuid, setgid and
-/// capabilities; the result counts those that would have.
+/// A single file becomes an executable. Unpacking stops at the first entry or byte beyond the signed limits. Files get
+/// setuid, setgid and capabilities only with `allow_setuid`; the result counts those that lost them.
+///
+/// # Errors
+///
+/// [`ArchiveError::Cancelled`] once `should_continue`, which is polled regularly, returns `false`. Also fails if the
+/// artifact is invalid or differs from `release`, if `staging` is not empty or is modified meanwhile, and on I/O
+/// errors.
 pub fn unpack(
     artifact: &Path,
     release: &Release,
@@ -35,10 +40,10 @@ pub fn unpack(
     let tree = StagingWriter::open(staging, allow_setuid, should_continue)?;
     match unpack_from(&source, release, tree) {
         Ok(unpacked) if unpacked.content == release.content => Ok(unpacked),
-        // What was written was right.
+        // The written bytes were correct, so another process changed the tree.
         Ok(_) => Err(ArchiveError::Altered(staging.into())),
         Err(ArchiveError::Cancelled) => Err(ArchiveError::Cancelled),
-        // What is wrong with bytes that somebody changes is not what is wrong with the artifact.
+        // If the file changed during the read, report that: the artifact itself may be valid.
         Err(error) => source.require_unchanged().and(Err(error)),
     }
 }

@@ -1,5 +1,5 @@
-//! One walk over an artifact: every entry is checked by the guard and handed to a [`EntrySink`]. Inspection and
-//! unpacking differ only in the sink.
+//! The walk over an artifact: every entry is validated and passed to an [`EntrySink`]. Inspection and unpacking differ
+//! only in the sink.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
@@ -17,14 +17,14 @@ use super::tarball::TarReader;
 /// The largest zstd window as a power of two, in bytes: that of the slowest level. Bounds memory.
 const WINDOW_LOG: u32 = 23;
 
-/// Takes entries as they come.
+/// Receives the entries of an artifact, in order.
 pub(crate) trait EntrySink {
-    /// Takes a checked entry. `data` yields exactly the bytes of a file; what is not read is skipped. An error that has no
-    /// [`ArchiveError`] in it is one of `data`.
+    /// Receives a validated entry. `data` yields exactly the bytes of a file; unread bytes are skipped. An error that
+    /// wraps no [`ArchiveError`] counts as an error of `data`.
     fn accept(&mut self, entry: ValidEntry, attributes: &EntryAttributes, data: &mut dyn Read) -> io::Result<()>;
 }
 
-/// What a walk learned about the content.
+/// The content of an artifact, as measured by a walk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MeasuredContent {
     /// Digest and length of the uncompressed stream; none where the content is the artifact itself.
@@ -39,8 +39,8 @@ impl MeasuredContent {
     }
 }
 
-/// Walks `artifact` from its first to its last byte, showing all of them to `see`. `file_name` names a single file.
-/// `signed`: what the content may be at most; nothing is known yet while publishing.
+/// Walks `artifact` from its first to its last byte, and passes all bytes to `observe`. `file_name` names a single
+/// file. `signed` limits the content; it is `None` while publishing.
 pub(super) fn walk(
     artifact: &ArtifactFile,
     format: ArtifactFormat,

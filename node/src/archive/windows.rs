@@ -1,4 +1,5 @@
-//! What Windows can hold, the one rule for releases that are published for it and for what a node there installs.
+//! The restrictions of Windows on entries. They apply both when a release is published for Windows and when a node
+//! there installs it.
 //!
 //! To Windows, `..\x` is a path that leads out of the install directory, and `C:x` is one on another disk.
 
@@ -9,16 +10,16 @@ use updraft_protocol::names::windows_name_error;
 
 use super::entry::{EntryError, EntryObject, EntryProblem, ValidEntry};
 
-/// Judges the entries of one tree. Those of a directory follow it.
+/// Validates the entries of one tree for Windows. Each directory must be followed by its contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct WindowsValidator {
-    /// For each directory on the way to the last entry, the names in it: as Windows compares them, and as they are.
-    /// Hashes, because there may be millions.
+    /// For each directory on the path to the last entry, its names: case-folded and verbatim. Stored as hashes, because
+    /// there may be millions.
     names: Vec<HashMap<u64, u64>>,
 }
 
 impl WindowsValidator {
-    /// Fails where Windows cannot hold this entry beside those before it.
+    /// Fails if Windows cannot store this entry beside the earlier ones.
     pub(super) fn check(&mut self, entry: &ValidEntry) -> Result<(), EntryError> {
         let refused = |reason| Err(EntryError::new(entry.path.as_bytes(), EntryProblem::NotOnWindows(reason)));
         if entry.path.is_root() {
@@ -32,7 +33,7 @@ impl WindowsValidator {
             return refused(reason);
         }
         let depth = if parent.is_empty() { 0 } else { parent.split(|byte| *byte == b'/').count() };
-        // What lies deeper belongs to another directory.
+        // Deeper levels belong to another directory.
         self.names.resize_with(depth + 1, HashMap::new);
         match self.names[depth].insert(hash(&case_folded(name)), hash(name)) {
             Some(other) if other != hash(name) => refused("another name there differs only in upper and lower case"),

@@ -1,14 +1,14 @@
-//! The seam between what must survive a crash and the tests that crash it.
+//! The seam between crash-safe code and its crash tests.
 //!
-//! Whoever changes install directories or the journal tells each step here once it is done. Nobody
-//! listens in a node; the crash campaign does: it kills the process after a step of its choice, or
-//! writes the steps down and plays a prefix of them back as a disk that lost power would have kept it.
-//! A step that is not told is one that the campaign cannot take apart, so new ones are told too.
+//! Code that changes install directories or the journal emits each step here once it is done. A node has no listener.
+//! The crash campaign has one: it kills the process after a step of its choice, or records the steps and replays a
+//! prefix of them, as a disk that lost power would have kept it. The campaign cannot test a step that is not emitted,
+//! so new code must emit its steps too.
 
 use std::path::PathBuf;
 use std::sync::{PoisonError, RwLock};
 
-/// A change that was made, or made durable.
+/// A change on disk that was made, or made durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskStep<'a> {
     /// A directory was made.
@@ -45,12 +45,12 @@ type StepListener = dyn Fn(&DiskStep<'_>) + Send + Sync;
 
 static LISTENERS: RwLock<Vec<&StepListener>> = RwLock::new(Vec::new());
 
-/// Has `listener` told of every step of this process from now on, on the thread that took it.
+/// Registers `listener` for all further steps of this process. It is called on the thread that took the step.
 pub fn listen(listener: impl Fn(&DiskStep<'_>) + Send + Sync + 'static) {
     LISTENERS.write().unwrap_or_else(PoisonError::into_inner).push(Box::leak(Box::new(listener)));
 }
 
-/// A step was taken.
+/// Passes a completed step to all listeners.
 pub(crate) fn emit_step<'a>(step: impl FnOnce() -> DiskStep<'a>) {
     // Without the lock: a listener may block, and a test that runs beside it may add another.
     let listeners = LISTENERS.read().unwrap_or_else(PoisonError::into_inner).clone();

@@ -59,7 +59,7 @@ fn a_leftover_of_a_crash_is_neither_used_nor_kept() {
     assert_eq!(fs::read(directory.path().join("state")).expect("there"), b"whole");
 }
 
-/// As directories of some network shares do, a pipe says that it cannot be synced.
+/// A pipe refuses to be synced, as directories of some network shares do.
 #[test]
 fn what_cannot_be_synced_is_no_error() {
     let (reader, _writer) = io::pipe().expect("a pipe");
@@ -83,7 +83,7 @@ fn whatever_the_umask_all_may_enter_and_only_the_owner_may_write() {
     let program = std::env::current_exe().expect("this test");
     for umask in ["000", "022", "077"] {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        // A umask is of a whole process.
+        // The umask applies to the whole process.
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", &format!("umask {umask}; exec \"$0\" --exact atomic::tests::make_here")]);
         let output = shell.arg(&program).env(MAKE_IN, directory.path()).output().expect("a shell");

@@ -1,4 +1,4 @@
-//! Asking a node: one request, its progress on stderr, its answer back.
+//! Calls to a node's local API: sends one request, shows its progress on stderr, and returns the response.
 
 use std::fs::File;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::platform::access;
 use crate::publisher::keys::PassphraseProvider;
 use crate::runtime::{RunningNode, start_offline};
 
-/// An answer, and whether the node that gave it has a network.
+/// A response, and whether the node that sent it is offline.
 #[derive(Debug)]
 pub(crate) struct NodeResponse<R> {
     pub view: R,
@@ -27,7 +27,7 @@ pub(crate) struct NodeResponse<R> {
 }
 
 impl<R> NodeResponse<R> {
-    /// Says when peers receive what was signed just now.
+    /// Prints a note if peers will receive the new metadata only once the seed starts.
     pub(crate) fn note_if_offline(&self, output: &mut Output) {
         if self.is_offline && !output.is_json() {
             output.note("the seed is not running; peers are notified when it starts: updraft seed");
@@ -35,7 +35,7 @@ impl<R> NodeResponse<R> {
     }
 }
 
-/// Asks the node in `data_dir` and waits for its answer, showing progress meanwhile.
+/// Sends a request to the node in `data_dir`, and shows progress until the response arrives.
 pub(crate) fn call<R: DeserializeOwned>(
     data_dir: &Path,
     request: &ApiRequest,
@@ -44,8 +44,8 @@ pub(crate) fn call<R: DeserializeOwned>(
     Ok(decode(call_with(ApiClient::connect(data_dir)?, request, Vec::new(), output)?)?)
 }
 
-/// The same; if no node runs there, one is started in this process to answer, without a network and with the rights of
-/// the user that owns the directory. `files` are the open files of the paths in the request, in their order.
+/// Like [`call`], but if no node is running, starts one in this process, offline and with the rights of the directory's
+/// owner. `files` are the open files for the paths in the request, in the same order.
 pub(crate) fn call_or_start<R: DeserializeOwned>(
     data_dir: &Path,
     request: ApiRequest,
@@ -60,7 +60,7 @@ pub(crate) fn call_or_start<R: DeserializeOwned>(
     Ok(NodeResponse { view: decode(response)?, is_offline })
 }
 
-/// The same where no node runs. `unlock` is asked for the passphrases of publishers' keys.
+/// Starts an offline node in this process to handle one request. `unlock` supplies the passphrases of publishers' keys.
 pub(super) fn call_offline(
     data_dir: &Path,
     request: ApiRequest,
@@ -84,7 +84,7 @@ pub(super) fn call_offline(
     })
 }
 
-/// As [`call`], over a connection that is there already, and with open files.
+/// Like [`call`], but over an existing connection and with open files.
 pub(crate) fn call_with(
     client: ApiClient,
     request: &ApiRequest,
@@ -107,7 +107,7 @@ pub(crate) fn call_with(
     result
 }
 
-/// As [`call_with`], with a node of this process.
+/// Like [`call_with`], but for a node that runs in this process.
 pub(super) async fn call_in_process(
     node: &RunningNode,
     request: ApiRequest,

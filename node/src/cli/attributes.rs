@@ -1,4 +1,4 @@
-//! What `publish` tells other update clients about a file.
+//! Attributes that `publish` attaches to an artifact for other update clients.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -13,7 +13,7 @@ use crate::platform::access;
 /// The signature that Tauri's updater checks.
 const TAURI_SIGNATURE: &str = "tauri.signature";
 
-/// How every file begins that `tauri signer` makes: "untrusted comment:" in Base64. Other programs write other
+/// Prefix of every file that `tauri signer` writes: "untrusted comment:" in Base64. Other programs write other
 /// signatures to `NAME.sig`.
 const TAURI_SIGNATURE_PREFIX: &str = "dW50cnVzdGVkIGNvbW1lbnQ6";
 

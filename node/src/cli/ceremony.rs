@@ -1,7 +1,7 @@
-//! `updraft root` and `updraft targets`: changes of keys and products, signed by the people who hold the keys.
+//! `updraft root` and `updraft targets`: signing ceremonies that change keys and products.
 //!
-//! Such a change travels as a file from one holder to the next. Both commands do the same. The names tell people which
-//! keys a change is about.
+//! A change is passed as a file from one key holder to the next. Both commands behave alike; their names only show
+//! which keys a change concerns.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -34,13 +34,13 @@ use draft::DraftArgs;
 pub(crate) enum CeremonyCommand {
     /// Propose a change of keys, products or security floors, or a new expiry, as a ceremony file
     Draft(DraftArgs),
-    /// Show what a ceremony file changes, who has signed and who has not
+    /// Show what a ceremony file changes, and which signatures are still missing
     Show {
         /// The ceremony file, or several copies of it: their signatures are merged
         #[arg(value_name = "FILE", required = true)]
         files: Vec<PathBuf>,
     },
-    /// Sign a ceremony file with the keys on this machine; needs no network and no repository
+    /// Sign a ceremony file with the keys on this machine; works air-gapped and without a repository
     Sign(SignArgs),
     /// Apply a signed ceremony file (at the seed, running or not)
     Apply {
@@ -52,10 +52,10 @@ pub(crate) enum CeremonyCommand {
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct KeysFlags {
-    /// The directory with the keys [default: `keys` in the node's directory]
+    /// The key directory [default: `keys` in the data directory]
     #[arg(long, value_name = "DIR")]
     pub keys: Option<PathBuf>,
-    /// How encrypted keys are opened.
+    /// Source of the passphrase for encrypted keys.
     #[command(flatten)]
     pub passphrase: PassphraseFlags,
 }
@@ -68,7 +68,7 @@ impl KeysFlags {
         }
     }
 
-    /// Changes the keys with the rights of the user that owns them.
+    /// Modifies the key directory with the rights of its owner.
     pub(crate) fn modify<T: Send>(
         &self,
         global: &GlobalArgs,
@@ -78,13 +78,13 @@ impl KeysFlags {
         Ok(access::as_owner(&directory, change)?)
     }
 
-    /// The directory of keys, with a source of passphrases.
+    /// Opens the key directory with a source of passphrases.
     pub(crate) fn open(&self, global: &GlobalArgs, output: &Output) -> Result<KeyStore, CommandError> {
         Ok(self.directory(global)?.with_passphrases(self.passphrase.unlock(output)?))
     }
 }
 
-/// What becomes of a change.
+/// Flags for signing and storing a proposed change.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ChangeFlags {
     /// Write the ceremony file here; it must not exist [default: ROLE-VERSION.ceremony.json]
@@ -119,7 +119,7 @@ pub(crate) struct SignArgs {
 #[derive(Debug, Serialize)]
 struct CeremonyView {
     schema: Schema,
-    /// None where the file holds only the end of a very long root chain.
+    /// `None` if the file holds only the end of a very long root chain.
     repository: Option<String>,
     root_version: u64,
     digest: String,
@@ -210,7 +210,7 @@ impl From<ChangeError> for CommandError {
     }
 }
 
-/// The public key that a person names: a file, or the label of a key that is here.
+/// Resolves an argument to a public key: a file, or the label of a local key.
 pub(crate) fn public_key(text: &str, keys: &KeyStore) -> Result<PublicKey, CommandError> {
     let path = Path::new(text);
     if path.exists() && !path.is_dir() {
@@ -229,7 +229,7 @@ pub(crate) fn public_key(text: &str, keys: &KeyStore) -> Result<PublicKey, Comma
     }
 }
 
-/// `renewed`: the role that `draft --renew` renews if it names none.
+/// Runs a ceremony command. `draft --renew` renews `default_role` unless `--role` is given.
 pub(crate) fn run(
     command: CeremonyCommand,
     default_role: RoleName,
@@ -248,7 +248,7 @@ pub(crate) fn run(
     Ok(ExitCode::Ok)
 }
 
-/// Reads at least one copy of a ceremony file.
+/// Reads one or more copies of a ceremony file and merges their signatures.
 fn read_merged(files: &[PathBuf]) -> Result<Ceremony, CommandError> {
     let mut ceremony = runtime::read(&files[0])?;
     for file in &files[1..] {
@@ -257,7 +257,7 @@ fn read_merged(files: &[PathBuf]) -> Result<Ceremony, CommandError> {
     Ok(ceremony)
 }
 
-/// Signs with all keys that are here, after somebody has read what is signed. False: no key here may sign it.
+/// Asks for confirmation, then signs with all authorised local keys. Returns false if there is none.
 fn sign_locally(
     ceremony: &mut Ceremony,
     keys: &KeyStore,
@@ -288,7 +288,7 @@ fn sign(args: &SignArgs, global: &GlobalArgs, output: &mut Output) -> Result<(),
     write(&ceremony, to, output)
 }
 
-/// Writes a ceremony to a file, shows it, and says whose turn it is.
+/// Writes a ceremony to a file, shows it, and prints the next step.
 fn write(ceremony: &Ceremony, file: &Path, output: &mut Output) -> Result<(), CommandError> {
     atomic::write(file, &ceremony.encode(), 0o644).map_err(|error| CommandError::cannot_write(file, &error))?;
     output.print(&view(ceremony), render)?;
@@ -305,15 +305,15 @@ fn write(ceremony: &Ceremony, file: &Path, output: &mut Output) -> Result<(), Co
     Ok(())
 }
 
-/// Puts a ceremony into force. A running node gets a copy in its own directory: it may have no right to read the
-/// original, which may also be a pipe.
+/// Applies a ceremony. A running node gets a copy in its own directory, because the original may be a pipe or
+/// unreadable for the node.
 fn apply(ceremony: &Ceremony, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
     let data_dir = &global.data_dir()?;
     inspect::repository(data_dir)?;
     let failed = |error| CommandError::cannot_write(data_dir, &error);
     let copy = tempfile::NamedTempFile::new_in(data_dir).map_err(failed)?;
     std::fs::write(copy.path(), ceremony.encode()).map_err(failed)?;
-    // Nothing in it is secret, and the node may run as another user.
+    // The file is not secret, and the node may run as another user.
     set_mode(copy.as_file(), 0o644).map_err(failed)?;
     let request = ApiRequest::Apply { path: copy.path().to_owned() };
     let response = api::call_or_start::<ApplyView>(data_dir, request, Vec::new(), output)?;
@@ -327,8 +327,8 @@ fn render_applied(view: &ApplyView, _painter: Painter) -> String {
     format!("in force: {} (head {})\n", roles.join(", "), view.timestamp_version)
 }
 
-/// Makes a ceremony of a change. If it `signs`, the keys here sign it first, and it is applied if that is enough. Else it
-/// becomes a file for those who hold the other keys.
+/// Drafts a ceremony for a change. With `sign_now`, signs it with the local keys and applies it if that meets the
+/// thresholds. Otherwise writes a file for the other key holders.
 pub(crate) fn propose(
     change: TrustChange,
     sign_now: bool,

@@ -17,7 +17,7 @@ use crate::control::messages::ApiRequest;
 use crate::engine::fleet::halt::{FAILED_EVERYWHERE, InstallTally};
 use crate::engine::publish::policy::{Change, Setting, Settings, halt_text};
 
-/// `PRODUCT[:CHANNEL]`.
+/// A `PRODUCT[:CHANNEL]` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ChannelSpec {
     product: Product,
@@ -34,7 +34,7 @@ fn parse_spec(text: &str) -> Result<ChannelSpec, String> {
     Ok(ChannelSpec { product, channel })
 }
 
-/// What every change of a channel says.
+/// Arguments of every command that changes a channel.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ChannelArgs {
     /// The product and channel [default channel: stable]
@@ -47,15 +47,15 @@ pub(crate) struct ChannelArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ChannelCommand {
-    /// Show the settings of channels, and how many machines have installed their releases (on any node)
+    /// Show the settings of channels and the progress of their rollouts (on any node)
     Show {
         /// Only this product, or only this channel
         #[arg(value_name = "PRODUCT[:CHANNEL]", value_parser = parse_spec)]
         target: Option<ChannelSpec>,
     },
-    /// Change a channel: its release, rollout, downgrades, automatic halt, turns
+    /// Change a channel: release, staged rollout, rolling update, automatic halt, downgrades
     Set(Box<SetArgs>),
-    /// Offer a release of one channel on another, such as from beta on stable
+    /// Promote a release to another channel, such as from beta to stable
     Promote {
         /// The product
         product: Product,
@@ -65,22 +65,22 @@ pub(crate) enum ChannelCommand {
         /// The channel that offers the release from now on
         #[arg(long, value_name = "CHANNEL", default_value_t = Channel::stable())]
         to: Channel,
-        /// Stages of the rollout, as for `publish` [default: the plan of the channel, or all machines now]
+        /// Staged rollout, as for `publish` [default: the plan of the channel, or all machines now]
         #[arg(long, value_name = "STAGES")]
         rollout: Option<RolloutSchedule>,
         /// Show what would change, and sign nothing
         #[arg(long)]
         dry_run: bool,
     },
-    /// Bring all machines back to the last good release, now. The release that they leave is not installed any more
+    /// Roll back all machines to the last known good release, now. The release that they leave is no longer installed
     Back {
         #[command(flatten)]
         changing: ChannelArgs,
-        /// Go back to this release [default: the last good one; `channel show` names it]
+        /// Roll back to this release [default: the last known good one; `channel show` names it]
         #[arg(long, value_name = "VERSION", value_parser = parse_version)]
         to: Option<Version>,
     },
-    /// Stop all installs from a channel, and the clock of its rollout
+    /// Pause (freeze) a channel: no machine installs from it, and the clock of its rollout stops
     Pause {
         #[command(flatten)]
         changing: ChannelArgs,
@@ -88,22 +88,22 @@ pub(crate) enum ChannelCommand {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// Resume a paused channel where it stopped; resets the failure count that may have caused the pause
+    /// Resume a paused or halted channel where it stopped; resets the failure count of the automatic halt
     Resume(ChannelArgs),
-    /// Stop installs of a release; machines that have it keep it
+    /// Yank a release: no further machine installs it, and machines that have it keep it
     Yank {
         #[command(flatten)]
         changing: ChannelArgs,
         /// The release
         #[arg(value_name = "VERSION", value_parser = parse_version)]
         version: Version,
-        /// Permit installs of the release again
+        /// Undo the yank, so that the release can be installed again
         #[arg(long)]
         undo: bool,
     },
 }
 
-/// `updraft channel set`, as typed.
+/// Arguments of `updraft channel set`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SetArgs {
     #[command(flatten)]
@@ -111,32 +111,33 @@ pub(crate) struct SetArgs {
     /// The release that the channel offers
     #[arg(long, value_name = "V", value_parser = parse_version)]
     release: Option<Version>,
-    /// Stages of the rollout: 10@now,50@+1d,100@+3d for shares in percent (or times such as 2026-12-01T08:00:00Z), or
-    /// ring=lab@now for machines with a label
+    /// Staged rollout: 10@now,50@+1d,100@+3d for percentages of the fleet (or times such as 2026-12-01T08:00:00Z), or
+    /// ring=lab@now for canary machines with a label
     #[arg(long, value_name = "STAGES")]
     rollout: Option<RolloutSchedule>,
-    /// Stages of every later release that is published without --rollout; their times are relative
+    /// Default staged rollout for later releases that are published without --rollout; its times are relative
     #[arg(long, value_name = "STAGES|none", value_parser = |text: &str| parse_setting(text, "none", str::parse::<RolloutSchedule>))]
     plan: Option<Setting<RolloutSchedule>>,
-    /// Let machines go back to this release; `none` ends that
+    /// Allow machines to downgrade to this release; `none` forbids downgrades again
     #[arg(long, value_name = "V|none", value_parser = |text: &str| parse_setting(text, "none", parse_version))]
     allow_downgrade: Option<Setting<Version>>,
-    /// The lowest version that may be installed; needs the targets key
+    /// Security floor: the lowest version that may be installed; needs the targets key
     #[arg(long, value_name = "V", value_parser = parse_version)]
     floor: Option<Version>,
-    /// Pause the channel automatically if this share of the machines reports a failure [default of new channels: 20]
+    /// Halt the rollout automatically if this percentage of machines reports a failure [default of new channels: 20]
     #[arg(long, value_name = "PERCENT|none", value_parser = |text: &str| parse_setting(text, "none", parse_percent))]
     halt_threshold: Option<Setting<u8>>,
-    /// Pause it only if at least N machines have reported [default: 5]
+    /// Halt only if at least N machines have reported [default: 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     halt_min_reports: Option<u32>,
-    /// A machine that began to install and sends no report for this long counts as failed
+    /// Count a machine as failed if it began to install and sends no report for this long
     #[arg(long, value_name = "DURATION|none", value_parser = |text: &str| parse_setting(text, "none", parse_duration))]
     halt_silence: Option<Setting<u64>>,
-    /// Machines do not install if their newest metadata is older; `default` is 24h during a rollout
+    /// Maximum age of the metadata with which machines install; `default` is 24h during a rollout
     #[arg(long, value_name = "DURATION|default", value_parser = |text: &str| parse_setting(text, "default", parse_duration))]
     max_head_age: Option<Setting<u64>>,
-    /// Of the machines with this label, let at most N install at once, whatever the product: group=web:1; `none` ends that
+    /// Rolling update: at most N machines with this label install at once (max unavailable), across all products, such
+    /// as group=web:1; `none` removes the limit
     #[arg(long, value_name = "KEY=VALUE:N|none", value_parser = parse_groups)]
     turns: Option<UpdateGroups>,
 }
@@ -145,13 +146,13 @@ pub(crate) struct SetArgs {
 pub(crate) struct AssignArgs {
     #[command(flatten)]
     changing: ChannelArgs,
-    /// Machines with this label install the product; repeatable
+    /// Deploy the product to the machines with this label; repeatable
     #[arg(long, value_name = "KEY=VALUE", required_unless_present = "all")]
     to: Vec<Assignee>,
-    /// All machines install it
+    /// Deploy the product to all machines
     #[arg(long)]
     all: bool,
-    /// Remove this product from these machines when the new one is ready to start there; repeatable
+    /// Replace this product: uninstall it from these machines when the new one is ready to start; repeatable
     #[arg(long, value_name = "PRODUCT")]
     instead_of: Vec<Product>,
 }
@@ -160,15 +161,15 @@ pub(crate) struct AssignArgs {
 pub(crate) struct UnassignArgs {
     #[command(flatten)]
     changing: ChannelArgs,
-    /// Machines with this label stop the product and remove it; repeatable
+    /// Stop and uninstall the product on the machines with this label; repeatable
     #[arg(long, value_name = "KEY=VALUE", required_unless_present = "all")]
     from: Vec<Assignee>,
-    /// Take back `assign --all`
+    /// Undo `assign --all`
     #[arg(long)]
     all: bool,
 }
 
-/// A value, or the word that takes it away.
+/// Parses a value, or the `keyword` that unsets the setting.
 fn parse_setting<T, E: fmt::Display>(
     text: &str,
     keyword: &str,
@@ -177,7 +178,7 @@ fn parse_setting<T, E: fmt::Display>(
     if text == keyword { Ok(Setting::Off) } else { parse(text).map(Setting::To).map_err(|error| error.to_string()) }
 }
 
-/// Several, separated by commas.
+/// Rolling update groups, separated by commas. The alias makes clap parse the list as one value.
 type UpdateGroups = Vec<RollingGroup>;
 
 fn parse_groups(text: &str) -> Result<UpdateGroups, String> {
@@ -193,7 +194,7 @@ fn parse_percent(text: &str) -> Result<u8, &'static str> {
 }
 
 impl ChannelArgs {
-    /// Has the seed change the channel.
+    /// Submits the change to the seed and prints the result.
     fn submit(self, change: Change, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
         let Self { target: ChannelSpec { product, channel }, dry_run } = self;
         let channel = channel.unwrap_or_else(Channel::stable);
@@ -242,14 +243,14 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
     common.submit(change, global, output)
 }
 
-/// Has machines install a product.
+/// Assigns a product to machines, which then install it.
 pub(crate) fn assign(args: AssignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let to = args.to.into_iter().chain(args.all.then_some(Assignee::All)).collect();
     let change = Change::Assign { to, instead_of: args.instead_of.into_iter().collect() };
     args.changing.submit(change, global, output)
 }
 
-/// Has machines remove a product that was assigned to them.
+/// Unassigns a product from machines, which then uninstall it.
 pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let from = args.from.into_iter().chain(args.all.then_some(Assignee::All)).collect();
     args.changing.submit(Change::Unassign { from }, global, output)
@@ -299,7 +300,7 @@ fn render(view: &ChannelsView, painter: Painter) -> String {
     format!("{}{details}", table.render(painter))
 }
 
-/// The settings of a policy that are not in the table.
+/// Renders the settings of a policy that the table does not show.
 fn render_details(row: &ChannelRow, painter: Painter) -> String {
     let ChannelRow { policy, outcomes, floor, .. } = row;
     let mut lines = Vec::new();
@@ -353,7 +354,7 @@ fn comma_list(all: impl IntoIterator<Item = impl ToString>) -> String {
     all.into_iter().map(|one| one.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// One a line, safe for a terminal.
+/// Indents the lines and makes them safe for a terminal.
 fn indented(lines: &[String]) -> String {
     lines.iter().fold(String::new(), |text, line| text + "  " + &printable(line) + "\n")
 }

@@ -1,4 +1,4 @@
-//! `updraft config`: what the node would be told, and who says so.
+//! `updraft config`: the effective settings of a node, and the source of each.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use crate::runtime::inspect;
 pub(crate) enum ConfigCommand {
     /// Show every setting and its source: default, file or flag
     Show(Box<ConfigShowArgs>),
-    /// Check the configuration file; exits with 2 if it is not valid
+    /// Validate the configuration file; exits with 2 if it is not valid
     Check,
 }
 
@@ -38,7 +38,7 @@ struct ConfigView<'c> {
     values: &'c [SettingView],
 }
 
-/// Shows or checks.
+/// Shows or validates the configuration.
 pub(crate) fn run(command: ConfigCommand, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let default_role = Some(inspect::role(&global.data_dir()?));
     match command {
@@ -64,8 +64,8 @@ pub(crate) fn run(command: ConfigCommand, global: &GlobalArgs, output: &mut Outp
     Ok(ExitCode::Ok)
 }
 
-/// As a configuration file that says the same, each value with its source behind it. What a file
-/// cannot say (the data directory, nothing) is a comment.
+/// Renders the settings as an equivalent configuration file, each with its source in a comment. The data directory and
+/// unset values, which a file cannot express, are commented out.
 fn render(config: &EffectiveConfig) -> String {
     let head = match &config.file {
         Some(file) => format!("# {}\n", file.display()),
@@ -74,14 +74,14 @@ fn render(config: &EffectiveConfig) -> String {
     head + &file_text(config.values.iter(), |source| format!("  # {source}"))
 }
 
-/// Values as a configuration file, with a remark behind each.
+/// Renders settings as TOML, each followed by the text that `remark` returns.
 pub(super) fn file_text<'v>(
     values: impl Iterator<Item = &'v SettingView>,
     remark: impl Fn(SettingSource) -> String,
 ) -> String {
     let mut text = String::new();
     let is_table = |value: &Value| value.as_array().is_some_and(|rows| rows.iter().any(Value::is_object));
-    // Tables come last: what follows one in a file is a part of it.
+    // Tables come last, because TOML treats every later key as part of the table.
     let (tables, values): (Vec<_>, Vec<_>) = values.partition(|row| is_table(&row.value));
     for SettingView { key, value, source } in values {
         let comment = if value.is_null() || *key == "data_dir" { "# " } else { "" };
@@ -99,7 +99,7 @@ pub(super) fn file_text<'v>(
     text
 }
 
-/// A value in TOML, on one line.
+/// Renders a value as inline TOML.
 fn toml(value: &Value) -> String {
     let mut text = String::new();
     value.serialize(toml::ser::ValueSerializer::new(&mut text)).expect("a setting has no null in it");

@@ -1,7 +1,7 @@
-//! `updraft dashboard`: a page in the browser that shows the fleet, or at a peer this machine.
+//! `updraft dashboard`: a web page that shows the fleet or, at a peer, this machine.
 //!
-//! It serves the page on loopback only, and passes the page's requests on to the local API, where `updraft fleet` asks,
-//! too. `docs/decisions/0040` says why.
+//! The command serves the page on loopback only, and forwards the page's requests to the local API, which `updraft
+//! fleet` also uses. `docs/decisions/0040` gives the reasons.
 
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,29 +27,29 @@ mod server;
 
 #[derive(Debug, Args)]
 pub(crate) struct DashboardArgs {
-    /// The port on this machine; 0 chooses a free one
+    /// The port on loopback; 0 chooses a free one
     #[arg(long, value_name = "PORT", default_value_t = 4890)]
     port: u16,
-    /// Let the page change something, too: the rollouts
+    /// Allow this kind of change from the dashboard [default: read-only]
     #[arg(long, value_name = "ACTION", value_enum)]
     allow: Vec<DashboardAction>,
 }
 
-/// What the page may change.
+/// A kind of change that the dashboard may be allowed to make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DashboardAction {
-    /// Pause and resume rollouts, and go back to the last good release
+    /// Pause and resume rollouts, and roll back to the last known good release
     Rollout,
 }
 
-/// The address of the page, with a code that works once.
+/// The URL of the page, with a one-time login code.
 #[derive(Serialize)]
 struct DashboardUrlView {
     schema: Schema,
     url: String,
 }
 
-/// A page that is being served.
+/// Handle of a running dashboard server. Dropping it stops the server.
 pub(super) struct DashboardServer {
     address: SocketAddr,
     codes: watch::Receiver<String>,
@@ -59,7 +59,7 @@ pub(super) struct DashboardServer {
 /// Serves the page until Ctrl-C.
 pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
-    // Where no node answers, the page would be empty.
+    // Fail early if no node is running: the page would be empty.
     drop(ApiClient::connect(&data_dir)?);
     block_on(async {
         let mut signals = listen_for_stop()?;
@@ -71,7 +71,7 @@ pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output
 }
 
 impl DashboardServer {
-    /// Starts to serve the page about the node in `data_dir`.
+    /// Starts serving the dashboard of the node in `data_dir`.
     pub(super) async fn start(data_dir: PathBuf, port: u16, allow: &[DashboardAction]) -> Result<Self, CommandError> {
         let access = auth::DashboardAuth::new()
             .map_err(|error| CommandError::error(format!("the system has no random numbers: {error}")))?;
@@ -89,7 +89,7 @@ impl DashboardServer {
         Ok(Self { address, codes, stop })
     }
 
-    /// Prints the address, and a new one whenever it was used, until `end`.
+    /// Prints the URL, and a new one after each login, until `shutdown` completes.
     pub(super) async fn print_urls(
         &mut self,
         shutdown: impl Future<Output = ()>,

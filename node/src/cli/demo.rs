@@ -1,4 +1,4 @@
-//! `updraft demo`: what Updraft does, on one machine, with nothing to set up.
+//! `updraft demo`: demonstrates Updraft on one machine, without setup.
 
 use std::path::PathBuf;
 

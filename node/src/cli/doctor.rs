@@ -1,4 +1,4 @@
-//! `updraft doctor`: what is wrong with a node, or will be.
+//! `updraft doctor`: reports a node's current and upcoming problems.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use super::output::{Painter, Style, printable};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
 use crate::runtime::doctor::{DoctorView, Severity, examine};
 
-/// Looks at everything; fails where something does not work.
+/// Runs all checks. The exit code is an error if any finds a problem.
 pub(crate) fn run(global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let view = examine(&global.data_dir()?);
     output.print(&view, render)?;

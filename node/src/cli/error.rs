@@ -1,4 +1,4 @@
-//! How a command ends: an exit code, and for people what happened and what to do next.
+//! Command failures: an exit code for scripts, and a message and a hint for people.
 
 use std::fmt;
 use std::io;
@@ -15,11 +15,11 @@ use crate::swarm::SwarmError;
 /// The program's exit codes: a contract with scripts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExitCode {
-    /// Done.
+    /// The command succeeded.
     Ok = 0,
-    /// It failed.
+    /// The command failed.
     Error = 1,
-    /// The command or the configuration makes no sense.
+    /// The arguments or the configuration are invalid.
     Usage = 2,
     /// There was nothing to do.
     NothingToDo = 3,
@@ -27,11 +27,11 @@ pub(crate) enum ExitCode {
     VerificationFailed = 5,
     /// A gate is closed.
     BlockedByPolicy = 6,
-    /// The new release failed and the old one runs again.
+    /// The new release failed and was rolled back.
     RolledBack = 7,
-    /// No node answers.
+    /// No node responds.
     NodeUnreachable = 8,
-    /// The node makes way for the release of itself that it installed: start it again.
+    /// The node has updated itself, and must be restarted to run the new release.
     Restart = 9,
 }
 
@@ -52,24 +52,24 @@ impl From<ErrorCode> for ExitCode {
 /// A command that did not succeed.
 #[derive(Debug)]
 pub(crate) struct CommandError {
-    /// [`ExitCode::Ok`]: the reader of stdout went away, because it has what it wanted.
+    /// [`ExitCode::Ok`] means that the reader closed stdout, because it needs no more output.
     code: ExitCode,
     message: String,
     hint: Option<String>,
 }
 
 impl CommandError {
-    /// The command makes no sense as typed, or the configuration as written.
+    /// An error in the arguments or the configuration.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(ExitCode::Usage, message)
     }
 
-    /// It failed, for a reason that the user can see to.
+    /// A failure that the user can fix.
     pub(crate) fn error(message: impl Into<String>) -> Self {
         Self::new(ExitCode::Error, message)
     }
 
-    /// A file, or something in a directory, cannot be written.
+    /// A failure to write a file, or into a directory.
     pub(super) fn cannot_write(path: &Path, error: &io::Error) -> Self {
         Self::error(format!("cannot write {}: {}", path.display(), access::explain(path, error)))
     }
@@ -78,24 +78,23 @@ impl CommandError {
         Self { code, message: message.into(), hint: None }
     }
 
-    /// The same with what to do next.
+    /// Adds advice on what to do next.
     #[must_use]
     pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// What the program ends with.
     pub(crate) fn exit_code(&self) -> ExitCode {
         self.code
     }
 
-    /// Whether there is anybody to tell.
+    /// Whether to print nothing, because the reader has closed stdout.
     pub(crate) fn is_silent(&self) -> bool {
         self.code == ExitCode::Ok
     }
 
-    /// What it is called at the start of the line.
+    /// The prefix of the printed message.
     pub(super) fn label(&self) -> &'static str {
         match self.code {
             ExitCode::NothingToDo => "nothing to do",
@@ -145,7 +144,7 @@ impl From<ClientError> for CommandError {
     }
 }
 
-/// What another start would end with, too, has an exit code that keeps supervisors from trying again.
+/// Configuration errors recur on every start, so their exit code keeps supervisors from retrying.
 fn start_exit_code(is_configuration: bool) -> ExitCode {
     if is_configuration { ExitCode::Usage } else { ExitCode::Error }
 }
@@ -164,7 +163,7 @@ impl From<OpenError> for CommandError {
     }
 }
 
-/// Only a seed gets here because of a port: peers take another one.
+/// The hint for a failure to listen. Only a seed fails on a busy port: peers choose another one.
 fn listen_hint(error: &SwarmError) -> String {
     let free_port = match error {
         SwarmError::Listen { address, source } => {

@@ -1,4 +1,4 @@
-//! `updraft events`: what happens on the node, a line each.
+//! `updraft events`: prints the node's events, one per line.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use super::{CommandError, ExitCode, GlobalArgs, Output};
 use crate::control::client::{ApiClient, ClientError};
 use crate::control::messages::{ApiRequest, EventView, ResponseLine};
 
-/// Pause between two looks whether a node that stopped runs again.
+/// Interval between attempts to reconnect to a stopped node.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
-    /// Wait for new events, also after a restart of the node
+    /// Follow new events, also across restarts of the node
     #[arg(long, short)]
     pub follow: bool,
     /// Start after the event with this number (`seq` with --json); the node remembers 1,000 events since its start
@@ -23,7 +23,7 @@ pub(crate) struct EventsArgs {
     pub since: Option<u64>,
 }
 
-/// Shows events until there are no more, or the reader goes away.
+/// Prints events until there are no more, or the reader closes stdout.
 pub(crate) fn run(args: &EventsArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
     let (mut since, mut client) = (args.since, ApiClient::connect(&data_dir)?);
@@ -49,7 +49,7 @@ fn reconnect(data_dir: &Path) -> Result<ApiClient, CommandError> {
     }
 }
 
-/// Shows what one connection brings; `since` is the last event that was shown.
+/// Prints the events of one connection, and keeps `since` at the last one printed.
 fn print_events(
     client: ApiClient,
     follow: bool,

@@ -1,4 +1,4 @@
-//! `--take-over` of `seed` and `setup seed`: this machine goes on where another seed has ended.
+//! Manual failover: `--take-over` of `seed` and `setup seed` makes this seed the leader.
 
 use std::path::PathBuf;
 
@@ -12,15 +12,15 @@ use crate::config::{ConfigLayer, NodeConfig};
 use crate::runtime::StartError;
 use crate::runtime::failover::{import_key, take_over};
 
-/// Bytes of the file with the key.
+/// Maximum size of the bucket key file.
 const MAX_KEY_BYTES: u64 = 1_024;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct FailoverArgs {
-    /// Take over from the seed that publishes into this bucket
+    /// Fail over to this seed: take over as leader from the seed that publishes into this bucket
     #[arg(long, value_name = "s3://NAME", conflicts_with = "bucket")]
     pub take_over: Option<BucketAddress>,
-    /// The file bucket.key of that seed; needed once
+    /// The leader's file bucket.key; needed once
     #[arg(long, value_name = "FILE")]
     pub bucket_key: Option<PathBuf>,
 }
@@ -37,14 +37,15 @@ impl FailoverArgs {
         self.take_over.is_some() || self.bucket_key.is_some()
     }
 
-    /// Reads the key, with the rights of whoever named it.
+    /// Reads the bucket key with the rights of the user who ran the command.
     pub(super) fn key(&self) -> Result<Option<Zeroizing<String>>, CommandError> {
         let Some(path) = &self.bucket_key else { return Ok(None) };
         let text = bounded::read_text(path, MAX_KEY_BYTES).map(Zeroizing::new);
         text.map(Some).map_err(|error| CommandError::usage(format!("--bucket-key: {}: {error}", path.display())))
     }
 
-    /// Makes the directory that of the seed in charge. Afterwards it has the configuration of the other one, if it had none.
+    /// Stores the bucket key and, with `--take-over`, makes this seed the leader. A data directory without a
+    /// configuration gets that of the old leader.
     pub(super) async fn run(
         &self,
         key: Option<Zeroizing<String>>,

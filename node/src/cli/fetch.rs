@@ -1,4 +1,4 @@
-//! `updraft fetch`: an artifact, verified, without installing it.
+//! `updraft fetch`: downloads and verifies an artifact without installing it.
 
 use std::path::{Path, PathBuf};
 
@@ -44,7 +44,7 @@ pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) ->
                 CommandError::error(format!("cannot write {}: there is no such directory", file.display()))
             })?;
             access::may_write(parent).map_err(CommandError::error)?;
-            // Fetched first: a command that is interrupted meanwhile leaves no file behind.
+            // Fetch into the store first, so that an interrupted download leaves no file behind.
             let _stored: FetchView = api::call(&data_dir, &request(None), output)?;
             let (empty, temp) = with_temp_name(parent, |name| create_new(name, 0o600)).map_err(failed)?;
             set_mode(&empty, 0o644).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! `updraft fleet`: what the machines run, and why some of them do not run the newest release.
+//! `updraft fleet`: the inventory of machines, with their versions and the reasons why some are outdated.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -19,20 +19,21 @@ use crate::control::messages::ApiRequest;
 pub(crate) struct FleetArgs {
     #[command(flatten)]
     request: FleetRequest,
-    /// What to do; lists the machines by default
+    /// The subcommand; lists the machines by default
     #[command(subcommand)]
     command: Option<FleetCommand>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum FleetCommand {
-    /// Remove a machine that is gone; it is listed again if it comes back
+    /// Remove a decommissioned machine from the inventory; it is listed again if it reconnects
     Forget {
         /// The name of the machine, its id, or the last 8 characters of the id
         #[arg(value_name = "MACHINE")]
         node: String,
     },
-    /// Let others of its group install in place of a machine that keeps its turn and does not come back
+    /// Unblock a rolling update: end the turn of a machine that does not come back, so that others of its group can
+    /// install
     EndTurn {
         /// The name of the machine, its id, or the last 8 characters of the id
         #[arg(value_name = "MACHINE")]
@@ -40,10 +41,10 @@ pub(crate) enum FleetCommand {
     },
 }
 
-/// Letters of labels in the table. `--json` shows all.
+/// Maximum characters of labels in the table. `--json` shows all.
 const LABELS_WIDTH: usize = 32;
 
-/// Lists the fleet, or removes a node.
+/// Lists the fleet, or runs a subcommand on one machine.
 pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
     if let Some(command) = &args.command {
@@ -74,7 +75,7 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
     Ok(ExitCode::Ok)
 }
 
-/// All machines that a request asks for. One answer does not hold a large fleet.
+/// Collects all pages of a query. One response cannot hold a large fleet.
 fn all_pages<E>(
     request: &FleetRequest,
     mut query: impl FnMut(FleetRequest) -> Result<FleetView, E>,
@@ -105,7 +106,7 @@ fn render(view: &FleetView, why: bool, painter: Painter) -> String {
     if !view.paused.is_empty() {
         text.push('\n');
     }
-    // They are of all machines. Before anything is installed there is nothing to count.
+    // The counts cover all machines, so a filtered list omits them. They are empty before the first install.
     let has_counts = !why && view.nodes_matching == view.nodes_known && !view.channels.is_empty();
     if has_counts {
         text += &render_counts(view, painter);
@@ -190,7 +191,7 @@ fn state_cell(state: MachineState, gate: Option<GateName>) -> Cell {
 
 fn product_cells(product: &FleetProduct, node: &FleetNode) -> Vec<Cell> {
     let MachineStatus { state: now, gate, reason, opens_at, opened_by } = &product.now;
-    // What a machine did when it was seen last may have ended since.
+    // The state that a disconnected machine reported last may be out of date.
     let is_stale = !node.connected && matches!(now, MachineState::Installing | MachineState::Offline);
     let unseen = is_stale.then(|| format!("not seen since {}", node.last_seen));
     let opens = match opened_by {

@@ -1,4 +1,4 @@
-//! `updraft gc`: removes what nothing needs, and tells why the rest stays.
+//! `updraft gc`: removes unneeded files, and shows why the others are kept.
 
 use clap::Args;
 use updraft_protocol::names::{Platform, Product};
@@ -17,7 +17,7 @@ pub(crate) struct GcArgs {
     pub dry_run: bool,
 }
 
-/// Collects, or tells what would be collected.
+/// Collects garbage, or shows what a collection would remove.
 pub(crate) fn run(args: &GcArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let view: GcView = api::call(&global.data_dir()?, &ApiRequest::Gc { dry_run: args.dry_run }, output)?;
     output.print(&view, render)?;
@@ -65,7 +65,7 @@ fn render(view: &GcView, painter: Painter) -> String {
     table.render(painter)
 }
 
-/// How much of the disks is the node's own, and for what.
+/// Renders the node's disk usage by category.
 pub(super) fn disk_usage(view: &DiskView) -> String {
     let DiskView { artifacts_bytes, releases_bytes, kept_bytes, unfinished_bytes, other_bytes } = *view;
     let parts = [artifacts_bytes, releases_bytes, kept_bytes, unfinished_bytes, other_bytes];

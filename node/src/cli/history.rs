@@ -1,4 +1,4 @@
-//! `updraft history`: what happened here, newest first.
+//! `updraft history`: the node's history, newest first.
 
 use clap::Args;
 use updraft_protocol::names::Product;

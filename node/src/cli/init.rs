@@ -1,4 +1,4 @@
-//! `updraft init`: a repository out of nothing.
+//! `updraft init`: creates a repository and its keys.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub(crate) struct InitArgs {
     /// A product to publish; repeatable. More can be added later
     #[arg(long = "product", value_name = "P")]
     pub products: Vec<Product>,
-    /// Let everybody download all releases, not only members
+    /// Allow guest access: everybody can download all releases, not only enrolled machines
     #[arg(long)]
     pub guests: bool,
 }
@@ -32,7 +32,7 @@ pub(super) struct InitView {
     repository: Digest,
     data_dir: PathBuf,
     products: Vec<Product>,
-    /// Files of keys that should not stay on this machine.
+    /// Key files that should be moved offline.
     offline_keys: Vec<PathBuf>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn run(args: InitArgs, global: &GlobalArgs, output: &mut Output) -> R
     Ok(ExitCode::Ok)
 }
 
-/// Creates it as the user that owns the directory.
+/// Creates the repository with the rights of the directory's owner.
 pub(super) fn create(data_dir: &Path, args: InitArgs, output: &mut Output) -> Result<InitView, CommandError> {
     let InitArgs { mut products, guests } = args;
     products.sort();
@@ -72,7 +72,7 @@ fn create_repository(data_dir: &Path, products: Vec<Product>) -> Result<InitView
     })
 }
 
-/// What was made, and which keys matter.
+/// Describes the new repository, and the keys to move offline.
 pub(super) fn render(view: &InitView) -> String {
     let mut text = format!("repository {} is made in {}\n", view.repository, view.data_dir.display());
     if !view.products.is_empty() {

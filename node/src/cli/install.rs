@@ -1,4 +1,4 @@
-//! What an operator does to the releases on one machine: `updraft install`, `rollback`, `hold`, `unhold` and `verify`.
+//! Commands for the releases on one machine: `updraft install`, `rollback`, `hold`, `unhold` and `verify`.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ pub(crate) struct InstallArgs {
     /// The release [default version: the one that the channel offers]
     #[arg(value_name = "PRODUCT[@VERSION]")]
     release: ReleaseSpec,
-    /// Do not wait for the rollout, a maintenance window, a program that says "not now", or the turn of this machine.
+    /// Do not wait for the staged rollout, a maintenance window, the pre-install hook or a turn in a rolling update.
     /// Pauses, yanks, security floors and holds on the product still apply
     #[arg(long)]
     now: bool,
@@ -26,10 +26,10 @@ pub(crate) struct InstallArgs {
 pub(crate) struct RollbackArgs {
     /// The product
     product: Product,
-    /// Go back to this version [default: the previous one]
+    /// Roll back to this version [default: the previous one]
     #[arg(long, value_name = "V", value_parser = parse_version)]
     to: Option<Version>,
-    /// Do not block the current version: the channel can install it again
+    /// Do not hold the current version, so that the channel can install it again
     #[arg(long)]
     no_hold: bool,
     /// Do not ask for confirmation; required without a terminal
@@ -53,7 +53,7 @@ pub(crate) struct HoldArgs {
 pub(crate) struct UnholdArgs {
     /// The product
     product: Product,
-    /// Remove only the hold on this version [default: all holds]
+    /// Release only the hold on this version [default: all holds]
     #[arg(long, value_name = "V", value_parser = parse_version)]
     version: Option<Version>,
 }
@@ -64,13 +64,13 @@ pub(crate) struct VerifyArgs {
     product: Product,
 }
 
-/// Installs now, instead of when the node would get to it.
+/// Installs a release now, instead of waiting for the node to do it.
 pub(crate) fn install(args: InstallArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let request = ApiRequest::Install { product: args.release.product, version: args.release.version, now: args.now };
     switch_release("installed", &request, global, output)
 }
 
-/// Goes back to a release that is kept. What is left is held, or it would be back at once.
+/// Rolls back to a kept release. The current one is held, or it would be reinstalled at once.
 pub(crate) fn roll_back(
     args: RollbackArgs,
     global: &GlobalArgs,
@@ -99,7 +99,7 @@ fn switch_release(
     Ok(ExitCode::Ok)
 }
 
-/// Keeps a version, or every update, of a product from being installed.
+/// Blocks one version, or every update, of a product.
 pub(crate) fn hold(args: HoldArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let request = ApiRequest::Hold { product: args.product, version: args.version, reason: args.reason };
     let view: HoldView = api::call(&global.data_dir()?, &request, output)?;
@@ -107,7 +107,7 @@ pub(crate) fn hold(args: HoldArgs, global: &GlobalArgs, output: &mut Output) -> 
     Ok(ExitCode::Ok)
 }
 
-/// Lets what was held be installed again.
+/// Releases holds.
 pub(crate) fn unhold(args: UnholdArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let request = ApiRequest::Unhold { product: args.product, version: args.version };
     let view: HoldView = api::call(&global.data_dir()?, &request, output)?;
@@ -135,7 +135,7 @@ fn render_unhold(view: &HoldView) -> String {
     }
 }
 
-/// Finds out whether an installed release is on disk as it was published.
+/// Checks that the files of an installed release match the published ones.
 pub(crate) fn verify(args: VerifyArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let view: VerifyView = api::call(&global.data_dir()?, &ApiRequest::Verify { product: args.product }, output)?;
     output.print(&view, |view, _| render_verify(view))?;

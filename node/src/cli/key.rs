@@ -1,4 +1,4 @@
-//! `updraft key`: the private keys here, which roles they hold, and carrying them elsewhere.
+//! `updraft key`: creates, lists, exports and imports the private keys on this machine.
 
 use std::path::{Path, PathBuf};
 
@@ -22,17 +22,17 @@ use rotate::{RevokeKeyArgs, RotateArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Create a key; needs no repository
+    /// Generate a signing key; needs no repository
     Generate(GenerateArgs),
     /// List the keys on this machine with their roles, and the keys that are elsewhere
     List(KeysFlags),
-    /// Copy or move a key to a file
+    /// Export a key to a file, as a backup or to take it offline
     Export(ExportArgs),
     /// Import a key from a file
     Import(ImportArgs),
-    /// Replace a key of a role
+    /// Rotate a key: replace it in its role
     Rotate(RotateArgs),
-    /// Remove a key from all roles
+    /// Revoke a key: remove it from all roles
     Revoke(RevokeKeyArgs),
     /// Change or remove the passphrase of a key
     Passphrase(PassphraseArgs),
@@ -42,7 +42,7 @@ pub(crate) enum KeyCommand {
 pub(crate) struct GenerateArgs {
     /// The name of the key: letters, digits and . _ -
     pub name: String,
-    /// Encrypt it with a passphrase
+    /// Encrypt the key with a passphrase
     #[arg(long)]
     pub passphrase: bool,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub(crate) struct ExportArgs {
     /// The file; it must not exist
     #[arg(long, value_name = "FILE")]
     pub output: PathBuf,
-    /// Delete the key here after it was copied
+    /// Delete the local key after it was copied
     #[arg(long = "move")]
     pub moves: bool,
     #[command(flatten)]
@@ -67,7 +67,7 @@ pub(crate) struct ExportArgs {
 pub(crate) struct ImportArgs {
     /// A private key file in PKCS#8 PEM form
     pub file: PathBuf,
-    /// The name of the key here [default: the file's name without its ending]
+    /// The local name of the key [default: the file name without its extension]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     #[command(flatten)]
@@ -78,10 +78,10 @@ pub(crate) struct ImportArgs {
 pub(crate) struct PassphraseArgs {
     /// The name of the key
     pub name: String,
-    /// Remove the passphrase. A running seed needs the keys of snapshot, timestamp, channels and members without one
+    /// Remove the passphrase. A running seed needs the keys of snapshot, timestamp, channels and members unencrypted
     #[arg(long)]
     pub remove: bool,
-    /// The new passphrase is the first line of this file
+    /// Read the new passphrase from the first line of this file
     #[arg(long, value_name = "FILE", conflicts_with = "remove")]
     pub new_passphrase_file: Option<PathBuf>,
     #[command(flatten)]
@@ -110,7 +110,7 @@ struct KeyRow {
 #[derive(Debug, Serialize)]
 struct RoleRow {
     role: RoleName,
-    /// Whether a running seed signs it by itself.
+    /// Whether a running seed signs this role automatically.
     online: bool,
     threshold: u64,
     keys: Vec<RoleKey>,
@@ -119,7 +119,7 @@ struct RoleRow {
 #[derive(Debug, Serialize)]
 struct RoleKey {
     key_id: KeyId,
-    /// The key's label where it is here; none where it is elsewhere.
+    /// The key's local label. `None` if the key is on another machine.
     label: Option<String>,
 }
 
@@ -168,14 +168,14 @@ fn generate(args: &GenerateArgs, global: &GlobalArgs, output: &mut Output) -> Re
     print_new_key(&keys.get(&args.name)?, output)
 }
 
-/// Shows a key that is new here.
+/// Prints the paths and the id of a new key.
 fn print_new_key(entry: &KeyEntry, output: &mut Output) -> Result<(), CommandError> {
     output.note(format_args!("private: {}", entry.path.display()));
     output.note(format_args!("public:  {}  (this one may be passed on)", entry.path.with_extension("pub").display()));
     print_key(entry, output)
 }
 
-/// Prints which key it is about.
+/// Prints the label and the id of a key.
 fn print_key(entry: &KeyEntry, output: &mut Output) -> Result<(), CommandError> {
     #[derive(Serialize)]
     struct KeyView {

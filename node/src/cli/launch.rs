@@ -1,16 +1,15 @@
-//! `updraft launch`: starts the node that an install directory points at, and goes back to the release before
-//! if it does not stay up.
+//! `updraft launch`: supervises the node that an install directory points at, and rolls back to the previous release if
+//! the node does not stay up.
 //!
-//! For a node that is updated by its own update path. The judge is outside of the program that may be broken:
-//! this one is started from a place that no update touches, and does only what must not break. It speaks to no
-//! network and opens no database. It asks the node on its control socket, which only the node's own user can
-//! open, and which only a main loop that works can answer. A start has succeeded when the node still answers
-//! after a while, or put another release in its own place. Everything else is a failure: silence, and an end
-//! without complaint too. The start is counted before it is made, so that one that takes the machine with it
-//! counts as well.
+//! A self-updating node needs a supervisor outside the program that may be broken. The launcher runs from a path that
+//! no update touches, and does as little as possible: it uses no network and opens no database. It probes the node's
+//! control socket, which only the node's user can open and only a working main loop can respond on. A start succeeds if
+//! the node still responds after the settle time, or has installed another release of itself. Everything else is a
+//! failure, including a hang and a clean exit. A start is counted beforehand, so that one that crashes the machine
+//! counts too.
 //!
-//! A program never outlives its launcher: the next launcher's would find the data directory locked, and be
-//! blamed for it.
+//! The node never outlives its launcher: the next launcher's node would find the data directory locked, and count as
+//! failed.
 
 use std::fs;
 use std::io;
@@ -35,40 +34,40 @@ use crate::platform::process::{self, own_executable};
 use crate::platform::{link, service, signals};
 use crate::tasks::blocking;
 
-/// The longest pause between two starts.
+/// Maximum delay between two starts.
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(60);
-/// Milliseconds to the next start after the first that failed, doubled with every other.
+/// Delay after the first failed start. Each further failure doubles it.
 const RESTART_BACKOFF_MS: u64 = 500;
-/// How long a program that is told to stop may take.
+/// Time that the node gets to stop before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(60);
-/// The same for one that does not answer: it will hardly hear the request.
+/// Shorter grace period for a hung node, which is unlikely to handle the stop request.
 const HUNG_STOP_GRACE: Duration = Duration::from_secs(2);
-/// Silence and age are counted in these steps, and not by the clock: a machine that slept was not silent.
+/// Uptime and silence are counted in ticks, not by the clock, so that a suspended machine does not count as hung.
 const TICK: Duration = Duration::from_millis(100);
-/// Pause between two questions to a node that runs.
+/// Interval between liveness probes of a ready node.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct LaunchArgs {
-    /// The install directory of the node itself; as long as it is empty, this program runs
+    /// The install directory of the node itself; while it is empty, this program runs as the node
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
     /// The path of the program below `current`
     #[arg(long, value_name = "PATH", default_value = "updraft")]
     pub program: PathBuf,
-    /// Go back to the previous release after N failed starts
+    /// Roll back to the previous release after N failed starts
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub tries: u32,
-    /// A start has succeeded if the program still runs and answers after this many milliseconds
+    /// Settle time: a start succeeds if the program still runs and responds after this many milliseconds
     #[arg(long, value_name = "MS", default_value_t = 30_000)]
     pub settle_ms: u64,
-    /// Milliseconds within which the program must answer on its control socket; 0 does not check that
+    /// Startup timeout: milliseconds within which the program must respond on its control socket; 0 disables the check
     #[arg(long, value_name = "MS", default_value_t = 300_000)]
     pub ready_ms: u64,
-    /// Restart a program that has stopped answering for this many milliseconds
+    /// Liveness timeout: restart a program that has not responded for this many milliseconds
     #[arg(long, value_name = "MS", default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub hung_ms: u64,
-    /// Become the program, and end with the launcher of this process id
+    /// Run the program in this process, and exit when the launcher with this process id does
     #[arg(long, value_name = "PID", hide = true)]
     pub beneath: Option<u32>,
     /// Arguments of the program
@@ -77,19 +76,19 @@ pub(crate) struct LaunchArgs {
 }
 
 enum NodeExit {
-    /// By itself.
+    /// The node exited by itself, or could not be started.
     Exited(io::Result<ExitStatus>),
-    /// Because this program was told to stop.
+    /// The node was stopped because the launcher received a stop request.
     Stopped {
         status: io::Result<ExitStatus>,
-        /// It had answered.
+        /// The node had responded to a probe.
         is_ready: bool,
     },
-    /// By force, because it did not answer for this long.
+    /// The node was terminated because it did not respond for this long.
     Hung(Duration),
 }
 
-/// Keeps the program up until it is told to stop.
+/// Keeps the node running until a stop request arrives.
 pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let root = absolute(&args.dir)?;
     if args.program.is_absolute() {
@@ -100,7 +99,7 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
     }
     let data_dir = global.data_dir.as_deref().map(absolute).transpose()?;
     let probe_dir = if args.ready_ms > 0 { Some(data_dir_of(&args.arguments, global)?) } else { None };
-    // The record needs a place before the first release does. If there can be none, writing it says so.
+    // The record needs its directory before the first release is installed. A failure shows when the record is written.
     let _ = atomic::make_dirs(&root);
     remove_temp_files(&root);
     block_on(async {
@@ -139,8 +138,7 @@ fn data_dir_of(arguments: &[String], global: &GlobalArgs) -> Result<PathBuf, Com
     global.data_dir()
 }
 
-/// Takes the program's place in this process, which ends when its launcher does. Returns only where that
-/// fails.
+/// Replaces this process with the program, which exits when its launcher does. Returns only on failure.
 fn exec_program(args: &LaunchArgs, root: &Path, launcher: u32) -> CommandError {
     if let Err(error) = process::exit_with_parent(launcher) {
         return CommandError::error(format!("this process cannot be tied to its launcher: {error}"));
@@ -150,7 +148,7 @@ fn exec_program(args: &LaunchArgs, root: &Path, launcher: u32) -> CommandError {
     CommandError::error(format!("{} cannot be started: {error}", program.display()))
 }
 
-/// What is to be started: before the first release is installed, this copy of the program, which installs it.
+/// The program to start. Until the first release is installed, that is this executable, which installs it.
 fn program(args: &LaunchArgs, root: &Path) -> PathBuf {
     match InstallDir::new(root).current() {
         Some(_) => link::follow(&root.join("current")).join(&args.program),
@@ -158,18 +156,18 @@ fn program(args: &LaunchArgs, root: &Path) -> PathBuf {
     }
 }
 
-/// Removes what a launcher that was killed while it wrote its record left. The links of that kind are the
-/// node's.
+/// Removes temporary files left by a launcher that was killed while writing its record. Temporary links belong to the
+/// node.
 fn remove_temp_files(root: &Path) {
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         if atomic::is_temp_name(&entry.file_name()) && entry.file_type().is_ok_and(|kind| kind.is_file()) {
-            // It is in nobody's way.
+            // A leftover file does no harm.
             let _ = fs::remove_file(entry.path());
         }
     }
 }
 
-/// Waits until the node of this data directory answers, asking after each pause.
+/// Probes the node in `data_dir` after each `delay`, until it responds. Never returns for `None`.
 async fn wait_for_response(data_dir: Option<PathBuf>, delay: Duration) {
     let Some(data_dir) = data_dir else { return std::future::pending().await };
     loop {
@@ -181,8 +179,8 @@ async fn wait_for_response(data_dir: Option<PathBuf>, delay: Duration) {
     }
 }
 
-/// Whether the main loop of a node answers. Only a short question is asked, and what is answered does not
-/// matter: the node may be of another version.
+/// Whether the node's main loop responds to a cheap request. The content does not matter: the node may be of another
+/// version.
 fn is_responsive(data_dir: &Path) -> bool {
     let response = ApiClient::connect(data_dir).and_then(|client| client.send(&ApiRequest::Peers {}));
     match response.and_then(ResponseStream::finish::<IgnoredAny>) {
@@ -196,19 +194,19 @@ struct Launcher<'a> {
     args: &'a LaunchArgs,
     root: PathBuf,
     directory: InstallDir,
-    /// Where the record is kept. What counts is the one in memory: a disk may be full.
+    /// Path of the launch record. The copy in memory is authoritative, because the disk may be full.
     record_path: PathBuf,
     record: LaunchRecord,
-    /// The data directory, where this command was given one: it is the program's.
+    /// The data directory given to this command, which is passed on to the node.
     data_dir: Option<PathBuf>,
-    /// The data directory in which the node answers; none: it is not asked.
+    /// The data directory whose control socket is probed. `None` disables probes.
     probe_dir: Option<PathBuf>,
     signals: signals::StopSignals,
     reload: signals::ReloadSignal,
 }
 
 impl Launcher<'_> {
-    /// One start. An exit code ends the launcher.
+    /// Starts the node once and waits for its exit. Returns an exit code if the launcher should exit too.
     async fn run_once(&mut self, output: &mut Output) -> Result<Option<ExitCode>, CommandError> {
         self.roll_back_if_failing(output);
         self.record.failed = self.record.failed.saturating_add(1);
@@ -220,7 +218,8 @@ impl Launcher<'_> {
         };
         let reason = match exit {
             NodeExit::Stopped { status, is_ready } => {
-                // One that never answered may be why somebody lost patience.
+                // A node that never responded may be the reason for the stop request, so its start still counts as
+                // failed.
                 if is_ready {
                     self.record.discount_start();
                     self.record.write(&self.record_path);
@@ -228,7 +227,7 @@ impl Launcher<'_> {
                 let is_clean = status.is_ok_and(|status| status.success());
                 return Ok(Some(if is_clean { ExitCode::Ok } else { ExitCode::Error }));
             }
-            // It asked to be started again: an update of its own, as a rule.
+            // The node requested a restart, usually after updating itself.
             NodeExit::Exited(Ok(status))
                 if status.code() == Some(ExitCode::Restart as i32) && (settled || self.is_replaced()) =>
             {
@@ -257,7 +256,7 @@ impl Launcher<'_> {
         }
     }
 
-    /// Puts the release before back if the one that `current` points at failed too often.
+    /// Rolls back if the release that `current` points at has failed too often.
     fn roll_back_if_failing(&mut self, output: &mut Output) {
         let current = self.directory.current().unwrap_or_default();
         self.record.observe_current(&current);
@@ -272,18 +271,18 @@ impl Launcher<'_> {
         output.note(format_args!("{current} failed {} times; going back to {name}", self.record.failed));
         match switched {
             Ok(()) => self.record.observe_current(&target),
-            // Room comes back, and so may the release: it goes on being started.
+            // Space may become free again, so the failing release keeps being started.
             Err(error) => output.note(format_args!("cannot go back to {name}: {error}")),
         }
     }
 
-    /// Whether `current` points at something else than what was started.
+    /// Whether `current` points at another release than the one that was started.
     fn is_replaced(&self) -> bool {
         self.directory.current().is_some_and(|current| current != self.record.release)
     }
 
-    /// Whether the node refused its configuration, and no other release is there that might take it: then
-    /// another start would end the same.
+    /// Whether the node rejected its configuration and no other release might accept it, so that a restart would fail
+    /// again.
     fn is_misconfigured(&self, status: ExitStatus) -> bool {
         let is_refused = status.code() == Some(ExitCode::Usage as i32);
         is_refused && self.record.rollback_target(0, |name| self.directory.has_release(name)).is_none()
@@ -302,7 +301,7 @@ impl Launcher<'_> {
         command
     }
 
-    /// Waits for the end of the program; takes note when it has settled.
+    /// Waits for the node to exit or hang, and records when its start has settled.
     async fn supervise(&mut self, mut child: Child, settled: &mut bool) -> NodeExit {
         let [settle_time, ready_timeout, hung_timeout] =
             [self.args.settle_ms, self.args.ready_ms, self.args.hung_ms].map(Duration::from_millis);
@@ -338,7 +337,7 @@ impl Launcher<'_> {
             }
             let limit = if is_ready { hung_timeout } else { ready_timeout };
             if is_probed && silence >= limit {
-                // However it ends.
+                // The exit status does not matter.
                 drop(stop(&mut child, HUNG_STOP_GRACE).await);
                 return NodeExit::Hung(limit);
             }
@@ -346,7 +345,7 @@ impl Launcher<'_> {
     }
 }
 
-/// Tells the program to stop, and sees to it that it does.
+/// Requests the node to stop, and kills it after `grace`.
 async fn stop(child: &mut Child, grace: Duration) -> io::Result<ExitStatus> {
     process::request_stop(child);
     match timeout(grace, child.wait()).await {

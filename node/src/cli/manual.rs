@@ -1,4 +1,4 @@
-//! `updraft man` and `updraft completions`, made from the very description that parses the command line.
+//! `updraft man` and `updraft completions`, generated from the description that parses the command line.
 
 use std::path::PathBuf;
 
@@ -29,7 +29,7 @@ pub(crate) fn completions(args: &CompletionsArgs, output: &mut Output) -> Result
     Ok(ExitCode::Ok)
 }
 
-/// Prints the first page, or writes them all.
+/// Prints the main manual page, or writes all pages to a directory.
 pub(crate) fn man(args: &ManArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let Some(directory) = &args.dir else {
         let mut page = Vec::new();

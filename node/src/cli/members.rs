@@ -1,4 +1,4 @@
-//! `updraft ticket`, `token`, `guests` and `revoke`: who gets in at the seed, and who gets nothing new any more.
+//! `updraft ticket`, `token`, `guests` and `revoke`: enrolment and revocation.
 
 use clap::Subcommand;
 
@@ -9,14 +9,15 @@ use crate::control::members::{RevokeRequest, TicketRequest, TokenRequest};
 use crate::control::messages::ApiRequest;
 use crate::control::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
 
-/// Machines that are listed one by one.
+/// Maximum number of revoked machines that are listed by name.
 const MAX_LISTED: usize = 10;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GuestsCommand {
-    /// Let everybody download all releases. Guests share them with each other, and do not count in rollouts
+    /// Allow guests: everybody can download all releases. Guests share them with each other, and do not count in
+    /// rollouts
     On,
-    /// Let only members in
+    /// Admit only enrolled machines (members)
     Off,
 }
 
@@ -46,7 +47,7 @@ pub(crate) fn ticket(
     Ok(ExitCode::Ok)
 }
 
-/// Prints a token alone on stdout, as a ticket is.
+/// Prints a token alone on stdout, like a ticket.
 pub(crate) fn token(request: TokenRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let request = ApiRequest::Token(request);
     let view: TokenView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
@@ -95,7 +96,7 @@ pub(crate) fn revoke(
     Ok(ExitCode::Ok)
 }
 
-/// New tickets alone go to stdout, as with `updraft ticket`.
+/// Prints the result of a revocation. Only new tickets go to stdout, as with `updraft ticket`.
 fn print_revocation(view: &RevokeView, keeps_machines: bool, output: &mut Output) -> Result<(), CommandError> {
     match view.machines.len() {
         0 if keeps_machines => output.note("machines that have joined with the ticket stay"),

@@ -1,4 +1,4 @@
-//! `updraft mirror`: a copy of the repository, for web servers and for machines without a network.
+//! `updraft mirror`: copies the repository, for web servers and air-gapped machines.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -30,38 +30,38 @@ use crate::mirror::directory::MirrorDirectory;
 use crate::mirror::{self, ByteStream, MirrorFilter, MirrorReport, MirrorSource, MirrorTarget};
 use crate::tasks::blocking;
 
-/// Where a copy for machines without a network has its ticket.
+/// Name of the ticket file in a copy for air-gapped machines.
 pub(super) const TICKET_FILE: &str = "ticket";
 
-/// Bytes of that file.
+/// Maximum size of the ticket file.
 const MAX_TICKET_BYTES: u64 = MAX_TICKET_CHARS as u64 + 2;
 
-/// Between two looks whether something is new.
+/// Interval between polls for new metadata with `--watch`.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// For how long a cache may answer with a timestamp that was replaced. The files that it names must stay as long: the next
-/// copy removes them.
+/// Time for which a cache may serve a replaced timestamp. The next copy removes the files that this timestamp names, so
+/// it waits as long.
 const CACHE_TTL: Duration = Duration::from_secs(60);
-/// Between two looks how far a copy is.
+/// Interval between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// Bytes that are read at a time.
+/// Size of one read from the node.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct MirrorArgs {
-    /// Where the copy is: a directory that exists, such as that of a web server or a stick, or a bucket
+    /// The destination: an existing directory, such as a web root or a USB stick, or an S3 bucket
     #[arg(value_name = "DIR|s3://NAME")]
     pub to: PathBuf,
     /// Copy only the releases of this product; repeatable [default: all products]
     #[arg(long = "product", value_name = "PRODUCT")]
     pub products: Vec<Product>,
-    /// For machines without a network: add a ticket, and do not encrypt releases. Whoever has the copy can read them, and
-    /// join
+    /// For air-gapped machines: add a ticket, and do not encrypt releases. Anybody with the copy can read them, and
+    /// enrol
     #[arg(long)]
     pub plain: bool,
-    /// First read every release in the directory, and write damaged ones again
+    /// First verify every release in the directory, and rewrite damaged ones
     #[arg(long)]
     pub verify: bool,
-    /// Keep running, and copy what is new
+    /// Keep running, and copy new releases and metadata
     #[arg(long)]
     pub watch: bool,
 }
@@ -71,7 +71,7 @@ struct MirrorView {
     schema: Schema,
     to: PathBuf,
     timestamp_version: u64,
-    /// Machines install from the copy until then.
+    /// Machines can install from the copy until this time.
     valid_until: UtcTime,
     encrypted: bool,
     files_written: u64,
@@ -81,7 +81,7 @@ struct MirrorView {
     releases_missing: u64,
 }
 
-/// The node that runs in a directory.
+/// The local node as the source of a copy. The path is its data directory.
 struct NodeSource(PathBuf);
 
 impl MirrorSource for NodeSource {
@@ -94,7 +94,7 @@ impl MirrorSource for NodeSource {
     }
 }
 
-/// What a reader brings that waits for its data.
+/// Turns a blocking reader into a stream of chunks.
 fn content(reader: impl Read + Send + 'static) -> ByteStream {
     let parts = stream::try_unfold(reader, |mut reader| async move {
         let read = blocking(move || {
@@ -124,7 +124,7 @@ async fn open_target(
 ) -> Result<Box<dyn MirrorTarget>, CommandError> {
     let to = &args.to;
     let Some(address) = to.to_str().filter(|text| text.starts_with("s3://")) else {
-        // It has files of the same names, which a copy would remove.
+        // A data directory has files of the same names, which a copy would remove.
         if to.join("node.key").exists() {
             let text = format!("{} is the data directory of a node", to.display());
             return Err(CommandError::usage(text).with_hint("name the directory to which the copy is written"));
@@ -134,7 +134,7 @@ async fn open_target(
             _ => command_error(error),
         })?;
         let ticket = directory.get(TICKET_FILE, MAX_TICKET_BYTES).await;
-        // Machines without a network could not read encrypted releases.
+        // Air-gapped machines could not decrypt releases.
         if !args.plain && matches!(ticket, Ok(Some(text)) if text.starts_with(b"updraft1:")) {
             let text = format!("{} has a copy for machines without a network", to.display());
             return Err(
@@ -206,13 +206,13 @@ pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) ->
 }
 
 impl MirrorUpdater {
-    /// Makes a copy, if the node has something new.
+    /// Updates the copy if the node has new metadata.
     async fn update(&mut self, output: &mut Output) -> Result<Option<MirrorReport>, CommandError> {
         let newest = mirror::timestamp(&self.node).await.map_err(command_error)?;
         if newest.is_some() && newest == self.timestamp {
             return Ok(None);
         }
-        // Made before the copy: a machine takes no metadata that is older than its ticket.
+        // Create the ticket before copying: a machine rejects metadata that is older than its ticket.
         let ticket = self.missing_ticket(output).await?;
         let copied = self.copy(output).await?;
         if let Some(ticket) = ticket {
@@ -224,7 +224,7 @@ impl MirrorUpdater {
         Ok(Some(copied))
     }
 
-    /// A ticket, if the copy needs one and has none.
+    /// Creates a ticket if the copy needs one and has none.
     async fn missing_ticket(&self, output: &mut Output) -> Result<Option<String>, CommandError> {
         if !self.filter.is_plain
             || self.target.get(TICKET_FILE, MAX_TICKET_BYTES).await.map_err(command_error)?.is_some()

@@ -1,4 +1,4 @@
-//! `updraft notify`: whether alarms reach people.
+//! `updraft notify`: tests the delivery of alarms.
 
 use clap::Subcommand;
 
@@ -9,11 +9,11 @@ use crate::control::results::TestAlarmView;
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum NotifyCommand {
-    /// Send a test alarm to each target, and show which of them accept it
+    /// Send a test alarm to each webhook and command, and show which of them accept it
     Test,
 }
 
-/// Has the node send them: it may run as another user, with other permissions.
+/// Requests the node to send the test alarms, because it may run as another user with other permissions.
 pub(crate) fn run(command: NotifyCommand, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let NotifyCommand::Test = command;
     let view: TestAlarmView = api::call(&global.data_dir()?, &ApiRequest::TestAlarm {}, output)?;

@@ -1,4 +1,4 @@
-//! Where answers and everything else go: stdout, stderr, colours, and nothing after the reader left.
+//! The output of commands: stdout, stderr, colours and prompts.
 
 use std::fmt::Display;
 use std::io::{self, BufRead as _, IsTerminal as _, Write};
@@ -11,12 +11,12 @@ use super::error::CommandError;
 use crate::platform::terminal;
 use crate::telemetry::BackgroundWriter;
 
-/// Text from elsewhere, safe for a terminal: control characters cannot move its cursor.
+/// Makes untrusted text safe for a terminal by replacing control characters.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// A path as a word of a command that people copy.
+/// Quotes a path for a shell command that people copy.
 pub(crate) fn shell_quote(path: &Path) -> String {
     let text = printable(&path.display().to_string());
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+:@%,=".contains(c);
@@ -32,31 +32,30 @@ fn has_colors(choice: ColorChoice, terminal: bool, no_color: bool, dumb: bool) -
     }
 }
 
-/// Puts text into colours, or leaves it alone.
+/// Applies styles to text if colours are enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Painter {
     colors: bool,
 }
 
-/// How a piece of text stands out.
+/// The emphasis of a piece of text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Style {
-    /// Not at all.
+    /// No emphasis.
     Plain,
     /// Headings.
     Bold,
-    /// Of less weight.
+    /// Less important text.
     Dim,
-    /// Well.
+    /// Success.
     Good,
-    /// Worth a look.
+    /// Needs attention.
     Warn,
-    /// Wrong.
+    /// Failure.
     Bad,
 }
 
 impl Painter {
-    /// A painter that does, or does not, use colours.
     pub(crate) fn new(colors: bool) -> Self {
         Self { colors }
     }
@@ -108,7 +107,7 @@ impl Output {
         }
     }
 
-    /// From now on nothing waits for a reader of these streams, and nothing fails because one is gone.
+    /// Switches to background writers, so that a slow or closed reader neither blocks nor fails the command.
     pub(crate) fn make_non_blocking(&mut self, stdout: BackgroundWriter, stderr: BackgroundWriter) {
         (self.stdout, self.stderr) = (Box::new(stdout), Box::new(stderr));
     }
@@ -117,12 +116,12 @@ impl Output {
         self.json
     }
 
-    /// Whether stderr is a terminal, on which a line can be drawn again.
+    /// Whether stderr is a terminal, on which a line can be redrawn.
     pub(crate) fn is_live(&self) -> bool {
         self.live
     }
 
-    /// Whether someone is there to answer a question.
+    /// Whether a user at a terminal can respond to a prompt.
     pub(crate) fn can_prompt(&self) -> bool {
         self.prompts
     }
@@ -136,7 +135,7 @@ impl Output {
         self.error_painter.colors
     }
 
-    /// Writes to stdout as it is.
+    /// Writes raw text to stdout.
     pub(crate) fn text(&mut self, text: impl AsRef<[u8]>) -> Result<(), CommandError> {
         self.stdout.write_all(text.as_ref())?;
         Ok(self.stdout.flush()?)
@@ -157,7 +156,7 @@ impl Output {
         self.line(text)
     }
 
-    /// Answers with JSON where it was asked for, else with what `human` makes of the value.
+    /// Prints a result: as JSON with `--json`, otherwise as the text from `render`.
     pub(crate) fn print<V: Serialize>(
         &mut self,
         view: &V,
@@ -166,9 +165,9 @@ impl Output {
         if self.json { self.json(view) } else { self.text(render(view, self.painter)) }
     }
 
-    /// Says something on stderr. That nobody listens there is no reason to fail.
+    /// Prints a line on stderr, ignoring write errors.
     pub(crate) fn note(&mut self, line: impl Display) {
-        // In one piece: other threads write there too.
+        // A single write, because other threads also write to stderr.
         let _ = self.stderr.write_all(format!("{line}\n").as_bytes());
     }
 
@@ -178,14 +177,14 @@ impl Output {
         self.note(format_args!("{label}: {}", printable(text)));
     }
 
-    /// Warns of each of these.
+    /// Prints each warning on stderr.
     pub(crate) fn warn_all(&mut self, warnings: &[String]) {
         for warning in warnings {
             self.warn(warning);
         }
     }
 
-    /// Says on stderr why a command failed.
+    /// Prints an error and its hint on stderr.
     pub(crate) fn error(&mut self, error: &CommandError) {
         if error.is_silent() {
             return;
@@ -203,7 +202,7 @@ impl Output {
         &mut *self.stderr
     }
 
-    /// Whether somebody agrees: with `--yes`, or on the terminal, where only "y" and "yes" are a yes.
+    /// Asks for confirmation unless `yes` is set. Only "y" and "yes" confirm.
     pub(crate) fn confirm(&mut self, yes: bool, prompt: &str) -> Result<bool, CommandError> {
         if yes {
             return Ok(true);
@@ -231,7 +230,7 @@ pub(crate) mod capture {
 
     use super::{Output, Painter, Write, io};
 
-    /// What was written to one stream.
+    /// The bytes written to one stream.
     #[derive(Clone, Default)]
     pub(crate) struct Captured(Arc<Mutex<Vec<u8>>>);
 

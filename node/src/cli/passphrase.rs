@@ -1,4 +1,4 @@
-//! Passphrases: from a file, from the environment, or from a person whose typing is not shown.
+//! Passphrases: from a file, from the environment, or from a prompt without echo.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,7 +18,7 @@ use crate::publisher::keys::PassphraseProvider;
 /// The environment variable that holds a passphrase.
 const PASSPHRASE_VARIABLE: &str = "UPDRAFT_PASSPHRASE";
 
-/// How to name the passphrase of a key where nobody can be asked.
+/// The ways to supply a passphrase without a terminal, for hints.
 pub(crate) const NON_INTERACTIVE_HINT: &str = "--passphrase-file FILE or UPDRAFT_PASSPHRASE";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -46,7 +46,7 @@ fn parse(line: &[u8]) -> Result<Passphrase, String> {
     Passphrase::new(Zeroizing::new(text.to_owned())).map_err(|error| error.to_string())
 }
 
-/// The first line of a file.
+/// Reads a passphrase from the first line of a file.
 pub(crate) fn from_file(path: &Path) -> Result<Passphrase, CommandError> {
     let failed = |reason: String| CommandError::usage(format!("no passphrase in {}: {reason}", path.display()));
     let line = File::open(path).and_then(first_line).map_err(|error| failed(error.to_string()))?;
@@ -61,12 +61,12 @@ fn prompt(text: &str) -> Result<Passphrase, String> {
     parse(&line)
 }
 
-/// Knows a passphrase, or asks for one.
+/// Supplies a preset passphrase, or prompts for one.
 #[derive(Debug)]
 struct PassphraseSource {
     preset: Option<Passphrase>,
     prompts: bool,
-    /// What was typed for each key: a push signs several times.
+    /// The passphrase typed for each key, cached because a push signs several times.
     typed: Mutex<BTreeMap<String, Passphrase>>,
 }
 
@@ -89,7 +89,7 @@ impl PassphraseProvider for PassphraseSource {
 }
 
 impl PassphraseFlags {
-    /// What the flag or the environment says.
+    /// The passphrase from `--passphrase-file` or the environment, if any.
     pub(crate) fn preset(&self) -> Result<Option<Passphrase>, CommandError> {
         if let Some(path) = &self.passphrase_file {
             return from_file(path).map(Some);
@@ -99,13 +99,13 @@ impl PassphraseFlags {
         parse(&value).map(Some).map_err(|reason| CommandError::usage(format!("{PASSPHRASE_VARIABLE}: {reason}")))
     }
 
-    /// Somebody who opens keys.
+    /// Creates the source of passphrases for encrypted keys.
     pub(crate) fn unlock(&self, output: &Output) -> Result<Arc<dyn PassphraseProvider>, CommandError> {
         Ok(Arc::new(PassphraseSource { preset: self.preset()?, prompts: output.can_prompt(), typed: Mutex::default() }))
     }
 }
 
-/// Asks twice for the passphrase of a key that is made or locked now. `option`: what names it where nobody can be asked.
+/// Prompts twice for a new passphrase. `option` is the flag to suggest if there is no terminal.
 pub(crate) fn prompt_new(label: &str, option: &str, output: &Output) -> Result<Passphrase, CommandError> {
     if !output.can_prompt() {
         return Err(CommandError::usage(format!("the key {label} needs a passphrase"))

@@ -21,23 +21,23 @@ use crate::control::messages::ApiRequest;
 use crate::control::results::TicketView;
 use crate::platform::access;
 
-/// What a peer follows, as typed.
+/// Flags that choose a peer's repository and subscriptions.
 #[derive(Debug, Args)]
 pub(crate) struct FollowArgs {
-    /// The ticket from the seed, a file with it, or a directory with a copy of the repository (`updraft mirror --plain`);
-    /// needed only once
+    /// Enrol with a ticket from the seed: the text, a file with it, or an air-gapped copy of the repository (`updraft
+    /// mirror --plain`); needed only once
     #[arg(long, value_name = "TICKET|FILE|DIR")]
     pub join: Option<String>,
     /// Install a product in DIR and keep it up to date; repeatable
     #[arg(long, value_name = "PRODUCT[:CHANNEL]=DIR", value_parser = SubscriptionConfig::parse_install)]
     pub subscribe: Vec<SubscriptionConfig>,
-    /// Store a product and send it to other peers, without installing it; repeatable
+    /// Cache a product and serve it to other peers, without installing it; repeatable
     #[arg(long, value_name = "PRODUCT[:CHANNEL]", value_parser = SubscriptionConfig::parse_mirror)]
     pub mirror: Vec<SubscriptionConfig>,
 }
 
 impl FollowArgs {
-    /// The settings that these flags and those of the node give.
+    /// Combines these flags with the node's own.
     pub(super) fn settings(self, node: ConfigLayer, global: &GlobalArgs) -> Result<ConfigLayer, CommandError> {
         let subscriptions: Vec<_> = self.subscribe.into_iter().chain(self.mirror).collect();
         Ok(ConfigLayer {
@@ -64,8 +64,8 @@ pub(crate) struct PeerArgs {
     pub node: ConfigLayer,
 }
 
-/// The ticket itself, or the one in the file of that name. A copy of the repository in a directory has one, too, and the node
-/// goes on looking there.
+/// Reads the ticket of `--join`: the text itself, a file, or a directory with a copy of the repository. The directory
+/// also becomes the first web seed.
 pub(super) fn read_ticket(text: &str) -> Result<Ticket, CommandError> {
     if text.trim_start().starts_with("updraft1:") {
         return text.parse().map_err(|error| CommandError::usage(format!("--join: {error}")));
@@ -88,14 +88,14 @@ pub(super) fn read_ticket(text: &str) -> Result<Ticket, CommandError> {
     ticket.parse().map_err(|error| CommandError::usage(format!("--join: {text}: {error}")))
 }
 
-/// Runs the peer until it is told to stop.
+/// Runs the peer until a stop request arrives.
 pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let flags = args.follow.settings(args.node, global)?;
     let effective = config::load(flags.clone())?;
     let done_file = args.done_file.as_deref().map(absolute).transpose()?;
     output.warn_all(&effective.warnings);
     let config = &effective.config;
-    // A directory that no node has used may be a volume of a container, whose root installs for itself.
+    // An unused directory may be a container's volume, where root installs for itself and must stay root.
     if config.data_dir.join("state.db").exists()
         && let Some(user) = access::become_owner(&config.data_dir)
     {
@@ -110,7 +110,7 @@ pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> R
         let reload = ConfigReloader::listen(flags, &effective)?;
         let node = launch(config.clone()).await?;
         output.note(format_args!("peer {} is up", node.peer_id));
-        // Once it has followed new roots, its own ticket says what it trusts, and the first one does not.
+        // After a root rotation, only the node's own ticket has the current fingerprint.
         let ticket = node.request::<TicketView>(ApiRequest::Ticket(TicketRequest::default())).await;
         if let Some(fingerprint) = ticket.map(|view| view.fingerprint).ok().or(fingerprint) {
             output.note(format_args!("  it trusts the repository with fingerprint {fingerprint}"));

@@ -1,4 +1,4 @@
-//! `updraft peers`: who is connected, what they hold, and what flows.
+//! `updraft peers`: connected peers, with their artifacts and traffic.
 
 use clap::{Args, Subcommand};
 use updraft_protocol::units::{bytes, duration, percent, rate};
@@ -11,14 +11,14 @@ use crate::control::views::{PeerRow, PeersView, Standing};
 
 #[derive(Debug, Args)]
 pub(crate) struct PeersArgs {
-    /// What to do; lists the peers where nothing is said
+    /// The subcommand; lists the peers by default
     #[command(subcommand)]
     command: Option<PeersCommand>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PeersCommand {
-    /// End the ban of a peer
+    /// Lift the ban of a peer
     Unban {
         /// The id of the peer, or its last characters as the table shows them
         peer: String,
@@ -41,7 +41,7 @@ pub(crate) fn run(args: PeersArgs, global: &GlobalArgs, output: &mut Output) -> 
     Ok(ExitCode::Ok)
 }
 
-/// Bytes from a peer that were of no use.
+/// Duplicate, rejected and unsolicited bytes from a peer.
 fn wasted(peer: &PeerRow) -> u64 {
     peer.link.bytes_duplicate.saturating_add(peer.link.bytes_rejected).saturating_add(peer.link.bytes_unsolicited)
 }
@@ -99,7 +99,7 @@ fn address(peer: &PeerRow) -> String {
     peer.addresses.first().map_or_else(String::new, |address| format!("{direction} {address}"))
 }
 
-/// `2 whole`, `45 %`, `2 whole, 45 %`: complete artifacts, then the furthest of the others.
+/// Summarises a peer's artifacts, such as `2 whole, 45 %`: the complete ones, then the most complete of the others.
 fn artifact_summary(peer: &PeerRow) -> String {
     let whole = peer.link.artifacts.iter().filter(|artifact| artifact.pieces_have == artifact.pieces_total).count();
     let furthest = peer

@@ -1,4 +1,4 @@
-//! Long work on stderr: a bar that redraws itself on a terminal, else one line per 10 %.
+//! Progress on stderr: a bar on a terminal, otherwise one line per 10 %.
 
 use std::fmt::Write as _;
 use std::io::Write;
@@ -9,16 +9,16 @@ use updraft_protocol::units::{bytes, percent, rate};
 use super::output::printable;
 use crate::control::messages::{ProgressPhase, RequestProgress};
 
-/// Time between two drawings of the bar: fast enough to look alive, slow enough to cost nothing.
+/// Interval between redraws of the bar: short enough to look alive, long enough to cost nothing.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Characters of the bar.
+/// Width of the bar in characters.
 const BAR_WIDTH: u64 = 24;
 
-/// Bytes between two lines where the total is not known.
+/// Bytes between two lines if the total is unknown.
 const STEP_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Shows progress, as much of it as the stream can take.
+/// Shows progress in the form that suits the stream.
 #[derive(Debug)]
 pub(crate) struct ProgressDisplay {
     live: bool,
@@ -29,7 +29,7 @@ pub(crate) struct ProgressDisplay {
 }
 
 impl ProgressDisplay {
-    /// `live` where the stream is a terminal.
+    /// Creates a display. `live` means that the stream is a terminal.
     pub(crate) fn new(live: bool) -> Self {
         Self { live, drawn: None, phase: None, text: None, step: 0 }
     }
@@ -59,7 +59,7 @@ impl ProgressDisplay {
         }
     }
 
-    /// Clears the bar, so that what follows has the line to itself.
+    /// Clears the bar, so that later output starts on an empty line.
     pub(crate) fn clear(&mut self, stream: &mut dyn Write) {
         if self.live && self.drawn.take().is_some() {
             let _ = write!(stream, "\r\u{1b}[K");
@@ -78,7 +78,7 @@ fn bar(progress: &RequestProgress) -> String {
     line(progress).replacen(&word, &format!("{word} [{cells}]"), 1)
 }
 
-/// `fetching 45 %, 12.0 of 26.1 MiB, 3.2 MiB/s, 10 % from seeds`.
+/// Formats progress as `fetching 45 %, 12.0 of 26.1 MiB, 3.2 MiB/s, 10 % from seeds`.
 fn line(progress: &RequestProgress) -> String {
     let mut text = progress.phase.to_string();
     match progress.bytes_total {
@@ -104,7 +104,7 @@ fn line(progress: &RequestProgress) -> String {
     text
 }
 
-/// Where bytes came from, in percent; `None` before the first.
+/// The share of each source in percent. `None` before the first byte.
 fn sources(progress: &RequestProgress) -> Option<String> {
     let bytes =
         [progress.bytes_from_seed, progress.bytes_from_peers, progress.bytes_from_web_seeds, progress.bytes_reused];

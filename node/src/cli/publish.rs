@@ -1,4 +1,4 @@
-//! `updraft publish` and `retire`: what a product has, signed here and published by the seed.
+//! `updraft publish` and `retire`: changes to a product's releases, signed locally and published by the seed.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ use crate::control::messages::{ApiRequest, PublishRequest, RetireRequest};
 use crate::control::results::{PublishView, RetireView};
 use crate::platform::access;
 
-/// The variable in which builds that can be repeated keep the time of their source.
+/// The variable in which reproducible builds pass the time of their source.
 const SOURCE_DATE_EPOCH: &str = "SOURCE_DATE_EPOCH";
 
 #[derive(Debug, Args)]
@@ -36,7 +36,7 @@ pub(crate) struct RetireArgs {
 }
 
 impl PublishArgs {
-    /// Checks what was typed. The path in the request is absolute and exists.
+    /// Validates the arguments. The path in the returned request is absolute and exists.
     pub(super) fn request(self) -> Result<(PublishRequest, SeedFlags), CommandError> {
         let Self { mut request, attributes, seed } = self;
         request.path = absolute(&request.path)?;
@@ -69,7 +69,7 @@ impl PublishArgs {
     }
 }
 
-/// The name by which machines know a platform, if this is not it.
+/// The canonical name of a platform, if it differs from the given one.
 fn canonical_name(platform: &Platform) -> Option<String> {
     let mut parts = platform.as_str().splitn(3, '-');
     let names = (parts.next()?, parts.next()?);
@@ -78,7 +78,7 @@ fn canonical_name(platform: &Platform) -> Option<String> {
     ((system, machine) != names).then(|| format!("{system}-{machine}{format}"))
 }
 
-/// What <https://reproducible-builds.org/specs/source-date-epoch/> says of the variable.
+/// Parses the variable as <https://reproducible-builds.org/specs/source-date-epoch/> specifies.
 fn source_date_epoch(text: Option<&str>) -> Result<Option<i64>, CommandError> {
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| {
@@ -127,7 +127,7 @@ fn render(view: &PublishView) -> String {
     text
 }
 
-/// Removes old releases from a product's list, and signs that for another year.
+/// Removes old releases from a product's list, and signs the list for another year.
 pub(crate) fn retire(args: RetireArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let response = args.seed.submit::<RetireView>(&global.data_dir()?, ApiRequest::Retire(args.request), output)?;
     output.print(&response.view, |view, _| render_retired(view))?;

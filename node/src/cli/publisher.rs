@@ -1,7 +1,7 @@
 //! Commands that sign with the publisher's key: at the seed, running or not, or on another machine.
 //!
-//! On another machine, a node runs for the time of the command, unless one runs there already. It accepts no connections:
-//! it joins by the ticket, and the seed fetches over the connection that this node dialled.
+//! On another machine, a node runs for the duration of the command, unless one is running already. This node accepts no
+//! connections: it joins with the ticket, and the seed fetches over the connection that the node dialled.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,8 @@ use crate::runtime::{inspect, publish as runtime};
 
 #[derive(Debug, Args)]
 pub(super) struct SeedFlags {
-    /// On another machine than the seed: its ticket, or a file with it. Needed once for each data directory
+    /// To publish from another machine, such as in CI: the seed's ticket, or a file with it. Needed once for each data
+    /// directory
     #[arg(long, value_name = "TICKET|FILE")]
     join: Option<String>,
     #[command(flatten)]
@@ -35,7 +36,7 @@ pub(super) struct SeedFlags {
 }
 
 impl SeedFlags {
-    /// Has the node in `data_dir` sign and publish. If none runs there, one is started in this process.
+    /// Requests the node in `data_dir` to sign and publish. If none is running, starts one in this process.
     pub(super) fn submit<R: DeserializeOwned>(
         self,
         data_dir: &Path,
@@ -124,7 +125,7 @@ fn open_files(data_dir: &Path, request: &mut ApiRequest, output: &mut Output) ->
     Ok(files)
 }
 
-/// Opens the file of a private key. The node itself looks into a directory of keys.
+/// Opens a private key file. Returns `None` for a key directory, which the node searches itself.
 pub(super) fn open_key(key: &Path) -> Result<Option<File>, CommandError> {
     if key.is_dir() {
         return Ok(None);
@@ -133,13 +134,13 @@ pub(super) fn open_key(key: &Path) -> Result<Option<File>, CommandError> {
     access::open_named(key).map(Some).map_err(failed)
 }
 
-/// What is to be published. A directory is packed into a file without a name in the node's directory, and its path in the
-/// request ends with `/` from then on.
+/// Opens the file to publish. A directory is packed into an unnamed temporary file in the data directory, and its path
+/// in the request gets a trailing `/`.
 fn open_release(data_dir: &Path, request: &mut PublishRequest, output: &mut Output) -> Result<File, CommandError> {
     if !request.path.is_dir() {
         return publisher::open(&request.path).map_err(|error| CommandError::error(error.to_string()));
     }
-    // What would be refused in any case is refused before that. A peer that has just joined does not know it yet.
+    // Reject an invalid request before packing. A peer that has just joined lacks the metadata for this check.
     if let (None, Ok(Some(repository))) = (&request.key, inspect::read(data_dir))
         && repository.view.trusted.snapshot().is_some()
         && let Ok(keys) = PublisherKeys::at(&data_dir.join("keys"), None)

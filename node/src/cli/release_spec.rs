@@ -1,4 +1,4 @@
-//! `PRODUCT[@VERSION]`, as commands that mean a release take it.
+//! The `PRODUCT[@VERSION]` argument of commands that name a release.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -6,11 +6,11 @@ use std::str::FromStr;
 use semver::Version;
 use updraft_protocol::names::{InvalidName, Product, parse_version};
 
-/// A product, and perhaps one of its versions.
+/// A product and, optionally, one of its versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReleaseSpec {
     pub product: Product,
-    /// Which version; what the channel offers where absent.
+    /// `None` means the version that the channel offers.
     pub version: Option<Version>,
 }
 
@@ -26,15 +26,15 @@ impl FromStr for ReleaseSpec {
     }
 }
 
-/// `PRODUCT[@VERSION]=FILE`: a release and where its artifact is to go.
+/// `PRODUCT[@VERSION]=FILE`: a release and the destination of its artifact.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FetchSpec {
     pub release: ReleaseSpec,
-    /// Where to, absolute.
+    /// Absolute path of the destination.
     pub output: PathBuf,
 }
 
-/// A text that names no release and file.
+/// Error from parsing a [`FetchSpec`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidFetchSpec {
     #[error(transparent)]

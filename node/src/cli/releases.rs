@@ -1,4 +1,4 @@
-//! `updraft releases`: what the node knows.
+//! `updraft releases`: lists the releases known to the node.
 
 use clap::Args;
 use updraft_protocol::names::Product;
@@ -44,7 +44,7 @@ fn render(view: &ReleasesView, painter: Painter) -> String {
     table.render(painter)
 }
 
-/// Who may install it: `10 %`, or `10 %, ring=lab`.
+/// The machines that may install the release: `10 %`, or `10 %, ring=lab`.
 fn rollout(row: &ReleaseRow) -> String {
     if row.channels.is_empty() {
         return String::new();
@@ -52,7 +52,7 @@ fn rollout(row: &ReleaseRow) -> String {
     row.rollout_labels.iter().fold(format!("{} %", row.rollout_percent), |text, label| format!("{text}, {label}"))
 }
 
-/// How often it left this node.
+/// The number of copies of the release that this node has uploaded.
 fn sent(row: &ReleaseRow) -> Cell {
     Cell::new(if row.bytes_sent == 0 {
         String::new()

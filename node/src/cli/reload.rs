@@ -1,6 +1,6 @@
-//! A node that is asked to reads its configuration again, and takes over what it can without a restart.
+//! Configuration reload: a running node rereads its file on request, and applies the settings that need no restart.
 //!
-//! A configuration that is not valid changes nothing. The flags that the node was started with stay in force.
+//! An invalid configuration changes nothing. The flags that the node was started with stay in effect.
 
 use super::run_node::cannot_listen;
 use super::{CommandError, Output};
@@ -9,7 +9,7 @@ use crate::config::{self, ConfigLayer, EffectiveConfig, SettingView};
 use crate::platform::signals;
 use crate::runtime::RunningNode;
 
-/// The configuration of a running node.
+/// Reloads the configuration of a running node.
 #[derive(Debug)]
 pub(super) struct ConfigReloader {
     requests: signals::ReloadSignal,
@@ -17,7 +17,7 @@ pub(super) struct ConfigReloader {
     in_effect: Vec<SettingView>,
 }
 
-/// The keys whose values differ.
+/// The keys of the settings that a reload changed.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct SettingChanges {
     applied: Vec<&'static str>,
@@ -25,21 +25,21 @@ struct SettingChanges {
 }
 
 impl ConfigReloader {
-    /// From now on requests arrive here. `config` is what `flags` and the file came to. Must be called inside a
+    /// Starts listening for reload requests. `config` is the result of `flags` and the file. Must be called inside a
     /// runtime.
     pub(super) fn listen(flags: ConfigLayer, config: &EffectiveConfig) -> Result<Self, CommandError> {
-        // This process may have become another user, whose own directory is elsewhere.
+        // This process may have switched to another user, whose default data directory differs.
         let flags = ConfigLayer { data_dir: Some(config.config.data_dir.clone()), ..flags };
         let requests = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
         Ok(Self { requests, flags, in_effect: config.values.clone() })
     }
 
-    /// Waits for a request.
+    /// Waits for a reload request.
     pub(super) async fn requested(&mut self) {
         self.requests.recv().await;
     }
 
-    /// Reads the configuration and says what came of it.
+    /// Reloads the configuration and prints the outcome.
     pub(super) async fn run(&mut self, node: &RunningNode, output: &mut Output) {
         let effective = match config::load(self.flags.clone()) {
             Ok(effective) => effective,

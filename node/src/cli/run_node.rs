@@ -1,4 +1,4 @@
-//! Running a node in the foreground: what `seed`, `peer` and `demo` share.
+//! Runs a node in the foreground, for `seed`, `peer` and `demo`.
 
 use std::future::Future;
 use std::io;
@@ -21,16 +21,16 @@ use crate::runtime::failover::{FailoverError, stand_by};
 use crate::runtime::{RunningNode, StartError, start};
 use crate::swarm;
 
-/// Pause before a release that is not known yet is looked for again.
+/// Interval between retries: of a start, and of a fetch whose release is not known yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The longest that a node which stopped needs to let go of its directory and ports.
+/// Maximum time that a stopped node needs to free its directory and ports.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node that does not start is not started again.
+/// Retry period for a start that must not be retried.
 pub(super) const NO_RETRY: Duration = Duration::ZERO;
 
-/// Threads that serve connections: half of the processors. The others hash, read and write; with a thread for every
-/// processor the two kinds drive each other out, and 16 peers on one machine took an eighth more time of it.
+/// Number of threads that serve connections: half of the processors. The others hash, read and write. With one thread
+/// per processor the two kinds compete, and 16 peers on one machine took an eighth more CPU time.
 fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
@@ -45,7 +45,7 @@ fn runtime() -> Result<Runtime, CommandError> {
 
 /// Runs a future on a runtime of its own.
 pub(super) fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
-    // Without the box, the program has parts of the runtime once for each command.
+    // Boxing keeps the binary from holding a copy of parts of the runtime for each command.
     runtime()?.block_on(future.boxed_local())
 }
 
@@ -55,16 +55,17 @@ fn raise_file_limit() {
     }
 }
 
-/// Starts a node; an error says what to do.
+/// Starts a node. Errors carry a hint for the operator.
 pub(super) async fn launch(config: NodeConfig) -> Result<RunningNode, CommandError> {
     raise_file_limit();
     Ok(start(config).await?)
 }
 
-/// The same. A seed stands by while another one is in charge. `None`: it was told to stop meanwhile.
+/// Like [`launch`], but a seed stays on standby while another one is the leader. Returns `None` if a stop request
+/// arrives meanwhile.
 ///
-/// If it fails, it is tried again for `patience`: a node that has just stopped in this process lets go of its directory and
-/// ports once its last thread has ended.
+/// A failed start is retried for `retry_for`: a node that has just stopped in this process frees its directory and
+/// ports only when its last thread has ended.
 pub(super) async fn launch_or_stand_by(
     config: &NodeConfig,
     retry_for: Duration,
@@ -74,7 +75,7 @@ pub(super) async fn launch_or_stand_by(
     raise_file_limit();
     let deadline = tokio::time::Instant::now() + retry_for;
     loop {
-        // A peer would take another port, and keep it.
+        // Wait for the ports: a peer would otherwise choose another one, and keep it.
         while tokio::time::Instant::now() < deadline && !swarm::ports_are_free(&config.listen) {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -87,7 +88,7 @@ pub(super) async fn launch_or_stand_by(
             }
             Err(error) => return Err(error.into()),
         };
-        // A service is started again by its own command.
+        // A service must be restarted with `updraft setup`.
         let command = if service::runs_in("updraft-seed.service") { "sudo updraft setup seed" } else { "updraft seed" };
         output.note(format_args!(
             "{leader}; this one signs nothing, and stands by. To have it take over: {command} --take-over '{}'",
@@ -102,7 +103,8 @@ pub(super) async fn launch_or_stand_by(
     }
 }
 
-/// Listens for requests to stop. Before a node starts, so that one that is told to stop while it starts stops in order.
+/// Listens for stop requests. Call it before starting a node, so that a request during the start leads to a graceful
+/// shutdown.
 pub(super) fn listen_for_stop() -> Result<StopSignals, CommandError> {
     StopSignals::listen().map_err(|error| cannot_listen(&error))
 }
@@ -111,7 +113,7 @@ pub(super) fn cannot_listen(error: &io::Error) -> CommandError {
     CommandError::error(format!("signals cannot be listened for: {error}"))
 }
 
-/// Gets one artifact and says so: by the file, and by the done file. The node goes on running.
+/// Fetches one artifact into its output file, then writes the done file. The node keeps running.
 async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -> Result<PathBuf, CommandError> {
     loop {
         let request = ApiRequest::Fetch {
@@ -137,8 +139,8 @@ async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -
     }
 }
 
-/// Runs a node until it is told to stop or makes way for its next version, and gets one artifact meanwhile
-/// if `wish` names one. A node that needs a new identity is started again with it, and a seed that has lost stands by.
+/// Runs a node until a stop request arrives or the node has updated itself, and meanwhile fetches the artifact that
+/// `to_fetch` names. Restarts a node that needs a new identity, and puts a deposed leader on standby.
 pub(super) async fn run_until_stopped(
     mut node: RunningNode,
     config: NodeConfig,
@@ -166,7 +168,7 @@ pub(super) async fn run_until_stopped(
     }
 }
 
-/// Returns how the process is to end; `None` if the node is to be started again in it.
+/// Runs the node until it must stop. Returns the exit code, or `None` to restart the node in this process.
 async fn run_once(
     node: &RunningNode,
     signals: &mut StopSignals,

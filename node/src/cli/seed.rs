@@ -20,7 +20,7 @@ pub(crate) struct SeedArgs {
     pub node: ConfigLayer,
 }
 
-/// Runs the seed until it is told to stop.
+/// Runs the seed until a stop request arrives.
 pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let SeedArgs { take_over, node } = args;
     let flags = take_over.settings(ConfigLayer { role: Some(NodeRole::Seed), ..global.settings(node)? });
@@ -35,7 +35,7 @@ pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> R
         let mut signals = listen_for_stop()?;
         take_over.run(key, &effective.config, output).await?;
         if take_over.take_over.is_some() {
-            // This process may have become another user, whose own directory is elsewhere.
+            // This process may have switched to another user, whose default data directory differs.
             effective = config::load(ConfigLayer { data_dir: Some(data_dir), ..flags.clone() })?;
         }
         let reload = ConfigReloader::listen(flags, &effective)?;
@@ -49,7 +49,7 @@ pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> R
         if let Some(http) = node.http {
             output.note(format_args!("  http://{http}/update"));
         }
-        // Not the ticket itself: this goes into a log.
+        // The ticket itself is secret, and this line goes into a log.
         let status: StatusView = node.request(ApiRequest::Status { explain: false }).await?;
         output.note(format_args!("fingerprint {}; `updraft ticket` prints a ticket", status.repository.fingerprint));
         run_until_stopped(node, effective.config, signals, reload, None, output).await

@@ -30,7 +30,7 @@ use crate::runtime::open::OpenError;
 pub(crate) enum SetupCommand {
     /// Create a repository, and run its seed as a service
     Seed(Box<SetupSeedArgs>),
-    /// Run a peer as a service
+    /// Enrol this machine, and run a peer as a service
     Peer(Box<SetupPeerArgs>),
 }
 
@@ -49,7 +49,8 @@ pub(crate) struct SetupSeedArgs {
 pub(crate) struct SetupPeerArgs {
     #[command(flatten)]
     pub follow: FollowArgs,
-    /// Install the products that `updraft assign` assigns to this machine, each below /opt/apps, as a service of its own
+    /// Install the products that `updraft assign` deploys to this machine, each below /opt/apps and with its own
+    /// service
     #[arg(long)]
     pub assigned: bool,
     /// The node's own flags.
@@ -62,7 +63,7 @@ pub(crate) struct SetupPeerArgs {
 struct SetupView {
     schema: Schema,
     unit: &'static str,
-    /// The repository, if it was made just now.
+    /// The repository, if this command created it.
     created: Option<InitView>,
 }
 
@@ -85,7 +86,7 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
                 (config, text) = check(flags, unit, output)?;
             } else if inspect::role(&config.config.data_dir) != NodeRole::Seed {
                 let view = init::create(&config.config.data_dir, args.init, output)?;
-                // Not at the end, which may not be reached.
+                // Print now, because a later step may fail.
                 if !output.is_json() {
                     output.text(init::render(&view))?;
                 }
@@ -119,7 +120,7 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
     Ok(ExitCode::Ok)
 }
 
-/// The configuration that the file and `flags` give, if this machine can be set up with it, and the file's new text.
+/// Checks that this machine can be set up with the file and `flags`. Returns the configuration and the file's new text.
 fn check(flags: ConfigLayer, unit: &str, output: &mut Output) -> Result<(EffectiveConfig, String), CommandError> {
     service::check_unit(unit).map_err(|reason| {
         CommandError::error(reason)
@@ -136,8 +137,9 @@ fn check(flags: ConfigLayer, unit: &str, output: &mut Output) -> Result<(Effecti
     Ok((config, text))
 }
 
-/// Creates the install directories that the command line names. Those that only the file names are for others to create:
-/// the file belongs to the node's user, who must not choose what root gives him. One that exists keeps its owner.
+/// Creates the install directories that the command line names, but not those that only the file names: the file
+/// belongs to the node's user, who must not choose which directories root hands over. An existing directory keeps its
+/// owner.
 fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
     let data_dir = &config.config.data_dir;
     let is_named = |key: &str| config.values.iter().any(|row| row.key == key && row.source == SettingSource::Flag);
@@ -146,7 +148,7 @@ fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
     let assigned = is_named("assigned").then_some((Path::new(AssignedTemplate::PACKAGED_DIR), true));
     for (directory, is_named) in own.chain(assigned) {
         if is_named && !directory.exists() {
-            // What keeps it from being made is what the next look finds.
+            // The check below reports why the directory could not be created.
             let _ = create_directory(directory, data_dir);
         }
         access::as_owner(data_dir, || access::may_write(directory)).map_err(|reason| {
@@ -158,8 +160,8 @@ fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Creates a directory for the node's user: with his rights, or with those of root where nobody else can write on the way,
-/// and lead root elsewhere.
+/// Creates a directory for the node's user. Uses that user's rights, or root's if no other user can write to a parent
+/// directory and so redirect root.
 fn create_directory(directory: &Path, data_dir: &Path) -> io::Result<()> {
     if access::as_owner(data_dir, || atomic::make_dirs(directory)).is_ok() || find_unsafe_dir(directory)?.is_some() {
         return Ok(());
@@ -178,8 +180,8 @@ fn start_service(config: &EffectiveConfig, text: &str, unit: &str) -> Result<(),
     service::enable(unit, &file).map_err(|hint| CommandError::error(format!("{unit} did not start")).with_hint(hint))
 }
 
-/// The configuration file with what the flags add to it. They change nothing that it says, but for the ticket: a machine may
-/// need another one.
+/// Returns the text of the configuration file with the flags added. Flags change no existing value except the ticket,
+/// because a machine may need a new one.
 fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
     let data_dir = Some(config.config.data_dir.clone());
     let file =
@@ -214,13 +216,13 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
             }
         }
     }
-    // What follows a table in a file is a part of it.
+    // Tables come last, because TOML treats every later key as part of the table.
     let (tables, values): (Vec<_>, Vec<_>) = added.iter().partition(|row| row.key == "subscriptions");
     let as_text = |rows: Vec<_>| file_text(rows.into_iter(), |_| String::new());
     Ok(as_text(values) + &old + &as_text(tables))
 }
 
-/// The subscriptions of the command line that the file does not have. How it starts and checks the others stays.
+/// The subscriptions of the command line that the file lacks. Existing ones keep their activation settings.
 fn new_subscriptions(flags: &NodeConfig, file: &NodeConfig) -> Option<SettingView> {
     let is_new =
         |one: &&SubscriptionConfig| file.subscriptions.iter().all(|known| known.to_string() != one.to_string());

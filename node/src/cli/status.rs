@@ -1,4 +1,4 @@
-//! `updraft status`: what the node does, and at first sight why it waits.
+//! `updraft status`: the node's state, and the reason why an update is waiting.
 
 use std::fmt::Write as _;
 
@@ -27,7 +27,7 @@ pub(crate) struct StatusArgs {
 pub(crate) fn run(args: &StatusArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let view: StatusView = api::call(&global.data_dir()?, &ApiRequest::Status { explain: args.explain }, output)?;
     output.print(&view, render)?;
-    // A script that asks for the status must not miss that a key of the repository is in wrong hands, or used twice.
+    // The exit code alerts scripts to a repository key that is compromised, or in use by two seeds.
     Ok(match (view.repository.equivocations.is_empty(), &view.second_seed) {
         (false, _) => ExitCode::VerificationFailed,
         (true, Some(_)) => ExitCode::Error,
@@ -129,7 +129,7 @@ fn peers(connected: u64, painter: Painter) -> String {
     }
 }
 
-/// How peers of other networks reach the node. Nothing, if it has not met any.
+/// Describes how peers in other networks reach the node. `None` if the node has not met any.
 fn reachable(view: &ReachabilityView, painter: Painter) -> Option<String> {
     match view.state {
         Reachability::Unknown => None,
@@ -147,7 +147,7 @@ fn reachable(view: &ReachabilityView, painter: Painter) -> Option<String> {
     }
 }
 
-/// What came of `map_port`.
+/// Describes the result of port mapping (`map_port`).
 fn forwarded(view: &ReachabilityView, painter: Painter) -> Option<String> {
     let error =
         || Some(painter.paint(Style::Warn, &format!("no port: {}", printable(view.forwarding_error.as_ref()?))));
@@ -165,7 +165,7 @@ fn web_seed(seed: &WebSeedView, painter: Painter) -> String {
     text
 }
 
-/// What went in and out, and what of it was in vain.
+/// Summarises the traffic in both directions, including wasted bytes.
 fn transfer(transfer: &TrafficView) -> String {
     let mut text = format!("{} in, {} out", bytes(transfer.bytes_in), bytes(transfer.bytes_out));
     for (count, what) in [
@@ -190,7 +190,7 @@ fn limits(limits: &LimitsView, painter: Painter) -> String {
             Some(0) => painter.paint(Style::Warn, &format!("{what} paused")),
             Some(cap) => format!("{what} {}", rate(cap)),
         };
-        // That nothing was ever said about a direction needs no reason.
+        // A direction that was never limited needs no reason.
         if limit.bytes_per_second.is_none() && limit.until.is_none() {
             return shown;
         }
@@ -232,7 +232,7 @@ fn artifacts(rows: &[ArtifactView], budget: Option<u32>, painter: Painter) -> St
     table.render(painter)
 }
 
-/// `1.05 of 1.20: 1.00 first, 0.05 again; 3.00 over HTTP`.
+/// Formats the copies sent as `1.05 of 1.20: 1.00 first, 0.05 again; 3.00 over HTTP`.
 fn sent(row: &ArtifactView, budget: Option<u32>) -> String {
     let (mut parts, times) = (Vec::new(), |bytes: u64| copies(bytes, row.size_bytes));
     if row.bytes_sent > 0 {
@@ -247,11 +247,10 @@ fn sent(row: &ArtifactView, budget: Option<u32>) -> String {
     parts.join("; ")
 }
 
-/// Addresses that are shown; `--json` has all.
+/// Maximum number of listen addresses shown. `--json` has all.
 const MAX_SHOWN_ADDRESSES: usize = 3;
 
-/// Where peers can reach this node. Addresses that only this machine can use come last, and the node's id is left out:
-/// it is in the first line.
+/// Formats the listen addresses, loopback last. The peer id is left out, because the first line shows it.
 fn listening(listen: &[String]) -> String {
     let short = listen.iter().map(|address| address.split("/p2p/").next().unwrap_or(address));
     let is_local = |address: &&str| address.starts_with("/ip4/127.") || address.starts_with("/ip6/::1/");
@@ -281,7 +280,7 @@ fn subscriptions(rows: &[SubscriptionView], painter: Painter) -> String {
     table.render(painter)
 }
 
-/// How far the transfer of the release is, until it has ended.
+/// Progress of the release's download. Empty once it is complete.
 fn download_progress(row: &SubscriptionView) -> String {
     let progress = row.progress.filter(|progress| progress.bytes_done < progress.bytes_total);
     progress.map_or_else(String::new, |progress| {
@@ -299,7 +298,7 @@ fn state_style(state: InstallState) -> Style {
     }
 }
 
-/// The one sentence that a waiting person wants.
+/// The one-sentence reason for a subscription's state.
 fn state_reason(row: &SubscriptionView) -> String {
     if let Some(reason) = &row.reason {
         return reason.clone();

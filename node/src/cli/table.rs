@@ -11,13 +11,13 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// Text, to the left. An empty one is shown as `-`, so that columns can be counted.
+    /// A left-aligned text. An empty one is shown as `-`, so that columns can be counted.
     pub(crate) fn new(text: impl AsRef<str>) -> Self {
         let text = printable(text.as_ref());
         Self { text: if text.is_empty() { "-".to_owned() } else { text }, style: Style::Plain, right_aligned: false }
     }
 
-    /// The first `most` letters of a text.
+    /// A text truncated to `max_chars` characters.
     pub(crate) fn truncated(text: impl AsRef<str>, max_chars: usize) -> Self {
         let text = text.as_ref();
         match text.char_indices().nth(max_chars) {
@@ -26,12 +26,12 @@ impl Cell {
         }
     }
 
-    /// A number, to the right.
+    /// A right-aligned number.
     pub(crate) fn number(text: impl AsRef<str>) -> Self {
         Self { right_aligned: true, ..Self::new(text) }
     }
 
-    /// The same, standing out.
+    /// Sets the cell's style.
     #[must_use]
     pub(crate) fn styled(mut self, style: Style) -> Self {
         self.style = style;

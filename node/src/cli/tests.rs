@@ -1,4 +1,4 @@
-//! The command line as a whole: what parses, what it means, and how it ends.
+//! Tests of the command line as a whole: parsing, requests and exit codes.
 
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(std::iter::once("updraft").chain(line.split_whitespace()))
 }
 
-/// Runs a command against a node that answers its one request with `lines`.
+/// Runs a command against a node that responds to its one request with `lines`.
 fn against_node(
     line: &str,
     lines: Vec<ResponseLine<ApiResponse>>,
@@ -31,7 +31,7 @@ fn against_node(
     let listener = local::bind(dir.path()).expect("binds");
     let node = std::thread::spawn(move || {
         let mut request = vec![0; 16 * 1024];
-        // A short request arrives whole. Some commands first look whether a node is there.
+        // A short request arrives whole. Some commands first check whether a node is running.
         let asked = listener.incoming().take(2).find_map(|stream| {
             let mut stream = stream.expect("accepts");
             let length = stream.read(&mut request).expect("reads");
@@ -50,7 +50,7 @@ fn against_node(
     let cli = parse(&format!("{line} --data-dir {}", dir.path().display())).expect("parses");
     let (mut output, out, err) = capture::output(cli.global.json);
     let result = dispatch(cli, &mut output);
-    // If the command asked nothing, the node must not wait for ever.
+    // If the command sent no request, the node must not wait for ever.
     let _ = (ApiClient::connect(dir.path()), ApiClient::connect(dir.path()));
     (result, node.join().expect("no panic"), out.text(), err.text())
 }

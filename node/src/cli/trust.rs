@@ -1,4 +1,4 @@
-//! `updraft clock trust` and `updraft metadata trust`: the operator knows better than the node.
+//! `updraft clock trust` and `updraft metadata trust`: operator overrides of the node's safety checks.
 
 use clap::Subcommand;
 
@@ -8,7 +8,7 @@ use crate::control::views::StatusView;
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum ClockCommand {
-    /// Accept this machine's clock, although metadata was signed at a later time
+    /// Trust this machine's clock, although metadata was signed at a later time
     Trust,
 }
 
@@ -18,7 +18,7 @@ pub(crate) enum MetadataCommand {
     Trust,
 }
 
-/// Tells the node that its clock is right.
+/// Marks the node's clock as trusted.
 pub(crate) fn clock(
     ClockCommand::Trust: ClockCommand,
     global: &GlobalArgs,
@@ -35,7 +35,7 @@ pub(crate) fn clock(
     Ok(if trusted { ExitCode::Ok } else { ExitCode::BlockedByPolicy })
 }
 
-/// Tells the seed, running or not, that its metadata is the newest.
+/// Marks the metadata of the seed, running or not, as the newest.
 pub(crate) fn metadata(
     MetadataCommand::Trust: MetadataCommand,
     global: &GlobalArgs,

@@ -1,6 +1,7 @@
-//! How a subscription starts releases and checks that they work, as written in `updraft.toml`.
+//! The activation, health check and pre-install hook of a subscription, as written in `updraft.toml`.
 //!
-//! Only this file decides what runs: nothing that a publisher signs, and no flag that other users can see.
+//! Only the configuration file decides which commands run: nothing that a publisher signs, and no flag that other users
+//! can see.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -13,33 +14,34 @@ use crate::engine::io::{
 };
 use crate::platform::service;
 
-/// The value of `restart`, and of the unit that `health` asks about, where the node itself is what is installed.
+/// The value of `restart` and `health.unit` that means the node itself.
 const SELF: &str = "self";
 
 const SECOND_MS: u64 = 1_000;
 const HOUR_MS: u64 = 3_600 * SECOND_MS;
-/// A start that takes longer is not waited for.
+/// Default time limit for starting a release.
 const DEFAULT_ACTIVATE_TIMEOUT_MS: u64 = 60 * SECOND_MS;
 const DEFAULT_INTERVAL_MS: u64 = 5 * SECOND_MS;
 const DEFAULT_TIMEOUT_MS: u64 = 5 * SECOND_MS;
 const DEFAULT_PROBATION_MS: u64 = 30 * SECOND_MS;
-/// Of a node that installs itself: longer than `updraft launch` watches a start, so that its verdict comes
-/// while the release is on probation yet.
+/// Default probation of a self-update. It is longer than the settle time of `updraft launch`, so that the launcher
+/// decides while the release is still on probation.
 const DEFAULT_SELF_PROBATION_MS: u64 = 60 * SECOND_MS;
-/// A program that does not say by then whether the machine may be disturbed says no.
+/// Default time limit of the pre-install hook. A hook that times out defers the install.
 const DEFAULT_HOOK_TIMEOUT_MS: u64 = 10 * SECOND_MS;
 const DEFAULT_DEFERRAL_MS: u64 = 24 * HOUR_MS;
-/// The longest time for which a program may say no: 30 days. After that a machine is as good as lost for updates.
+/// Maximum time for which a pre-install hook may defer an install: 30 days. Beyond that, a machine is as good as lost
+/// for updates.
 const MAX_DEFERRAL_MS: u64 = 720 * HOUR_MS;
 const DEFAULT_SUCCESSES: u32 = 1;
 const DEFAULT_FAILURES: u32 = 2;
-/// Bounds how often a check runs: a misspelt unit must not make a busy loop.
+/// Minimum of intervals and timeouts, so that a misspelt unit cannot cause a busy loop.
 const MIN_WAIT_MS: u64 = 100;
 /// The longest probation: a week.
 const MAX_PROBATION_MS: u64 = 168 * HOUR_MS;
-/// Bounds rows of checks, and starts of one release.
+/// Maximum of `successes`, `failures` and `max_attempts`.
 const MAX_COUNT: u32 = 100;
-/// Parts of one command, and bytes of each.
+/// Maximum number of arguments of a command, including the program, and maximum size of each.
 const MAX_ARGS: usize = 64;
 const MAX_ARG_BYTES: usize = 4096;
 
@@ -99,7 +101,7 @@ pub(super) struct HealthTable {
     probation: Option<DurationMs>,
 }
 
-/// `ask = {...}`, or `[subscriptions.ask]`.
+/// The pre-install hook: `ask = {...}`, or `[subscriptions.ask]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HookTable {
@@ -171,7 +173,7 @@ impl HealthTable {
     }
 }
 
-/// How a subscription's releases are started and checked, defaults filled in.
+/// Validates a subscription's activation settings and fills in the defaults.
 pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings, String> {
     let starter = match (table.restart.clone(), table.activate.clone()) {
         (Some(_), Some(_)) => return Err("give either restart or activate, not both".to_owned()),
@@ -211,7 +213,7 @@ pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings
     })
 }
 
-/// A trial as keys of `[[subscriptions]]`; empty if none was set.
+/// Converts activation settings to keys of `[[subscriptions]]`. Empty if none is set.
 pub(super) fn to_table(settings: &ActivationSettings) -> Map<String, Value> {
     let mut keys = Map::new();
     if let Some(PreInstallHook { command, timeout_ms, max_defer_s: at_most_s }) = &settings.hook {

@@ -1,7 +1,7 @@
-//! Addresses as people write them: multiaddresses, and `ADDRESS:PORT` or `off`.
+//! Validation of configured addresses: multiaddresses, and `ADDRESS:PORT` or `off`.
 //!
-//! The network shell knows what multiaddresses really are; this knows the few forms that a node
-//! uses, so that a typing error is found when it is read and not when a dial fails.
+//! Only the network shell parses multiaddresses fully. This module knows the few forms that a node uses, so that a
+//! typing error is found when the configuration is read, not when a dial fails.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -9,6 +9,10 @@ use updraft_protocol::limits::MAX_ADDRESS_BYTES;
 use updraft_protocol::peer::PeerId;
 
 /// Checks a multiaddress to listen on: an IP address and a port, which may be 0 (any).
+///
+/// # Errors
+///
+/// Fails if the address is malformed, has a host name, or includes `/p2p/`.
 pub fn check_listen(text: &str) -> Result<String, String> {
     let parts = MultiaddrParts::parse(text).map_err(|reason| invalid_address(text, reason))?;
     let problem = match parts {
@@ -19,7 +23,11 @@ pub fn check_listen(text: &str) -> Result<String, String> {
     problem.map_or_else(|| Ok(text.to_owned()), |reason| Err(invalid_address(text, reason)))
 }
 
-/// Checks a multiaddress that others are to dial: a name or an IP address, a port, perhaps a peer.
+/// Checks a multiaddress for others to dial: a host name or an IP address, a port, and optionally a peer id.
+///
+/// # Errors
+///
+/// Fails if the address is malformed or unspecified, or has port 0.
 pub fn check_dialable(text: &str) -> Result<String, String> {
     let parts = MultiaddrParts::parse(text).map_err(|reason| invalid_address(text, reason))?;
     let problem = match parts {
@@ -30,8 +38,8 @@ pub fn check_dialable(text: &str) -> Result<String, String> {
     problem.map_or_else(|| Ok(text.to_owned()), |reason| Err(invalid_address(text, reason)))
 }
 
-/// Adds an address of QUIC for each of TCP, if the node listens for QUIC on the same port. TCP alone fails where a network
-/// loses large packets without a word.
+/// Adds a QUIC address for each TCP address, if the node listens for QUIC on the same port. TCP alone fails in networks
+/// that silently drop large packets (MTU black holes).
 pub(crate) fn with_quic(mut external: Vec<String>, listen: &[String]) -> Vec<String> {
     let quic = |address: &String| {
         let (host, rest) = address.split_once("/tcp/")?;
@@ -46,6 +54,10 @@ pub(crate) fn with_quic(mut external: Vec<String>, listen: &[String]) -> Vec<Str
 }
 
 /// Parses `ADDRESS:PORT`, or `off` as `None`.
+///
+/// # Errors
+///
+/// Fails if the text is neither a socket address nor `off`.
 pub fn parse_socket_or_off(text: &str) -> Result<Option<SocketAddr>, String> {
     if text == "off" {
         return Ok(None);

@@ -1,8 +1,8 @@
 //! `[assigned]`: how this machine installs the products that the seed assigns to it.
 //!
-//! It is a subscription in which `{product}` stands for the name of the product. The seed names a product and a channel, and
-//! neither a path nor a program. A name has no slash, and begins with a letter or a digit. So a product gets a directory of
-//! its own and a service of its own, and reaches no other by its name.
+//! The table is a subscription template, in which `{product}` is replaced by the product's name. The seed names only a
+//! product and a channel, never a path or a program. A name has no slash, and begins with a letter or a digit. So each
+//! product gets its own directory and service, and its name cannot reach those of another.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -13,14 +13,15 @@ use super::{NodeConfig, SubscriptionConfig};
 use crate::engine::publish::policy::ITSELF;
 use crate::platform::service;
 
-/// Stands for the name of the product.
+/// Placeholder for the name of the product.
 const PLACEHOLDER: &str = "{product}";
-/// How the service of each product is called: one of a kind, so that no product can have the name of another service.
+/// Required suffix of the service name. Each product is an instance of one template unit, so it cannot name another
+/// service.
 const SERVICE_SUFFIX: &str = "@{product}.service";
-/// Keys of a subscription that make no sense for every product. What `activate` starts, nobody could stop.
+/// Subscription keys that a template cannot have. A process that `activate` starts could not be stopped on uninstall.
 const FORBIDDEN_KEYS: [&str; 4] = ["product", "channel", "serve", "activate"];
 
-/// `[assigned]`, as it is written.
+/// The `[assigned]` table: the subscription template for assigned products.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
 pub struct AssignedTemplate(Map<String, Value>);
@@ -56,7 +57,7 @@ impl TryFrom<Map<String, Value>> for AssignedTemplate {
 }
 
 impl AssignedTemplate {
-    /// Where the package lets products go.
+    /// The directory below which the package installs assigned products.
     pub(crate) const PACKAGED_DIR: &str = service::APPS;
 
     fn new(directory: &str, restart: Option<&str>) -> Self {
@@ -68,12 +69,12 @@ impl AssignedTemplate {
         Self(keys)
     }
 
-    /// What the package is made for.
+    /// The template that matches the package's directory and service unit.
     pub(crate) fn packaged() -> Self {
         Self::new(service::APP_DIRECTORY, service::APP_SERVICE)
     }
 
-    /// The subscription to one of these products.
+    /// Instantiates the template for one product.
     fn subscription(&self, product: &Product, channel: &Channel) -> Result<SubscriptionConfig, String> {
         let substitute = |value: &mut Value| {
             if let Value::String(text) = value {
@@ -92,7 +93,7 @@ impl AssignedTemplate {
 }
 
 impl NodeConfig {
-    /// How this machine installs a product that is assigned to it. An error says why it does not.
+    /// The subscription for a product that is assigned to this machine. An error explains why it cannot be installed.
     pub(crate) fn assigned_subscription(
         &self,
         product: &Product,

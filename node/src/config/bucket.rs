@@ -1,4 +1,4 @@
-//! Which bucket of an object store: `s3://NAME/PLACE?region=REGION&endpoint=URL`.
+//! The address of an S3 bucket: `s3://NAME/PREFIX?region=REGION&endpoint=URL`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,21 +8,21 @@ use url::Url;
 
 use super::text::{text_or_off, text_values};
 
-/// Bytes of an address. Bounds what one costs wherever it is shown.
+/// Maximum length of an address, which bounds every message that shows it.
 const MAX_ADDRESS_BYTES: usize = 1_024;
 
 const EXAMPLE: &str = "s3://updates?region=eu-central-1";
 
-/// A bucket, and the place in it that one repository has.
+/// A bucket, and the key prefix of one repository in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketAddress {
     text: String,
     pub name: String,
-    /// What all names there begin with: nothing, or a path with a slash at its end.
+    /// Prefix of all object keys: empty, or a path with a trailing slash.
     pub prefix: String,
-    /// `None`: as the environment says.
+    /// The region. `None` takes it from the environment.
     pub region: Option<String>,
-    /// The server. `None`: as the environment says, or that of AWS.
+    /// The server. `None` takes it from the environment, or else uses AWS.
     pub endpoint: Option<Url>,
 }
 
@@ -39,7 +39,7 @@ impl FromStr for BucketAddress {
             return Err(bad("it must start with s3://"));
         }
         if !url.username().is_empty() || url.password().is_some() {
-            // It would be shown wherever the node speaks of the bucket.
+            // The secret would leak into every message that names the bucket.
             return Err(bad("it must not hold an access key; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"));
         }
         let name = url.host_str().unwrap_or_default().to_owned();

@@ -1,4 +1,4 @@
-//! What must hold between values, wherever each of them came from.
+//! Validation of the merged settings: ranges, and conflicts between values.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use super::{MIN_KEEP_RELEASES, NodeConfig, NodeRole, SubscriptionConfig};
 use crate::engine::io::RateCaps;
 use crate::platform::mounts::DiskLocation;
 
-/// Bounds the work of looking at windows once a second.
+/// Bounds the cost of evaluating the windows once a second.
 const MAX_WINDOWS: usize = 32;
-/// A machine that connects again after an interruption is not gone.
+/// Minimum of `gone_after`, so that a machine that reconnects after an interruption does not count as gone.
 const MIN_GONE_AFTER_S: i64 = 60;
-/// A seed that starts again is back within it.
+/// Minimum of `take_over_after`, so that a restart of the leader does not cause a failover.
 const MIN_FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What must hold between values, wherever they came from.
+/// Validates the merged settings, whatever their source.
 pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
     let (keep_releases, adopt_wait_seconds) =
         (config.settings.keep_releases as usize, config.adopt_wait_seconds as usize);
@@ -65,8 +65,8 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Settings that have no effect together with the others, each with the reason. `is_set` returns whether a key was
-/// set. The node may remember subscriptions that are not configured, so there is no warning about them.
+/// Warnings about settings that have no effect together with the others. `is_set` returns whether a key was set. The
+/// node may remember subscriptions that are not configured, so there is no warning about them.
 pub(super) fn without_effect(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Vec<String> {
     let is_seed = config.role == NodeRole::Seed;
     let (limits, subscriptions) = (&config.settings.limits, &config.subscriptions);
@@ -107,7 +107,7 @@ pub(super) fn without_effect(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool)
     warnings
 }
 
-/// A directory, and where it really is. Where nobody may look, the name is all there is.
+/// A directory's path and its real location. Without permission to inspect the directory, only the path is known.
 struct ResolvedDir<'a> {
     path: &'a Path,
     location: Option<DiskLocation>,
@@ -118,7 +118,7 @@ impl<'a> ResolvedDir<'a> {
         Self { path, location: DiskLocation::of(path).ok() }
     }
 
-    /// Whether both are one directory, or one lies in the other, by whatever path.
+    /// Whether the directories are the same or one contains the other, by whatever path.
     fn overlaps(&self, other: &Self) -> bool {
         let locations = self.location.as_ref().zip(other.location.as_ref());
         self.path.starts_with(other.path)
@@ -127,12 +127,12 @@ impl<'a> ResolvedDir<'a> {
     }
 }
 
-/// Where a subscription installs.
+/// The install directory of a subscription.
 fn install_dir(subscription: &SubscriptionConfig) -> Option<ResolvedDir<'_>> {
     subscription.directory.as_deref().map(ResolvedDir::of)
 }
 
-/// Whether one more subscription fits the others.
+/// Checks that an additional subscription does not conflict with the configured ones.
 pub(super) fn check_additional(config: &NodeConfig, new: &SubscriptionConfig) -> Result<(), String> {
     let earlier: Vec<_> = config.subscriptions.iter().map(|earlier| (earlier, install_dir(earlier))).collect();
     check_subscription(new, install_dir(new).as_ref(), &earlier, &ResolvedDir::of(&config.data_dir))

@@ -1,4 +1,4 @@
-//! `updraft.toml`: read, bounded, and a complaint with its line.
+//! Reads and parses `updraft.toml`, with a size limit and line numbers in errors.
 
 use std::ops::Range;
 use std::path::Path;
@@ -6,22 +6,22 @@ use std::path::Path;
 use super::{ConfigError, ConfigLayer};
 use crate::bounded;
 
-/// Bytes of the configuration file. Bounds what a wrong path (a disk image, a device) can cost.
+/// Maximum size of the configuration file. Bounds the cost of a wrong path, such as a disk image or a device.
 const MAX_FILE_BYTES: u64 = 256 * 1024;
 
-/// How alike a key and a known one must be before the known one is proposed (Jaro-Winkler, 0 to 1).
+/// Minimum similarity (Jaro-Winkler, 0 to 1) for suggesting a known key in place of an unknown one.
 const MIN_SIMILARITY: f64 = 0.75;
 
-/// Something wrong with the file.
+/// An error in the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigProblem {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What is wrong and what to do.
+    /// The error message, with advice.
     pub text: String,
 }
 
-/// Reads the file; `None` where there is none.
+/// Reads the file. Returns `None` if it does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<ConfigLayer>, ConfigError> {
     let text = match bounded::read_text(path, MAX_FILE_BYTES) {
         Ok(text) => text,
@@ -39,7 +39,7 @@ pub(crate) fn parse(text: &str) -> Result<ConfigLayer, ConfigProblem> {
     })
 }
 
-/// What serde complains about, with a proposal for a key that it does not know.
+/// Rewrites serde's message about an unknown key to include a suggestion.
 fn explain(message: &str) -> String {
     let Some((before, keys)) = message.split_once("unknown field `") else { return message.to_owned() };
     // serde puts each key in backquotes.
@@ -54,13 +54,13 @@ fn explain(message: &str) -> String {
     format!("{before}unknown key '{shown}'; {advice}")
 }
 
-/// Whether the node has a setting of this name. If it is asked for one without a name, serde lists all of them.
+/// Whether the node has a setting of this name. Parsing an empty key makes serde list all valid ones.
 fn is_setting(name: &str) -> bool {
     let refused = toml::from_str::<ConfigLayer>("\"\" = 0").expect_err("every setting has a name");
     refused.message().split('`').skip(3).step_by(2).any(|known| known == name)
 }
 
-/// The known word that is most like `word`, where one is.
+/// The known word that is most similar to `word`, if any is similar enough.
 fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let word: String = word.chars().take(80).collect();
     let word = word.to_lowercase().replace('-', "_");

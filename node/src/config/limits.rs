@@ -1,4 +1,4 @@
-//! Limits as they are configured: rates, hours, by whose clock, and how many copies may leave.
+//! Configuration of limits: rate limits, time windows, the time zone and the egress budget.
 //!
 //! ```toml
 //! upload_limit = "5MiB/s"
@@ -21,17 +21,17 @@ use updraft_protocol::text::quote;
 use super::text::RateLimit;
 use crate::engine::io::{InvalidDays, InvalidOffset, RateCaps, TimeWindow, Weekdays, ZoneOffsets};
 
-/// The time zone that holds where none is named: this machine's.
+/// Name of the default time zone, which is this machine's.
 pub(crate) const LOCAL: &str = "local";
-/// From when on the settings of a zone's clocks are looked up: 2026-01-01.
+/// Unix time from which a zone's transitions are loaded: 2026-01-01.
 const TRANSITIONS_FROM_S: i64 = 1_767_225_600;
-/// Settings of clocks that are looked up: a century of summers.
+/// Maximum number of transitions to load: a century of daylight saving time.
 const MAX_TRANSITIONS: usize = 200;
-/// Characters of a zone's name. Bounds what becomes a path in the system's time zone database.
+/// Maximum length of a zone's name, which becomes a path in the system's time zone database.
 const MAX_ZONE_CHARS: usize = 64;
-/// The smallest budget: each piece may leave once.
+/// The smallest egress budget: each piece may be sent once.
 const MIN_BUDGET_PERCENT: u32 = 100;
-/// The largest budget that is one.
+/// The largest egress budget: 10,000 copies.
 const MAX_BUDGET_PERCENT: u32 = 1_000_000;
 
 /// One `[[limit_windows]]`.
@@ -105,7 +105,7 @@ fn days(text: Option<String>) -> Result<Weekdays, InvalidDays> {
     text.map_or(Ok(Weekdays::DAILY), |text| text.parse())
 }
 
-/// Copies of each artifact that may leave, in percent of one; none for `off`.
+/// Parses an egress budget into percent of one copy of each artifact. Returns `None` for `off`.
 pub(crate) fn parse_budget(text: &str) -> Result<Option<u32>, String> {
     let invalid = || {
         format!(
@@ -127,7 +127,7 @@ pub(crate) fn parse_budget(text: &str) -> Result<Option<u32>, String> {
     if (MIN_BUDGET_PERCENT..=MAX_BUDGET_PERCENT).contains(&percent) { Ok(Some(percent)) } else { Err(invalid()) }
 }
 
-/// What the clocks of the place of that name show, now and later.
+/// Resolves a time zone name to its UTC offset and transitions.
 pub(super) fn resolve_zone(name: &str) -> Result<ZoneOffsets, String> {
     let unknown = || {
         let name: String = name.chars().take(MAX_ZONE_CHARS).collect();
@@ -144,7 +144,7 @@ pub(super) fn resolve_zone(name: &str) -> Result<ZoneOffsets, String> {
     }
     let zone = match name {
         "UTC" => TimeZone::UTC,
-        // Only windows need to know better, and they ask `require_local`.
+        // The UTC fallback matters only for windows, which call `require_local`.
         LOCAL => TimeZone::try_system().unwrap_or(TimeZone::UTC),
         name => TimeZone::get(name).map_err(|_| unknown())?,
     };
@@ -155,7 +155,7 @@ pub(super) fn resolve_zone(name: &str) -> Result<ZoneOffsets, String> {
     ZoneOffsets::new(name, zone.to_offset(from).seconds(), transitions).map_err(damaged)
 }
 
-/// Whether this machine knows its time zone, if windows depend on it.
+/// Checks that the machine knows its own time zone. Needed only if windows depend on it.
 pub(super) fn require_local() -> Result<(), String> {
     let explain = |reason: jiff::Error| {
         format!(
@@ -165,7 +165,7 @@ pub(super) fn require_local() -> Result<(), String> {
     TimeZone::try_system().map(drop).map_err(explain)
 }
 
-/// `+01:00` or `-03:30` in seconds.
+/// Parses an offset such as `+01:00` or `-03:30` into seconds.
 fn parse_offset(text: &str) -> Option<i32> {
     let (sign, rest) = match text.split_at_checked(1)? {
         ("+", rest) => (1, rest),
@@ -204,7 +204,7 @@ mod tests {
         }
     }
 
-    /// A machine without a time zone database has nothing to be asked.
+    /// Passes trivially on a machine without a time zone database.
     #[test]
     fn a_named_zone_has_daylight_saving_time() {
         let Ok(zone) = resolve_zone("Europe/Berlin") else { return };

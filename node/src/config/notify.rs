@@ -1,4 +1,4 @@
-//! `[[notify]]`: who is told of alarms. A command, or the URL of a webhook.
+//! `[[notify]]`: the targets of alarms. Each is a command or the URL of a webhook.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use url::Url;
 
 use super::activation::CommandLine;
 
-/// Somebody who is told of alarms.
+/// A recipient of alarms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "NotifyTable", into = "NotifyTable")]
 pub enum NotifyTarget {
     /// A program and its arguments.
     Command(Vec<String>),
-    /// Gets JSON by POST.
+    /// A webhook, which receives JSON by POST.
     Url(Url),
 }
 
@@ -50,7 +50,7 @@ impl From<NotifyTarget> for NotifyTable {
     }
 }
 
-/// Without the path of a URL: whoever knows it can write to the chat.
+/// Omits the path of a URL, which is the webhook's secret.
 impl fmt::Display for NotifyTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -34,7 +34,7 @@ pub(crate) const APPLIED_AT_RUNTIME: [&str; 10] = [
     "maintenance_windows",
 ];
 
-/// What flags, or the configuration file, set; `None` if they do not mention it.
+/// The settings from one source, either flags or the configuration file. A field is `None` if the source omits it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ConfigLayer {
@@ -42,11 +42,11 @@ pub(crate) struct ConfigLayer {
     #[arg(skip)]
     #[serde(skip)]
     pub data_dir: Option<PathBuf>,
-    /// The role if neither a flag nor the file names one, because of what the directory holds.
+    /// The role inferred from the data directory, used if neither a flag nor the file sets one.
     #[arg(skip)]
     #[serde(skip)]
     pub default_role: Option<NodeRole>,
-    /// What the node is for.
+    /// The node's role: seed or peer.
     #[arg(skip)]
     pub role: Option<NodeRole>,
     /// The join ticket.
@@ -55,19 +55,19 @@ pub(crate) struct ConfigLayer {
     /// The name of this machine in `updraft fleet` [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<Label>,
-    /// Labels of this machine, such as site=berlin,ring=lab
+    /// Labels of this machine, for canary stages, rolling updates and assignments, such as site=berlin,ring=lab
     #[arg(long, value_name = "KEY=VALUE,...", value_parser = text::parse_labels)]
     pub labels: Option<Labels>,
     /// At a seed: machines that did not connect for this long are not counted.
     #[arg(skip)]
     pub gone_after: Option<DurationMs>,
-    /// Accept peers on this multiaddress; repeatable [default: TCP and QUIC on port 4880, IPv4 and IPv6]
+    /// Listen for peers on this multiaddress; repeatable [default: TCP and QUIC on port 4880, IPv4 and IPv6]
     #[arg(long, value_name = "MULTIADDR")]
     pub listen: Option<Vec<ListenAddress>>,
-    /// A multiaddress at which others reach this node; repeatable
+    /// Advertise this multiaddress, at which others reach this node; repeatable
     #[arg(long, value_name = "MULTIADDR")]
     pub external: Option<Vec<ExternalAddress>>,
-    /// Ask the router to forward a port to this node (PCP, NAT-PMP or UPnP)
+    /// Port mapping: ask the router to forward a port to this node (PCP, NAT-PMP or UPnP)
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub map_port: Option<bool>,
     /// Address of the HTTP server, or 'off' [default: 127.0.0.1:8888 on a seed, off on a peer]
@@ -76,13 +76,13 @@ pub(crate) struct ConfigLayer {
     /// The URL at which clients reach the HTTP server [default: taken from their requests]
     #[arg(long, value_name = "URL")]
     pub public_url: Option<WebSeedUrl>,
-    /// Serve metrics on an address of their own, or 'off' [default: on the HTTP server]
+    /// Serve Prometheus metrics on a separate address, or 'off' [default: on the HTTP server]
     #[arg(long, value_name = "ADDR:PORT|off")]
     pub metrics: Option<SocketOrOff>,
     /// The site of this machine: nodes with the same site prefer each other, whatever their addresses are
     #[arg(long, value_name = "NAME")]
     pub site: Option<SiteName>,
-    /// Look for peers on the local network by multicast DNS
+    /// Discover peers on the local network by multicast DNS
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub mdns: Option<bool>,
     /// The platform whose releases this node installs [default: what this program was built for]
@@ -100,17 +100,17 @@ pub(crate) struct ConfigLayer {
     /// Seconds that a starting seed waits for known peers before it signs.
     #[arg(skip)]
     pub adopt_wait_seconds: Option<u32>,
-    /// At a seed: publish into this bucket, too, such as `s3://updates?region=eu-central-1`, so that another seed can take
-    /// over [default: off]
+    /// High availability: a seed also publishes into this bucket, such as `s3://updates?region=eu-central-1`, so that a
+    /// standby can take over (failover) [default: off]
     #[arg(long, value_name = "s3://NAME|off")]
     pub bucket: Option<BucketOrOff>,
-    /// At a seed that stands by: take over if the other one was silent for this long.
+    /// At a standby seed: fail over automatically if the leader sends no heartbeat for this long.
     #[arg(skip)]
     pub take_over_after: Option<DurationMs>,
-    /// Limit uploads to peers and HTTP clients, such as 5MiB/s or 40Mbit/s; 0 pauses [default: off]
+    /// Limit the upload bandwidth to peers and HTTP clients, such as 5MiB/s or 40Mbit/s; 0 pauses [default: off]
     #[arg(long, value_name = "RATE|off")]
     pub upload_limit: Option<RateLimit>,
-    /// Limit downloads from peers; 0 pauses [default: off]
+    /// Limit the download bandwidth from peers; 0 pauses [default: off]
     #[arg(long, value_name = "RATE|off")]
     pub download_limit: Option<RateLimit>,
     /// Do not apply rate limits to peers and HTTP clients on the local network
@@ -122,24 +122,24 @@ pub(crate) struct ConfigLayer {
     /// Times at which lower rate limits apply.
     #[arg(skip)]
     pub limit_windows: Option<Vec<LimitWindow>>,
-    /// Copies of each artifact that a seed sends to peers, such as 1.2; a piece that no other peer has is always
-    /// sent [default: off]
+    /// Limit the copies of each artifact that a seed sends to peers, such as 1.2; a piece that no other peer has is
+    /// always sent [default: off]
     #[arg(long, value_name = "COPIES|off")]
     pub egress_budget: Option<EgressBudget>,
-    /// An HTTP server with the files of the repository, or a directory with a copy (`updraft mirror`), for what no peer
-    /// has; repeatable
+    /// Fallback source for files that no peer has: an HTTP server or CDN with the repository, or a directory with a
+    /// copy (`updraft mirror`); repeatable
     #[arg(long = "web-seed", value_name = "URL|DIR")]
     pub web_seeds: Option<Vec<WebSeedUrl>>,
     /// Times at which installs may begin.
     #[arg(skip)]
     pub maintenance_windows: Option<Vec<MaintenanceWindow>>,
-    /// Who is told of alarms.
+    /// The targets of alarms.
     #[arg(skip)]
     pub notify: Option<Vec<NotifyTarget>>,
     /// Products that the node installs or mirrors.
     #[arg(skip)]
     pub subscriptions: Option<Vec<SubscriptionConfig>>,
-    /// How the node installs products that the seed assigns to it.
+    /// The subscription template for products that the seed assigns to the node.
     #[arg(skip)]
     pub assigned: Option<AssignedTemplate>,
 }

@@ -1,4 +1,4 @@
-//! What a node follows: a product on a channel, installed somewhere or mirrored.
+//! Subscriptions: a product on a channel, which the node installs or mirrors.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -18,9 +18,9 @@ use crate::engine::io::ActivationSettings;
 pub struct SubscriptionConfig {
     pub product: Product,
     pub channel: Channel,
-    /// Where it is installed, absolute; `None` mirrors it: hold and serve, install nothing.
+    /// The absolute install directory. `None` mirrors the product: the node stores and serves it, and installs nothing.
     pub directory: Option<PathBuf>,
-    /// How a release is started there, and what proves that it works.
+    /// Settings for activating a release and checking its health.
     pub trial: ActivationSettings,
     pub shared: Shared,
     /// The HTTP server offers the files of the installed release.
@@ -29,11 +29,11 @@ pub struct SubscriptionConfig {
     pub platforms: MirrorPlatforms,
 }
 
-/// `platforms`, as it is written.
+/// The `platforms` key of a subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "platforms is a list such as [\"windows-x86_64\"], or \"all\"")]
 pub enum MirrorPlatforms {
-    /// The node's own; nothing is written.
+    /// The node's own platform, which is the default without the key.
     #[default]
     Own,
     Some(Vec<Platform>),
@@ -49,7 +49,7 @@ pub enum AllKeyword {
 }
 
 impl MirrorPlatforms {
-    /// What the engine follows for them, each in a subscription of its own.
+    /// The builds that the engine follows for these platforms, each in its own subscription.
     pub(crate) fn builds(&self) -> Vec<Builds> {
         match self {
             Self::Own => vec![Builds::Own],
@@ -59,7 +59,7 @@ impl MirrorPlatforms {
     }
 }
 
-/// One `[[subscriptions]]` as it is written.
+/// One `[[subscriptions]]` table before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SubscriptionTable {
@@ -140,26 +140,34 @@ impl Serialize for SubscriptionConfig {
 }
 
 impl SubscriptionConfig {
-    /// A product that is held and served to peers, and not installed.
+    /// Creates a subscription that stores a product and serves it to peers, without installing it.
     pub fn mirror(product: Product, channel: Channel) -> Self {
         let (trial, shared) = (ActivationSettings::default(), Shared::default());
         Self { product, channel, directory: None, trial, shared, serve: false, platforms: MirrorPlatforms::Own }
     }
 
-    /// Parses `PRODUCT[:CHANNEL]=DIR`; a relative directory starts at the working directory.
+    /// Parses `PRODUCT[:CHANNEL]=DIR`. A relative directory is resolved against the working directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a name is invalid, or the directory is missing from the text or has no absolute path in UTF-8.
     pub fn parse_install(text: &str) -> Result<Self, String> {
         let Some((names, directory)) = text.split_once('=').filter(|(_, directory)| !directory.is_empty()) else {
             return Err(format!(
                 "'{text}' names no directory; write PRODUCT[:CHANNEL]=DIR, or mirror it: --mirror PRODUCT[:CHANNEL]"
             ));
         };
-        // The working directory may have a name that is no text, and the journal only takes text.
+        // The working directory may not be UTF-8, which the journal requires.
         let absolute = std::path::absolute(directory).ok().filter(|path| path.to_str().is_some());
         let relative = || format!("the directory '{directory}' cannot be made absolute; write it from the root");
         Ok(Self { directory: Some(absolute.ok_or_else(relative)?), ..Self::parse_mirror(names)? })
     }
 
     /// Parses `PRODUCT[:CHANNEL]`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the product or the channel is not a valid name.
     pub fn parse_mirror(text: &str) -> Result<Self, String> {
         let invalid = |error: InvalidName| error.to_string();
         let (product, channel) = match text.split_once(':') {

@@ -1,4 +1,4 @@
-//! Flags over file over defaults, and what must hold between values.
+//! Tests of precedence (flags over file over defaults) and of validation.
 
 use clap::{Args as _, Command};
 
@@ -171,7 +171,7 @@ fn a_health_check_of_a_release_that_nothing_starts_is_warned_of() {
     assert!(warnings(&format!("restart = \"editor\"\n{health}")).is_empty());
 }
 
-/// Every setting, as serde names them where it finds another one.
+/// All setting keys, taken from serde's error about an unknown one.
 fn keys() -> Vec<String> {
     let told = serde_json::from_str::<ConfigLayer>(r#"{"-":0}"#).expect_err("unknown").to_string();
     told.split('`').skip(3).step_by(2).map(ToOwned::to_owned).collect()

@@ -1,4 +1,4 @@
-//! Values that are one text in flags, in the configuration file and in `config show`.
+//! Setting types with one text form, shared by flags, the configuration file and `config show`.
 
 use std::net::SocketAddr;
 
@@ -52,13 +52,13 @@ text_values! {
     pub(crate) RateLimit(Option<u64>): parse_rate, rate_text;
     /// `500ms` or `5m`.
     pub(crate) DurationMs(u64): parse_duration_ms, duration_ms_text;
-    /// The name of a place with several machines.
+    /// The name of a site: a group of machines that are close in the network.
     pub(crate) SiteName(String): parse_site, String::from;
     /// A time zone that this machine knows.
     pub(crate) ZoneName(String): parse_zone, String::from;
 }
 
-/// Several labels, as a flag has them.
+/// Parses the comma-separated labels of a flag.
 pub(super) fn parse_labels(text: &str) -> Result<Labels, String> {
     let labels: Option<Labels> = text.split(',').map(parse_label).collect();
     labels.ok_or_else(|| "write each label as KEY=VALUE, and a comma between two".to_owned())
@@ -80,7 +80,7 @@ fn parse_zone(text: &str) -> Result<String, String> {
     resolve_zone(text).map(|_| text.to_owned())
 }
 
-/// Copies of each artifact that may leave, in percent of one: `1.2`, `2` or `off`.
+/// The egress budget, in percent of one copy of each artifact. Written as `1.2`, `2` or `off`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "NumberOrText")]
 pub(crate) struct EgressBudget(pub Option<u32>);

@@ -1,4 +1,4 @@
-//! Where web seeds are.
+//! The location of a web seed.
 
 use std::fmt;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::str::FromStr;
 use updraft_protocol::limits::MAX_ADDRESS_BYTES;
 use url::Url;
 
-/// Where an HTTP server keeps a repository, or a directory that has a copy, such as a stick.
+/// The base URL of a repository on an HTTP server, or a directory with a copy, such as on a USB stick.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WebSeedUrl(Url);
 
@@ -21,7 +21,7 @@ impl FromStr for WebSeedUrl {
                 "'{text}' is not a URL such as https://cdn.example.com/updraft/ or a directory such as /media/stick: {reason}"
             )
         };
-        // As it is written in a ticket.
+        // The limit applies to the form in which a ticket stores the URL.
         let check_length = |url: Url| {
             Some(Self(url))
                 .filter(|url| url.to_string().len() <= MAX_ADDRESS_BYTES)
@@ -35,7 +35,7 @@ impl FromStr for WebSeedUrl {
             return Err(bad("it must start with http:// or https://"));
         }
         if !url.username().is_empty() || url.password().is_some() {
-            // It would be shown wherever the node speaks of it.
+            // The secret would leak into every message that names the web seed.
             return Err(bad("it must not hold a user or a password"));
         }
         if url.query().is_some() || url.fragment().is_some() {

@@ -1,7 +1,7 @@
-//! A stream that gives up on a reader who takes nothing for too long.
+//! A write timeout against clients that stop reading (slow read attack).
 //!
-//! Headers have a deadline in the HTTP server; bodies have none. Without this, a client that opens a
-//! download and stops reading keeps its place, its file and its buffers for ever.
+//! The HTTP server has a deadline for headers, but none for bodies. Without this timeout, a client that opens a
+//! download and stops reading keeps its slot, its file and its buffers for ever.
 
 use std::io;
 use std::pin::Pin;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::ConnectionSlot;
 
-/// Fails writes with `TimedOut` once one has waited for `limit`. Tells the connection's place of all progress.
+/// Fails a write with `TimedOut` once it has been pending for `timeout`. Records all progress in the connection's slot.
 #[derive(Debug)]
 pub(crate) struct StallGuard<S> {
     stream: S,
@@ -30,7 +30,7 @@ impl<S> StallGuard<S> {
         Self { stream, timeout, timer: Box::pin(tokio::time::sleep(timeout)), waiting: false, slot }
     }
 
-    /// Turns a write that has to wait into a failure when it has waited long enough.
+    /// Turns a pending write into an error once the timeout has passed.
     fn check_stall<T>(&mut self, context: &mut Context<'_>, outcome: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if outcome.is_ready() {
             self.waiting = false;
@@ -111,7 +111,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_but_steady_reader_does_not_time_out() {
         let (near, mut far) = tokio::io::duplex(16);
-        // All of it takes longer than the limit; no part of it does, even on a busy machine.
+        // The whole transfer takes longer than the timeout, but no single write does, even on a busy machine.
         let timeout = Duration::from_secs(2);
         let mut guarded = guarded(near, timeout);
         let reader = tokio::spawn(async move {

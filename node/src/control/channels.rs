@@ -1,4 +1,4 @@
-//! Channels: their policies, and changes of them.
+//! Requests and responses about channel policies.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub struct ChannelRequest {
     pub product: Product,
     pub channel: Channel,
     pub change: Change,
-    /// Only say what would change.
+    /// Only report what would change.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -31,14 +31,14 @@ pub struct ChannelsView {
 pub struct ChannelRow {
     pub product: Product,
     pub channel: Channel,
-    /// As it was signed. Fields with their defaults are absent.
+    /// The signed policy. Fields with their defaults are absent.
     #[serde(flatten)]
     pub policy: ChannelPolicy,
     /// The share of nodes that may install now, if the channel is not paused.
     pub rollout_percent: u8,
-    /// Nodes install nothing older.
+    /// The security floor: nodes install nothing older.
     pub floor: Option<Version>,
-    /// Only on a seed.
+    /// Counts of install outcomes. Only on a seed.
     pub outcomes: Option<InstallTally>,
 }
 
@@ -50,6 +50,6 @@ pub struct ChannelChangeView {
     pub changes: Vec<String>,
     pub warnings: Vec<String>,
     pub dry_run: bool,
-    /// The version of the metadata that announces it. None for a dry run.
+    /// The version of the metadata that announces the change. `None` for a dry run.
     pub timestamp_version: Option<u64>,
 }

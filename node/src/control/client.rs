@@ -1,4 +1,4 @@
-//! The client of the local API, as commands use it. It blocks, because a command has nothing else to do.
+//! The client of the local API, for commands. It blocks, because a command has nothing else to do.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -18,7 +18,7 @@ use super::{MAX_REPLY_BYTES, routes, server};
 /// Time without a line after which the node counts as hung: three heartbeats.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3 * server::HEARTBEAT_INTERVAL.as_secs());
 
-/// Why a request failed.
+/// Error from a request to the local API.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     #[error("no node answers on {socket} ({source})")]
@@ -26,7 +26,7 @@ pub enum ClientError {
     /// The socket belongs to another user.
     #[error("the node's control socket {} cannot be used: {}", socket.display(), access::explain(socket, source))]
     Denied { socket: PathBuf, source: io::Error },
-    /// The node answered with an error.
+    /// The node responded with an error.
     #[error("{0}")]
     Refused(ErrorBody),
     #[error("the node on {socket} went away before it answered ({source})")]
@@ -41,21 +41,21 @@ pub enum ClientError {
     InvalidRequest(serde_json::Error),
 }
 
-/// A connection without a request.
+/// A connection to the local API, ready for one request.
 #[derive(Debug)]
 pub struct ApiClient {
     stream: local::Connection,
     socket: PathBuf,
 }
 
-/// A connection with a request. Dropping it cancels the request.
+/// The streamed response to a request. Dropping it cancels the request.
 #[derive(Debug)]
 pub struct ResponseStream {
     reader: BufReader<local::Connection>,
     socket: PathBuf,
 }
 
-/// Why the node does not send a file.
+/// The error body of a failed request for a file.
 #[derive(Deserialize)]
 struct FileErrorBody {
     error: String,
@@ -63,6 +63,10 @@ struct FileErrorBody {
 
 impl ApiClient {
     /// Connects to the node that runs in `data_dir`.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Denied`] if this user may not open the socket, otherwise [`ClientError::Unreachable`].
     pub fn connect(data_dir: &Path) -> Result<Self, ClientError> {
         let socket = local::socket_path(data_dir);
         match local::connect(data_dir, SILENCE_TIMEOUT) {
@@ -74,7 +78,7 @@ impl ApiClient {
         }
     }
 
-    /// A file of the repository, as the node's HTTP server has it. `None`: the node does not have it.
+    /// Requests a file of the repository, by its path on the node's HTTP server. Returns `None` if the node lacks it.
     pub(crate) fn read_file(mut self, path: &str) -> Result<Option<BufReader<local::Connection>>, ClientError> {
         let request = routes::encode_file(path);
         self.stream.write_all(request.as_bytes()).map_err(|error| connection_error(&self.socket, error))?;
@@ -92,17 +96,26 @@ impl ApiClient {
         }
     }
 
+    /// Sends a request.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::send_with`].
     pub fn send(self, request: &ApiRequest) -> Result<ResponseStream, ClientError> {
         self.send_with(request, &[])
     }
 
     /// Sends a request together with the open files of the paths in it, in the same order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a path in the request is not UTF-8, or if writing to the socket fails or times out.
     pub fn send_with(mut self, request: &ApiRequest, files: &[File]) -> Result<ResponseStream, ClientError> {
         let text = routes::encode(request).map_err(ClientError::InvalidRequest)?;
         let begun = local::send(&self.stream, text.as_bytes(), files);
         match begun.and_then(|sent| self.stream.write_all(&text.as_bytes()[sent..])) {
             Ok(()) => {}
-            // A node that refuses at once may close before it has read everything. Its reason can still be read.
+            // A node that rejects a request early may close before reading all of it. Its error can still be read.
             Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {}
             Err(error) => return Err(connection_error(&self.socket, error)),
         }
@@ -111,11 +124,11 @@ impl ApiClient {
 }
 
 impl ResponseStream {
-    /// Waits for the next line of the answer.
+    /// Waits for the next line of the response.
     pub(crate) fn receive(&mut self) -> Result<ResponseLine<Value>, ClientError> {
         loop {
             let line = self.read_line()?;
-            // The status says nothing that the answer does not say.
+            // The HTTP status adds nothing to the body.
             if line.starts_with(b"HTTP/") {
                 while self.read_line()? != b"\r\n" {}
                 continue;
@@ -127,7 +140,12 @@ impl ResponseStream {
         }
     }
 
-    /// Waits for the end, and skips everything before it.
+    /// Waits for the result, and skips all lines before it.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Refused`] if the node responds with an error. Also fails if the connection breaks or times out,
+    /// or the response cannot be decoded.
     pub fn finish<R: DeserializeOwned>(mut self) -> Result<R, ClientError> {
         loop {
             if let ResponseLine::Result(result) = self.receive()? {
@@ -149,7 +167,7 @@ impl ResponseStream {
     }
 }
 
-/// Reads the answer to a request.
+/// Decodes the result of a request.
 pub(crate) fn decode<R: DeserializeOwned>(response: Value) -> Result<R, ClientError> {
     serde_json::from_value(response).map_err(invalid_response)
 }

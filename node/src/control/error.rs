@@ -1,4 +1,4 @@
-//! Why a request failed: an error code, a message, and for HTTP a status.
+//! Errors of the local API: an error code, a message, and an HTTP status.
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -27,24 +27,24 @@ impl ErrorBody {
     }
 }
 
-/// There is an exit code for each.
+/// The kind of a failure. Each maps to an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
-    /// The request is wrong.
+    /// The request is invalid.
     Usage,
     NothingToDo,
     VerificationFailed,
     /// A gate is closed.
     BlockedByPolicy,
-    /// The new release failed, and the old one runs again.
+    /// The new release failed and was rolled back.
     RolledBack,
     NodeUnreachable,
     #[serde(other)]
     Error,
 }
 
-/// An error as an HTTP answer.
+/// An error with the HTTP status of its response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiRejection {
     pub status: StatusCode,

@@ -19,26 +19,25 @@ pub use crate::engine::fleet::machine_status::MachineState;
 pub(crate) use crate::engine::fleet::machine_status::MachineStatus;
 pub(crate) use crate::engine::install::gates::{GateName, OpenedBy};
 
-/// Machines in one answer. There are fewer if they say a lot.
+/// Maximum number of machines in one response. A page holds fewer if their entries are large.
 pub(crate) const MAX_LISTED_NODES: u32 = 1_024;
 
-/// Which machines to list: those that match everything that is set. The comments are the help of `updraft fleet`.
+/// A query for the machines that match all filters that are set. The field comments are the help of `updraft fleet`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FleetRequest {
     /// List at most N machines
     #[arg(long, value_name = "N", default_value_t = 50)]
     pub limit: u32,
-    /// How many machines to skip, for the next page.
+    /// The number of machines to skip, for pagination.
     #[arg(skip)]
     #[serde(default)]
     pub offset: u32,
-    /// What comes first
+    /// The sort order
     #[arg(long, value_name = "ORDER", value_enum, default_value_t)]
     #[serde(default)]
     pub sort: FleetOrder,
-    /// Only machines that do not run the release of their channel, with the reason, who can change that, and when they
-    /// will update
+    /// Only outdated machines, with the reason, who can unblock them, and when they will update
     #[arg(long = "why")]
     #[serde(default)]
     pub outdated: bool,
@@ -46,7 +45,7 @@ pub struct FleetRequest {
     #[arg(long, value_name = "WORDS")]
     #[serde(default)]
     pub search: Option<String>,
-    /// Only the machine with this name or id, or with this end of the id (8 characters)
+    /// Only the machine with this name or id, or with these last 8 characters of the id
     #[arg(long, value_name = "NAME")]
     #[serde(default)]
     pub name: Option<String>,
@@ -54,7 +53,7 @@ pub struct FleetRequest {
     #[arg(long, value_name = "KEY[=VALUE]")]
     #[serde(default)]
     pub label: Option<String>,
-    /// Only machines that have joined with the ticket of this name
+    /// Only machines that enrolled with the ticket of this name
     #[arg(long, value_name = "NAME")]
     #[serde(default)]
     pub ticket: Option<Label>,
@@ -74,7 +73,7 @@ pub struct FleetRequest {
     #[arg(long, value_name = "STATE", value_parser = parse_variant::<MachineState>)]
     #[serde(default)]
     pub state: Option<MachineState>,
-    /// Only machines that this gate keeps from updating, such as hold, machine or rollout
+    /// Only machines that this gate blocks, such as hold, machine or rollout
     #[arg(long, value_name = "GATE", value_parser = parse_variant::<GateName>)]
     #[serde(default)]
     pub gate: Option<GateName>,
@@ -83,18 +82,18 @@ pub struct FleetRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FleetOrder {
-    /// Machines that need somebody
+    /// Machines that need attention first
     #[default]
     State,
     /// By name
     Name,
-    /// The oldest version
+    /// Oldest version first
     Version,
-    /// The longest silence
+    /// Least recently seen first
     Seen,
 }
 
-/// Reads one word of a list. The error names all of them.
+/// Parses the name of an enum variant. The error lists all valid names.
 fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     let word: StrDeserializer<'_, Error> = text.into_deserializer();
     T::deserialize(word)
@@ -105,12 +104,12 @@ fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
 pub struct FleetView {
     pub schema: Schema,
     pub as_of: UtcTime,
-    /// A peer knows only itself.
+    /// The role of the responding node. A peer knows only itself.
     pub role: NodeRole,
     pub nodes_known: u64,
-    /// Those that the request asks for. `nodes` is one page of them.
+    /// The number of nodes that match the query. `nodes` is one page of them.
     pub nodes_matching: u64,
-    /// How many nodes are in which state. Each counts once.
+    /// The number of nodes in each state. Each node counts once.
     pub states: BTreeMap<MachineState, u64>,
     pub channels: Vec<FleetChannel>,
     pub paused: Vec<PausedRow>,
@@ -122,33 +121,33 @@ pub struct FleetView {
 pub struct FleetChannel {
     pub product: Product,
     pub channel: Channel,
-    /// The newest version first.
+    /// Node counts by version and state, the newest version first.
     pub counts: Vec<CountRow>,
-    /// Why nodes do not run what the channel offers: the first 20 reasons, the most urgent first.
+    /// The reasons why nodes are outdated: at most 20, the most urgent first.
     pub reasons: Vec<ReasonRow>,
-    /// How many of the nodes that are current had installed the release at which time.
+    /// The number of current nodes that had installed the release by each time.
     pub installed: Vec<(UtcTime, u64)>,
 }
 
-/// How many nodes run a version and are in a state.
+/// The number of nodes with one version and state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountRow {
-    /// None: nothing that the seed knows.
+    /// `None` if the nodes run no version that the seed knows.
     pub version: Option<Version>,
     pub state: MachineState,
     pub gate: Option<GateName>,
     pub nodes: u64,
 }
 
-/// Nodes that are kept from updating by the same thing.
+/// A group of nodes with the same blocker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReasonRow {
     pub state: MachineState,
     pub gate: Option<GateName>,
-    /// If all of them say the same.
+    /// The reason, if all of these nodes report the same one.
     pub reason: Option<String>,
     pub nodes: u64,
-    /// When the gate opens for the first and for the last of them.
+    /// The times at which the gate opens for the first and the last of these nodes.
     pub opens_first: Option<UtcTime>,
     pub opens_last: Option<UtcTime>,
 }
@@ -165,18 +164,18 @@ pub struct FleetNode {
     pub peer_id: PeerId,
     pub name: Option<Label>,
     pub labels: Labels,
-    /// The version of Updraft that it runs.
+    /// The version of Updraft that the node runs.
     pub agent: Option<Label>,
-    /// The name of the ticket with which it has joined. None: this node does not know.
+    /// The name of the ticket that the node enrolled with. `None` if unknown here.
     pub ticket: Option<Label>,
-    /// When that ticket ends. From then on, the machine gets nothing new.
+    /// Expiry of that ticket. From then on, the machine gets no updates.
     pub ticket_until: Option<UtcTime>,
     pub connected: bool,
     pub first_seen: UtcTime,
     pub last_seen: UtcTime,
-    /// That of its product which needs somebody most. None: nothing is installed.
+    /// The most urgent state among the node's products. `None` if nothing is installed.
     pub state: Option<MachineState>,
-    /// Since when its reports count for an automatic pause. None: they do not count yet.
+    /// The time since which the node's reports count for an automatic halt. `None` if they do not count yet.
     pub may_vote_since: Option<UtcTime>,
     pub products: Vec<FleetProduct>,
 }
@@ -186,7 +185,7 @@ pub struct FleetProduct {
     pub product: Product,
     pub channel: Channel,
     pub runs: Option<Version>,
-    /// How the node stands with the release that its channel points to.
+    /// The node's status for the release that its channel offers.
     #[serde(flatten)]
     pub now: MachineStatus,
     /// The last install.

@@ -1,4 +1,4 @@
-//! Everything that is on the disk, and whether it is needed.
+//! Responses about disk usage and garbage collection.
 
 use std::path::PathBuf;
 
@@ -8,15 +8,15 @@ use updraft_protocol::names::{Platform, Product};
 
 use super::views::Schema;
 
-/// How much of the disks is the node's own, and for what.
+/// The node's disk usage by category.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DiskView {
     pub artifacts_bytes: u64,
     /// Unpacked releases.
     pub releases_bytes: u64,
-    /// Files that programs or people wrote into releases that went.
+    /// Files that programs or people wrote into releases that have since been removed.
     pub kept_bytes: u64,
-    /// What is being written, and what interrupted steps left.
+    /// Files that are being written, and leftovers of interrupted steps.
     pub unfinished_bytes: u64,
     /// The database, signed metadata and keys.
     pub other_bytes: u64,
@@ -29,12 +29,12 @@ pub struct GcView {
     pub dry_run: bool,
     pub bytes_freed: u64,
     pub cache_bytes: u64,
-    /// A mirror with more bytes removes old releases.
+    /// The size above which a mirror removes old releases.
     pub cache_limit_bytes: Option<u64>,
     pub artifacts: Vec<GcArtifact>,
-    /// What is in install directories.
+    /// The contents of the install directories.
     pub trees: Vec<GcTree>,
-    /// What is left.
+    /// The disk usage that remains.
     pub disk: DiskView,
     /// Files that could not be read or removed.
     pub warnings: Vec<String>,
@@ -44,30 +44,30 @@ pub struct GcView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcArtifact {
     pub sha256: Digest,
-    /// None if it is not listed in signed metadata.
+    /// `None` if signed metadata does not list the artifact.
     pub product: Option<Product>,
     pub version: Option<String>,
     pub platform: Option<Platform>,
     /// Bytes on the disk.
     pub size_bytes: u64,
-    /// It is removed.
+    /// Whether the artifact is removed.
     pub goes: bool,
     pub reason: String,
 }
 
-/// An unpacked release, or what is left of one.
+/// An unpacked release, or its remains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcTree {
     pub directory: PathBuf,
     pub product: Product,
-    /// Where it lies: `releases`, `kept` or `staging`.
+    /// The subdirectory: `releases`, `kept` or `staging`.
     pub place: String,
-    /// Its name there.
+    /// The tree's name in that subdirectory.
     pub name: String,
     pub size_bytes: u64,
-    /// It is removed.
+    /// Whether the tree is removed.
     pub goes: bool,
     pub reason: String,
-    /// A process that uses it.
+    /// A process that uses the tree.
     pub pid: Option<u32>,
 }

@@ -1,4 +1,4 @@
-//! Requests about who belongs to the repository. The comments of their fields are the help of the commands.
+//! Requests for enrolment and revocation. The field comments are the help of the commands.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -12,27 +12,27 @@ use updraft_protocol::units::parse_duration;
 use crate::config::address::check_dialable;
 use crate::config::web_seed::WebSeedUrl;
 
-/// What a ticket permits. A peer answers with the ticket by which it joined.
+/// A request for a ticket with these limits. A peer responds with the ticket that it enrolled with.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TicketRequest {
-    /// The name of the ticket, such as that of a customer: `fleet` shows who came with it, and `revoke` closes it
-    /// [default: default]
+    /// The name of the ticket, such as a customer's: `fleet` shows which machines enrolled with it, and `revoke` closes
+    /// it [default: default]
     #[arg(long, value_name = "NAME")]
     pub name: Option<Label>,
-    /// The machines get only this product; repeatable [default: all products]
+    /// Limit the enrolled machines to this product; repeatable [default: all products]
     #[arg(long = "only", value_name = "PRODUCT")]
     pub products: Vec<Product>,
-    /// After this time, such as 30d or 1y, the ticket ends, and its machines get nothing new
+    /// Expire the ticket after this time, such as 30d or 1y; its machines then get no more updates
     #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     pub valid_for_s: Option<NonZeroU32>,
-    /// Each machine is a member for this time after it has joined, such as 1d for build machines
+    /// Expire each machine's membership this long after it enrolled, such as 1d for ephemeral build machines
     #[arg(long = "members-for", value_name = "TIME", value_parser = parse_lifetime)]
     pub member_for_s: Option<NonZeroU32>,
-    /// Only one machine can join with it
+    /// Single use: only one machine can enrol with the ticket
     #[arg(long)]
     pub once: bool,
-    /// For everybody: who joins with it is a guest. The repository must admit them (`updraft guests on`)
+    /// Print a public ticket for guests. The repository must admit them (`updraft guests on`)
     #[arg(long, conflicts_with_all = ["name", "products", "valid_for_s", "member_for_s", "once"])]
     pub guest: bool,
     /// A multiaddress at which peers reach the seed; QUIC on the same port is added; repeatable [default: the seed's
@@ -45,39 +45,39 @@ pub struct TicketRequest {
     pub web_seeds: Vec<WebSeedUrl>,
 }
 
-/// Who is shut out.
+/// The machines or the ticket to revoke.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RevokeRequest {
     /// The name of a machine, its id, or the last 8 characters of the id
     #[arg(value_name = "MACHINE", required_unless_present = "ticket")]
     pub machines: Vec<String>,
-    /// Leave the tickets open with which these machines have joined
+    /// Do not revoke the tickets that these machines enrolled with
     #[arg(long, conflicts_with = "ticket")]
     pub keep_ticket: bool,
-    /// Close the ticket or token of this name, and shut out all machines that have joined with it
+    /// Revoke the ticket or token of this name, and all machines that enrolled with it
     #[arg(long, value_name = "NAME", conflicts_with = "machines")]
     pub ticket: Option<Label>,
-    /// Close the ticket only for new machines. Tokens of this name stay valid
+    /// Close the ticket only for new enrolments. Tokens of this name stay valid
     #[arg(long, requires = "ticket", conflicts_with = "machines")]
     pub keep_machines: bool,
-    /// On another machine than the seed: a private key of the role `members`
+    /// To revoke from another machine than the seed: a private key of the role `members`
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
 }
 
-/// A token for a program or a device that asks a node over HTTP from another machine.
+/// A request for an access token, with which a program or a device queries a node over HTTP from another machine.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
-    /// The name of the token. A device reports under this name, and `updraft revoke --ticket NAME` ends the token
+    /// The name of the token. A device reports under this name, and `updraft revoke --ticket NAME` revokes the token
     #[arg(value_name = "NAME")]
     pub name: Label,
-    /// Only for this product; repeatable [default: all products]
+    /// Limit the token to this product; repeatable [default: all products]
     #[arg(long = "only", value_name = "PRODUCT")]
     #[serde(default)]
     pub products: Vec<Product>,
-    /// The token ends after this time, such as 30d or 1y
+    /// Expire the token after this time, such as 30d or 1y
     #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     #[serde(default)]
     pub valid_for_s: Option<NonZeroU32>,

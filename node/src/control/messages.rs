@@ -1,7 +1,7 @@
-//! The requests of the local API, and the lines of a streamed answer.
+//! The requests of the local API, and the lines of a streamed response.
 //!
-//! Scripts use this JSON: names and units do not change. A node refuses a request with an unknown field, because half of
-//! a request may do harm. Answers may get new fields.
+//! Scripts use this JSON, so names and units do not change. A node rejects a request with an unknown field, because
+//! handling half of a request may do harm. Responses may gain fields.
 
 use std::path::PathBuf;
 
@@ -28,76 +28,76 @@ pub use crate::publish_request::PublishRequest;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ApiRequest {
-    /// Answered by `ApiResponse::Status`.
+    /// Queries the node's status. Returns `ApiResponse::Status`.
     Status {
         #[serde(default)]
         explain: bool,
     },
-    /// Answered by `ApiResponse::Peers`.
+    /// Lists connected and banned peers. Returns `ApiResponse::Peers`.
     Peers {},
-    /// Answered by `ApiResponse::Releases`.
+    /// Lists the known releases. Returns `ApiResponse::Releases`.
     Releases {
         #[serde(default)]
         product: Option<Product>,
     },
-    /// Fetches and verifies an artifact without installing it. Answered by `ApiResponse::Fetch`.
+    /// Fetches and verifies an artifact without installing it. Returns `ApiResponse::Fetch`.
     Fetch {
         product: Product,
-        /// None: the version that the node would install.
+        /// Defaults to the version that the node would install.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
-        /// None: the node's own.
+        /// Defaults to the node's own platform.
         #[serde(default)]
         platform: Option<Platform>,
-        /// Where to write a copy of the artifact. The store keeps its own.
+        /// Path for a copy of the artifact. The store keeps its own.
         #[serde(default)]
         output: Option<PathBuf>,
     },
-    /// Answered by `ApiResponse::Install`.
+    /// Installs a release. Returns `ApiResponse::Install`.
     Install {
         product: Product,
-        /// None: the version that the channel offers.
+        /// Defaults to the version that the channel offers.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
-        /// Wait neither for the rollout and maintenance windows, nor for programs that say "not now" and for turns. With
-        /// or without `now`, the request ends a quarantine, and a hold on this version.
+        /// Skip waiting for the staged rollout, maintenance windows, the pre-install hook and a turn in a rolling
+        /// update. With or without `now`, the request ends a quarantine, and a hold on this version.
         #[serde(default)]
         now: bool,
     },
-    /// Goes back to a release that is still on the disk. Answered by `ApiResponse::Install`.
+    /// Rolls back to a release that is still on the disk. Returns `ApiResponse::Install`.
     Rollback {
         product: Product,
-        /// None: the previous version.
+        /// Defaults to the previous version.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         to: Option<Version>,
-        /// Do not install the current version again.
+        /// Hold the current version, so that it is not installed again.
         #[serde(default = "yes")]
         hold: bool,
     },
-    /// Excludes a version, or every update, from installs. Answered by `ApiResponse::Hold`.
+    /// Blocks installs of one version, or of every update. Returns `ApiResponse::Hold`.
     Hold {
         product: Product,
-        /// None: every update.
+        /// `None` blocks every update.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
         /// At most `MAX_REASON_BYTES`.
         reason: String,
     },
-    /// Removes holds. Answered by `ApiResponse::Hold`.
+    /// Releases holds. Returns `ApiResponse::Hold`.
     Unhold {
         product: Product,
-        /// None: all holds.
+        /// `None` releases all holds.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
     },
-    /// Answered by `ApiResponse::History`.
+    /// Queries the node's history. Returns `ApiResponse::History`.
     History {
         #[serde(default)]
         product: Option<Product>,
-        /// The most entries to return. The newest come first.
+        /// Maximum number of entries. The newest come first.
         limit: u32,
     },
-    /// Answered by events, then `ApiResponse::Done`. With `follow`, events do not end.
+    /// Streams events, then returns `ApiResponse::Done`. With `follow`, the stream does not end.
     Events {
         #[serde(default)]
         follow: bool,
@@ -105,70 +105,69 @@ pub enum ApiRequest {
         #[serde(default)]
         since: Option<u64>,
     },
-    /// Creates a join ticket. Answered by `ApiResponse::Ticket`.
+    /// Creates a join ticket. Returns `ApiResponse::Ticket`.
     Ticket(TicketRequest),
-    /// Shuts machines and tickets out. On a seed, or with a key. Answered by `ApiResponse::Revoke`.
+    /// Revokes machines and tickets. On a seed, or with a key. Returns `ApiResponse::Revoke`.
     Revoke(RevokeRequest),
-    /// Creates a token. Only on a seed. Answered by `ApiResponse::Token`.
+    /// Creates a token. Only on a seed. Returns `ApiResponse::Token`.
     Token(TokenRequest),
-    /// Whether everybody may fetch, without a ticket. Only on a seed. Answered by `ApiResponse::Guests`.
+    /// Sets whether everybody may fetch, without a ticket. Only on a seed. Returns `ApiResponse::Guests`.
     Guests { admitted: bool },
-    /// Ends the ban of a peer. Answered by `ApiResponse::Peers`.
+    /// Lifts the ban of a peer. Returns `ApiResponse::Peers`.
     Unban { peer: String },
-    /// Tells the node that its clock is right, although signed metadata is from the future. Answered by
-    /// `ApiResponse::Status`.
+    /// Marks the clock as trusted, although signed metadata is from the future. Returns `ApiResponse::Status`.
     TrustClock {},
-    /// Tells a restored seed that no newer metadata was signed. Answered by `ApiResponse::Status`.
+    /// Confirms to a restored seed that no newer metadata was signed. Returns `ApiResponse::Status`.
     TrustMetadata {},
-    /// Sends a test alarm to each `[[notify]]`. Answered by `ApiResponse::TestAlarm`.
+    /// Sends a test alarm to each `[[notify]]`. Returns `ApiResponse::TestAlarm`.
     TestAlarm {},
-    /// Removes releases that are not needed. Answered by `ApiResponse::Gc`.
+    /// Removes releases that are not needed. Returns `ApiResponse::Gc`.
     Gc {
-        /// Only say what would be removed.
+        /// Only report what would be removed.
         #[serde(default)]
         dry_run: bool,
     },
-    /// Reads every file of an installed release. Answered by `ApiResponse::Verify`.
+    /// Verifies every file of an installed release. Returns `ApiResponse::Verify`.
     Verify { product: Product },
-    /// Signs a release with the publisher's key. The seed publishes it, wherever this node is. Answered by
+    /// Signs a release with the publisher's key and submits it to the seed, wherever this node is. Returns
     /// `ApiResponse::Publish`.
     Publish(Box<PublishRequest>),
-    /// Answered by `ApiResponse::Channels`.
+    /// Lists channel policies. Returns `ApiResponse::Channels`.
     Channels {
         #[serde(default)]
         product: Option<Product>,
         #[serde(default)]
         channel: Option<Channel>,
     },
-    /// Only on a seed. Answered by `ApiResponse::ChannelChange`.
+    /// Changes a channel's policy. Only on a seed. Returns `ApiResponse::ChannelChange`.
     ChangeChannel(Box<ChannelRequest>),
-    /// Removes old releases from the list of a product, and signs it for another year. Answered by `ApiResponse::Retire`.
+    /// Removes old releases from a product's list, and signs the list for another year. Returns `ApiResponse::Retire`.
     Retire(RetireRequest),
-    /// What nodes have reported. Only on a seed. Answered by `ApiResponse::Fleet`.
+    /// Queries the status that nodes have reported. Only on a seed. Returns `ApiResponse::Fleet`.
     Fleet(FleetRequest),
-    /// Removes a node that does not exist any more. Only on a seed. Answered by `ApiResponse::Fleet`.
+    /// Removes a node that no longer exists from the inventory. Only on a seed. Returns `ApiResponse::Fleet`.
     ForgetNode {
         /// The peer id, its last characters, or the name.
         node: String,
     },
-    /// Lets other machines install in place of one whose turn it is. Only on a seed. Answered by `ApiResponse::Fleet`.
+    /// Ends a machine's turn in a rolling update, so that others can install. Only on a seed. Returns
+    /// `ApiResponse::Fleet`.
     EndTurn {
         /// The peer id, its last characters, or the name.
         node: String,
     },
-    /// Installs metadata that the holders of offline keys have signed. Only on a seed. Answered by
-    /// `ApiResponse::Apply`.
+    /// Applies metadata that the holders of offline keys have signed. Only on a seed. Returns `ApiResponse::Apply`.
     Apply { path: PathBuf },
 }
 
-/// Bytes of the reason for a hold. Bounds the size of every status.
+/// Maximum length of the reason for a hold. Bounds the size of every status.
 pub(crate) const MAX_REASON_BYTES: usize = 512;
 
 fn yes() -> bool {
     true
 }
 
-/// The comments are the help of `updraft retire`.
+/// A request to retire releases. The field comments are the help of `updraft retire`.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RetireRequest {
@@ -193,7 +192,7 @@ pub struct RetireRequest {
     pub key: Option<PathBuf>,
 }
 
-/// A line of a streamed answer.
+/// A line of a streamed response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResponseLine<R> {
@@ -201,15 +200,15 @@ pub enum ResponseLine<R> {
     Event(EventView),
     /// The number of events that were lost, because the client reads too slowly.
     Dropped(u64),
-    /// The node still works on the request.
+    /// The node is still working on the request.
     Heartbeat {},
-    /// The last line: the answer.
+    /// The last line of a successful request.
     Result(R),
-    /// The last line: why the request failed.
+    /// The last line of a failed request.
     Error(ErrorBody),
 }
 
-/// Writes an answer as one line of JSON. A path that is not UTF-8 is the one value that JSON cannot carry.
+/// Encodes a response as one line of JSON. Only a path that is not UTF-8 can make this fail.
 pub(super) fn to_json(response: &impl Serialize) -> Result<Vec<u8>, ErrorBody> {
     let mut line = serde_json::to_vec(response).map_err(|error| {
         ErrorBody::new(ErrorCode::Error, format!("the answer cannot be written as JSON: {error}"))
@@ -220,13 +219,13 @@ pub(super) fn to_json(response: &impl Serialize) -> Result<Vec<u8>, ErrorBody> {
 }
 
 impl<R: Serialize> ResponseLine<R> {
-    /// The line as JSON, line feed included. If that is impossible, the line is an error that says so.
+    /// Encodes the line as JSON, with a line feed. If that fails, encodes the error instead.
     pub fn encode(&self) -> Vec<u8> {
         to_json(self).or_else(|error| to_json(&ResponseLine::<()>::Error(error))).unwrap_or_default()
     }
 }
 
-/// The answer to a request that succeeded.
+/// The response to a successful request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub(crate) enum ApiResponse {
@@ -257,9 +256,9 @@ pub(crate) enum ApiResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestProgress {
     pub phase: ProgressPhase,
-    /// What the node waits for or works on.
+    /// Detail on the current wait or task.
     pub text: Option<String>,
-    /// Bytes of this phase.
+    /// Bytes completed in this phase.
     pub bytes_done: u64,
     pub bytes_total: Option<u64>,
     pub bytes_from_seed: u64,
@@ -271,7 +270,7 @@ pub struct RequestProgress {
 }
 
 impl RequestProgress {
-    /// Progress of work without traffic.
+    /// Progress of work without network traffic.
     pub(crate) fn local(phase: ProgressPhase, bytes_done: u64, bytes_total: Option<u64>) -> Self {
         Self {
             phase,
@@ -297,11 +296,11 @@ pub enum ProgressPhase {
     Signing,
     Fetching,
     Staging,
-    /// Switching to the new release, and watching whether it works.
+    /// Switching to the new release, and checking its health.
     Switching,
     Writing,
     Connecting,
-    /// Asking the seed whether it accepts a release.
+    /// Submitting a release to the seed for acceptance.
     Pushing,
     Uploading,
     /// A phase that only newer nodes know.
@@ -313,7 +312,7 @@ updraft_protocol::display_as_in_json!(ProgressPhase);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventView {
-    /// Grows with each event, also across restarts.
+    /// Sequence number, which increases with each event, also across restarts.
     pub seq: u64,
     pub at: UtcTime,
     /// Such as `head_verified` or `installed`.
@@ -323,7 +322,7 @@ pub struct EventView {
     pub peer: Option<String>,
     /// The event as a sentence.
     pub text: String,
-    /// More values. They depend on the kind.
+    /// Further values, depending on the kind.
     pub fields: serde_json::Map<String, serde_json::Value>,
 }
 

@@ -1,7 +1,7 @@
-//! A queue for the answer to one client. The runtime never waits for a slow client.
+//! The queue for the response to one client. The runtime never waits for a slow client.
 //!
 //! The queue is bounded: new progress replaces older progress, events beyond [`MAX_QUEUED_EVENTS`] are dropped and
-//! counted, and there is one end.
+//! counted, and there is one result.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,13 +41,13 @@ impl ReplyChannel {
     }
 }
 
-/// Puts the answer into the queue, for the runtime.
+/// The runtime's end of the queue.
 #[derive(Debug)]
 pub(crate) struct ReplySender {
     shared: Arc<ReplyChannel>,
 }
 
-/// Takes the answer out of the queue, for the connection.
+/// The connection's end of the queue.
 #[derive(Debug)]
 pub(crate) struct ReplyReceiver {
     shared: Arc<ReplyChannel>,
@@ -79,7 +79,7 @@ impl ReplySender {
         });
     }
 
-    /// Sends the end of the answer. Everything after it is ignored.
+    /// Sends the result. Everything sent after it is ignored.
     pub(crate) fn finish(&self, result: Result<ApiResponse, ErrorBody>) {
         self.shared.update(|queue| {
             queue.result = Some(result);
@@ -101,7 +101,7 @@ impl Drop for ReplySender {
 }
 
 impl ReplyReceiver {
-    /// The next line for the client. `None` after the end.
+    /// Waits for the next line for the client. Returns `None` after the result.
     pub(crate) async fn next(&mut self) -> Option<ResponseLine<ApiResponse>> {
         loop {
             let woken = self.shared.wake.notified();

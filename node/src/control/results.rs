@@ -1,4 +1,4 @@
-//! Answers to requests that change something, and `--json` of their commands.
+//! Responses to requests that change something, and the `--json` output of their commands.
 
 use std::path::PathBuf;
 
@@ -47,9 +47,9 @@ pub(crate) struct VerifyView {
 pub(crate) struct VerifyRow {
     pub directory: PathBuf,
     pub version: String,
-    /// What is missing or damaged.
+    /// Files that are missing or damaged.
     pub damage: Option<String>,
-    /// Files of the release that somebody changed.
+    /// Files of the release that were modified after the install.
     pub changed: Option<String>,
     /// Files that were added after the install.
     pub foreign: Option<String>,
@@ -60,7 +60,7 @@ pub(crate) struct VerifyRow {
 pub(crate) struct TestAlarmView {
     pub schema: Schema,
     pub accepted: Vec<String>,
-    /// Each with the reason.
+    /// The targets that failed, each with the reason.
     pub failed: Vec<String>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct HoldView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HoldRow {
     pub directory: PathBuf,
-    /// None: every update.
+    /// `None` if every update is held.
     pub version: Option<String>,
     pub reason: String,
 }
@@ -86,9 +86,9 @@ pub(crate) struct HoldRow {
 pub struct TicketView {
     pub schema: Schema,
     pub ticket: String,
-    /// None: it is for guests, and no secret.
+    /// The ticket's name. `None` for a guest ticket, which is not secret.
     pub name: Option<Label>,
-    /// For people, to compare with that of the seed.
+    /// The repository's fingerprint, for people to compare with the seed's.
     pub fingerprint: String,
     pub repository: Digest,
     pub addresses: Vec<String>,
@@ -100,7 +100,7 @@ pub struct TicketView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RevokeView {
     pub schema: Schema,
-    /// Who is shut out, as far as this node knows them.
+    /// The revoked machines that this node knows of.
     pub machines: Vec<RevokedMachine>,
     pub tickets: Vec<ClosedTicket>,
     pub warnings: Vec<String>,
@@ -112,11 +112,11 @@ pub(crate) struct RevokedMachine {
     pub name: Option<Label>,
 }
 
-/// A ticket that lets nobody in any more.
+/// A ticket with which no more machines can enrol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClosedTicket {
     pub name: Label,
-    /// The one that takes its place, with the same terms. None: nobody needs it, or this node cannot make it.
+    /// The replacement ticket, with the same limits. `None` if none is needed, or this node cannot create it.
     pub new_ticket: Option<String>,
 }
 
@@ -144,7 +144,7 @@ pub struct PublishView {
     pub version: String,
     pub platform: Platform,
     pub channel: Channel,
-    /// Who gets it when. None: all machines now, or nobody yet.
+    /// The stages of the rollout. `None` if all machines get the release now, or none yet.
     pub rollout: Option<String>,
     /// The path in the repository.
     pub target: String,
@@ -154,11 +154,11 @@ pub struct PublishView {
     pub content_bytes: u64,
     pub entries: u64,
     pub pieces: u32,
-    /// The version of the metadata that announces it. None if nothing was signed: for a dry run, or a release that was
-    /// published before.
+    /// The version of the metadata that announces the release. `None` if nothing was signed: for a dry run, or a
+    /// release that was published before.
     pub timestamp_version: Option<u64>,
     pub dry_run: bool,
-    /// Binary patches to it.
+    /// Patches from earlier versions to this release.
     pub patches: Vec<PatchRow>,
     pub warnings: Vec<String>,
 }
@@ -175,11 +175,11 @@ pub struct PatchRow {
 pub(crate) struct RetireView {
     pub schema: Schema,
     pub product: Product,
-    /// The oldest first.
+    /// The retired versions, the oldest first.
     pub retired: Vec<String>,
-    /// Until then the signature of the list is valid.
+    /// Expiry of the signature on the release list.
     pub expires_at: Option<UtcTime>,
-    /// The version of the metadata that announces it. None for a dry run.
+    /// The version of the metadata that announces the change. `None` for a dry run.
     pub timestamp_version: Option<u64>,
 }
 
@@ -189,7 +189,7 @@ pub(crate) struct ApplyView {
     pub schema: Schema,
     pub roles: Vec<AppliedRole>,
     pub root_version: u64,
-    /// The version of the metadata that announces it.
+    /// The version of the metadata that announces the change.
     pub timestamp_version: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Where each [`ApiRequest`] is in the HTTP API: `GET /v1/status?explain=true`, or `POST /v1/hold` with a JSON body.
+//! The HTTP route of each [`ApiRequest`]: `GET /v1/status?explain=true`, or `POST /v1/hold` with a JSON body.
 //!
 //! The path is the name of the request. Its fields are the query or the body. `docs/api.md` describes them all.
 
@@ -44,21 +44,25 @@ pub(crate) const ROUTES: [(&str, &str); 28] = [
     ("POST", "end_turn"),
 ];
 
-/// What precedes the name of a request in a path.
+/// The path prefix before the name of a request.
 const PREFIX: &str = "/v1/";
 
-/// Whether a path is that of a file of the repository, which the HTTP server has, too.
+/// Whether a path names a file of the repository, as the HTTP server also serves it.
 pub(super) fn is_file(path: &str) -> bool {
     ["/metadata/", "/targets/", "/sealed/"].iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// What a path cannot have as it is, or what would end it.
+/// Characters that are invalid in a path or would end it, and are percent-encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#').add(b'"').add(b'<').add(b'>');
 
-/// The media type of an answer that is sent line by line.
+/// The media type of a response that is streamed line by line.
 pub(super) const NDJSON: &str = "application/x-ndjson";
 
 /// Decodes a request. `target` is a path with its query.
+///
+/// # Errors
+///
+/// Status 404 for an unknown path, 405 for the wrong method, and 400 for invalid fields.
 pub fn decode(method: &str, target: &str, body: &[u8]) -> Result<ApiRequest, ApiRejection> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let Some((expected, name)) = ROUTES.iter().find(|route| path.strip_prefix(PREFIX) == Some(route.1)) else {
@@ -100,8 +104,12 @@ fn decode_fields<'de, D: Deserializer<'de>>(name: &str, fields: D) -> Result<Api
     ApiRequest::deserialize(MapAccessDeserializer::new(named))
 }
 
-/// Encodes a request, headers included. In HTTP/1.0 the answer is sent as it is and ends with the connection, so that
-/// the client can read it line by line.
+/// Encodes a request, headers included. HTTP/1.0 has no chunked encoding and ends the response by closing the
+/// connection, so the client can read it line by line.
+///
+/// # Errors
+///
+/// Fails if a path in the request is not UTF-8.
 pub fn encode(request: &ApiRequest) -> Result<String, serde_json::Error> {
     let named = serde_json::to_value(request)?;
     let named = named.as_object().and_then(|named| named.iter().next());

@@ -33,10 +33,10 @@ use crate::platform::access;
 use crate::platform::local::{self, ControlListener, FileStream, ReceivedFiles};
 use crate::tasks::spawn;
 
-/// Time for a client to send the headers, and again for the body. Bounds how long an idle connection keeps its place.
+/// Time for a client to send the headers, and again for the body. Bounds how long an idle connection keeps its slot.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for the runtime to take a request from its queue before the client is told that the node is busy.
+/// Time for the runtime to accept a request into its queue, after which the client gets a "busy" error.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time without a line after which a heartbeat is sent.
@@ -51,16 +51,16 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Wait after a failed accept, so that a lack of descriptors does not become a busy loop.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Between two looks whether the socket is still there.
+/// Interval between checks that the socket file still exists.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Until the next try to make a socket that could not be made again.
+/// Delay before the next attempt after recreating the socket failed.
 const REBIND_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Why the control socket could not be opened.
+/// Error from opening the control socket.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// The system refused.
+    /// The operating system returned an error.
     #[error("cannot open the control socket {socket}: {}", access::explain(socket, source))]
     Io { socket: PathBuf, source: io::Error },
 }
@@ -78,8 +78,8 @@ impl ApiServer {
         ControlListener::bind(data_dir).map(Self).map_err(failed)
     }
 
-    /// Serves clients until `shutdown` and sends their requests to `calls`. Then removes the socket. `repository` answers
-    /// those that ask for a file of it.
+    /// Serves clients until `shutdown` and sends their requests to `calls`. Then removes the socket. `repository`
+    /// handles requests for files of the repository.
     pub(crate) async fn run(mut self, calls: mpsc::Sender<ApiCall>, repository: Router, shutdown: CancellationToken) {
         let slots = ConnectionTable::new(MAX_CLIENTS);
         let clients = TaskTracker::new();
@@ -203,7 +203,7 @@ impl ApiConnection {
         Ok(replies)
     }
 
-    /// The lines of an answer, up to its end.
+    /// Streams the lines of a response, up to its result.
     fn lines(self, replies: ReplyReceiver) -> impl Stream<Item = ResponseLine<messages::ApiResponse>> {
         stream::unfold(Some((self, replies)), |state| async move {
             let (connection, mut replies) = state?;

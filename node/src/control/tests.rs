@@ -1,4 +1,5 @@
-//! `docs/api.md` says what the code does: each route and field is there, and the JSON in it is exactly what a node writes.
+//! Checks `docs/api.md` against the code: every route and field is documented, and its JSON is exactly what a node
+//! writes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -39,7 +40,7 @@ fn expected_names(error: &str) -> BTreeSet<&str> {
     error.split('`').skip(3).step_by(2).collect()
 }
 
-/// What the JSON block of this number shows. Fails unless a node writes it in exactly this way.
+/// Parses the JSON block with this number. Fails unless a node writes exactly this JSON.
 fn shown<V: Serialize + DeserializeOwned>(heading: &str, number: usize) -> V {
     let section = section(heading);
     let block = section.split("```json\n").nth(number + 1).and_then(|rest| rest.split("\n```").next());

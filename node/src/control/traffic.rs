@@ -7,7 +7,7 @@ use updraft_protocol::time::UtcTime;
 
 use crate::engine::transfer::limits::EffectiveLimit;
 
-/// How many copies of `size_bytes` these bytes are, for people: `1.05`, rounded down.
+/// Formats `bytes` as copies of `size_bytes`, such as `1.05`, rounded down.
 pub(crate) fn copies(bytes: u64, size_bytes: u64) -> String {
     let hundredths = u128::from(bytes) * 100 / u128::from(size_bytes.max(1));
     format!("{}.{:02}", hundredths / 100, hundredths % 100)
@@ -20,32 +20,32 @@ pub struct LimitsView {
     pub download: EffectiveLimit,
     /// The limits do not apply to peers in the local network.
     pub lan_exempt: bool,
-    /// The most copies of an artifact that this node sends, in percent of one. None: no limit.
+    /// Maximum copies of an artifact that this node sends, in percent of one. `None` means no limit.
     pub egress_budget_percent: Option<u32>,
 }
 
-/// Traffic since the node started. Bytes are those of blocks, if nothing else is said.
+/// Traffic since the node started. The counters cover block payloads unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TrafficView {
-    /// Without `bytes_unsolicited`. Each byte is also counted as duplicate, rejected or from a source, once its piece
-    /// is complete.
+    /// Bytes received, without `bytes_unsolicited`. Each byte is also counted as duplicate, rejected or from a source,
+    /// once its piece is complete.
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub bytes_out_http: u64,
-    /// This node had them already, or had requested them from another peer by then.
+    /// Bytes that this node already had, or had requested from another peer by then.
     pub bytes_duplicate: u64,
-    /// Of pieces that were wrong.
+    /// Bytes of corrupt pieces.
     pub bytes_rejected: u64,
-    /// Of pieces that were right.
+    /// Bytes of verified pieces from seeds.
     pub bytes_from_seed: u64,
-    /// Of pieces that were right.
+    /// Bytes of verified pieces from peers.
     pub bytes_from_peers: u64,
     pub bytes_from_web_seeds: u64,
-    /// On the disk already, so that they were not fetched.
+    /// Bytes that were already on the disk, and so were not fetched.
     pub bytes_reused: u64,
-    /// Received without a request, and dropped.
+    /// Bytes that arrived without a request, and were dropped.
     pub bytes_unsolicited: u64,
-    /// The first copy of each piece.
+    /// Bytes sent as the first copy of a piece.
     pub bytes_out_first: u64,
     pub bytes_control_in: u64,
     pub bytes_control_out: u64,
@@ -64,13 +64,13 @@ pub struct LifetimeView {
     pub bytes_from_seed: u64,
     pub bytes_from_peers: u64,
     pub bytes_from_web_seeds: u64,
-    /// On the disk already, so that they were not fetched.
+    /// Bytes that were already on the disk, and so were not fetched.
     pub bytes_reused: u64,
-    /// Sent, and no part of a release: metadata, messages, encryption.
+    /// Bytes sent that are not part of a release: metadata, messages, encryption.
     pub bytes_out_overhead: u64,
-    /// At most 32, the newest last.
+    /// Traffic by release: at most 32, the newest last.
     pub releases: Vec<ReleaseTraffic>,
-    /// Older releases, and other files.
+    /// Traffic of older releases and other files.
     pub others: TrafficTotals,
 }
 
@@ -89,7 +89,7 @@ impl LifetimeView {
     }
 }
 
-/// A release, its builds and the patches to it together.
+/// The combined traffic of a release's builds and patches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseTraffic {
     pub product: Product,
@@ -100,11 +100,11 @@ pub struct ReleaseTraffic {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TrafficTotals {
-    /// Machines that began to install it. Only a seed knows.
+    /// Machines that began to install the release. Only a seed knows this.
     pub installs: u64,
-    /// What one whole download for each of them has.
+    /// The bytes of one full download for each of those machines.
     pub bytes_needed: u64,
-    /// What this node has sent, over HTTP, too.
+    /// Bytes that this node has sent, including over HTTP.
     pub bytes_sent: u64,
 }
 
@@ -116,36 +116,36 @@ pub struct ArtifactView {
     pub product: Option<Product>,
     pub version: Option<String>,
     pub platform: Option<Platform>,
-    /// It is a patch from this version. None: it is the release itself.
+    /// The base version if the artifact is a patch. `None` for the full release.
     pub patch_from: Option<String>,
     pub size_bytes: u64,
     /// Verified bytes that are on this node.
     pub bytes_done: u64,
     pub active: bool,
     pub rate_bytes_per_second: u64,
-    /// Of pieces that were right.
+    /// Bytes of verified pieces from seeds.
     pub bytes_from_seed: u64,
-    /// Of pieces that were right.
+    /// Bytes of verified pieces from peers.
     pub bytes_from_peers: u64,
     pub bytes_from_web_seeds: u64,
-    /// On the disk already, so that they were not fetched.
+    /// Bytes that were already on the disk, and so were not fetched.
     pub bytes_reused: u64,
-    /// This node had them already, or had requested them from another peer by then.
+    /// Bytes that this node already had, or had requested from another peer by then.
     pub bytes_duplicate: u64,
-    /// Of pieces that were wrong.
+    /// Bytes of corrupt pieces.
     pub bytes_rejected: u64,
-    /// Not included in `bytes_sent`.
+    /// Bytes sent over HTTP, which `bytes_sent` does not include.
     pub bytes_sent_http: u64,
     pub bytes_sent: u64,
-    /// The first copy of each piece.
+    /// Bytes sent as the first copy of a piece.
     pub bytes_sent_first: u64,
-    /// At most 16, the largest first.
+    /// The artifact's sources: at most 16, the largest first.
     pub sources: Vec<SourceRow>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceRow {
-    /// For a web seed: its URL.
+    /// The peer id, or the URL of a web seed.
     pub peer_id: String,
     pub bytes: u64,
 }

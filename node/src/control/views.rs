@@ -1,7 +1,7 @@
-//! Answers about the state of a node, and `--json` of the commands that show them.
+//! Responses about the state of a node, and the `--json` output of the commands that show them.
 //!
 //! Scripts read this JSON. A field may be added. To rename a field or change its unit, raise the schema. An unknown
-//! value is `null`, and never left out. `docs/api.md` shows each answer.
+//! value is `null`, and never left out. `docs/api.md` shows each response.
 
 use std::path::PathBuf;
 
@@ -46,8 +46,7 @@ impl<'de> Deserialize<'de> for Schema {
     }
 }
 
-/// Reads a word as the default if only later versions know it: a node that updates itself is newer than the command of its
-/// package.
+/// Deserialises an unknown variant as the default: a self-updating node may be newer than the packaged command.
 fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializer: D) -> Result<T, D::Error> {
     serde_json::Value::deserialize(deserializer).map(|word| serde_json::from_value(word).unwrap_or_default())
 }
@@ -59,12 +58,12 @@ pub struct StatusView {
     pub role: NodeRole,
     #[serde(deserialize_with = "if_known")]
     pub standing: Standing,
-    /// Why a seed does not let this node in.
+    /// The reason why a seed does not admit this node.
     pub refused: Option<Refusal>,
-    /// On a seed: where another one runs with the same keys, and what to do.
+    /// On a seed: an alarm that another seed runs with the same keys, with advice.
     pub second_seed: Option<String>,
     pub peer_id: String,
-    /// Of the machine.
+    /// The name of the machine.
     pub name: Option<Label>,
     pub version: String,
     pub uptime_ms: u64,
@@ -80,28 +79,28 @@ pub struct StatusView {
     /// Problems that an operator should solve, in sentences.
     pub warnings: Vec<String>,
     pub clock: Option<ClockView>,
-    /// Only on a seed.
+    /// The state of signing. Only on a seed.
     pub signing: Option<SigningView>,
     pub limits: LimitsView,
-    /// None in the first moments.
+    /// Disk usage. `None` shortly after the start.
     pub disk: Option<DiskView>,
     /// At most 32: first those that are being fetched, then those with the most traffic.
     pub artifacts: Vec<ArtifactView>,
     pub web_seeds: Vec<WebSeedView>,
 }
 
-/// How other peers reach the node.
+/// The node's reachability for other peers (NAT traversal).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReachabilityView {
     #[serde(deserialize_with = "if_known")]
     pub state: Reachability,
-    /// Where the router shows the node, as a seed sees it. `null` if the node has this address itself.
+    /// The node's public address, as a seed observes it. `null` if the node has this address itself.
     pub outer_address: Option<String>,
     /// With `map_port`: where the router forwards a port to the node.
     pub forwarded_address: Option<String>,
     /// With `map_port`: why the router forwards none.
     pub forwarding_error: Option<String>,
-    /// Introductions that led to a session.
+    /// Hole punching attempts that led to a session.
     pub introductions_connected: u64,
     pub introductions_failed: u64,
 }
@@ -109,7 +108,7 @@ pub struct ReachabilityView {
 /// The clock of the machine, compared with the times in signed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockView {
-    /// If not, nothing is installed, and a seed does not sign.
+    /// While the clock is not trusted, nothing is installed and a seed does not sign.
     pub trusted: bool,
     pub now: UtcTime,
     pub not_before: UtcTime,
@@ -128,9 +127,9 @@ pub struct SigningView {
 #[serde(rename_all = "snake_case")]
 pub enum SigningState {
     Ready,
-    /// It first asks its peers for newer metadata.
+    /// The seed first queries its peers for newer metadata.
     Waiting,
-    /// The operator must act: the clock is wrong, or the seed was restored and no peer has answered.
+    /// The operator must act: the clock is wrong, or the seed was restored and no peer has responded.
     Refused,
 }
 
@@ -138,7 +137,7 @@ pub enum SigningState {
 pub struct RepositoryView {
     /// SHA-256 of the signed part of root version 1.
     pub id: Digest,
-    /// For people, to compare with that of the seed.
+    /// The repository's fingerprint, for people to compare with the seed's.
     pub fingerprint: String,
     pub root_version: u64,
     /// Everybody may fetch, without a ticket.
@@ -153,7 +152,7 @@ pub struct RepositoryView {
 pub struct EquivocationView {
     pub role: String,
     pub versions: [u64; 2],
-    /// Of the signed parts.
+    /// SHA-256 of the signed part of each file.
     pub sha256: [Digest; 2],
     pub text: String,
 }
@@ -163,9 +162,9 @@ pub struct EquivocationView {
 pub struct HeadView {
     pub timestamp_version: u64,
     pub signed_at: UtcTime,
-    /// Nothing is installed after this time.
+    /// Expiry of the metadata, after which nothing is installed.
     pub expires_at: UtcTime,
-    /// It has not expired, and the clock is trusted.
+    /// The metadata has not expired, and the clock is trusted.
     pub fresh: bool,
     pub age_ms: u64,
 }
@@ -175,9 +174,9 @@ pub struct SubscriptionView {
     pub product: Product,
     pub channel: Channel,
     pub platform: Platform,
-    /// None for a mirror.
+    /// The install directory. `None` for a mirror.
     pub directory: Option<PathBuf>,
-    /// For a mirror: the version that is complete.
+    /// The installed version or, for a mirror, the version that is complete.
     pub installed: Option<String>,
     /// The version that this node may install.
     pub offered: Option<String>,
@@ -185,7 +184,7 @@ pub struct SubscriptionView {
     pub state: InstallState,
     pub reason: Option<String>,
     pub progress: Option<TransferProgress>,
-    /// Only if the request says `explain`.
+    /// The gates, only if the request sets `explain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gates: Option<Vec<GateView>>,
 }
@@ -229,21 +228,21 @@ pub enum GateVerdict {
 pub struct PeersView {
     pub schema: Schema,
     pub peers: Vec<PeerRow>,
-    /// The ban that ends first comes first.
+    /// Banned peers, sorted by the end of their ban.
     pub banned: Vec<PeerBan>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerRow {
     pub peer_id: PeerId,
-    /// First the address of the connection, then those on which the peer says that it listens.
+    /// The address of the connection, then the listen addresses that the peer advertises.
     pub addresses: Vec<String>,
     pub outbound: bool,
-    /// A neighbour introduced them, because both are behind routers.
+    /// The connection was made by hole punching, because both peers are behind routers.
     pub introduced: bool,
     #[serde(deserialize_with = "if_known")]
     pub standing: Standing,
-    /// The name and version of the peer's program, as it says.
+    /// The name and version of the peer's program, as reported by the peer.
     pub agent: String,
     pub connected_ms: u64,
     #[serde(flatten)]
@@ -252,7 +251,7 @@ pub struct PeerRow {
     pub bytes_control_out: u64,
     /// The peer is in the local network, and rate limits do not apply.
     pub lan_exempt: bool,
-    /// Below 0: the peer misbehaved.
+    /// The peer's score. Negative if the peer misbehaved.
     pub score: i64,
 }
 
@@ -274,9 +273,9 @@ pub struct ReleaseRow {
     pub content_bytes: u64,
     pub format: String,
     pub sha256: Digest,
-    /// The share of nodes that may install it now. If its channels differ: the largest.
+    /// The percentage of nodes that may install the release now: the largest, if its channels differ.
     pub rollout_percent: u8,
-    /// All nodes with one of these labels may install it now, too.
+    /// Labels whose nodes may also install the release now.
     pub rollout_labels: Vec<LabelStage>,
     /// Nodes do not wait for their maintenance window.
     pub critical: bool,

@@ -1,8 +1,8 @@
-//! Who may ask: one place in front of all routes decides it.
+//! Access control: one middleware in front of all routes.
 //!
-//! Programs of this machine get everything, and guests, if there are any, all but metrics. Others send a token: in
-//! a header, as a password, or at the beginning of the path, because in an app that is installed already nothing but the URL
-//! can be changed.
+//! Programs of this machine get everything. Guests, if they are admitted, get all but metrics. Other callers send a
+//! token: in a header, as a password, or at the start of the path, because only the URL can be changed in an app that
+//! is already installed.
 
 use std::net::IpAddr;
 
@@ -23,21 +23,21 @@ use super::{ClientAddr, ServedRepository, SharedRepository, UpdateQuery, error_r
 const PROXY_HEADERS: [&str; 6] =
     ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
-/// apt, Docker and curl send a password only if they are asked for one.
+/// The `WWW-Authenticate` challenge: apt, Docker and curl send a password only after one.
 const BASIC_CHALLENGE: &str = "Basic realm=\"updraft\"";
 
 const NEEDS_TOKEN: &str = "this needs a valid token: make one at the seed (updraft token NAME), and send it as the password or in the URL (/token/TOKEN/...)";
 
-/// Who sends a request. Nobody: neither of these.
+/// The sender of a request and its credentials. An anonymous caller has none of them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HttpCaller {
     /// A program of this machine.
     pub(super) is_local: bool,
     /// The repository admits guests, and so everybody is one.
     is_guest: bool,
-    /// What its token permits.
+    /// The claims of the caller's token.
     pub(super) claims: Option<Terms>,
-    /// The token, if the URL brought it.
+    /// The token, if it came in the URL.
     path_token: Option<Signed>,
 }
 
@@ -59,14 +59,15 @@ impl HttpCaller {
         }
     }
 
-    /// What comes before a path in URLs for this caller: programs that get a token in the URL know no other way.
+    /// The prefix of paths in URLs for this caller: a program that is given its token in the URL cannot send it
+    /// otherwise.
     pub(super) fn url_prefix(&self) -> String {
         self.path_token.as_ref().map(|token| format!("/token/{token}")).unwrap_or_default()
     }
 
-    /// Why it gets no answer here.
+    /// The status and the reason with which this caller is denied `uri`, if it is.
     fn denial(&self, uri: &Uri) -> Option<(StatusCode, String)> {
-        // The numbers of a fleet are nothing for guests.
+        // Fleet metrics are not for guests.
         let is_for_guests = uri.path() != "/metrics";
         if self.is_local || (self.is_guest && is_for_guests) || is_public_path(uri.path()) {
             return None;
@@ -81,14 +82,14 @@ impl HttpCaller {
     }
 }
 
-/// Whether everybody may read what is there: a mirror has it, too, and it tells names, versions, sizes and notes.
+/// Whether everybody may read a path. Mirrors have this content too; it reveals names, versions, sizes and notes.
 fn is_public_path(path: &str) -> bool {
     let prefixes = ["/metadata/", "/targets/channels/", "/sealed/", "/members/"];
     path == "/healthz" || prefixes.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// Whether a proxy sent a request. nginx says nothing of itself unless it is told to. Before 1.29.7 it speaks HTTP/1.0, but
-/// later ones look like a program of this machine: an operator has to configure one of the headers.
+/// Whether a proxy sent a request. nginx adds no header unless it is configured to. Before 1.29.7 it speaks HTTP/1.0,
+/// but later versions look like a program of this machine: an operator has to configure one of the headers.
 fn is_proxied(request: &Request) -> bool {
     let headers = request.headers();
     request.version() < Version::HTTP_11
@@ -96,7 +97,7 @@ fn is_proxied(request: &Request) -> bool {
         || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
-/// The product that a request is for. A token for some products opens nothing else, nor what cannot be told.
+/// The product that a request is for. A token that is limited to some products is denied if this is `None`.
 fn product_of(uri: &Uri) -> Option<Product> {
     if uri.path() == "/update" {
         return match UpdateQuery::parse(uri.query()?).ok()? {
@@ -129,14 +130,14 @@ fn header_token(headers: &HeaderMap) -> Option<Signed> {
     }
 }
 
-/// The same URI with another path.
+/// A copy of `uri` with another path.
 fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     format!("{path}{query}").parse().ok()
 }
 
-/// Removes empty and `.` parts of a path. They mean nothing: apt writes `./`, and two slashes stand where a client or a
-/// proxy appended a path to a URL with a slash at the end.
+/// Removes empty and `.` segments from a path. apt writes `./`, and two slashes appear where a client or a proxy
+/// appended a path to a URL with a trailing slash.
 fn normalise_path(uri: &mut Uri) {
     let is_redundant = |part: &str| matches!(part, "" | ".");
     let parts: Vec<&str> = uri.path().split('/').filter(|part| !is_redundant(part)).collect();
@@ -155,7 +156,7 @@ fn take_token(uri: &mut Uri) -> Option<Signed> {
     token
 }
 
-/// Lets a request through to its route, or refuses it.
+/// The middleware that passes a request to its route, or denies it.
 pub(super) async fn authorise(
     State(repository): State<SharedRepository>,
     Extension(ClientAddr(client)): Extension<ClientAddr>,
@@ -179,13 +180,13 @@ pub(super) async fn authorise(
     if status == StatusCode::UNAUTHORIZED {
         headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(BASIC_CHALLENGE));
     }
-    // A cache that others use would give it to them without a token.
+    // A shared cache would serve the response to others without a token.
     if !is_public && headers.get(header::CACHE_CONTROL).is_some_and(|value| value == files::IMMUTABLE) {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(files::IMMUTABLE_PRIVATE));
     }
     // A page of a site may link to others, which must not learn the token in its URL.
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-    // Without a word, caches and clients keep also "nothing new" and redirects, for as long as they like.
+    // Without this header, caches and clients keep even "no update" and redirects for as long as they like.
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
 }

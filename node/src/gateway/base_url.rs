@@ -1,4 +1,4 @@
-//! Where clients reach this server: some need whole URLs.
+//! The base URL of this server, for clients that need absolute URLs.
 
 use axum::http::{HeaderMap, header};
 use url::Url;
@@ -6,7 +6,8 @@ use url::Url;
 /// Names of this machine.
 const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
-/// Whether a request names this machine as its host. If it does not, a web page may have had its own name point here.
+/// Whether the `Host` header names this machine. Defends against DNS rebinding, in which a web page points its own name
+/// here.
 pub(crate) fn has_local_host(headers: &HeaderMap) -> bool {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
@@ -14,9 +15,9 @@ pub(crate) fn has_local_host(headers: &HeaderMap) -> bool {
     LOCAL_HOSTS.iter().any(|local| local.eq_ignore_ascii_case(name))
 }
 
-/// The URL of this server without a slash at the end: as configured, else as the request says, which a proxy may have
-/// passed on. `None` if the request does not say it. Whoever lies in these headers lies to himself: answers that hold
-/// the URL are never cached.
+/// The URL of this server without a trailing slash: the configured one, else that in the request's headers, which a
+/// proxy may have forwarded. `None` if they have no valid host. Forged headers harm only their sender: responses that
+/// contain the URL are never cached.
 pub(super) fn base_url(configured: Option<&str>, headers: &HeaderMap) -> Option<String> {
     if let Some(url) = configured {
         return Some(url.to_owned());

@@ -1,25 +1,25 @@
 //! Conditional requests (RFC 9110, section 13) over strong entity tags: every body's SHA-256.
 //!
-//! apt knows only dates. They count if they are equal: several nodes may be behind one address, and an earlier date
-//! of another node may belong to a newer file.
+//! apt knows only dates. A date matches only if it is equal: several nodes may be behind one address, and an earlier
+//! date of another node may belong to a newer file.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use updraft_protocol::time::UtcTime;
 
-/// A time as headers have it (5.6.7): `Sun, 22 Nov 2026 14:31:00 GMT`.
+/// Formats an HTTP date (RFC 9110 §5.6.7): `Sun, 22 Nov 2026 14:31:00 GMT`.
 pub(crate) fn http_date(time: UtcTime) -> Option<String> {
     let time = jiff::Timestamp::from_second(time.unix()).ok()?;
     Some(time.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string())
 }
 
-/// Whether the client wants only a body that is not here any more: the answer is 412.
+/// Whether `If-Match` or `If-Unmodified-Since` names another body, so that the response is 412.
 pub(crate) fn precondition_fails(headers: &HeaderMap, etag: &str, date: Option<&str>) -> bool {
     let since = header::IF_UNMODIFIED_SINCE;
     let has_other_date = || date.is_some() && headers.contains_key(&since) && !date_matches(headers, &since, date);
     lists_etag(headers, &header::IF_MATCH, |listed| listed == etag).map_or_else(has_other_date, |is_match| !is_match)
 }
 
-/// Whether the client has this body: the answer is 304.
+/// Whether the client already has this body, so that the response is 304.
 pub(crate) fn is_not_modified(headers: &HeaderMap, etag: &str, date: Option<&str>) -> bool {
     // Weak comparison (13.1.2): a proxy may have weakened the tag on its way.
     let is_tag = |listed: &str| listed.strip_prefix("W/").unwrap_or(listed) == etag;
@@ -27,14 +27,14 @@ pub(crate) fn is_not_modified(headers: &HeaderMap, etag: &str, date: Option<&str
         .unwrap_or_else(|| date_matches(headers, &header::IF_MODIFIED_SINCE, date))
 }
 
-/// Whether a tag is in the list of a header, or the header means every tag; nothing if there is no such header.
+/// Whether a header lists a matching entity tag or `*`; `None` if the header is absent.
 fn lists_etag(headers: &HeaderMap, name: &HeaderName, is_tag: impl Fn(&str) -> bool) -> Option<bool> {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     let mut tags = values.flat_map(|value| value.split(',')).map(str::trim);
     headers.contains_key(name).then(|| tags.any(|listed| listed == "*" || is_tag(listed)))
 }
 
-/// Whether `If-Range` lets a `Range` count: absent, or exactly this tag (strong comparison, 13.1.5) or date.
+/// Whether `If-Range` lets a `Range` apply: it is absent, or has exactly this entity tag or date (RFC 9110 §13.1.5).
 pub(crate) fn range_applies(headers: &HeaderMap, etag: &str, date: Option<&str>) -> bool {
     let is_tag = |value: &HeaderValue| value.as_bytes().trim_ascii() == etag.as_bytes();
     headers.get(header::IF_RANGE).is_none_or(is_tag) || date_matches(headers, &header::IF_RANGE, date)

@@ -1,7 +1,7 @@
-//! `/feeds/KIND/PRODUCT/...`: what `/update` answers, in the words of update clients that programs have already.
+//! `/feeds/KIND/PRODUCT/...`: the offer of `/update`, in the formats of update clients that programs already have.
 //!
-//! Each client has a file here, which reads its question and writes its answer. Looking for the release is the same for
-//! all. A product's other channels are at `PLACEHOLDER:CHANNEL`.
+//! Each client has a module here, which parses its request and renders its response. The release lookup is shared. A
+//! product's other channels are at `PLACEHOLDER:CHANNEL`.
 
 mod electron;
 pub(crate) mod hawkbit;
@@ -25,7 +25,7 @@ use super::base_url::base_url;
 use super::update::{MAX_CALLER_BYTES, NOT_HERE, UNKNOWN_CHANNEL, UNKNOWN_PRODUCT, query_pairs};
 use super::{ServedRepository, SharedRepository, UpdateOffer, UpdateQuery, UpdateResponse, error_response, json};
 
-/// Answers a question of one kind of client.
+/// The request handler for one kind of update client.
 type FeedHandler = fn(&mut FeedRequest<'_>) -> Result<Response, FeedError>;
 
 const FEEDS: [(&str, FeedHandler); 5] = [
@@ -36,7 +36,7 @@ const FEEDS: [(&str, FeedHandler); 5] = [
     ("velopack", velopack::handle),
 ];
 
-/// Why there is no answer.
+/// The status and the reason of a failed feed request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FeedError(StatusCode, String);
 
@@ -56,10 +56,10 @@ impl IntoResponse for FeedError {
     }
 }
 
-/// What a client asks.
+/// A request from an update client.
 struct FeedRequest<'a> {
     repository: &'a dyn ServedRepository,
-    /// Where the client reaches this server.
+    /// The URL at which the client reaches this server.
     base: String,
     product: Product,
     channel: Channel,
@@ -93,13 +93,13 @@ pub(super) async fn handle(
     feed(&mut request)
 }
 
-/// Reads `PLACEHOLDER` or `PLACEHOLDER:CHANNEL`.
+/// Parses `PLACEHOLDER` or `PLACEHOLDER:CHANNEL`.
 fn product_and_channel(text: &str) -> Result<(Product, Channel), FeedError> {
     let (product, channel) = text.split_once(':').unwrap_or((text, "stable"));
     Ok((product.parse().map_err(FeedError::bad_request)?, channel.parse().map_err(FeedError::bad_request)?))
 }
 
-/// Where the caller reaches this server, with the token that its URL brought.
+/// The URL at which the caller reaches this server, with the token that came in its URL.
 fn caller_base_url(
     repository: &dyn ServedRepository,
     caller: &HttpCaller,
@@ -112,7 +112,7 @@ fn caller_base_url(
 
 fn into_offer(response: UpdateResponse) -> Result<Option<UpdateOffer>, FeedError> {
     match response {
-        // Nodes unpack it. An app would replace itself with the archive.
+        // Only nodes unpack this format. An app would replace itself with the archive.
         UpdateResponse::Offer(UpdateOffer { product, version, format: ArtifactFormat::TarZst, .. }) => {
             Err(FeedError::not_found(format_args!(
                 "{product} {version} is a directory: use its files at /sites/{product}/, or publish the installer file (if it is an archive, with --as-file)"
@@ -134,7 +134,7 @@ impl FeedRequest<'_> {
         Some(value.clone())
     }
 
-    /// The release that the caller may have; `None` if there is nothing newer. Its URL is whole.
+    /// The release that the caller may have, with an absolute URL; `None` if there is nothing newer.
     fn find_update(
         &self,
         version: Option<Version>,
@@ -161,8 +161,8 @@ fn no_update() -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// The platforms whose builds suit a program, the best first. Clients have different names for one machine. A format
-/// tells apart several files for one platform, as in `linux-x86_64-appimage`.
+/// The platforms whose builds suit a program, the best first. Clients have different names for one architecture. A
+/// format tells apart several files for one platform, as in `linux-x86_64-appimage`.
 fn platforms(system: &str, arch: &str, format: Option<&str>) -> Result<Vec<Platform>, FeedError> {
     let (system, arch) = normalise_platform(system, arch);
     let plain = format!("{system}-{arch}");

@@ -26,15 +26,16 @@ use crate::cipher;
 use crate::lock::lock;
 use crate::platform::file::FileExt as _;
 
-/// Cached for a year and never asked for again: a name that holds a hash or a version.
+/// `Cache-Control` for a name that contains a hash or a version: cached for a year and never revalidated.
 pub(super) const IMMUTABLE: &str = "public, max-age=31536000, immutable";
-/// The same where a token was needed.
+/// [`IMMUTABLE`] for a response that needed a token.
 pub(super) const IMMUTABLE_PRIVATE: &str = "private, max-age=31536000, immutable";
 
-/// Asked for again each time, answered with 304 where nothing changed.
+/// `Cache-Control` for a name whose content changes: revalidated each time, with 304 if it is unchanged.
 pub(super) const REVALIDATE: &str = "no-cache";
 
-/// Pages of a release run in an origin of their own: their scripts cannot read what this node answers to others.
+/// Content security policy that gives the pages of a release an origin of their own: their scripts cannot read this
+/// node's other responses.
 const SANDBOX: &str = "sandbox allow-downloads allow-forms allow-popups allow-scripts";
 
 pub(super) async fn metadata(State(repository): State<SharedRepository>, request: Parts) -> Response {
@@ -46,7 +47,7 @@ pub(super) async fn metadata(State(repository): State<SharedRepository>, request
         let bytes = repository.metadata(&file)?;
         Some((Digest::of(&bytes), intern(bytes)))
     };
-    // All others have their version in their name. They may be large, and on the disk.
+    // All other files have their version in their name. They may be large, and on the disk.
     let (found, cache) = if is_timestamp { (find(), REVALIDATE) } else { (run_blocking(find).await, IMMUTABLE) };
     let Some((sha256, bytes)) = found else { return not_found("metadata file") };
     let meta =
@@ -136,7 +137,7 @@ fn site_path(path: &str) -> Option<(String, String)> {
     Some((product.to_owned(), path.to_owned()))
 }
 
-/// Answers with a file, or with what the client asks for of it.
+/// Responds with a file, or with the requested ranges of it.
 pub(super) async fn send(
     repository: SharedRepository,
     ClientAddr(client): ClientAddr,
@@ -146,7 +147,7 @@ pub(super) async fn send(
     cache: &'static str,
 ) -> Response {
     let TargetFile { length, last_modified, .. } = target;
-    // Encrypted bytes are of no type.
+    // Encrypted bytes have no media type.
     let mime_type = if target.key.is_some() { "application/octet-stream" } else { mime_type };
     let meta = BodyMeta { length, sha256: target.identity(), last_modified, mime_type, cache };
     match meta.plan(request) {
@@ -174,10 +175,10 @@ pub(super) async fn send(
     }
 }
 
-/// A target's file on its way to a client.
+/// Streams a target's file to a client.
 struct TargetReader {
     target: TargetFile,
-    /// What follows `range`.
+    /// The segments that follow `range`.
     segments: BodySegments,
     range: Range<u64>,
     repository: SharedRepository,
@@ -201,14 +202,14 @@ impl TargetReader {
         Ok(reader)
     }
 
-    /// Waits until more may leave. Returns how many bytes.
+    /// Waits for the upload limit. Returns how many bytes may be sent.
     async fn acquire(&mut self) -> io::Result<usize> {
         let remaining = self.range.end - self.range.start;
         let length = usize::try_from(remaining).map_or(CHUNK_BYTES, |remaining| remaining.min(CHUNK_BYTES));
         self.repository.throttle().acquire(self.client, length).await
     }
 
-    /// The next bytes, which were those of the verified file when they were read.
+    /// Reads the next bytes, and fails unless they are those of the verified file.
     fn read_chunk(&mut self, length: usize) -> io::Result<Bytes> {
         let (start, sha256) = (self.range.start, &self.target.sha256);
         let end = start + length as u64;
@@ -233,8 +234,8 @@ impl TargetReader {
         }
     }
 
-    /// Streams it in bounded chunks, each read off the threads that serve connections. A body that cannot go
-    /// on breaks off: the client sees that it is cut short.
+    /// Streams the file in bounded chunks, each read on a blocking thread. An error aborts the body, so that the client
+    /// sees that it is truncated.
     fn into_body(self) -> Body {
         Body::from_stream(stream::try_unfold(self, |mut reader| async move {
             while reader.range.is_empty() {
@@ -264,8 +265,8 @@ pub fn decode_path(path: &str, prefix: &str) -> Option<String> {
     is_valid.then(|| path.into_owned())
 }
 
-/// What IANA, Debian or the maker of the format call a file: `types.txt` has a line for each ending of a name. Windows and
-/// browsers open an installer only if this is right.
+/// The media type of a file, according to IANA, Debian or the maker of the format: `types.txt` has a line for each
+/// extension. Windows and browsers open an installer only if the type is right.
 fn content_type(path: &str) -> &'static str {
     let extension = path.rsplit_once('.').map_or("", |(_, extension)| extension);
     let mut known = include_str!("types.txt").lines().filter_map(|line| line.split_once(' '));
@@ -278,10 +279,10 @@ fn not_found(what: &str) -> Response {
     error_response(StatusCode::NOT_FOUND, format_args!("there is no such {what} here"))
 }
 
-/// What is known of a body before it is read.
+/// The properties of a body that are known before it is read.
 struct BodyMeta {
     length: u64,
-    /// Of these bytes alone.
+    /// The digest that identifies exactly these bytes: the entity tag.
     sha256: Digest,
     last_modified: Option<UtcTime>,
     mime_type: &'static str,
@@ -291,14 +292,14 @@ struct BodyMeta {
 type ResponseBuilder = axum::http::response::Builder;
 
 enum ResponsePlan {
-    /// No body of ours: 304, 412 or 416.
+    /// A complete response without the file's content: 304, 412 or 416.
     Complete(Box<Response>),
     /// These bytes, under these headers.
     Send(StatusCode, BodySegments, ResponseBuilder),
 }
 
 impl BodyMeta {
-    /// Decides what a request gets.
+    /// Evaluates the conditional and range headers of a request.
     fn plan(&self, Parts { method, headers, .. }: &Parts) -> ResponsePlan {
         let Self { length, sha256, last_modified, mime_type, cache } = *self;
         let etag = format!("\"{sha256}\"");
@@ -319,7 +320,7 @@ impl BodyMeta {
         if conditional::is_not_modified(headers, &etag, date.as_deref()) {
             return ResponsePlan::Complete(Box::new(finish(StatusCode::NOT_MODIFIED, common, Body::empty())));
         }
-        // Only for GET (14.2).
+        // Ranges apply only to GET (RFC 9110 §14.2).
         let applies = method == Method::GET && conditional::range_applies(headers, &etag, date.as_deref());
         let requested = match headers.get(header::RANGE).and_then(|value| value.to_str().ok()) {
             Some(value) if applies => range::parse(value, length),

@@ -1,4 +1,4 @@
-//! `GET /members/QUESTION`: lets machines in that can only make HTTP requests. See [`crate::admission`].
+//! `GET /members/REQUEST`: enrols machines that can only make HTTP requests. See [`crate::admission`].
 
 use axum::Extension;
 use axum::extract::{Path, State};

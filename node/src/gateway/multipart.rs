@@ -13,16 +13,16 @@ pub(crate) enum BodySegment {
     Bytes(Range<u64>),
 }
 
-/// The parts of a body, in order; none is in memory before its turn.
+/// The parts of a body, in order; each is produced only when it is needed.
 pub(crate) type BodySegments = Box<dyn Iterator<Item = BodySegment> + Send>;
 
-/// How the ranges of one file are sent together.
+/// A `multipart/byteranges` body for ranges of one file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MultipartBody {
     /// The content type of the file.
     pub mime_type: &'static str,
     pub length: u64,
-    /// Its hash, which it cannot contain: it separates the parts.
+    /// The file's hash. It is the boundary between parts, because the file cannot contain it.
     pub sha256: Digest,
 }
 
@@ -40,7 +40,7 @@ impl MultipartBody {
         Box::new(parts.chain(once(BodySegment::Text(format!("\r\n--{}--\r\n", self.sha256)))))
     }
 
-    /// The bytes of this body.
+    /// The length of the body in bytes.
     pub(crate) fn content_length(self, ranges: &[Range<u64>]) -> u64 {
         let bytes = |segment| match segment {
             BodySegment::Text(text) => text.len() as u64,

@@ -1,17 +1,18 @@
 //! The `Range` header (RFC 9110, section 14): some ranges of bytes, or the whole.
 //!
-//! Answering several ranges has a history of amplification. So they count only in ascending order and without
-//! overlaps, as clients that update a file from an older one ask for them: all together are never more than the file.
+//! Requests for several ranges have a history of amplification attacks. So ranges apply only in ascending order and
+//! without overlaps, as clients that update a file from an older one request them: together they never exceed the file.
 
 use std::ops::Range;
 
 /// Ranges in one request. Bounds the memory and the headers that a request costs.
 const MAX_RANGES: usize = 1_000;
 
-/// What a `Range` header asks of a body.
+/// The part of a body that a `Range` header selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RangeSelection {
-    /// All of it: an empty body, another unit, ranges in disorder, too many of them, or nonsense (RFC 9110: ignored).
+    /// The whole body. The header is ignored (RFC 9110 §14.2) for an empty body, another unit, unordered or too many
+    /// ranges, or invalid syntax.
     Whole,
     /// These bytes: at least one range, ascending; none is empty, overlaps another or goes beyond the end.
     Parts(Vec<Range<u64>>),
@@ -21,7 +22,7 @@ pub enum RangeSelection {
 
 /// Reads a `Range` header for a body of `length` bytes.
 pub fn parse(header: &str, length: u64) -> RangeSelection {
-    // Some clients and caches ask for every file in parts. They would take 416 for a failure.
+    // Some clients and caches request every file in parts. They would take 416 for a failure.
     if length == 0 {
         return RangeSelection::Whole;
     }
@@ -60,7 +61,7 @@ fn parse_spec(spec: &str, length: u64) -> Option<Range<u64>> {
     Some(range)
 }
 
-/// The value of digits; nothing for none. A number beyond 64 bits is beyond every body.
+/// The value of `digits`; `None` if there are none. A number beyond 64 bits saturates, which is beyond every body.
 fn number(digits: &str) -> Option<u64> {
     (!digits.is_empty()).then(|| digits.parse().unwrap_or(u64::MAX))
 }

@@ -1,8 +1,8 @@
 //! `/v2/*`: the read-only part of the OCI distribution specification, over a release that is an OCI image layout.
 //!
-//! The layout holds the very bytes that a registry answers with. A release has the names `PLACEHOLDER` and
-//! `PRODUCT/REPOSITORY`; the second is what containerd asks a mirror for. Everything else is 404, and clients go on to
-//! the registry that they would have asked.
+//! The layout holds exactly the bytes that a registry serves. A release has the names `PLACEHOLDER` and
+//! `PRODUCT/REPOSITORY`; containerd requests the second from a mirror. Everything else is 404, and clients fall back to
+//! their upstream registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,11 +28,11 @@ use crate::platform::file::FileExt as _;
 /// Bytes of `index.json` and of a manifest: what registries accept.
 const MAX_MANIFEST_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Manifests of which it is known to what they are attached. Bounds memory: once there are more, all are forgotten.
+/// Entries in [`SUBJECTS`]. Bounds memory: the cache is cleared when it is full.
 const MAX_SUBJECTS: usize = 65_536;
 
-/// The image to which a manifest is attached, if it is. A digest names the same bytes for ever, so nobody has to read the
-/// manifests of all images each time that somebody asks for the signatures of one.
+/// Cache of the image to which each manifest is attached, if any. A digest always names the same bytes, so a request
+/// for the signatures of one image need not read the manifests of all.
 static SUBJECTS: Mutex<BTreeMap<Digest, Option<Digest>>> = Mutex::new(BTreeMap::new());
 
 /// Annotations that name an image: the tag or `REPOSITORY:TAG`, and the full name that containerd and Docker add.
@@ -72,7 +72,7 @@ impl OciDescriptor {
 #[derive(Debug, PartialEq, Eq)]
 struct ImageName {
     product: String,
-    /// What follows the product; may be empty.
+    /// The part after the product; may be empty.
     repository: String,
 }
 
@@ -84,7 +84,7 @@ impl ImageName {
 
     fn index(&self, source: &dyn ServedRepository) -> Option<OciIndex> {
         let mut index: OciIndex = read_json(&source.site_file(&self.product, "index.json")?)?;
-        // skopeo and crane write such a layout if they are given no tag. Everywhere, that means the latest.
+        // skopeo and crane write such a layout if they are given no tag. By convention that means `latest`.
         if let [image] = index.manifests.as_mut_slice()
             && image.names().next().is_none()
         {
@@ -93,7 +93,7 @@ impl ImageName {
         Some(index)
     }
 
-    /// Whether an image of this repository is meant, which may have the name of its registry before it.
+    /// Whether this name matches `repository`, which may be prefixed by its registry's host.
     fn matches(&self, repository: &str) -> bool {
         let host = repository.strip_suffix(self.repository.as_str());
         self.repository.is_empty() || host.is_some_and(|host| host.is_empty() || host.ends_with('/'))
@@ -132,7 +132,8 @@ impl ImageName {
         source.site_file(&self.product, &format!("blobs/sha256/{digest}"))
     }
 
-    /// An index of what is attached to an image: the manifests of the layout that have it as their subject.
+    /// An index of the manifests in the layout that have `image` as their subject (OCI distribution spec, "Listing
+    /// Referrers").
     fn referrers(&self, source: &dyn ServedRepository, image: &str) -> Option<Value> {
         let requested = digest(image);
         let is_attached = |subject: Option<Digest>| subject.is_some() && subject == requested;
@@ -157,7 +158,7 @@ impl ImageName {
             }))
         };
         let index = self.index(source)?;
-        // Registries without this request keep the list as an index with this tag.
+        // Registries without the referrers API keep the list as an index with this tag.
         let list = self.tagged(&index, &image.replace(':', "-"));
         let list = list.and_then(|list| read_json::<OciIndex>(&self.blob(source, &list)?));
         let images = index.manifests.iter().chain(list.iter().flat_map(|list| &list.manifests));
@@ -167,7 +168,7 @@ impl ImageName {
     }
 }
 
-/// What a request is for.
+/// A request for a manifest or a blob.
 #[derive(Debug, PartialEq, Eq)]
 struct RegistryRequest {
     name: ImageName,
@@ -186,7 +187,7 @@ impl RegistryRequest {
         (is_manifest || kind == "blobs").then_some(Self { name, is_manifest, reference })
     }
 
-    /// The file that is wanted, and its type.
+    /// The requested file and its media type.
     fn find(&self, source: &dyn ServedRepository) -> Option<(TargetFile, &'static str)> {
         let tagged = || self.name.tagged(&self.name.index(source)?, &self.reference);
         let digest = digest(&self.reference).or_else(|| tagged().filter(|_| self.is_manifest))?;
@@ -228,12 +229,12 @@ fn manifest_type(manifest: &Value) -> Option<&'static str> {
     }
 }
 
-/// `/v2/`: there is a registry here.
+/// `/v2/`: the API version check, by which clients detect a registry.
 pub(super) async fn version() -> Response {
     with_api_version(json(StatusCode::OK, &json!({})))
 }
 
-/// Clients that ask for the version look for it in a refusal, too.
+/// Adds the API version header, which clients expect in an error response too.
 fn with_api_version(mut response: Response) -> Response {
     response.headers_mut().insert(API_VERSION, HeaderValue::from_static("registry/2.0"));
     response
@@ -249,7 +250,7 @@ fn not_found(code: &str) -> Response {
     error(StatusCode::NOT_FOUND, code, "this node does not have it")
 }
 
-/// For who has no token for it.
+/// The registry error for a caller without a suitable token.
 pub(super) fn denied(status: StatusCode, reason: &str) -> Response {
     with_api_version(error(status, if status == StatusCode::UNAUTHORIZED { "UNAUTHORIZED" } else { "DENIED" }, reason))
 }

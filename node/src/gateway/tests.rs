@@ -1,4 +1,4 @@
-//! The gateway as clients meet it: raw requests over loopback against a repository made up here.
+//! The gateway as clients see it: raw requests over loopback against a fake repository.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -24,11 +24,11 @@ const BODY: &[u8] = b"0123456789";
 struct FakeRepository {
     dir: tempfile::TempDir,
     problems: Vec<String>,
-    /// From where targets are no longer right.
+    /// The offset from which targets are corrupt.
     rots_at: Option<u64>,
     /// The files of an installed release.
     site: BTreeMap<String, Vec<u8>>,
-    /// How often one of them was opened.
+    /// How often a file of the installed release was opened.
     opened: Arc<AtomicUsize>,
     throttle: UploadThrottle,
     admits_guests: bool,
@@ -49,7 +49,7 @@ impl FakeRepository {
         Self { dir, problems, rots_at: None, site, opened: Arc::default(), throttle, admits_guests: true, serving }
     }
 
-    /// Every call that reads files or takes long begins with this.
+    /// Called first by every method that reads files or is slow.
     fn assert_blocking_thread(&self) {
         assert_ne!(thread::current().id(), self.serving, "nobody else is served meanwhile");
     }
@@ -221,7 +221,7 @@ async fn send_raw(address: SocketAddr, head: &str) -> (u16, String, Vec<u8>) {
     let host = if head.contains("Host: ") { "" } else { "Host: x\r\n" };
     stream.write_all(format!("{head}\r\n{host}Connection: close\r\n\r\n").as_bytes()).await.expect("sends");
     let mut answer = Vec::new();
-    // A body that breaks off ends in a reset; what came before it is still an answer.
+    // An aborted body ends in a reset; the bytes before it are still a response.
     let _ = stream.read_to_end(&mut answer).await;
     let end = answer.windows(4).position(|w| w == b"\r\n\r\n").expect("headers end");
     let headers = String::from_utf8(answer[..end].to_vec()).expect("ASCII").to_lowercase();

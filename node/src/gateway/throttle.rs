@@ -1,7 +1,7 @@
 //! Applies the node's upload limit to releases that are sent over HTTP.
 //!
-//! Clients wait for their turn, and then for as long as their chunk takes at the current limit. The engine subtracts
-//! these bytes from the limit for peers.
+//! Clients queue, and then wait for as long as their chunk takes at the current limit. The engine subtracts these bytes
+//! from the limit for peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,29 +20,29 @@ use crate::lock::lock;
 
 /// The smallest chunk: at 16 KiB/s a single client receives one every second.
 const MIN_CHUNK_BYTES: usize = 16 * 1024;
-/// What may leave at once, and at a time for one client, are these parts of what leaves in a second.
+/// The burst size, and the chunk size for one client, are the bytes per second divided by these.
 const BURST_DIVISOR: u64 = 20;
 const CHUNK_DIVISOR: u64 = 64;
 /// Targets with a byte count of their own. Bounds the memory for repositories with very many targets.
 const MAX_TARGETS: usize = 1_024;
-/// How often a waiting client checks whether the limit has changed.
+/// Interval at which a waiting client checks whether the limit has changed.
 const LIMIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The address of a client for which nothing leaves this machine.
+/// The client address of a local command, whose bytes never leave this machine.
 pub(super) const LOCAL_COMMAND: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// The uplink as HTTP clients share it.
+/// The upload limit that HTTP clients share.
 #[derive(Debug)]
 pub(crate) struct UploadThrottle {
     started: Instant,
-    /// Held by the client that waits for the limit. The next ones wait for it, in the order in which they came.
+    /// Held by the client that waits for the limit. Other clients queue behind it in order of arrival.
     queue: tokio::sync::Mutex<()>,
     limiter: Mutex<HttpRateLimiter>,
-    /// Bytes that left.
+    /// Bytes sent.
     sent: Counter,
-    /// The same by target.
+    /// Bytes sent, by target.
     by_target: Mutex<BTreeMap<Digest, u64>>,
-    /// The part that counts against the limit and was not reported to the engine yet.
+    /// Bytes that count against the limit and were not reported to the engine yet.
     unreported: AtomicU64,
 }
 
@@ -72,7 +72,7 @@ impl UploadThrottle {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The limit that holds from now on.
+    /// Applies a new limit.
     pub(crate) fn set_limit(&self, limit: HttpLimit) {
         let now_ms = self.now_ms();
         let limiter = &mut *lock(&self.limiter);
@@ -87,17 +87,17 @@ impl UploadThrottle {
         limiter.limit = limit;
     }
 
-    /// The cap that holds for a client, in bytes per second.
+    /// The cap that applies to a client, in bytes per second.
     fn cap(&self, client: IpAddr) -> Option<u64> {
         lock(&self.limiter).cap(client)
     }
 
-    /// Whether nothing leaves for a client now.
+    /// Whether uploads to a client are paused.
     pub(super) fn is_paused(&self, client: IpAddr) -> bool {
         self.cap(client) == Some(0)
     }
 
-    /// Waits until something may leave for a client that takes `most` bytes. Returns how many may.
+    /// Waits until up to `max_bytes` may be sent to a client. Returns how many may. Fails while uploads are paused.
     pub(super) async fn acquire(&self, client: IpAddr, max_bytes: usize) -> io::Result<usize> {
         if self.cap(client).is_none() {
             return Ok(max_bytes);
@@ -120,7 +120,7 @@ impl UploadThrottle {
         }
         let mut by_target = lock(&self.by_target);
         if by_target.len() >= MAX_TARGETS && !by_target.contains_key(target) {
-            // Channel files and notes, before any artifact.
+            // Evicts the smallest count: channel files and notes go before any artifact.
             let least = by_target.iter().min_by_key(|(_, bytes)| **bytes).map(|(target, _)| *target);
             least.and_then(|least| by_target.remove(&least));
         }
@@ -132,17 +132,17 @@ impl UploadThrottle {
         self.sent.inc_by(bytes);
     }
 
-    /// Bytes that left since the start.
+    /// Bytes sent since the start.
     pub(crate) fn sent(&self) -> u64 {
         self.sent.get()
     }
 
-    /// The same for metrics, always up to date.
+    /// The live counter of sent bytes, for metrics.
     pub(crate) fn sent_counter(&self) -> Counter {
         self.sent.clone()
     }
 
-    /// Bytes of one target that left since the start.
+    /// Bytes of one target sent since the start.
     pub(crate) fn sent_of(&self, target: &Digest) -> u64 {
         let by_target = lock(&self.by_target);
         by_target.get(target).copied().unwrap_or_default()
@@ -161,8 +161,7 @@ impl HttpRateLimiter {
         (client != LOCAL_COMMAND && !self.limit.exempt_next_to.as_ref().is_some_and(is_exempt)).then_some(cap)
     }
 
-    /// Takes a chunk of at most `most` bytes for a client. Else returns when to ask again; `None` while uploads are
-    /// paused.
+    /// Takes a chunk of at most `max_bytes` for a client. Else returns when to retry; `None` while uploads are paused.
     fn take(&mut self, client: IpAddr, max_bytes: usize, now_ms: u64) -> Result<usize, Option<u64>> {
         let Some((cap, bucket)) = self.cap(client).zip(self.bucket.as_mut()) else { return Ok(max_bytes) };
         let chunk = usize::try_from(cap / CHUNK_DIVISOR).unwrap_or(max_bytes).max(MIN_CHUNK_BYTES).min(max_bytes);

@@ -1,10 +1,11 @@
-//! `GET /update`: what an app asks instead of parsing signed metadata itself.
+//! `GET /update`: the update check for apps that do not parse signed metadata themselves.
 //!
-//! `?product=P&version=V[&channel=C][&platform=T][&id=CALLER]`. 200 and an offer where there is
-//! something newer that this caller may have; 204 where there is not; 503 where this node does not know it or does not
-//! have it yet; 400 with the reason for bad input; 404 for an unknown product or channel. Without any parameter: the
-//! newest release of every product. Only what is complete in the store of this node is offered. Parameters that this version does not know
-//! are ignored, so that an app can ask an older seed; one that comes twice is refused, because two readers would disagree about it.
+//! `?product=P&version=V[&channel=C][&platform=T][&id=CALLER]`. The status is 200, with an offer, if there is something
+//! newer that this caller may have; 204 if there is not; 503 if this node cannot tell or does not have it yet; 400,
+//! with the reason, for bad input; 404 for an unknown product or channel. Without any parameter the response lists the
+//! newest release of every product. Only releases that are complete in this node's store are offered. Unknown
+//! parameters are ignored, so that an app can query an older seed; a repeated one is refused, because two readers would
+//! disagree about it.
 
 use std::collections::BTreeMap;
 
@@ -22,41 +23,41 @@ use url::form_urlencoded;
 use super::access::HttpCaller;
 use super::{SharedRepository, error_response, json, run_blocking};
 
-/// Bytes of a query. Bounds what is decoded for a stranger.
+/// Bytes of a query. Bounds what is decoded for an untrusted caller.
 const MAX_QUERY_BYTES: usize = 2048;
 
-/// Bytes of a caller's id. Bounds what is hashed for a stranger.
+/// Bytes of a caller's id. Bounds what is hashed for an untrusted caller.
 pub(super) const MAX_CALLER_BYTES: usize = 128;
 
 pub(super) const UNKNOWN_PRODUCT: &str = "there is no such product here";
 pub(super) const UNKNOWN_CHANNEL: &str = "there is no such channel of this product";
 pub(super) const NOT_HERE: &str = "this node has no release of the product for this platform; ask another node";
 
-/// What a caller asks.
+/// The parsed query of `/update`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UpdateQuery {
     /// The newest release of every product.
     Newest,
-    /// Something newer than what the caller runs.
+    /// A release that is newer than the caller's.
     Newer {
         product: Product,
-        /// What the caller runs. Some update clients do not say it: they get no release with a `min_from`.
+        /// The version that the caller runs. Some update clients do not send it: they get no release with a `min_from`.
         version: Option<Version>,
         channel: Channel,
-        /// What the caller runs on; the best first, if builds for several platforms suit it.
+        /// The platforms whose builds suit the caller, the best first.
         platforms: Vec<Platform>,
-        /// Places the caller in a rollout. Without it, a peer takes its own place, and a seed offers only releases at
-        /// 100 %.
+        /// The id that determines the caller's rollout percentile. Without it, a peer uses its own percentile, and a
+        /// seed offers only releases at 100 %.
         caller: Option<String>,
     },
 }
 
-/// What the repository answers.
+/// The repository's response to an [`UpdateQuery`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum UpdateResponse {
     /// There is something newer.
     Offer(UpdateOffer),
-    /// To [`UpdateQuery::Newest`].
+    /// The response to [`UpdateQuery::Newest`].
     Newest(Vec<UpdateOffer>),
     /// There is nothing newer that this caller may have.
     NoUpdate,
@@ -78,7 +79,7 @@ pub(crate) struct UpdateOffer {
     pub product: Product,
     pub version: String,
     pub platform: Platform,
-    /// Where to get it, relative to this server. It ends in the plain file name, under which many programs save it.
+    /// The download URL, relative to this server. It ends in the plain file name, under which many programs save it.
     pub url: String,
     /// SHA-256 of the artifact.
     pub sha256: Digest,
@@ -88,16 +89,20 @@ pub(crate) struct UpdateOffer {
     pub notes: Option<String>,
     /// The target's path in the TUF repository.
     pub target: String,
-    /// How the artifact is packed.
+    /// The format of the artifact.
     #[serde(skip)]
     pub format: ArtifactFormat,
-    /// What the publisher says to other update clients.
+    /// The publisher's attributes for other update clients.
     #[serde(skip)]
     pub attributes: BTreeMap<String, String>,
 }
 
 impl UpdateQuery {
     /// Reads the part of a URL after `?`.
+    ///
+    /// # Errors
+    ///
+    /// If the query is too long, or if a parameter is missing, empty, repeated or invalid. The text is for the caller.
     pub fn parse(query: &str) -> Result<Self, String> {
         let [product, version, channel, platform, caller] =
             parameters(query, ["product", "version", "channel", "platform", "id"])?;
@@ -145,7 +150,7 @@ fn parameters<const N: usize>(query: &str, names: [&str; N]) -> Result<[Option<S
     Ok(values)
 }
 
-/// The names and values in a query, decoded once. A `+` stays one: it separates a version's build metadata, and no other
+/// The names and values in a query, decoded once. A `+` is kept: it separates a version's build metadata, and no other
 /// value here may hold a space.
 pub(super) fn query_pairs(query: &str) -> Result<Vec<(String, String)>, String> {
     if query.len() > MAX_QUERY_BYTES {
@@ -169,7 +174,7 @@ pub(super) async fn handle(
     if is_slow { run_blocking(lookup).await } else { lookup() }
 }
 
-/// `prefix`: what comes before a path in URLs for this caller.
+/// Renders a response. `prefix` precedes the path in URLs for this caller.
 fn respond(response: UpdateResponse, prefix: &str) -> Response {
     #[derive(Serialize)]
     struct NewestReleases {

@@ -1,4 +1,4 @@
-//! Asks whether a release may start, starts it and asks for its health, as the operator configured it.
+//! Runs the pre-install hook, the activation and the health checks of a release, as the operator configured them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::platform::left_running::{self, RunningProcess};
 use crate::platform::link;
 use crate::platform::service;
 
-/// Names the install directory to everything that is started for it.
+/// The environment variable that names the install directory to every command that is started for it.
 const DIRECTORY_VARIABLE: &str = "UPDRAFT_DIRECTORY";
 
-/// Runs a command in `directory`, and tells it about a release.
+/// Runs a command in `directory`, with environment variables that describe a release.
 async fn run_for_release(
     root: &Path,
     subject: &HookContext,
@@ -32,15 +32,16 @@ async fn run_for_release(
     run(&CommandSpec { command, directory, variables: &variables, timeout }).await
 }
 
-/// Asks whether what `current` in `root` points at may be replaced now. `subject` is about what would replace it.
+/// Runs the pre-install hook, which decides whether the target of `current` in `root` may be replaced now. `subject`
+/// describes the new release.
 pub(crate) async fn run_pre_install_hook(root: &Path, hook: &PreInstallHook, subject: &HookContext) -> CommandOutcome {
     let current = root.join("current");
-    // A release that takes the place of another product has none yet.
+    // A release that replaces another product has no `current` yet.
     let directory = if current.exists() { current.as_path() } else { root };
     run_for_release(root, subject, &hook.command, directory, Duration::from_millis(hook.timeout_ms)).await
 }
 
-/// Starts what `current` in `root` points at. Returns how that went, and the last of what was said.
+/// Starts the release that `current` in `root` points at. Returns the result and the tail of the output.
 pub(crate) async fn activate(
     root: &Path,
     activation: &Activation,
@@ -56,7 +57,7 @@ pub(crate) async fn activate(
             (outcome, refusal)
         }
         StartMethod::Node => {
-            // It is about to end, so that its supervisor starts it from `current`.
+            // The node is about to exit, so that its supervisor starts it from `current`.
             tokio::time::sleep(timeout).await;
             (CommandOutcome::failed("this node was not started again"), None)
         }
@@ -78,11 +79,11 @@ pub(crate) async fn activate(
     (result, outcome.output)
 }
 
-/// Stops what was started in `root`. An error is for people.
+/// Stops the service that was started in `root`. The error is a message for people.
 pub(crate) async fn stop(root: &Path, activation: &Activation) -> Result<(), String> {
     match &activation.starter {
         StartMethod::Unit(unit) => service::stop(unit, root, Duration::from_millis(activation.timeout_ms)).await,
-        // The one has made way, and what the other started nobody knows.
+        // The node has already been replaced, and what a command started is unknown.
         StartMethod::Node | StartMethod::Command(_) => Ok(()),
     }
 }
@@ -115,7 +116,7 @@ pub(crate) fn is_started(root: &Path, activation: &Activation) -> bool {
     }
 }
 
-/// Asks whether what `current` in `root` points at works.
+/// Runs one health check on the release that `current` in `root` points at.
 pub(crate) async fn check_health(
     root: &Path,
     check: &HealthProbe,

@@ -1,8 +1,8 @@
-//! Which releases of a directory stay, and how the others go.
+//! Garbage collection: chooses the releases of a directory to retain, and removes the others.
 //!
-//! A tree that goes is first moved out of `releases/` and only then taken apart: whatever instant a crash
-//! picks, what stands in `releases/` is whole. Never removed is what `current` points at, what the caller
-//! names, and what a process runs from.
+//! A tree is first moved out of `releases/` and only then removed, so that after a crash every tree in `releases/` is
+//! complete. The target of `current`, the trees that the caller names and those that a process runs from are never
+//! removed.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -19,23 +19,23 @@ use crate::platform::file::{FileStat, bytes_below};
 use crate::platform::in_use::in_use;
 use crate::platform::{link, mounts};
 
-/// Begins the names below `staging/` of trees on their way out. No transaction is named like this.
+/// Prefix of the names below `staging/` of trees that are being removed. No transaction is named like this.
 pub(super) const REMOVAL_PREFIX: &str = "leaving-";
 
-/// Why a tree stays.
+/// The reason for retaining a release tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RetainReason {
-    /// `current` points at it.
+    /// `current` points at the tree.
     Current,
-    /// It is installed, was so before, or is being installed.
+    /// The release is installed, was so before, or is being installed.
     Kept,
-    /// One of the newest of the others, of which some are kept.
+    /// The tree is among the newest of the others, of which some are retained.
     Spare,
-    /// A process of this id uses it.
+    /// The process with this id uses the tree.
     Running(u32),
-    /// Something is mounted here, in it: removing the tree would remove that.
+    /// This mount point lies in the tree: removing the tree would remove its content.
     Mounted(PathBuf),
-    /// Nobody can tell whether it is in use.
+    /// The use of the tree cannot be determined, for this reason.
     Unknown(String),
 }
 
@@ -43,14 +43,13 @@ pub(crate) enum RetainReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReleaseTree {
     pub name: String,
-    /// Why it stays; `None` where it goes.
+    /// The reason for retaining the tree; `None` if it is to be removed.
     pub retained: Option<RetainReason>,
 }
 
 impl InstallDir {
-    /// Every tree below `releases/`, newest first, and which of them go: all but those named in `keep`, the
-    /// one that `current` points at, those in use, and the newest of the others while `at_least` are not
-    /// reached.
+    /// Lists every tree below `releases/`, newest first, with the reason for retaining it. Retained are those named in
+    /// `keep`, the target of `current`, those in use, and the newest of the others until there are `at_least`.
     pub(crate) fn plan_retention(&self, keep: &[String], at_least: u32) -> Result<Vec<ReleaseTree>, InstallError> {
         let current = self.current();
         let names = newest_first(&self.releases())?;
@@ -79,7 +78,7 @@ impl InstallDir {
         Ok(trees)
     }
 
-    /// Who uses a tree: processes, or what is mounted in it. An error means that nobody can tell.
+    /// The process or the mount that uses a tree. An error in `used` means that this is unknown.
     fn usage(&self, name: &str, used: &io::Result<(BTreeMap<String, u32>, Vec<PathBuf>)>) -> Option<RetainReason> {
         let (running, mount_points) = match used {
             Ok(used) => used,
@@ -90,12 +89,12 @@ impl InstallDir {
         running.get(name).copied().map(RetainReason::Running).or_else(mounted)
     }
 
-    /// Removes what [`InstallDir::plan_retention`] says goes, and every attempt. What cannot be removed keeps nothing
-    /// else: the error is the first of several. Nothing may be unpacking in this directory meanwhile.
+    /// Removes the trees that [`InstallDir::plan_retention`] does not retain, and everything in staging. Continues
+    /// after a failure, and returns the first error. Nothing may be unpacking in this directory meanwhile.
     pub(crate) fn collect_garbage(&self, keep: &[String], at_least: u32) -> Result<(), InstallError> {
         self.require_safe_owner()?;
         let mut outcome = Ok(());
-        // The oldest first: what was written into it is the first to go from `kept/`, too.
+        // The oldest first, so that the files written into it are also the first to be pruned from `kept/`.
         for tree in self.plan_retention(keep, at_least)?.into_iter().rev().filter(|tree| tree.retained.is_none()) {
             outcome = outcome.and(self.remove_release(&tree.name));
         }
@@ -109,8 +108,8 @@ impl InstallDir {
         outcome.and(self.remove_temp_links()).and(self.prune_kept(KEPT_RELEASES))
     }
 
-    /// Removes the links of switches that were cut short. Files of that kind are not this program's: a
-    /// launcher keeps its memory here, and may be writing it now.
+    /// Removes the temporary links of interrupted switches. Temporary files stay: a launcher keeps its record here, and
+    /// may be writing it now.
     fn remove_temp_links(&self) -> Result<(), InstallError> {
         let links = entries_of_type(&self.root, fs::FileType::is_symlink)?;
         for name in links.iter().filter(|name| atomic::is_temp_name(OsStr::new(name))) {
@@ -120,8 +119,8 @@ impl InstallDir {
         Ok(())
     }
 
-    /// Removes `releases/<name>`, which is whole there until it is gone from there. One that belongs to the image below an
-    /// overlay stays: it cannot be moved, and removing it would free nothing.
+    /// Removes `releases/<name>`, atomically as seen from `releases/`. A tree in the image below an overlay stays: it
+    /// cannot be moved, and removing it would free nothing.
     pub(super) fn remove_release(&self, name: &str) -> Result<(), InstallError> {
         let tree = self.releases().join(name);
         let moved = self.staging(&format!("{REMOVAL_PREFIX}{name}"));
@@ -140,9 +139,9 @@ impl InstallDir {
         }
     }
 
-    /// Removes a tree that was moved out of `releases/<name>`. What a program or a person wrote into it becomes
-    /// `kept/<name>`. Nobody can move a directory of another user out of the one that it lies in. So the files of the
-    /// release are removed, and what is left is moved as a whole.
+    /// Removes a tree that was moved out of `releases/<name>`. Files that a program or a person wrote into it become
+    /// `kept/<name>`. A directory of another user cannot be moved out of its parent. So the files of the release are
+    /// removed, and the rest is moved as a whole.
     fn finish_removal(&self, name: &str) -> Result<(), InstallError> {
         let (staging, moved) = (self.root.join("staging"), format!("{REMOVAL_PREFIX}{name}"));
         let path = staging.join(&moved);
@@ -164,15 +163,15 @@ impl InstallDir {
         Self::remove_tree(&path)
     }
 
-    /// Bytes of the files at and below a path in this directory. What cannot be read counts nothing.
+    /// Bytes of the files at and below a path in this directory. Unreadable entries count as zero.
     pub(crate) fn disk_usage(&self, path: &str) -> u64 {
         bytes_below(&self.root.join(path))
     }
 
-    /// Removes all but the release that runs, and what people wrote into the last one that went: an update needs the room.
-    /// What is in use stays.
+    /// Frees space for an update: removes all but the running release and the files written into the last removed one.
+    /// Trees in use stay.
     pub(super) fn free_space(&self) {
-        // Else nobody knows which release it is.
+        // Without `current`, the running release is unknown.
         if self.current().is_some() {
             let freed = self.collect_garbage(&[], 1).and(self.prune_kept(1));
             if let Err(error) = freed {
@@ -181,20 +180,20 @@ impl InstallDir {
         }
     }
 
-    /// The names of what interrupted steps left.
+    /// The names of the directories that interrupted steps left in staging.
     pub(crate) fn leftovers(&self) -> Result<Vec<String>, InstallError> {
         directories(&self.root.join("staging"))
     }
 
-    /// The names of the trees below `releases/`, in no order. What is no directory was put there by somebody
-    /// else, and is his.
+    /// The names of the trees below `releases/`, in no order. Entries that are not directories belong to somebody else,
+    /// and are ignored.
     pub(crate) fn release_names(&self) -> Result<Vec<String>, InstallError> {
         directories(&self.releases())
     }
 }
 
-/// The names of the directories in a directory, the one that came last first. A release's time of modification is its own;
-/// when it was moved here, only its inode's says.
+/// The names of the subdirectories of `directory`, the newest first. The order is by ctime: a release brings its own
+/// modification time, and only the inode shows when it was moved here.
 pub(super) fn newest_first(directory: &Path) -> Result<Vec<String>, InstallError> {
     let with_ctime = |name: String| Some((FileStat::at(&directory.join(&name)).ok()?.changed_ns, name));
     let mut aged: Vec<_> = directories(directory)?.into_iter().filter_map(with_ctime).collect();
@@ -202,12 +201,12 @@ pub(super) fn newest_first(directory: &Path) -> Result<Vec<String>, InstallError
     Ok(aged.into_iter().rev().map(|(_, name)| name).collect())
 }
 
-/// The names of the directories in a directory, which need not exist. Names that are no text are nobody's here.
+/// The names of the subdirectories of `directory`, which need not exist. Names that are not UTF-8 are ignored.
 fn directories(directory: &Path) -> Result<Vec<String>, InstallError> {
     entries_of_type(directory, fs::FileType::is_dir)
 }
 
-/// The entries of a directory of a kind; none where it is missing.
+/// The names of the entries of one file type in `directory`; none if it is missing.
 fn entries_of_type(directory: &Path, is_kind: fn(&fs::FileType) -> bool) -> Result<Vec<String>, InstallError> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,

@@ -1,5 +1,5 @@
-//! What is in the trees of a directory: whether a release is there as it was installed, and what a program wrote
-//! beside it.
+//! Inspection and repair of release trees: whether a release is still as it was installed, and what a program wrote
+//! into it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +17,7 @@ use crate::engine::install::Shared;
 use crate::engine::io::{TreeDamage, TreeInspection};
 use crate::platform::dir::{self, Dir};
 
-/// Paths that a message names. Of more it gives the number.
+/// Paths that a message names. Further ones are only counted.
 const MAX_NAMED_PATHS: usize = 4;
 
 fn summarise_paths(paths: &[Vec<u8>]) -> String {
@@ -35,7 +35,7 @@ fn damage(differences: &TreeDiff) -> Option<TreeDamage> {
     (!text.is_empty()).then_some(TreeDamage { is_gone: false, text })
 }
 
-/// What is there already costs no sync.
+/// Creates directories durably. An existing one costs no sync.
 pub(super) fn make_dirs(path: &Path) -> io::Result<()> {
     if path.is_dir() { Ok(()) } else { atomic::make_dirs(path) }
 }
@@ -54,7 +54,7 @@ impl InstallDir {
         self.root.join("listings").join(format!("{name}.json"))
     }
 
-    /// What a release brought; `None` if its listing cannot be read.
+    /// The listing of a release's files; `None` if it cannot be read.
     pub(super) fn listing(&self, name: &str) -> Option<TreeListing> {
         serde_json::from_slice(&fs::read(self.listing_path(name)).ok()?).ok()
     }
@@ -75,13 +75,13 @@ impl InstallDir {
             let tree = name.to_str().and_then(|name| name.strip_suffix(".json").or(name.strip_suffix(".record")));
             let is_being_removed = |tree: &str| self.staging(&format!("{REMOVAL_PREFIX}{tree}")).is_dir();
             if !tree.is_some_and(|tree| self.has_release(tree) || is_being_removed(tree)) {
-                // It is tried again with the next tree that goes.
+                // The next garbage collection tries again.
                 let _ = fs::remove_file(entry.path());
             }
         }
     }
 
-    /// Takes what is changed in the current release by now for a part of it: whatever starts the release did that.
+    /// Accepts the changes to the current release so far as a part of it: its activation made them.
     pub(crate) fn accept_changes(&self) {
         let accept = || {
             let name = self.current()?;
@@ -94,11 +94,11 @@ impl InstallDir {
             listing.accept(&differences);
             self.write_listing(&name, &listing).ok()
         };
-        // What cannot be noted is put back, or named, once too often.
+        // A change that cannot be recorded is merely restored, or reported, once too often.
         let _ = accept();
     }
 
-    /// Compares an installed tree with what its release brought. `every_file`: read files that look untouched, too.
+    /// Compares an installed tree with its listing. With `every_file`, also reads files that look untouched.
     pub(crate) fn inspect(&self, name: &str, every_file: bool) -> TreeInspection {
         let started = Instant::now();
         let found = self.inspect_tree(name, every_file).unwrap_or_else(|error| {
@@ -129,7 +129,7 @@ impl InstallDir {
         if differences.refreshed
             && let Err(error) = self.write_listing(name, &listing)
         {
-            // The same files are read again with the next look.
+            // The next inspection reads the same files again.
             tracing::debug!(%error, "a listing cannot be written");
         }
         let some = |paths: &[Vec<u8>]| (!paths.is_empty()).then(|| summarise_paths(paths));
@@ -155,12 +155,13 @@ impl InstallDir {
         }
     }
 
-    /// Whether `name` is what is installed here. Then its tree is repaired and never replaced: programs write there.
+    /// Whether `name` is the release that is installed here. Then its tree is repaired and never replaced: programs
+    /// write there.
     pub(super) fn is_installed(&self, name: &str) -> bool {
         self.has_release(name) && self.current().is_none_or(|current| current == name)
     }
 
-    /// Whether nothing of a tree has to be put back.
+    /// Whether a tree needs no repair.
     pub(super) fn is_intact(&self, name: &str) -> Result<bool, InstallError> {
         let path = self.releases().join(name);
         let Some(mut listing) = self.listing(name) else { return Ok(false) };
@@ -168,7 +169,7 @@ impl InstallDir {
         Ok(damage(&found.map_err(InstallError::io("read", &path))?).is_none())
     }
 
-    /// Puts what is missing or damaged in the tree of `name` back from `staging`, and touches nothing else.
+    /// Restores the missing and damaged entries of the tree `name` from `staging`, and touches nothing else.
     pub(super) fn repair(&self, staging: &Path, name: &str, mut listing: TreeListing) -> Result<(), InstallError> {
         let path = self.releases().join(name);
         let opened = |path: &Path| Dir::open(path).map_err(InstallError::io("open", path));
@@ -179,7 +180,7 @@ impl InstallDir {
             listing.count_restores(&found);
         }
         self.write_listing(name, &listing)?;
-        // Somebody may have made one meanwhile.
+        // A missing entry may have been created meanwhile.
         let missing = found.missing.iter().filter(|entry| tree.stat(entry).is_err());
         for entry in missing.chain(&found.damaged) {
             tree_ops::move_entry(entry, &new, &tree)
@@ -188,7 +189,8 @@ impl InstallDir {
         Self::remove_tree(staging)
     }
 
-    /// Lists what was unpacked to `staging` and becomes `name`. `files`: what was read of it.
+    /// Creates and writes the listing of the tree in `staging` that becomes `name`. `files` has the digests from
+    /// unpacking.
     pub(super) fn create_listing(
         &self,
         staging: &Path,
@@ -201,11 +203,11 @@ impl InstallDir {
         self.write_listing(name, &listing).map(|()| listing)
     }
 
-    /// What the release `name` did not bring into its tree, and what was changed there. If nobody knows what it brought, that
-    /// is everything.
+    /// The paths in the tree of `name` that were added or changed since it was unpacked. Without a listing, that is all
+    /// of them.
     pub(super) fn written_paths(&self, name: &str, tree: &Dir) -> io::Result<BTreeSet<Vec<u8>>> {
         let mut listing = self.listing(name).unwrap_or_default();
-        // The links at shared paths are listed. A program may have put something in the place of one.
+        // The links at shared paths are listed. A program may have replaced one.
         let TreeDiff { changed, accepted, foreign, .. } = listing.compare(tree, &Shared::default(), false)?;
         Ok(changed.into_iter().chain(accepted).chain(foreign).collect())
     }

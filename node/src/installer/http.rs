@@ -1,14 +1,14 @@
-//! Asks a health endpoint: one plain GET, and only its status counts.
+//! The HTTP health check: one plain GET, of which only the status counts.
 //!
-//! No TLS, no redirects, and nothing of the body is read: the endpoint is the release's own, on this
-//! machine as a rule, and whatever it says must not cost the node anything.
+//! No TLS, no redirects, and nothing of the body is read: the endpoint is the release's own, usually on this machine,
+//! and its response must not cost the node anything.
 
 use std::time::Duration;
 
 use crate::http_client::{DIRECT_CLIENT, describe_error};
 use crate::platform::command::CommandOutcome;
 
-/// Gets `url` within `limit`.
+/// Gets `url` within `timeout`.
 pub(super) async fn get(url: &str, timeout: Duration) -> CommandOutcome {
     let result = match DIRECT_CLIENT.get(url).timeout(timeout).send().await {
         Ok(response) if response.status().is_success() => Ok(()),
@@ -25,7 +25,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Answers one request with these bytes.
+    /// Responds to one request with these bytes.
     async fn respond_once(bytes: &'static [u8]) -> (String, tokio::task::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
@@ -33,7 +33,7 @@ mod tests {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             let mut buffer = vec![0; 4096];
             let count = stream.read(&mut buffer).await.expect("a request");
-            // Whoever asked may be satisfied with the head.
+            // The client may disconnect after the headers.
             let _ = stream.write_all(bytes).await;
             String::from_utf8_lossy(&buffer[..count]).into_owned()
         });

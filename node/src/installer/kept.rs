@@ -1,6 +1,7 @@
-//! What a program or a person wrote into a release that went. It belongs to people, so it is moved to `DIR/kept`.
+//! Files that a program or a person wrote into a release that was removed. They are user data, so they are moved to
+//! `DIR/kept`.
 //!
-//! Many programs write a cache or a log beside themselves. So only what the last releases left stays there.
+//! Many programs write a cache or a log beside themselves. So only the files of the last removed releases are retained.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,13 +14,13 @@ use super::{InstallDir, InstallError, tree_ops};
 use crate::platform::access;
 use crate::platform::dir::{self, Dir};
 
-/// Releases that went and whose files stay.
+/// Removed releases whose written files are retained.
 pub(crate) const KEPT_RELEASES: usize = 5;
 
-/// Things of one name that may be kept before no more is moved.
+/// Numbered copies of one name that may be kept; a further one is an error.
 const MAX_COPIES: u32 = 1_000;
 
-/// The release that left something. From its second time on, the name of that ends in a number.
+/// The release that an entry of `kept/` came from. From a release's second entry on, the name ends in a number.
 fn release_of(name: &str) -> &str {
     match name.rsplit_once('.') {
         Some((release, number)) if number.parse::<u32>().is_ok() => release,
@@ -27,14 +28,14 @@ fn release_of(name: &str) -> &str {
     }
 }
 
-/// A name at which nothing is: that of `place`, or one with a number after it.
+/// A free name: `path`, or `path` with a number appended.
 pub(super) fn unused_name(root: &Dir, path: &[u8]) -> Option<Vec<u8>> {
     let numbered = (2..=MAX_COPIES).map(|number| [path, format!(".{number}").as_bytes()].concat());
     iter::once(path.to_owned()).chain(numbered).find(|name| root.stat(name).is_err())
 }
 
 impl InstallDir {
-    /// Has `put` move something to `place` below `kept/`. Nothing there is replaced.
+    /// Has `put` move something to `path` below `kept/`. Nothing there is replaced.
     pub(super) fn move_to_kept(
         &self,
         path: &[u8],
@@ -52,8 +53,9 @@ impl InstallDir {
         Ok(kept.join(dir::to_path(&new)))
     }
 
-    /// The names below `kept/`, what came last first, and whether each stays: what the last `most` releases left. One that
-    /// fails is tried again and again, and leaves something each time. Of that, the last `most` things stay.
+    /// The names below `kept/`, the newest first, and whether each is retained. The entries of the last `limit`
+    /// releases are. A failing release is retried and leaves an entry each time, so only its last `limit` entries are
+    /// retained.
     pub(crate) fn list_kept(&self, limit: usize) -> Result<Vec<(String, bool)>, InstallError> {
         let mut releases = BTreeMap::<String, usize>::new();
         let names = newest_first(&self.root.join("kept"))?.into_iter().map(|name| {
@@ -65,7 +67,7 @@ impl InstallDir {
         Ok(names.collect())
     }
 
-    /// Removes what is below `kept/`, but for what the last `most` releases left.
+    /// Removes the entries of `kept/`, except those of the last `limit` releases.
     pub(super) fn prune_kept(&self, limit: usize) -> Result<(), InstallError> {
         let (mut foreign, mut outcome) = (Vec::new(), Ok(()));
         for (name, _) in self.list_kept(limit)?.into_iter().filter(|(_, is_retained)| !is_retained) {

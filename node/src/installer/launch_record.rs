@@ -1,5 +1,5 @@
-//! What `updraft launch` remembers of the starts of a node that installs itself: `launch.json` in the
-//! install directory. The launcher writes it, the node reads from it why a release was left.
+//! The start history that `updraft launch` keeps for a node that installs itself: `launch.json` in the install
+//! directory. The launcher writes it; the node reads from it why a release was rolled back.
 
 use std::io;
 use std::path::Path;
@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 use crate::{atomic, bounded};
 
 pub(crate) const RECORD_NAME: &str = "launch.json";
-/// Bytes of it that are read. Bounds what a damaged file costs.
+/// Bytes of the record that are read. Bounds what a damaged file costs.
 const MAX_RECORD_BYTES: u64 = 64 * 1024;
 
-/// What is remembered from start to start. Releases are named as below `releases/`.
+/// The launcher's state from start to start. Releases are named as below `releases/`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LaunchRecord {
     /// The release that was started last; empty: the launcher's own copy of the program.
     pub release: String,
-    /// Its starts that failed in a row, the one under way included.
+    /// Consecutive failed starts of that release, including the one in progress.
     pub failed: u32,
-    /// The release that stayed up last.
+    /// The last known good release: the one that stayed up last.
     pub good: Option<String>,
-    /// The one that did before it.
+    /// The known good release before `good`.
     pub before: Option<String>,
     /// The last start that failed.
     pub failure: Option<LaunchFailure>,
@@ -43,7 +43,7 @@ impl LaunchRecord {
         bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
-    /// Writes it. The launcher goes on with the one in memory if the disk refuses.
+    /// Writes the record. If that fails, the launcher continues with the one in memory.
     pub(crate) fn write(&self, path: &Path) {
         let written = serde_json::to_vec(self).map_err(io::Error::other);
         if let Err(error) = written.and_then(|bytes| atomic::write(path, &bytes, 0o600)) {
@@ -51,12 +51,12 @@ impl LaunchRecord {
         }
     }
 
-    /// Takes note of what `current` points at now.
+    /// Records the release that `current` points at now.
     pub(crate) fn observe_current(&mut self, current: &str) {
         if self.release == current {
             return;
         }
-        // The node went back by itself: what it left is not what to go back to.
+        // The node rolled back by itself: the release that it left is no rollback target.
         if self.before.as_deref() == Some(current) {
             self.good = self.before.take();
         }
@@ -64,15 +64,15 @@ impl LaunchRecord {
         self.failed = 0;
     }
 
-    /// The release to go back to, if the one that `current` points at failed `tries` times. Empty: the launcher's own copy
-    /// of the program, if no release ever stayed up.
+    /// The rollback target, if the release that `current` points at failed `tries` times. Empty: the launcher's own
+    /// copy of the program, if no release ever stayed up.
     pub(crate) fn rollback_target(&self, tries: u32, exists: impl Fn(&str) -> bool) -> Option<String> {
         let target = self.good.clone().unwrap_or_default();
         Some(target)
             .filter(|target| self.failed >= tries && *target != self.release && (target.is_empty() || exists(target)))
     }
 
-    /// The release that was started last stayed up.
+    /// Records that the release that was started last stayed up.
     pub(crate) fn start_succeeded(&mut self) {
         self.failed = 0;
         if !self.release.is_empty() && self.good.as_deref() != Some(&self.release) {
@@ -80,12 +80,12 @@ impl LaunchRecord {
         }
     }
 
-    /// A start that does not count as failed.
+    /// Stops counting the last start as failed.
     pub(crate) fn discount_start(&mut self) {
         self.failed = self.failed.saturating_sub(1);
     }
 
-    /// The release that was started last failed for this reason.
+    /// Records why the release that was started last failed.
     pub(crate) fn record_failure(&mut self, reason: String) {
         self.failure = Some(LaunchFailure { release: self.release.clone(), reason });
     }

@@ -1,8 +1,8 @@
-//! What a release brought into its tree, and what was changed there since.
+//! The listing of a release's files, and the detection of later changes to its tree.
 //!
-//! A listing is made when a release is unpacked, and lies beside the trees. To look at a tree costs one `lstat` for
-//! each file: a file is read again only if its size or its times are not those of the listing. Without a listing, a tree
-//! is only known to be there.
+//! A listing is made when a release is unpacked, and lies beside the trees. Inspecting a tree costs one `lstat` for
+//! each file: a file is read again only if its size or its times differ from the listing. Without a listing, a tree is
+//! only known to exist.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -19,13 +19,13 @@ use crate::engine::install::Shared;
 use crate::platform::dir::{Dir, is_path_escape};
 use crate::platform::file::{FileKind, FileStat};
 
-/// Times that a file is put back. A program that removes it again after that has its way.
+/// Times that a file is restored. If a program removes it again after that, it stays removed.
 const MAX_RESTORES: u8 = 3;
 
-/// Links that are followed to one file, as on Linux. Bounds the way through links that lead in a circle.
+/// Links that are followed to one file, as on Linux. Bounds link loops.
 const MAX_LINKS: usize = 40;
 
-/// What is escaped in the paths of a listing, beside bytes that are not ASCII.
+/// Bytes that are escaped in the paths of a listing, beside those that are not ASCII.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// Python writes these beside the modules that it loads, and writes them again if they are missing.
@@ -38,10 +38,10 @@ pub(super) struct TreeListing(BTreeMap<String, ListingEntry>);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct ListingEntry {
     what: ListedObject,
-    /// How often it was put back.
+    /// The number of times that the entry was restored.
     #[serde(default, skip_serializing_if = "is_zero")]
     restored: u8,
-    /// It was found while a tree is compared.
+    /// Set during a comparison, once the entry is found in the tree.
     #[serde(skip)]
     is_there: bool,
 }
@@ -60,7 +60,7 @@ impl ListedObject {
     }
 }
 
-/// What a file looked like when its bytes were known.
+/// The size and times of a file when its digest was computed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ListedStamp {
     pub(super) size_bytes: u64,
@@ -68,24 +68,25 @@ pub(super) struct ListedStamp {
     changed_ns: i64,
 }
 
-/// How a tree differs from its listing. Paths are relative to the tree; of a directory only its own path is named.
+/// The differences between a tree and its listing. Paths are relative to the tree; a directory's content is not named
+/// separately.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TreeDiff {
-    /// The release brought it, and it is gone.
+    /// Listed entries that are gone.
     pub(super) missing: Vec<Vec<u8>>,
-    /// The release brought it, and its content is different though nobody wrote to it.
+    /// Listed files whose content differs although nobody wrote to them.
     pub(super) damaged: Vec<Vec<u8>>,
-    /// The release brought it, and somebody changed it.
+    /// Listed entries that somebody changed.
     pub(super) changed: Vec<Vec<u8>>,
-    /// As `changed`, but whatever starts the release did that, and does it again in the next one.
+    /// As `changed`, but the activation made the change, and makes it again in the next release.
     pub(super) accepted: Vec<Vec<u8>>,
-    /// The release did not bring it.
+    /// Entries that are not listed.
     pub(super) foreign: Vec<Vec<u8>>,
-    /// Files that were only touched: the listing is worth keeping.
+    /// Stamps of files that were only touched were updated, so the listing should be written again.
     pub(super) refreshed: bool,
 }
 
-/// What a release brought at a path.
+/// The result of looking up a path in a listing.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ListingLookup {
     Absent,
@@ -132,7 +133,7 @@ impl ListedStamp {
     }
 }
 
-/// Something in a tree.
+/// An entry that [`walk`] found in a tree.
 struct WalkEntry<'a> {
     path: &'a [u8],
     parent: &'a Dir,
@@ -153,7 +154,7 @@ impl WalkEntry<'_> {
         digest(self.parent.read(self.name)?)
     }
 
-    /// Whether it changed since it was looked at.
+    /// Whether the entry has changed since `stat` was read.
     fn is_being_written(&self) -> bool {
         !self.parent.stat(self.name).is_ok_and(|now| now == self.stat)
     }
@@ -164,8 +165,8 @@ pub(super) fn changed_error(path: &str) -> io::Error {
     io::Error::other(format!("{path} is not as the release brought it"))
 }
 
-/// Shows `visit` everything below `directory`, which lies at `path` of its tree. `visit` says of a directory whether
-/// to look into it. What is mounted there belongs to nobody's tree and is not looked into.
+/// Calls `visit` for everything below `directory`, which lies at `path` of its tree. For a directory, `visit` returns
+/// whether to descend. Mount points belong to no tree and are not entered.
 fn walk(
     directory: &Dir,
     path: &mut Vec<u8>,
@@ -200,7 +201,7 @@ impl ListingEntry {
         Self { what: object, restored: 0, is_there: false }
     }
 
-    /// What became of it. `every`: read the file even if it looks untouched.
+    /// Compares this entry with what was found. With `every_file`, reads the file even if it looks untouched.
     fn state(&mut self, found: &WalkEntry<'_>, every_file: bool) -> io::Result<EntryState> {
         match (&mut self.what, found.stat.kind) {
             (ListedObject::Directory, FileKind::Directory) => Ok(EntryState::Same),
@@ -212,10 +213,10 @@ impl ListingEntry {
                 if now == *stamp && !every_file {
                     return Ok(EntryState::Same);
                 }
-                // Who writes to a file cannot help changing its times.
+                // Every write changes a file's times.
                 let is_written = (now.modified_ns, now.changed_ns) != (stamp.modified_ns, stamp.changed_ns);
                 let different = if is_written { EntryState::Changed } else { EntryState::Damaged };
-                // Other bits say nothing about the release.
+                // Mode bits other than the executable bit say nothing about the release.
                 if now.size_bytes != stamp.size_bytes || (*executable && !found.is_executable()) {
                     return Ok(different);
                 }
@@ -225,7 +226,8 @@ impl ListingEntry {
                         *stamp = now;
                         Ok(if touched { EntryState::Touched } else { EntryState::Same })
                     }
-                    // At most its owner and its rights are others. Otherwise it may be what another user saved.
+                    // With the same modification time, only the owner or the mode has changed. Otherwise another user
+                    // may have saved the file.
                     Err(error)
                         if error.kind() == io::ErrorKind::PermissionDenied && now.modified_ns == stamp.modified_ns =>
                     {
@@ -241,7 +243,8 @@ impl ListingEntry {
 }
 
 impl TreeListing {
-    /// Lists what is in a tree that was just unpacked: its `files` as they were read then, whatever became of them.
+    /// Lists a tree that was just unpacked. Its `files` are listed as they were read then, even if they have changed
+    /// since.
     pub(super) fn of<'a>(
         tree: &Dir,
         files: impl Iterator<Item = (&'a Vec<u8>, &'a (Digest, FileStat))>,
@@ -260,7 +263,7 @@ impl TreeListing {
         Ok(Self(entries))
     }
 
-    /// How `tree` differs. What is shared between releases is no part of it. `every`: read all files.
+    /// Compares `tree` with the listing, except for shared paths. With `every_file`, reads all files.
     pub(super) fn compare(&mut self, tree: &Dir, shared: &Shared, every_file: bool) -> io::Result<TreeDiff> {
         let mut diff = TreeDiff::default();
         walk(tree, &mut Vec::new(), &mut |found| {
@@ -284,7 +287,7 @@ impl TreeListing {
             }
             Ok(is_directory && entry.what == ListedObject::Directory)
         })?;
-        // What is below a directory that is gone, or that somebody replaced, goes with it.
+        // Entries below a directory that is gone or was replaced are not reported separately.
         let mut gone: BTreeSet<String> = diff.changed.iter().chain(&diff.accepted).map(|path| key(path)).collect();
         for (name, entry) in self.0.iter().filter(|(_, entry)| !entry.is_there) {
             let is_below = name.rsplit_once('/').is_some_and(|(parent, _)| gone.contains(parent));
@@ -298,7 +301,7 @@ impl TreeListing {
         Ok(diff)
     }
 
-    /// What the release brought at `path`, through links that lead to its own files.
+    /// Looks up `path`, following links that lead to the release's own files.
     pub(super) fn find(&self, path: &str) -> ListingLookup {
         let mut names: VecDeque<Vec<u8>> = path.split('/').map(|name| name.as_bytes().to_vec()).collect();
         let (mut resolved, mut links): (Vec<Vec<u8>>, usize) = (Vec::new(), 0);
@@ -344,7 +347,8 @@ impl TreeListing {
         Ok((file, now))
     }
 
-    /// Leaves what differs to the program: it was changed before the release counted as installed.
+    /// Accepts the differences, so that they are never restored: they were made before the release counted as
+    /// installed.
     pub(super) fn accept(&mut self, diff: &TreeDiff) {
         for path in diff.missing.iter().chain(&diff.changed) {
             if let Some(entry) = self.0.get_mut(&key(path)) {
@@ -360,14 +364,14 @@ impl TreeListing {
             .is_some_and(|entry| matches!(&entry.what, ListedObject::Link { target } if *target == text))
     }
 
-    /// Whether a link lies below a directory that has the text that `text` gives for its path.
+    /// Whether a link lies below `path` whose target is what `text` returns for the link's path.
     pub(super) fn has_link_below(&self, path: &[u8], text: impl Fn(&[u8]) -> Vec<u8>) -> bool {
         let below = format!("{}/", key(path));
         let names = self.0.keys().filter(|name| name.starts_with(&below));
         names.map(|name| path_of(name)).any(|path| self.has_link(&path, &text(&path)))
     }
 
-    /// Notes links that were put into the tree, and the directories above. False where they were known.
+    /// Records links that were put into the tree, and their ancestors. Returns false if all were listed already.
     pub(super) fn insert_links<'a>(&mut self, links: impl Iterator<Item = (&'a [u8], Vec<u8>)>) -> bool {
         let mut is_changed = false;
         for (path, text) in links {
@@ -377,7 +381,7 @@ impl TreeListing {
             let entry = ListingEntry::new(ListedObject::Link { target: key(&text) });
             if self.0.insert(key(path), entry.clone()).as_ref() != Some(&entry) {
                 is_changed = true;
-                // What was there is elsewhere now.
+                // The former content of this path has moved elsewhere.
                 let below = format!("{}/", key(path));
                 self.0.retain(|name, _| !name.starts_with(&below));
             }
@@ -385,7 +389,7 @@ impl TreeListing {
         is_changed
     }
 
-    /// Counts what is put back.
+    /// Counts one more restore for each missing entry.
     pub(super) fn count_restores(&mut self, diff: &TreeDiff) {
         for path in &diff.missing {
             if let Some(entry) = self.0.get_mut(&key(path)) {
@@ -410,7 +414,7 @@ mod tests {
         let tree = Dir::open(scratch.path()).expect("there");
         let stat = tree.stat(b"app.db").expect("there");
         let mut entry = ListingEntry::new(ListedObject::file(&(Digest::of(b"released"), stat)));
-        // After somebody looked at it, and before he reads it.
+        // The write comes after the `lstat` and before the read.
         fs::write(&path, b"modified").expect("writable");
         let written = File::open(&path).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
         written.expect("two that are written at once may be as old");

@@ -16,7 +16,7 @@ use crate::engine::io::PatchStep;
 use crate::platform::dir::Dir;
 use crate::platform::file::FileStat;
 
-/// The installed tree. What its program changed is not taken for the release's.
+/// The installed tree, as the base of a patch. Files that its program changed are refused.
 struct PatchBaseTree {
     tree: Dir,
     listing: TreeListing,
@@ -39,7 +39,7 @@ impl InstallDir {
         self.root.join("listings").join(format!("{name}.record"))
     }
 
-    /// Writes down the entries of a release's artifact.
+    /// Records the entries of a release's artifact.
     pub(super) fn write_record(&self, name: &str, record: &EntryList) {
         let written = serde_json::to_vec(record).map_err(io::Error::from);
         if let Err(error) = written.and_then(|bytes| atomic::write_unsynced(&self.record_path(name), &bytes, 0o644)) {
@@ -48,8 +48,12 @@ impl InstallDir {
         }
     }
 
-    /// As [`Self::stage`], from the tree that `current` points at and the file `patch`. Fails if that tree lacks a file that
-    /// the patch needs, or if the file was changed.
+    /// As [`Self::stage`], from the tree that `current` points at and the file `patch`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::stage`], and [`InstallError::Patch`] if the patch is invalid, or a file that it needs is missing or
+    /// was changed.
     pub fn stage_patched(
         &self,
         transaction: &str,
@@ -76,7 +80,7 @@ impl InstallDir {
         archive::repack(&tree, record, level, out)
     }
 
-    /// The tree of `release`, if `current` points at it and everything about it is known.
+    /// The tree of `release`, if `current` points at it and its listing and record can be read.
     fn patch_base(&self, release: &Release) -> io::Result<(PatchBaseTree, EntryList, String)> {
         let name = self.current().filter(|name| *name == release_dir(release)).ok_or(io::ErrorKind::NotFound)?;
         let (tree, record) = self.open_tree(&name)?;

@@ -1,4 +1,4 @@
-//! How a product leaves its directory. What people and programs wrote there stays.
+//! Uninstalls a product from its directory. Files that people and programs wrote there stay.
 
 use std::fs;
 use std::io;
@@ -8,11 +8,11 @@ use super::{InstallDir, InstallError};
 use crate::atomic;
 use crate::platform::link;
 
-/// What holds files that no release brought.
+/// The directories with files that no release brought.
 const USER_DATA_DIRS: [&str; 2] = ["shared", "kept"];
 
 impl InstallDir {
-    /// From now on `current` is not there.
+    /// Removes the link `current`.
     pub(crate) fn remove_current(&self) -> Result<(), InstallError> {
         self.require_safe_owner()?;
         let link = self.current_link();
@@ -22,9 +22,9 @@ impl InstallDir {
         }
     }
 
-    /// Removes every release. Returns where the files are that stay.
+    /// Removes every release. Returns the directories whose files stay.
     pub(crate) fn uninstall(&self) -> Result<Vec<PathBuf>, InstallError> {
-        // What the program wrote last is with the rest of it.
+        // Moves the program's latest files to the shared directory first.
         self.current().map_or(Ok(()), |current| self.share(&current))?;
         self.remove_current()?;
         self.collect_garbage(&[], 0)?;
@@ -32,7 +32,7 @@ impl InstallDir {
             return Err(InstallError::StillUsed { path: self.releases().join(name) });
         }
         for name in ["releases", "staging", "listings"].iter().chain(&USER_DATA_DIRS) {
-            // One that is not empty stays.
+            // A directory that is not empty stays.
             let _ = fs::remove_dir(self.root.join(name));
         }
         let _ = fs::remove_dir(&self.root);

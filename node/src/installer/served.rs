@@ -1,4 +1,4 @@
-//! The files of installed releases, for readers elsewhere: what was signed, and nothing that was put there since.
+//! Serves the files of installed releases: only signed content, and nothing that was put there since.
 //!
 //! A path is looked up in the listing of the current release first, then in those of the releases before it that are
 //! kept. So a client that read the index of one release still finds the files of that index after the switch to the
@@ -36,20 +36,21 @@ pub(crate) struct ReleasedFile {
     /// Opened for reading.
     pub file: File,
     pub length: u64,
-    /// Its SHA-256.
+    /// The SHA-256 of the file.
     pub sha256: Digest,
-    /// When it was last written to. Another time means that it may be another file.
+    /// The modification time. If it changes, the content may have changed.
     pub modified: SystemTime,
-    /// For clients that know a file only by its date, and ignore one that is not newer than theirs.
+    /// The date for `Last-Modified`. Some clients know a file only by its date, and ignore one that is not newer than
+    /// theirs.
     pub last_modified: UtcTime,
 }
 
 #[derive(Debug)]
 struct ServedTree {
-    /// Tells the file that the listing was read from.
+    /// The status of the listing's file, which shows when that is rewritten.
     listing_stat: FileStat,
     listing: TreeListing,
-    /// Files that do not look as they did after the install: how they look, and whether they still have their content.
+    /// Files whose stamp changed since the install: the new stamp, and whether they still have their content.
     checked: Mutex<BTreeMap<Vec<u8>, (ListedStamp, bool)>>,
 }
 
@@ -59,7 +60,7 @@ fn version(tree: &str) -> Option<Version> {
 }
 
 impl ServedDir {
-    /// What is installed below `root`.
+    /// Serves the releases that are installed below `root`.
     pub(crate) fn new(root: &Path) -> Self {
         Self { install_dir: InstallDir::new(root), trees: Mutex::default() }
     }
@@ -81,8 +82,8 @@ impl ServedDir {
         Some(ReleasedFile { last_modified, ..file })
     }
 
-    /// Whether everything else that releases here have at `path` is older. If not, as after a rollback, the file's own
-    /// date would keep clients from taking it.
+    /// Whether every different file that a release here has at `path` is older. If not, as after a rollback, the file's
+    /// own date would keep clients from taking it.
     fn is_newest(&self, path: &str, file: &ReleasedFile) -> bool {
         let is_older = |name: &String| match self.tree(name).map(|tree| tree.listing.find(path)) {
             Some(ListingLookup::File { sha256, stamp, .. }) => {
@@ -104,7 +105,7 @@ impl ServedDir {
         earlier.into_iter().map(|(_, name)| name).collect()
     }
 
-    /// What is known of a tree. A listing is read again when it was written again.
+    /// The cached listing of a tree. It is read again after it was rewritten.
     fn tree(&self, name: &str) -> Option<Arc<ServedTree>> {
         let listing_stat = FileStat::at(&self.install_dir.listing_path(name)).ok()?;
         let mut trees = lock(&self.trees);

@@ -1,8 +1,9 @@
-//! What all releases of a directory share lies in `DIR/shared`. In each release a link leads there.
+//! Shared paths: their content lies in `DIR/shared`, and each release has links to it.
 //!
-//! What a release brings at a shared path is only the first content. Many programs save by putting a new file in the place of
-//! the link. Before the next switch, that file moves to `DIR/shared`, unless what is there was saved later: then it is kept.
-//! Of a directory in the place of a link, as `tar` and `rsync` leave it, each file does so by itself.
+//! A release's own content at a shared path is only the initial one. Many programs save by replacing the link with a
+//! new file. Before the next switch, that file moves to `DIR/shared`, unless the shared one was saved later: then it
+//! moves to `DIR/kept`. If a directory replaced a link, as `tar` and `rsync` leave it, this applies to each of its
+//! files.
 
 use std::fs;
 use std::io;
@@ -16,18 +17,18 @@ use crate::platform::access;
 use crate::platform::dir::Dir;
 use crate::platform::file::{FileKind, FileStat};
 
-/// Where the shared content lies, below the install directory.
+/// The directory of shared content, below the install directory.
 const SHARED_DIR: &str = "shared";
-/// What is being copied there.
+/// The temporary name of an entry that is being copied to the shared directory.
 const TEMP_COPY: &[u8] = b".updraft-tmp-copy";
 
-/// The text of the link at a shared path: from its directory up to the install directory, and down again.
+/// The target of the link at a shared path: from its directory up to the install directory, and down again.
 fn link_target(path: &[u8]) -> Vec<u8> {
     let up = "../".repeat(path.split(|byte| *byte == b'/').count() + 1);
     [up.as_bytes(), SHARED_DIR.as_bytes(), b"/", path].concat()
 }
 
-/// Whether something is at `path`. What another user hides is his already.
+/// Whether something is at `path`. A path that another user hides counts as existing.
 fn exists(root: &Dir, path: &[u8]) -> io::Result<bool> {
     match root.stat(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -41,23 +42,23 @@ fn is_linked(root: &Dir, path: &[u8]) -> bool {
     root.read_link(path).is_ok_and(|found| found == link_target(path))
 }
 
-/// Whether the same is there, or at a directory above, which was shared as a whole before.
+/// Whether the link is at `path`, or at an ancestor that was shared as a whole before.
 fn is_under_link(root: &Dir, path: &[u8]) -> bool {
     tree_ops::ancestors(path).chain([path]).any(|path| is_linked(root, path))
 }
 
-/// Whether the file of a release was saved after the shared one. `runs`: it is the current release.
+/// Whether the file of a release was saved after the shared one. `is_running`: the release is the current one.
 fn is_later(own: Option<FileStat>, shared: Option<FileStat>, is_running: bool) -> bool {
-    // What a release brings has a date of another clock, which may be still to come.
+    // The dates in a release come from another clock, and may lie in the future.
     let saved = |found: FileStat| found.modified_ns.min(found.changed_ns);
     // In the running release, a file counts from the moment when it was put there, even if its content is older.
     let own = own.map(|own| if is_running { own.changed_ns } else { saved(own) });
-    // Of two that are as old, the one of the program that runs is the later.
+    // In a tie, the file of the running program wins.
     (own, is_running) > (shared.map(saved), false)
 }
 
 impl InstallDir {
-    /// The same; its releases share these paths.
+    /// Sets the paths that the releases share.
     #[must_use]
     pub(crate) fn with_shared(self, shared: Shared) -> Self {
         Self { shared, ..self }
@@ -80,13 +81,13 @@ impl InstallDir {
             listing.as_ref().is_some_and(was_linked) && is_later(stat(&tree), stat(&store), is_running)
         };
         let shared = self.link_shared(&tree, name, &is_newest, false);
-        // Where one path is refused, a program may put files in the place of the other links for days.
+        // Lists the links even if one path was refused: a program may go on replacing the other links for days.
         let tree = Dir::open(&tree).map_err(InstallError::io("open", &tree))?;
         let links = self.shared.iter().map(|path| path.as_str().as_bytes()).filter(|path| is_linked(&tree, path));
         if let Some(listing) = &mut listing
             && listing.insert_links(links.map(|path| (path, link_target(path))))
             && let Err(error) = self.write_listing(name, listing)
-            // Nobody needs room to go back.
+            // A rollback must need no free space.
             && error.missing_bytes().is_none()
         {
             return Err(error);
@@ -94,8 +95,8 @@ impl InstallDir {
         shared
     }
 
-    /// The same for a release that was just unpacked to `tree`: what it brought is removed where there is something
-    /// already.
+    /// As [`Self::share`], for a release that was just unpacked to `tree`. Its own content is removed where shared
+    /// content exists.
     pub(super) fn share_new(&self, tree: &Path, name: &str) -> Result<(), InstallError> {
         if self.shared.is_empty() { Ok(()) } else { self.link_shared(tree, name, &|_| true, true) }
     }
@@ -116,8 +117,8 @@ impl InstallDir {
             let link = || {
                 let bytes = path.as_str().as_bytes();
                 if is_linked(&store_dir, bytes) && matches!(store.join(path.as_str()).try_exists(), Ok(false)) {
-                    // The node was killed before it had exchanged this link with what is in a release. One that leads
-                    // somewhere is an operator's.
+                    // The node was killed before it had exchanged this link with the release's entry. A link that
+                    // resolves is an operator's.
                     store_dir.remove(bytes)?;
                 }
                 if is_new && exists(&store_dir, bytes)? {
@@ -151,7 +152,8 @@ impl InstallDir {
         } else if is_shared && !self.replaces_shared(tree, store, path, name, is_newest)? {
             let kept_path = [name.as_bytes(), path].join(&b'/');
             match self.move_to_kept(&kept_path, |kept, new| tree.replace_by_link(path, kept, new, &target)) {
-                // Going back must need no room. So it stays in its release until that goes, and is kept then.
+                // A rollback must need no free space. So the entry stays in its release until that is removed, and is
+                // kept then.
                 Err(error) if access::is_disk_full(&error) => {
                     let new = kept::unused_name(tree, &[path, b".kept"].concat()).ok_or(error)?;
                     tree.replace_by_link(path, tree, &new, &target)?;
@@ -163,14 +165,15 @@ impl InstallDir {
                 // A `chown` makes a file look as if it was just put there.
                 let written = |root: &Dir| root.stat(path).ok().map(|found| found.modified_ns);
                 if written(store) > written(tree) {
-                    // Without room it is lost, as if the program had saved over it.
+                    // Without free space the shared file is lost, as if the program had saved over it.
                     let _ = self.keep_shared(store, path, name);
                 }
-                // So the two can be exchanged. The program that runs has its own file. A directory stays.
+                // Frees the name for the exchange. The running program has its own file. A directory stays.
                 let _ = store.remove(path);
             }
             match tree.replace_by_link(path, store, path, &target) {
-                // `DIR/shared` has a disk of its own. Nobody has this open: it is new, or was just saved.
+                // `DIR/shared` has a disk of its own. A copy is safe, because nobody has this entry open: it is new, or
+                // was just saved.
                 Err(error) if is_newest && error.kind() == io::ErrorKind::CrossesDevices => {
                     tree_ops::remove(store, TEMP_COPY)?;
                     tree_ops::copy(tree, path, store, TEMP_COPY)?;
@@ -192,18 +195,18 @@ impl InstallDir {
             }
         }
         match store.sync_parent(path) {
-            // Where the node may not look, it wrote nothing.
+            // The node wrote nothing in a directory that it may not read.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             synced => synced?,
         }
         tree.sync_parent(path)
     }
 
-    /// Whether what a release has at `path` takes the place of what is shared. Of two directories, only an empty one makes
-    /// way: the others are united.
+    /// Whether the release's entry at `path` replaces the shared one. Of two directories, only an empty one is
+    /// replaced: others are merged.
     fn replaces_shared(&self, tree: &Dir, store: &Dir, path: &[u8], name: &str, is_newest: bool) -> io::Result<bool> {
         if is_newest && tree.dir(path).is_ok() && store.read_link(path).is_ok() {
-            // An operator's link. What it leads to would be out of sight.
+            // Replacing an operator's link would hide its target.
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the node moves nothing through a link"));
         }
         if tree.dir(path).is_err() || store.dir(path).is_err() {
@@ -217,7 +220,7 @@ impl InstallDir {
             return self.merge_dirs(tree, store, path, name, &is_newer).map(|()| false);
         }
         if listing.is_some_and(|listing| listing.has_link_below(path, link_target)) {
-            // Single files of it were shared, so both are the program's.
+            // Single files of this directory were shared, so both directories are the program's.
             return self.merge_dirs(tree, store, path, name, &|_| false).map(|()| false);
         }
         // A program may have written into it before it was shared.
@@ -227,8 +230,8 @@ impl InstallDir {
         Ok(is_written && store.remove_dir(path).is_ok())
     }
 
-    /// Moves what a directory of a release has to the shared one, if that lacks it or has an older one. The program that runs
-    /// finds all of it at every step, by links.
+    /// Merges a directory of a release into the shared one: moves each entry that is missing or older there. At every
+    /// step the running program finds all entries, through links.
     fn merge_dirs(
         &self,
         tree: &Dir,
@@ -254,7 +257,7 @@ impl InstallDir {
                 if !is_newer(&path) {
                     continue;
                 }
-                // The program did not see it, and may have begun anew.
+                // The program did not see the shared entry, and may have begun anew.
                 self.keep_shared(store, &path, name)?;
             }
             tree.replace_by_link(&path, store, &path, &link_target(&path))?;
@@ -262,7 +265,7 @@ impl InstallDir {
         Ok(())
     }
 
-    /// Moves what is shared to `kept/<name>/shared`, because the release `name` has something in its place.
+    /// Moves the shared entry to `kept/<name>/shared`, because the release `name` replaces it.
     fn keep_shared(&self, store: &Dir, path: &[u8], name: &str) -> io::Result<()> {
         let kept_path = [name.as_bytes(), SHARED_DIR.as_bytes(), path].join(&b'/');
         let kept = self.move_to_kept(&kept_path, |kept, new| store.rename(path, kept, new))?;
@@ -271,8 +274,8 @@ impl InstallDir {
     }
 }
 
-/// Why `path` cannot be shared at `to`, and what to do. As a rule a directory belongs to the program's user. `from`: where
-/// it lies in a release that is in use.
+/// Explains why `path` cannot be shared at `to`, and what to do. Usually a directory belongs to the program's user.
+/// `from` is the path in a release that is in use.
 fn explain_failure(path: &SharedPath, from: Option<&Path>, to: &Path, error: &io::Error) -> String {
     let parent = to.parent().unwrap_or(to);
     let how = match from.filter(|from| fs::symlink_metadata(from).is_ok()) {

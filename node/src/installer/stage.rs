@@ -1,4 +1,4 @@
-//! Makes the tree of a release: unpacked in `staging/`, checked, listed, and then moved to its place.
+//! Stages the tree of a release: unpacks it in `staging/`, verifies and lists it, and moves it to `releases/`.
 
 use std::path::{Path, PathBuf};
 
@@ -31,7 +31,7 @@ impl InstallDir {
         }
     }
 
-    /// Whether nothing runs from the tree of this name, if it is there: what runs is not replaced under itself.
+    /// Fails if a process runs from the tree of this name: a running release is not replaced.
     pub(super) fn check_unused(&self, release_dir: &str) -> Result<(), InstallError> {
         if !self.has_release(release_dir) {
             return Ok(());
@@ -44,8 +44,13 @@ impl InstallDir {
         }
     }
 
-    /// Unpacks `artifact` and makes it `releases/<release_dir>`, verified and durable. `go_on` is
-    /// asked now and then whether to go on. Returns what the operator should know, in a sentence.
+    /// Unpacks `artifact` and makes it `releases/<release_dir>`, verified and durable. Polls `keep_going` for
+    /// cancellation. Returns a note for the operator, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// If space or inodes are short, the directory is unsafe or not writable, the tree to replace is in use, a path
+    /// cannot be shared, the artifact is invalid, or the work is cancelled.
     pub fn stage(
         &self,
         transaction: &str,
@@ -59,7 +64,7 @@ impl InstallDir {
         })
     }
 
-    /// The same, where `unpack` puts the release into a directory.
+    /// As [`Self::stage`], with `unpack` to put the release into a directory.
     pub(super) fn stage_with(
         &self,
         transaction: &str,
@@ -75,7 +80,7 @@ impl InstallDir {
         }
         let staging = self.make_staging(transaction, release)?;
         let unpacked = unpack(&staging).inspect_err(|_| {
-            // What was unpacked so far is of no use to anybody; the error that matters is the first.
+            // A partial tree is useless; the error that matters is the first.
             let _ = self.discard(transaction);
         })?;
         self.commit_staged(&staging, release_dir, &unpacked.files)?;
@@ -85,7 +90,7 @@ impl InstallDir {
 
     /// Makes the tree at `staging` `releases/<name>`. If that is installed already, it is only repaired.
     pub(super) fn commit_staged(&self, staging: &Path, name: &str, files: &FileDigests) -> Result<(), InstallError> {
-        // If somebody removed the link, what it led to was in use all the same.
+        // If somebody removed the link, its former target was in use all the same.
         self.share(&self.current().unwrap_or_else(|| name.to_owned()))?;
         self.share_new(staging, name)?;
         if self.is_installed(name) {
@@ -101,7 +106,7 @@ impl InstallDir {
         atomic::rename(staging, &target).map_err(InstallError::io("rename to", &target))
     }
 
-    /// Makes an empty directory in staging, if there is room for `release`.
+    /// Makes an empty directory in staging, if there is space for `release`.
     fn make_staging(&self, transaction: &str, release: &Release) -> Result<PathBuf, InstallError> {
         self.discard(transaction)?;
         if self.check_space(release).is_err() {

@@ -1,5 +1,5 @@
-//! What is put into trees and taken out of them. Nothing here follows a link: the program's user may write in these
-//! directories.
+//! Moves, copies and removes entries of release trees. No function here follows a link: the program's user may write in
+//! these directories.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,28 +7,27 @@ use std::io;
 use crate::platform::dir::Dir;
 use crate::platform::file::{FileKind, FileStat, copy_owner, set_mode};
 
-/// The right of an owner to make and remove things in a directory.
+/// The mode bit that lets an owner create and remove entries in a directory.
 const OWNER_WRITE: u32 = 0o200;
 
-/// The paths of the directories on the way to `path`, the outermost first.
+/// The ancestor directories of `path`, the outermost first.
 pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     path.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(move |(end, _)| &path[..end])
 }
 
-/// Makes the directories that are missing on the way to `path`.
+/// Creates the missing ancestors of `path`.
 pub(super) fn create_parents(root: &Dir, path: &[u8]) -> io::Result<()> {
     ancestors(path).try_for_each(|directory| root.create_dir(directory, 0o755).map(drop))
 }
 
-/// The directories on the way to `path`, and the one there, that their own owner may not write in. No others: Windows keeps
-/// the name of a directory that is removed until nobody has it open.
+/// Opens those of `path` and its ancestors that are directories without write permission for their owner. Opens no
+/// others: Windows keeps the name of a removed directory while it is open.
 pub(super) fn read_only_dirs(root: &Dir, path: &[u8]) -> Vec<Dir> {
     let directories = ancestors(path).chain([path]).filter_map(|path| root.dir(path).ok());
     directories.filter(|found| FileStat::of(found.file()).is_ok_and(|stat| stat.mode & OWNER_WRITE == 0)).collect()
 }
 
-/// Does something in these directories. Releases may have some that their own owner may not write in: he gets that right for
-/// a moment.
+/// Runs `work` while the owner has write permission in these directories. Releases may have read-only ones.
 pub(super) fn with_writable<T>(directories: &[Dir], work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let mut read_only = Vec::new();
     for directory in directories {
@@ -49,7 +48,7 @@ pub(super) fn move_entry(path: &[u8], from: &Dir, to: &Dir) -> io::Result<()> {
     if let Some(end) = path.iter().rposition(|byte| *byte == b'/') {
         changing.extend([from.dir(&path[..end])?, to.dir(&path[..end])?]);
     }
-    // A directory that moves gets another parent.
+    // A directory that moves is written to as well, because it gets another parent.
     changing.extend(from.dir(path).ok());
     with_writable(&changing, || from.rename(path, to, path))?;
     to.sync_parent(path)
@@ -79,7 +78,8 @@ pub(super) fn copy(from: &Dir, path: &[u8], to: &Dir, new: &[u8]) -> io::Result<
     }
 }
 
-/// Removes what is at `path` in a tree, if anything is. The release may have a link on the way, which leads anywhere.
+/// Removes the entry at `path` in a tree, if there is one. An ancestor in the release may be a link, which could lead
+/// anywhere.
 pub(super) fn remove(tree: &Dir, path: &[u8]) -> io::Result<()> {
     match tree.dir(path) {
         Ok(directory) => {
@@ -91,8 +91,8 @@ pub(super) fn remove(tree: &Dir, path: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Removes everything in `directory` but what is `written`, and what another user keeps this process from removing. `path`:
-/// where the directory lies in its tree. True if nothing is left.
+/// Removes everything in `directory` except the `written` paths and entries that another user protects. `path` is the
+/// directory's path in its tree. Returns whether the directory is empty.
 pub(super) fn clear(directory: &Dir, path: &mut Vec<u8>, written: &BTreeSet<Vec<u8>>) -> io::Result<bool> {
     let mode = FileStat::of(directory.file())?.mode;
     if mode & OWNER_WRITE == 0 {

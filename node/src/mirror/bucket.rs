@@ -1,8 +1,8 @@
-//! A bucket of an object store that speaks the protocol of S3.
+//! Client for a bucket in an S3-compatible object store.
 //!
-//! Signatures are in the URLs of requests, so URLs are never shown. What is asked for is asked again if the store does not
-//! answer, with pauses. A file that is replaced under a condition is the exception: the same request sent twice would fail the
-//! condition that it has itself made false. There, what the bucket holds decides ([`Bucket::replace`]).
+//! Requests use presigned URLs, so URLs are never shown. A request that gets no response is retried with backoff.
+//! Conditional writes are the exception: a repeated request would fail the precondition that its first attempt made
+//! false. For those, the bucket's contents decide ([`Bucket::replace`]).
 
 use std::io;
 use std::ops::Range;
@@ -30,33 +30,34 @@ mod credentials;
 #[cfg(test)]
 mod tests;
 
-/// For how long a signature is valid. The clocks of both sides may differ by a quarter of an hour.
+/// Validity of a presigned URL. The clocks of the two sides may differ by a quarter of an hour.
 const SIGNATURE_TTL: Duration = Duration::from_secs(3_600);
-/// Pauses before a request is sent again.
+/// Delays between attempts to send a request.
 const RETRY_DELAYS: [Duration; 4] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5), Duration::from_secs(10)];
-/// Bytes that are sent in one request. Stores take no smaller parts, and a slow link sends them before the store gives up.
+/// Size of one part of a multipart upload. Stores accept no smaller parts, and a slow link sends this much before the
+/// store times out.
 const PART_BYTES: u64 = 5 * 1024 * 1024;
-/// Parts that a file may have.
+/// Most parts in a multipart upload.
 const MAX_PARTS: u64 = 10_000;
-/// Bytes of an answer that is no file: a list has a thousand names.
+/// Size limit of a response that is not a file. A listing has a thousand names.
 const MAX_RESPONSE_BYTES: u64 = 8 * 1024 * 1024;
-/// Bytes of a file that is replaced under a condition.
+/// Size limit of a file that is written conditionally.
 const MAX_REPLACED_BYTES: u64 = 1024 * 1024 * 1024;
-/// A tag that no file has.
+/// An `ETag` that no file has.
 const BOGUS_ETAG: &str = "\"00000000000000000000000000000000\"";
 
-/// The file that changes. Caches may answer with what is a minute old.
+/// `Cache-Control` of the timestamp, the only file that changes. Caches may serve it for a minute.
 const CACHE_MUTABLE: &str = "public, max-age=60";
 const CACHE_IMMUTABLE: &str = "public, max-age=31536000, immutable";
 
-/// Why a request came to nothing. Both name the bucket, and say what to do.
+/// A failed request to a bucket. The message names the bucket and says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BucketError {
-    /// The store has said no, and changed nothing.
+    /// The store refused the request and changed nothing.
     #[error("{0}")]
     Refused(String),
-    /// The store did not answer. It may have done what it was asked for, or do it later.
+    /// The store did not respond. It may have applied the request, or may still apply it.
     #[error("{0}")]
     NoResponse(String),
 }
@@ -67,7 +68,7 @@ impl From<BucketError> for io::Error {
     }
 }
 
-/// A file, and the tag that it keeps until it is replaced.
+/// A file in a bucket, and the `ETag` that it keeps until it is replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BucketObject {
     pub(crate) etag: String,
@@ -81,7 +82,7 @@ pub(crate) struct Bucket {
     s3: rusty_s3::Bucket,
     data_dir: PathBuf,
     client: LazyClient,
-    /// Why the last request failed.
+    /// The error of the last request, if it failed.
     last_error: watch::Sender<Option<String>>,
 }
 
@@ -111,22 +112,22 @@ impl BucketRequest {
     }
 }
 
-/// What the store calls the error in its answer, such as `NoSuchBucket`.
+/// Extracts the S3 error code from a response, such as `NoSuchBucket`.
 fn error_code(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
     code.map_or("", |(code, _)| code).chars().filter(char::is_ascii_alphanumeric).take(80).collect()
 }
 
-/// An answer with the namespace of AWS. Google gives lists another one.
+/// Returns a response body with the XML namespace of AWS. Google uses another one for listings.
 fn normalise_xml(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     text.replacen("http://doc.s3.amazonaws.com/2006-03-01", "http://s3.amazonaws.com/doc/2006-03-01/", 1)
 }
 
-/// What to do about a refusal.
+/// Advice for the operator about a refused request.
 fn advice(status: StatusCode, code: &str, body: &[u8]) -> &'static str {
-    // Each request has just been signed, so this is about the clock, also if the code is `AccessDenied`.
+    // Every request is freshly signed, so this is a clock problem, even if the code is `AccessDenied`.
     let (text, reasons) = (String::from_utf8_lossy(body), ["Request has expired", "Request is not"]);
     if code == "RequestTimeTooSkewed" || reasons.iter().any(|reason| text.contains(reason)) {
         return "set the clock of this machine";
@@ -152,7 +153,8 @@ fn cache_control(path: &str) -> &'static str {
 }
 
 impl Bucket {
-    /// The credentials may be in the environment, or in a file below the data directory. Nothing is asked for yet.
+    /// Prepares a client without sending a request. Credentials come from the environment, or from a file below the
+    /// data directory.
     pub(crate) fn open(address: &BucketAddress, data_dir: &Path) -> Result<Self, BucketError> {
         let set = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
         let region = address.region.clone().or_else(|| set("AWS_REGION")).or_else(|| set("AWS_DEFAULT_REGION"));
@@ -175,7 +177,7 @@ impl Bucket {
         })
     }
 
-    /// Why the last request failed; `None` if it did not.
+    /// Watches the error of the last request; `None` if it succeeded.
     pub(crate) fn last_error(&self) -> watch::Receiver<Option<String>> {
         self.last_error.subscribe()
     }
@@ -222,7 +224,7 @@ impl Bucket {
         Err(BucketError::Refused(format!("{} refuses a request ({status} {code}): {advice}", self.address)))
     }
 
-    /// Sends a request once. Without the box, the program has this code for each kind of request.
+    /// Sends a request once. Boxed, so that the binary does not have this code for each kind of request.
     fn send_once<'a>(&'a self, request: &'a BucketRequest) -> BoxFuture<'a, Result<BucketResponse, BucketError>> {
         Box::pin(async move {
             let response = self.send(request).await;
@@ -239,7 +241,7 @@ impl Bucket {
         })
     }
 
-    /// Sends a request until the store answers, but for a few times only.
+    /// Sends a request, and retries a few times while the store does not respond.
     async fn send_retrying(&self, request: &BucketRequest) -> Result<BucketResponse, BucketError> {
         for delay in RETRY_DELAYS {
             match self.send_once(request).await {
@@ -250,7 +252,7 @@ impl Bucket {
         self.send_once(request).await
     }
 
-    /// A whole file; `None` if there is none.
+    /// Reads a whole file; `None` if it does not exist.
     pub(crate) async fn read(&self, path: &str, max_bytes: u64) -> Result<Option<BucketObject>, BucketError> {
         let url = GetObject::new(&self.s3, Some(&self.credentials()?), &self.key(path)).sign(SIGNATURE_TTL);
         let response = self.send_retrying(&BucketRequest { max_bytes, ..BucketRequest::new(Method::GET, url) }).await?;
@@ -258,7 +260,7 @@ impl Bucket {
         Ok(exists.then(|| BucketObject { etag: response.etag.unwrap_or_default(), bytes: response.body }))
     }
 
-    /// Some bytes of a file; `None` if there is none, or not so many.
+    /// Reads a range of a file; `None` if the file does not exist or is too short.
     pub(crate) async fn read_range(&self, path: &str, range: Range<u64>) -> Result<Option<Vec<u8>>, BucketError> {
         let url = GetObject::new(&self.s3, Some(&self.credentials()?), &self.key(path)).sign(SIGNATURE_TTL);
         let length = range.end.saturating_sub(range.start);
@@ -268,7 +270,7 @@ impl Bucket {
         Ok((response.status.is_success() && response.body.len() as u64 == length).then_some(response.body))
     }
 
-    /// The tag of a file; `None` if there is none. It has another one as soon as it is replaced.
+    /// The `ETag` of a file, which changes when the file is replaced; `None` if it does not exist.
     pub(crate) async fn etag(&self, path: &str) -> Result<Option<String>, BucketError> {
         let url = HeadObject::new(&self.s3, Some(&self.credentials()?), &self.key(path)).sign(SIGNATURE_TTL);
         let response = self.send_retrying(&BucketRequest::new(Method::HEAD, url)).await?;
@@ -281,11 +283,11 @@ impl Bucket {
         Ok(request.with(CACHE_CONTROL, cache_control(path)))
     }
 
-    /// Replaces a file that still has the tag `before`, or makes it if it was not there (`None`). Returns its new tag; `None`
-    /// if somebody else was faster.
+    /// Compare-and-swap: replaces a file that still has the `ETag` `expected`, or creates one that does not exist
+    /// (`None`). Returns the new `ETag`; `None` if another writer came first (RFC 9110 §13.1).
     ///
-    /// Without an answer, the file decides whether it was written. So this takes as long as the store is out of reach. An
-    /// earlier request that arrives late changes nothing: its condition does not hold any more.
+    /// Without a response, the file's contents show whether it was written. So this waits for as long as the store is
+    /// unreachable. An earlier request that arrives late changes nothing: its precondition no longer holds.
     pub(crate) async fn replace(
         &self,
         path: &str,
@@ -301,7 +303,7 @@ impl Bucket {
             };
             match sent {
                 Ok(BucketResponse { status, etag: Some(etag), .. }) if status.is_success() => return Ok(Some(etag)),
-                // An earlier request may have been done after all.
+                // A refusal is final only if no earlier attempt can have been applied.
                 Err(BucketError::Refused(reason)) if !is_in_doubt => return Err(BucketError::Refused(reason)),
                 Ok(_) => {}
                 Err(_) => is_in_doubt = true,
@@ -309,13 +311,13 @@ impl Bucket {
             match self.read(path, MAX_REPLACED_BYTES).await {
                 Ok(Some(found)) if found.bytes == bytes[..] => return Ok(Some(found.etag)),
                 Ok(found) if found.as_ref().map(|found| found.etag.as_str()) != expected => return Ok(None),
-                // It is as it was before, or nobody knows.
+                // The file is unchanged, or could not be read.
                 _ => tokio::time::sleep(*delays.next().expect("it has no end")).await,
             }
         }
     }
 
-    /// Refuses a store that ignores conditions: two seeds would sign against each other there.
+    /// Refuses a store that ignores conditional writes: two seeds could sign conflicting metadata there.
     pub(crate) async fn require_conditions(&self, path: &str) -> Result<(), BucketError> {
         let bytes = Bytes::from_static(b"Updraft tests here whether the store respects conditions.\n");
         self.send_retrying(&self.put_request(path, &bytes)?).await?;
@@ -331,7 +333,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Writes a file in parts.
+    /// Writes a file as a multipart upload.
     async fn put_multipart(&self, path: &str, length: u64, content: &mut PartReader) -> io::Result<()> {
         let (credentials, key) = (self.credentials()?, self.key(path));
         let url = CreateMultipartUpload::new(&self.s3, Some(&credentials), &key).sign(SIGNATURE_TTL);
@@ -341,7 +343,7 @@ impl Bucket {
         let upload = upload.map_err(|error| self.bad_response(&error))?;
         let written = self.upload_parts(path, upload.upload_id(), length, content).await;
         if written.is_err() {
-            // What stays is removed by the rules of the bucket.
+            // If the abort fails, the bucket's lifecycle rules remove the parts.
             let url =
                 AbortMultipartUpload::new(&self.s3, Some(&credentials), &key, upload.upload_id()).sign(SIGNATURE_TTL);
             let _ = self.send_once(&BucketRequest::new(Method::DELETE, url)).await;
@@ -369,7 +371,7 @@ impl Bucket {
             BucketRequest { body: end.body().into(), ..request }
         };
         let response = self.send_retrying(&request).await?;
-        // Once it is done, the same request finds no upload any more.
+        // A retry of a completion that succeeded no longer finds the upload.
         if response.status == StatusCode::NOT_FOUND && self.etag(path).await?.is_some() {
             return Ok(());
         }
@@ -383,14 +385,14 @@ impl Bucket {
     }
 }
 
-/// Content in parts of the lengths that are asked for.
+/// Cuts a byte stream into parts of the requested lengths.
 struct PartReader {
     content: ByteStream,
     left_over: Bytes,
 }
 
 impl PartReader {
-    /// Whether there is more. What comes next is in `left_over`.
+    /// Whether more bytes follow. If so, the next ones are in `left_over`.
     async fn has_more(&mut self) -> io::Result<bool> {
         while self.left_over.is_empty() {
             match self.content.try_next().await? {

@@ -1,4 +1,4 @@
-//! A copy in a directory: of a web server, on a stick, or on a disk that machines share.
+//! A mirror in a directory: of a web server, on a USB stick, or on a shared disk.
 
 use std::fs::{self, TryLockError};
 use std::io::{self, Write as _};
@@ -16,13 +16,13 @@ use crate::platform::access;
 use crate::platform::dir::Dir;
 use crate::platform::file::{FileStat, create_new, set_mode};
 
-/// Bytes after which a file that is being written is synced. A stick takes minutes for what the system takes at once, and
-/// nobody would see how far it is.
+/// Bytes written between two syncs of a file. A USB stick needs minutes for what the page cache accepts at once, which
+/// would hide the real progress.
 const SYNC_BYTES: u64 = 32 * 1024 * 1024;
 /// Bytes that are read at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Only one command writes in it at a time. Its calls wait for the disk.
+/// A mirror directory. Only one command writes to it at a time. Its methods block on the disk.
 #[derive(Debug)]
 pub(crate) struct MirrorDirectory {
     root: PathBuf,
@@ -30,12 +30,12 @@ pub(crate) struct MirrorDirectory {
     lock: Dir,
 }
 
-/// The error with the file, its cause, and what helps.
+/// Adds the action, the path and advice to an I/O error.
 fn explain(action: &str, path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot {action} {}: {}", path.display(), access::explain(path, error)))
 }
 
-/// Finds all files in a directory. `path`: where it is in the copy.
+/// Lists all files below `directory`, whose path in the mirror is `path`.
 fn walk(directory: &Path, path: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -59,7 +59,8 @@ async fn digest(mut content: ByteStream) -> io::Result<Digest> {
 }
 
 impl MirrorDirectory {
-    /// Opens a directory that exists. If it were made here, a copy for a stick that is not mounted would fill another disk.
+    /// Opens an existing directory. It is never created here: a copy meant for an unmounted stick would fill another
+    /// disk.
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         let lock = Dir::open(root).map_err(|error| explain("use", root, &error))?;
         if matches!(lock.file().try_lock(), Err(TryLockError::WouldBlock)) {
@@ -69,7 +70,7 @@ impl MirrorDirectory {
         Ok(Self { root: root.to_owned(), lock })
     }
 
-    /// Where a file is. Its path holds names from metadata, which must not lead elsewhere.
+    /// Resolves a path in the mirror. The path holds names from metadata, so path traversal is refused.
     fn resolve(&self, path: &str) -> io::Result<PathBuf> {
         let now = Dir::open(&self.root).and_then(|root| FileStat::of(root.file()));
         if now.map_err(|error| explain("use", &self.root, &error))?.id != FileStat::of(self.lock.file())?.id {
@@ -81,12 +82,13 @@ impl MirrorDirectory {
         Err(io::Error::other(format!("the repository has a file that no directory can have: {path}")))
     }
 
-    /// Reads all releases, and removes those that are damaged: the next copy writes them again. Returns how many there were.
+    /// Reads all releases and removes damaged ones, so that the next copy writes them again. Returns how many were
+    /// removed.
     pub(crate) async fn remove_damaged(&self, from: &dyn MirrorSource) -> io::Result<u64> {
         let mut removed = 0;
         for prefix in ["targets", "sealed"] {
             for (path, _) in self.list(prefix).await? {
-                // What a node does not have any more is of no use, or of somebody else.
+                // A file that the node does not have is obsolete, or not ours.
                 let Some(expected) = from.open(&path).await? else { continue };
                 let expected = digest(expected).await?;
                 let file = tokio::fs::File::open(self.resolve(&path)?).await?;
@@ -115,10 +117,11 @@ impl MirrorDirectory {
         if written != length {
             return Err(io::Error::other(format!("{} has {length} bytes, and {written} came", path.display())));
         }
-        // A web server is another user, whatever the umask is here. Many sticks know no rights, and refuse to change them.
+        // A web server runs as another user, whatever the umask is here. Many sticks have no permissions, and refuse to
+        // change them.
         let _ = set_mode(&file, 0o644);
         file.sync_all().map_err(failed)?;
-        // Now: an interrupted copy leaves no empty directories.
+        // Directories are created only now, so that an interrupted copy leaves no empty ones.
         let parent = parent_of(path);
         if !parent.is_dir() {
             make_dirs(parent).or_else(|_| fs::create_dir_all(parent)).map_err(failed)?;
@@ -161,7 +164,7 @@ impl MirrorTarget for MirrorDirectory {
                 _ => {}
             }
             for parent in path.ancestors().skip(1).take_while(|parent| *parent != self.root) {
-                // It has other files.
+                // The directory is not empty.
                 if fs::remove_dir(parent).is_err() {
                     break;
                 }
@@ -203,7 +206,7 @@ mod tests {
     fn everybody_may_read_a_copy_whatever_the_umask() {
         use std::os::unix::fs::PermissionsExt as _;
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        // A umask is of a whole process.
+        // The umask applies to the whole process.
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", "umask 077; exec \"$0\" --exact mirror::directory::tests::write_here"]);
         let program = std::env::current_exe().expect("this test");

@@ -14,7 +14,7 @@ use crate::engine::transfer::web_seeds::target_path;
 pub(super) const TIMESTAMP: &str = "metadata/timestamp.json";
 pub(super) const FIRST_ROOT: &str = "metadata/1.root.json";
 
-/// A whole set of signed metadata.
+/// A complete set of signed metadata.
 #[derive(Debug)]
 pub(crate) struct MetadataSet {
     pub(crate) trusted: TrustedMetadata,
@@ -23,7 +23,7 @@ pub(crate) struct MetadataSet {
     pub(crate) files: Vec<(String, Vec<u8>)>,
 }
 
-/// A small file that a channel has.
+/// A channel's policy file, as the metadata lists it.
 pub(super) struct ChannelFile {
     pub(super) path: String,
     pub(super) sha256: Digest,
@@ -35,8 +35,8 @@ fn invalid(error: TufError) -> io::Error {
 }
 
 impl MetadataSet {
-    /// Reads the newest set. `get` gets a path and the most bytes that the file may have. `None`: there is no whole set, or it
-    /// was replaced meanwhile. What does not verify is [`io::ErrorKind::InvalidData`]; how old it is does not matter.
+    /// Reads the newest set. `get` takes a path and a size limit. Returns `None` if there is no complete set, or if it
+    /// was replaced meanwhile. A set that does not verify is [`io::ErrorKind::InvalidData`]; expiry is ignored.
     pub(crate) async fn read<F>(get: impl Fn(String, u64) -> F) -> io::Result<Option<Self>>
     where
         F: Future<Output = io::Result<Option<Vec<u8>>>>,
@@ -52,7 +52,7 @@ impl MetadataSet {
             roots.push((path, root));
         }
         let Some(timestamp) = get(TIMESTAMP.to_owned(), MAX_TIMESTAMP_BYTES).await? else { return Ok(None) };
-        // In 1970, nothing had expired.
+        // Verifying as of 1970 ignores expiry.
         let expiry = ExpiryCheck::Enforce(UtcTime::from_unix(0));
         let _new = trusted.update_timestamp(&timestamp, expiry).map_err(invalid)?;
         let mut files = Vec::new();
@@ -72,7 +72,7 @@ impl MetadataSet {
         Ok(Some(Self { trusted, timestamp, files }))
     }
 
-    /// The files of channels, which the set names.
+    /// The channel files that the set lists.
     pub(super) fn channel_files(&self) -> Vec<ChannelFile> {
         let targets = self.trusted.targets_below("channels/").into_iter();
         let files = targets.filter(|(path, ..)| Channel::from_path(path).is_ok()).filter_map(|(path, target, _)| {

@@ -1,4 +1,4 @@
-//! Copies from a repository in memory to a place that may be lost after any change.
+//! Copies from an in-memory repository to a target that can fail after any write.
 
 use std::future::ready;
 use std::sync::Mutex;
@@ -51,7 +51,7 @@ impl MirrorSource for FakeSource {
     }
 }
 
-/// A place that can be changed so many times.
+/// A target that accepts a limited number of changes.
 struct FakeTarget {
     files: Mutex<Files>,
     changes_left: Mutex<usize>,
@@ -73,7 +73,7 @@ impl FakeTarget {
         Ok(())
     }
 
-    /// Makes a copy in which everybody can read releases, if they can have so many changes.
+    /// Makes an unencrypted copy that may use at most `changes` changes.
     async fn copy(&self, from: &FakeSource, changes: usize) -> io::Result<MirrorReport> {
         self.copy_of(from, &MirrorFilter { is_plain: true, ..MirrorFilter::default() }, changes).await
     }
@@ -83,7 +83,7 @@ impl FakeTarget {
         copy(from, self, filter, &Arc::default()).await
     }
 
-    /// The version that a reader finds, if there is a copy. All that it leads to must be there.
+    /// The version that a reader finds, if there is a copy. Asserts that every file that it names exists.
     async fn version(&self) -> Option<u64> {
         let files = self.files();
         let get = |path: String, _| ready(Ok(files.get(&path).cloned()));
@@ -124,7 +124,7 @@ impl MirrorTarget for FakeTarget {
     }
 }
 
-/// A repository with a release, and the same when a second one took its place.
+/// A repository with one release, and the same repository after a second release has replaced it.
 fn two_sets() -> [FakeSource; 2] {
     let (one, two) = (vec![1; 50_000], vec![2; 60_000]);
     let mut repository = TestRepository::new(now());

@@ -1,8 +1,8 @@
-//! One command of the operator's: in a process group of its own, with a deadline, its output bounded.
+//! Runs an operator's command: in a process group of its own, with a timeout and bounded output.
 //!
-//! At the deadline the whole group gets TERM, then KILL: a script's children must not outlive it. A command
-//! that ends in time may leave processes behind, for that is what starting a service is; those must not
-//! write to what they inherited, it is closed when the command ends.
+//! At the deadline the whole group gets TERM, then KILL: a script's children must not outlive it. A command that ends
+//! in time may leave processes behind, because that is how a service is started. Those must not write to the inherited
+//! pipes, which are closed when the command ends.
 
 use std::io;
 use std::path::Path;
@@ -17,34 +17,33 @@ use super::access;
 use super::process::{ProcessGroup, describe_exit, resolve_program, was_terminated};
 use super::service::NOTIFY_VARIABLE;
 
-/// Bytes of output that are kept, the last of them.
+/// Bytes that are kept from the end of the output.
 pub(crate) const MAX_OUTPUT_BYTES: usize = 4096;
-/// From TERM to KILL.
+/// Grace period between TERM and KILL.
 const KILL_GRACE: Duration = Duration::from_secs(2);
-/// For output that is still in the pipe when the command has ended.
+/// Timeout for output that is still in the pipe when the command has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
-/// Begins the names of the variables that are the node's own; its passphrases are among them.
+/// Prefix of the node's own environment variables, which include its passphrases.
 const OWN_ENV_PREFIX: &str = "UPDRAFT_";
-/// Until a program that is busy is tried again.
+/// Delay before a program whose file is busy (`ETXTBSY`) is tried again.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// What is run.
+/// A command to run, with its directory, environment and timeout.
 #[derive(Debug)]
 pub(crate) struct CommandSpec<'a> {
     /// The program and its arguments.
     pub(crate) command: &'a [String],
     pub(crate) directory: &'a Path,
-    /// Variables beside those that the node itself was started with.
+    /// Environment variables in addition to those that the node was started with.
     pub(crate) variables: &'a [(&'static str, String)],
-    /// How long it may take.
     pub(crate) timeout: Duration,
 }
 
-/// How something that an operator configured ended.
+/// The outcome of a command or a check that an operator configured.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CommandOutcome {
     pub result: Result<(), String>,
-    /// The last of what it said.
+    /// The tail of the output.
     pub output: String,
     pub was_started: bool,
 }
@@ -72,12 +71,12 @@ impl OutputTail {
 
     fn text(self) -> String {
         let text = String::from_utf8_lossy(&self.0);
-        // Whoever reads the events sees text, not what a terminal would make of it.
+        // Events are read as plain text, so terminal control characters are replaced.
         text.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect()
     }
 }
 
-/// One end of a pipe; `None` once it is closed.
+/// Reads from a pipe, and sets it to `None` at its end. A closed pipe is pending for ever.
 async fn read_some(pipe: &mut Option<impl AsyncRead + Unpin>, buffer: &mut [u8]) -> usize {
     let Some(open) = pipe else { return std::future::pending().await };
     let count = open.read(buffer).await.unwrap_or(0);
@@ -87,7 +86,7 @@ async fn read_some(pipe: &mut Option<impl AsyncRead + Unpin>, buffer: &mut [u8])
     count
 }
 
-/// What a command says.
+/// The output pipes of a command, and the tail that was read from them.
 struct CommandOutput {
     out: Option<ChildStdout>,
     err: Option<ChildStderr>,
@@ -95,7 +94,7 @@ struct CommandOutput {
 }
 
 impl CommandOutput {
-    /// Takes what is said next. Loses nothing if it is dropped.
+    /// Reads the next output. Cancel safe.
     async fn read_next(&mut self) {
         let (mut out, mut err) = ([0; 1024], [0; 1024]);
         tokio::select! {
@@ -153,7 +152,7 @@ pub(crate) async fn run(spec: &CommandSpec<'_>) -> CommandOutcome {
     let mut output = CommandOutput { out: child.stdout.take(), err: child.stderr.take(), tail: OutputTail::default() };
     let status = loop {
         tokio::select! {
-            // One that never stops talking must not talk its deadline away.
+            // Endless output must not starve the deadline.
             biased;
             () = sleep_until(deadline) => break None,
             status = child.wait() => break Some(status),
@@ -171,11 +170,11 @@ pub(crate) async fn run(spec: &CommandSpec<'_>) -> CommandOutcome {
             output.read_next().await;
         }
     };
-    // What it started may hold the pipe open for ever.
+    // A process that the command started may hold the pipe open for ever.
     let _ = timeout(DRAIN_TIMEOUT, drain).await;
     if status.as_ref().is_ok_and(|&status| was_terminated(status)) {
-        // Whoever stops this node signals all that it started, and they may be faster than it is: a node
-        // that is told to stop meanwhile drops the answer, and asks again when it is back.
+        // A supervisor that stops this node signals all its processes, and the command may end first. A node that is
+        // stopped during this wait drops the result, and runs the command again after its restart.
         sleep(KILL_GRACE).await;
     }
     let result = match status {
@@ -191,7 +190,7 @@ async fn terminate(child: &mut Child, group: &ProcessGroup) {
     let gone = timeout(KILL_GRACE, child.wait()).await;
     group.kill();
     if gone.is_err() {
-        // One that the kernel does not let go of is not waited for.
+        // A process that is stuck in the kernel is not waited for longer.
         let _ = timeout(KILL_GRACE, child.wait()).await;
     }
 }
@@ -263,7 +262,7 @@ mod tests {
             }
         };
         until_found("the end of what the command started", async || {
-            // A zombie that its new parent has not looked at yet is gone too.
+            // A zombie that its new parent has not reaped yet counts as gone.
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
             (stat.is_empty() || stat.contains(") Z ")).then_some(())
         })

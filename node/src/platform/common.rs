@@ -1,4 +1,4 @@
-//! What is the same on every system.
+//! Types and helpers that all operating systems share.
 
 use std::collections::HashSet;
 use std::fs;
@@ -12,7 +12,7 @@ pub(super) const NS_PER_SECOND: i128 = 1_000_000_000;
 /// ones cost more calls: 0.5 s in parts of 16 KiB.
 pub(crate) const WRITE_CHUNK_BYTES: usize = 64 * 1024;
 
-/// What something on a disk is.
+/// The type of a file system entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileKind {
     File,
@@ -28,7 +28,7 @@ impl FileKind {
     pub(crate) const SOCKET: Self = Self::Other("a socket");
 }
 
-/// How something on a disk looks. Whoever writes to it changes that.
+/// The status of a file system entry, as `stat` gives it. Every write changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileStat {
     pub(crate) kind: FileKind,
@@ -36,13 +36,13 @@ pub(crate) struct FileStat {
     pub(crate) mode: u32,
     /// Bytes of a file.
     pub(crate) size: u64,
-    /// When the content was last changed. Nanoseconds since 1970.
+    /// The time of the last change of the content (mtime), in nanoseconds since 1970.
     pub(crate) modified_ns: i128,
-    /// When anything of it was last changed, its name included. Nobody can set that.
+    /// The time of the last change of any kind, a rename included (ctime). It cannot be set.
     pub(crate) changed_ns: i128,
-    /// What all names of one file have in common: the number of its disk, and its own there.
+    /// The device and inode numbers, which all hard links of a file share.
     pub(crate) id: (u64, u64),
-    /// A file with several names.
+    /// The file has several hard links.
     pub(crate) has_hard_links: bool,
 }
 
@@ -53,16 +53,16 @@ impl FileStat {
     }
 }
 
-/// What a file system still has for this process.
+/// The bytes and inodes of a file system that are available to this process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FreeSpace {
     pub(crate) bytes: u64,
-    /// `None` where their number is not limited.
+    /// Free inodes; `None` if their number is not limited.
     pub(crate) inodes: Option<u64>,
 }
 
-/// Bytes of the file at `path`, or of all files below it. What cannot be read counts nothing, and a file with several names
-/// counts once.
+/// Bytes of the file at `path`, or of all files below it. Unreadable entries count as zero, and a file with several
+/// hard links counts once.
 pub(crate) fn bytes_below(path: &Path) -> u64 {
     let (mut bytes, mut pending, mut linked) = (0_u64, vec![path.to_owned()], HashSet::new());
     while let Some(path) = pending.pop() {
@@ -77,7 +77,7 @@ pub(crate) fn bytes_below(path: &Path) -> u64 {
     bytes
 }
 
-/// Whether a disk took no more, or no more of this user.
+/// Whether an error means that the disk is full or the user's quota is used up.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,4 +1,4 @@
-//! Linux, and what other systems of its kind do in the same way.
+//! The implementation for Linux and other Unix systems.
 
 pub(crate) mod access;
 #[cfg(target_os = "macos")]

@@ -1,7 +1,7 @@
 //! Windows 10 and later.
 //!
-//! There are no modes, and access lists are inherited: directories get theirs when they are made, and files have those of
-//! their directory. Calls that no safe crate has are in the package `updraft-platform-windows`.
+//! Windows has no file modes, and ACLs are inherited: a directory gets its ACL when it is created, and files inherit
+//! that of their directory. Calls that no safe crate wraps are in the package `updraft-platform-windows`.
 
 pub(crate) mod access;
 pub mod descriptors;

@@ -1,7 +1,7 @@
 //! UPnP Internet Gateway Device: ports are forwarded by HTTP requests to the router.
 //!
-//! Any device of the network may answer a search, and name any address. So only the router itself is asked, and little is
-//! read of its answers.
+//! Any device of the network may respond to a search, and name any address. So requests go only to the router itself,
+//! and the size of its responses is bounded.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::num::NonZeroU16;
@@ -15,14 +15,14 @@ use url::Url;
 
 use crate::http_client::{DIRECT_CLIENT, describe_error, read_body};
 
-/// Where devices are searched for.
+/// The SSDP multicast address.
 const SSDP_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 255, 250), 1900);
-/// Devices may wait for a second before they answer.
+/// Timeout of a search. Devices may wait for a second before they respond.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A description of a router has some kilobytes.
 const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
-/// Connections that a router is asked about. Bounds what an endless description costs.
+/// WAN connections of a router that are tried. Bounds what an endless description costs.
 const MAX_CONNECTIONS: usize = 8;
 /// Ports that are tried, if others have taken them.
 const MAX_PORTS: usize = 8;
@@ -31,7 +31,7 @@ const MAX_PORTS: usize = 8;
 const MAPPING_CONFLICT: &str = "718";
 const ONLY_PERMANENT_LEASES: &str = "725";
 
-/// Why a request failed.
+/// A failed UPnP request.
 #[derive(Debug, thiserror::Error)]
 enum UpnpError {
     #[error("{0}")]
@@ -46,7 +46,8 @@ impl UpnpError {
     }
 }
 
-/// The text of the first element of a name. The answers are simple enough, and too often wrong, for a parser of XML.
+/// The text of the first element with this name. The responses are too simple, and too often malformed, for an XML
+/// parser.
 fn element_text<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let (_, element) = xml.split_once(&format!("<{name}"))?;
     let (_, text) = element.split_once('>')?;
@@ -102,7 +103,7 @@ async fn search(router: Ipv4Addr, local_ip: Ipv4Addr) -> Result<Url, String> {
     }
 }
 
-/// A connection of the router to other networks.
+/// A router's `WANIPConnection` or `WANPPPConnection` service.
 #[derive(Debug)]
 struct WanService {
     router: Ipv4Addr,
@@ -110,7 +111,7 @@ struct WanService {
     kind: String,
 }
 
-/// The connections that a description names.
+/// The WAN services that a device description lists.
 fn services(router: Ipv4Addr, location: &Url, description: &str) -> Vec<WanService> {
     let base =
         element_text(description, "URLBase").and_then(|url| url.parse().ok()).unwrap_or_else(|| location.clone());
@@ -148,7 +149,7 @@ impl WanService {
     async fn external_ip(&self) -> Result<Ipv4Addr, UpnpError> {
         let response = self.call("GetExternalIPAddress", &[]).await?;
         let ip = element_text(&response, "NewExternalIPAddress").and_then(|text| text.parse().ok());
-        // Some routers do not tell an address that is private.
+        // Some routers do not reveal a private address.
         ip.filter(|ip: &Ipv4Addr| !ip.is_unspecified()).ok_or_else(|| {
             let text = "the router has no public address, so another router is in front of it, probably the provider's";
             UpnpError::NoResponse(text.to_owned())
@@ -183,7 +184,8 @@ pub(super) struct UpnpMapping {
 }
 
 impl UpnpMapping {
-    /// Has `outer_port` forwarded to this node, or a random port if that is taken. Returns the address of the router, too.
+    /// Maps `external_port` to this node, or a random port if that is taken. Also returns the router's external
+    /// address.
     pub(super) async fn open(
         router: Ipv4Addr,
         to: SocketAddrV4,

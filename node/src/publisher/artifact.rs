@@ -45,11 +45,11 @@ pub(super) struct BuiltArtifact {
     pub(super) packed: ArtifactInfo,
     pub(super) format: ArtifactFormat,
     pub(super) name: FileName,
-    /// What the publisher should know, in sentences.
+    /// Warnings for the publisher, in sentences.
     pub(super) warnings: Vec<String>,
     /// Hashes that other update clients need.
     pub(super) hashes: BTreeMap<String, String>,
-    /// Why the release will not run, if that is so.
+    /// The reason why the release will not run, if there is one.
     run_problem: Option<String>,
 }
 
@@ -77,7 +77,7 @@ impl BuiltArtifact {
             let packed = foreign::unpack(temp.path(), archive, scratch.path(), progress)
                 .map_err(PublishError::from)
                 .and_then(|()| pack(scratch.path(), request, made.as_file_mut(), progress));
-            // It may have directories that nobody may write in.
+            // The tree may have read-only directories.
             atomic::remove_tree(scratch.path()).map_err(PublishError::Temporary)?;
             let packed = packed.map_err(|error| match error {
                 PublishError::Archive(error) => about(error).into(),
@@ -110,8 +110,8 @@ impl BuiltArtifact {
         Self { temp, packed, format, name, warnings, hashes: BTreeMap::new(), run_problem }
     }
 
-    /// Refuses a release that its machines cannot hold, and one that takes working programs away from them. A first
-    /// release, or one after another without programs, gets a warning: perhaps something else starts what is in it.
+    /// Refuses a release that its machines cannot store, and one that takes working programs away from them. A first
+    /// release, or one after another without programs, only gets a warning: perhaps something else starts its content.
     pub(super) fn validate(
         mut self,
         request: &PublishRequest,
@@ -142,7 +142,7 @@ struct PreviousRelease {
 }
 
 impl PreviousRelease {
-    /// Looks at it, if this node holds it.
+    /// Inspects the previous release, if this node has its artifact.
     fn find(request: &PublishRequest, view: &CatalogView, store: &Store) -> Option<Self> {
         let id = &request.id();
         let policy = view.channels.get(&(id.product.clone(), request.channel.clone()))?;
@@ -155,8 +155,8 @@ impl PreviousRelease {
     }
 }
 
-/// Whether an archive is published as it is: an update client other than Updraft takes it. That is so if it has a
-/// signature, or is for a system whose programs mostly bring their own.
+/// Whether an archive is published as it is, for an update client other than Updraft. That is so if it has a signature,
+/// or is for a system whose programs mostly bring their own updater.
 fn is_published_as_file(request: &PublishRequest) -> bool {
     let is_for_others = request.platform.as_str().starts_with("macos-") || is_for_windows(request);
     request.as_file || !request.attributes.is_empty() || is_for_others
@@ -166,7 +166,7 @@ fn is_for_windows(request: &PublishRequest) -> bool {
     request.platform.as_str().starts_with("windows-")
 }
 
-/// The name of a single file, which it has where it is installed, with `-` for what a name may not have.
+/// The name under which a single file is installed, with `-` for forbidden characters.
 fn sanitise_name(name: &str) -> Result<(FileName, Vec<String>), PublishError> {
     let error = match name.parse() {
         Ok(plain) => return Ok((plain, Vec::new())),

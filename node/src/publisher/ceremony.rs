@@ -1,8 +1,8 @@
 //! Changes of who may sign what: from an operator's request to a ceremony, and from a finished ceremony
 //! to the next signed set.
 //!
-//! Pure: the metadata in force and the time come in. What cannot be undone without the keys of every
-//! holder is refused here, before anybody signs it.
+//! Pure: the trusted metadata and the time come in. A change that cannot be undone without the keys of every holder is
+//! refused here, before anybody signs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,21 +22,21 @@ use crate::engine::metadata::catalog::CatalogView;
 /// Characters of a key id that are enough to name it, where no other begins with them.
 const MIN_PREFIX_CHARS: usize = 8;
 
-/// Why a change cannot be drafted or applied.
+/// A failure to draft or apply a change.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChangeError {
     #[error("no key of {role} has the id '{}'; its keys are {}", text.escape_debug(), keys.join(", "))]
     NoSuchKey { role: String, text: String, keys: Vec<String> },
     #[error("{role} lists the key {} already", short_id(keyid))]
     HasKey { role: RoleName, keyid: KeyId },
-    /// Nobody delegates to the role.
+    /// No delegation names the role.
     #[error("this repository has no role {0}")]
     NoSuchRole(RoleName),
     /// The role has several keys, and the request does not name the one to remove.
     #[error("{role} has {count} keys; say with --remove which one the new key replaces")]
     AmbiguousKey {
         role: RoleName,
-        /// Its keys.
+        /// The number of the role's keys.
         count: usize,
     },
     #[error("the seed renews {0} by itself, every 6 hours; there is nothing to do")]
@@ -66,12 +66,12 @@ pub(crate) enum ChangeError {
     AlreadyApplied,
 }
 
-/// What happens to the keys of one role.
+/// A change to the keys of one role.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KeyChange {
     /// Keys that may sign from now on.
     pub add: Vec<PublicKey>,
-    /// Key ids, or their beginnings, that may no longer.
+    /// Ids, or id prefixes, of keys that may no longer sign.
     pub remove: Vec<String>,
     /// Signatures needed from now on.
     pub threshold: Option<u64>,
@@ -85,7 +85,7 @@ pub(crate) struct ProductKeys {
     pub keys: Vec<PublicKey>,
 }
 
-/// What an operator wants changed.
+/// An operator's request to change roles, keys or products.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TrustChange {
     /// Keys and thresholds, by role.
@@ -93,7 +93,7 @@ pub(crate) struct TrustChange {
     /// Roles that are to be signed again with a new expiry.
     pub renew: BTreeSet<RoleName>,
     pub add_products: Vec<ProductKeys>,
-    /// Products that are given up.
+    /// Products to remove from the repository.
     pub remove_products: Vec<Product>,
     /// The lowest versions that may be installed.
     pub floors: Vec<(Product, Version)>,
@@ -101,7 +101,7 @@ pub(crate) struct TrustChange {
     pub expires_days: Option<i64>,
 }
 
-/// The key of `signers` that `text` names, by its id or the beginning of it.
+/// The key of `signers` that `text` names, by its id or a prefix of it.
 fn find_key<'a>(role: &str, signers: &'a RoleSigners, text: &str) -> Result<&'a KeyId, ChangeError> {
     let is_match = |keyid: &&KeyId| text.len() >= MIN_PREFIX_CHARS && keyid.as_str().starts_with(text);
     let mut found = signers.keys.iter().map(|(keyid, _)| keyid).filter(is_match);
@@ -213,7 +213,7 @@ impl MetadataEditor<'_> {
     }
 }
 
-/// A ceremony that changes what is in force as the operator wants. `roots` is the whole chain.
+/// Drafts a ceremony that applies `change` to the trusted metadata. `roots` is the whole chain.
 pub(crate) fn draft(
     trusted: &TrustedMetadata,
     roots: Vec<Vec<u8>>,
@@ -241,7 +241,7 @@ pub(crate) fn draft(
     Ok(Ceremony::new(trusted, roots, edits, expires, &is_online)?)
 }
 
-/// The change that puts `new` in the place of a role's keys `remove`, or of its only key.
+/// The change that replaces a role's keys `remove`, or its only key, with `new`.
 pub(crate) fn rotation(
     trusted: &TrustedMetadata,
     role: &RoleName,
@@ -278,7 +278,7 @@ pub(crate) fn revocation(trusted: &TrustedMetadata, text: &str) -> Result<TrustC
     Ok(change)
 }
 
-/// Takes a finished ceremony: the next signed set, with what the seed signs by itself.
+/// Applies a finished ceremony: returns the next signed set, with the online roles signed by the seed.
 pub(crate) fn apply(
     ceremony: &Ceremony,
     view: &CatalogView,

@@ -28,15 +28,15 @@ const DAY_S: i64 = 86_400;
 pub(crate) const ROOT_DAYS: i64 = 365;
 /// Days that new metadata of an offline targets role is valid.
 pub(crate) const TARGETS_DAYS: i64 = 365;
-/// Days that a delegated role is valid which the seed signs by itself.
+/// Days that new metadata of an online delegated role is valid.
 const ONLINE_DAYS: i64 = 30;
-/// Such a role is signed again when less than this is left of it.
+/// An online role is signed again when fewer days than this are left.
 const ONLINE_RENEW_DAYS: i64 = 20;
 const SNAPSHOT_DAYS: i64 = 14;
 /// Offline roles whose keys are here nevertheless are signed again when less than a third is left.
 const OFFLINE_RENEW_DAYS: i64 = TARGETS_DAYS / 3;
 
-/// Why a change cannot be signed.
+/// A failure to sign a change.
 #[derive(Debug, thiserror::Error)]
 pub enum DraftError {
     /// The limits of signed metadata would be broken.
@@ -46,7 +46,7 @@ pub enum DraftError {
     Keys(#[from] KeysError),
     #[error("what was signed does not verify ({0}): the keys on this machine are not this repository's")]
     WrongKeys(TufError),
-    /// What is in force has expired, and what would replace it is not signed here.
+    /// Trusted metadata has expired, and its replacement is not signed here.
     #[error(
         "{0}; until it is signed anew nothing that builds on it can be: `updraft root draft --renew --output FILE` (for the root), `updraft targets draft --role ROLE --renew --output FILE`"
     )]
@@ -57,19 +57,19 @@ pub enum DraftError {
         "this product was removed, and the repository still lists its role {0}; run `updraft key rotate snapshot`, then add it again"
     )]
     Removed(RoleName),
-    /// A thief of the role's key pushed its version to the end.
+    /// An attacker with the role's key raised its version to the maximum (fast-forward attack).
     #[error(
         "the {0} metadata has reached the last version that there is: somebody else signed it; replace its key by a new root (updraft key rotate {0}), after which versions start anew"
     )]
     Exhausted(RoleName),
-    /// Each node gets the whole list in one message.
+    /// The snapshot is too large: each node gets it in one message.
     #[error(
         "the repository is full: it lists as many products as it can, those among them that were removed. Remove some that are not needed (updraft targets draft --remove-product NAME), and then replace the key of the list (updraft key rotate snapshot)"
     )]
     Full,
 }
 
-/// Where signing keys come from.
+/// A source of signing keys.
 pub trait KeySource {
     /// Private keys of `role` that `authorised` lists, exactly as many as must sign it: a head may carry
     /// no signature too many.
@@ -100,7 +100,7 @@ pub(crate) fn first_root(
     sign(&RoleName::root(), &root, &root.signers(TopRole::Root), keys)
 }
 
-/// Why what was just signed, or what it builds on, does not verify.
+/// Classifies a failure to verify newly signed metadata, or the metadata that it builds on.
 fn verification_error(error: TufError) -> DraftError {
     match error {
         TufError::Expired { .. } => DraftError::Expired(error),
@@ -114,11 +114,11 @@ pub fn releases_delegation(product: &Product) -> DelegatedRole {
     DelegatedRole::new(RoleName::releases(product), &[&paths[0], &paths[1]])
 }
 
-/// No repository signs so often: versions beyond this were pushed forward by an attacker who had the key.
+/// No repository signs so often: versions beyond this come from a fast-forward attack with a stolen key.
 const FAST_FORWARD_VERSION: u64 = 1 << 40;
 
-/// The version after `before`, which is `before` where there is none. Versions go on across a change of
-/// keys, unless a thief of the old one pushed them out of reach.
+/// The version after `before`, or `before` itself at the maximum. Versions continue across a key rotation, and restart
+/// only after a fast-forward attack.
 fn next_version(before: u64, may_restart: bool) -> u64 {
     if may_restart && before >= FAST_FORWARD_VERSION { 1 } else { before.saturating_add(1) }
 }
@@ -126,9 +126,9 @@ fn next_version(before: u64, may_restart: bool) -> u64 {
 /// Metadata that is being changed.
 #[derive(Debug)]
 pub struct MetadataDraft {
-    /// What is in force. Versions and contents go on from here, whatever a new root drops.
+    /// The current metadata. Versions and contents continue from here, whatever a new root drops.
     base: TrustedMetadata,
-    /// The same under the new root, where there is one.
+    /// The current metadata under the new root, if there is one.
     trusted: TrustedMetadata,
     root: Option<(u64, Vec<u8>)>,
     /// Roles that were signed elsewhere.
@@ -171,13 +171,12 @@ impl MetadataDraft {
         }
     }
 
-    /// A draft that starts from the set in force.
+    /// A draft that starts from the trusted set.
     pub fn of(view: &CatalogView, now: UtcTime) -> Self {
         Self { channel_files: view.channel_files.clone(), ..Self::from_trusted(&view.trusted, now) }
     }
 
-    /// Takes what key holders signed elsewhere, and signs again what the seed signs by itself and what
-    /// changed hands with it.
+    /// Adopts metadata that key holders signed elsewhere, and signs the online roles again whose keys it changed.
     pub(crate) fn adopt(&mut self, finished: FinishedCeremony) -> Result<(), DraftError> {
         if let Some((version, bytes)) = finished.root {
             self.trusted.update_root(&bytes).map_err(DraftError::WrongKeys)?;
@@ -196,7 +195,7 @@ impl MetadataDraft {
         Ok(())
     }
 
-    /// Whether a new root took the timestamp and the snapshot away, so that versions may start anew.
+    /// Whether a new root discarded the timestamp and the snapshot, so that versions may restart (TUF 5.3.11).
     fn may_restart_versions(&self) -> bool {
         self.root.is_some() && self.trusted.timestamp().is_none()
     }
@@ -206,7 +205,7 @@ impl MetadataDraft {
         let expires = self.now.plus_days(days);
         let may_restart = self.may_restart_versions();
         let current = self.base.role(role);
-        // A product that was given up and comes back goes on where the snapshot still lists it.
+        // A product that was removed and is added again continues from the version that the snapshot still lists.
         let listed = self.base.snapshot().and_then(|snapshot| snapshot.role(role)).map_or(0, |meta| meta.version);
         self.changed.entry(role.clone()).or_insert_with(|| match current {
             Some(current) => {
@@ -226,7 +225,7 @@ impl MetadataDraft {
         targets.delegations = Some(delegations.with_role(releases_delegation(product), 1, std::slice::from_ref(key)));
     }
 
-    /// The same, and signs the first version of the role.
+    /// Delegates a product's releases to `key`, and adds the first version of its role.
     pub(crate) fn add_product(&mut self, product: &Product, key: &PublicKey) {
         self.delegate(product, key);
         self.edit(&RoleName::releases(product), TARGETS_DAYS);
@@ -237,12 +236,12 @@ impl MetadataDraft {
         self.edit(&RoleName::targets(), TARGETS_DAYS).security_floor.insert(product.clone(), floor.clone());
     }
 
-    /// Says whether everybody may fetch, without a ticket.
+    /// Sets whether everybody may fetch, without a ticket.
     pub(crate) fn admit_guests(&mut self, admits: bool) {
         self.edit(&RoleName::members(), ONLINE_DAYS).admits_guests = admits;
     }
 
-    /// Takes the next version of a role that was signed elsewhere, byte for byte.
+    /// Adopts the next version of a role that was signed elsewhere, byte for byte.
     pub(crate) fn adopt_role(&mut self, role: &Verified<Targets>) {
         self.adopted.insert(role.role_name().clone(), role.clone());
     }
@@ -253,7 +252,7 @@ impl MetadataDraft {
         self.channel_files.insert(path, Arc::new(bytes));
     }
 
-    /// Signs again what grows old, unchanged but for its time, as far as its keys are here.
+    /// Renews metadata that expires soon, unchanged but for its expiry, as far as its keys are here.
     fn renew(&mut self, keys: &dyn KeySource) -> Result<(), DraftError> {
         for role in self.base.signed_roles() {
             let Some(current) = self.base.role(&role).filter(|_| !self.adopted.contains_key(&role)) else { continue };
@@ -279,7 +278,7 @@ impl MetadataDraft {
         Ok(())
     }
 
-    /// Who may sign `role` once this draft is in force.
+    /// The keys that may sign `role` once this draft is in effect.
     pub(crate) fn signers(&self, role: &RoleName) -> Result<RoleSigners, DraftError> {
         let top = RoleName::targets();
         let adopted = self.adopted.get(&top).map(|targets| &**targets);
@@ -291,7 +290,8 @@ impl MetadataDraft {
         signers.ok_or_else(|| DraftError::WrongKeys(TufError::NotDelegated { role: role.clone() }))
     }
 
-    /// Takes products that were given up from the list. As long as a key of it stays, nodes take that for an attack.
+    /// Drops removed products from the snapshot, if all its keys were replaced. While one key stays, nodes take a
+    /// missing role for a rollback attack.
     fn drop_removed_products(&self, snapshot: &mut Snapshot) {
         let keys = |trusted: &TrustedMetadata| trusted.root().signers(TopRole::Snapshot).keys;
         let (old, new) = (keys(&self.base), keys(&self.trusted));
@@ -304,7 +304,12 @@ impl MetadataDraft {
         });
     }
 
-    /// Signs everything that changed, and what would expire before long. Verifies the result as a stranger would.
+    /// Signs everything that changed or would expire soon. Verifies the result as any client would.
+    ///
+    /// # Errors
+    ///
+    /// If keys are missing or wrong, metadata that the draft builds on is expired or incomplete, a version cannot be
+    /// raised, or the head would be too large.
     pub fn sign(mut self, keys: &dyn KeySource) -> Result<SignedMetadata, DraftError> {
         self.renew(keys)?;
         let mut files = Vec::new();
@@ -393,7 +398,7 @@ impl MetadataDraft {
     }
 }
 
-/// What the head carries along, most wanted first: policy, then the roles that changed.
+/// The files to inline in the head, the most useful first: the channels role, other changed roles, then channel files.
 fn inlines(files: &[(MetaFile, Vec<u8>)]) -> Vec<InlineFile> {
     let mut inlines: Vec<InlineFile> = files
         .iter()

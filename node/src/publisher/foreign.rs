@@ -1,7 +1,7 @@
 //! Unpacks archives of other programs, as `tar -x` and `unzip` do. `publish` packs the tree that comes out, so
 //! machines only ever read what Updraft wrote.
 //!
-//! Nothing is written outside the directory, whatever the archive says.
+//! No entry is written outside the directory, whatever the archive says.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -60,7 +60,7 @@ pub(super) fn unpack(
     tree.staging.complete_directories()
 }
 
-/// What an archive says that an entry is. Targets are as it has them.
+/// The type of an archive entry. Link targets are verbatim from the archive.
 enum ForeignEntryKind {
     Directory,
     File { size: u64 },
@@ -69,7 +69,7 @@ enum ForeignEntryKind {
     Fifo,
 }
 
-/// The directory that an archive is unpacked into.
+/// Unpacks the entries of an archive into a directory.
 struct ForeignUnpacker<'a> {
     archive: &'a Path,
     file: &'a File,
@@ -82,7 +82,7 @@ struct ForeignUnpacker<'a> {
 }
 
 impl ForeignUnpacker<'_> {
-    /// Places an entry. One that was placed by that name before gives way, unless it is a directory.
+    /// Adds an entry. It replaces an earlier one of that name, unless that is a directory.
     fn add_entry(
         &mut self,
         raw: &[u8],
@@ -106,7 +106,7 @@ impl ForeignUnpacker<'_> {
                 target if target == path => return Ok(()),
                 target => self.hard_link(target),
             },
-            // Packing leaves it out, and says so.
+            // Packing omits fifos, with a warning.
             ForeignEntryKind::Fifo => {
                 let made = self.root.create_fifo(path.as_bytes());
                 return made.map_err(|error| ArchiveError::io("create", path.as_path(), error));
@@ -161,7 +161,7 @@ impl ForeignUnpacker<'_> {
     }
 
     fn corrupt(&self, error: io::Error) -> ArchiveError {
-        // A zip says so only once a file in it is read.
+        // A zip reveals an unsupported feature only when a file in it is read.
         if error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none() {
             return self.unsupported(format!("{error}; unpack it and publish the directory"));
         }
@@ -169,7 +169,7 @@ impl ForeignUnpacker<'_> {
     }
 }
 
-/// A path without what changes nothing: a leading `/`, empty components and `.`.
+/// Normalises a path: drops a leading `/`, empty components and `.`.
 fn normalise_path(raw: &[u8]) -> Result<RelPath, EntryError> {
     let names: Vec<&[u8]> = raw.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect();
     let path = if names.is_empty() { b".".to_vec() } else { names.join(&b'/') };
@@ -194,7 +194,7 @@ impl Read for ExactReader<'_> {
     }
 }
 
-/// A reader that a library may take only so much from while it reads headers.
+/// A reader that limits the bytes that a library may consume while it reads headers.
 struct BoundedReader<'a, R> {
     inner: R,
     left: &'a Cell<u64>,

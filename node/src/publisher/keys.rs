@@ -1,9 +1,9 @@
 //! The private keys of a repository on disk, found by key id: every `*.pem` of one directory, mode
 //! 0600, each with its public half beside it.
 //!
-//! File names are labels for people. Which key may sign what is said by signed metadata alone; a role
-//! is signed with those of its keys that are here. A key that is not here is offline: what it signs
-//! cannot be changed on this machine, and that is the point of taking it away.
+//! File names are labels for people. Signed metadata alone decides which key may sign what; a role is signed with those
+//! of its keys that are here. A key that is not here is offline: what it signs cannot be changed on this machine, and
+//! that is the point of taking it away.
 
 use std::fmt;
 use std::fs;
@@ -22,13 +22,13 @@ use crate::platform::{access, file};
 
 mod transfer;
 
-/// Files of one directory of keys that are looked at. Bounds the work that a wrong directory makes. Nobody removes the keys
-/// of a seed that were replaced: each week one of each role makes a thousand in five years.
+/// Key files that are read from one directory. Bounds the work that a wrong directory causes. Nobody removes the
+/// replaced keys of a seed: one for each role every week makes a thousand in five years.
 const MAX_KEY_FILES: usize = 10_000;
 /// Bytes of the longest label.
 const MAX_LABEL_BYTES: usize = 128;
 
-/// Why a key cannot be used or made.
+/// A failure to use or create a key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
     /// Too few of a role's keys are on this machine.
@@ -94,7 +94,7 @@ pub(crate) fn is_online(role: &RoleName) -> bool {
     matches!(role.as_str(), "snapshot" | "timestamp" | "channels" | "members")
 }
 
-/// What to do where the keys of `role` are not here.
+/// Advice for when the keys of `role` are not on this machine.
 fn missing_key_advice(role: &RoleName) -> String {
     match role.as_str() {
         name @ ("root" | "targets") => {
@@ -107,30 +107,30 @@ fn missing_key_advice(role: &RoleName) -> String {
     }
 }
 
-/// Where passphrases come from: a file, the environment, a person at a terminal.
+/// A source of passphrases: a file, the environment, a person at a terminal.
 pub(crate) trait PassphraseProvider: fmt::Debug + Send + Sync {
     /// The passphrase of the key `label`, or why there is none.
     fn passphrase(&self, label: &str) -> Result<Passphrase, String>;
 }
 
-/// A key that is here.
+/// A key file in a [`KeyStore`].
 #[derive(Debug)]
 pub(crate) struct KeyEntry {
-    /// Its file's name without `.pem`.
+    /// The file name without `.pem`.
     pub label: String,
     pub path: PathBuf,
-    /// Its public half; of an encrypted key only where the `.pub` file beside it says so.
+    /// The public key. For an encrypted key it comes from the `.pub` file beside it, if there is one.
     pub public: Option<PublicKey>,
-    /// Whether it needs a passphrase.
+    /// Whether the key needs a passphrase.
     pub encrypted: bool,
     /// Others than the owner may read the file.
     pub exposed: bool,
-    /// Why it cannot be used.
+    /// The reason why the key cannot be used.
     pub problem: Option<String>,
 }
 
 impl KeyEntry {
-    /// Its key id, where the public half is known.
+    /// The key id, if the public key is known.
     pub(crate) fn id(&self) -> Option<KeyId> {
         self.public.as_ref().map(PublicKey::id)
     }
@@ -159,10 +159,10 @@ fn read_private(path: &Path) -> Result<Zeroizing<String>, KeysError> {
     read_private_from(access::open_named(path).map_err(failed)?, path)
 }
 
-/// The same from a file that is open; `path` is for messages.
+/// As [`read_private`], from an open file; `path` is for messages.
 pub(super) fn read_private_from(file: fs::File, path: &Path) -> Result<Zeroizing<String>, KeysError> {
     let failed = |source| KeysError::Io { path: path.to_owned(), source };
-    // Room for all of it from the start: a buffer that grew would leave copies behind.
+    // Allocates everything at once: a buffer that grew would leave copies behind.
     let capacity = usize::try_from(MAX_KEY_FILE_BYTES).unwrap_or(usize::MAX).saturating_add(2);
     let mut text = Zeroizing::new(String::with_capacity(capacity));
     file.take(MAX_KEY_FILE_BYTES + 1).read_to_string(&mut text).map_err(failed)?;
@@ -172,7 +172,7 @@ pub(super) fn read_private_from(file: fs::File, path: &Path) -> Result<Zeroizing
     Ok(text)
 }
 
-/// The private half of a key from its file's text; asks for its passphrase if it has one.
+/// Parses the text of a private key file; asks for its passphrase if it has one.
 pub(super) fn decode_private(
     pem: &str,
     path: &Path,
@@ -221,7 +221,7 @@ impl KeyStore {
         Self { directory, passphrases: None }
     }
 
-    /// The same, with a source of passphrases.
+    /// Sets the source of passphrases.
     #[must_use]
     pub(crate) fn with_passphrases(self, passphrases: Arc<dyn PassphraseProvider>) -> Self {
         Self { passphrases: Some(passphrases), ..self }
@@ -308,7 +308,8 @@ impl KeyStore {
         Ok(key)
     }
 
-    /// The key of this name. Makes it if it is missing: whoever made it before may have been killed before it was of use.
+    /// The key of this name, generated if it is missing. It may exist because an earlier run was killed before it used
+    /// the key.
     pub(crate) fn get_or_generate(&self, label: &str) -> Result<SigningKey, KeysError> {
         match self.get(label) {
             Ok(entry) => self.open(&entry),
@@ -317,12 +318,12 @@ impl KeyStore {
         }
     }
 
-    /// Keeps a key under a name that is free.
+    /// Stores a key under a name that is free.
     pub(crate) fn put(&self, label: &str, key: &SigningKey, passphrase: Option<&Passphrase>) -> Result<(), KeysError> {
         self.put_file(label, &encode(key, passphrase, &self.path(label))?, &key.public())
     }
 
-    /// Writes a key over the file of the same one: under another passphrase, or none.
+    /// Rewrites the file of a key, with another passphrase or none.
     pub(crate) fn replace(
         &self,
         label: &str,
@@ -332,7 +333,7 @@ impl KeyStore {
         self.write(label, &encode(key, passphrase, &self.path(label))?, &key.public())
     }
 
-    /// Keeps a private key file as it is under a name that is free.
+    /// Stores a private key file as it is, under a name that is free.
     fn put_file(&self, label: &str, pem: &str, public: &PublicKey) -> Result<(), KeysError> {
         if !is_label(label) {
             return Err(KeysError::Label(label.to_owned()));
@@ -366,7 +367,7 @@ impl KeyStore {
         for entry in self.list()?.into_iter().filter(|entry| entry.problem.is_none()) {
             let Some(keyid) = entry.id().filter(|keyid| signers.lists(keyid)) else { continue };
             match found.iter_mut().find(|(known, _)| *known == keyid) {
-                // A copy under a second name: the one that opens by itself is better.
+                // Of two copies of a key, the one without a passphrase is preferred.
                 Some((_, known)) if known.encrypted && !entry.encrypted => *known = entry,
                 Some(_) => {}
                 None => found.push((keyid, entry)),
@@ -388,7 +389,7 @@ impl KeyStore {
         self.matching(signers)?.iter().map(|(_, entry)| self.open(entry)).collect()
     }
 
-    /// The same without those that need a passphrase.
+    /// Every key here that `signers` lists and that needs no passphrase.
     pub(crate) fn open_unencrypted(&self, signers: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
         self.matching(signers)?
             .iter()
@@ -409,8 +410,8 @@ impl KeyStore {
         Ok(found)
     }
 
-    /// Why a seed that nobody sits at could not sign its online roles: a key that has a passphrase. A
-    /// key that is missing altogether is reported when it is needed.
+    /// Fails if an unattended seed could not sign its online roles because a key has a passphrase. A key that is
+    /// missing altogether is reported when it is needed.
     pub(crate) fn check_online(&self, trusted: &TrustedMetadata) -> Result<(), KeysError> {
         for role in trusted.signed_roles().into_iter().filter(is_online) {
             let Some(signers) = trusted.signers(&role) else { continue };
@@ -437,7 +438,7 @@ fn encode(key: &SigningKey, passphrase: Option<&Passphrase>, path: &Path) -> Res
 }
 
 impl KeyStore {
-    /// The error that says which keys of `role` are missing here; asks for no passphrase.
+    /// Fails, naming the missing keys, if too few keys of `role` are here. Asks for no passphrase.
     pub(crate) fn require(&self, role: &RoleName, authorised: &RoleSigners) -> Result<(), KeysError> {
         self.choose(role, authorised).map(|_| ())
     }

@@ -1,7 +1,7 @@
 //! The private keys of the role `members`.
 //!
-//! A seed needs them for every stranger who shows a ticket, true or not. So they stay in memory, and the disk is read
-//! again only if the role has other keys than before.
+//! A seed needs them for every caller that presents a ticket, valid or not. So they are cached in memory, and the disk
+//! is read again only if the role's keys have changed.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,7 +12,7 @@ use super::draft::KeySource as _;
 use super::keys::{KeyStore, KeysError};
 use crate::lock::lock;
 
-/// Clones share what was read.
+/// A cache of the private keys of the role `members`. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct MembersKeys {
     keys: KeyStore,
@@ -28,7 +28,7 @@ impl MembersKeys {
     /// The private halves of the role's keys that are here: at least one, or an error that says what is missing.
     pub(crate) fn signing_keys(&self, role: &[PublicKey]) -> Result<Vec<SigningKey>, KeysError> {
         let mut cache = lock(&self.cache);
-        // Somebody may bring a key that was missing.
+        // A missing key may have been imported meanwhile.
         if cache.0 != role || cache.1.is_empty() {
             let signers = RoleSigners { threshold: 1, keys: role.iter().map(|key| (key.id(), key.clone())).collect() };
             let plain = self.keys.open_unencrypted(&signers)?;

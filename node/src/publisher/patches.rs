@@ -19,21 +19,21 @@ use crate::store::Store;
 
 /// A patch of this many percent of the artifact, or more, saves too little for the work that nodes have with it.
 const MAX_PERCENT: u64 = 60;
-/// So does one that saves fewer bytes than this.
+/// Bytes that a patch must save at least.
 const MIN_SAVED_BYTES: u64 = 64 * 1024;
 
 /// A patch in the store.
 #[derive(Debug, Clone)]
 pub struct PreparedPatch {
-    /// As it will be signed.
+    /// The patch as it will be signed.
     pub patch: Patch,
-    /// Its pieces.
+    /// The manifest of the patch.
     pub manifest: Arc<Manifest>,
-    /// The version that it starts from.
+    /// The version that the patch applies to.
     pub from: Version,
 }
 
-/// Why there is no patch from a version.
+/// The reason why no patch can be made from a version.
 #[derive(Debug, thiserror::Error)]
 enum PatchFailure {
     #[error(transparent)]
@@ -58,8 +58,8 @@ impl PreparedRelease {
         self.release.length >= MIN_SAVED_BYTES
     }
 
-    /// Makes patches from each of these releases whose artifact is here. `named` are the versions that the publisher asked
-    /// for. Calls `begin` before each. Never fails: nodes without a patch fetch the whole artifact.
+    /// Makes patches from each of these releases whose artifact is here. `requested` are the versions that the
+    /// publisher named. Calls `begin` before each. Never fails: nodes without a patch fetch the whole artifact.
     pub(crate) fn make_patches(
         &mut self,
         bases: &[Arc<Release>],
@@ -108,7 +108,7 @@ impl PreparedRelease {
             let made = make_patch(&old, &new)?;
             let (length, whole) = (made.len() as u64, self.release.length);
             if length * 100 >= whole * MAX_PERCENT || whole - length < MIN_SAVED_BYTES {
-                // Those that matter: a small one among many other files is not why.
+                // Only large files matter: a small one among many others is not the cause.
                 let compressed = new.changed_compressed(&old, length / 10).map_err(PublishError::Temporary)?;
                 let compressed: Vec<&str> = compressed.into_iter().map(name).collect();
                 let (from, length, whole) = (&base.id.version, bytes(length), bytes(whole));

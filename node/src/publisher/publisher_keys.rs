@@ -1,4 +1,4 @@
-//! Where the publisher's key is: in a directory of keys, or in one file.
+//! The publisher's keys: a directory of keys, or one file.
 
 use std::fmt;
 use std::fs::File;
@@ -52,7 +52,7 @@ impl PublisherKeys {
         Ok(Self::Single(KeyFile { path: path.to_owned(), pem: Arc::new(pem), passphrases: None }))
     }
 
-    /// The same, with a source of passphrases.
+    /// Sets the source of passphrases.
     #[must_use]
     pub(crate) fn with_passphrases(self, passphrases: Arc<dyn PassphraseProvider>) -> Self {
         match self {
@@ -70,7 +70,7 @@ impl PublisherKeys {
         Ok(keys.get_or_generate(&RoleName::releases(product).file_stem())?.public())
     }
 
-    /// The error that says which keys of `role` are missing here, if that can be told without a passphrase.
+    /// Fails, naming the missing keys, if too few keys of `role` are here and that is known without a passphrase.
     pub(crate) fn require(&self, role: &RoleName, authorised: &RoleSigners) -> Result<(), KeysError> {
         match self {
             Self::Directory(keys) => keys.require(role, authorised),
@@ -78,7 +78,7 @@ impl PublisherKeys {
         }
     }
 
-    /// Where they are, for people.
+    /// The path of the keys, for messages.
     pub(crate) fn path(&self) -> &Path {
         match self {
             Self::Directory(keys) => keys.directory(),

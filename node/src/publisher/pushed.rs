@@ -1,7 +1,7 @@
-//! The next version of a product's role: signed with the publisher's key, and taken by the seed as it is.
+//! The next version of a product's role: signed with the publisher's key, and accepted by the seed as it is.
 //!
 //! The publisher has the product's key, on the seed or on another machine, and [`sign`] uses no other. The seed has the
-//! online keys, and [`take`] uses no other. Neither trusts the other; both apply the same rule.
+//! online keys, and [`accept`] uses no other. Neither trusts the other; both apply the same rule.
 
 use std::collections::BTreeSet;
 
@@ -26,13 +26,13 @@ use crate::engine::publish::push_rule::{self, RuleError, ValidatedPush};
 
 const DAY_S: i64 = 86_400;
 
-/// Why a role is not signed or not taken.
+/// A failure to sign or accept a pushed role.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
-    /// It may not be published.
+    /// The push breaks a publishing rule.
     #[error(transparent)]
     Rule(#[from] RuleError),
-    /// The keys that sign it are not here.
+    /// The role's keys are not here.
     #[error(transparent)]
     Keys(#[from] KeysError),
     /// The set cannot be signed.
@@ -49,18 +49,23 @@ pub struct NewRelease<'a> {
     pub release: &'a Release,
     pub patches: &'a [PreparedPatch],
     pub channel: &'a Channel,
-    /// Who may have it when; where absent, by the plan of the channel.
+    /// The stages of the rollout; if absent, the channel's plan applies.
     pub rollout: Option<&'a RolloutSchedule>,
 }
 
-/// The end of the day on which a role expires that is signed at `now`. Who repeats an interrupted push on the same day
-/// signs the same bytes, and the seed goes on with it.
+/// The expiry of a role that is signed at `now`, rounded to the end of a day. So an interrupted push that is repeated
+/// on the same day has the same bytes, and the seed resumes it.
 fn expires(now: UtcTime) -> UtcTime {
     UtcTime::from_unix((now.unix() / DAY_S + 1 + TARGETS_DAYS) * DAY_S)
 }
 
-/// Signs the next version of a product's role, without the `retired` target paths. What comes back has passed the seed's
-/// own rule.
+/// Signs the next version of a product's role, without the `retired` target paths. The result has passed the seed's own
+/// rule.
+///
+/// # Errors
+///
+/// [`PushError::Rule`] if the product is not delegated or the push breaks a rule, [`PushError::Keys`] if the role's
+/// keys are not available.
 pub fn sign(
     product: &Product,
     new: Option<NewRelease<'_>>,
@@ -114,8 +119,12 @@ fn retire(role: &mut Targets, paths: &[String]) {
     });
 }
 
-/// Signs the set that takes a pushed role as it is, and points the channel to the release that is
-/// new in it. Needs the online keys alone.
+/// Signs the set that includes a pushed role as it is, and points the channel to the release that is new in it. Needs
+/// the online keys alone.
+///
+/// # Errors
+///
+/// If the push breaks a rule, its rollout is invalid, or the set cannot be signed.
 pub fn accept(
     push: &PushRequest,
     file: &[u8],
@@ -123,7 +132,7 @@ pub fn accept(
     keys: &dyn KeySource,
     now: UtcTime,
 ) -> Result<(SignedMetadata, ValidatedPush), PushError> {
-    // Judged once more: the set may have changed since the artifact was asked for.
+    // Validated again: the set may have changed since the artifact was requested.
     let validated = push_rule::validate(push, file, view, now)?;
     let mut draft = MetadataDraft::of(view, now);
     draft.adopt_role(&validated.file);
@@ -138,9 +147,9 @@ pub fn accept(
     Ok((draft.sign(keys)?, validated))
 }
 
-/// The policy of a channel once it points to `version`. Where it points there already, another build joins the rollout that
-/// is in progress, whatever stages its publisher names: the builds of a version may come hours apart, and meanwhile an
-/// operator may have paused the rollout, widened it, or sent all machines back to this version.
+/// The policy of a channel once it points to `version`. If it points there already, another build joins the rollout in
+/// progress, whatever stages its publisher names: the builds of a version may come hours apart, and meanwhile an
+/// operator may have paused the rollout, widened it, or rolled all machines back to this version.
 fn pointing_to(
     version: &Version,
     rollout: Option<&RolloutSchedule>,
@@ -243,7 +252,7 @@ mod tests {
         };
         let may_come = |minor| push_rule::check_version(&view, &id(minor), &Channel::stable()).is_ok();
         assert_eq!([0, 1, 2, 3].map(may_come), [false, true, false, true]);
-        // Whoever repeats a publication is told where the channel does not offer the release.
+        // A repeated publication is refused if the channel does not offer the release.
         let is_offered = |minor| push_rule::check_offered(&view, &id(minor), &Channel::stable()).is_ok();
         assert_eq!([0, 1, 2, 3].map(is_offered), [true, true, false, false]);
     }

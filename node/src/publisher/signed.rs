@@ -1,28 +1,28 @@
-//! A signed set, as it is kept and announced.
+//! A signed metadata set, as it is stored and announced.
 
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::tuf::TrustedMetadata;
 
 use crate::store::SignedSet;
 
-/// A signed, consistent set: every file that is new.
+/// A newly signed, consistent metadata set, with every file that is new.
 #[derive(Debug, Clone)]
 pub struct SignedMetadata {
-    /// The head to hand on.
+    /// The head to announce.
     pub head: Vec<u8>,
-    /// New files, as a peer would ask for them.
+    /// The new files, as a peer would request them.
     pub files: Vec<(MetaFile, Vec<u8>)>,
     /// The set, verified as peers verify it.
     pub trusted: TrustedMetadata,
 }
 
 impl SignedMetadata {
-    /// The version of its timestamp, by which people know it.
+    /// The version of the timestamp, by which people know the set.
     pub(crate) fn version(&self) -> Option<u64> {
         self.trusted.timestamp().map(|timestamp| timestamp.version)
     }
 
-    /// All of its files, the old ones among them.
+    /// All files of the set, including the unchanged ones.
     pub(crate) fn full_set(&self) -> SignedSet {
         let trusted = &self.trusted;
         let roles = trusted.loaded_roles().filter_map(|name| Some((name, trusted.role(name)?)));
@@ -35,7 +35,8 @@ impl SignedMetadata {
             MetaFile::Target { sha256, .. } => Some((sha256.to_string(), bytes.as_slice())),
             _ => None,
         }));
-        // All of it is JSON. Only a thief of the keys signs a channel that is not: it is left out, and its file on disk stays.
+        // All files are JSON. Only an attacker with the keys signs a channel file that is not: it is left out, and its
+        // file on disk stays.
         let text = |(name, bytes): (String, &[u8])| Some((name, String::from_utf8(bytes.to_vec()).ok()?));
         files.into_iter().filter_map(text).collect()
     }

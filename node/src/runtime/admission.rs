@@ -1,4 +1,4 @@
-//! Lets machines in that can only make HTTP requests. They meet the same door as all others.
+//! Admits machines that can only make HTTP requests, under the same admission policy as all others.
 
 use std::net::IpAddr;
 
@@ -15,7 +15,7 @@ use crate::engine::io::{Effect, Input};
 use crate::gateway::run_blocking;
 
 impl HttpBackend {
-    /// Answers a question, or says why this machine is not let in.
+    /// Responds to an admission request, or returns the reason for refusing the machine.
     pub(super) async fn admit(&self, request: &str, address: IpAddr) -> Result<AdmissionResponse, Refusal> {
         let request = AdmissionRequest::decode(request, &self.storage.repository).ok_or(Refusal::Unknown)?;
         let policy = self.admission().ok_or(Refusal::NotYet)?;
@@ -33,7 +33,7 @@ impl HttpBackend {
         Ok(request.respond(grant, key))
     }
 
-    /// The key of an artifact, if the member gets its product.
+    /// The key of an artifact, if the member may have its product.
     fn key_for(&self, member: &Member, artifact: &Digest) -> Option<ArtifactKey> {
         let view = self.view()?;
         let is_covered = |product| member.grant.as_ref().is_none_or(|grant| grant.terms.covers(product));
@@ -41,14 +41,14 @@ impl HttpBackend {
         self.storage.artifact_keys.get(artifact).filter(|_| is_entitled)
     }
 
-    /// Has this seed note a member. Returns its new grant, if one is due.
+    /// Registers a member at this seed. Returns its new grant, if one is due.
     async fn register(&self, peer: &PeerId, address: IpAddr, member: Member) -> Result<Option<Signed>, Refusal> {
         let (peer, is_new) = (peer.clone(), member.is_new);
         let joining =
             self.event_loop.run(move |runtime| Box::pin(runtime.handle_join(peer, address.to_string(), member)));
         match joining.await {
             Err(_) => Err(Refusal::NotYet),
-            // Another machine was faster, or the ticket was closed.
+            // Another machine used the ticket first, or the ticket was closed.
             Ok(None) if is_new => Err(Refusal::TicketUsed),
             Ok(grant) => Ok(grant),
         }
@@ -61,7 +61,7 @@ impl Runtime {
         let (mut due, mut others) = (None, Vec::new());
         for effect in self.engine.handle(Input::Joined { peer: peer.clone(), address, member }, now) {
             match effect {
-                // It has no session in which it could be sent.
+                // The machine has no session in which the grant could be sent.
                 Effect::Grant { peer: to, grant } if to == peer => due = Some(grant),
                 other => others.push(other),
             }

@@ -1,4 +1,4 @@
-//! Alarms on their way to people, and those about metadata that expires.
+//! Formats alarms for the notifier, and raises those about expiring metadata and a second seed.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ use crate::http_client::LazyClient;
 use crate::notifier::{AlarmMessage, send};
 use crate::tasks::spawn;
 
-/// Until the operator is reminded of metadata that expires.
+/// Interval between two reminders of expiring metadata.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
-/// Between two looks while nothing expires soon.
+/// Interval between two checks while no metadata expires soon.
 const CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
-/// Until the first look: a seed that was off for long signs some metadata again by itself.
+/// Delay before the first check: a seed that was off for long first renews some metadata by itself.
 const INITIAL_DELAY: Duration = Duration::from_secs(300);
 
-/// When to look next for metadata that expires, counted from the start of the node.
+/// The uptime at which to check next for expiring metadata.
 #[derive(Debug)]
 pub(super) struct NextExpiryCheck(Duration);
 
@@ -34,12 +34,12 @@ impl Default for NextExpiryCheck {
     }
 }
 
-/// Text for a chat. There, `<` begins a link or calls everybody, and machines choose their names.
+/// Escapes text for a chat, where `<` begins a link or mentions everybody. Machines choose their own names.
 fn escape_for_chat(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// An event as people get it. It is one line, so that it can be a subject or a header.
+/// Formats an event as an alarm. The text is one line, so that it can be a subject or a header.
 pub(super) fn alarm(name: Option<&Label>, event: &messages::EventView) -> AlarmMessage {
     let line: String = event.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let text = name.map_or_else(|| line.clone(), |name| format!("{name}: {line}"));
@@ -74,7 +74,7 @@ impl CallHandler {
 }
 
 impl Runtime {
-    /// Tells the operator of a seed which metadata expires soon.
+    /// Warns a seed's operator of metadata that expires soon.
     pub(super) fn warn_of_expiry(&mut self) {
         let uptime = self.started.elapsed();
         let Some(view) = self.engine.catalog().filter(|_| self.config.role == NodeRole::Seed) else { return };
@@ -101,14 +101,16 @@ impl Runtime {
 }
 
 impl Runtime {
-    /// Another seed seems to have the keys of this one. `head`: it signed this.
+    /// Raises the alarm that another seed seems to have this seed's keys, unless a failover explains it. `head` is the
+    /// version that the other seed signed.
     pub(super) async fn suspect_second_seed(&mut self, alarm: NodeEvent, head: Option<u64>) {
         let Some(lease) = self.event_loop.lease.clone() else { return self.emit(alarm).await };
-        // It may have taken over. Or a peer has read in the bucket what this seed is about to put into force.
+        // The other seed may have taken over. Or a peer has read from the bucket a set that this seed is about to
+        // commit.
         let event_loop = self.event_loop.clone();
         spawn(async move {
             if !lease.explains_second_seed(head).await {
-                // One that stops has told its log.
+                // Fails only while the node stops.
                 let _ = event_loop.run(move |runtime| Box::pin(runtime.emit(alarm))).await;
             }
         });

@@ -1,9 +1,9 @@
-//! The keys with which artifacts leave nodes for web servers, which must not read them.
+//! The keys that encrypt artifacts for web servers, which must not read them.
 //!
-//! A seed makes all of them from one secret, so that a restored copy of its directory still fits what mirrors have. A node
-//! sends the key before it announces an artifact, to whom it announces it. So whoever may have an artifact has its key, and
-//! a machine that was shut out gets no later ones. Neighbours may lie: which of their keys is right is seen when something
-//! is decrypted.
+//! A seed derives all keys from one secret, so that a restored backup of its directory still matches what mirrors have.
+//! A node sends the key to a neighbour before it announces the artifact there. So every machine that may have an
+//! artifact has its key, and a revoked machine gets no later ones. Neighbours may send wrong keys: decrypting shows
+//! which one is right.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -23,19 +23,19 @@ use crate::publisher::PublishError;
 use crate::publisher::keys::KeysError;
 use crate::store::state::StateDb;
 
-/// Neighbours whose keys for one artifact are kept.
+/// Most keys kept for one artifact, one for each neighbour.
 const MAX_KEYS: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct ArtifactKeys {
     state: StateDb,
-    /// At a seed.
+    /// The secret from which keys are derived. Only a seed has one.
     secret: Option<hmac::Key>,
-    /// Who sent which key for an artifact, the first one first.
+    /// The keys received for each artifact, with their senders, in order of arrival.
     received: Mutex<BTreeMap<Digest, Vec<(PeerId, ArtifactKey)>>>,
 }
 
-/// The secret of a seed, which is made when it is needed first.
+/// Loads a seed's secret, or generates it on first use.
 fn secret(state: &StateDb) -> Result<hmac::Key, OpenError> {
     let secret = if let Some(secret) = state.artifact_secret()? {
         secret
@@ -58,7 +58,7 @@ impl ArtifactKeys {
         Ok(Self { state: state.clone(), secret, received: Mutex::new(received.collect()) })
     }
 
-    /// The key of an artifact. None: nobody has sent one yet.
+    /// The key of an artifact. `None` if no neighbour has sent one yet.
     pub(super) fn get(&self, artifact: &Digest) -> Option<ArtifactKey> {
         self.all(artifact).into_iter().next()
     }
@@ -72,8 +72,8 @@ impl ArtifactKeys {
         lock(&self.received).get(artifact).into_iter().flatten().map(|(_, key)| *key).collect()
     }
 
-    /// Keeps what a neighbour sent in place of what it sent before. Only its first word for an artifact is written to the
-    /// disk: it says the next one again after a start, and must not wear the disk out. Waits for the disk.
+    /// Records a neighbour's key, replacing the one that it sent before. Only its first key for an artifact is written
+    /// to disk: it resends a later one after a restart, and must not be able to wear the disk out. Blocks on the disk.
     pub(super) fn record(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey) {
         if self.secret.is_some() {
             return;
@@ -84,7 +84,7 @@ impl ArtifactKeys {
             match keys.iter().position(|(peer, _)| peer == from) {
                 None if keys.len() < MAX_KEYS => keys.push((from.clone(), key)),
                 known => {
-                    // If there is no room, the newest may still be the first that does not lie.
+                    // If the list is full, the newest key may still be the first correct one.
                     keys[known.unwrap_or(MAX_KEYS - 1)] = (from.clone(), key);
                     return;
                 }
@@ -94,7 +94,7 @@ impl ArtifactKeys {
         warn_on_error(self.state.put_artifact_keys(artifact, &keys));
     }
 
-    /// An artifact was removed. Waits for the disk.
+    /// Forgets the keys of a removed artifact. Blocks on the disk.
     pub(super) fn forget(&self, artifact: &Digest) {
         let keys = lock(&self.received).remove(artifact);
         if keys.is_some() {
@@ -104,7 +104,7 @@ impl ArtifactKeys {
 }
 
 impl Runtime {
-    /// What a neighbour gets before an effect: the key of the artifact that it is told of.
+    /// The message with an artifact's key, if `effect` announces that artifact. It is sent before the announcement.
     pub(super) fn key_before(&self, effect: &SwarmEffect) -> Option<SwarmEffect> {
         let SwarmEffect::Control { peer, message: ControlMessage::Announce { artifact, .. } } = effect else {
             return None;

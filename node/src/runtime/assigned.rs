@@ -1,4 +1,4 @@
-//! Products that are assigned to this machine: where its settings let them go, and what is left of them from earlier runs.
+//! Products that are assigned to this machine: their install directories, and their state from earlier runs.
 
 use std::path::PathBuf;
 
@@ -14,10 +14,11 @@ use crate::engine::install::{Builds, Recovered, SubscriptionSpec};
 use crate::engine::publish::policy::Change;
 use crate::store::state::{StateDb, StateError};
 
-/// How a product is installed here, and how far that is.
+/// The subscription of an assigned product, and the state of its install.
 type AssignedInstall = (SubscriptionConfig, Recovered);
 
-/// An error says why this machine does not install the product.
+/// Resolves an assignment to a subscription and recovers its state. An error says why this machine does not install the
+/// product.
 fn resolve(
     config: &NodeConfig,
     state: &StateDb,
@@ -32,7 +33,8 @@ fn resolve(
     Ok((subscription, Recovered { is_assigned: true, ..recovered }))
 }
 
-/// What was assigned to this machine when the node ran last. `own`: the directories that its own settings name.
+/// Loads the products that were assigned to this machine in the node's last run. `own` are the directories that its own
+/// settings name.
 pub(super) fn known(config: &NodeConfig, state: &StateDb, own: &[PathBuf]) -> Result<Vec<AssignedInstall>, StateError> {
     let mut known = Vec::new();
     for (directory, product) in state.assigned()? {
@@ -40,7 +42,7 @@ pub(super) fn known(config: &NodeConfig, state: &StateDb, own: &[PathBuf]) -> Re
             warn_on_error(state.forget_assigned(&directory));
             continue;
         }
-        // The engine finds out from which channel it comes.
+        // The engine determines the product's real channel.
         match resolve(config, state, &product, &Channel::stable()) {
             Ok(found) if found.0.directory.as_ref() == Some(&directory) => known.push(found),
             Ok(_) => {
@@ -53,7 +55,7 @@ pub(super) fn known(config: &NodeConfig, state: &StateDb, own: &[PathBuf]) -> Re
 }
 
 impl Runtime {
-    /// Looks how this machine installs a product that is assigned to it, and has the engine begin with it.
+    /// Resolves a product that is assigned to this machine, and makes the engine follow it.
     pub(super) fn follow(&self, product: Product, channel: Channel) {
         let (config, assigned) = (self.config.clone(), product.clone());
         let read = move |storage: &NodeStorage| -> Result<AssignedInstall, String> {
@@ -76,7 +78,7 @@ impl Runtime {
         });
     }
 
-    /// Products that are assigned and that this machine does not take, or cannot let go, as `status` shows them.
+    /// Assigned products that this machine refuses or cannot uninstall, as `status` shows them.
     pub(super) fn unsettled(&self) -> impl Iterator<Item = SubscriptionView> {
         self.engine.assignment_errors().map(move |(product, channel, reason)| {
             let (product, channel) = (product.clone(), channel.clone());

@@ -1,5 +1,4 @@
-//! The seam between the network and the store: blocks go from one to the other without passing the
-//! event loop.
+//! The interface between the network and the store: blocks pass between them without going through the event loop.
 
 use std::sync::Arc;
 

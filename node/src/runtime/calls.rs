@@ -1,7 +1,7 @@
-//! Answers to requests of the local API.
+//! Handlers for requests of the local API.
 //!
-//! Each request has a task. It waits for disks, people and other machines, and asks the event loop for what the engine knows
-//! and does. The engine does not know who asked.
+//! Each request has its own task. The task waits for disks, people and other machines, and reaches the engine through
+//! the event loop. The engine does not know who sent a request.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -33,10 +33,10 @@ use crate::gateway::ServedRepository as _;
 use crate::store::state::StateError;
 use crate::tasks::{blocking, spawn};
 
-/// What a request comes to.
+/// The outcome of a request.
 pub(super) type CallResult = Result<ApiResponse, ErrorBody>;
 
-/// Whoever waits for the answer to a request.
+/// The context of one request: the event loop, and the channel to the waiting client.
 #[derive(Debug, Clone)]
 pub(super) struct CallHandler {
     pub(super) event_loop: EventLoop,
@@ -47,14 +47,14 @@ pub(super) struct CallHandler {
 #[derive(Debug, Clone)]
 struct PendingInstall {
     product: Product,
-    /// What was installed before.
+    /// The version that was installed before.
     from: Option<String>,
-    /// That of the wish.
+    /// The number of the operator's request.
     number: u64,
     is_rollback: bool,
 }
 
-/// An operator's request that makes no sense now.
+/// Converts the engine's refusal of an operator's request into an error.
 pub(super) fn refused(refusal: &CommandRefusal) -> ErrorBody {
     let code = match refusal {
         CommandRefusal::NothingToDo(_) => ErrorCode::NothingToDo,
@@ -69,19 +69,19 @@ pub(super) fn failure(message: impl std::fmt::Display) -> ErrorBody {
     ErrorBody::new(ErrorCode::Error, message.to_string())
 }
 
-/// Nothing is known of the repository yet.
+/// The error for a node that has not verified its repository yet.
 pub(super) fn unverified() -> ErrorBody {
     failure("this node has not verified its repository yet").with_hint("`updraft status` shows what it waits for")
 }
 
-/// Answers requests until the node stops.
+/// Serves requests until the node stops.
 pub(super) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<ApiCall>) {
     while let Some(ApiCall { request, files, reply }) = calls.recv().await {
         let handler = CallHandler { event_loop: event_loop.clone(), reply: Arc::new(reply) };
         spawn(async move {
             if let ApiRequest::Events { follow, since } = request {
                 let reply = handler.reply;
-                // A node that stops drops the reply, which tells the client.
+                // A stopping node drops the reply channel, which the client notices.
                 let _ = handler.event_loop.query(move |runtime| runtime.events.replay(reply, follow, since)).await;
                 return;
             }
@@ -172,12 +172,12 @@ impl CallHandler {
         }
     }
 
-    /// Asks the event loop.
+    /// Runs a query on the event loop.
     pub(super) async fn query(&self, query: impl FnOnce(&mut Runtime) -> CallResult + Send + 'static) -> CallResult {
         self.event_loop.query(query).await?
     }
 
-    /// Has the engine obey the command that follows from what is known.
+    /// Builds a command from the runtime's state and passes it to the engine.
     async fn run_command(
         &self,
         command: impl FnOnce(&Runtime) -> Result<OperatorCommand, ErrorBody> + Send + 'static,
@@ -191,7 +191,7 @@ impl CallHandler {
         handling.await?
     }
 
-    /// At a seed, the status has warnings about keys that are on disk.
+    /// Returns the status. At a seed, it includes warnings about the keys on disk.
     async fn status(&self, explain: bool) -> CallResult {
         let querying = self
             .event_loop
@@ -231,7 +231,7 @@ impl CallHandler {
         self.wait_for_install(beginning.await??).await
     }
 
-    /// Holds a version or everything, for a reason; lifts holds without one.
+    /// Sets a hold on one version or on all if `reason` is given, and lifts it otherwise.
     async fn hold(&self, product: Product, version: Option<Version>, reason: Option<String>) -> CallResult {
         if reason.as_ref().is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
             let body = ErrorBody::new(ErrorCode::Usage, format!("the reason is longer than {MAX_REASON_BYTES} bytes"));
@@ -243,7 +243,7 @@ impl CallHandler {
         };
         let holding = self.event_loop.run(move |runtime| Box::pin(runtime.hold(product, command)));
         let (view, writes) = holding.await??;
-        // After the answer the operator may switch the machine off.
+        // The operator may switch the machine off right after the response.
         for write in writes {
             let written = write.await.map_err(|_| failure("the disk worker has ended; the node must be restarted"))?;
             written.map_err(|reason| {
@@ -313,8 +313,8 @@ impl Runtime {
         warnings
     }
 
-    /// The release of `version`, or the one that `platform` would be offered. Without a platform it is the build for this
-    /// node, or else any.
+    /// Finds the release of `version`, or the one that `platform` would be offered. Without a platform, prefers the
+    /// build for this node and falls back to any.
     pub(super) fn find_release(
         &self,
         product: &Product,
@@ -348,7 +348,7 @@ impl Runtime {
         self.engine.subscriptions().iter().find(|s| s.spec.product == *product && s.spec.directory.is_some())
     }
 
-    /// A wish of an operator, with a number of its own.
+    /// Assigns a number to an operator's install or rollback request.
     fn begin_request(&mut self, product: &Product, is_rollback: bool) -> PendingInstall {
         self.request_count += 1;
         let found = self.install_of(product);
@@ -382,7 +382,7 @@ impl Runtime {
         of_product.filter_map(|s| s.spec.directory.clone()).collect()
     }
 
-    /// Obeys, and has each hold written. The receivers say when that is done.
+    /// Handles a hold command and queues each write. The receivers resolve when the writes are done.
     async fn hold(
         &mut self,
         product: Product,
@@ -415,7 +415,7 @@ impl Runtime {
         HoldView { schema: Schema, product, held }
     }
 
-    /// How far an install or a rollback is.
+    /// Polls an install or a rollback for its progress or outcome.
     fn poll_install(&self, pending: &PendingInstall) -> PollResult<ApiResponse> {
         let PendingInstall { product, from, number, is_rollback } = pending;
         let subscriptions = self.engine.subscriptions().iter().filter(|s| s.spec.product == *product);
@@ -448,7 +448,7 @@ impl Runtime {
                 RequestProgress { phase: ProgressPhase::Staging, ..views::fetching(&self.engine, &release.artifact) }
             }
             (InstallState::Idle | InstallState::Committed, _) => local(ProgressPhase::Waiting),
-            // If the directory cannot be written this may take long: the client sees the reason.
+            // This can take long if the directory cannot be written, so the client is shown the reason.
             _ => local(ProgressPhase::Switching),
         }
     }
@@ -469,7 +469,7 @@ impl Runtime {
                 let polls_web_seeds =
                     self.engine.connected_peers() == 0 && !self.engine.web_seeds(self.now()).is_empty();
                 return Err(match self.engine.refused() {
-                    // It may be up to date only as far as it knows.
+                    // A refused node may be up to date only as far as it knows.
                     Some(refusal) => body.with_hint(views::refused(refusal)),
                     None if polls_web_seeds => body.with_hint("web seeds are asked now; what is newer follows"),
                     None => body,

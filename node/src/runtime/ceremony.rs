@@ -1,4 +1,4 @@
-//! Changes of who may sign, made by people who each hold a key, as a seed takes them.
+//! Key ceremonies at a seed: changes of who may sign, each signed by the holders of keys.
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ use crate::publisher::ceremony::{self, ChangeError};
 use crate::publisher::draft::DraftError;
 use crate::publisher::keys::{KeyStore, is_online};
 
-/// What the keys and the metadata of a seed give reason to warn of, for `status`.
+/// Warnings about a seed's keys and metadata, for `status`.
 pub(super) fn key_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
     let mut findings = FindingList::default();
     doctor::offline_keys(keys, trusted, &mut findings);
@@ -28,14 +28,14 @@ pub(super) fn key_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<St
     [missing_keys(keys, trusted), warning_texts(findings)].concat()
 }
 
-/// Keys that a seed needs to sign by itself and that are not here, each with what to do.
+/// A message with advice for each online key that the seed needs and does not have.
 pub(super) fn missing_keys(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
     let online = trusted.signed_roles().into_iter().filter(is_online);
     let missing = |role: RoleName| keys.require(&role, &trusted.signers(&role)?).err();
     online.filter_map(missing).map(|error| error.to_string()).collect()
 }
 
-/// What expires soon.
+/// Warnings about metadata that expires soon.
 pub(super) fn expiry_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
     let mut findings = FindingList::default();
     doctor::expiry(keys, trusted, wall_clock(), &mut findings);
@@ -47,7 +47,7 @@ fn warning_texts(findings: FindingList) -> Vec<String> {
     warnings.map(|finding| format!("{}; {}", finding.text, finding.hint.unwrap_or_default())).collect()
 }
 
-/// The command whose `show`, `sign` and `apply` people expect for a ceremony file. Both take any.
+/// The command whose `show`, `sign` and `apply` people expect for a ceremony file. Both commands accept any file.
 pub(crate) fn command_for(ceremony: &Ceremony) -> &'static str {
     let changes_root = ceremony.roles().iter().any(|(role, _)| *role == RoleName::root());
     if changes_root { "updraft root" } else { "updraft targets" }
@@ -84,7 +84,7 @@ fn refused(error: &ChangeError, ceremony: &Ceremony) -> ErrorBody {
     }
 }
 
-/// Signs the set in which the ceremony file at `path` is in force.
+/// Signs the next set, with the ceremony file at `path` applied.
 pub(super) fn sign(
     path: &Path,
     view: &CatalogView,

@@ -32,7 +32,7 @@ fn row(
     ChannelRow { product: product.clone(), channel: channel.clone(), policy, rollout_percent, floor, outcomes }
 }
 
-/// What a request comes to.
+/// Computes the channel's next policy, without signing it.
 fn plan(request: &ChannelRequest, view: &CatalogView, keys: &KeyStore, now: UtcTime) -> Result<Changed, ErrorBody> {
     let (product, channel) = (&request.product, &request.channel);
     let changed = policy::apply(view, product, channel, &request.change, now).map_err(|cause| refused(&cause))?;
@@ -87,7 +87,7 @@ pub(super) fn sign(
 }
 
 impl CallHandler {
-    /// Changes the policy of a channel, or only says what that would do.
+    /// Changes the policy of a channel, or only reports the effect in a dry run.
     pub(super) async fn change_channel(&self, request: ChannelRequest) -> CallResult {
         let change = request.change.clone();
         let querying = self.event_loop.query(move |runtime| {
@@ -110,7 +110,7 @@ impl CallHandler {
 }
 
 impl Runtime {
-    /// Every channel, or those that were asked for.
+    /// Lists all channels, or those of the given product and name.
     pub(super) fn channels(
         &mut self,
         product: Option<&Product>,

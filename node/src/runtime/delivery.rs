@@ -1,5 +1,5 @@
-//! Puts a fetched artifact where an operator asked for it. If it turns out not to be whole any more, the client waits while
-//! it is fetched again.
+//! Writes a fetched artifact to the path that an operator requested. If the artifact turns out to be damaged, the
+//! client waits while it is fetched again.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
@@ -25,22 +25,21 @@ use crate::platform::file::{create_new, set_mode};
 use crate::store::{ArtifactHandle, Store};
 use crate::tasks::blocking;
 
-/// Times that one delivery repairs an artifact that another process changes.
+/// Most attempts to deliver an artifact that another process keeps changing.
 const MAX_TRIES: u32 = 3;
 
 /// Bytes between two reports of a copy's progress.
 const PART_BYTES: u64 = 8 << 20;
 
-/// Where an artifact is to be put.
+/// The destination of an artifact.
 #[derive(Debug, Clone)]
 pub(super) struct OutputFile {
     pub(super) path: PathBuf,
-    /// The empty file there, if the client made it: this node may have no right to write to `path`, or see another file
-    /// system there.
+    /// The empty file at `path`, if the client created it: this node may lack permission to write there, or see another
+    /// file system.
     pub(super) file: Option<Arc<File>>,
 }
 
-/// How a delivery ended.
 enum DeliveryOutcome {
     Written(PathBuf),
     /// These pieces were damaged on the disk.
@@ -69,7 +68,7 @@ impl CallHandler {
         }))
     }
 
-    /// Fetches an artifact and puts it where it was asked for. Returns where it is.
+    /// Fetches an artifact and writes it to `output`. Returns its path.
     async fn deliver(&self, release: &Arc<Release>, output: Option<OutputFile>) -> Result<PathBuf, ErrorBody> {
         let (event_loop, artifact) = (&self.event_loop, release.artifact);
         event_loop.input(Input::Operator(OperatorCommand::Fetch(release.clone()))).await?;
@@ -85,13 +84,13 @@ impl CallHandler {
             let (store, output, reply) = (event_loop.storage.store.clone(), output.clone(), self.reply.clone());
             match blocking(move || put(&store, &artifact, output, &reply)).await? {
                 DeliveryOutcome::Written(path) => return Ok(path),
-                // It was changed only for a moment.
+                // The artifact was changed only for a moment.
                 DeliveryOutcome::Damaged(lost) if lost.is_empty() => {}
                 DeliveryOutcome::Damaged(lost) => {
                     let release = release.clone();
                     event_loop.run(move |runtime| Box::pin(runtime.repair(release, lost))).await?;
                     if event_loop.is_seed() {
-                        // It may have lost what nobody else has.
+                        // A seed may have lost pieces that no other node has.
                         break;
                     }
                 }
@@ -103,7 +102,7 @@ impl CallHandler {
 }
 
 impl Runtime {
-    /// Has artifacts checked that the HTTP server found changed.
+    /// Starts a check of each artifact that the HTTP server found changed.
     pub(super) async fn check_suspects(&mut self) {
         for artifact in self.http_backend.take_suspects() {
             let reason = "it changed or rotted".to_owned();
@@ -121,7 +120,7 @@ impl Runtime {
     }
 }
 
-/// Puts an artifact where it was asked for. Waits for the disk.
+/// Writes an artifact to `output`, or returns its path in the store. Blocks on the disk.
 fn put(
     store: &Store,
     artifact: &Digest,
@@ -139,7 +138,7 @@ fn put(
     Ok(DeliveryOutcome::Damaged(artifact.have().iter_missing().collect()))
 }
 
-/// Copies a complete artifact to `output`. False: the bytes in the store are not those of the artifact.
+/// Copies a complete artifact to `output`. Returns `false` if the stored bytes are corrupt.
 fn write_out(artifact: &ArtifactHandle, output: &OutputFile, reply: &ReplySender) -> Result<bool, ErrorBody> {
     let path = &output.path;
     let failed =
@@ -160,8 +159,8 @@ fn write_out(artifact: &ArtifactHandle, output: &OutputFile, reply: &ReplySender
     Ok(true)
 }
 
-/// Copies an artifact; false if its bytes are not the signed ones, or somebody writes to them meanwhile. The system copies
-/// from file to file, where it can.
+/// Copies an artifact, in the kernel where possible. Returns `false` if its bytes are not the signed ones, or are
+/// modified meanwhile.
 fn copy(artifact: &ArtifactHandle, mut to: &File, reply: &ReplySender) -> io::Result<bool> {
     let (source, total) = (File::open(artifact.path())?, artifact.manifest().length());
     let before = source.metadata()?.modified()?;

@@ -1,4 +1,4 @@
-//! How much of the disks is the node's own, and for what.
+//! Measures the node's disk usage, by purpose.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -9,12 +9,11 @@ use crate::engine::install::Subscription;
 use crate::installer::InstallDir;
 use crate::platform::file::bytes_below;
 
-/// Least time between two measurements.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// After a measurement, the pause is this many times its duration. So large trees cost no more than small ones.
+/// The interval after a scan is this multiple of its duration, so large trees cause no more load than small ones.
 const INTERVAL_FACTOR: u32 = 500;
 
-/// What was found last, and when to look next, counted from the start of the node.
+/// The last measurement, and the uptime at which the next one is due.
 #[derive(Debug, Default)]
 pub(super) struct DiskUsage {
     pub(super) view: Option<DiskView>,
@@ -28,7 +27,7 @@ impl Runtime {
         self.engine.subscriptions().iter().filter_map(directory).collect()
     }
 
-    /// Measures again, once in a while. Nothing waits for it.
+    /// Starts a measurement in the background, if one is due.
     pub(super) fn measure_disk(&mut self) {
         if self.started.elapsed() < self.disk.due {
             return;
@@ -49,7 +48,8 @@ impl Runtime {
     }
 }
 
-/// Measures the files of a node and those in its install directories. What programs share belongs to them.
+/// Measures the files of a node and those in its install directories. Shared data belongs to the programs, and is not
+/// counted.
 pub(super) fn measure(data_dir: &Path, directories: &[PathBuf]) -> DiskView {
     let in_all = |name: &str| -> u64 { directories.iter().map(|at| InstallDir::new(at).disk_usage(name)).sum() };
     let [all, artifacts] = ["", "artifacts"].map(|name| bytes_below(&data_dir.join(name)));

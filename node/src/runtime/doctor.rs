@@ -1,7 +1,7 @@
-//! What is wrong with a node, or will be: read from its directory, running or stopped.
+//! `updraft doctor`: finds present and coming problems from a node's directory, whether or not the node runs.
 //!
-//! Each check is a function that looks at `NodeFacts` and adds what it finds; a new one is a line in `CHECKS`. Nothing here
-//! changes anything.
+//! Each check is a function that inspects `NodeFacts` and adds its findings; a new check is a line in `CHECKS`. No
+//! check changes anything.
 
 use std::fs;
 use std::path::Path;
@@ -29,25 +29,25 @@ use crate::publisher::keys::{KeyEntry, KeyStore, is_online};
 mod machine;
 
 const DAY_S: i64 = 86_400;
-/// Days before its expiry at which the end of a role is worth a warning: key holders are people.
+/// Days of warning before an offline role expires: key holders are people, and need time.
 const OFFLINE_WARNING_DAYS: i64 = 60;
 const CHANNELS_WARNING_DAYS: i64 = 10;
 const FRESHNESS_WARNING_DAYS: i64 = 7;
 /// Percent of a size limit at which metadata is worth a warning.
 const SIZE_WARNING_PERCENT: u64 = 80;
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Severity {
     Ok,
-    /// Somebody should see to it in time.
+    /// Needs attention in time.
     Warning,
-    /// Something does not work, or is about to stop.
+    /// A function is broken, or about to break.
     Problem,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct DoctorFinding {
     pub check: &'static str,
@@ -60,7 +60,7 @@ pub(crate) struct DoctorFinding {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct DoctorView {
     pub schema: Schema,
-    /// Everything that was looked at.
+    /// The results of all checks.
     pub findings: Vec<DoctorFinding>,
 }
 
@@ -72,7 +72,7 @@ enum NodeLiveness {
     Unreachable(String),
 }
 
-/// What the checks look at.
+/// The input of all checks.
 #[derive(Debug)]
 struct NodeFacts<'a> {
     data_dir: &'a Path,
@@ -81,13 +81,13 @@ struct NodeFacts<'a> {
     keys: KeyStore,
     listed: Vec<KeyEntry>,
     view: Option<Arc<CatalogView>>,
-    /// Why the repository cannot be read.
+    /// The error, if the repository cannot be read.
     unreadable: Option<String>,
     /// The directory is a restored copy of a seed's.
     is_copy: bool,
 }
 
-/// What the checks have found.
+/// Collects the findings of the checks.
 #[derive(Debug, Default)]
 pub(super) struct FindingList {
     /// The check that is under way.
@@ -144,7 +144,7 @@ const CHECKS: [(&str, CheckFn); 25] = [
     ("targets", refused_targets),
 ];
 
-/// Looks at everything.
+/// Runs all checks.
 pub(crate) fn examine(data_dir: &Path) -> DoctorView {
     let keys = KeyStore::new(data_dir);
     let (found, unreadable) = match inspect::read(data_dir) {
@@ -191,7 +191,7 @@ impl NodeFacts<'_> {
         })
     }
 
-    /// That of a running node.
+    /// The node's status, if it runs.
     fn status(&self) -> Option<&StatusView> {
         if let NodeLiveness::Running(status) = &self.liveness { Some(status) } else { None }
     }
@@ -237,7 +237,7 @@ fn second_seed(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Whether a seed lets a running node in.
+/// Checks that a seed admits the running node.
 fn membership(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(refusal) = facts.status().and_then(|status| status.refused) {
         found.problem(views::refused(refusal), "");
@@ -264,12 +264,12 @@ fn repository(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Whether a node was started here with a ticket: it makes the directory for the metadata first.
+/// Whether a node was started here with a ticket. Such a node creates the metadata directory first.
 fn has_joined(data_dir: &Path) -> bool {
     fs::read_dir(data_dir.join("metadata")).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-/// When each role expires.
+/// The expiry time of each role.
 pub(super) fn expiries(trusted: &TrustedMetadata) -> impl Iterator<Item = (RoleName, UtcTime)> {
     trusted.signed_roles().into_iter().filter_map(move |role| {
         let expires = match TopRole::of(&role) {
@@ -282,7 +282,7 @@ pub(super) fn expiries(trusted: &TrustedMetadata) -> impl Iterator<Item = (RoleN
     })
 }
 
-/// How long every role is valid.
+/// Checks how long each role remains valid.
 pub(super) fn expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, found: &mut FindingList) {
     for (role, expires) in expiries(trusted) {
         let left_s = expires.seconds_since(now);
@@ -291,7 +291,7 @@ pub(super) fn expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, f
             "channels" | "members" => CHANNELS_WARNING_DAYS,
             _ => OFFLINE_WARNING_DAYS,
         };
-        // Looked up only where it matters: this is asked with every `status`.
+        // Computed lazily: this check runs with every `status`.
         let hint = || {
             let can_sign = || trusted.signers(&role).is_some_and(|signers| keys.can_sign(&signers));
             match role.as_str() {
@@ -313,7 +313,7 @@ pub(super) fn expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, f
     }
 }
 
-/// Offline keys that are still where the online ones are.
+/// Checks for offline keys that are still stored beside the online ones.
 pub(super) fn offline_keys(keys: &KeyStore, trusted: &TrustedMetadata, found: &mut FindingList) {
     match keys.local_offline_keys(trusted) {
         Err(error) => {
@@ -373,7 +373,7 @@ fn online_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Whether a seed signs, and what it waits for.
+/// Checks whether a seed signs, and reports what it waits for.
 fn signing(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(status) = facts.status() {
         let Some(SigningView { state, reason }) = &status.signing else { return };

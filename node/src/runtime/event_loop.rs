@@ -1,7 +1,7 @@
-//! The event loop, as long work sees it.
+//! The handle through which tasks use the event loop.
 //!
-//! Whatever waits for a disk, a person or another machine is a task of its own. When it needs the engine, it sends a step
-//! here, and the loop takes that between two inputs.
+//! Work that waits for a disk, a person or another machine runs in its own task. When it needs the engine, it sends a
+//! step here, and the loop runs that step between two inputs.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
@@ -19,10 +19,10 @@ use crate::engine::io::Input;
 use crate::publisher::keys::PassphraseProvider;
 use crate::tasks::boxed_oneshot;
 
-/// What a task has the loop do.
+/// A closure that a task sends to run on the event loop.
 pub(super) type LoopStep = Box<dyn for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<'a, ()> + Send>;
 
-/// What comes of a look at the node: the end, or what is waited for.
+/// The result of polling the node: the outcome, or the progress so far.
 pub(super) type PollResult<T> = ControlFlow<Result<T, ErrorBody>, RequestProgress>;
 
 /// The loop has ended, or is about to.
@@ -40,15 +40,15 @@ impl From<NodeStopping> for ErrorBody {
 pub(super) struct EventLoop {
     steps: mpsc::Sender<LoopStep>,
     pub(super) storage: NodeStorage,
-    /// Of a seed that shares a bucket.
+    /// The lease, at a seed that shares a bucket.
     pub(super) lease: Option<Arc<LeaderLease>>,
-    /// Held by the change of the signed metadata whose turn it is.
+    /// Serialises changes of the signed metadata.
     pub(super) signing: Arc<Mutex<()>>,
     /// Held by the release that is being pushed: the engine pushes one at a time.
     pub(super) pushing: Arc<Mutex<()>>,
-    /// Wakes clients that wait: a download is complete.
+    /// Wakes waiting clients when a download completes.
     pub(super) fetched: Arc<Notify>,
-    /// Who is asked for the passphrases of publishers' keys.
+    /// The source of passphrases for publishers' keys.
     pub(super) unlock: Arc<OnceLock<Arc<dyn PassphraseProvider>>>,
 }
 
@@ -69,7 +69,7 @@ impl EventLoop {
         self.storage.ticket.is_none()
     }
 
-    /// Has the loop take a step, and waits for its result.
+    /// Runs a step on the loop and waits for its result.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         step: impl for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<'a, T> + Send + 'static,
@@ -80,7 +80,7 @@ impl EventLoop {
         result.await.ok_or(NodeStopping)
     }
 
-    /// The same for a step that waits for nothing.
+    /// Runs a synchronous step on the loop and waits for its result.
     pub(super) async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&mut Runtime) -> T + Send + 'static,
@@ -88,12 +88,12 @@ impl EventLoop {
         self.run(move |runtime| Box::pin(std::future::ready(query(runtime)))).await
     }
 
-    /// Has the loop take an input.
+    /// Passes an input to the loop.
     pub(super) async fn input(&self, input: Input) -> Result<(), NodeStopping> {
         self.run(move |runtime| Box::pin(runtime.input(input))).await
     }
 
-    /// Does work that takes minutes on a thread of its own. Once the loop has ended, nobody waits for that any more.
+    /// Runs blocking work that takes minutes on its own thread. Stops waiting for it once the loop has ended.
     pub(super) async fn long_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -104,7 +104,7 @@ impl EventLoop {
         }
     }
 
-    /// Looks again and again until something has ended, or the client has left. The client sees how far it is.
+    /// Polls until there is an outcome or the client disconnects, and reports the progress to the client.
     pub(super) async fn poll_until_done<T: Send + 'static>(
         &self,
         client: &ReplySender,
@@ -115,7 +115,7 @@ impl EventLoop {
                 ControlFlow::Break(end) => return end,
                 ControlFlow::Continue(progress) => client.progress(progress),
             }
-            // It is looked at again in any case.
+            // The next poll follows, with or without a notification.
             let _ = timeout(TICK, self.fetched.notified()).await;
         }
         Err(ErrorBody::new(ErrorCode::Error, "nobody waits for it any more"))

@@ -1,4 +1,4 @@
-//! What happened lately, and who wants to know.
+//! The log of recent events, and the clients that follow it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use crate::control::messages::{self, ApiResponse};
 use crate::control::reply::ReplySender;
 use crate::engine::io::{EventKind, NodeEvent, eviction};
 
-/// Events that are remembered for those who ask later. Once there are so many, the oldest of the most frequent kind
-/// is forgotten: peers that connect again and again must not push an alarm out of `updraft events`.
+/// Most events kept for later queries. When the log is full, the oldest event of the most frequent kind is evicted:
+/// peers that keep reconnecting must not push an alarm out of `updraft events`.
 const MAX_EVENTS: usize = 1_000;
 
-/// The last events and the followers.
+/// Recent events, their followers, and counters for metrics.
 #[derive(Debug)]
 pub(super) struct EventLog {
     recent: VecDeque<messages::EventView>,
@@ -27,8 +27,8 @@ pub(super) struct EventLog {
 }
 
 impl EventLog {
-    /// Events are numbered from the microseconds since 1970 at which the node started, so that a node that was
-    /// started again counts on above its earlier events, however soon that was.
+    /// Creates an empty log. Numbering begins at the start time in microseconds since 1970, so that a restarted node
+    /// continues above its earlier events, however soon it restarts.
     pub(super) fn new(started: SystemTime) -> Self {
         let since_1970 = started.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
@@ -75,8 +75,8 @@ impl EventLog {
         message
     }
 
-    /// Sends what is remembered after `since`, and goes on with what comes where `follow` says so. A number that was not
-    /// reached yet is from before the clock was set back: everything since then is new.
+    /// Sends the events after `since`, and future ones too if `follow` is set. A number that has not been reached yet
+    /// dates from before the clock was set back, so all events count as new.
     pub(super) fn replay(&mut self, reply: Arc<ReplySender>, follow: bool, since: Option<u64>) {
         let since = since.filter(|since| *since <= self.next);
         for event in self.recent.iter().filter(|event| since.is_none_or(|since| event.seq > since)) {

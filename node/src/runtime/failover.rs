@@ -1,11 +1,12 @@
-//! Which seed is in charge, if several share a bucket.
+//! Leader election and failover between seeds that share a bucket.
 //!
-//! The bucket has the repository, as web seeds have it, and an encrypted backup of the seed in charge. Whoever replaced the
-//! backup last is in charge, and the store lets a seed replace it only if nobody else has done so since. A seed does it before
-//! it publishes anything. So one that has lost learns that before anybody has seen what it signed, and two never sign against
-//! each other.
+//! The bucket holds the repository, in the layout of a web seed, and an encrypted backup of the leader. The backup is
+//! the lease: the seed that replaced it last is the leader, and a conditional write lets a seed replace it only if no
+//! other seed has done so since. A seed renews the lease before it publishes anything (fencing). So a deposed leader
+//! finds out before anybody sees what it signed, and two seeds never publish conflicting metadata.
 //!
-//! A backup has the set that is about to be published. If the seed dies then, the next one publishes the same bytes.
+//! A backup contains the set that is about to be published. If the leader dies then, its successor publishes the same
+//! bytes.
 
 use std::fmt;
 use std::io;
@@ -48,26 +49,25 @@ mod refill;
 #[cfg(test)]
 mod tests;
 
-/// Where the backup is in the bucket.
+/// Path of the backup in the bucket.
 const BACKUP_PATH: &str = "seed/backup";
-/// The directory of its archives: this one, and the one before it, which somebody may be about to read.
+/// Directory of the backup's archives: the current one, and the previous one, which a seed may be about to read.
 const ARCHIVES_DIR: &str = "seed/archives";
 const MAX_BACKUP_BYTES: u64 = 1024 * 1024 * 1024;
-/// Between two backups. A standby sees by them that the seed is there.
+/// Interval between two backups, which show a standby that the leader is alive.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
-/// Between two archives.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Between two tries to write the rest of the bucket.
+/// Interval between two attempts to bring the bucket up to date.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a node that stops waits for its last backup.
+/// Timeout for the last backup of a stopping node.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks how far a publication is.
+/// Interval between progress reports of an upload.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a seed that shares a bucket does not go on.
+/// The reason why a seed that shares a bucket cannot proceed.
 #[derive(Debug, thiserror::Error)]
 pub enum FailoverError {
-    /// Another try would end in the same way.
+    /// A permanent failure: a retry would end in the same way.
     #[error("{0}")]
     Refused(String),
     #[error("{0}")]
@@ -91,17 +91,17 @@ impl FailoverError {
 
 impl From<BucketError> for FailoverError {
     fn from(error: BucketError) -> Self {
-        // Also rights and clocks are corrected while a supervisor tries again.
+        // Even permissions and clocks can be corrected while a supervisor keeps retrying.
         Self::Failed(error.to_string())
     }
 }
 
-/// Another seed is in charge.
+/// Another seed that holds the lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherLeader {
     pub leader: LeaderInfo,
     pub address: BucketAddress,
-    /// That of its last backup.
+    /// The `ETag` of the leader's last backup.
     etag: String,
 }
 
@@ -112,7 +112,7 @@ impl fmt::Display for OtherLeader {
     }
 }
 
-/// Who writes backups.
+/// Builds this seed's backups.
 #[derive(Debug, Clone)]
 struct BackupWriter {
     storage: NodeStorage,
@@ -125,7 +125,7 @@ struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// A backup as of now, encrypted.
+    /// Builds an encrypted backup of the current state.
     async fn backup(&self, signed: &Arc<SignedSet>) -> Result<Bytes, FailoverError> {
         let (writer, signed) = (self.clone(), Arc::clone(signed));
         let making = blocking(move || {
@@ -138,15 +138,15 @@ impl BackupWriter {
     }
 }
 
-/// The last backup.
+/// The last backup that this seed wrote.
 #[derive(Debug)]
 struct LastBackup {
-    /// `None`: somebody removed it.
+    /// The backup's `ETag`; `None` if it was deleted from the bucket.
     etag: Option<String>,
     signed: Arc<SignedSet>,
 }
 
-/// A seed in charge, and its bucket.
+/// The leader's lease on its bucket.
 #[derive(Debug)]
 pub(super) struct LeaderLease {
     writer: BackupWriter,
@@ -154,41 +154,41 @@ pub(super) struct LeaderLease {
     bucket: Arc<Bucket>,
     heartbeat: Duration,
     last_backup: Mutex<LastBackup>,
-    /// Held while the rest of the bucket is written.
+    /// Held while the repository is copied to the bucket.
     sync_lock: Mutex<()>,
-    /// The bucket shows the last set that was signed.
+    /// The bucket serves the last set that was signed.
     is_synced: AtomicBool,
-    /// From whom this seed took over, if it has not said so yet.
+    /// The previous leader, if the failover has not been reported yet.
     predecessor: Option<LeaderInfo>,
-    /// Something should be in the backup soon.
+    /// Requests the next backup early.
     backup_due: Notify,
     lost: CancellationToken,
     stop: CancellationToken,
 }
 
 impl LeaderLease {
-    /// Ends when another seed has taken over.
+    /// A token that is cancelled when another seed has taken over.
     pub(super) fn lost(&self) -> CancellationToken {
         self.lost.clone()
     }
 
-    /// What an operator should know after a start.
+    /// The message for the operator, if this start follows a failover.
     pub(super) fn failover_notice(&self) -> Option<String> {
         let LeaderInfo { name, at, .. } = self.predecessor.as_ref()?;
         Some(format!("this seed has taken over from {name}, which wrote its last backup at {at}"))
     }
 
-    /// Why the bucket is not up to date.
+    /// The error of the last request to the bucket, if it failed.
     pub(super) fn last_error(&self) -> Option<String> {
         self.bucket.last_error().borrow().clone()
     }
 
-    /// Writes a backup. After `Ok`, any seed that takes over knows what this one knows.
+    /// Renews the lease by writing a backup. After `Ok`, any successor knows everything that this seed knows.
     pub(super) async fn renew(&self) -> Result<(), FailoverError> {
         self.write_backup(None).await
     }
 
-    /// The same. `signed` is about to be published, in place of the last set.
+    /// Writes a backup with `signed`, which is about to be published, or else with the last set.
     async fn write_backup(&self, signed: Option<&Arc<SignedSet>>) -> Result<(), FailoverError> {
         let mut last = self.last_backup.lock().await;
         let mut signed = Arc::clone(signed.unwrap_or(&last.signed));
@@ -209,7 +209,7 @@ impl LeaderLease {
                 let (leader, address) = (backup.holder.clone(), self.address.clone());
                 return Err(FailoverError::NotLeader(Box::new(OtherLeader { leader, address, etag })));
             }
-            // An earlier request of this seed has arrived after all. What it was about to publish may be known by now.
+            // An earlier request of this seed arrived late. Others may have seen the set in it by now.
             if versions(&backup.signed) > versions(&signed) {
                 signed = Arc::new(backup.signed.clone());
             }
@@ -217,8 +217,8 @@ impl LeaderLease {
         }
     }
 
-    /// Publishes a set. After `Ok` it counts, because whoever is in charge next goes on from it. If the bucket cannot show it
-    /// yet, that follows.
+    /// Publishes a set. After `Ok` it is committed: any successor continues from it. If the bucket cannot serve it yet,
+    /// a background task catches up.
     pub(super) async fn publish(&self, signed: &Arc<SignedSet>, client: Option<&ReplySender>) -> Result<(), SignError> {
         let publication = BucketUpload::new(self, signed, false);
         let progress = Arc::default();
@@ -243,7 +243,7 @@ impl LeaderLease {
         publication.prune().await
     }
 
-    /// Waits for work, and tells a client how far it is.
+    /// Awaits `work` and reports its progress to a client.
     async fn report_progress<T>(
         &self,
         client: Option<&ReplySender>,
@@ -283,14 +283,14 @@ impl LeaderLease {
             if let Err(error) = self.renew().await {
                 tracing::warn!(%error, "the backup in the bucket is not up to date");
             }
-            // Many machines may join one after another.
+            // Limits the rate of backups when many machines join in a row.
             let min_delay = self.heartbeat / 5;
             sleep(min_delay).await;
             let _ = timeout(self.heartbeat.saturating_sub(min_delay), self.backup_due.notified()).await;
         }
     }
 
-    /// Whoever takes over soon should know the machine.
+    /// Requests an early backup, so that a successor knows the machine that just joined.
     pub(super) fn machine_has_joined(&self) {
         self.backup_due.notify_one();
     }
@@ -304,7 +304,7 @@ impl LeaderLease {
         }
     }
 
-    /// Writes what grows with the fleet into a file of its own, so that backups need to have only what is new since.
+    /// Writes the rows that grow with the fleet to an archive, so that backups hold only the changes since.
     async fn write_archive(&self) -> io::Result<()> {
         let before = self.bucket.list(ARCHIVES_DIR).await?;
         let writer = self.writer.clone();
@@ -313,7 +313,8 @@ impl LeaderLease {
         let (path, length) = (archive.path.clone(), bytes.len() as u64);
         self.bucket.put(&path, length, stream::iter([Ok(Bytes::from(bytes))]).boxed()).await?;
         let last = lock(&self.writer.archive).replace(Arc::new(archive));
-        // After it, this seed is still in charge: no other one has written anything of what was there before.
+        // Fencing: if the renewal succeeds, this seed is still the leader, so no other seed wrote the archives listed
+        // above.
         self.renew().await.map_err(io::Error::other)?;
         for (path, _) in before.iter().filter(|(path, _)| last.as_ref().is_none_or(|last| last.path != *path)) {
             self.bucket.remove(path).await?;
@@ -321,7 +322,7 @@ impl LeaderLease {
         Ok(())
     }
 
-    /// Writes what the bucket lacks of the last set, and tries again if that fails.
+    /// Uploads the files of the last set that the bucket lacks, and retries after failures.
     async fn sync_loop(&self) {
         while !self.lost.is_cancelled() {
             if !self.is_synced.swap(true, Ordering::Relaxed) {
@@ -336,7 +337,8 @@ impl LeaderLease {
         }
     }
 
-    /// Hands an input on as soon as any seed that takes over would know what it says.
+    /// Sends `input` to the event loop once a backup has been written, so that any successor has the state that it
+    /// confirms.
     pub(super) async fn send_after_backup(self: Arc<Self>, input: Input, to: mpsc::Sender<Input>) {
         while self.renew().await.is_err() {
             if self.lost.is_cancelled() || self.stop.is_cancelled() {
@@ -348,20 +350,20 @@ impl LeaderLease {
         let _ = to.send(input).await;
     }
 
-    /// Whether a sign of another seed with these keys is no reason for an alarm.
+    /// Whether a failover, or this seed's own backup, explains signs of a second seed, so that no alarm is needed.
     pub(super) async fn explains_second_seed(&self, head: Option<u64>) -> bool {
         match self.renew().await {
             Ok(()) => {
                 let newest = versions(&self.last_backup.lock().await.signed).1;
                 head.is_some_and(|head| head <= newest)
             }
-            // This node makes way for it.
+            // This node steps down for the new leader.
             Err(FailoverError::NotLeader(_)) => true,
             Err(_) => false,
         }
     }
 
-    /// The node stops: writes the last backup.
+    /// Writes the last backup of a stopping node.
     pub(super) async fn shut_down(&self) {
         if !self.lost.is_cancelled() && !matches!(timeout(SHUTDOWN_TIMEOUT, self.renew()).await, Ok(Ok(()))) {
             tracing::warn!("the last backup could not be written to the bucket; it follows when this seed runs again");
@@ -370,10 +372,10 @@ impl LeaderLease {
 }
 
 impl CallHandler {
-    /// Waits until what was changed is on disk, and known to any seed that takes over.
+    /// Waits until all changes are on disk, and in the backup if the seed shares a bucket.
     pub(super) async fn wait_until_durable(&self) -> Result<(), ErrorBody> {
         let Ok(on_disk) = self.event_loop.run(|runtime| Box::pin(runtime.barrier())).await else { return Ok(()) };
-        // Without an answer the node stops, and writes a last backup.
+        // If no result arrives, the node is stopping and writes a last backup.
         if let Ok(Err(reason)) = on_disk.await {
             let body = failure(format!("it is in force and not saved yet: {reason}"));
             return Err(body.with_hint("if the node stops before that, it may be lost: repeat the command"));

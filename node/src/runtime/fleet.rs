@@ -1,4 +1,4 @@
-//! The machines that this node knows, and how they stand. Whatever shows a fleet asks here: `updraft fleet`, the
+//! The machines that this node knows, and their status. Every view of the fleet comes from here: `updraft fleet`, the
 //! dashboard, metrics and scripts.
 
 use std::collections::BTreeMap;
@@ -18,13 +18,13 @@ mod revoke;
 mod search;
 mod summary;
 
-/// Whether a person means this machine.
+/// Whether `wanted` is the machine's name or id.
 fn matches_name(peer: &PeerId, name: Option<&Label>, wanted: &str) -> bool {
     name.is_some_and(|name| name.as_str() == wanted) || trust::matches_id(peer, wanted)
 }
 
-/// The one machine that a name means. `found`: those that are called so. An id counts before a name: a machine chooses its
-/// name, and could hide another machine by taking the id of that one.
+/// Picks the one machine that a name means from the candidates `found`. An id takes precedence over a name: a machine
+/// chooses its own name, and could hide another machine by using its id as a name.
 fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody> {
     if found.iter().any(|peer| trust::matches_id(peer, name)) {
         found.retain(|peer| trust::matches_id(peer, name));
@@ -40,7 +40,7 @@ fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody>
 }
 
 impl Runtime {
-    /// What every answer about the fleet says, whatever is asked. It has no machines.
+    /// The summary that every fleet response contains, without any machines.
     pub(super) fn fleet(&mut self) -> FleetView {
         let now = self.now();
         self.engine.count_machines(now);
@@ -58,7 +58,7 @@ impl Runtime {
         }
     }
 
-    /// The same with the machines that a request asks for.
+    /// The fleet summary with the machines that match a request.
     pub(super) fn search_fleet(&mut self, request: &FleetRequest) -> FleetView {
         let (summary, now) = (self.fleet(), self.now());
         let mut own = BTreeMap::new();
@@ -82,7 +82,7 @@ impl Runtime {
         unique_match(matching.map(|(peer, _)| peer.clone()).collect(), name)
     }
 
-    /// The machine that a name means, if it is gone.
+    /// Finds a machine by name. Fails if it is still connected.
     pub(super) fn machine_to_forget(&self, name: &str) -> Result<PeerId, ErrorBody> {
         let peer = self.find_machine(name)?;
         if self.engine.ready_peers().contains(&peer) {

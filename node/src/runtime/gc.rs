@@ -1,5 +1,5 @@
-//! `updraft gc`: what is on disk, what of it goes, and why the rest stays. The engine tells of artifacts;
-//! each install directory is looked at by its own thread, in its queue, so that nothing is being unpacked or
+//! `updraft gc`: lists what is on disk, removes what nothing needs, and says why the rest stays. The engine reports the
+//! artifacts. Each install directory is scanned by its own thread, through its queue, so that nothing is unpacked or
 //! switched there meanwhile.
 
 use std::path::PathBuf;
@@ -28,10 +28,10 @@ use crate::tasks::blocking;
 
 /// The reason for everything that is removed.
 const NOTHING_NEEDS_IT: &str = "nothing needs it";
-/// The reason for what should have been removed.
+/// The reason shown for an item whose removal failed.
 const NOT_REMOVED: &str = "nothing needs it, but it could not be removed: the node's log says why";
 
-/// An install directory to look at, for its thread.
+/// A garbage collection job for the thread of one install directory.
 #[derive(Debug)]
 pub(super) struct GcJob {
     directory: GcDirectory,
@@ -41,12 +41,12 @@ pub(super) struct GcJob {
 
 #[derive(Debug)]
 struct GcDirectory {
-    /// Its path, as the engine has it.
+    /// The directory's path, as the engine has it.
     name: String,
     product: Product,
-    /// Names that stay.
+    /// Names of the release trees to keep.
     keep: Vec<String>,
-    /// What is being installed or gone back to; its tree stays.
+    /// The artifact that is being installed or rolled back to. Its tree is kept.
     target: Option<Digest>,
 }
 
@@ -62,18 +62,18 @@ impl GcDirectory {
     }
 }
 
-/// What the worker found, and did.
+/// The result of a [`GcJob`].
 #[derive(Debug, Default)]
 pub(super) struct GcReport {
     rows: Vec<GcTree>,
     warnings: Vec<String>,
 }
 
-/// What the engine knows, and what is being looked at.
+/// A garbage collection in progress: the engine's inventory, and the pending directory scans.
 struct GcRun {
     artifacts: Vec<GcArtifact>,
     trees: Vec<oneshot::Receiver<GcReport>>,
-    /// Has its answer once the artifacts are gone.
+    /// Resolves once the artifacts have been removed.
     removed: oneshot::Receiver<PersistResult>,
     data_dir: PathBuf,
     directories: Vec<PathBuf>,
@@ -81,7 +81,7 @@ struct GcRun {
 }
 
 impl CallHandler {
-    /// Looks at everything, and removes what nothing needs unless it is only to be told.
+    /// Scans everything, and removes what nothing needs unless this is a dry run.
     pub(super) async fn collect_garbage(&self, dry_run: bool) -> CallResult {
         let collecting = self.event_loop.run(move |runtime| Box::pin(runtime.collect_garbage(dry_run)));
         let GcRun { mut artifacts, trees, removed, data_dir, directories, cache_limit_bytes } = collecting.await?;
@@ -91,7 +91,7 @@ impl CallHandler {
             found.rows.extend(trees.rows);
             found.warnings.extend(trees.warnings);
         }
-        // Files are removed though rows wait for the disk.
+        // Files are removed even while database writes are pending.
         let _ = removed.await.map_err(|_| NodeStopping)?;
         let storage = &self.event_loop.storage;
         for artifact in artifacts.iter_mut().filter(|artifact| artifact.goes && !dry_run) {
@@ -158,10 +158,11 @@ impl Runtime {
     }
 }
 
-/// Looks at a directory, and collects it unless it is only to be told. `left`: why something is still there.
+/// Scans a directory, and collects its garbage unless this is a dry run. `gc_error` receives the reason if something
+/// could not be removed.
 pub(super) fn run_job(job: GcJob, install_dir: &InstallDir, keep_releases: u32, gc_error: &Mutex<Option<String>>) {
     let (directory, mut found) = (job.directory, GcReport::default());
-    // Measured before it goes.
+    // Sizes are measured before the removal.
     match directory.rows(install_dir, keep_releases) {
         Ok(rows) => found.rows = rows,
         Err(error) => found.warnings.push(error.to_string()),
@@ -181,8 +182,8 @@ pub(super) fn run_job(job: GcJob, install_dir: &InstallDir, keep_releases: u32, 
 }
 
 impl GcDirectory {
-    /// Everything in the directory that is the node's own: releases, what people wrote into others, and what interrupted
-    /// steps left.
+    /// Lists everything in the directory that belongs to the node: releases, files that people wrote into removed
+    /// releases, and leftovers of interrupted steps.
     fn rows(&self, install_dir: &InstallDir, keep_releases: u32) -> Result<Vec<GcTree>, InstallError> {
         let row = |place: &str, name: String, goes: bool, reason: String, pid: Option<u32>| GcTree {
             directory: PathBuf::from(&self.name),
@@ -212,7 +213,7 @@ impl GcDirectory {
         Ok(rows)
     }
 
-    /// What is kept, the tree of what is pursued included: it may stand there before anything points at it.
+    /// Names of all trees to keep. They include the target's tree, which may exist before anything points at it.
     fn keep_all(&self, directory: &InstallDir) -> Vec<String> {
         let target = self.target.as_ref().map(|artifact| format!("-{}", artifact.short()));
         let names = directory.release_names().unwrap_or_default().into_iter();
@@ -221,7 +222,7 @@ impl GcDirectory {
     }
 }
 
-/// Why a release stays or goes.
+/// The reason why a release is kept or removed.
 fn reason(stays: Option<&RetainReason>) -> String {
     match stays {
         None => NOTHING_NEEDS_IT.to_owned(),

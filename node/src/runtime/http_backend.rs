@@ -1,4 +1,4 @@
-//! What the HTTP server reads: a snapshot of the node that the event loop keeps current, and files.
+//! The HTTP server's data source: files, and a snapshot of the node that the event loop keeps current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -36,11 +36,11 @@ use crate::installer::served::{ReleasedFile, ServedDir};
 use crate::lock::lock;
 use crate::store::ArtifactHandle;
 
-/// What changes while the node runs.
+/// The state that changes while the node runs.
 #[derive(Debug, Default)]
 pub(super) struct HttpSnapshot {
     pub(super) view: Option<Arc<CatalogView>>,
-    /// Who is let in.
+    /// The admission policy.
     pub(super) admission: Option<Arc<Door>>,
     pub(super) devices: BTreeMap<DeviceKey, DeviceRecord>,
     pub(super) metrics: Arc<Registry>,
@@ -54,12 +54,13 @@ pub(super) struct HttpBackend {
     targets: PathBuf,
     public_url: Option<String>,
     platform: Platform,
-    /// The place in rollouts of callers that do not say who they are: that of this node. A seed has none.
+    /// The id that sets the rollout percentile of anonymous callers: this node's own. A seed has none.
     rollout_id: Option<Vec<u8>>,
     /// The install directories that are served, by `PLACEHOLDER:CHANNEL`, and the first of each product by its name.
     sites: BTreeMap<String, Arc<ServedDir>>,
     snapshot: Mutex<HttpSnapshot>,
-    /// Artifacts that were changed by a name outside the store, or rotted, to be checked. At most those that are held.
+    /// Artifacts to check, because they were changed through a hard link or corrupted. Bounded by the number of stored
+    /// artifacts.
     suspects: Mutex<BTreeSet<Digest>>,
     throttle: UploadThrottle,
 }
@@ -94,12 +95,12 @@ impl HttpBackend {
         change(&mut lock(&self.snapshot));
     }
 
-    /// Artifacts that must be checked, each told once.
+    /// Takes the artifacts that must be checked. Each is returned once.
     pub(super) fn take_suspects(&self) -> BTreeSet<Digest> {
         std::mem::take(&mut lock(&self.suspects))
     }
 
-    /// When the bytes of a stored artifact were written; `None` where they are no longer those.
+    /// The modification time of a stored artifact; `None` if its bytes have changed since they were verified.
     fn modified(&self, artifact: &ArtifactHandle) -> Option<SystemTime> {
         match artifact.modified() {
             Ok(modified) => Some(modified),
@@ -111,7 +112,7 @@ impl HttpBackend {
         }
     }
 
-    /// An artifact that is complete here.
+    /// Opens an artifact that is complete in the store.
     fn stored(&self, sha256: &Digest, length: u64) -> Option<TargetFile> {
         let artifact = self.storage.store.get(sha256).filter(|artifact| artifact.is_complete())?;
         let modified = Some(self.modified(&artifact)?);
@@ -152,7 +153,8 @@ impl HttpBackend {
         newest.collect()
     }
 
-    /// Tells the event loop what a device did, and waits until that is on disk. False: the node stops, or the disk is full.
+    /// Reports a device's input to the event loop, and waits until it is on disk. Returns `false` if the node is
+    /// stopping or the disk is full.
     async fn record_device(&self, input: DeviceInput) -> bool {
         match self.event_loop.run(move |runtime| Box::pin(runtime.device_input(input))).await {
             Ok(kept) => matches!(kept.await, Ok(Ok(()))),
@@ -160,13 +162,13 @@ impl HttpBackend {
         }
     }
 
-    /// Has an artifact checked.
+    /// Queues an artifact for a check.
     fn mark_suspect(&self, artifact: Digest) {
         lock(&self.suspects).insert(artifact);
     }
 
-    /// The piece list of an artifact, which nodes without peers need. It is no target: its hash is in the description of
-    /// the release.
+    /// Opens the manifest of an artifact, which nodes without peers need. It is not a TUF target: its hash is in the
+    /// description of the release.
     fn manifest(&self, view: &CatalogView, directory: &str, hash: &str, name: &str) -> Option<TargetFile> {
         let path = format!("{directory}/{}", name.strip_suffix(MANIFEST_SUFFIX)?);
         let download = view.downloads().find(|download| download.path == path)?;
@@ -180,7 +182,7 @@ impl HttpBackend {
         lock(&self.snapshot).view.clone()
     }
 
-    /// Who is let in; `None` before the engine has said it.
+    /// The admission policy; `None` until the engine has set one.
     pub(super) fn admission(&self) -> Option<Arc<Door>> {
         lock(&self.snapshot).admission.clone()
     }
@@ -197,7 +199,7 @@ fn url(release: &Release) -> String {
     format!("/{}", release.path)
 }
 
-/// The version and the role that `7.targets.json` means.
+/// Parses the version and the role from a name such as `7.targets.json`.
 fn versioned(file: &str) -> Option<(u64, RoleName)> {
     let (version, role) = file.strip_suffix(".json")?.split_once('.')?;
     Some((version.parse().ok()?, role.parse().ok()?))
@@ -239,7 +241,7 @@ impl ServedRepository for HttpBackend {
         } else {
             view.trusted.role(&role).filter(|role| role.version == version).map(|role| role.bytes().to_vec())
         };
-        // Roots, and what was replaced a moment ago.
+        // The disk has the roots, and versions that were replaced a moment ago.
         current.or_else(|| self.storage.read_metadata(&format!("{version}.{}.json", role.file_stem())))
     }
 
@@ -247,7 +249,7 @@ impl ServedRepository for HttpBackend {
         let view = self.view()?;
         let (directory, file) = path.rsplit_once('/')?;
         let (hash, name) = file.split_once('.')?;
-        // A release that changed is not what its name says, whoever signed it.
+        // An altered release is not served, whoever signed it.
         if view.altered.contains(&format!("{directory}/{name}")) {
             return None;
         }
@@ -337,7 +339,7 @@ impl ServedRepository for HttpBackend {
             let record = {
                 let snapshot = lock(&self.snapshot);
                 match snapshot.devices.get(device) {
-                    // The end of its install could not be remembered.
+                    // The outcome of the device's install could not be recorded.
                     None if !has_capacity(&snapshot.devices, now) => {
                         tracing::warn!(device = device.name, "gets no update: this node has too many devices");
                         return UpdateResponse::NoUpdate;

@@ -19,21 +19,20 @@ use crate::tasks::spawn_blocking;
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The file system refused.
+    /// The key file cannot be read or written.
     #[error("{}: {}", path.display(), access::explain(path, source))]
     Io { path: PathBuf, source: io::Error },
     #[error("the system's random source failed: {0}")]
     Random(getrandom::Error),
 }
 
-/// An identity and how it came about.
+/// A node's identity, and the reason if it is new.
 #[derive(Debug)]
 pub(crate) struct LoadedIdentity {
-    /// The key.
     pub identity: SwarmIdentity,
-    /// The same key, to sign what it asks web servers for.
+    /// The identity's key, for signing requests to web servers.
     pub signer: SigningKey,
-    /// Why a new key was made in place of another.
+    /// The reason, if a new key replaced an earlier one.
     pub replaced: Option<&'static str>,
 }
 
@@ -41,7 +40,7 @@ const IS_COPY: &str = "this directory was copied from another machine";
 const IS_DAMAGED: &str = "node.key was damaged";
 const IS_MISSING: &str = "node.key was missing";
 
-/// This machine, as it is noted beside a key.
+/// The hashed machine id that is stored beside the key, or `-` if there is none.
 fn machine_hash() -> String {
     let Some(id) = machine::id() else { return "-".to_owned() };
     let mut hasher = Hasher::new();
@@ -50,7 +49,8 @@ fn machine_hash() -> String {
     hasher.finish().to_string()
 }
 
-/// Loads the key of the node in `data_dir`, or makes one. `is_known`: the node had one when it ran before.
+/// Loads the key of the node in `data_dir`, or generates one. `is_known` says that the node had a key in an earlier
+/// run.
 pub(crate) fn load(data_dir: &Path, is_seed: bool, is_known: bool) -> Result<LoadedIdentity, IdentityError> {
     let path = data_dir.join("node.key");
     let machine = machine_hash();
@@ -70,13 +70,13 @@ pub(crate) fn load(data_dir: &Path, is_seed: bool, is_known: bool) -> Result<Loa
     }
 }
 
-/// The key, and the machine that it was made on.
+/// Parses the key file into the key and the hash of the machine on which it was made.
 fn parse(text: &str) -> Option<([u8; 32], &str)> {
     let (seed, made_on) = text.trim().split_once(' ')?;
     Some((HEXLOWER.decode(seed.as_bytes()).ok()?.try_into().ok()?, made_on))
 }
 
-/// Replaces the key of a node, which another running machine has as well.
+/// Replaces a node's key after another running machine was found to have the same one.
 pub(crate) fn renew(data_dir: &Path) -> Result<LoadedIdentity, IdentityError> {
     let (text, made) = generate(&machine_hash(), Some(IS_COPY))?;
     save(&data_dir.join("node.key"), &text).map(|()| made)
@@ -88,7 +88,7 @@ impl LoadedIdentity {
     }
 }
 
-/// A new key, and what is to be its file.
+/// Generates a key. Returns the text of its file, and the identity.
 fn generate(machine: &str, replaced: Option<&'static str>) -> Result<(String, LoadedIdentity), IdentityError> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(IdentityError::Random)?;
@@ -99,7 +99,7 @@ fn save(path: &Path, text: &str) -> Result<(), IdentityError> {
     atomic::write(path, text.as_bytes(), 0o600).map_err(|source| IdentityError::Io { path: path.to_owned(), source })
 }
 
-/// Makes the key of a node that starts. A full disk does not keep it from that.
+/// Generates and saves the key of a starting node. A full disk does not prevent the start.
 fn create(path: &Path, machine: &str, replaced: Option<&'static str>) -> Result<LoadedIdentity, IdentityError> {
     let (text, made) = generate(machine, replaced)?;
     match save(path, &text) {
@@ -115,7 +115,7 @@ fn create(path: &Path, machine: &str, replaced: Option<&'static str>) -> Result<
 }
 
 impl Runtime {
-    /// Makes a new key. The node has to be started again with it.
+    /// Generates a new key. The node must be restarted to use it.
     pub(super) fn renew_identity(&self) {
         if self.renewed.is_cancelled() {
             return;

@@ -1,5 +1,4 @@
-//! Looking at a node's directory without its lock: what commands need that only read, whether or not
-//! the node runs.
+//! Reads a node's directory without taking its lock, for read-only commands. The node may be running.
 //!
 //! Metadata files are replaced atomically and the timestamp last, so that a reader finds one whole
 //! set, the old or the new. Nothing here changes them.
@@ -37,7 +36,7 @@ pub(crate) struct StoredRepository {
     pub is_copy: bool,
 }
 
-/// The repository that the directory of a node holds; `None` where it belongs to none.
+/// Reads the repository in a node's directory; `None` if the directory belongs to none.
 pub(crate) fn read(data_dir: &Path) -> Result<Option<StoredRepository>, OpenError> {
     let metadata = data_dir.join("metadata");
     let entries = match fs::read_dir(&metadata) {
@@ -59,25 +58,25 @@ pub(crate) fn read(data_dir: &Path) -> Result<Option<StoredRepository>, OpenErro
     Ok(Some(StoredRepository { roots, view, is_copy: is_copy(&directory) }))
 }
 
-/// What the node of a directory is.
+/// The role of the node in a directory.
 pub(crate) fn role(data_dir: &Path) -> NodeRole {
     let view = read(data_dir).ok().flatten().map(|found| found.view);
     role_of(view.as_deref(), &KeyStore::new(data_dir))
 }
 
-/// What a node with this set and these keys is: a seed, if it has a key of the repository itself. A machine that pushes
-/// releases has the key of a product alone.
+/// The role of a node with this set and these keys: a seed if it has a key of the repository itself. A machine that
+/// pushes releases has only a product's key.
 pub(crate) fn role_of(view: Option<&CatalogView>, keys: &KeyStore) -> NodeRole {
     let Some(view) = view else { return NodeRole::Peer };
     let here: Vec<KeyId> = keys.list().unwrap_or_default().iter().filter_map(KeyEntry::id).collect();
-    // Whoever shuts machines out while the seed is down has a copy of the members' key.
+    // An operator who revokes machines while the seed is down has a copy of the members' key.
     let is_of_seed = |role: &RoleName| push_rule::product_of(role).is_none() && *role != RoleName::members();
     let roles = view.trusted.signed_roles().into_iter().filter(is_of_seed);
     let mut signers = roles.filter_map(|role| view.trusted.signers(&role));
     if signers.any(|signers| here.iter().any(|id| signers.lists(id))) { NodeRole::Seed } else { NodeRole::Peer }
 }
 
-/// Why a node with this configuration would not follow some of its subscriptions.
+/// The reasons why a node with this configuration would not follow some of its subscriptions.
 pub(crate) fn faulty_subscriptions(config: &NodeConfig) -> Vec<String> {
     let path = config.data_dir.join("state.db");
     if !path.exists() {
@@ -87,7 +86,7 @@ pub(crate) fn faulty_subscriptions(config: &NodeConfig) -> Vec<String> {
     found.unwrap_or_else(|error| vec![error.to_string()])
 }
 
-/// As [`read`]; it is an error if there is none.
+/// Like [`read`], but fails if there is no repository.
 pub(crate) fn repository(data_dir: &Path) -> Result<StoredRepository, OpenError> {
     read(data_dir)?.ok_or_else(|| OpenError::NoRepository(data_dir.to_owned()))
 }

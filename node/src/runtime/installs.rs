@@ -1,8 +1,8 @@
-//! Install directories: each has a thread of its own, which takes its steps in the order they were given.
-//! Health and starts of one product never wait for the unpacking of another.
+//! Install directories. Each has its own thread, which runs its steps in order. So health checks and activation of one
+//! product never wait for the unpacking of another.
 //!
-//! The order is what makes the journal a journal: a step's line is on disk before the step begins. A line
-//! that cannot be written is kept and tried again; until it is written no step is taken.
+//! The order makes the journal a write-ahead log: a step's line is on disk before the step begins. A line that cannot
+//! be written is kept and retried, and no step runs until it is written.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,43 +35,43 @@ use crate::tasks::{blocking, spawn, spawn_blocking};
 
 mod pre_install;
 
-/// Steps of one directory that may wait. When the queue is full, the sender waits.
+/// Most steps queued for one directory. When the queue is full, the sender waits.
 const QUEUE_CAPACITY: usize = 256;
-/// Directories that are unpacked into at once.
+/// Most directories that unpack at the same time.
 const MAX_UNPACKING: usize = 1;
-/// Begins the keys under which it is remembered where the file systems of install directories are mounted.
+/// Prefix of the database keys that record the mount point of each install directory.
 const MOUNT_KEY_PREFIX: &str = "mounted:";
-/// A directory that waits to unpack checks this often whether the release is still wanted.
+/// Interval at which a directory that waits to unpack checks whether the release is still wanted.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Something to do for one directory.
+/// A job for the thread of one install directory.
 #[derive(Debug)]
 pub(super) enum InstallJob {
-    /// A line of its journal.
+    /// Write a line of the journal.
     Journal(Box<JournalEntry>),
-    /// What the engine wants done.
+    /// Apply an effect of the engine.
     Install(InstallEffect),
-    /// A hold is being written elsewhere: nothing after this is begun before it is on disk. A node that goes
-    /// back and is killed must not come forth again.
+    /// Wait for a hold that the disk worker is writing: no later step begins before it is on disk. A node that is
+    /// killed during a rollback must not roll forward again.
     AwaitHold(HoldChange, oneshot::Receiver<PersistResult>),
-    /// An operator wants what failed here tried again.
+    /// An operator wants releases that failed here to be retried.
     LiftQuarantine,
-    /// What is there, and what may go.
+    /// List the directory's contents and collect its garbage.
     Collect(GcJob),
-    /// An operator wants every file of the tree of this name read.
+    /// An operator wants every file in the named tree verified.
     Verify(String, oneshot::Sender<TreeInspection>),
 }
 
-/// The threads, one for each directory that had something to do.
+/// The worker threads, one for each install directory that has had a job.
 #[derive(Debug)]
 pub(super) struct InstallWorkers {
     storage: NodeStorage,
     done: mpsc::Sender<Input>,
     keep_releases: u32,
-    /// What the releases of each directory share.
+    /// The data that the releases of each directory share.
     shared: BTreeMap<PathBuf, Shared>,
     stop: CancellationToken,
-    /// Cancelled when the node is to make way for another version of itself.
+    /// Cancelled when the node must exit for another version of itself.
     replaced: CancellationToken,
     unpacking: Arc<Semaphore>,
     workers: BTreeMap<String, WorkerHandle>,
@@ -80,16 +80,16 @@ pub(super) struct InstallWorkers {
 #[derive(Debug)]
 struct WorkerHandle {
     steps: mpsc::Sender<InstallJob>,
-    /// Why lines wait to be written.
+    /// The error that keeps journal lines off the disk.
     write_error: WriteError,
-    /// The transaction that was given up last.
+    /// The transaction that was abandoned last.
     abandoned: Arc<Mutex<Option<String>>>,
-    /// Why something that nothing needs is still there.
+    /// The error of the last garbage collection.
     gc_error: Arc<Mutex<Option<String>>>,
 }
 
 impl InstallWorkers {
-    /// None yet. What the threads find out arrives at `done`.
+    /// Starts with no threads. The workers send their results to `done`.
     pub(super) fn new(
         storage: &NodeStorage,
         done: &mpsc::Sender<Input>,
@@ -111,7 +111,7 @@ impl InstallWorkers {
         }
     }
 
-    /// Where the steps of `directory` go.
+    /// The job queue of `directory`. Starts its thread on first use.
     pub(super) fn queue(&mut self, directory: &str) -> mpsc::Sender<InstallJob> {
         if let Some(handle) = self.workers.get(directory) {
             return handle.steps.clone();
@@ -140,19 +140,19 @@ impl InstallWorkers {
         steps
     }
 
-    /// A transaction is given up: what is under way for it ends early.
+    /// Abandons a transaction, so that its running work ends early.
     pub(super) fn abandon(&self, directory: &str, transaction: &str) {
         if let Some(handle) = self.workers.get(directory) {
             *lock(&handle.abandoned) = Some(transaction.to_owned());
         }
     }
 
-    /// Why lines wait to be written, in a sentence.
+    /// The error that keeps journal lines off the disk, as a sentence.
     pub(super) fn write_error(&self) -> Option<String> {
         self.workers.values().find_map(|handle| handle.write_error.get())
     }
 
-    /// What nothing needs and could not be removed, in a sentence for each directory.
+    /// A sentence for each directory whose garbage could not be removed.
     pub(super) fn gc_errors(&self) -> impl Iterator<Item = String> {
         let describe = |(directory, handle): (&String, &WorkerHandle)| {
             Some(format!("{directory}: {}", lock(&handle.gc_error).as_ref()?))
@@ -174,7 +174,7 @@ struct InstallWorker {
     stop: CancellationToken,
     replaced: CancellationToken,
     unpacking: Arc<Semaphore>,
-    /// Where commands of the operator are waited for: they are slow, and this thread has other work.
+    /// The async runtime that awaits operators' commands: they are slow, and this thread has other work.
     tasks: Handle,
 }
 
@@ -183,7 +183,7 @@ impl InstallWorker {
         while let Some(step) = self.pending.next(&self.storage, &self.tasks, &mut queue) {
             self.handle(step);
         }
-        // The last chance before the node stops; what is told of it was told before.
+        // A last attempt before the node stops. Any error has been logged already.
         self.pending.flush(&self.storage);
     }
 
@@ -193,7 +193,7 @@ impl InstallWorker {
                 self.pending.write(&self.storage, move |storage| storage.state.journal(&entry, wall_clock()));
             }
             InstallJob::AwaitHold(hold, written) => {
-                // One that could not be written is written here, and so is every one that comes after it.
+                // A hold whose write failed is written here, and so is every later one, to keep their order.
                 if !matches!(written.blocking_recv(), Ok(Ok(()))) || !self.pending.is_empty() {
                     self.pending.write(&self.storage, move |storage| journal::write_hold(storage, &hold));
                 }
@@ -232,8 +232,8 @@ impl InstallWorker {
         }
     }
 
-    /// Why nothing can be done: the file system that the directory was on is not mounted yet. Whatever is written there
-    /// before that is hidden after it.
+    /// An error text if the directory's file system is not mounted yet. The mount would hide anything written before
+    /// it.
     fn missing_disk(&self) -> Option<String> {
         let key = format!("{MOUNT_KEY_PREFIX}{}", self.directory);
         let now = mounts::point_of(Path::new(&self.directory)).ok()?.display().to_string();
@@ -246,14 +246,14 @@ impl InstallWorker {
             )),
             None if !self.install_dir.exists() => None,
             _ => {
-                // Without it the next start of the node waits for no disk.
+                // If this write fails, the next start of the node does not wait for the disk.
                 let _ = self.storage.state.put_fact(&key, &now);
                 None
             }
         }
     }
 
-    /// Does nothing that the journal must know before, and reports the reason to the engine.
+    /// Fails an effect that needs its journal line written first, and reports the reason to the engine.
     fn refuse(&self, effect: InstallEffect, reason: String) {
         let result = Err(StepFailure { reason, cause: FailureCause::Environment });
         match effect {
@@ -266,11 +266,11 @@ impl InstallWorker {
             InstallEffect::Activate { transaction, .. } => {
                 self.respond(InstallResponse::Activated { transaction, result, output: String::new() });
             }
-            // What is damaged could not be repaired now, and may only be out of sight.
+            // Damage could not be repaired now, and the files may only be unmounted.
             InstallEffect::Inspect { release_dir } => {
                 self.respond(InstallResponse::Inspected { release_dir, found: TreeInspection::default() });
             }
-            // Asking does no harm, and the answer is not what the journal was about.
+            // These effects are harmless, and do not depend on the journal.
             InstallEffect::RunHook { .. } | InstallEffect::Check { .. } | InstallEffect::Discard { .. } => {
                 self.apply(effect);
             }
@@ -278,7 +278,7 @@ impl InstallWorker {
                 let result = result.map(|()| Vec::new()).map_err(|failure| failure.reason);
                 self.respond(InstallResponse::Removed { result });
             }
-            // What is left behind may be needed by what the journal still says.
+            // The journal on disk may still refer to the files that would be removed.
             InstallEffect::Collect { .. } => {}
         }
     }
@@ -341,7 +341,7 @@ impl InstallWorker {
         }
     }
 
-    /// Starts a release; this thread does not wait for it.
+    /// Activates a release in the background.
     fn activate(&self, transaction: String, activation: Activation, subject: HookContext, is_first: bool) {
         if activation.starter == StartMethod::Node {
             self.replaced.cancel();
@@ -359,7 +359,7 @@ impl InstallWorker {
         });
     }
 
-    /// Asks for a release's health; this thread does not wait for the answer.
+    /// Runs a health check in the background.
     fn check(
         &self,
         transaction: String,
@@ -380,8 +380,8 @@ impl InstallWorker {
         });
     }
 
-    /// Runs a command of the operator and hands its answer over. A node that stops does not wait for it: the
-    /// journal knows that it was begun.
+    /// Runs an operator's command and sends its result to the engine. A stopping node does not wait for it: the journal
+    /// records that it began.
     fn spawn(&self, command: impl Future<Output = InstallResponse> + Send + 'static) {
         let (done, stop, directory) = (self.done.clone(), self.stop.clone(), self.directory.clone());
         spawn(async move {
@@ -415,7 +415,7 @@ impl InstallWorker {
             Err(error) => error,
         };
         self.report_no_space(&error);
-        // A file that cannot be read is as bad as one that reads wrong.
+        // An unreadable file is as bad as a corrupt one.
         let is_unreadable =
             matches!(&error, InstallError::Archive(ArchiveError::Io { path, .. }) if path == artifact.path());
         let failure = error.into_failure();
@@ -423,7 +423,8 @@ impl InstallWorker {
         Err(if is_doubtful { self.diagnose_damage(&artifact, written, failure) } else { failure })
     }
 
-    /// Whatever goes wrong here, the release is installed from its artifact instead. That does not help a full disk.
+    /// Stages a release from a patch. After any failure except a full disk, the release is installed from its artifact
+    /// instead.
     fn stage_patched(
         &self,
         dir: &InstallDir,
@@ -446,7 +447,8 @@ impl InstallWorker {
         })
     }
 
-    /// Has copies removed that only other nodes need, if that makes room where an install lacks it.
+    /// Reports a lack of space to the engine if the store shares the disk. The engine then removes artifacts that only
+    /// other nodes need.
     fn report_no_space(&self, error: &InstallError) {
         if let Some(bytes) = error.missing_bytes()
             && mounts::share_disk(&self.storage.store.artifacts_path(), Path::new(&self.directory))
@@ -455,8 +457,8 @@ impl InstallWorker {
         }
     }
 
-    /// Waits until no other directory unpacks: two at once take twice the memory, and no less time. None once
-    /// nobody wants it any more.
+    /// Waits until no other directory unpacks: two at once take twice the memory, and no less time. Returns `None` if
+    /// the install is cancelled.
     fn unpack_permit(&self, is_cancelled: &impl Fn() -> bool) -> Option<OwnedSemaphorePermit> {
         while !is_cancelled() {
             if let Ok(permit) = self.unpacking.clone().try_acquire_owned() {
@@ -474,8 +476,8 @@ impl InstallWorker {
         });
     }
 
-    /// Whether it is the artifact that is bad, or the disk: its pieces are hashed again. `written`: when its file had
-    /// last been written to as it was read.
+    /// Hashes the pieces again to decide whether the release or the disk is at fault. `written` is the file's
+    /// modification time when it was read.
     fn diagnose_damage(
         &self,
         artifact: &ArtifactHandle,
@@ -484,14 +486,14 @@ impl InstallWorker {
     ) -> StepFailure {
         let corrupt = match artifact.verify() {
             Ok(corrupt) if !corrupt.is_empty() => corrupt,
-            // Somebody else looked first, and what was damaged is on its way again.
+            // Another check came first, and the damaged pieces are being fetched again.
             Ok(_) if !artifact.is_complete() || artifact.modified().ok() != written => {
                 self.report_pieces(artifact);
                 return StepFailure { cause: FailureCause::Environment, ..failure };
             }
             Ok(_) => return failure,
             Err(error) => {
-                // It may have withdrawn what it had claimed before it failed.
+                // The check may have dropped pieces before it failed.
                 self.report_pieces(artifact);
                 return StepFailure { reason: error.to_string(), cause: FailureCause::Environment };
             }
@@ -505,8 +507,9 @@ impl InstallWorker {
     }
 }
 
-/// What a starter, or a program on probation, changes in its new release is no damage. This is noted before anybody hears
-/// that the release is installed: what is changed after that is somebody's, also if the release is started again.
+/// Accepts the changes that a starter, or a program on probation, has made to its new release: they are no damage. This
+/// happens before the install is reported. Later changes count as somebody else's, even if the release is started
+/// again.
 async fn accept_changes(dir: InstallDir) {
     blocking(move || dir.accept_changes()).await;
 }

@@ -1,4 +1,4 @@
-//! What a node finds of its installs when it starts again, and the holds of operators.
+//! Recovers the state of installs after a restart, and writes operators' holds.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::installer::launch_record::{LaunchRecord, RECORD_NAME};
 use crate::installer::{self, InstallDir};
 use crate::store::state::{DirectoryReleases, StateDb, StateError};
 
-/// How writing went; else why it did not, for people.
+/// The result of a write. The error is a message for people.
 pub(super) type PersistResult = Result<(), String>;
 
 /// Sets or lifts a hold in the state database.
@@ -23,8 +23,7 @@ pub(super) fn write_hold(storage: &NodeStorage, hold: &HoldChange) -> Result<(),
     }
 }
 
-/// What the state database and the file system say about a directory, and the configuration about its
-/// releases.
+/// Recovers a directory's state from the database, the file system and its activation settings.
 pub(super) fn recover(
     state: &StateDb,
     directory: &Path,
@@ -41,7 +40,7 @@ pub(super) fn recover(
     let is_current = |release: &InstalledRelease| current.as_ref() == Some(&release.release_dir);
     let mut link_target = present(&on_disk, kept).find(is_current);
     if installed.as_ref().is_some_and(|installed| !on_disk.has_release(&installed.release_dir)) {
-        // Nobody put `current` back: the disk is older than the journal, and what is installed is restored.
+        // This is no manual rollback: the disk is older than the journal, so the installed release is restored.
         link_target = None;
     }
     let is_running =
@@ -63,7 +62,7 @@ pub(super) fn recover(
     })
 }
 
-/// The releases in a directory that proved themselves there once, and are there still.
+/// The releases that once passed probation in a directory and are still on disk.
 pub(super) fn kept(state: &StateDb, directory: &Path) -> Result<Vec<InstalledRelease>, StateError> {
     Ok(present(&InstallDir::new(directory), state.releases(directory)?.kept).collect())
 }

@@ -1,6 +1,6 @@
 //! The node's metrics. This is the only place that names them; `docs/metrics.md` lists them for operators.
 //!
-//! They are read from the engine once a second, so that a scrape never waits for it.
+//! The values are read from the engine once a second, so that a scrape never waits for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -229,7 +229,7 @@ impl Runtime {
         found
     }
 
-    /// What only a seed knows.
+    /// Adds the metrics that only a seed has.
     fn fleet_metrics(&self, metrics: &mut MetricsBuilder, fleet: &FleetView) {
         let rows = fleet.channels.iter().flat_map(|channel| channel.counts.iter().map(move |row| (channel, row)));
         let series = |(channel, row): (&FleetChannel, &CountRow)| {

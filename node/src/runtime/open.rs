@@ -1,5 +1,5 @@
-//! Opening a data directory: the lock, the store, the state database, and which repository it is of.
-//! Running nodes and commands on a stopped node's directory start here alike.
+//! Opens a data directory: its lock, store, state database and repository. Running nodes and commands on a stopped
+//! node's directory both start here.
 
 use std::fs::File;
 use std::io;
@@ -29,12 +29,12 @@ use crate::publisher::{self, PublishError};
 use crate::store::state::{StateDb, StateError};
 use crate::store::{MetadataDir, Store, StoreError, is_copy};
 
-/// Why a data directory cannot be used.
+/// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The state database refused.
+    /// The state database failed.
     #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]
@@ -45,7 +45,7 @@ pub enum OpenError {
     /// A repository could not be made.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// A node joins by a ticket, and there is none.
+    /// The directory has no repository, and no ticket was given.
     #[error("{} belongs to no repository yet; join one (updraft peer --join TICKET) or make one (updraft init)", .0.display())]
     NoRepository(PathBuf),
     #[error("{} already belongs to repository {repository}; use another --data-dir", .path.display())]
@@ -54,16 +54,16 @@ pub enum OpenError {
         path: PathBuf,
         repository: String,
     },
-    /// A seed that went on without its newest set would undo what was signed.
+    /// A seed cannot read its newest set. Continuing without it would undo what was signed.
     #[error(
         "{}: {}; make the node's user the owner of all files there, as root: chown -R USER {}",
         path.display(), access::explain(path, source), data_dir.display()
     )]
     Unreadable { path: PathBuf, source: io::Error, data_dir: PathBuf },
-    /// The owner of a repository runs as its seed.
+    /// A peer was started in a seed's directory.
     #[error("{} holds a repository of its own: run `updraft seed` there, and the peer with another --data-dir", .0.display())]
     IsASeed(PathBuf),
-    /// Only the owner of a repository can do that.
+    /// A seed's operation was attempted in a peer's directory.
     #[error("{} is a peer's directory: it holds no keys to sign with; run this where `updraft init` was run", .0.display())]
     NotASeed(PathBuf),
 }
@@ -81,39 +81,39 @@ impl OpenError {
 /// An open data directory. The lock is held as long as this lives.
 #[derive(Debug, Clone)]
 pub struct NodeStorage {
-    /// What must survive restarts and is not a file. Dropped before the store, which has the lock: the next process
-    /// with the lock must not find a database that is still being closed.
+    /// The state that must survive restarts and is not a file. Dropped before the store, which has the lock: the next
+    /// process with the lock must not find a database that is still being closed.
     pub state: StateDb,
-    /// With which web servers have artifacts. They hold the database, too.
+    /// The keys that encrypt artifacts for web servers. They also keep the database open.
     pub(super) artifact_keys: Arc<ArtifactKeys>,
     /// Artifacts, small targets, metadata files.
     pub(crate) store: Store,
     /// Private keys, on a seed.
     pub(crate) keys: KeyStore,
-    /// Those of them that decide who belongs to the repository.
+    /// The private keys that decide who is a member of the repository.
     pub(crate) members_keys: MembersKeys,
     pub(crate) repository: Digest,
-    /// The ticket it was joined by; `None` where it was made.
+    /// The ticket with which the node joined; `None` if the repository was created here.
     pub(crate) ticket: Option<Ticket>,
     /// The repository's metadata files.
     pub(crate) metadata: MetadataDir,
 }
 
-/// A node goes on although its database does not take this, as on a full disk: others say the same again later.
+/// Logs a failed database write, as on a full disk, and continues: the same data arrives again later.
 pub(super) fn warn_on_error(written: Result<(), StateError>) {
     if let Err(error) = written {
         tracing::warn!(%error, "the state database cannot be written; the node goes on all the same");
     }
 }
 
-/// Whether a seed whose database was lost goes on with its keys and files. If it shared a bucket, another one may be in
-/// charge, and it takes over from there.
+/// Whether this is a seed that can continue from its keys and files after losing its database. A seed that shared a
+/// bucket cannot: another seed may be the leader, so it restores from the bucket instead.
 fn needs_no_database(data_dir: &Path) -> bool {
     inspect::role(data_dir) == NodeRole::Seed && !failover::has_key(data_dir)
 }
 
-/// The repository of a seed whose database was lost. Like a restored copy, it asks its peers what has happened before it signs
-/// anything.
+/// Recovers the repository of a seed whose database was lost. Like a restored backup, the seed queries its peers before
+/// it signs anything.
 fn recover_repository(data_dir: &Path, store: &Store, state: &StateDb) -> Result<Digest, OpenError> {
     let found = inspect::read(data_dir).ok().flatten().filter(|_| needs_no_database(data_dir));
     let repository = found.and_then(|found| found.view.trusted.repository());
@@ -130,7 +130,12 @@ pub fn wall_clock() -> UtcTime {
 }
 
 impl NodeStorage {
-    /// Opens the directory of a node; `ticket` joins it where it belongs to no repository yet.
+    /// Opens the directory of a node. If it belongs to no repository yet, it joins the one of `ticket`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ticket is invalid or names another repository, if the directory has no repository and no ticket is
+    /// given, or if the store or the database cannot be opened.
     pub fn open(data_dir: &Path, ticket: Option<&str>) -> Result<Self, OpenError> {
         let ticket: Option<Ticket> = ticket.map(str::parse).transpose()?;
         let store = Store::open(data_dir)?;
@@ -168,7 +173,7 @@ impl NodeStorage {
         Ok(Self { state, artifact_keys, store, keys, members_keys, repository, ticket, metadata })
     }
 
-    /// Opens the directory of a node. Leaves nothing in a directory that is none.
+    /// Opens the directory of an existing node. Creates nothing in any other directory.
     pub(crate) fn open_existing(data_dir: &Path) -> Result<Self, OpenError> {
         if !data_dir.join("state.db").exists() && !needs_no_database(data_dir) {
             return Err(OpenError::NoRepository(data_dir.to_owned()));
@@ -177,16 +182,21 @@ impl NodeStorage {
     }
 
     /// Makes a new repository in a directory that has none.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError::HasRepository`] if the directory has one already. Also fails if the keys, the store or the database
+    /// cannot be written.
     pub fn create(data_dir: &Path, products: &[Product]) -> Result<Self, OpenError> {
         let store = Store::open(data_dir)?;
         let state = StateDb::open(&store.state_path())?;
         let known = match state.repository()? {
             Some((id, _)) => {
-                // Whoever made it may have been killed just before its files were there. With them, this is a seed.
+                // The creator may have been killed just before it wrote the files. With them, this is a seed.
                 store.restore_signed(&store.metadata(&id)?)?;
                 Some(id)
             }
-            // Its database may be lost.
+            // The directory may be a seed's that has lost its database.
             None => store.clear_unpublished()?,
         };
         if let Some(id) = known {
@@ -200,13 +210,14 @@ impl NodeStorage {
             (MembersKeys::new(keys.clone()), Arc::new(ArtifactKeys::open(&state, true)?));
         let repository = made.id;
         let storage = Self { state, artifact_keys, store, keys, members_keys, repository, ticket: None, metadata };
-        // Until then nothing was made, and this can be repeated. After it, each start makes the files that are missing.
+        // This write commits the repository. Before it, creation can be repeated; after it, each start restores missing
+        // files.
         storage.state.put_repository(&made.id, None)?;
         storage.store.restore_signed(&storage.metadata)?;
         Ok(storage)
     }
 
-    /// A metadata file, bounded.
+    /// Reads a metadata file, up to its size limit.
     pub(crate) fn read_metadata(&self, name: &str) -> Option<Vec<u8>> {
         let max_bytes = if name.ends_with(".root.json") { MAX_ROOT_BYTES } else { MAX_TARGETS_BYTES };
         self.metadata.get(name, max_bytes).unwrap_or_else(|error| {
@@ -215,7 +226,7 @@ impl NodeStorage {
         })
     }
 
-    /// A file that a peer asks for.
+    /// Reads a file that a peer requests.
     pub(crate) fn read_file(&self, file: &MetaFile) -> Option<Vec<u8>> {
         match file {
             MetaFile::Root { version } => self.read_metadata(&format!("{version}.root.json")),
@@ -229,19 +240,19 @@ impl NodeStorage {
         }
     }
 
-    /// A small target.
+    /// Reads a small target.
     pub(crate) fn read_target(&self, sha256: &Digest) -> Option<Vec<u8>> {
         self.store.targets().get(sha256)
     }
 
-    /// Keeps files and what they teach, in order.
+    /// Saves files and the trust state learned from them, in order.
     pub(crate) fn save(&self, saves: &[SaveItem]) -> Result<(), OpenError> {
         for save in saves {
             match save {
                 SaveItem::Metadata { name, bytes } => {
                     self.metadata.put(name, bytes)?;
                     if name == "timestamp.json" && self.ticket.is_none() {
-                        // It came from elsewhere, and counts from now on.
+                        // The timestamp was signed elsewhere, and is the trusted one from now on.
                         self.metadata.mark_foreign()?;
                     }
                 }
@@ -258,8 +269,8 @@ impl NodeStorage {
         self.ticket.is_none() && is_copy(self.metadata.path())
     }
 
-    /// A ticket to this repository with these addresses, and as many of these web seeds as fit. Without a pass it is
-    /// for guests.
+    /// Builds a ticket to this repository with these addresses, and as many of these web seeds as fit. A ticket without
+    /// a secret is for guests.
     pub(crate) fn ticket_for(
         &self,
         view: &CatalogView,
@@ -268,7 +279,7 @@ impl NodeStorage {
         secret: Option<Pass>,
     ) -> Ticket {
         let role = view.trusted.members_keys();
-        // The joiner gets a grant by the key that is here.
+        // The joining machine gets its grant from the key that this seed has.
         let here = self.members_keys.signing_keys(&role).ok().and_then(|here| here.first().map(SigningKey::public));
         let members_key = here.or(role.into_iter().next()).and_then(|key| key.ed25519_bytes());
         Ticket {
@@ -278,7 +289,7 @@ impl NodeStorage {
             min_timestamp_version: view.timestamp_version(),
             addresses,
             web_seeds: web_seeds.iter().take(MAX_TICKET_WEB_SEEDS).map(ToString::to_string).collect(),
-            // Zeros are no key of anybody.
+            // All zeros is not a valid key.
             members_key: members_key.unwrap_or_default(),
             pass: secret,
         }
@@ -408,7 +419,7 @@ mod tests {
             let scratch = tempfile::tempdir().expect("a temporary directory");
             let storage =
                 NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
-            // It is there until the last connection has closed.
+            // The file exists until the last connection has closed.
             let log = scratch.path().join("state.db-wal");
             assert!(log.exists());
             let lock = std::fs::File::open(scratch.path().join("lock")).expect("readable");

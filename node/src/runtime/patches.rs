@@ -1,5 +1,5 @@
-//! Makes the artifact of a release that came as a patch. If the release is installed already, its tree is packed again.
-//! Otherwise, the patch is applied to the artifact of an earlier release.
+//! Rebuilds the artifact of a release that came as a patch. If the release is installed already, its tree is packed
+//! again. Otherwise, the patch is applied to the artifact of an earlier release.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
@@ -17,7 +17,7 @@ use crate::installer::InstallDir;
 use crate::platform::file::WRITE_CHUNK_BYTES;
 use crate::store::{ArtifactHandle, Store, StoreError};
 
-/// Why a patch did not help.
+/// The reason why an artifact could not be rebuilt from a patch.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RebuildError {
     #[error(transparent)]
@@ -28,7 +28,7 @@ pub(super) enum RebuildError {
     Write(#[from] io::Error),
     #[error("{} of disk space are needed, and {} are free", bytes(*.needed), bytes(*.free))]
     Space { needed: u64, free: u64 },
-    /// There is room for the artifact alone, which is downloaded then.
+    /// There is only enough space for the artifact itself, which is downloaded instead.
     #[error("to apply the patch, {} of disk space are needed, and {} are free", bytes(*.needed), bytes(*.free))]
     PatchSpace { needed: u64, free: u64 },
     #[error("the store does not have {0} any more")]
@@ -37,7 +37,8 @@ pub(super) enum RebuildError {
     DigestMismatch(Digest),
 }
 
-/// Fails beyond the signed length, and once the node stops, which would wait for the end of the work otherwise.
+/// A writer that fails beyond the signed length. It also fails once the node is stopping, which would otherwise wait
+/// for the work to end.
 struct BoundedWriter<'a, W> {
     out: W,
     bytes_left: u64,
@@ -70,9 +71,9 @@ impl From<RebuildError> for StepFailure {
     }
 }
 
-/// Puts the new artifact into the store. Takes seconds to minutes, and some 100 MiB of memory. After an error, the store is
-/// as before. `tree`: the directory in which the new release is installed, and the name of its tree. `leave_free`: bytes
-/// of disk space.
+/// Rebuilds the new artifact in the store. Takes seconds to minutes, and some 100 MiB of memory. An error leaves the
+/// store unchanged. `tree` is the install directory of the new release and the name of its tree. `leave_free` is the
+/// disk space to reserve, in bytes.
 pub(super) fn rebuild(
     step: &PatchStep,
     tree: Option<&(String, String)>,
@@ -88,7 +89,7 @@ pub(super) fn rebuild(
     if let Some(((directory, name), level)) = tree.zip(patch.level) {
         let dir = InstallDir::new(Path::new(directory));
         match put(to, store, is_stopping, |mut out| dir.pack(name, level, &mut out)) {
-            // It is not there yet, or a program changed it.
+            // The tree does not exist yet, or a program changed it.
             Err(error) if !is_stopping() => tracing::debug!(%error, name, "the installed tree cannot be packed again"),
             done => return done,
         }

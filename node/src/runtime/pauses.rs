@@ -1,4 +1,4 @@
-//! The pause that a seed signs by itself because nodes reported failures, and what is shown of pauses.
+//! The automatic halt that a seed signs after nodes have reported failures, and warnings about paused channels.
 
 use semver::Version;
 use updraft_protocol::names::{Channel, Product};
@@ -12,7 +12,7 @@ use crate::engine::publish::policy::Change;
 use crate::tasks::spawn;
 
 impl Runtime {
-    /// Pauses a channel automatically, unless the channel points to another version by now or is paused already.
+    /// Halts a channel, unless it points to another version by now or is paused already.
     pub(super) fn halt(&self, product: Product, channel: Channel, version: Version, reason: String) {
         let event_loop = self.event_loop.clone();
         spawn(async move {
@@ -28,7 +28,7 @@ impl Runtime {
         });
     }
 
-    /// Channels that are paused, as warnings.
+    /// A warning for each paused channel.
     pub(super) fn pause_warnings(&self) -> Vec<String> {
         let text = |row: PausedRow| {
             let why = row.reason.map(|reason| format!(": {reason}")).unwrap_or_default();

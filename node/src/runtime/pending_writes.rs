@@ -1,8 +1,8 @@
-//! Rows that the disk did not take: they are kept in their order and written once it does.
+//! Database writes that failed: they are queued in order and retried until the disk accepts them.
 //!
-//! The node knows things that a full disk does not: that a release is quarantined, held, installed. None of
-//! that may be forgotten because a restart comes after the disk has room again. Nothing is written before
-//! what waits, so that a later row is never undone by an earlier one. The rows that wait are bounded.
+//! With a full disk, only memory knows that a release is quarantined, held or installed. A restart after space has been
+//! freed must not lose that. New writes queue behind pending ones, so that an earlier row never undoes a later one. The
+//! queue is bounded.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -17,21 +17,21 @@ use super::open::NodeStorage;
 use crate::lock::lock;
 use crate::store::state::StateError;
 
-/// Between two tries while nothing else is to be done.
+/// Interval between two retries while the worker is idle.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Rows that wait at most. Steps wait for their rows, so these come from requests of operators and messages
-/// of peers.
+/// Most pending rows. Install steps wait for their rows, so only operators' requests and peers' messages can fill the
+/// queue.
 const MAX_ROWS: usize = 1024;
 
 type RowWrite = Box<dyn Fn(&NodeStorage) -> Result<(), StateError> + Send>;
 
-/// Why rows wait, for `status`.
+/// The error that keeps rows pending, for `status`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct WriteError(Arc<Mutex<Option<String>>>);
 
 impl WriteError {
-    /// The sentence; `None` where nothing waits.
+    /// The message; `None` if no row is pending.
     pub(super) fn get(&self) -> Option<String> {
         lock(&self.0).clone()
     }
@@ -41,27 +41,27 @@ impl WriteError {
     }
 }
 
-/// The rows that wait.
+/// The queue of rows that are not on disk yet.
 #[derive(Default)]
 pub(super) struct PendingWrites {
     rows: RefCell<VecDeque<RowWrite>>,
     write_error: WriteError,
-    /// Whether a row that no disk will ever take still waits: steps follow it that need it.
+    /// Whether a row stays queued even after a permanent error, because later steps depend on it.
     is_strict: bool,
 }
 
 impl PendingWrites {
-    /// Rows of which one that no disk will ever take is reported and dropped.
+    /// A queue that logs and drops a row after a permanent error.
     pub(super) fn lenient(write_error: WriteError) -> Self {
         Self { rows: RefCell::default(), write_error, is_strict: false }
     }
 
-    /// Lines of a journal: no step is taken without its line, whatever the reason.
+    /// A queue for journal lines, which never drops a failed row: no step runs without its line.
     pub(super) fn strict(write_error: WriteError) -> Self {
         Self { rows: RefCell::default(), write_error, is_strict: true }
     }
 
-    /// The next job; waiting rows are tried again while there is none.
+    /// Receives the next job, and retries pending rows while there is none.
     pub(super) fn next<T>(&self, storage: &NodeStorage, tasks: &Handle, queue: &mut mpsc::Receiver<T>) -> Option<T> {
         while !self.is_empty() {
             match tasks.block_on(async { tokio::time::timeout(RETRY_INTERVAL, queue.recv()).await }) {
@@ -76,7 +76,7 @@ impl PendingWrites {
         self.rows.borrow().is_empty()
     }
 
-    /// Why rows wait; `None` where every row that was asked for is on disk.
+    /// The error that keeps rows pending; `None` if every row is on disk.
     pub(super) fn reason(&self) -> Option<String> {
         if self.is_empty() { None } else { self.write_error.get() }
     }
@@ -97,7 +97,7 @@ impl PendingWrites {
         self.flush(storage);
     }
 
-    /// Writes what waits, as far as the disk takes it.
+    /// Writes pending rows until the disk refuses one.
     pub(super) fn flush(&self, storage: &NodeStorage) {
         let mut rows = self.rows.borrow_mut();
         while let Some(row) = rows.front() {
@@ -122,7 +122,7 @@ impl PendingWrites {
     }
 }
 
-/// What happened, to what, and what to do.
+/// Describes a failed write, with advice.
 fn describe(error: &StateError, state: &Path) -> String {
     let advice = error.advice(state.parent().unwrap_or(state));
     format!("the journal cannot be written: {error}; {advice}, and the node goes on by itself")
@@ -139,7 +139,7 @@ mod tests {
         (scratch, storage)
     }
 
-    /// A disk that has room or has not, and what was written to it.
+    /// A disk that may be full, and the rows written to it.
     #[derive(Debug, Clone, Default)]
     struct FakeDisk {
         room: Arc<AtomicBool>,

@@ -1,8 +1,8 @@
 //! Programs that `activate` left running.
 //!
-//! They end with the machine, and systemd may end them together with the node's unit. So the node remembers
-//! which command leaves a program running, and runs it again when the node starts and the program is gone.
-//! While the node runs it only reports: a program that must be kept up belongs into a unit (`restart = UNIT`).
+//! Such programs end with the machine, and systemd may end them together with the node's unit. So the node remembers
+//! which command leaves a program running, and runs it again when the node starts and the program is gone. While the
+//! node runs it only reports: a program that must be kept up belongs in a unit (`restart = UNIT`).
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,27 +15,27 @@ use crate::engine::io::{Activation, HealthProbe, HookContext, StartMethod};
 use crate::installer::{self, InstallDir, left_running};
 use crate::tasks::{blocking, spawn};
 
-/// Time between two looks at the processes of this machine.
+/// Interval between two scans of this machine's processes.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
-/// Begins the keys under which commands are remembered that leave a program running.
+/// Prefix of the database keys that record the commands that leave a program running.
 const KEY_PREFIX: &str = "left-running:";
 
-/// What was found wrong with the program of an install directory.
+/// A problem with the program of an install directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ProgramFault {
     Ended,
-    /// This process still runs another release: its tree, and the process.
+    /// A process still runs another release. Holds that release's tree and the process id.
     Outdated(String, u32),
 }
 
-/// What the last look found, by install directory.
+/// The faults found by the last scan, by install directory.
 #[derive(Debug, Default)]
 pub(super) struct ProgramMonitor {
     faults: Vec<(String, ProgramFault)>,
     checked_at: Option<Instant>,
 }
 
-/// One install directory whose program is looked at.
+/// An install directory whose program is monitored.
 struct WatchedInstall {
     directory: String,
     current: String,
@@ -44,7 +44,7 @@ struct WatchedInstall {
 }
 
 impl WatchedInstall {
-    /// None if there is nothing to look at: nothing is installed, or the engine is starting a release.
+    /// `None` if there is nothing to monitor: nothing is installed, or the engine is activating a release.
     fn of(subscription: &Subscription) -> Option<Self> {
         let directory = subscription.spec.directory.clone()?;
         let current = subscription.installed.as_ref().filter(|_| !subscription.is_busy())?.release_dir.clone();
@@ -70,7 +70,7 @@ impl WatchedInstall {
 
 /// Remembers whether `command` left a program running for the install directory `root`.
 pub(super) fn remember(storage: &NodeStorage, root: &Path, command: &[String]) {
-    // A command that left nothing is not remembered, and not forgotten: its program may have crashed at once.
+    // A command that left nothing running is neither remembered nor forgotten: its program may have crashed at once.
     if left_running(root).is_empty() {
         return;
     }
@@ -90,7 +90,7 @@ fn is_remembered(storage: &NodeStorage, root: &Path, command: &[String]) -> bool
 }
 
 impl ProgramMonitor {
-    /// Says in a subscription's view what is wrong with its program.
+    /// Adds the fault of a subscription's program to its view.
     pub(super) fn report(&self, subscription: &Subscription, view: &mut SubscriptionView) {
         let fault = self.faults.iter().find(|(directory, _)| subscription.spec.directory.as_ref() == Some(directory));
         let Some(((_, fault), installed)) = fault.zip(view.installed.as_ref()).filter(|_| !subscription.is_busy())
@@ -109,7 +109,7 @@ impl ProgramMonitor {
 }
 
 impl Runtime {
-    /// Starts programs again that ended while the node did not run.
+    /// Restarts programs that ended while the node did not run.
     pub(super) fn restart_programs(&self) {
         for subscription in self.engine.subscriptions() {
             let activation = subscription.trial.activation.clone();
@@ -134,7 +134,7 @@ impl Runtime {
         }
     }
 
-    /// Looks now and then at what runs.
+    /// Scans the running processes, if a scan is due.
     pub(super) fn check_programs(&mut self) {
         if self.programs.checked_at.is_some_and(|checked_at| checked_at.elapsed() < SCAN_INTERVAL) {
             return;
@@ -164,7 +164,7 @@ impl Runtime {
 
 async fn restart(storage: NodeStorage, install: WatchedInstall, activation: Activation, subject: HookContext) {
     let root = PathBuf::from(&install.directory);
-    // Its disk may be mounted after the node was started.
+    // The directory's disk may be mounted after the node has started.
     while !InstallDir::new(&root).exists() {
         tokio::time::sleep(SCAN_INTERVAL).await;
     }

@@ -1,4 +1,4 @@
-//! Publishing a release: pack, sign with the publisher's key, hand over to the seed.
+//! Publishing a release: pack it, sign with the publisher's key, submit to the seed.
 //!
 //! ```text
 //! pack ─▶ make patches ─▶ sign the product's role ─▶ hand it over ─▶ published
@@ -6,11 +6,11 @@
 //!                                     └───────────────────┘ another version came first
 //! ```
 //!
-//! It is the same at the seed and on any other machine. Only handing over differs (`hand_over.rs`): the seed takes the role
-//! from itself, or over the network.
+//! The steps are the same at the seed and on any other machine. Only the submission differs (`submit.rs`): it is local
+//! at the seed, and goes over the network elsewhere.
 //!
-//! What was packed stays in the store for a while, so that the same command goes on with it. Nothing here believes that a
-//! release is out until the verified set has it.
+//! A packed artifact stays in the store for a while, so that a repeated command can reuse it. A release counts as
+//! published only once the verified set lists it.
 
 use std::fs::File;
 use std::ops::ControlFlow;
@@ -56,14 +56,14 @@ use crate::tasks::blocking;
 #[cfg(test)]
 mod tests;
 
-/// How long to wait for the releases that patches start from. Without them, there are no patches.
+/// Timeout for fetching the base releases of patches. Without them, there are no patches.
 const BASES_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) fn publish_error(cause: &PublishError) -> ErrorBody {
     if let PublishError::Rule(rule) = cause { rule_error(rule) } else { failure(cause) }
 }
 
-/// An error that tells what to do about a release that breaks a rule.
+/// Converts a broken publishing rule into an error with advice.
 pub(super) fn rule_error(rule: &RuleError) -> ErrorBody {
     let body = failure(rule);
     match rule {
@@ -77,7 +77,7 @@ pub(super) fn rule_error(rule: &RuleError) -> ErrorBody {
 }
 
 /// Refuses a release that cannot be published, whatever its contents. Called before the slow work. `keys` are the
-/// publisher's, and `of_node` those in the data directory.
+/// publisher's, and `node_keys` those in the data directory.
 pub(crate) fn check(
     request: &PublishRequest,
     view: &CatalogView,
@@ -107,7 +107,7 @@ fn packing(done: &archive::ArchiveProgress) -> RequestProgress {
     RequestProgress::local(ProgressPhase::Packing, done.bytes_done, Some(done.bytes_total))
 }
 
-/// Somebody who signs releases through this node.
+/// One publisher's request, with the keys that sign its releases.
 pub(super) struct PublishSession {
     pub(super) event_loop: EventLoop,
     pub(super) reply: Arc<ReplySender>,
@@ -115,7 +115,7 @@ pub(super) struct PublishSession {
 }
 
 impl CallHandler {
-    /// The keys in a directory, or the one in a file. `opened` is that file, if the client opened it.
+    /// Loads the keys in a directory, or the one in a file. `file` is that file, if the client opened it.
     pub(super) async fn publisher_keys(&self, path: PathBuf, file: Option<File>) -> Result<PublisherKeys, ErrorBody> {
         let keys = blocking(move || PublisherKeys::at(&path, file)).await.map_err(|cause| {
             failure(cause).with_hint("name a private key file in PEM form, or a directory of such files")
@@ -140,7 +140,7 @@ impl CallHandler {
         Box::pin(publisher.publish(request, release)).await
     }
 
-    /// Takes old releases off the list of a product, and signs that to expire later.
+    /// Removes old releases from a product's list, and signs the list with a later expiry.
     pub(super) async fn retire(&self, request: RetireRequest, key: Option<File>) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.retire(request)).await
@@ -148,14 +148,14 @@ impl CallHandler {
 }
 
 impl Runtime {
-    /// Keeps an artifact that was packed here: it may have been here before, and was about to be removed. Removals that are
-    /// under way have ended once the receiver has its answer.
+    /// Protects an artifact that was packed here: it may have been in the store before, and due for removal. The
+    /// receiver resolves once pending removals have ended.
     async fn keep_packed(&mut self, artifact: Digest) -> oneshot::Receiver<PersistResult> {
         self.input(Input::ArtifactPacked(artifact)).await;
         self.barrier().await
     }
 
-    /// Serves it. It is removed after a while if no release names it by then.
+    /// Serves a packed artifact. It is removed after a while unless a release names it by then.
     async fn serve_packed(&mut self, manifest: &Arc<Manifest>) -> Result<(), ErrorBody> {
         if !self.storage.store.get(manifest.artifact()).is_some_and(|held| held.is_complete()) {
             let body = failure("what was packed is not in the store any more");
@@ -169,7 +169,7 @@ impl Runtime {
         Ok(())
     }
 
-    /// Fetches those of these releases that are not here. Returns their artifacts.
+    /// Fetches the base releases that are not in the store. Returns their artifacts.
     async fn fetch_bases(&mut self, bases: Vec<Arc<Release>>) -> Vec<Digest> {
         let mut fetched = Vec::new();
         for base in bases {
@@ -181,8 +181,8 @@ impl Runtime {
         fetched
     }
 
-    /// The seed has everything now, and a node that does not follow the product has no more use for these `files`. Returns
-    /// who gets the release when, and what else the publisher should know.
+    /// Cleans up after a publication: a peer that does not follow the product drops `files`. Returns the rollout
+    /// schedule, and warnings for the publisher.
     async fn finish_publish(&mut self, request: &PublishRequest, files: Vec<Digest>) -> (Option<String>, Vec<String>) {
         let is_followed = self.engine.subscriptions().iter().any(|s| s.spec.product == request.product);
         if self.config.role == NodeRole::Peer && !is_followed {
@@ -262,7 +262,7 @@ impl PublishSession {
         Ok(ApiResponse::Retire(retire::retired(product, &done.1, &view, Some(done.0))))
     }
 
-    /// Gives a product that is new here to this publisher, where the targets key is.
+    /// Delegates a new product to this publisher. Needs the targets key.
     async fn add_product(&self, product: &Product) -> Result<(), ErrorBody> {
         let (product, publisher) = (product.clone(), self.keys.clone());
         let adding = self.event_loop.sign(Some(&self.reply), move |view, keys, now| {
@@ -277,7 +277,7 @@ impl PublishSession {
             })
         });
         match adding.await {
-            // Another publication was faster. Whether these keys may sign for the product shows next.
+            // Another publication was faster. The next step shows whether these keys may sign for the product.
             Err(body) if body.code == ErrorCode::NothingToDo => Ok(()),
             added => added,
         }
@@ -303,7 +303,7 @@ impl PublishSession {
     async fn serve(&self, manifest: &Arc<Manifest>) -> Result<(), ErrorBody> {
         let (manifest, artifact) = (manifest.clone(), *manifest.artifact());
         let keeping = self.event_loop.run(move |runtime| Box::pin(runtime.keep_packed(artifact)));
-        // Without an answer the disk worker has ended, and the node with it.
+        // If no result arrives, the disk worker has ended, and the node with it.
         let _ = keeping.await?.await;
         self.event_loop.run(move |runtime| Box::pin(async move { runtime.serve_packed(&manifest).await })).await?
     }
@@ -370,15 +370,15 @@ impl PublishSession {
         Ok(making.await?)
     }
 
-    /// Signs the next version of a product's role until the seed takes it. `retired` says which releases leave the list.
-    /// Returns the version of the timestamp, and those.
+    /// Signs the next version of a product's role, and repeats until the seed accepts it. `retired` selects the
+    /// releases that leave the list. Returns the timestamp version and their paths.
     async fn sign_and_submit(
         &self,
         product: &Product,
         new: Option<ReleaseToSign>,
         retired: impl Fn(&CatalogView) -> Result<Vec<String>, ErrorBody>,
     ) -> Result<(u64, Vec<String>), ErrorBody> {
-        // Each attempt that is not the last means that another publication came out. So this ends, however many there are.
+        // Every retry means that another publication succeeded. So the loop ends, however many publishers there are.
         loop {
             let view = self.ready(false).await?;
             if new.as_ref().is_some_and(|(prepared, _)| is_listed(&prepared.release, &view)) {
@@ -425,7 +425,7 @@ fn patch_rows(prepared: &PreparedRelease) -> Vec<PatchRow> {
     prepared.patches.iter().map(row).collect()
 }
 
-/// What was published, for the publisher.
+/// Builds the response to a publish request.
 fn publish_view(request: &PublishRequest, prepared: &PreparedRelease, timestamp_version: Option<u64>) -> PublishView {
     let release = &prepared.release;
     let mut warnings = prepared.warnings.clone();
@@ -456,14 +456,14 @@ fn publish_view(request: &PublishRequest, prepared: &PreparedRelease, timestamp_
     }
 }
 
-/// Who gets what was published when, unless all machines may install it now.
+/// Describes the staged rollout of the published release; `None` if all machines may install it now.
 fn stages(request: &PublishRequest, view: &CatalogView, now: UtcTime) -> Option<String> {
     let policy = view.channels.get(&(request.product.clone(), request.channel.clone()))?;
     let is_offered = policy.version.as_ref() == Some(&request.version) && !policy.paused;
     (is_offered && !policy.rollout.is_full_at(now)).then(|| rollout_text(&policy.rollout, now))
 }
 
-/// A warning that nobody installs what was published, if its channel is paused.
+/// A warning if the release's channel is paused, so that no machine installs it.
 fn paused(request: &PublishRequest, view: &CatalogView) -> Option<String> {
     let (product, channel) = (&request.product, &request.channel);
     let policy = view.channels.get(&(product.clone(), channel.clone())).filter(|policy| policy.paused)?;

@@ -1,5 +1,4 @@
-//! What is read from disk for somebody who asked. The event loop never waits for a disk: other threads read, and it goes
-//! on meanwhile.
+//! Disk reads on behalf of requests. They run on other threads, so the event loop never blocks on a disk.
 
 use futures::future::BoxFuture;
 use updraft_protocol::digest::Digest;
@@ -11,7 +10,7 @@ use crate::engine::io::SwarmEffect;
 use crate::tasks::{blocking, spawn};
 
 impl Runtime {
-    /// Reads, and then has the event loop do something with what was found.
+    /// Runs `read` on a blocking thread, then runs `then` with its result on the event loop.
     pub(super) fn read_then<T: Send + 'static>(
         &self,
         read: impl FnOnce(&NodeStorage) -> T + Send + 'static,
@@ -21,7 +20,7 @@ impl Runtime {
         spawn(async move {
             let storage = event_loop.storage.clone();
             let found = blocking(move || read(&storage)).await;
-            // A node that stops does nothing more.
+            // A stopping node drops the result.
             let _ = event_loop.run(move |runtime| then(runtime, found)).await;
         });
     }

@@ -20,10 +20,10 @@ use crate::publisher::keys::{KeyStore, is_online};
 use crate::publisher::pushed::{self, PushError};
 use crate::tasks::spawn;
 
-/// Bytes that a pushed artifact leaves free: a seed that cannot write cannot sign.
+/// Free space that a pushed artifact must leave: a seed that cannot write cannot sign.
 pub(super) const LEAVE_FREE_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Whether this seed can sign and has room for a push.
+/// Checks that this seed can sign and has enough free space for a push.
 pub(super) fn admit(
     storage: &NodeStorage,
     artifact: Option<&Digest>,
@@ -52,10 +52,10 @@ pub(super) fn admit(
     Ok(())
 }
 
-/// Why a role is not taken.
+/// The reason why a submitted role is not accepted.
 #[derive(Debug)]
 pub(super) enum SubmitError {
-    /// Another version of it is in force.
+    /// Another version of the role was published first.
     Overtaken,
     Failed(ErrorBody),
 }
@@ -89,14 +89,14 @@ impl Runtime {
                     SignOutcome::Failed(format!("the seed could not sign it: {}", body.message))
                 }
             };
-            // One that stops forgets its pushes.
+            // A stopping node forgets its pushes.
             let _ = event_loop.input(Input::Push(PushInput::Signed { number, outcome })).await;
         });
     }
 }
 
-/// Signs the set that takes a role as its publisher signed it, here or at `peer`. The answer is the version of its
-/// timestamp.
+/// Signs the next set with a role exactly as its publisher signed it, here or at `peer`. The response is the set's
+/// timestamp version.
 pub(super) fn sign(
     peer: Option<&PeerId>,
     push: &PushRequest,

@@ -16,18 +16,18 @@ use crate::engine::{Engine, EngineConfig, RestoredState};
 use crate::platform::mounts::DiskLocation;
 use crate::store::state::{StateDb, StateError};
 
-/// What a node follows.
+/// The subscriptions of a node after a restart.
 #[derive(Debug, Default)]
 pub(super) struct RestoredSubscriptions {
-    /// With it, how far each install is.
+    /// Each subscription, with the state of its install.
     pub(super) subscriptions: Vec<(SubscriptionSpec, Recovered)>,
-    /// Those of them that are assigned to this machine.
+    /// The subscriptions that are assigned to this machine.
     pub(super) assigned: Vec<SubscriptionConfig>,
-    /// What it cannot follow, as `status` shows it.
+    /// The subscriptions that the node cannot follow, as `status` shows them.
     pub(super) faulty: Vec<SubscriptionView>,
 }
 
-/// What the engine follows for a subscription.
+/// Converts a configured subscription into the engine's form.
 pub(super) fn spec_of(subscription: &SubscriptionConfig) -> SubscriptionSpec {
     SubscriptionSpec {
         product: subscription.product.clone(),
@@ -37,7 +37,8 @@ pub(super) fn spec_of(subscription: &SubscriptionConfig) -> SubscriptionSpec {
     }
 }
 
-/// What this node follows. One that it cannot follow leaves the configuration, and does not stop the others.
+/// Restores this node's subscriptions. One that cannot be followed is removed from `config`, and does not stop the
+/// others.
 pub(super) fn subscriptions(
     config: &mut NodeConfig,
     storage: &NodeStorage,
@@ -46,7 +47,7 @@ pub(super) fn subscriptions(
     let specs = if config.subscriptions.is_empty() && config.assigned.is_none() {
         state.subscriptions()?
     } else {
-        // What is configured is the whole list: what is not on it any more has ended. Its directory stays.
+        // The configuration is the whole list: a subscription that is no longer in it has ended. Its directory stays.
         let specs: Vec<_> = config.subscriptions.iter().map(spec_of).collect();
         warn_on_error(state.put_subscriptions(&specs));
         specs
@@ -80,7 +81,8 @@ pub(super) fn subscriptions(
     Ok(found)
 }
 
-/// How far the install of a product in a directory is. The inner error says why it cannot be there.
+/// Recovers the state of a product's install in a directory. The inner error says why the product cannot be installed
+/// there.
 pub(super) fn recover(
     state: &StateDb,
     directories: &KnownDirectories,
@@ -111,7 +113,7 @@ pub(super) fn faulty(spec: &SubscriptionSpec, reason: String, config: &NodeConfi
     }
 }
 
-/// Why a node with this configuration would not follow some of its subscriptions.
+/// The reasons why a node with this configuration would not follow some of its subscriptions.
 pub(super) fn faults(config: &NodeConfig, state: &StateDb) -> Result<Vec<String>, StateError> {
     let directories = KnownDirectories::of(state)?;
     let installs = config.subscriptions.iter().filter_map(|one| Some((one.directory.as_deref()?, &one.product)));
@@ -121,7 +123,7 @@ pub(super) fn faults(config: &NodeConfig, state: &StateDb) -> Result<Vec<String>
     installs.filter_map(fault).collect()
 }
 
-/// Where something was ever installed, and which product.
+/// Every directory that ever had an install, with its product.
 pub(super) struct KnownDirectories(Vec<(Option<DiskLocation>, PathBuf, Product)>);
 
 impl KnownDirectories {
@@ -140,8 +142,8 @@ impl KnownDirectories {
     }
 }
 
-/// Why a product cannot be installed in a directory: it holds one, and the versions, the quarantine and the way back of
-/// another mean nothing to it.
+/// An error text if another product is installed in the directory. That product's versions, quarantine and last known
+/// good release would mean nothing for this one.
 fn occupied(
     state: &StateDb,
     others: &[(&Path, &Product)],
@@ -160,7 +162,7 @@ fn occupied(
     Ok(None)
 }
 
-/// The engine with the state from the disk, and its first effects.
+/// Builds the engine from the state on disk. Returns it with its first effects.
 pub(super) fn restore(
     config: &NodeConfig,
     storage: &NodeStorage,

@@ -1,4 +1,4 @@
-//! Which old releases leave a product's list.
+//! Selects the old releases that leave a product's list.
 
 use updraft_protocol::names::{Product, ReleaseId};
 use updraft_protocol::tuf::RoleName;
@@ -44,7 +44,7 @@ pub(super) fn versions(paths: &[String]) -> Vec<String> {
     versions
 }
 
-/// The answer if these target paths leave the list.
+/// Builds the response for retiring these target paths.
 pub(super) fn retired(
     product: &Product,
     paths: &[String],

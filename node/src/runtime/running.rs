@@ -1,4 +1,4 @@
-//! A node that runs in this process, as the program that started it sees it.
+//! The handle to a node that runs in this process.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -22,9 +22,9 @@ use crate::publisher::keys::PassphraseProvider;
 #[derive(Debug)]
 pub struct RunningNode {
     pub peer_id: PeerId,
-    /// Where its HTTP server is, if it has one.
+    /// The address of the node's HTTP server, if it has one.
     pub http: Option<SocketAddr>,
-    /// The addresses that it listens on, as they become known.
+    /// The addresses that the node listens on, as they become known.
     pub listening: watch::Receiver<Vec<String>>,
     pub(super) calls: mpsc::Sender<ApiCall>,
     pub(super) event_loop: EventLoop,
@@ -36,12 +36,16 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Asks the node as a client of its local API does, and waits for the answer.
+    /// Sends a request as a client of the local API does, and waits for the response.
+    ///
+    /// # Errors
+    ///
+    /// Returns the node's error for the request. Also fails if the node has stopped, or the response is not an `R`.
     pub async fn request<R: DeserializeOwned>(&self, request: ApiRequest) -> Result<R, ErrorBody> {
         serde_json::from_value(self.request_with(request, Vec::new(), |_| {}).await?).map_err(calls::failure)
     }
 
-    /// The same, with the open files of the paths in the request. Reports the progress.
+    /// Like [`Self::request`], with open files for the paths in the request, and with progress reports.
     pub(crate) async fn request_with(
         &self,
         request: ApiRequest,
@@ -64,18 +68,18 @@ impl RunningNode {
         }
     }
 
-    /// Who is asked for the passphrases of publishers' keys. Only the first counts.
+    /// Sets the source of passphrases for publishers' keys. Only the first call counts.
     pub(crate) fn unlock_keys(&self, unlock: Arc<dyn PassphraseProvider>) {
         let _ = self.event_loop.unlock.set(unlock);
     }
 
-    /// Has the node take over limits, budgets and maintenance windows; everything else needs another start.
+    /// Applies new limits, budgets and maintenance windows. All other settings need a restart.
     pub(crate) async fn configure(&self, config: NodeConfig) {
-        // One that stops needs no configuration.
+        // A stopping node needs no configuration.
         let _ = self.event_loop.run(|runtime| Box::pin(runtime.configure(config))).await;
     }
 
-    /// Waits until the node has installed another version of itself, which is to be started in its place.
+    /// Waits until the node has installed another version of itself, which must be started instead.
     pub(crate) async fn replaced(&self) {
         self.replaced.cancelled().await;
     }
@@ -85,12 +89,12 @@ impl RunningNode {
         self.stop.cancel();
     }
 
-    /// Waits until the node has made itself a new identity. It must be stopped, and started again with that.
+    /// Waits until the node has generated a new identity. It must then be restarted.
     pub(crate) async fn identity_renewed(&self) {
         self.renewed.cancelled().await;
     }
 
-    /// Waits until another seed has taken over. This one must be stopped, and can be started again to stand by.
+    /// Waits until another seed has taken over. This one must be stopped, and can be restarted as a standby.
     pub(crate) async fn lease_lost(&self) {
         self.deposed.cancelled().await;
     }

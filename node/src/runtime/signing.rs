@@ -4,12 +4,12 @@
 //! wait until this seed may sign ─▶ sign ─▶ write to disk ─▶ put into force and notify peers ─▶ history ─▶ answer
 //! ```
 //!
-//! One change at a time, each on top of the one before: two sets of the same version are what a stolen key looks like.
-//! So a set is also on disk before anybody receives it: after a crash this seed must not sign its version again with
-//! other contents. The event loop waits for none of it.
+//! Changes are made one at a time, each on top of the previous one: two sets of the same version are what a stolen key
+//! looks like. For the same reason, a set is on disk before any node receives it: after a crash, this seed must not
+//! sign that version again with other contents. The event loop blocks on none of this.
 //!
-//! A seed that shares a bucket writes the set there before all else: only then is it certain that no other seed signs the
-//! same version (`charge.rs`).
+//! A seed that shares a bucket writes the set there first: only then is it certain that no other seed signs the same
+//! version (`failover.rs`).
 
 use std::sync::Arc;
 
@@ -41,13 +41,13 @@ use crate::tasks::{blocking, spawn};
 #[derive(Debug)]
 pub(super) struct SignedChange<T> {
     pub(super) signed: SignedMetadata,
-    /// What the history says about the change; nothing if only expiry dates changed.
+    /// The history entry for the change; `None` if only expiry dates changed.
     pub(super) event: Option<NodeEvent>,
-    /// The answer to the request, sent once the set is in force.
+    /// The response to the request, sent once the set is in effect.
     pub(super) response: T,
 }
 
-/// Why the signed metadata does not change.
+/// The reason why a change of the signed metadata failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SignError {
     #[error("this node is a peer; only a seed signs releases, channels and keys")]
@@ -121,7 +121,7 @@ fn altered(before: &TrustedMetadata, next: &TrustedMetadata, memory: &MetadataMe
 }
 
 impl Runtime {
-    /// The set in force, if this node signs the next one.
+    /// The current set, if this node is the seed that signs the next one.
     pub(super) fn own_catalog(&self) -> Result<&Arc<CatalogView>, SignError> {
         if self.config.role != NodeRole::Seed {
             return Err(SignError::NotASeed);
@@ -129,7 +129,7 @@ impl Runtime {
         self.engine.catalog().ok_or(SignError::NoRepository)
     }
 
-    /// The same. It is also an error if this seed must not sign until an operator fixes the reason.
+    /// Like [`Self::own_catalog`], but also fails while this seed must not sign until an operator steps in.
     pub(super) fn catalog_to_sign(&self) -> Result<&Arc<CatalogView>, SignError> {
         let view = self.own_catalog()?;
         match self.engine.signing(self.now()) {
@@ -138,11 +138,11 @@ impl Runtime {
         }
     }
 
-    /// Whether a set still follows the one in force.
+    /// Checks that a signed set still follows the current one, and alters no release.
     fn check_signed(&self, before: &TrustedMetadata, signed: &TrustedMetadata) -> Result<(), SignError> {
         let view = self.engine.catalog();
         let digest = |trusted: &TrustedMetadata| trusted.timestamp().map(Verified::signed_digest);
-        // A member may have read it in the bucket, and brought it here.
+        // A member may have read the set from the bucket, and sent it here.
         let is_current = view.is_some_and(|view| digest(&view.trusted) == digest(signed));
         if !is_current && view.map(|view| view.trusted.versions()) != Some(before.versions()) {
             return Err(SignError::NotAccepted);
@@ -150,7 +150,7 @@ impl Runtime {
         altered(before, signed, self.engine.memory()).map_or(Ok(()), |release| Err(SignError::Altered(release)))
     }
 
-    /// Queues a set to be saved, unless it does not follow the one in force any more.
+    /// Queues a set to be saved, unless it no longer follows the current one.
     async fn save_signed(
         &mut self,
         before: &TrustedMetadata,
@@ -159,7 +159,7 @@ impl Runtime {
     ) -> Result<oneshot::Receiver<Result<(), String>>, SignError> {
         self.check_signed(before, signed)?;
         let (sender, saved) = oneshot::channel();
-        // After an older set that still waits to be saved.
+        // The job runs after any older set that still waits to be saved.
         self.disk_job(DiskJob::Signed(set, sender)).await;
         Ok(saved)
     }
@@ -186,7 +186,7 @@ impl Runtime {
         if self.engine.catalog().map(|view| view.trusted.versions()) != Some(next) {
             return Err(SignError::NotAccepted);
         }
-        // Whoever asks over HTTP after the answer sees what was signed.
+        // An HTTP request that follows the response sees the new set.
         self.refresh_view();
         if let Some(event) = event {
             self.emit(event).await;
@@ -194,7 +194,7 @@ impl Runtime {
         Ok(())
     }
 
-    /// Signs the same again, to expire later.
+    /// Signs the current contents again with a later expiry.
     pub(super) fn renew(&self) {
         let event_loop = self.event_loop.clone();
         spawn(async move {
@@ -221,8 +221,8 @@ impl Runtime {
 }
 
 impl EventLoop {
-    /// Makes the next set from the one in force by `sign`, saves it, puts it into force and notifies the peers. Changes
-    /// take their turns in the order in which they came.
+    /// Makes the next set from the current one with `sign`, saves it, commits it and notifies the peers. Changes run
+    /// one at a time, in order of arrival.
     pub(super) async fn sign<T, E>(
         &self,
         client: Option<&ReplySender>,
@@ -244,7 +244,8 @@ impl EventLoop {
                 return Err(E::from(SignError::LacksRoot(newest)));
             }
             let next = sign(&view, &storage.keys, wall_clock())?;
-            // Read now: the event loop needs them as soon as the set is in force, and does not wait for a disk.
+            // Load the keys now: the event loop needs them as soon as the set is in effect, and must not block on a
+            // disk.
             let _ = storage.members_keys.signing_keys(&next.signed.trusted.members_keys());
             let set = Arc::new(next.signed.full_set());
             Ok::<_, E>((next, set))
@@ -255,7 +256,7 @@ impl EventLoop {
         Ok(response)
     }
 
-    /// Saves the next set, puts it into force and notifies the peers.
+    /// Saves the next set, commits it and notifies the peers.
     async fn publish(
         &self,
         client: Option<&ReplySender>,
@@ -277,7 +278,7 @@ impl EventLoop {
             if self.lease.is_none() {
                 return Err(SignError::NotSaved(reason));
             }
-            // Members may have it from the bucket: another set of the same version would contradict it.
+            // Members may have read the set from the bucket: another set of the same version would contradict it.
             let text = format!("the bucket has what was just signed, and this disk does not: {reason}");
             self.alarm(None, text).await;
         }
@@ -286,8 +287,8 @@ impl EventLoop {
         publishing.await?
     }
 
-    /// Waits until this seed may sign. Returns the set in force. A client that leaves before that wants no change any more:
-    /// it may have seen that it publishes the wrong files.
+    /// Waits until this seed may sign, and returns the current set. A client that disconnects before then cancels the
+    /// change: it may have noticed that it is publishing the wrong files.
     async fn wait_to_sign(&self, client: Option<&ReplySender>) -> Result<Arc<CatalogView>, SignError> {
         loop {
             if client.is_some_and(ReplySender::is_closed) {
@@ -318,10 +319,10 @@ impl EventLoop {
         }
     }
 
-    /// Tells the operator of something that nobody waits for.
+    /// Raises an alarm about a failure that no client waits for.
     pub(super) async fn alarm(&self, product: Option<Product>, text: String) {
         let event = NodeEvent { kind: EventKind::Alarm, product, version: None, peer: None, text };
-        // One that stops has told its log.
+        // Fails only while the node stops.
         let _ = self.run(move |runtime| Box::pin(runtime.emit(event))).await;
     }
 }

@@ -1,4 +1,4 @@
-//! How a node starts: what it opens, in which order, and why it may refuse to.
+//! Node startup: what is opened, in which order, and why a start can fail.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -39,11 +39,11 @@ use crate::publisher::keys::KeysError;
 use crate::swarm::{self, SwarmConfig, SwarmError, SwarmHandle, SwarmIdentity};
 use crate::tasks::{blocking, spawn};
 
-/// Inputs from the network that may wait.
+/// Capacity of the queue of network inputs.
 const INPUT_CAPACITY: usize = 1_024;
-/// Results from disk that may wait.
+/// Capacity of the queue of disk results.
 const RESULT_CAPACITY: usize = 1_024;
-/// Calls from the control socket that may wait.
+/// Capacity of the queue of calls from the control socket.
 const CALL_CAPACITY: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
@@ -57,16 +57,16 @@ pub enum StartError {
     /// The network cannot be used.
     #[error(transparent)]
     Swarm(#[from] SwarmError),
-    /// The HTTP server cannot be had.
+    /// The HTTP server cannot be started.
     #[error(transparent)]
     Gateway(#[from] GatewayError),
-    /// The control socket cannot be had.
+    /// The control socket cannot be bound.
     #[error(transparent)]
     Control(#[from] BindError),
-    /// The seed could not sign what it has to sign by itself.
+    /// The seed cannot use its online keys.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// The seed shares a bucket, and is not in charge.
+    /// The seed shares a bucket, and could not become the leader.
     #[error(transparent)]
     Failover(FailoverError),
 }
@@ -93,19 +93,24 @@ impl StartError {
 }
 
 /// Starts a node in the current tokio runtime.
+///
+/// # Errors
+///
+/// Fails if the data directory, the keys or a socket cannot be used, or if a seed that shares a bucket cannot become
+/// the leader.
 pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     Box::pin(begin(config, true)).await
 }
 
-/// Starts a node for one command. It answers calls of this process and does nothing by itself: it has no network and no
-/// sockets, installs nothing, and signs without asking its peers for newer metadata.
+/// Starts a node for one command. It serves calls of this process and does nothing by itself: it has no network and no
+/// sockets, installs nothing, and signs without querying its peers for newer metadata.
 pub(crate) async fn start_offline(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (notify, map_port, assigned) = (Vec::new(), false, None);
     let config = NodeConfig { ticket: None, http: None, metrics: None, notify, map_port, assigned, ..config };
     Box::pin(begin(NodeConfig { adopt_wait_seconds: 0, launched_from: None, ..config }, false)).await
 }
 
-/// A node as its directory has it, and its network.
+/// A node's state as loaded from its directory, and its network.
 struct LoadedNode {
     storage: NodeStorage,
     lease: Option<Arc<LeaderLease>>,
@@ -116,12 +121,12 @@ struct LoadedNode {
     web_seeds: Vec<WebSeedUrl>,
     engine: Engine,
     effects: Vec<Effect>,
-    /// What is assigned to this machine and installed here.
+    /// The assigned products that are installed here.
     assigned: Vec<SubscriptionConfig>,
     faulty: Vec<SubscriptionView>,
 }
 
-/// What an operator must look at now that the node has started.
+/// An alarm to raise once the node has started.
 fn alarm(product: Option<Product>, text: String) -> Effect {
     Effect::Event(NodeEvent { kind: EventKind::Alarm, product, version: None, peer: None, text })
 }
@@ -167,7 +172,7 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
 async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, StartError> {
     let started = Instant::now();
     let stop = CancellationToken::new();
-    // If it cannot start, whatever runs already ends.
+    // If the start fails, this guard stops the tasks that already run.
     let running = stop.clone().drop_guard();
     let loaded = load(&mut config, is_online, &stop).await?;
     let LoadedNode {
@@ -262,7 +267,7 @@ fn role(config: &NodeConfig, storage: &NodeStorage, is_online: bool) -> Result<N
     }
 }
 
-/// Who the node is that has this directory.
+/// Loads or creates the node's identity.
 async fn load_identity(config: &NodeConfig, storage: &NodeStorage) -> Result<identity::LoadedIdentity, StartError> {
     let (data_dir, storage) = (config.data_dir.clone(), storage.clone());
     let loading = blocking(move || {

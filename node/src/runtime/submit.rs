@@ -1,4 +1,4 @@
-//! Handing a signed role to the seed: to this node if it is the seed, else over the network.
+//! Submits a signed role to the seed: locally if this node is the seed, else over the network.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -21,23 +21,22 @@ use crate::engine::metadata::catalog::CatalogView;
 use crate::publisher::publisher_keys::PublisherKeys;
 use crate::publisher::pushed::PushError;
 
-/// How long a seed may be out of reach, or silent. A seed that restarts is back within it.
+/// Timeout for a seed that is unreachable or silent. It is long enough for a restart.
 const SEED_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for a newer set that a seed claims to have.
+/// Timeout for fetching a newer set that a seed claims to have.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a seed may refuse this node. Another seed of the ticket may let it in.
+/// Time for which a refusal is tolerated, because another seed of the ticket may admit this node.
 const REFUSAL_GRACE: Duration = Duration::from_secs(5);
 
 const TICKET_HINT: &str = "is the seed running, and does the ticket name an address that this machine can reach? `updraft ticket --address MULTIADDR` at the seed prints one";
 
-/// How it ended.
 #[derive(Debug)]
 pub(super) enum SubmitOutcome {
-    /// It is in the set with this timestamp.
+    /// The role is in the set with this timestamp version.
     Published(u64),
-    /// It was only asked from which releases to make patches.
+    /// The releases to make patches from, if the submission only queried them.
     Bases(Vec<Digest>),
-    /// Another version of the role is in force: sign again on top of it.
+    /// Another version of the role was published first: sign again on top of it.
     Overtaken,
 }
 
@@ -73,17 +72,17 @@ fn waiting(phase: ProgressPhase, text: Option<String>) -> RequestProgress {
 }
 
 impl Runtime {
-    /// The set in force, once a seed is there and this node knows what the seed knows.
+    /// Polls for the current set. It is ready once a seed is connected and this node has caught up with it.
     fn poll_seed(&self, waited: Duration) -> PollResult<Arc<CatalogView>> {
         let readiness = self.engine.push_readiness();
-        // That a seed has something newer is its word alone, and is waited for only so long: the version of
-        // the role decides in the end.
+        // A seed's claim to have a newer set is unverified, so the wait is bounded: the version of the role decides in
+        // the end.
         let is_current = !readiness.is_behind || waited > CATCH_UP_TIMEOUT;
         if let Some(view) = self.engine.catalog().filter(|_| readiness.is_complete && readiness.seeds > 0 && is_current)
         {
             return ControlFlow::Break(Ok(view.clone()));
         }
-        // A seed that has just started lets nobody in yet.
+        // A seed that has just started admits nobody yet.
         let refusal = self.engine.refused().filter(|refusal| *refusal != Refusal::NotYet);
         if let Some(refusal) = refusal.filter(|_| waited > REFUSAL_GRACE) {
             return ControlFlow::Break(Err(failure(views::refused(refusal))));
@@ -126,7 +125,7 @@ impl Runtime {
                 return ControlFlow::Continue(waiting(ProgressPhase::Waiting, Some(text)));
             }
             Some(PushResponse::Taken { bytes_done, bytes_total, .. }) => {
-                // On a slow way the seed's own count queues behind the artifact.
+                // On a slow link, the seed's own count is queued behind the artifact.
                 let done = bytes_done.max(view.sent);
                 let phase = if done > 0 { ProgressPhase::Uploading } else { ProgressPhase::Pushing };
                 let total = Some(bytes_total).filter(|total| *total >= done);
@@ -137,7 +136,7 @@ impl Runtime {
 }
 
 impl PublishSession {
-    /// The set to build on, once there is a seed to publish.
+    /// Waits for a seed that can publish. Returns the set to build on.
     pub(super) async fn ready(&self, dry_run: bool) -> Result<Arc<CatalogView>, ErrorBody> {
         if self.event_loop.is_seed() {
             let querying = self.event_loop.query(move |runtime| {
@@ -150,7 +149,7 @@ impl PublishSession {
         self.event_loop.poll_until_done(&self.reply, move |runtime| runtime.poll_seed(since.elapsed())).await
     }
 
-    /// Has the seed take a role.
+    /// Submits a signed role to the seed.
     pub(super) async fn submit(&self, role: PushedRole) -> Result<SubmitOutcome, ErrorBody> {
         if self.event_loop.is_seed() {
             let PushedRole { push, file, .. } = role;

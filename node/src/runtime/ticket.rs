@@ -1,4 +1,4 @@
-//! What this node hands out to let others in: tickets and tokens.
+//! Issues the credentials with which others are admitted: tickets and tokens.
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -22,7 +22,7 @@ use crate::engine::io::addresses::{identifies_network, ip_of};
 use crate::engine::io::scope::{AddressScope, scope_of};
 use crate::platform::network::is_internal;
 
-/// The addresses that mean this machine to others; all if there are none.
+/// The addresses at which other machines can reach this one; all addresses if there are none such.
 fn reachable_addresses(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -> Vec<String> {
     let is_wide = |address: &&String| ip_of(address).is_some_and(|ip| identifies_network(ip) && !is_internal(ip));
     let wide: Vec<String> = all.iter().filter(is_wide).cloned().collect();
@@ -30,7 +30,7 @@ fn reachable_addresses(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -
 }
 
 impl Runtime {
-    /// The ticket that a request asks for. Only a seed lets machines in; a peer has the ticket by which it joined.
+    /// Handles a ticket request. Only a seed issues tickets; a peer returns the one with which it joined.
     pub(super) fn issue_ticket(&self, request: &TicketRequest) -> Result<ApiResponse, ErrorBody> {
         let secret = match &self.storage.ticket {
             Some(_) if *request != TicketRequest::default() => {
@@ -65,7 +65,7 @@ impl Runtime {
         Ok(claims)
     }
 
-    /// Terms that hold until the ticket or token of this name is closed, or its time is over.
+    /// Builds claims that are valid until the ticket or token of this name is closed or expires.
     fn new_claims(
         &self,
         name: Label,
@@ -83,7 +83,7 @@ impl Runtime {
         Ok(Terms { products: products.iter().cloned().collect(), until, ..Terms::new(name, number) })
     }
 
-    /// A token for a program or a device on another machine.
+    /// Issues a token for a program or a device on another machine.
     pub(super) fn issue_token(&self, request: TokenRequest) -> Result<ApiResponse, ErrorBody> {
         let claims = self.new_claims(request.name.clone(), &request.products, request.valid_for_s)?;
         let token = self.token(&claims)?.to_string();
@@ -94,8 +94,8 @@ impl Runtime {
         if address.contains("/p2p/") { address.to_owned() } else { format!("{address}/p2p/{}", self.peer_id) }
     }
 
-    /// Addresses that a ticket should carry: those configured, else those that mean this machine to others, else all.
-    /// The port that the router forwards is for other networks: few routers forward it to their own machines.
+    /// The addresses for a ticket: the configured ones, else those that other machines can reach, else all. The port
+    /// that the router forwards is for other networks: few routers support hairpinning.
     fn ticket_addresses(&self) -> Vec<String> {
         if !self.config.external.is_empty() {
             return self.config.external.iter().map(|address| self.with_peer(address)).collect();

@@ -1,4 +1,4 @@
-//! Limits and bytes in the types of the local API.
+//! Converts rate limits and byte counters into the types of the local API.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ pub(super) use self::lifetime::LifetimeTraffic;
 
 mod lifetime;
 
-/// Artifacts that a status shows. Bounds what a node of very many releases answers.
+/// Most artifacts in a status. Bounds the response of a node with very many releases.
 const MAX_ARTIFACTS: usize = 32;
-/// Senders that are shown of each.
+/// Most senders shown for one artifact.
 const MAX_SOURCES: usize = 16;
 
 pub(super) fn limits(engine: &Engine) -> LimitsView {
@@ -30,7 +30,7 @@ pub(super) fn limits(engine: &Engine) -> LimitsView {
     }
 }
 
-/// Bytes of a fetched artifact that did not have to be.
+/// The bytes of an artifact that did not have to be downloaded.
 fn reused(engine: &Engine, transfer: &Transfer) -> u64 {
     if let Some(step) = engine.patched_by(&transfer.artifact) {
         return step.to.length.saturating_sub(step.patch.length);
@@ -57,7 +57,7 @@ pub(super) fn totals(engine: &Engine, counters: &SwarmCounters, http: &UploadThr
         bytes_out_first: totals.sent_first,
         bytes_control_in: control_in,
         bytes_control_out: control_out,
-        // What QUIC carries is not on the wire as far as anybody counts: then control is what is known.
+        // Wire bytes are not counted for QUIC, so the control bytes are the only known overhead there.
         bytes_overhead_in: counters.overhead_in_bytes().max(control_in),
         bytes_overhead_out: counters.overhead_out_bytes().max(control_out),
         bytes_wire_in: counters.tcp_in_bytes(),
@@ -102,7 +102,7 @@ fn artifact(engine: &Engine, transfer: &Transfer, http: &UploadThrottle) -> Arti
     }
 }
 
-/// Every artifact of which something was moved: those on their way first, then by how much.
+/// Every artifact with any traffic: active transfers first, then by bytes.
 pub(super) fn artifacts(engine: &Engine, http: &UploadThrottle) -> Vec<ArtifactView> {
     let bytes =
         |transfer: &Transfer| transfer.counts.received() + transfer.counts.sent + http.sent_of(&transfer.artifact);

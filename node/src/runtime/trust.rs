@@ -1,4 +1,4 @@
-//! What a node remembers, for `status`, and what an operator may change of it: bans, the clock.
+//! The node's trust state for `status`, and the parts that an operator may change: bans and the clock.
 
 use updraft_protocol::peer::PeerId;
 
@@ -13,20 +13,20 @@ use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::metadata::clock::expiry_advice;
 use crate::engine::{Engine, SigningReadiness};
 
-/// Refused targets that are warned of one by one.
+/// Most refused targets that get a warning of their own.
 const MAX_WARNED: usize = 20;
 
-/// Characters of the end of a peer's id that name it well enough.
+/// Shortest suffix of a peer id that is accepted as its name.
 const MIN_PEER_CHARS: usize = 8;
 
-/// Whether a person means this peer: by its identity, or by the end of it.
+/// Whether `name` is the peer's id, or a suffix of it.
 pub(super) fn matches_id(peer: &PeerId, name: &str) -> bool {
-    // To make the text takes a while, and there may be many peers.
+    // Formatting an id is slow, and there may be many peers.
     let is_id = name.len() >= MIN_PEER_CHARS && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
     is_id && peer.to_string().ends_with(name)
 }
 
-/// Whether the clock can be believed.
+/// Whether the clock is trusted, for `status`.
 pub(super) fn clock(engine: &Engine, now: Now) -> ClockView {
     let state = engine.clock(now);
     ClockView {
@@ -37,14 +37,14 @@ pub(super) fn clock(engine: &Engine, now: Now) -> ClockView {
     }
 }
 
-/// Everyone who is refused, the ban that ends first first.
+/// All bans, in the order in which they end.
 pub(super) fn banned(engine: &Engine) -> Vec<PeerBan> {
     let mut bans: Vec<PeerBan> = engine.bans().cloned().collect();
     bans.sort_by(|one, other| (one.ends_at, &one.peer).cmp(&(other.ends_at, &other.peer)));
     bans
 }
 
-/// What someone should look at.
+/// Warnings about connectivity, the clock, signing and metadata.
 pub(super) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
     let mut warnings = Vec::new();
     warnings.extend(engine.dial_error().map(|unreached| format!("no peer is connected: {unreached}")));
@@ -72,7 +72,7 @@ pub(super) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
     warnings
 }
 
-/// What is signed, and cannot be used here.
+/// Warnings about signed targets that this node cannot use.
 pub(super) fn refused_targets(view: &CatalogView) -> impl Iterator<Item = String> {
     let first = view.refused.iter().take(MAX_WARNED).map(|refused| format!("a signed target is refused: {refused}"));
     let others = Some(view.refused.len().saturating_sub(MAX_WARNED)).filter(|others| *others > 0);
@@ -97,7 +97,7 @@ impl Runtime {
         ApiResponse::Peers(views::peers(&self.engine, &self.counters, self.now()))
     }
 
-    /// The banned peer that a person means.
+    /// Finds a banned peer by its id, or a suffix of it.
     pub(super) fn find_banned(&self, name: &str) -> Result<PeerId, ErrorBody> {
         let bans = self.engine.bans().map(|ban| &ban.peer);
         match &bans.filter(|peer| matches_id(peer, name)).collect::<Vec<_>>()[..] {

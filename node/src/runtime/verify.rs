@@ -12,7 +12,7 @@ use crate::control::results::{VerifyRow, VerifyView};
 use crate::control::views::Schema;
 use crate::engine::io::TreeInspection;
 
-/// An install that is being read.
+/// An install whose verification is under way.
 struct PendingVerify {
     directory: String,
     version: String,
@@ -20,7 +20,7 @@ struct PendingVerify {
 }
 
 impl CallHandler {
-    /// Has every file of what is installed of a product read. What is damaged is repaired after that.
+    /// Verifies every installed file of a product. Damage is repaired afterwards.
     pub(super) async fn verify(&self, product: Product) -> CallResult {
         let wanted = product.clone();
         let beginning = self.event_loop.run(move |runtime| Box::pin(async move { runtime.verify(&wanted).await }));

@@ -48,7 +48,7 @@ fn progress(view: &TransferView) -> TransferProgress {
     }
 }
 
-/// What is or was fetched for an artifact: it, or a patch to it.
+/// The current or past transfer for an artifact: of the artifact itself, or of a patch to it.
 fn transfer(engine: &Engine, artifact: &Digest) -> Option<TransferView> {
     let step = engine.patch_under_way(artifact).or_else(|| engine.patched_by(artifact));
     engine.fetch().view(step.map_or(artifact, |step| &step.patch.sha256))
@@ -74,7 +74,7 @@ pub(super) fn fetching(engine: &Engine, artifact: &Digest) -> RequestProgress {
     }
 }
 
-/// Why a seed does not let this node in, and what to do.
+/// Describes a seed's refusal to admit this node, with advice.
 pub(super) fn refused(refusal: Refusal) -> String {
     let advice = match refusal {
         Refusal::Revoked => "; to let it in again, delete `node.key` in its data directory, and join with a new ticket",
@@ -84,7 +84,7 @@ pub(super) fn refused(refusal: Refusal) -> String {
     format!("the seed does not let this node in: {refusal}{advice}")
 }
 
-/// Why a subscription stands where it does, in a sentence.
+/// Explains a subscription's state in a sentence.
 pub(super) fn reason(engine: &Engine, subscription: &Subscription) -> Option<String> {
     let waits = matches!(subscription.state, InstallState::Idle | InstallState::Committed);
     if let Some(refusal) = engine.refused().filter(|_| waits) {
@@ -183,7 +183,7 @@ fn equivocation(found: &EvidenceSummary) -> EquivocationView {
     }
 }
 
-/// How other peers reach this node.
+/// The reachability of this node from other peers.
 pub(super) fn reachability(engine: &Engine) -> ReachabilityView {
     let (state, outer_address) = engine.reachability();
     let introductions = engine.hole_punches();

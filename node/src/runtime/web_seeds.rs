@@ -25,7 +25,7 @@ use crate::gateway::ServedRepository as _;
 use crate::swarm::{BlockIo as _, ReceivedBlock};
 use crate::web_seeds::{WebBlockRequest, WebFileRequest, WebSeedBackend, WebSeedClients};
 
-/// This node, as web seeds need it.
+/// The parts of this node that the web seed client needs.
 pub(super) struct NodeBackend {
     pub(super) http: Arc<HttpBackend>,
     pub(super) me: PeerId,
@@ -60,7 +60,7 @@ impl WebSeedBackend for NodeBackend {
     }
 }
 
-/// The web seeds at these URLs.
+/// Starts the clients for the web seeds at these URLs.
 pub(super) fn start(
     urls: &[WebSeedUrl],
     node: NodeBackend,
@@ -86,7 +86,7 @@ pub(super) fn all(configured: &[WebSeedUrl], ticket: Option<&Ticket>) -> Vec<Web
 }
 
 impl Runtime {
-    /// Asks a web seed for a block, where there is a name by which it knows the artifact.
+    /// Requests a block from a web seed, if the catalog has a path for the artifact.
     pub(super) fn request_web_block(&mut self, seed: PeerId, handle: u32, artifact: Digest, block: BlockRange) {
         if let Some(wanted) = self.wanted(&seed, handle, artifact, block) {
             self.web_seeds.request(&seed, wanted);
@@ -96,7 +96,7 @@ impl Runtime {
         }
     }
 
-    /// Whether a web seed has releases as they are.
+    /// Whether a web seed serves releases unencrypted.
     fn has_plain(&self, seed: &PeerId) -> bool {
         self.http_backend.admits_guests() || self.web_seeds.is_directory(seed)
     }
@@ -112,7 +112,7 @@ impl Runtime {
         Some(WebBlockRequest { handle, artifact, length, path: encrypted_path(&path), first_piece, block })
     }
 
-    /// Asks a web seed for a metadata file.
+    /// Requests a metadata file from a web seed.
     pub(super) fn request_web_file(&mut self, seed: PeerId, request_id: u64, request: &MetaRequest) {
         let view = self.engine.catalog().map(AsRef::as_ref);
         let wanted = if request.file == MetaFile::Head {

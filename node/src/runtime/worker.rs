@@ -1,5 +1,5 @@
-//! Files and the state database off the event loop: one thread, which does its jobs in the order they were
-//! given. What is slow is left to others: hashing to the blocking pool, installs to `installs`.
+//! The disk worker: one thread that writes files and the state database in order, off the event loop. Slow work runs
+//! elsewhere: hashing in the blocking pool, installs in `installs`.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use crate::store::state::{StateDb, StateError};
 use crate::store::{ArtifactHandle, SignedSet, StoreError};
 use crate::tasks::{spawn, spawn_blocking};
 
-/// Jobs that may wait. When the queue is full, the sender waits.
+/// Most queued jobs. When the queue is full, the sender waits.
 const QUEUE_CAPACITY: usize = 256;
 
 /// Versions of metadata files that are kept behind the newest, for clients in the middle of a refresh.
@@ -35,10 +35,10 @@ const KEPT_VERSIONS: u64 = 16;
 /// a refresh, and for files that arrived before the set that names them.
 const KEPT_SMALL_FILES: usize = 32;
 
-/// Seconds for which a machine is new.
+/// Seconds for which a machine counts as newly joined.
 const NEW_MACHINE_S: i64 = 60;
 
-/// Something to do on disk.
+/// A job for the disk worker.
 #[derive(Debug)]
 pub(super) enum DiskJob {
     Store(StoreEffect),
@@ -49,22 +49,22 @@ pub(super) enum DiskJob {
         at: UtcTime,
     },
     Checkpoint,
-    /// A single value for the next start, by its name.
+    /// Save a single named value for the next start.
     Fact(&'static str, Value),
-    /// Everything before it is done, unless rows wait for the disk.
+    /// Signals that all earlier jobs are done, or why writes are still pending.
     Barrier(oneshot::Sender<PersistResult>),
     /// A hold is set or lifted; the result goes to all who wait for it.
     Hold(HoldChange, Vec<oneshot::Sender<PersistResult>>),
-    /// Whether this seed has room for a push, and the keys for it.
+    /// Check that this seed has the free space and the keys for a push.
     AdmitPush {
         number: u64,
         artifact: Option<Digest>,
         length: u64,
         view: Arc<CatalogView>,
     },
-    /// Keep what was signed here.
+    /// Save a set that was signed here.
     Signed(Arc<SignedSet>, oneshot::Sender<PersistResult>),
-    /// A neighbour sent the key with which web servers have an artifact.
+    /// Record the key of an artifact, which a neighbour sent.
     ArtifactKey {
         from: PeerId,
         artifact: Digest,
@@ -72,7 +72,7 @@ pub(super) enum DiskJob {
     },
 }
 
-/// Starts the thread. What it finds out arrives at `done`; `write_error` says why rows wait.
+/// Starts the worker thread. It sends its results to `done`; `write_error` says why writes are pending.
 pub(super) fn start(
     storage: &NodeStorage,
     lease: Option<Arc<LeaderLease>>,
@@ -115,7 +115,7 @@ impl DiskWorker {
             DiskJob::Fact(key, value) => self.write(move |state| state.put_fact(key, &value)),
             DiskJob::Barrier(reached) => {
                 self.pending.flush(&self.storage);
-                // Nobody may wait any more; the barrier is reached all the same.
+                // The receiver may be gone.
                 let _ = reached.send(self.pending.reason().map_or(Ok(()), Err));
             }
             DiskJob::Hold(hold, waiting) => {
@@ -136,7 +136,7 @@ impl DiskWorker {
                 self.prune(set.keys());
             }
             DiskJob::ArtifactKey { from, artifact, key } => {
-                // Others tell of it again once this node announces the artifact.
+                // Other peers send the key again once this node announces the artifact.
                 if self.storage.store.get(&artifact).is_some() {
                     self.storage.artifact_keys.record(&from, &artifact, key);
                 }
@@ -219,7 +219,7 @@ impl DiskWorker {
             let _ = done.blocking_send(Input::ArtifactOpened { manifest, result });
         };
         match result {
-            // Hashing takes as long as the disk does: nothing else waits for it.
+            // Hashing is as slow as the disk, so it must not block other jobs.
             Ok(artifact) if artifact.is_recoverable() => drop(spawn_blocking(move || {
                 report(artifact.recover().map(|()| artifact));
             })),
@@ -260,7 +260,7 @@ impl DiskWorker {
         }
     }
 
-    /// What cannot be removed now is found again, and of no use again, at the next start.
+    /// Removes artifacts. One that cannot be removed now is found unused again at the next start.
     fn remove_artifacts(&self, artifacts: &[Digest]) {
         for artifact in artifacts {
             match self.storage.store.remove(artifact) {
@@ -313,7 +313,7 @@ fn versioned(name: &str) -> Option<(u64, &str)> {
     Some((version.parse().ok()?, stem))
 }
 
-/// The pieces of every artifact in the store; none where it lost track of them.
+/// The manifest and the pieces of every stored artifact. The pieces are `None` if the store has lost track of them.
 pub(super) fn stored_artifacts(storage: &NodeStorage) -> Vec<(Arc<Manifest>, Option<Bitmap>)> {
     let have = |artifact: &ArtifactHandle| (!artifact.is_recoverable()).then(|| artifact.have());
     storage.store.list().iter().map(|artifact| (Arc::new(artifact.manifest().clone()), have(artifact))).collect()

@@ -1,12 +1,11 @@
 //! One artifact on disk: a preallocated data file, its manifest, and which pieces are held.
 //!
-//! What it must never do: say that it holds a piece whose bytes are not the signed ones. In memory
-//! a piece counts as held once all its leaves, hashed on their way to the file, met the manifest
-//! (`pieces` has the rule that makes this safe with many writers). On disk a bit is written only
-//! after the data it stands for was synced; so a `kill -9` costs the pieces since the last
-//! checkpoint, and a power cut no more than that.
+//! An artifact must never claim a piece whose bytes are not the signed ones. In memory, a piece counts as held once all
+//! its leaves, hashed on their way to the file, match the manifest (`pieces` makes this safe with many writers). On
+//! disk, a bit is written only after its data was synced. So a `kill -9` or a power cut loses only the pieces since the
+//! last checkpoint.
 //!
-//! Everything here blocks. Blocks of one artifact may be written and read from many threads.
+//! All methods block. Many threads may write and read blocks of one artifact at once.
 
 use std::fs::File;
 use std::io;
@@ -47,18 +46,18 @@ struct ArtifactState {
     recently_verified: RecentlyVerified,
     /// Verified bytes since the last checkpoint began.
     unsaved_bytes: u64,
-    /// Open while pieces are missing.
+    /// The data file, open for writing while pieces are missing.
     writer: Option<Arc<File>>,
     /// Counts how often the disk lost writes.
     losses: u64,
 }
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Debug)]
 struct SavedPieces {
     /// Pieces whose data was synced.
     pieces: Bitmap,
-    /// The `have` file claims a piece that is not among them.
+    /// Whether the `have` file claims a piece that is not in `pieces`.
     claims_more: bool,
 }
 
@@ -68,13 +67,13 @@ pub(crate) struct ArtifactHandle {
     manifest_digest: Digest,
     directory: PathBuf,
     data: PathBuf,
-    /// Number of this handle among the open files.
+    /// Key of this handle in the cache of open files.
     id: u64,
     recoverable: AtomicBool,
     state: Mutex<ArtifactState>,
-    /// A write has ended.
+    /// Notified whenever a write ends.
     write_ended: Condvar,
-    /// Locked while all pieces are looked at, which happens once at a time.
+    /// Locked during a scan of all pieces, so that only one runs at a time.
     scanning: Mutex<()>,
     /// Locked for the length of a checkpoint.
     saved: Mutex<SavedPieces>,
@@ -84,7 +83,7 @@ pub(crate) struct ArtifactHandle {
     shared: Arc<StoreResources>,
 }
 
-/// Leaves that this thread may write. Given back when dropped before they were settled.
+/// A claim on leaves that this thread may write. Released on drop if the write did not finish.
 struct WriteGuard<'a> {
     artifact: &'a ArtifactHandle,
     piece: PieceIndex,
@@ -133,7 +132,7 @@ impl ArtifactHandle {
             }),
             write_ended: Condvar::new(),
             scanning: Mutex::new(()),
-            // What is not believed of the `have` file must go from it.
+            // An untrusted `have` file must be overwritten.
             saved: Mutex::new(SavedPieces { pieces: have, claims_more: recoverable }),
             removed: RwLock::new(false),
             manifest,
@@ -141,18 +140,17 @@ impl ArtifactHandle {
         }
     }
 
-    /// The piece list.
+    /// The artifact's manifest.
     pub(crate) fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// SHA-256 of the encoded piece list.
+    /// SHA-256 of the encoded manifest.
     pub(crate) fn manifest_digest(&self) -> &Digest {
         &self.manifest_digest
     }
 
-    /// The data file. Its length is the artifact's from the start; only verified pieces hold bytes
-    /// that mean something.
+    /// Path of the data file. The file has its full length from the start; only verified pieces hold valid bytes.
     pub(crate) fn path(&self) -> &Path {
         &self.data
     }
@@ -167,7 +165,7 @@ impl ArtifactHandle {
         lock(&self.state).pieces.have.clone()
     }
 
-    /// The piece at `offset`, where it is verified.
+    /// The index of the piece at `offset`, if that piece is verified.
     pub(crate) fn held_at(&self, offset: u64) -> Option<u32> {
         let piece = self.manifest.piece_at(offset)?.get();
         lock(&self.state).pieces.have.get(piece).then_some(piece)
@@ -180,14 +178,14 @@ impl ArtifactHandle {
         held.map(|piece| u64::from(self.manifest.length_of(piece))).sum()
     }
 
-    /// Whether the store lost track of this artifact's pieces (a rotten bitmap or manifest) while
-    /// its data file may still hold them: [`ArtifactHandle::recover`] finds out.
+    /// Whether the store lost track of this artifact's pieces (a corrupt bitmap or manifest) while its data file may
+    /// still hold them. [`ArtifactHandle::recover`] finds them.
     pub(crate) fn is_recoverable(&self) -> bool {
         self.recoverable.load(Ordering::Relaxed) && !self.is_complete()
     }
 
-    /// Fills `buffer` with `block`. The block may span pieces; each must be verified, and is hashed once more
-    /// where that was long ago: [`StoreError::Rotten`] where it is no longer right.
+    /// Fills `buffer` with `block`, which may span pieces. Each must be held, and is hashed again unless it was
+    /// verified recently. Fails with [`StoreError::CorruptPiece`] if one no longer matches.
     pub(crate) fn read_block(&self, block: BlockRange, buffer: &mut [u8]) -> Result<(), StoreError> {
         let _present = self.ensure_present()?;
         let range = block.offset..block.offset.saturating_add(u64::from(block.length));
@@ -195,7 +193,8 @@ impl ArtifactHandle {
         self.read_at(buffer, block.offset).map_err(StoreError::io("read", &self.data))
     }
 
-    /// The same if it needs neither the disk nor another thread. Else returns false, and `buffer` may hold anything.
+    /// Like [`Self::read_block`], but waits for neither the disk nor another thread. Returns `false` if it would have
+    /// to; `buffer` is then unspecified.
     pub(crate) fn read_cached(&self, block: BlockRange, buffer: &mut [u8]) -> bool {
         let range = block.offset..block.offset.saturating_add(u64::from(block.length));
         let Ok(removed) = self.removed.try_read() else { return false };
@@ -208,8 +207,8 @@ impl ArtifactHandle {
     /// The digests of its leaves are kept until the piece is whole: a few KiB for each piece in progress,
     /// at most [`MAX_OPEN_PIECES`](super::pieces::MAX_OPEN_PIECES) pieces. Waits while another thread writes some of the same leaves.
     ///
-    /// Makes no checkpoint, which waits for the disk ([`ArtifactHandle::checkpoint_if_due`]). Also returns who is proven by
-    /// it to have sent wrong bytes.
+    /// Makes no checkpoint, because that waits for the disk ([`ArtifactHandle::checkpoint_if_due`]). Also returns the
+    /// peers that this block proves to have sent corrupt data.
     pub(crate) fn write_block_from(
         &self,
         from: &PeerId,
@@ -288,7 +287,7 @@ impl ArtifactHandle {
         leaves().ok_or_else(|| self.invalid_block(block.offset, length as u64))
     }
 
-    /// The right to write `leaves`, `None` when they are all there.
+    /// Claims the right to write `leaves`. `None` if all of them are already written.
     fn claim(&self, leaves: &LeafRange) -> Result<Option<WriteGuard<'_>>, StoreError> {
         let mut state = lock(&self.state);
         loop {
@@ -333,13 +332,13 @@ impl ArtifactHandle {
 
     /// Whether [`ArtifactHandle::checkpoint_if_due`] has anything to do, or to wait for.
     pub(crate) fn is_checkpoint_due(&self) -> bool {
-        // While a checkpoint is under way on a slow disk, whoever writes waits for it: else a crash would cost as much as
-        // the network is faster than the disk.
+        // Backpressure: writers wait while a checkpoint is under way on a slow disk. Otherwise, the faster the network
+        // is than the disk, the more a crash would lose.
         let is_under_way = || matches!(self.saved.try_lock(), Err(TryLockError::WouldBlock));
         self.is_complete_or_unsaved(1) || (self.is_complete_or_unsaved(2) && is_under_way())
     }
 
-    /// A [`ArtifactHandle::checkpoint`], if the artifact is complete or much was written since the last one.
+    /// Makes a [`ArtifactHandle::checkpoint`] if the artifact is complete or much was written since the last one.
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
         let _present = self.ensure_present()?;
         if !self.is_checkpoint_due() {
@@ -349,14 +348,15 @@ impl ArtifactHandle {
         if self.is_complete_or_unsaved(1) { self.save(&mut saved, &[]) } else { Ok(()) }
     }
 
-    /// Whether every piece is verified, or at least one `part`-th of what a crash may cost is not saved.
+    /// Whether every piece is verified, or the unsaved bytes have reached the checkpoint threshold divided by
+    /// `divisor`.
     fn is_complete_or_unsaved(&self, divisor: u64) -> bool {
         let threshold = (self.manifest.length() / 32).clamp(CHECKPOINT_BYTES.start, CHECKPOINT_BYTES.end);
         let state = lock(&self.state);
         state.pieces.have.is_full() || state.unsaved_bytes >= threshold / divisor
     }
 
-    /// Saves all verified pieces but `lies`.
+    /// Saves all verified pieces except the `corrupt` ones.
     fn save(&self, saved: &mut SavedPieces, corrupt: &[PieceIndex]) -> Result<(), StoreError> {
         // Taken before the sync: a piece verified during it may not be covered by it.
         let (mut pieces, unsaved_bytes) = {
@@ -397,7 +397,8 @@ impl ArtifactHandle {
         let write = || {
             atomic::write(&file, &bytes, 0o600)?;
             if !lock(&self.state).recently_verified.covers(pieces) {
-                // Some were only believed since the last start. After the next one, they are hashed before they are sent.
+                // Some pieces were not verified recently. Backdate the file, so that after a restart they are hashed
+                // before they are sent.
                 File::options().write(true).open(&file)?.set_modified(SystemTime::UNIX_EPOCH)?;
             }
             Ok(())
@@ -412,7 +413,7 @@ impl ArtifactHandle {
             return Ok(Arc::clone(file));
         }
         let file = Arc::new(file::open_private(&self.data)?);
-        // Somebody may have cut it, or removed it.
+        // Another process may have truncated or removed the file.
         file.set_len(self.manifest.length())?;
         state.writer = Some(Arc::clone(&file));
         Ok(file)

@@ -1,9 +1,9 @@
-//! Who lied, where several neighbours had a part in a wrong piece.
+//! Attribution of a corrupt piece to the misbehaving peer, when several neighbours sent parts of it.
 //!
-//! A piece that turns out wrong says that somebody lied and not who. Its leaves are kept with the names of their
-//! senders until the piece is right: whoever sent a leaf that is not the signed one is known then, whatever
-//! else was in the piece and however much of it came from others. Nobody is named without that comparison, but a
-//! sender that brought all of a wrong piece. A leaf of unknown origin accuses nobody.
+//! A corrupt piece does not show which peer sent the bad data. So its leaf digests are kept with their senders until a
+//! correct copy arrives. The comparison then identifies every peer that sent a corrupt leaf, whatever the others
+//! contributed. Without that comparison, a peer is named only if it sent the whole corrupt piece. A leaf of unknown
+//! origin implicates no peer.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -11,18 +11,19 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::PieceIndex;
 use updraft_protocol::peer::PeerId;
 
-/// Wrong pieces that are kept, the oldest going first: 56 bytes for each of at most 256 leaves, under 1 MiB in all.
+/// Maximum number of corrupt pieces kept; the oldest is dropped first. Each takes 56 bytes for each of at most 256
+/// leaves, under 1 MiB in all.
 const MAX_CORRUPT_PIECES: usize = 64;
 
-/// A leaf on disk: its digest, and who sent it where that is known.
+/// A leaf on disk: its digest, and its sender if known.
 pub(super) type ReceivedLeaf = (Digest, Option<PeerId>);
 
-/// The wrong pieces of one artifact with their leaves, oldest first. One piece may be wrong several times.
+/// The corrupt pieces of one artifact with their leaves, oldest first. One piece may occur several times.
 #[derive(Debug, Default)]
 pub(super) struct CorruptPieces(VecDeque<(PieceIndex, Vec<ReceivedLeaf>)>);
 
 impl CorruptPieces {
-    /// Returns the sender of all of a wrong piece, or else nobody yet.
+    /// Records a corrupt piece. Returns its sender if one peer sent all of it, otherwise no peer yet.
     pub(super) fn on_rejected(&mut self, piece: PieceIndex, leaves: Vec<ReceivedLeaf>) -> Vec<PeerId> {
         if leaves.iter().all(|(_, from)| *from == leaves[0].1) {
             return leaves.into_iter().filter_map(|(_, from)| from).take(1).collect();
@@ -34,7 +35,7 @@ impl CorruptPieces {
         Vec::new()
     }
 
-    /// Returns whoever sent other leaves for a piece before it was `right`.
+    /// Returns the peers whose earlier leaves of `piece` differ from the `verified` ones.
     pub(super) fn on_verified(&mut self, piece: PieceIndex, verified: &[ReceivedLeaf]) -> Vec<PeerId> {
         let mut culprits = BTreeSet::new();
         self.0.retain(|(of, leaves)| {
@@ -66,7 +67,8 @@ mod tests {
         PeerId::from_bytes(&[n; 8]).expect("in bounds")
     }
 
-    /// The leaves of a piece came from these peers, right or wrong; who is accused then. Nobody knows who 0 is.
+    /// Delivers the leaves of a piece, each with its sender and whether it is correct, and returns the accused peers.
+    /// Sender 0 is unknown.
     fn arrives(corrupt: &mut CorruptPieces, piece: PieceIndex, leaves: &[(u8, bool)]) -> Vec<PeerId> {
         let digest = |at: usize, is_right| if is_right { Digest::of(&at.to_be_bytes()) } else { Digest::of(b"a lie") };
         let sent = leaves.iter().enumerate();
@@ -138,7 +140,7 @@ mod tests {
                 accused.extend(arrives(&mut corrupt, piece, &attempt));
                 prop_assert!(accused.is_subset(&guilty));
             }
-            // Attempts before one that was right are settled with it, so nobody is left.
+            // A verified piece settles all earlier attempts, so no culprit is left.
             prop_assert_eq!(accused, guilty);
         }
     }

@@ -1,4 +1,4 @@
-//! What can go wrong in the store.
+//! Errors of the store.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,27 +9,26 @@ use updraft_protocol::units::bytes;
 use super::pieces::MAX_OPEN_PIECES;
 use crate::platform::access;
 
-/// Why the store did not do what was asked.
+/// An error of a store operation.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("the data directory '{}' is in use by {}; stop that node or choose another --data-dir", .path.display(), owner(*.pid))]
     Locked {
         /// The data directory.
         path: PathBuf,
-        /// The first node's process id, where it could be read.
+        /// Process id of the node that holds the lock, if it could be read.
         pid: Option<u32>,
     },
-    /// The file system has no room.
+    /// The file system has too little free space.
     #[error("the disk of '{}' is full: {} are needed, {} are available; free some space", .path.display(), bytes(*needed), bytes(*available))]
     DiskFull {
-        /// Where they are needed.
+        /// The directory in which the space is needed.
         path: PathBuf,
-        /// Bytes that were asked for.
         needed: u64,
-        /// Bytes that the file system offers this process.
+        /// Free space that this process may use.
         available: u64,
     },
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {action} '{}': {}", .path.display(), access::explain(path, source))]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     /// The disk lost writes: pieces since the last checkpoint were forgotten and must be fetched again.
@@ -43,13 +42,13 @@ pub enum StoreError {
         "artifact {artifact} is held complete under another manifest; remove it from the store to accept the new one"
     )]
     ManifestConflict { artifact: Digest },
-    /// A block is a part of one piece: whole leaves of it, where it is written.
+    /// The range is not a valid block. A written block must consist of whole leaves of one piece.
     #[error("artifact {artifact} has no block of {length} bytes at {offset}")]
     InvalidBlock { artifact: Digest, offset: u64, length: u64 },
     /// A read of bytes that were not verified.
     #[error("piece {piece} of artifact {artifact} is not held")]
     NotHeld { artifact: Digest, piece: u32 },
-    /// A verified piece is no longer what it was: the disk lost bits, or somebody wrote to the file.
+    /// A verified piece no longer matches its hash: the disk corrupted it, or another process wrote to the file.
     #[error("piece {piece} of '{}' is not what was stored there; look at the disk", .path.display())]
     CorruptPiece {
         /// The data file.
@@ -76,12 +75,12 @@ fn owner(pid: Option<u32>) -> String {
 }
 
 impl StoreError {
-    /// What the file system said about `path`.
+    /// Returns a function that wraps an I/O error of `action` on `path`.
     pub(super) fn io(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Self {
         move |source| Self::Io { action, path: path.to_owned(), source }
     }
 
-    /// Bytes of disk space that are missing, or 1 if nobody knows how many. `None`: something else is wrong.
+    /// Bytes of disk space that are missing, or 1 if the amount is unknown. `None` if the disk is not full.
     pub(crate) fn missing_bytes(&self) -> Option<u64> {
         match self {
             Self::DiskFull { needed, available, .. } => Some(needed.saturating_sub(*available).max(1)),

@@ -1,4 +1,4 @@
-//! Positional file access, room on disk, and a bounded set of open files.
+//! Positional file access, reservation of disk space, and a bounded cache of open files.
 
 use std::fs::File;
 use std::io;
@@ -10,8 +10,8 @@ use crate::bounded;
 use crate::lock::lock;
 use crate::platform::file::{self, FileExt as _, WRITE_CHUNK_BYTES};
 
-/// Open files kept for reading: what is served at one time are the newest few releases, and opening another
-/// costs microseconds. Bounds descriptors on a mirror that holds thousands of artifacts.
+/// Maximum number of files kept open for reading. Bounds descriptors on a mirror with thousands of artifacts. A node
+/// serves only the newest few releases at a time, and opening another file costs microseconds.
 const MAX_OPEN_FILES: usize = 8;
 
 pub(super) fn write_all_at(file: &File, bytes: &[u8], mut offset: u64) -> io::Result<()> {
@@ -26,7 +26,7 @@ pub(super) fn write_all_at(file: &File, bytes: &[u8], mut offset: u64) -> io::Re
 pub(super) fn create_data(path: &Path, length: u64) -> Result<(), StoreError> {
     let directory = path.parent().unwrap_or(path);
     let available = file::free_space(directory).map_or(u64::MAX, |space| space.bytes);
-    // Asked first, because some file systems fill the disk before they notice.
+    // Checked first, because some file systems fill the disk before they fail.
     if available < length {
         return Err(StoreError::DiskFull { path: directory.to_owned(), needed: length, available });
     }
@@ -49,12 +49,12 @@ pub(super) fn read_bounded(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>
     }
 }
 
-/// Files open for reading, by a number of their owner: those that were used last, the least recently used first.
+/// An LRU cache of files open for reading, keyed by the id of their owner. The least recently used is first.
 #[derive(Debug, Default)]
 pub(super) struct OpenFileCache(Mutex<Vec<(u64, Arc<File>)>>);
 
 impl OpenFileCache {
-    /// The file of `owner`, opened at `path` unless it still is.
+    /// The file of `owner`, opened at `path` unless it is cached.
     pub(super) fn get(&self, owner: u64, path: &Path) -> io::Result<Arc<File>> {
         let mut open = lock(&self.0);
         if let Some(at) = open.iter().rposition(|(id, _)| *id == owner) {

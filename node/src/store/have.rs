@@ -1,8 +1,8 @@
 //! The file `have`: which pieces of an artifact are on disk, by the last checkpoint.
 //!
-//! Layout: magic, SHA-256 of the manifest it belongs to, piece count (big-endian `u32`), bitmap,
-//! SHA-256 of everything before. A file that is not exactly this says nothing: a bit is never taken
-//! from bytes that may have rotted or belong to another manifest.
+//! Layout: magic, SHA-256 of the manifest it belongs to, piece count (big-endian `u32`), bitmap, SHA-256 of everything
+//! before. Any other file is ignored: a bit is never taken from bytes that may be corrupt or belong to another
+//! manifest.
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::MAX_PIECES;
@@ -13,7 +13,7 @@ const MAGIC: &[u8; 8] = b"updhave1";
 const HEADER_BYTES: usize = MAGIC.len() + 32 + 4;
 const DIGEST_BYTES: usize = 32;
 
-/// Bytes of the longest `have` file. Bounds what is read from a file that is something else.
+/// Size of the longest `have` file. Bounds the read of an invalid file.
 pub(super) const MAX_HAVE_BYTES: u64 = (HEADER_BYTES + DIGEST_BYTES) as u64 + (MAX_PIECES / 8) as u64;
 
 /// A decoded `have` file.
@@ -36,7 +36,7 @@ impl HaveFile {
         bytes
     }
 
-    /// Decodes a file; nothing if it is none, or damaged.
+    /// Decodes a `have` file. `None` if it is malformed or damaged.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, digest) = bytes.split_last_chunk::<DIGEST_BYTES>()?;
         let (manifest, rest) = body.strip_prefix(MAGIC)?.split_first_chunk::<32>()?;

@@ -1,5 +1,5 @@
-//! Reads the artifacts back at start-up, and repairs or reports what a crash or a bad disk left. None of it keeps the node
-//! from starting.
+//! Loads the artifacts at start-up, and repairs or reports damage from a crash or a bad disk. Such damage never keeps
+//! the node from starting.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,31 +17,32 @@ use super::{ArtifactHandle, StoreResources, files};
 use crate::atomic;
 use crate::platform::access;
 
-/// What is on disk.
+/// The artifacts found on disk.
 #[derive(Debug, Default)]
 pub(super) struct LoadedArtifacts {
     pub(super) artifacts: BTreeMap<Digest, Arc<ArtifactHandle>>,
-    /// Artifacts whose manifests cannot be used, and the bytes of their data.
+    /// Artifacts whose manifests are unusable, each with the size of its data.
     pub(super) damaged: Vec<(Digest, u64)>,
-    /// What is wrong, for people.
+    /// Warnings for the operator.
     pub(super) warnings: Vec<String>,
 }
 
-/// Removes temporary files that a crash left beside state files in `data_dir`. What cannot be removed is in nobody's way.
+/// Removes temporary files that a crash left beside state files in `data_dir`. Failures are ignored, since leftovers
+/// block nothing.
 pub(super) fn remove_leftovers(data_dir: &Path) {
     let below = |name: &str| {
         let entries = fs::read_dir(data_dir.join(name)).into_iter().flatten().flatten();
         entries.map(|entry| entry.path())
     };
-    // A private key must not stay here in a file that nobody knows, after its own was taken away.
+    // A private key must not survive in a temporary file after its own file was removed.
     let directories = [data_dir.to_owned(), data_dir.join("keys"), data_dir.join("targets")];
     for directory in directories.into_iter().chain(below("metadata")).chain(below("artifacts")) {
         let _ = atomic::remove_leftovers(&directory);
     }
 }
 
-/// Loads every artifact in `directory`, and removes what was not finished. What has another name was put there by somebody
-/// else, as `lost+found` by the file system.
+/// Loads every artifact in `directory`, and removes unfinished ones. Entries with other names, such as `lost+found`,
+/// are left alone.
 pub(super) fn artifacts(directory: &Path, shared: &Arc<StoreResources>) -> Result<LoadedArtifacts, StoreError> {
     let failed = StoreError::io("list", directory);
     let mut loaded = LoadedArtifacts::default();
@@ -69,14 +70,14 @@ impl LoadedArtifacts {
     fn load(&mut self, directory: PathBuf, artifact: &Digest, shared: &Arc<StoreResources>) {
         let bytes = match files::read_bounded(&directory.join("manifest"), MAX_MANIFEST_BYTES) {
             Ok(Some(bytes)) => bytes,
-            // It was being removed.
+            // A removal was interrupted.
             Ok(None) => return self.remove(&directory),
             Err(error) => return self.add_damaged(&directory, artifact, &error.to_string()),
         };
         let digest = Digest::of(&bytes);
         let have = files::read_bounded(&directory.join("have"), MAX_HAVE_BYTES).ok().flatten();
         let have = have.and_then(|bytes| HaveFile::decode(&bytes));
-        // The bitmap has a digest of its own: where the two disagree, the manifest rotted.
+        // The bitmap has a checksum of its own, so if the two disagree, the manifest is corrupt.
         let is_mismatch = have.as_ref().is_some_and(|have| have.manifest != digest);
         match Manifest::decode(&bytes, &digest) {
             Ok(manifest) if is_mismatch || manifest.artifact() != artifact => {

@@ -15,9 +15,8 @@ use crate::platform::file::open_private;
 
 /// Bytes of the lock file that are read for a process id.
 const MAX_PID_BYTES: u64 = 16;
-/// A node that was killed holds the lock until the last of its threads has ended.
+/// Time to wait for the lock. A killed node holds it until its last thread has ended.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Holds the lock until dropped.
@@ -28,8 +27,8 @@ pub(super) struct DirectoryLock {
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // Closing the file is not enough: a program that is being started shares it for a moment, and would hold on
-        // to the lock. Where this fails nothing is lost but that moment.
+        // Closing the file is not enough: a child process shares it between `fork` and `exec`, and would keep the lock.
+        // If unlocking fails, the lock only lasts that moment longer.
         let _ = self.file.unlock();
     }
 }
@@ -52,7 +51,7 @@ impl DirectoryLock {
                 Err(TryLockError::Error(source)) => return Err(failed(source)),
             }
         }
-        // The number is for people, and a full disk does not take it.
+        // The process id is only for messages, and writing it fails on a full disk.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         Ok(Self { file })
     }
@@ -77,7 +76,7 @@ mod tests {
     fn a_program_that_is_being_started_keeps_nothing_locked() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let held = DirectoryLock::acquire(directory.path()).expect("nobody holds it");
-        // What a child has between `fork` and `exec`.
+        // The descriptor that a child has between `fork` and `exec`.
         let _shared = held.file.try_clone().expect("another descriptor of the same open file");
         drop(held);
         DirectoryLock::acquire(directory.path()).expect("free again");

@@ -1,7 +1,6 @@
 //! Trusted metadata of one repository: exact signed bytes in files, replaced atomically.
 //!
-//! The store takes and gives bytes; whether they may be trusted is decided when they are read, from
-//! the pinned root on.
+//! The store only reads and writes bytes. The caller verifies them on reading, starting from the pinned root.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +12,7 @@ use super::files;
 use crate::atomic;
 use crate::platform::file::create_private_dirs;
 
-/// Bytes of a metadata file name: what file systems take.
+/// Maximum length of a metadata file name: the limit of file systems.
 const MAX_FILE_NAME_BYTES: usize = 255;
 
 /// The directory of one repository's metadata.
@@ -37,7 +36,7 @@ impl MetadataDir {
         Ok(metadata)
     }
 
-    /// Makes the directory, unless it is there. Somebody may have removed it while the node runs.
+    /// Creates the directory if it is missing. It may have been removed while the node runs.
     pub(super) fn create(&self) -> Result<(), StoreError> {
         create_private_dirs(&self.directory).map_err(StoreError::io("create", &self.directory))
     }
@@ -59,7 +58,7 @@ impl MetadataDir {
     pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         let path = self.file(name)?;
         self.create()?;
-        // Its bytes were synced before it got its name; its name may not be durable yet.
+        // An identical file was synced before it was renamed, but its name may not be durable yet.
         let is_identical =
             files::read_bounded(&path, bytes.len() as u64).is_ok_and(|found| found.as_deref() == Some(bytes));
         let written = if is_identical { atomic::sync_dir(&self.directory) } else { atomic::write(&path, bytes, 0o600) };
@@ -90,7 +89,7 @@ impl MetadataDir {
         Ok(names)
     }
 
-    /// The newest root here, whether or not the roots that lead to it are here.
+    /// The highest root version stored, even if earlier roots of the chain are missing.
     pub(crate) fn newest_root(&self) -> Option<u64> {
         let names = self.list().ok()?;
         names.iter().filter_map(|name| name.strip_suffix(".root.json")?.parse().ok()).max()

@@ -1,11 +1,10 @@
-//! Which bytes of an artifact are verified, which are on the way, and which a writer may write now.
+//! Tracks which bytes of an artifact are verified, which are being written, and which a writer may claim.
 //!
-//! Pure bookkeeping, no I/O. The rule that it keeps: a leaf is written by at most one writer at a
-//! time and never again once its digest is known, so the digests that a piece is verified by are
-//! those of the bytes on disk. Without it, a late wrong copy of a block could overwrite a right one
-//! between its hashing and the verification of its piece: a false "have".
+//! Pure bookkeeping, no I/O. The invariant: a leaf is written by at most one writer at a time, and never again once its
+//! digest is known. So the digests that verify a piece are those of the bytes on disk. Otherwise a late corrupt copy of
+//! a block could overwrite a correct one between its hashing and the verification of its piece: a false "have".
 //!
-//! Who sent a leaf is noted with its digest: see [`CorruptPieces`].
+//! The sender of a leaf is recorded with its digest: see [`CorruptPieces`].
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -17,59 +16,59 @@ use updraft_protocol::peer::PeerId;
 
 use super::attribution::{CorruptPieces, ReceivedLeaf};
 
-/// Pieces of one artifact that may be unfinished at a time. Bounds leaf digests in memory: at most
-/// 256 leaves of 56 bytes each for every one of them, 59 MB in all.
+/// Maximum number of unfinished pieces of one artifact. Bounds leaf digests in memory: at most 256 leaves of 56 bytes
+/// for each piece, 59 MB in all.
 pub(crate) const MAX_OPEN_PIECES: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum LeafState {
     Absent,
     Writing,
-    /// On disk, unless its piece turns out to be wrong.
+    /// On disk, but discarded if its piece turns out to be corrupt.
     Written(ReceivedLeaf),
 }
 
-/// Some leaves of one piece.
+/// A range of leaves of one piece.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LeafRange {
     pub(super) piece: PieceIndex,
-    /// Leaves in the whole piece.
+    /// Number of leaves in the whole piece.
     pub(super) in_piece: usize,
     pub(super) range: Range<usize>,
 }
 
-/// Whether a writer may write.
+/// The result of a request to write leaves.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ClaimResult {
-    /// Yes: these runs of leaves, and nobody else will until they are settled.
+    /// The writer has exclusive access to these runs of leaves until it finishes or releases them.
     Granted(Vec<Range<usize>>),
-    /// Another writer is at some of these leaves: ask again when one has settled.
+    /// Another writer holds some of these leaves. Retry when a write has ended.
     Wait,
-    /// All these leaves are there.
+    /// All these leaves are already written.
     Duplicate,
     /// Too many pieces are unfinished.
     Full,
 }
 
-/// What a finished write led to.
+/// The outcome of a finished write.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PieceOutcome {
-    /// The piece still lacks leaves. This is the attempt at it that they are a part of.
+    /// The piece still lacks leaves. `attempt` counts how often it was rejected before.
     Stored { attempt: u32 },
-    /// The piece is whole and right.
+    /// The piece is complete and matches the manifest.
     Verified,
-    /// The piece is whole and wrong; its leaves are forgotten.
+    /// The piece is complete but corrupt; its leaves are forgotten.
     Rejected,
 }
 
 /// The state of an artifact's pieces.
 #[derive(Debug)]
 pub(super) struct PieceTracker {
-    /// The verified ones.
+    /// The verified pieces.
     pub(super) have: Bitmap,
     open: HashMap<PieceIndex, Vec<LeafState>>,
     max_open: usize,
-    /// How often each piece was wrong, where it was: the number of the attempt at it.
+    /// Number of rejections of each piece that had any. This is the number of its current attempt.
     rejections: HashMap<PieceIndex, u32>,
     corrupt: CorruptPieces,
 }
@@ -81,7 +80,7 @@ impl PieceTracker {
         Self { have, open, max_open: MAX_OPEN_PIECES, rejections, corrupt }
     }
 
-    /// Asks to write `leaves`.
+    /// Requests exclusive access to write `leaves`.
     pub(super) fn claim(&mut self, leaves: &LeafRange) -> ClaimResult {
         if self.have.get(leaves.piece.get()) {
             return ClaimResult::Duplicate;
@@ -120,7 +119,8 @@ impl PieceTracker {
         }
     }
 
-    /// Claimed leaves are on disk; `digests` are theirs, in order. Also returns who is proven by it to have sent wrong bytes.
+    /// Records that claimed leaves are on disk; `digests` are theirs, in order. Also returns the peers that this proves
+    /// to have sent corrupt data.
     pub(super) fn finish_write(
         &mut self,
         manifest: &Manifest,

@@ -1,19 +1,18 @@
-//! The schema of the state database, as steps that only ever add.
+//! The schema of the state database, as additive migrations.
 //!
-//! A self-update that rolls back leaves the previous version of the node with a file that the next
-//! one has migrated, and it must read and write that file. So a further step may create a table or an
-//! index, or add a column that is nullable or has a default. It never drops, renames, retypes or
-//! tightens. Statements elsewhere name their columns and update rows in place (`ON CONFLICT DO
-//! UPDATE`, never `REPLACE`), so that columns of a later version keep their values. Values in JSON are
-//! written anew, without fields that this version does not know: what must not be lost gets a key of its own.
+//! After a self-update is rolled back, the previous version of the node must read and write a file that the next one
+//! has migrated. So a migration may create a table or an index, or add a column that is nullable or has a default. It
+//! never drops, renames, retypes or tightens. Statements elsewhere name their columns and update rows in place (`ON
+//! CONFLICT DO UPDATE`, never `REPLACE`), so that columns of a later version keep their values. JSON values are
+//! rewritten without the fields that this version does not know, so data that must not be lost needs a key of its own.
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-/// If a later version ever has to break this rule, it sets `user_version` to this number or a higher one. Then this version
-/// refuses the file, and does not damage it.
+/// The lowest `user_version` that this version refuses to open. A later version that must break the additive rule sets
+/// this number or a higher one, so that this version does not damage the file.
 pub(super) const INCOMPATIBLE_VERSION: i64 = 1_000;
 
-/// Step `n` takes a database from `user_version` `n` to `n + 1`.
+/// Migration `n` takes a database from `user_version` `n` to `n + 1`.
 pub(super) const MIGRATIONS: &[&str] = &["
 CREATE TABLE facts (
     key TEXT NOT NULL PRIMARY KEY,
@@ -35,8 +34,7 @@ pub(super) fn version(connection: &Connection) -> rusqlite::Result<i64> {
     connection.pragma_query_value(None, "user_version", |row| row.get(0))
 }
 
-/// Takes the database through the steps that it has not had, each in a transaction of its own. A
-/// database of a later version is left as it is.
+/// Applies the pending migrations, each in a transaction of its own. A database of a later version is left as it is.
 pub(super) fn migrate(connection: &mut Connection, migrations: &[&str]) -> rusqlite::Result<()> {
     for (number, migration) in migrations.iter().enumerate() {
         let version = i64::try_from(number).unwrap_or(i64::MAX);

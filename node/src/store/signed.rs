@@ -1,10 +1,10 @@
-//! What a seed signed last, in one file.
+//! The last set that a seed signed, in one file.
 //!
-//! A signed set has five files or more, and a disk needs two syncs for each of them. So the whole set is written to the
-//! file `signed` first. That takes two, and then the set is safe. Its files are copies, which the disk may write when it
-//! likes: if a crash comes before that, the next start makes them again.
+//! A signed set has five files or more, and each would need two syncs. So the whole set is first written to the file
+//! `signed`, which makes it durable with two syncs in all. The individual files are unsynced copies: if a crash loses
+//! them, the next start recreates them.
 //!
-//! `signed` begins with its own time of birth, so that a restored backup is told from the original.
+//! `signed` begins with its own creation time, which distinguishes a restored backup from the original.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,19 +22,19 @@ const SIGNED: &str = "signed";
 /// one whole set, the old or the new.
 pub(crate) type SignedSet = BTreeMap<String, String>;
 
-/// Whether a directory of metadata was copied since it was signed in last, as by restoring a backup: what was signed
-/// after the copy was made is unknown here. So it is where the disk damaged the note.
+/// Whether a metadata directory was copied since the last signing, as by restoring a backup. Sets signed after the copy
+/// was made are then unknown here. Also `true` if the file `signed` is damaged.
 pub(crate) fn is_copy(directory: &Path) -> bool {
     atomic::is_copy(&directory.join(SIGNED)).unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound)
 }
 
 impl MetadataDir {
-    /// Notes what was signed here last.
+    /// Records the set that was signed here last.
     pub(crate) fn record_signed(&self, set: &SignedSet) -> Result<(), StoreError> {
         self.write_signed(set, atomic::write_with_birth)
     }
 
-    /// Notes that the set in force came from elsewhere. A copy stays one: there may be a newer set.
+    /// Records that the current set was signed elsewhere. A copy stays marked as one, because a newer set may exist.
     pub(crate) fn mark_foreign(&self) -> Result<(), StoreError> {
         let write = if is_copy(self.path()) { atomic::write } else { atomic::write_with_birth };
         self.write_signed(&SignedSet::new(), write)
@@ -48,17 +48,17 @@ impl MetadataDir {
         write(&path, &bytes, 0o600).map_err(failed)
     }
 
-    /// Notes that what was signed after the set that is here is unknown, as in a copy.
+    /// Marks this directory as a copy: sets signed after the stored one are unknown.
     pub(crate) fn mark_copy(&self) -> Result<(), StoreError> {
         self.write_signed(&self.read_signed(), atomic::write)
     }
 
-    /// Notes that this directory is the original, whatever was copied.
+    /// Marks this directory as the original, even if it was copied.
     pub(crate) fn mark_original(&self) -> Result<(), StoreError> {
         self.record_signed(&self.read_signed())
     }
 
-    /// What was signed here last. If the disk damaged it, the files of the set are all that is known.
+    /// The set that was signed here last. Empty if the file is damaged; only the set's individual files remain then.
     fn read_signed(&self) -> SignedSet {
         let bytes = fs::read(self.path().join(SIGNED)).unwrap_or_default();
         let (_birth, set) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap_or(0));
@@ -67,19 +67,19 @@ impl MetadataDir {
 }
 
 impl Store {
-    /// Keeps a set that was signed here. After `Ok` it survives a power cut.
+    /// Saves a set that was signed here. After `Ok` it survives a power cut.
     pub(crate) fn save_signed(&self, metadata: &MetadataDir, set: &SignedSet) -> Result<(), StoreError> {
         metadata.record_signed(set)?;
         self.copy_signed(metadata, set)
     }
 
-    /// Makes the files of the set that was signed here last, where a crash lost some.
+    /// Recreates the files of the last signed set that a crash lost.
     pub(crate) fn restore_signed(&self, metadata: &MetadataDir) -> Result<(), StoreError> {
         self.copy_signed(metadata, &metadata.read_signed())
     }
 
-    /// A repository whose files are here. Removes sets without files: whoever signed them was killed before anybody had seen
-    /// them.
+    /// Returns a repository whose files are stored here. On the way, removes sets without files: the signing process
+    /// was killed before it published them.
     pub(crate) fn clear_unpublished(&self) -> Result<Option<Digest>, StoreError> {
         let metadata = self.inner.root.join("metadata");
         let failed = StoreError::io("clear", &metadata);
@@ -103,7 +103,7 @@ impl Store {
             if fs::read(&path).is_ok_and(|found| found == text.as_bytes()) {
                 continue;
             }
-            // The next set has another root, and newcomers need all of them.
+            // Roots are synced: a later set lacks the older roots, and new nodes need the whole chain.
             let write = if name.ends_with(".root.json") { atomic::write } else { atomic::write_unsynced };
             write(&path, text.as_bytes(), 0o600).map_err(StoreError::io("write", &path))?;
         }
@@ -134,7 +134,7 @@ mod tests {
     fn files_that_a_crash_lost_are_made_again() {
         let (_directory, store, metadata) = opened();
         store.save_signed(&metadata, &set(1)).expect("kept");
-        // The next set was noted, and a power cut left of its files what it liked.
+        // The next set was recorded, and a power cut left its files in an arbitrary state.
         metadata.record_signed(&set(2)).expect("noted");
         fs::write(metadata.path().join("timestamp.json"), [0; 30]).expect("written");
         fs::write(store.targets().0.path().join(Digest::of(b"a policy").to_string()), "").expect("written");

@@ -1,8 +1,7 @@
-//! The state database: what a node must remember besides signed bytes and artifacts.
+//! The state database: everything that a node persists besides signed bytes and artifacts.
 //!
-//! `SQLite` in WAL mode with full syncs: a row that was written is there after a power cut. One file
-//! for each data directory. Everything blocks. The schema and its rule that an older node can use a
-//! newer file are in `schema`.
+//! `SQLite` in WAL mode with full syncs: a written row survives a power cut. Each data directory has one file. All
+//! methods block. `schema` has the schema, and the rule that lets an older node use a newer file.
 //!
 //! One file for each topic adds its methods to [`StateDb`]; each method is one transaction.
 
@@ -36,30 +35,30 @@ use crate::atomic::steps::{self, DiskStep};
 use crate::lock::lock;
 use crate::platform::file::{free_space, open_private, reserve};
 
-/// How long a statement waits for another process (`updraft doctor`, a backup) to let go.
+/// Time that a statement waits for another process (`updraft doctor`, a backup) to release its lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pages after which `SQLite` begins its log anew.
+/// Size of the write-ahead log, in pages, at which `SQLite` checkpoints and restarts it.
 const WAL_CHECKPOINT_PAGES: u32 = 100;
-/// Bytes that the log has on the disk from the start, which is enough for them. So a node can write down that it leaves a
-/// release that has filled the disk.
+/// Disk space reserved for the write-ahead log, enough for [`WAL_CHECKPOINT_PAGES`]. It lets a node record the rollback
+/// of a release that has filled the disk.
 const WAL_RESERVED_BYTES: u64 = 512 * 1024;
 
-/// Why the state database did not do what was asked.
+/// An error of the state database.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     #[error("cannot open the state database '{}': {source}; restore it from a backup, or move it away to start without history", .path.display())]
     Open {
         path: PathBuf,
-        /// What `SQLite` or the system said.
+        /// The error from `SQLite` or the system.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// What is there is no database, or not a whole one.
+    /// The file is not a database, or is corrupt.
     #[error("the state database '{}' is damaged: restore it from a backup, or move it away to start without history", .path.display())]
     Damaged { path: PathBuf },
     #[error("the state database '{}' was written by a later version of Updraft, and this one would damage it; install the later version again: nothing is lost", .path.display())]
     NewerVersion { path: PathBuf },
-    /// Locks fail, or somebody else has the file open.
+    /// Locking fails, or another process has the file open.
     #[error("the state database '{}' is locked: another program has it open, or the file system has no working locks, as NFS without its lock service; use a data directory on a local disk", .path.display())]
     Locked { path: PathBuf },
     /// A statement failed.
@@ -77,8 +76,12 @@ pub struct StateDb {
 }
 
 impl StateDb {
-    /// Opens the database at `path`, making it if needed. A file that a later version of the node
-    /// has migrated opens too, unless that version says that older ones would damage it.
+    /// Opens the database at `path`, creating it if needed. A file that a later version of the node has migrated opens
+    /// too, unless that version marked it as incompatible.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened, or is locked, damaged or marked as incompatible by a later version.
     pub fn open(path: &Path) -> Result<Self, StateError> {
         Self::open_with(path, schema::MIGRATIONS)
     }
@@ -88,7 +91,7 @@ impl StateDb {
         // `SQLite` gives the files beside the database the mode of the database.
         open_private(path).map_err(|error| failed(error.into()))?;
         let connection = connect(path, migrations, false).or_else(|error| match error.sqlite_error_code() {
-            // Some network shares have no memory that processes share. One process alone needs none.
+            // Some network shares do not support shared memory. In exclusive locking mode, `SQLite` needs none.
             Some(ErrorCode::SystemIoFailure | ErrorCode::CannotOpen | ErrorCode::FileLockingProtocolFailed) => {
                 connect(path, migrations, true)
             }
@@ -108,7 +111,7 @@ impl StateDb {
         Ok(Self { connection: Arc::new(Mutex::new(connection)) })
     }
 
-    /// As [`Self::open`]. A database that is damaged gives way to a new one, and stays beside it.
+    /// Like [`Self::open`], but moves a damaged database aside and creates a new one.
     pub(crate) fn open_or_replace(path: &Path) -> Result<Self, StateError> {
         match Self::open(path) {
             Ok(state) if state.is_damaged() => {}
@@ -137,7 +140,7 @@ impl StateDb {
         }
     }
 
-    /// Keeps everybody else waiting, as a slow disk does.
+    /// Locks the connection and blocks all other users, as a slow disk does.
     #[cfg(test)]
     pub(crate) fn lock_connection(&self) -> std::sync::MutexGuard<'_, Connection> {
         lock(&self.connection)
@@ -164,7 +167,7 @@ impl StateDb {
         let transaction = Transaction::new(&mut connection, TransactionBehavior::Immediate)?;
         let done = change(&transaction)?;
         transaction.commit()?;
-        // Told under the lock: the files hold this transaction and none after it.
+        // Emitted under the lock, while the files hold this transaction and none after it.
         steps::emit_step(|| DiskStep::Committed);
         Ok(done)
     }
@@ -174,9 +177,9 @@ fn is_corruption(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_error_code(), Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt))
 }
 
-/// `SQLite` writes over what follows the last entry of its log.
+/// Reserves disk space for the write-ahead log. `SQLite` overwrites the bytes after the log's last entry.
 fn reserve_wal(path: &Path) -> io::Result<()> {
-    // The last bytes of a disk are for those who need them now.
+    // On a nearly full disk, leave the space to writes that need it now.
     if free_space(parent_of(path))?.bytes < 8 * WAL_RESERVED_BYTES {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! Small verified files kept by their digest: channel policies, release notes.
 //!
-//! A file is checked against its name when it is written and again when it is read, so that what
-//! comes out is what went in.
+//! A file is checked against its name when it is written and again when it is read, so corrupt bytes are never
+//! returned.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use updraft_protocol::digest::Digest;
 use super::error::StoreError;
 use super::metadata::MetadataDir;
 
-/// Bytes of one small target. Bounds memory while one is read; anything larger is an artifact.
+/// Maximum size of a small target. Bounds memory while one is read; anything larger is an artifact.
 pub(crate) const MAX_TARGET_BYTES: u64 = 1024 * 1024;
 
 /// The directory of small targets, each named by its digest.
@@ -20,7 +20,7 @@ pub(crate) const MAX_TARGET_BYTES: u64 = 1024 * 1024;
 pub(crate) struct TargetStore(pub(super) MetadataDir);
 
 impl TargetStore {
-    /// Keeps a small verified file: its digest must be `sha256`, its bytes at most [`MAX_TARGET_BYTES`].
+    /// Stores a small verified file. Its digest must be `sha256`, and its size at most [`MAX_TARGET_BYTES`].
     pub(crate) fn put(&self, sha256: &Digest, bytes: &[u8]) -> Result<(), StoreError> {
         let found = Digest::of(bytes);
         if found != *sha256 {
@@ -32,19 +32,19 @@ impl TargetStore {
         self.0.put(&sha256.to_string(), bytes)
     }
 
-    /// The file with this digest. One that rotted is not there.
+    /// The file with this digest. `None` if it is missing or corrupt.
     pub(crate) fn get(&self, sha256: &Digest) -> Option<Vec<u8>> {
         let bytes = self.0.get(&sha256.to_string(), MAX_TARGET_BYTES).ok()??;
         (Digest::of(&bytes) == *sha256).then_some(bytes)
     }
 
-    /// Removes the files that are not `named`, but for the `spare` newest of them. Returns how many.
+    /// Removes the files that are not in `named`, except the `spare` newest of them. Returns the number removed.
     pub(crate) fn prune(&self, named: &BTreeSet<Digest>, spare: usize) -> Result<usize, StoreError> {
         let is_old = |name: &String| name.parse().is_ok_and(|digest: Digest| !named.contains(&digest));
         let modified = |name: &String| fs::metadata(self.0.path().join(name)).and_then(|found| found.modified()).ok();
         let others = self.0.list()?.into_iter().filter(is_old);
         let mut others: Vec<_> = others.map(|name| (modified(&name), name)).collect();
-        // The newest first; what has no time of its own goes before all that has one.
+        // Newest first. Files without a modification time sort last, and so are removed first.
         others.sort_unstable_by(|one, other| other.cmp(one));
         let mut removed = 0;
         for (_, name) in others.iter().skip(spare) {

@@ -245,7 +245,7 @@ fn misbehaving_writers_never_cause_a_false_have() {
         }
     });
     assert_no_false_have(&artifact, &bytes);
-    // What a liar left of a piece shows once the rest of it is there.
+    // Corrupt leaves of a piece are detected once the rest of it arrives.
     for _ in 0..2 {
         write_all(&artifact, &bytes, &all);
     }

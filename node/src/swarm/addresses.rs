@@ -1,4 +1,4 @@
-//! Which addresses a node announces to whom, and which announced addresses it accepts.
+//! Rules for which addresses a node announces to a peer, and which announced addresses it accepts.
 //!
 //! A loopback address means a different machine to every machine, and a link-local address a different machine on
 //! every link. So they are exchanged only between nodes on the same machine or link.
@@ -21,12 +21,12 @@ pub(super) fn address_of(endpoint: &ConnectedPoint) -> String {
     split_peer(endpoint.get_remote_address().clone()).0.to_string()
 }
 
-/// Addresses of this node that peers are told.
+/// The addresses that this node announces to peers.
 #[derive(Debug, Default)]
 pub(super) struct AnnouncedAddresses {
-    /// Where others reach it, as the operator or the router says.
+    /// External addresses, from the operator or the router.
     pub(super) external: BTreeSet<String>,
-    /// Where it listens, and whether that means this machine to peers elsewhere, too.
+    /// Listen addresses, each with whether it also identifies this machine to remote peers.
     pub(super) listening: BTreeMap<String, bool>,
 }
 
@@ -36,7 +36,7 @@ impl AnnouncedAddresses {
         self.listening.insert(address.to_string(), is_routable);
     }
 
-    /// What a peer at `remote` is told.
+    /// Builds the address announcement for a peer at `remote`.
     pub(super) fn message_for(&self, remote: &Multiaddr) -> ControlMessage {
         let is_near = is_local(remote);
         let listening = self.listening.iter().filter(|(_, is_routable)| is_near || **is_routable);
@@ -121,8 +121,8 @@ pub(super) fn ip(address: &Multiaddr) -> Option<IpAddr> {
 /// Addresses for a peer that knows only its private ones: a machine in a cloud, in a container or behind a forwarded
 /// port can be reached at the address from which its packets come.
 ///
-/// No peer is asked what it observed. The node that was dialled uses what it sees itself, so that no number of peers
-/// can invent an address. Only the port is taken from the peer.
+/// Peers are not asked which address they observed. The dialled node uses what it observes itself, so that no number of
+/// peers can invent an address. Only the port is taken from the peer.
 fn nat_translated(announced: &[Multiaddr], remote: &Multiaddr) -> Vec<Multiaddr> {
     let Some(seen) = ip(remote).filter(|_| !is_local(remote)) else { return Vec::new() };
     if announced.iter().any(|address| ip(address) == Some(seen)) {

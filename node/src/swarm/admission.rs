@@ -1,8 +1,8 @@
-//! Lets nodes in, as the last part of setting up a connection. Nothing above it ever sees a stranger.
+//! The admission handshake, the last step in setting up a connection. Higher layers see only admitted nodes.
 //!
-//! The client opens the first stream and shows its [`Credential`]. The server judges it by its [`Door`], and shows its
-//! own only to a node that it lets in. Then the client judges, too. So the client waits for one round trip, and the
-//! server for none: what it says next follows its answer at once.
+//! The client opens the first stream and presents its [`Credential`]. The server verifies it against its [`Door`], and
+//! presents its own only to a node that it admits. Then the client verifies that one. So the client waits for one round
+//! trip, and the server for none: its next message follows its response at once.
 
 mod admitted;
 
@@ -28,7 +28,7 @@ use super::addresses::split_peer;
 use super::{KeyLookup, translate};
 use crate::lock::lock;
 
-/// Why there is no connection. Its cause is a refusal, if a node was reached and one of the two did not let the other in.
+/// A failure to connect. Its source is a refusal if a node was reached and either side refused admission.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(super) struct ConnectError {
@@ -42,12 +42,12 @@ pub(super) fn refusal(error: &(dyn Error + 'static)) -> Option<Refusal> {
     error.downcast_ref::<Refusal>().copied().or_else(|| refusal(error.source()?))
 }
 
-/// A node's transports and its driver share one.
+/// Runs the admission handshake. A node's transports and its driver share one instance.
 #[derive(Clone)]
 pub(super) struct AdmissionControl {
-    /// This node.
+    /// This node's peer id.
     local: PeerId,
-    /// Until the engine has made one, everybody waits.
+    /// The admission policy. Handshakes wait until the engine has set one.
     policy: watch::Sender<Option<Arc<Door>>>,
     private_keys: KeyLookup,
     admitted: AdmittedPeers,
@@ -58,18 +58,18 @@ impl AdmissionControl {
         Self { local, policy: watch::Sender::new(None), private_keys, admitted: AdmittedPeers::default() }
     }
 
-    /// From now on these rules hold.
+    /// Replaces the admission policy.
     pub(super) fn set_policy(&self, policy: Arc<Door>) {
         self.policy.send_replace(Some(policy));
     }
 
-    /// What a connected peer is in the repository.
+    /// The membership of a connected peer.
     pub(super) fn member(&self, peer: &PeerId) -> Option<Member> {
         self.admitted.get(peer)
     }
 
-    /// Lets a connection through if both ends let each other in. Before this node answers that it lets the other one in, it
-    /// calls `welcome`.
+    /// Passes a connection on if both ends admit each other. As the server, calls `on_admit` before it sends its
+    /// positive response.
     pub(super) async fn admit<M>(
         self,
         (peer, muxer): (PeerId, M),
@@ -82,7 +82,7 @@ impl AdmissionControl {
         M::Error: Send + Sync + 'static,
     {
         let (is_client, expected) = match endpoint {
-            // Of two nodes that dial each other at the same moment, one takes the part of the server.
+            // Of two nodes that dial each other at the same moment, one takes the server's role.
             ConnectedPoint::Dialer { address, role_override, .. } => (role_override.is_dialer(), split_peer(address).1),
             ConnectedPoint::Listener { .. } => (false, None),
         };
@@ -99,12 +99,12 @@ impl AdmissionControl {
         Ok((peer, muxer))
     }
 
-    /// The client's part.
+    /// Runs the client's side of the handshake.
     async fn run_client(&self, peer: &PeerId, muxer: &mut StreamMuxerBox) -> io::Result<Member> {
         let mut stream = next_stream(muxer, StreamMuxerBox::poll_outbound).await?;
         send_message(&mut stream, &self.policy().await.credential).await?;
         match receive_message::<Answer>(&mut stream).await? {
-            // Reasons are for those who are not let in: here it is the other node.
+            // A specific reason is meant for the refused side, which here is the other node.
             Answer::Welcome(credential) => {
                 let policy = self.policy().await;
                 self.verify(&policy, peer, &credential).map_err(|_| refused(Refusal::Unknown))
@@ -113,7 +113,7 @@ impl AdmissionControl {
         }
     }
 
-    /// The server's part.
+    /// Runs the server's side of the handshake.
     async fn run_server(
         &self,
         peer: &PeerId,
@@ -130,17 +130,18 @@ impl AdmissionControl {
                 Ok(member)
             }
             Err(refusal) => {
-                // Strangers, too, are told that they are not let in, and no more: to a node that has a wrong ticket,
-                // silence would look like a lost connection.
+                // Unknown nodes get a refusal too, without details: to a node with a wrong ticket, silence would look
+                // like a lost connection.
                 send_message(&mut stream, &Answer::Refused(refusal)).await?;
-                // The other end leaves when it has read that. If this one did, the answer could be lost.
+                // The remote closes once it has read the refusal. If this node closed first, the response could be
+                // lost.
                 while next_stream(muxer, StreamMuxerBox::poll_inbound).await.is_ok() {}
                 Err(refused(refusal))
             }
         }
     }
 
-    /// The rules that hold now.
+    /// Returns the current policy, once there is one.
     async fn policy(&self) -> Arc<Door> {
         let mut policies = self.policy.subscribe();
         let policy = policies.wait_for(Option::is_some).await.map(|policy| Option::clone(&policy));
@@ -163,7 +164,7 @@ type PollStream = fn(Pin<&mut StreamMuxerBox>, &mut Context<'_>) -> Poll<io::Res
 /// The next stream that is opened, or an error when the connection ends.
 pub(super) async fn next_stream(muxer: &mut StreamMuxerBox, poll_stream: PollStream) -> io::Result<SubstreamBox> {
     poll_fn(|cx| {
-        // Some connections tell of their end only here, others only below.
+        // Some muxers report the end of the connection only here, others only below.
         while muxer.poll_unpin(cx)?.is_ready() {}
         poll_stream(Pin::new(&mut *muxer), cx)
     })

@@ -1,4 +1,4 @@
-//! What a node does on its connections, as one libp2p behaviour.
+//! The protocols that a node runs on its connections, as one libp2p behaviour.
 
 use libp2p::swarm::NetworkBehaviour;
 use libp2p::swarm::behaviour::toggle::Toggle;
@@ -9,11 +9,11 @@ use super::{SwarmConfig, SwarmError, inbound_limit, meta, streams};
 
 /// Outbound connections beyond `max_peers`: those that are about to be replaced.
 const EXTRA_OUTBOUND: u32 = 16;
-/// Inbound connections beyond `max_peers`: newcomers, which stay for a moment to learn of other peers. With half a
-/// second for each, about two hundred can join a fleet in one second.
+/// Inbound connections beyond `max_peers`: transient connections of new nodes, which stay for a moment to learn of
+/// other peers. At half a second each, about two hundred nodes can join a fleet in one second.
 const MAX_TRANSIENT: u32 = 128;
 
-/// The most connections of a node with `max_peers`: inbound, outbound, and those that are being set up.
+/// The maximum number of connections of a node with `max_peers`: inbound, outbound and half-open.
 pub(super) fn max_connections(max_peers: usize) -> u32 {
     u32::try_from(max_peers)
         .unwrap_or(u32::MAX)
@@ -29,7 +29,8 @@ pub(super) struct Behaviour {
     pub(super) streams: streams::SessionBehaviour,
     pub(super) meta: meta::MetaBehaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
-    /// One behaviour uses either IPv4 or IPv6. This one uses only the machine's first network, as libp2p does not choose.
+    /// An mDNS behaviour uses either IPv4 or IPv6. The one for IPv6 uses only the machine's first network, as libp2p
+    /// does not choose an interface.
     mdns_v6: Toggle<mdns::tokio::Behaviour>,
 }
 

@@ -1,11 +1,10 @@
 //! Memory for blocks on their way between disk and network: one budget for the whole node, whatever
 //! the number of its peers.
 //!
-//! A quarter is reserved for blocks that arrive and a quarter for blocks that leave, for the first
-//! buffer of each session; what a session holds beyond that comes from the other half. So receiving
-//! never waits for sending, nor the other way round, and who reads ahead for a fast peer leaves room
-//! for others. Nobody asks for a buffer that is to be of use only together with another one, and a
-//! peer has limited time for each block ([`super::session`]): whatever is taken comes back.
+//! A quarter is reserved for incoming blocks and a quarter for outgoing blocks, for the first buffer of each session. A
+//! session's further buffers come from the shared half. So receiving and sending never wait for each other, and reading
+//! ahead for a fast peer leaves capacity for others. The pool cannot deadlock: no task needs two buffers to make
+//! progress, and a peer has limited time for each block ([`super::session`]), so every buffer is released.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -15,25 +14,25 @@ use updraft_protocol::limits::{LEAF_BYTES, MAX_BLOCK_BYTES};
 
 use crate::lock::lock;
 
-/// What all block buffers of a node take together: 64 MiB.
+/// Total size of all block buffers of a node: 64 MiB.
 pub(super) const BUDGET_BYTES: usize = 64 * 1024 * 1024;
-/// What the budget is counted in: one leaf, the smallest block but the last of an artifact.
+/// Unit of the budget: one leaf, which is the smallest block except for the last of an artifact.
 const UNIT_BYTES: usize = LEAF_BYTES as usize;
-/// Of each direction alone: 16 MiB.
+/// Units reserved for each direction: 16 MiB.
 const RESERVED_UNITS: usize = BUDGET_BYTES / UNIT_BYTES / 4;
-/// Shared, first come, first served: 32 MiB.
+/// Units that both directions share, first come, first served: 32 MiB.
 const SHARED_UNITS: usize = BUDGET_BYTES / UNIT_BYTES - 2 * RESERVED_UNITS;
-/// What may leave at once.
+/// Units available to outgoing blocks.
 const OUT_UNITS: usize = RESERVED_UNITS + SHARED_UNITS;
 /// Unused buffers kept for the next block instead of going back to the allocator.
 const MAX_CACHED: usize = 8;
-/// Smaller ones are not worth keeping.
+/// Smallest buffer that is worth caching.
 const MIN_CACHED_BYTES: usize = 64 * 1024;
-/// Blocks begin with a page. Some processors copy at a thirtieth of their speed if the target lies up to 31 bytes further
-/// in its page than the source, and files and most large buffers begin with one.
+/// Alignment of blocks. Some processors copy at a thirtieth of their speed if the target lies up to 31 bytes further in
+/// its page than the source, and files and most large buffers are page-aligned.
 const PAGE_BYTES: usize = 4 * 1024;
 
-/// Which way blocks go.
+/// The direction of a block transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BlockDirection {
     /// From a peer to the store.
@@ -42,11 +41,11 @@ pub(super) enum BlockDirection {
     Out,
 }
 
-/// Where buffers come from.
+/// The node's pool of block buffers.
 #[derive(Debug)]
 pub(super) struct BufferPool {
-    /// The largest buffer for what leaves, once half of what there is for that is taken: peers that take nothing, up
-    /// to some five hundred, leave room for others.
+    /// Maximum size of an outgoing buffer once half of the outgoing budget is in use. So up to some five hundred peers
+    /// that do not read still leave capacity for others.
     congested_bytes: usize,
     reserved_in: Arc<Semaphore>,
     reserved_out: Arc<Semaphore>,
@@ -55,9 +54,9 @@ pub(super) struct BufferPool {
 }
 
 impl BufferPool {
-    /// For `max_peers`.
+    /// Creates the pool for a node with at most `peers` neighbours.
     pub(super) fn new(peers: usize) -> Arc<Self> {
-        // One is read and one is sent.
+        // Each peer needs two buffers: one is being filled and one is being sent.
         let units = OUT_UNITS / 2 / (2 * peers.max(1));
         Arc::new(Self {
             congested_bytes: (units * UNIT_BYTES).clamp(UNIT_BYTES, MAX_BLOCK_BYTES as usize),
@@ -77,7 +76,8 @@ impl BufferPool {
         }
     }
 
-    /// Memory for `bytes`, and hardly more: the budget counts it. Its content is whatever the last user left.
+    /// Returns memory for `bytes`, and little more, because the budget counts it. The memory holds whatever its last
+    /// user left.
     fn take(&self, bytes: usize) -> Vec<u8> {
         if bytes >= MIN_CACHED_BYTES {
             let mut unused = lock(&self.unused);
@@ -100,7 +100,7 @@ impl BufferPool {
     }
 }
 
-/// One direction of one session.
+/// The share of the pool that one direction of one session may use.
 #[derive(Debug, Clone)]
 pub(super) struct BufferQuota {
     pool: Arc<BufferPool>,
@@ -110,8 +110,7 @@ pub(super) struct BufferQuota {
 }
 
 impl BufferQuota {
-    /// A lane that holds at most `most_bytes` at a time, and always one block where the reserve has
-    /// room.
+    /// Creates a quota of at most `max_bytes` at a time. One block is always granted while the reserve has capacity.
     pub(super) fn new(pool: &Arc<BufferPool>, direction: BlockDirection, max_bytes: usize) -> Self {
         Self {
             pool: Arc::clone(pool),
@@ -121,7 +120,7 @@ impl BufferQuota {
         }
     }
 
-    /// Waits for a buffer for `bytes`, at most [`MAX_BLOCK_BYTES`]; for what leaves it may be smaller.
+    /// Waits for a buffer of `bytes`, at most [`MAX_BLOCK_BYTES`]. An outgoing buffer may be smaller than requested.
     pub(super) async fn acquire(&self, bytes: usize) -> BlockBuffer {
         const OPEN: &str = "these semaphores are never closed";
         let bytes = bytes.min(self.pool.max_buffer_bytes(self.direction));
@@ -151,7 +150,7 @@ impl BufferQuota {
     }
 }
 
-/// A buffer; dropped, it is free for the next block.
+/// A buffer from the pool. Dropping it releases it for the next block.
 #[derive(Debug)]
 pub(super) struct BlockBuffer {
     bytes: Vec<u8>,
@@ -177,7 +176,6 @@ impl BlockBuffer {
         &self.bytes[self.range(length)]
     }
 
-    /// Bytes of blocks that it may hold.
     pub(super) fn capacity(&self) -> usize {
         self.capacity
     }

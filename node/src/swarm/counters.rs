@@ -1,4 +1,4 @@
-//! What went over the network, in numbers that only grow.
+//! Monotonic counters of network traffic.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,11 +12,11 @@ use updraft_protocol::peer::PeerId;
 
 use crate::lock::lock;
 
-/// What is on the wire beside blocks, in one direction.
+/// Protocol overhead in one direction: bytes on the wire that belong to no block.
 ///
-/// It is a difference, and bytes that were read and not yet looked at belong to neither side of it. The least
-/// that it was since it was last told comes closest, and it never goes back. What was still to be sent when a
-/// connection broke is missing from it.
+/// The overhead is wire bytes minus block bytes, and bytes that were read but not yet parsed inflate that difference.
+/// Its minimum since the last report is the best estimate, and the reported value never decreases. Bytes that were
+/// still unsent when a connection broke are missing from it.
 #[derive(Debug)]
 struct OverheadCounter {
     blocks: AtomicU64,
@@ -31,7 +31,7 @@ impl Default for OverheadCounter {
 }
 
 impl OverheadCounter {
-    /// Bytes of blocks have passed; `wire`: all that were on the wire by now.
+    /// Counts `bytes` of blocks. `wire` counts all bytes on the wire so far.
     fn add_blocks(&self, bytes: u64, wire: &AtomicU64) {
         let blocks = self.blocks.fetch_add(bytes, Ordering::Relaxed) + bytes;
         self.min.fetch_min(wire.load(Ordering::Relaxed).saturating_sub(blocks), Ordering::Relaxed);
@@ -89,7 +89,7 @@ impl SwarmCounters {
         self.control_out.load(Ordering::Relaxed)
     }
 
-    /// Bytes of blocks that were read and dropped because nobody had ever asked for them.
+    /// Bytes of blocks that were read and dropped because they were never requested.
     pub(crate) fn unsolicited_in_bytes(&self) -> u64 {
         self.unsolicited_in.load(Ordering::Relaxed)
     }
@@ -103,19 +103,18 @@ impl SwarmCounters {
         lock(&self.by_session).insert(peer.clone(), [0; 2]);
     }
 
-    /// A session is over.
     pub(super) fn end_session(&self, peer: &PeerId) {
         lock(&self.by_session).remove(peer);
     }
 
-    /// Part of a block was handed to the network.
+    /// Counts block bytes that were handed to the network.
     pub(super) fn add_blocks_out(&self, bytes: u64, over_tcp: bool) {
         if over_tcp {
             self.overhead_out.add_blocks(bytes, &self.tcp_out);
         }
     }
 
-    /// Part of a block was read, whether anybody wants it or not.
+    /// Counts block bytes that were read, requested or not.
     pub(super) fn add_blocks_in(&self, bytes: usize, over_tcp: bool) {
         if over_tcp {
             self.overhead_in.add_blocks(u64::try_from(bytes).unwrap_or(u64::MAX), &self.tcp_in);
@@ -143,7 +142,7 @@ impl SwarmCounters {
     }
 }
 
-/// A byte stream that reports what passes through it.
+/// A byte stream that counts the bytes that pass through it.
 #[derive(Debug)]
 pub(super) struct CountedStream<S> {
     inner: S,

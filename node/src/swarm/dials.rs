@@ -1,10 +1,10 @@
-//! Dials in progress: what the engine asked for, until a session is up or every address failed.
+//! Dials in progress, from the engine's request until a session is up or every address has failed.
 //!
-//! TCP goes first, because a byte over QUIC costs several times the CPU. QUIC addresses are tried
-//! when TCP failed, or has not answered within [`FALLBACK_DELAY`].
+//! TCP goes first, because a byte over QUIC costs several times the CPU. QUIC addresses are tried when TCP has failed,
+//! or has not connected within [`FALLBACK_DELAY`].
 //!
-//! Favoured peers are dialled over IPv4 before IPv6. They can introduce two peers to each other only if they see both over
-//! the same version.
+//! Bootstrap peers are dialled over IPv4 before IPv6. They can be the rendezvous peer for hole punching between two
+//! peers only if they see both over the same IP version.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -21,20 +21,20 @@ use super::addresses::{TransportKind, split_peer, transport_of};
 use super::translate;
 use crate::engine::io::SwarmInput;
 
-/// How long the first addresses have before the next ones are tried too.
+/// Head start of one group of addresses before the next group is dialled too.
 const FALLBACK_DELAY: Duration = Duration::from_millis(1500);
-/// Dials in progress. The engine starts far fewer; this bounds the table whatever it does.
+/// Maximum number of dials in progress. The engine starts far fewer; this bounds the table whatever it does.
 const MAX_ATTEMPTS: usize = 256;
 
-/// One `Dial` of the engine's.
+/// The state of one `Dial` effect.
 #[derive(Debug)]
 struct DialAttempt {
     peer: PeerId,
-    /// TCP addresses are dialled from there.
+    /// Whether TCP addresses are dialled from the listening port.
     from_listening_port: bool,
-    /// As the engine gave them.
+    /// The addresses as the engine gave them.
     addresses: Vec<String>,
-    /// Addresses that get their turns one after another, and when the next one comes at the latest.
+    /// Groups of addresses that are dialled one after another, and the latest time for the next group.
     fallbacks: VecDeque<Vec<Multiaddr>>,
     fallback_at: Instant,
     /// Dials that have no outcome yet, and the addresses of each.
@@ -45,22 +45,22 @@ struct DialAttempt {
     refusal: Option<Refusal>,
 }
 
-/// What to do about a `Dial`.
+/// The driver's next step for a `Dial` effect.
 #[derive(Debug, Default)]
 pub(super) struct DialStep {
-    /// To be handed to libp2p, each with its own connection id.
+    /// Dials to pass to libp2p, each with its own connection id.
     pub(super) dials: Vec<DialOpts>,
-    /// What to report at once.
+    /// An input to emit at once.
     pub(super) input: Option<SwarmInput>,
 }
 
 /// All dials in progress.
 #[derive(Debug, Default)]
 pub(super) struct DialTable {
-    /// Peers that are to see an address at which others can reach this node.
+    /// Bootstrap peers, which must observe an address at which others can reach this node.
     bootstrap: HashSet<PeerId>,
     attempts: Vec<DialAttempt>,
-    /// Dials of introductions that this node leads, and what follows if they fail.
+    /// Hole-punching dials that this node leads, each with its fallback dial.
     hole_punches: HashMap<ConnectionId, DialOpts>,
 }
 
@@ -69,12 +69,13 @@ pub(super) fn to_peer(peer: PeerId, addresses: Vec<Multiaddr>) -> WithPeerIdWith
     DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses)
 }
 
-/// Dials from a port of its own. With the listening port, two nodes that dial each other would meet
-/// in a TCP simultaneous open, in which both take the dialler's part and the handshake fails. If they do not, the dial is in
-/// the way of the introduction that follows: the system does not connect the same two ports twice.
+/// Builds a dial from an ephemeral port. With the listening port, two nodes that dial each other would meet in a TCP
+/// simultaneous open, in which both act as the dialler and the handshake fails. Otherwise the dial blocks the hole
+/// punch that follows: the kernel does not connect the same two ports twice.
 ///
-/// Favoured peers are dialled from the listening port. They do not dial at the same moment, and they can introduce this
-/// node to others only if they see that port. The driver shows it to other public peers once they have answered.
+/// Bootstrap peers are dialled from the listening port. They do not dial at the same moment, and they can be a
+/// rendezvous peer for this node only if they observe that port. The driver redials other public peers from that port
+/// once they are connected.
 fn options(peer: PeerId, addresses: Vec<Multiaddr>, from_listening_port: bool) -> DialOpts {
     let reuses_port =
         from_listening_port && addresses.iter().all(|address| transport_of(address) == Some(TransportKind::Tcp));
@@ -86,7 +87,7 @@ pub(super) fn is_v6(address: &Multiaddr) -> bool {
     matches!(address.iter().next(), Some(Protocol::Ip6(_) | Protocol::Dns6(_)))
 }
 
-/// An address as it is dialled, and the peer it names.
+/// Parses an address into the part to dial, the peer that it names, and its transport.
 fn parse(text: &str) -> Result<(Multiaddr, Option<PeerId>, TransportKind), String> {
     if text.len() > MAX_ADDRESS_BYTES {
         return Err(format!("an address of {} bytes; the most is {MAX_ADDRESS_BYTES}", text.len()));
@@ -102,11 +103,11 @@ impl DialTable {
         Self { bootstrap, ..Self::default() }
     }
 
-    /// The dial of an introduction: the peer dials at the same moment. Both use their listening ports, and one of them takes
-    /// the listener's part.
+    /// Builds a hole-punching dial: the peer dials at the same moment. Both use their listening ports, and one of them
+    /// takes the listener's role.
     ///
-    /// If nothing keeps the peer's dial away, it may arrive first. Then the system does not connect the same two ports again,
-    /// and whoever leads needs another one.
+    /// If no firewall drops the peer's dial, it may arrive first. Then the kernel does not connect the same two ports
+    /// again, and the leading side needs another port.
     pub(super) fn hole_punch(&mut self, peer: PeerId, addresses: &[String], leads: bool) -> DialOpts {
         let addresses: Vec<_> =
             addresses.iter().filter_map(|text| parse(text).ok()).map(|(address, ..)| address).collect();
@@ -118,12 +119,12 @@ impl DialTable {
         dial
     }
 
-    /// A dial to this peer is under way.
+    /// Whether a dial to this peer is under way.
     fn is_dialling(&self, peer: &PeerId) -> bool {
         self.attempts.iter().any(|attempt| attempt.peer == *peer)
     }
 
-    /// Starts a dial, unless one to the same peer is under way: its outcome answers for both.
+    /// Starts a dial, unless one to the same peer is under way: the outcome of that one counts for both.
     pub(super) fn start(&mut self, peer: PeerId, addresses: Vec<String>, now: Instant) -> DialStep {
         if self.is_dialling(&peer) {
             return DialStep::default();
@@ -170,7 +171,7 @@ impl DialTable {
         DialStep { dials, input: None }
     }
 
-    /// Dials of further addresses, for peers that have not answered at the first ones.
+    /// Returns the fallback dials that are due, for peers that have not connected at the earlier addresses.
     pub(super) fn due(&mut self, now: Instant) -> Vec<DialOpts> {
         let mut dials = Vec::new();
         for attempt in &mut self.attempts {
@@ -182,7 +183,7 @@ impl DialTable {
         dials
     }
 
-    /// When to call [`Self::due`].
+    /// The time at which to call [`Self::due`].
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let waits = |attempt: &&DialAttempt| !attempt.fallbacks.is_empty() && attempt.established.is_empty();
         self.attempts.iter().filter(waits).map(|attempt| attempt.fallback_at).min()
@@ -196,19 +197,20 @@ impl DialTable {
         }
     }
 
-    /// A session with a peer is up, by this dial or another way: nothing is left to report.
+    /// Forgets the dial to a peer whose session is up, by this dial or another way. No outcome is reported.
     pub(super) fn reached(&mut self, peer: &PeerId) {
         self.attempts.retain(|attempt| attempt.peer != *peer);
     }
 
-    /// Why a connection is about to close.
+    /// Records why a connection is about to close.
     pub(super) fn record_error(&mut self, connection: ConnectionId, reason: String) {
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.established.contains(&connection)) {
             attempt.errors.push(reason);
         }
     }
 
-    /// A node was reached, and one of the two did not let the other in. That is the same at its other addresses.
+    /// Records that a node was reached but admission was refused, by either side. Its other addresses would give the
+    /// same result and are skipped.
     pub(super) fn refused(&mut self, connection: ConnectionId, refusal: Refusal) {
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection)) {
             attempt.refusal = Some(refusal);
@@ -216,7 +218,7 @@ impl DialTable {
         }
     }
 
-    /// Another peer answered at one address of a dial. The other addresses are dialled again.
+    /// Handles an unexpected peer at one address of a dial: the other addresses are dialled again.
     pub(super) fn wrong_peer(&mut self, connection: ConnectionId, at: &Multiaddr, error: String) -> DialStep {
         let attempt = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection));
         if let Some(attempt) = attempt {
@@ -231,7 +233,7 @@ impl DialTable {
         self.failed(connection, [error])
     }
 
-    /// A dial failed, or its connection closed before there was a session.
+    /// Handles a dial that failed, or whose connection closed before there was a session.
     pub(super) fn failed(&mut self, connection: ConnectionId, errors: impl IntoIterator<Item = String>) -> DialStep {
         let concerned = |attempt: &DialAttempt| {
             attempt.pending.contains_key(&connection) || attempt.established.contains(&connection)
@@ -244,7 +246,7 @@ impl DialTable {
             && attempt.from_listening_port
             && attempt.refusal.is_none()
         {
-            // Maybe only that port cannot be used now.
+            // Perhaps only the listening port is unusable now.
             attempt.from_listening_port = false;
             return DialStep { dials: attempt.dial(addresses), input: None };
         }

@@ -1,7 +1,7 @@
 //! Resolves the names in addresses through the C library, as every other program of the machine does.
 //!
-//! libp2p's own resolver reads `/etc/resolv.conf` once. After a change of networks it would ask the old nameserver until
-//! the node is restarted. The C library reads the file again when it changes, and it follows `/etc/hosts` and
+//! libp2p's own resolver reads `/etc/resolv.conf` once. After a change of networks it would query the old nameserver
+//! until the node is restarted. The C library reads the file again when it changes, and it follows `/etc/hosts` and
 //! `/etc/nsswitch.conf`.
 
 use std::io;
@@ -24,14 +24,15 @@ use crate::lock::lock;
 type PeerConnection = (PeerId, StreamMuxerBox);
 type BoxedTransport = Boxed<PeerConnection>;
 
-/// A name may take this long to resolve. The C library can wait longer for nameservers that do not answer.
+/// Time limit for resolving a name. The C library can wait longer for nameservers that do not respond.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// IP addresses of one name that are dialled. Bounds what a nameserver can cause.
 const MAX_DIALS: usize = 8;
-/// The next IP address of a name is dialled after this time if no earlier one has answered.
+/// Delay before the next IP address of a name is dialled, if no earlier one has connected (as in Happy Eyeballs, RFC
+/// 8305).
 const NEXT_DIAL_DELAY: Duration = Duration::from_millis(500);
 
-/// Where a name stands in an address.
+/// A DNS name, and its position in a multiaddress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct DnsName {
     position: usize,
@@ -73,7 +74,7 @@ impl DnsName {
     }
 }
 
-/// A transport that also dials names.
+/// A transport that also dials DNS names.
 #[derive(Debug)]
 pub(super) struct DnsTransport {
     inner: Arc<Mutex<BoxedTransport>>,
@@ -210,7 +211,7 @@ mod tests {
         let mut unshare = Command::new("unshare");
         unshare.args(["-mn", "sh", "-c", &script]).arg(std::env::current_exe().expect("this test"));
         let ended = unshare.env(ETC, etc.path()).output().expect("util-linux");
-        // What a test that failed ends with.
+        // The exit code of a failed test.
         assert_ne!(ended.status.code(), Some(101), "{ended:?}");
         if !ended.status.success() {
             let _ = writeln!(io::stderr(), "skipped: {}", String::from_utf8_lossy(&ended.stderr));

@@ -1,13 +1,11 @@
-//! The task that owns libp2p: carries out effects, reports events, starts and ends sessions.
+//! The task that owns libp2p: applies effects, emits inputs, starts and ends sessions.
 //!
-//! **It never waits for the engine.** The runtime may be blocked while it hands effects over, and
-//! would then not take inputs; if this task waited for room in the input channel, both would wait
-//! for ever. So inputs that find no room go to `pending`, and while there are any, this task goes
-//! on taking effects but no events of libp2p, which holds back what peers say to it in turn. An effect
-//! causes at most one input, and the runtime hands over the effects of one step before it takes
-//! the next input; what `pending` holds is therefore bounded by one event and the effects of one
-//! step. Sessions send their inputs themselves and wait for room there, each by itself, and so do the
-//! threads that store blocks.
+//! **The driver never waits for the engine.** The runtime may block while it sends effects, and then takes no inputs.
+//! If the driver waited for capacity in the input channel, the two would deadlock. So inputs that do not fit go to
+//! `pending`. While any are pending, the driver takes effects but no libp2p events, which puts backpressure on peers.
+//! An effect causes at most one input, and the runtime sends the effects of one step before it takes the next input; so
+//! `pending` is bounded by one event and the effects of one step. Sessions and the threads that store blocks send their
+//! own inputs, and each waits for capacity by itself.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -37,19 +35,20 @@ use crate::engine::io::scope::{AddressScope, scope_of};
 use crate::engine::io::{SwarmEffect, SwarmInput};
 use crate::platform::network::has_address;
 
-/// Sessions and connections have this long to end in good order.
+/// Time for sessions and connections to close cleanly at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
-/// Effects carried out before libp2p gets its turn.
+/// Maximum number of effects that are applied before libp2p is polled again.
 const MAX_EFFECT_BATCH: usize = 64;
-/// How often the node tries again to connect a peer from the listening port, and to listen on an address that this machine
+/// Interval between retries to redial a peer from the listening port, and to listen on an address that this machine
 /// lacks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// For how long it tries to connect a peer so: the system may need a minute until it connects the same two ports again.
+/// Period in which a peer is redialled from the listening port. The kernel may need a minute until it connects the same
+/// two ports again.
 const REDIAL_PERIOD: Duration = Duration::from_secs(120);
-/// A timer that never matters.
+/// Delay of the dial timer while no dial has a deadline.
 const IDLE_DELAY: Duration = Duration::from_secs(3600);
 
-/// A session's task ended.
+/// The output of a session's task.
 struct SessionEnd {
     peer: PeerId,
     connection: ConnectionId,
@@ -143,7 +142,7 @@ impl SwarmDriver {
         Box::pin(self.shut_down()).await;
     }
 
-    /// Reports an input now if there is room, else as soon as there is.
+    /// Emits an input now if the channel has capacity, otherwise queues it.
     fn emit(&mut self, input: SwarmInput) {
         if !self.pending.is_empty() {
             self.pending.push_back(input);
@@ -163,8 +162,7 @@ impl SwarmDriver {
 
     // --- effects ---
 
-    /// Carries out an effect and those that wait behind it: asking libp2p for news in between would
-    /// cost more than most of them.
+    /// Applies an effect and those queued behind it: polling libp2p in between would cost more than most of them.
     fn apply_all(&mut self, first: SwarmEffect) {
         self.apply(first);
         for _ in 1..MAX_EFFECT_BATCH {
@@ -217,7 +215,7 @@ impl SwarmDriver {
         }
     }
 
-    /// Does something to a peer, if its id is one of libp2p's.
+    /// Calls `act` with the libp2p form of a peer id, if it has one.
     fn with_peer(&mut self, peer: &peer::PeerId, act: impl FnOnce(&mut Self, PeerId)) {
         if let Some(peer) = translate::peer_from_protocol(peer) {
             act(self, peer);
@@ -226,7 +224,7 @@ impl SwarmDriver {
         }
     }
 
-    /// There is a session with a peer, or about to be.
+    /// Whether a session with a peer exists or is being opened.
     fn is_connected(&self, peer: &PeerId) -> bool {
         self.sessions.has(&translate::peer_to_protocol(peer)) || self.swarm.behaviour().streams.is_opening(peer)
     }
@@ -280,8 +278,8 @@ impl SwarmDriver {
         }
     }
 
-    /// Connects again from the listening port, if a public peer sees another one behind the router of this node. Only with
-    /// that of the listening port can it introduce this node to others.
+    /// Redials a public peer from the listening port, if this node is behind NAT and has dialled it from another port.
+    /// The peer can be a rendezvous peer for this node only if it observes the mapping of the listening port.
     fn redial_from_listener(&mut self, connection: ConnectionId) {
         let Some((peer, endpoint, since)) = self.endpoints.get(&connection) else { return };
         let remote = endpoint.get_remote_address();
@@ -298,7 +296,7 @@ impl SwarmDriver {
         }
     }
 
-    /// Ends a peer's session once the last words are said, and all its other connections now.
+    /// Ends a peer's session once its queued messages are sent, and closes its other connections now.
     fn disconnect(&mut self, peer: PeerId, reason: &str) {
         let keep = self.sessions.stop(&translate::peer_to_protocol(&peer), reason);
         self.swarm.behaviour_mut().streams.close_others(peer, keep);
@@ -324,7 +322,7 @@ impl SwarmDriver {
         });
     }
 
-    /// The addresses of this node have changed. Peers may need the new ones to reach it again.
+    /// Sends this node's changed addresses to all neighbours, which may need them to reconnect.
     fn announce_addresses(&self) {
         for (connection, handle) in self.sessions.handles() {
             if let Some((_, endpoint, _)) = self.endpoints.get(&connection) {
@@ -366,7 +364,7 @@ impl SwarmDriver {
                 self.emit(SwarmInput::Listening { address: address.to_string() });
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => {
-                // The machine may still have it: on another interface, or with another mask.
+                // The machine may still have the address, on another interface or with another mask.
                 if let Some(ip) = addresses::ip(&address).filter(|ip| !has_address(*ip)) {
                     self.own_addresses.lost(ip);
                     self.listener_closed(address, "the address is gone");
@@ -398,7 +396,7 @@ impl SwarmDriver {
     fn on_behaviour(&mut self, event: BehaviourEvent) {
         match event {
             BehaviourEvent::Streams(streams::SessionEvent::Ready { peer, connection, endpoint, streams }) => {
-                // If it is not known any more, its connection has just closed, and that is reported next.
+                // If the peer is not known any more, its connection has just closed, and that event comes next.
                 let Some(member) = self.admission.member(&peer) else { return };
                 self.dials.reached(&peer);
                 self.swarm.behaviour_mut().inbound_limit.mark_session(connection);
@@ -420,7 +418,7 @@ impl SwarmDriver {
         }
     }
 
-    // --- the end ---
+    // --- shutdown ---
 
     /// Ends all sessions, then all connections, within [`SHUTDOWN_GRACE`].
     async fn shut_down(mut self) {

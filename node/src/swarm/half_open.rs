@@ -1,9 +1,9 @@
-//! Limits the inbound connections that are being set up, and always accepts a newcomer.
+//! Limits half-open inbound connections, and always accepts a new one.
 //!
-//! A client that connects and sends nothing holds a place until the handshake times out. libp2p can only refuse the
-//! newest connection. So this layer wraps the transport: a connection takes a place when it arrives, and gives it back
-//! when its node was let in ([`super::admission`]) or when it fails. A full table drops an older connection. TCP and
-//! QUIC have a table each, because the source address of a datagram can be forged.
+//! A client that connects and sends nothing holds a slot until the handshake times out. libp2p can only refuse the
+//! newest connection. So this layer wraps the transport: a connection takes a slot when it arrives, and frees it when
+//! its node is admitted ([`super::admission`]) or when it fails. A full table evicts an older connection. TCP and QUIC
+//! have a table each, because the source address of a datagram can be spoofed.
 
 use std::io;
 use std::pin::Pin;
@@ -20,18 +20,18 @@ use super::addresses::ip;
 use crate::connections::{ConnectionSlot, ConnectionTable};
 use crate::engine::io::token_bucket::{TokenBucket, TokenRate};
 
-/// Inbound connections that are being set up, for each transport. Each holds some kilobytes for up to 15 seconds.
+/// Maximum number of half-open inbound connections of each transport. Each holds some kilobytes for up to 15 seconds.
 pub(super) const MAX_HALF_OPEN: u32 = 256;
 
-/// Inbound connections that are accepted. A client that connects again and again must not take the processor from the
-/// sessions. Until its turn comes, a connection waits in the queue of the system.
+/// Rate at which inbound connections are accepted. A client that reconnects in a loop must not take the processor from
+/// the sessions. Excess connections wait in the kernel's accept queue.
 const ACCEPT_RATE: TokenRate = TokenRate { per_second: 400, burst: 400 };
 
 /// Delays connections beyond a rate.
 struct AcceptLimiter {
     started: Instant,
     bucket: TokenBucket,
-    /// Until the next one may come.
+    /// Delay until the next connection may be accepted.
     wait: Option<Pin<Box<Sleep>>>,
 }
 
@@ -40,7 +40,7 @@ impl AcceptLimiter {
         Self { started: Instant::now(), bucket: TokenBucket::full(rate, 0), wait: None }
     }
 
-    /// Ready when the next one may come.
+    /// Returns `Ready` when the next connection may be accepted.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let Some(wait) = &mut self.wait {
             ready!(wait.as_mut().poll(cx));
@@ -59,7 +59,7 @@ impl AcceptLimiter {
     }
 }
 
-/// A transport whose inbound connections take a place while they are set up.
+/// A transport whose inbound connections hold a slot while they are half-open.
 pub(super) struct HalfOpenLimit<O> {
     inner: Boxed<O>,
     slots: ConnectionTable,
@@ -104,7 +104,7 @@ impl<O: Send + 'static> Transport for HalfOpenLimit<O> {
     }
 }
 
-/// Sets a connection up, unless a newer one needs its place meanwhile.
+/// Sets a connection up, unless a newer one evicts it meanwhile.
 async fn set_up<O>(slot: ConnectionSlot, upgrade: impl Future<Output = io::Result<O>>) -> io::Result<O> {
     tokio::select! {
         result = upgrade => result,

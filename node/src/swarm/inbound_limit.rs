@@ -1,9 +1,9 @@
-//! How many connections of others there may be.
+//! Limits established inbound connections.
 //!
-//! A full node accepts a newcomer and closes another inbound connection: one without a session, else any, of the
-//! network that has the most ([`eviction`]). So neither a fleet behind one address nor an attacker with a few machines
-//! can take all the places: a guest can be anybody, and one ticket lets in many. Outbound connections are the engine's
-//! own choice and need no limit here. Connections that are being set up are limited by [`super::half_open`].
+//! A full node accepts a new connection and evicts another inbound one from the network that has the most
+//! ([`eviction`]), preferably one without a session. So neither a fleet behind one address nor an attacker with a few
+//! machines can take all the slots: a guest can be anybody, and one ticket admits many. Outbound connections are the
+//! engine's own choice and need no limit here. [`super::half_open`] limits half-open connections.
 //!
 //! libp2p's connection limits know no networks, refuse the newest, and remember every peer that ever came.
 
@@ -28,33 +28,32 @@ use crate::engine::io::eviction::NetworkPrefixes;
 struct InboundConnection {
     peer: PeerId,
     networks: NetworkPrefixes,
-    /// Of two connections of one network the one with the lower value is closed first: one without a session before one
-    /// with a session, the oldest first. Among sessions chance decides, so that neither the first nor the last to come
-    /// can keep all the places.
+    /// Eviction order within one network, lowest first: connections without a session, oldest first, then those with a
+    /// session. The order among sessions is random, so that neither the first nor the last to come can keep all the
+    /// slots.
     order: (bool, u64),
 }
 
 /// Closes inbound connections if there are too many.
 #[derive(Debug)]
 pub(super) struct InboundLimit {
-    /// Peers that need no place.
+    /// Peers that are exempt from the limit.
     exempt: HashSet<PeerId>,
     capacity: usize,
     open: HashMap<ConnectionId, InboundConnection>,
-    /// Connections so far.
+    /// Number of inbound connections so far.
     arrivals: u64,
     random: RandomState,
     closing: VecDeque<(PeerId, ConnectionId)>,
 }
 
 impl InboundLimit {
-    /// With places for `most` inbound connections.
     pub(super) fn new(capacity: usize, exempt: HashSet<PeerId>) -> Self {
         let (open, random, closing) = (HashMap::new(), RandomState::new(), VecDeque::new());
         Self { exempt, capacity, open, arrivals: 0, random, closing }
     }
 
-    /// A session runs on a connection.
+    /// Records that a session runs on a connection.
     pub(super) fn mark_session(&mut self, connection: ConnectionId) {
         if let Some(inbound) = self.open.get_mut(&connection) {
             inbound.order = (true, self.random.hash_one(connection));

@@ -1,15 +1,14 @@
-//! Which of the connections to one peer carries the session, and which are closed: pure rules over
-//! what is known, driven by [`super::streams`].
+//! Rules for which connection to a peer carries the session, and which are closed. The rules do no I/O;
+//! [`super::streams`] drives them.
 //!
-//! Both sides run these rules. The *chooser* (the side with the smaller peer id) opens a session on
-//! the oldest connection that has none, and may move it; the other side follows. Surplus
-//! connections go: each side closes those that it dialled itself as soon as it has a session on
-//! another one. From this the chooser learns about a peer that came back after a crash or with
-//! another address, while the old connection looks alive: such a peer does *not* close the
-//! connection that it just dialled, so after [`SURPLUS_GRACE`] the chooser moves the session there.
+//! Both sides run these rules. The *chooser* (the side with the smaller peer id) opens a session on the oldest
+//! connection that has none, and may move it; the other side follows. Each side closes the surplus connections that it
+//! dialled itself as soon as it has a session on another one. This lets the chooser detect a peer that came back after
+//! a crash or with another address while the old connection looks alive: such a peer does *not* close the connection
+//! that it just dialled, so after [`SURPLUS_GRACE`] the chooser moves the session there.
 //!
-//! A connection that was dialled from the listening port shows the remote where others reach this node. So it takes the
-//! place of one that was dialled from another port.
+//! A connection that was dialled from the listening port shows the remote where others reach this node. So it replaces
+//! one that was dialled from another port.
 
 use std::time::Duration;
 
@@ -20,27 +19,26 @@ use tokio::time::Instant;
 
 use super::streams::OPEN_TIMEOUT;
 
-/// How long the dialler of a surplus connection has to close it, before the lack of that tells that
-/// it knows of no other session.
+/// Time for the dialler of a surplus connection to close it. A dialler that does not close it knows of no other
+/// session.
 pub(super) const SURPLUS_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LinkAction {
     /// Open a session's streams on a connection.
     Open(ConnectionId),
-    /// Close a connection, and why.
+    /// Close a connection, for this reason.
     Close(ConnectionId, String),
 }
 
-/// Next: `Idle` -> `Opening` (chooser) -> `Session`; any -> `Closing`.
+/// The state of a connection: `Idle` -> `Opening` (chooser) -> `Session`; any -> `Closing`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum LinkPhase {
     Idle,
     Opening,
     Session,
-    /// It is to be closed, for this reason.
+    /// The connection is to be closed, for this reason.
     Failed(String),
-    /// It is being closed.
     Closing,
 }
 
@@ -49,16 +47,16 @@ struct PeerLink {
     connection: ConnectionId,
     endpoint: ConnectedPoint,
     phase: LinkPhase,
-    /// The phase is left before this, or the connection goes.
+    /// The connection is closed unless it leaves its phase by this time.
     deadline: Instant,
 }
 
-/// Whether this side dialled, and from such a port.
+/// Whether this side dialled, and from this kind of port.
 pub(super) fn is_dialled_from(endpoint: &ConnectedPoint, port: PortUse) -> bool {
     matches!(endpoint, ConnectedPoint::Dialer { port_use, .. } if *port_use == port)
 }
 
-/// The connections to one peer, oldest first. The limits on connections keep it short.
+/// The connections to one peer, oldest first. The connection limits keep the list short.
 #[derive(Debug)]
 pub(super) struct PeerLinks {
     chooser: bool,
@@ -89,8 +87,7 @@ impl PeerLinks {
         self.links.retain(|link| link.connection != connection);
     }
 
-    /// Both streams are open on a connection: the session is there now, and nowhere else. Nothing if the connection is on its
-    /// way out.
+    /// Moves the session to a connection on which both streams are open. Returns `None` if that connection is closing.
     pub(super) fn opened(&mut self, connection: ConnectionId, now: Instant) -> Option<ConnectedPoint> {
         let at = self.links.iter().position(|link| link.connection == connection)?;
         if matches!(self.links[at].phase, LinkPhase::Closing | LinkPhase::Failed(_)) {
@@ -110,7 +107,7 @@ impl PeerLinks {
         Some(link.endpoint.clone())
     }
 
-    /// All connections but one are to be closed.
+    /// Marks all connections but `keep` to be closed.
     pub(super) fn fail_others(&mut self, keep: Option<ConnectionId>, reason: &str) {
         let others = self.links.iter_mut().filter(|link| Some(link.connection) != keep);
         for link in others.filter(|link| link.phase != LinkPhase::Closing) {
@@ -118,7 +115,7 @@ impl PeerLinks {
         }
     }
 
-    /// The streams of a connection could not be opened, or are no more.
+    /// Marks a connection to be closed because its streams could not be opened, or have ended.
     pub(super) fn failed(&mut self, connection: ConnectionId, reason: String) {
         let link = self.links.iter_mut().find(|link| link.connection == connection);
         if let Some(link) = link.filter(|link| link.phase != LinkPhase::Closing) {
@@ -134,7 +131,7 @@ impl PeerLinks {
         self.links.iter().any(|link| link.phase == LinkPhase::Opening)
     }
 
-    /// The next thing to do; called until there is none.
+    /// Returns the next action. Call it until there is none.
     pub(super) fn next_action(&mut self, now: Instant) -> Option<LinkAction> {
         let (chooser, session, opening) = (self.chooser, self.has_session(), self.is_opening());
         self.links.iter_mut().find_map(|link| {
@@ -159,7 +156,7 @@ impl PeerLinks {
         })
     }
 
-    /// When to ask again though nothing happened.
+    /// The time at which to call [`Self::next_action`] again, even without an event.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let waits = |link: &&PeerLink| matches!(link.phase, LinkPhase::Idle | LinkPhase::Opening);
         self.links.iter().filter(waits).map(|link| link.deadline).min()

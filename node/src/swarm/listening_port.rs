@@ -1,8 +1,8 @@
-//! TCP connections that come from the listening port, or fail.
+//! TCP dials that either use the listening port or fail.
 //!
-//! A router gives an outer address to each port. Peers can introduce this node to others only if they see that of the
-//! listening port. The system does not connect the same two ports twice, and for a minute after a connection not at all.
-//! Then libp2p takes another port and does not say so.
+//! A NAT maps each port to an external address. A rendezvous peer can arrange hole punching for this node only if it
+//! observes the mapping of the listening port. The kernel does not connect the same two ports twice, nor for a minute
+//! after their connection has closed. Then libp2p silently uses another port.
 
 use std::collections::HashSet;
 use std::io;
@@ -18,10 +18,10 @@ use libp2p::{Multiaddr, tcp};
 type TcpTransport = tcp::tokio::Transport;
 type TcpOutput = <TcpTransport as Transport>::Output;
 
-/// TCP that keeps to [`PortUse::Reuse`].
+/// A TCP transport that enforces [`PortUse::Reuse`].
 pub(super) struct StrictPortReuse {
     inner: TcpTransport,
-    /// Where this node listens. If it does not, any port will do.
+    /// The ports on which this node listens. If there are none, a dial may use any port.
     ports: HashSet<u16>,
 }
 

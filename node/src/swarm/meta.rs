@@ -1,7 +1,7 @@
-//! `/updraft/meta/1`: one request and one answer a stream, each bounded before it is read.
+//! `/updraft/meta/1`: one request and one response per stream, each bounded before it is read.
 //!
-//! An answer may come seconds after the question; a question that stays open for
-//! [`REQUEST_TIMEOUT`] is closed by the stream itself, on both sides.
+//! A response may come seconds after the request. Both sides close a stream whose request stays open for
+//! [`REQUEST_TIMEOUT`].
 
 mod codec;
 
@@ -19,16 +19,16 @@ use self::codec::{MetaCodec, ResponsePayload};
 use super::translate;
 use crate::engine::io::SwarmInput;
 
-/// From the question to the last byte of the answer.
+/// Time from the request to the last byte of the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Questions open at once with one peer, each way. There is no limit for all peers together, which strangers could
-/// reach: the number of connections is one.
+/// Maximum number of open requests with one peer, in each direction. There is no global limit, which hostile peers
+/// could exhaust; the connection limit bounds the total.
 pub(super) const MAX_OPEN_PER_PEER: usize = 64;
-/// Bytes of different answers that are being sent. One answer gets half of what is left at most, so that there is
-/// always room for a small one. What finds none is refused: asking again later is cheap.
+/// Total size of the distinct responses that are being sent. One response gets at most half of what is left, so that a
+/// small one always fits. A request whose response does not fit is refused: retrying later is cheap.
 const MAX_SENDING_BYTES: usize = 48 * 1024 * 1024;
 
-/// Metadata requests as libp2p runs them.
+/// The libp2p behaviour for metadata requests.
 pub(super) type MetaBehaviour = Behaviour<MetaCodec>;
 
 /// A behaviour with this module's bounds.
@@ -38,7 +38,7 @@ pub(super) fn behaviour() -> MetaBehaviour {
     Behaviour::with_codec(MetaCodec::new(), [(StreamProtocol::new(META_PROTOCOL), ProtocolSupport::Full)], config)
 }
 
-/// A question of a peer's, open until it is answered or its stream gives up.
+/// A peer's request, open until it gets a response or its stream fails.
 #[derive(Debug)]
 struct InboundMetaRequest {
     peer: PeerId,
@@ -46,18 +46,18 @@ struct InboundMetaRequest {
     channel: ResponseChannel<ResponsePayload>,
 }
 
-/// Which questions are open, and whose.
+/// The open metadata requests in both directions.
 #[derive(Debug, Default)]
 pub(super) struct MetaRequestTable {
     outbound: HashMap<OutboundRequestId, (PeerId, u64)>,
     inbound: HashMap<u64, InboundMetaRequest>,
     next_channel: u64,
-    /// Answers that are being sent, each once.
+    /// The distinct responses that are being sent.
     responses: Vec<Arc<Vec<u8>>>,
 }
 
 impl MetaRequestTable {
-    /// Asks a connected peer; the answer, or why there is none, comes as an input.
+    /// Sends a request to a connected peer. The response or the failure becomes an input.
     pub(super) fn send_request(
         &mut self,
         requests: &mut MetaBehaviour,
@@ -78,7 +78,7 @@ impl MetaRequestTable {
         Some(response_input(request_id, &peer, Err(refusal.to_owned())))
     }
 
-    /// Answers a peer's question, if it still waits.
+    /// Responds to a peer's request, if it is still open.
     pub(super) fn respond(&mut self, requests: &mut MetaBehaviour, channel: u64, response: &MetaResponse) {
         let Some(inbound) = self.inbound.remove(&channel) else {
             return;
@@ -91,7 +91,7 @@ impl MetaRequestTable {
         let _ = requests.send_response(inbound.channel, ResponsePayload::Sent(message));
     }
 
-    /// Keeps an answer for as long as it is being sent. `None` if there is no room for it.
+    /// Keeps one copy of a response for as long as it is being sent. `None` if it exceeds the budget.
     fn share(&mut self, message: Vec<u8>) -> Option<Arc<Vec<u8>>> {
         self.responses.retain(|response| Arc::strong_count(response) > 1);
         if let Some(same) = self.responses.iter().find(|response| ***response == message) {
@@ -105,7 +105,7 @@ impl MetaRequestTable {
         })
     }
 
-    /// What an event of libp2p's means to the engine.
+    /// Converts a libp2p event to an input for the engine.
     pub(super) fn on_event(&mut self, event: Event<MetaRequest, ResponsePayload>) -> Option<SwarmInput> {
         match event {
             Event::Message { peer, message: Message::Request { request_id, request, channel }, .. } => {

@@ -27,10 +27,10 @@ use super::write_coalescer::{self, WriteCoalescer, WriteFlusher};
 /// The largest frame. Other streams wait while it is sent, and yamux queues ten for each stream. 256 KiB would not
 /// save CPU, and the [`WriteCoalescer`] does not copy frames of this length.
 const MAX_FRAME_BYTES: usize = write_coalescer::MAX_BYTES;
-/// Time to send what is queued when a connection is closed. A remote that reads almost nothing would keep the
-/// connection and its place for hours.
+/// Time to send queued data when a connection is closed. Without it, a remote that reads almost nothing would keep the
+/// connection and its slot for hours.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// What yamux grants every stream from the start.
+/// The initial receive window of every yamux stream.
 const INITIAL_WINDOW_BYTES: usize = 256 * 1024;
 
 /// The upgrade from a secured connection to streams.
@@ -42,7 +42,7 @@ pub(super) struct YamuxUpgrade {
 }
 
 impl YamuxUpgrade {
-    /// With at most `max_streams` open streams on each connection.
+    /// Creates the upgrade, with at most `max_streams` open streams on each connection.
     pub(super) fn new(max_streams: usize) -> Self {
         Self { max_streams, windows: WindowBudget::default(), limiter: StreamLimiter::default() }
     }
@@ -51,7 +51,7 @@ impl YamuxUpgrade {
         let socket = WriteCoalescer::new(socket);
         let share = self.windows.share();
         let mut config = yamux::Config::default();
-        // The window is only ever checked against the streams, so that their number comes first.
+        // yamux checks the window against the number of streams, so that number is set first.
         config
             .set_max_num_streams(self.max_streams)
             .set_max_connection_receive_window(Some(self.max_streams * INITIAL_WINDOW_BYTES + share.bytes()))
@@ -59,7 +59,7 @@ impl YamuxUpgrade {
         let flusher = socket.flusher();
         let connection = Connection::new(socket, config, mode);
         let limiter = self.limiter.for_connection();
-        // A node that was dialled may open streams as soon as it has let this one in.
+        // The dialled node may open streams as soon as it has admitted this one.
         if mode == Mode::Client {
             limiter.admit();
         }
@@ -96,33 +96,34 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
     }
 }
 
-/// What libp2p has of a connection, which a task of its own moves: libp2p asks all its protocols what they want each
-/// time that it looks at a connection, which is too much for every packet.
+/// libp2p's handle to a yamux connection, which a separate task drives. libp2p polls all its protocols whenever it
+/// polls a connection, which costs too much for every packet.
 #[derive(Debug)]
 pub(super) struct YamuxMuxer {
-    /// Ends with the connection, or with this, and then before the rest, which would have it close.
+    /// The driver task. Ends with the connection or with this value. Dropped before the other fields, whose drop would
+    /// make it close the connection.
     driver: Fuse<AbortOnDropHandle<ConnectionError>>,
     /// Streams that the remote opened.
     inbound: mpsc::Receiver<LimitedStream<Stream>>,
-    /// Takes the mover a wish for a stream, one at a time. Without it, the mover closes the connection.
+    /// Carries open-stream requests to the driver, one at a time. Once it is dropped, the driver closes the connection.
     requests: Option<mpsc::Sender<oneshot::Sender<Stream>>>,
     opening: Option<oneshot::Receiver<Stream>>,
-    /// Until when it may take to close.
+    /// The timer for [`CLOSE_TIMEOUT`].
     closing: Option<Pin<Box<Sleep>>>,
-    /// For streams that the remote opens.
+    /// Limits the streams that the remote opens.
     pub(super) limiter: StreamLimiter,
 }
 
-/// Moves the bytes of a connection.
+/// Drives the I/O of one yamux connection.
 struct YamuxDriver<C> {
     connection: Connection<WriteCoalescer<C>>,
     /// Sends what `connection` has written.
     flusher: WriteFlusher<C>,
     inbound: mpsc::Sender<LimitedStream<Stream>>,
     requests: mpsc::Receiver<oneshot::Sender<Stream>>,
-    /// A wish that yamux has no room for yet.
+    /// An open-stream request for which yamux has no capacity yet.
     request: Option<oneshot::Sender<Stream>>,
-    /// How far its windows may grow.
+    /// The share of the budget up to which the connection's windows may grow.
     _share: WindowShare,
     limiter: StreamLimiter,
 }
@@ -143,27 +144,27 @@ impl<C: AsyncRead + AsyncWrite + Unpin> YamuxDriver<C> {
             }
             match self.connection.poll_new_outbound(cx) {
                 Poll::Ready(Ok(stream)) => {
-                    // It fails when libp2p has let go of the connection.
+                    // The send fails if libp2p has dropped the connection.
                     let _ = self.request.take().map(|request| request.send(stream));
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(error),
                 Poll::Pending => break,
             }
         }
-        // yamux moves bytes only while it is asked for new streams, whether we want one or not.
+        // yamux moves bytes only while it is polled for inbound streams, whether we want one or not.
         let arrival = self.connection.poll_next_inbound(cx);
-        // It has written all that its streams had for it.
+        // yamux has now written all that its streams had queued.
         let flushed = self.flusher.flush(cx);
         match arrival {
             Poll::Ready(Some(Ok(stream))) => {
                 if let Some(stream) = self.limiter.try_accept(stream) {
-                    // There is room: yamux counts a stream until it is dropped, even one that the remote has
+                    // The channel has capacity: yamux counts a stream until it is dropped, even one that the remote has
                     // reset, and ends a connection with too many.
                     let _ = self.inbound.try_send(stream);
                 } else {
                     tracing::debug!("a stream was refused: remotes have too many open");
                 }
-                // There may be more; others get their turn first.
+                // There may be more streams, but other tasks run first.
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -199,7 +200,7 @@ impl YamuxMuxer {
         Self { driver: driver.fuse(), inbound, requests: Some(requests), opening: None, closing: None, limiter }
     }
 
-    /// Why the connection has ended; ready once.
+    /// Polls for the reason why the connection ended. Returns `Ready` only once.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionError> {
         self.driver.poll_unpin(cx).map(|end| end.unwrap_or(ConnectionError::Closed))
     }
@@ -227,7 +228,7 @@ impl StreamMuxer for YamuxMuxer {
         let Self { requests, opening, .. } = self.get_mut();
         let request = || {
             let (request, opening) = oneshot::channel();
-            // It fails when the mover has ended.
+            // The send fails if the driver has ended.
             let _ = requests.as_ref().map(|requests| requests.try_send(request));
             opening
         };
@@ -253,7 +254,7 @@ impl StreamMuxer for YamuxMuxer {
         }
     }
 
-    /// Tells of the end. Everything else happens elsewhere.
+    /// Reports the end of the connection. The driver task does everything else.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<StreamMuxerEvent, ConnectionError>> {
         self.poll_end(cx).map(Err)
     }

@@ -1,4 +1,4 @@
-//! A connection ends with the address of this machine that it uses.
+//! Closes a connection when this machine loses its local address.
 //!
 //! When a machine moves to another network, its old address is gone, but the system keeps the TCP connections of that
 //! address until a timeout. Nothing can arrive on them. Closing them at once lets the node connect again from its new
@@ -30,7 +30,7 @@ impl OwnAddresses {
         AddressBound { inner: stream, lost: Box::pin(token.child_token().cancelled_owned()), _token: token }
     }
 
-    /// The machine does not have this address any more.
+    /// Fails all streams of an address that the machine has lost.
     pub(super) fn lost(&self, address: IpAddr) {
         let mut tokens = lock(&self.0);
         if let Some(token) = tokens.remove(&address.to_canonical()) {
@@ -39,7 +39,7 @@ impl OwnAddresses {
     }
 }
 
-/// A byte stream that depends on an address of this machine.
+/// A byte stream that fails when its local address is lost.
 #[derive(Debug)]
 pub(super) struct AddressBound<S> {
     inner: S,

@@ -1,4 +1,4 @@
-//! Byte streams that only do something to what is read.
+//! Support for stream wrappers that change only the read side.
 
 /// Passes everything that is written on to the field `inner`.
 macro_rules! write_to_inner {

@@ -1,9 +1,8 @@
-//! What the system has received is taken in one go.
+//! An adaptive read buffer below TLS.
 //!
-//! The encryption layer asks for at most one record at a time, 4 KiB of it to begin with. On a fast
-//! link that is a system call for every few KiB. Here each call takes all that is there, into a
-//! buffer that grows with the link: a slow or idle connection keeps [`MIN_BYTES`], a fast one
-//! [`MAX_BYTES`].
+//! The encryption layer reads at most one record at a time, 4 KiB of it to begin with. On a fast link that is a system
+//! call for every few KiB. Here each call reads all that is available, into a buffer that grows with the link: a slow
+//! or idle connection keeps [`MIN_BYTES`], a fast one [`MAX_BYTES`].
 
 use std::io;
 use std::pin::Pin;
@@ -11,14 +10,14 @@ use std::task::{Context, Poll};
 
 use futures::{AsyncRead, ready};
 
-/// The buffer of a connection that moves little.
+/// Buffer size of a slow or idle connection.
 const MIN_BYTES: usize = 4 * 1024;
-/// The buffer of a fast one. Bounds what reading ahead costs for each connection.
+/// Buffer size of a fast connection. Bounds what reading ahead costs for each connection.
 const MAX_BYTES: usize = 256 * 1024;
 /// Reads in a row that needed less than a quarter of the buffer, after which it is halved.
 const MAX_SMALL_READS: u32 = 16;
 
-/// A byte stream that is read ahead of who asks.
+/// A byte stream with an adaptive read buffer.
 #[derive(Debug)]
 pub(super) struct ReadAhead<S> {
     inner: S,

@@ -1,16 +1,15 @@
 //! One session with one peer: four loops over two streams, in one task.
 //!
-//! The task reports [`SwarmInput::Connected`] before anything else and
-//! [`SwarmInput::Disconnected`] after everything else, and starts only when the peer's earlier
-//! session has reported its end. Control and data, reading and writing, make progress
-//! independently: bulk never holds up a message, and what a peer does not read stops only what is
-//! meant for that peer.
+//! The task emits [`SwarmInput::Connected`] before anything else and [`SwarmInput::Disconnected`] after everything
+//! else, and starts only when the peer's earlier session has reported its end. Control and data, reading and writing,
+//! make progress independently: bulk data never holds up a message, and a peer that does not read stalls only its own
+//! traffic.
 //!
-//! Memory of one session: 128 KiB for the frame being read, [`outbox::MAX_BYTES`] of waiting control
-//! frames, [`MAX_QUEUED_REQUESTS`] entries in each of three tables, and its part of the one budget
-//! for blocks (see [`super::buffers`]), at most [`MAX_IN_BYTES`] and [`MAX_OUT_BYTES`]. Below this
-//! lie the multiplexer's windows (256 KiB a stream, growing with bandwidth x delay as the stream is
-//! *read*), which this task keeps empty unless the store or the engine falls behind.
+//! Memory of one session: 128 KiB for the frame being read, [`outbox::MAX_BYTES`] of queued control frames,
+//! [`MAX_QUEUED_REQUESTS`] entries in each of three tables, and its part of the one budget for blocks (see
+//! [`super::buffers`]), at most [`MAX_IN_BYTES`] and [`MAX_OUT_BYTES`]. Below this lie the multiplexer's windows (256
+//! KiB a stream, growing with bandwidth x delay as the stream is *read*), which this task keeps empty unless the store
+//! or the engine falls behind.
 
 mod control;
 mod disk;
@@ -55,25 +54,26 @@ const MAX_IN_BYTES: usize = 4 * MAX_BLOCK_BYTES as usize;
 const MAX_OUT_BYTES: usize = 2 * upload::PART_BYTES;
 /// A control message that makes no progress for this long ends the session.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A block takes no longer than this, be its peer as slow as it may: it holds memory that others may
-/// wait for. A slow peer is asked for small blocks.
+/// Time limit for one block, however slow the peer is: the block holds memory that others may wait for. Requests to a
+/// slow peer are for small blocks.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(120);
-/// A silent control stream gets an empty frame after this time. It shows that the peer's program runs, which
-/// its system, asked once a minute ([`super::transport`]), cannot tell. Each one wakes yamux at both ends,
-/// which then measures the round trip: some ten packets.
+/// Idle time after which an empty frame is sent on the control stream. The frame shows that the peer's program runs,
+/// which TCP keep-alive ([`super::transport`]) cannot show. Each frame wakes yamux at both ends, which then measures
+/// the round trip: some ten packets.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(300);
-/// A keep-alive is answered only after this silence. Bounds how many answers a peer can cause, and prevents answers
-/// to answers.
+/// A keep-alive gets a reply only if nothing was sent for this long. Bounds how many replies a peer can cause, and
+/// prevents replies to replies.
 const MIN_REPLY_INTERVAL: Duration = Duration::from_secs(30);
 /// The empty frame.
 const KEEP_ALIVE_FRAME: [u8; 4] = 0u32.to_be_bytes();
-/// A peer that was silent for this long, on both streams, is gone: two signs of life are missing. Blocks that
-/// it owes are asked of others long before.
+/// A peer that was silent on both streams for this long is gone: two keep-alives are missing. Its outstanding blocks
+/// are requested from others long before.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(750);
-/// Time at the end of a session to send what is queued, such as the reason, and as long for the peer to read it.
+/// Time at the end of a session to send queued messages, such as the reason, and as long again for the peer to read
+/// them.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
-/// What all sessions of a node share.
+/// The resources that all sessions of a node share.
 #[derive(Clone)]
 pub(super) struct SessionContext {
     pub(super) disk: Arc<BlockDisk>,
@@ -90,24 +90,24 @@ struct QueuedBlock {
     block: BlockRange,
 }
 
-/// More than a bounded queue holds.
+/// The error of a bounded queue that is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct QueueFull;
 
-/// The side of a session that the driver holds. Nothing here waits.
+/// The driver's handle to a session. No method blocks.
 #[derive(Debug)]
 pub(super) struct SessionHandle {
     peer: PeerId,
-    /// What it moves is counted on the wire, too.
+    /// The session runs over TCP, so its bytes are also in the wire counters.
     over_tcp: bool,
     outbox: ControlOutbox,
     requests: Mutex<BlockRequests>,
     uploads: Mutex<VecDeque<QueuedBlock>>,
     uploads_changed: Notify,
     started: Instant,
-    /// When something last arrived from the peer, in milliseconds after `started`.
+    /// Time at which data last arrived from the peer, in milliseconds after `started`.
     received_ms: AtomicU64,
-    /// When something was last sent to the peer, likewise.
+    /// Time at which data was last sent to the peer, in milliseconds after `started`.
     sent_ms: AtomicU64,
     stop: CancellationToken,
     reason: OnceLock<String>,
@@ -156,14 +156,14 @@ impl SessionHandle {
         }
     }
 
-    /// Asks for a block and expects it from now on.
+    /// Requests a block and expects it from now on.
     pub(super) fn request(&self, handle: u32, artifact: Digest, block: BlockRange) -> Result<(), QueueFull> {
         lock(&self.requests).insert(handle, block, artifact)?;
         self.control(&ControlMessage::Request { handle, block });
         Ok(())
     }
 
-    /// Withdraws a request. The block may be under way; it is dropped then.
+    /// Cancels a request. If the block is already in flight, it is dropped on arrival.
     pub(super) fn cancel(&self, handle: u32, block: BlockRange) {
         lock(&self.requests).cancel(handle, block);
         self.control(&ControlMessage::Cancel { handle, block });
@@ -185,12 +185,12 @@ impl SessionHandle {
         lock(&self.uploads).retain(|upload| upload.handle != handle || upload.block != block);
     }
 
-    /// The session is ending or has ended. Set before the engine is notified.
+    /// Whether the session is ending or has ended. True before the engine is notified.
     pub(super) fn is_over(&self) -> bool {
         self.stop.is_cancelled()
     }
 
-    /// The session has reported its end.
+    /// A token that is cancelled once the session has reported its end.
     pub(super) fn done(&self) -> CancellationToken {
         self.done.clone()
     }
@@ -207,27 +207,27 @@ impl SessionHandle {
         self.sent_ms.store(self.elapsed_ms(), Ordering::Relaxed);
     }
 
-    /// Answers a keep-alive, unless something was sent a moment ago. Then the next keep-alives of both ends are due
-    /// together, and a peer with a shorter timeout than this node gets its answer in time.
+    /// Replies to a keep-alive, unless something was sent a moment ago. Then the next keep-alives of both ends are due
+    /// together, and a peer with a shorter timeout than this node gets its reply in time.
     fn reply_to_keep_alive(&self) {
         let silent_ms = self.elapsed_ms().saturating_sub(self.sent_ms.load(Ordering::Relaxed));
         if Duration::from_millis(silent_ms) < MIN_REPLY_INTERVAL {
             return;
         }
-        // Now, not when it is written: a peer that sends many at once gets one answer.
+        // Note it now, not when it is written: a peer that sends many keep-alives at once gets one reply.
         self.note_sent();
         if self.outbox.push(KEEP_ALIVE_FRAME.to_vec()).is_err() {
             self.stop("the peer does not read its control messages");
         }
     }
 
-    /// When the peer will have been silent for too long.
+    /// The time at which the peer exceeds [`IDLE_TIMEOUT`].
     fn idle_deadline(&self) -> Instant {
         self.started + Duration::from_millis(self.received_ms.load(Ordering::Relaxed)) + IDLE_TIMEOUT
     }
 }
 
-/// How a session came to be.
+/// The connection, membership and predecessor with which a session starts.
 #[derive(Debug)]
 pub(super) struct SessionOrigin {
     pub(super) endpoint: ConnectedPoint,
@@ -236,7 +236,7 @@ pub(super) struct SessionOrigin {
     pub(super) previous: Option<CancellationToken>,
 }
 
-/// Why a session ended by itself: for people.
+/// The reason why a session ended, as a message for people.
 type CloseReason = String;
 
 /// Runs a session to its end. Returns early only when the runtime is gone.
@@ -302,16 +302,16 @@ where
                 String::new()
             }
         };
-        // A reason given by us explains an error that it caused.
+        // Our own reason takes precedence over an error that it caused.
         handle.reason.get().cloned().unwrap_or(reason)
     };
-    // What has arrived is stored and reported before the end is.
+    // Blocks that have arrived are stored and reported before the end of the session is.
     unreported.close();
     unreported.wait().await;
     reason
 }
 
-/// The first of three loops to end.
+/// Returns the reason of the first of three loops to end.
 async fn first_to_end(
     send: impl Future<Output = CloseReason>,
     downloads: impl Future<Output = CloseReason>,
@@ -335,7 +335,7 @@ async fn unless_stalled<T>(step: impl Future<Output = io::Result<T>>) -> io::Res
 mod tests {
     use super::*;
 
-    /// What a session says to a sign of life.
+    /// The session's reply to a keep-alive.
     async fn reply(handle: &SessionHandle) -> Vec<u8> {
         handle.reply_to_keep_alive();
         let mut said = Vec::new();

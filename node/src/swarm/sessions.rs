@@ -1,7 +1,7 @@
-//! All sessions of a node, and where effects go.
+//! The table of a node's sessions, and the routing of effects.
 //!
-//! What is meant for a session goes to it directly. The driver would wake for each block otherwise, and then libp2p looks at
-//! everything that it has.
+//! Effects for a session go to it directly. Otherwise each block would wake the driver, and libp2p would poll all of
+//! its state.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -18,15 +18,14 @@ use super::session::{QueuedBytes, SessionHandle};
 use crate::engine::io::SwarmEffect;
 use crate::lock::lock;
 
-/// Bytes of control messages that wait in all sessions together.
+/// Maximum of queued control bytes in all sessions together.
 const MAX_QUEUED_BYTES: usize = 32 * 1024 * 1024;
 
-/// A running session.
 #[derive(Debug)]
 struct ActiveSession {
     handle: Arc<SessionHandle>,
     connection: ConnectionId,
-    /// The engine greeted the peer in this session. What came before was meant for an earlier one:
+    /// The engine has sent `Hello` in this session. Effects before that were meant for an earlier session, whose
     /// handles do not carry over.
     greeted: bool,
 }
@@ -35,7 +34,7 @@ struct ActiveSession {
 #[derive(Debug, Clone, Default)]
 pub(super) struct SessionTable {
     active: Arc<Mutex<HashMap<PeerId, ActiveSession>>>,
-    /// Control messages that wait to be sent.
+    /// Bytes of control messages that are queued in all sessions.
     queued: QueuedBytes,
 }
 
@@ -44,7 +43,7 @@ fn greeted<'a>(sessions: &'a HashMap<PeerId, ActiveSession>, peer: &PeerId) -> O
 }
 
 impl SessionTable {
-    /// A session begins. If the peer has an earlier one, that ends: it is returned too.
+    /// Registers a new session. Stops the peer's earlier session, if any, and returns a token for its end too.
     pub(super) fn begin(
         &self,
         peer: PeerId,
@@ -60,7 +59,7 @@ impl SessionTable {
         (handle, previous)
     }
 
-    /// The task of a session has ended.
+    /// Removes a session whose task has ended.
     pub(super) fn ended(&self, peer: &PeerId, connection: ConnectionId) {
         let mut active = lock(&self.active);
         if active.get(peer).is_some_and(|active| active.connection == connection) {
@@ -91,14 +90,14 @@ impl SessionTable {
         lock(&self.active).values().for_each(|active| active.handle.stop(reason));
     }
 
-    /// Carries out an effect on a session, if the engine knows it. Returns any other effect.
+    /// Applies an effect that is for a session, if the engine knows that session. Returns any other effect.
     fn apply(&self, effect: SwarmEffect) -> Option<SwarmEffect> {
         let mut sessions = lock(&self.active);
         match effect {
             SwarmEffect::Control { peer, message } => {
                 if let Some(active) = sessions.get_mut(&peer) {
                     active.greeted |= matches!(message, ControlMessage::Hello(_));
-                    // A grant means the same in every session, and a newcomer gets its first one before the greeting.
+                    // A grant means the same in every session, and a new member gets its first one before `Hello`.
                     if active.greeted || matches!(message, ControlMessage::Grant(_)) {
                         active.handle.control(&message);
                     }
@@ -119,7 +118,7 @@ impl SessionTable {
                 if let Some(session) = greeted(&sessions, &peer)
                     && session.send_block(handle, artifact, block).is_err()
                 {
-                    // The engine hands over fewer.
+                    // The engine never queues that many.
                     session.stop("too many blocks wait to be sent");
                 }
             }
@@ -133,7 +132,7 @@ impl SessionTable {
         None
     }
 
-    /// Peers that do not read must not fill the memory together: the session with the most that waits ends.
+    /// Aborts the sessions with the longest queues, so that peers that do not read cannot together fill the memory.
     fn enforce_queue_limit(&self, sessions: &HashMap<PeerId, ActiveSession>) {
         while self.queued.load(Ordering::Relaxed) > MAX_QUEUED_BYTES {
             let handles = sessions.values().map(|active| &active.handle);
@@ -146,7 +145,8 @@ impl SessionTable {
     }
 }
 
-/// Where effects go. Bounded: a send waits while the shell is behind, and never for an input to be taken.
+/// Sends effects to the network shell. Bounded: a send waits while the shell is behind, but never for an input to be
+/// taken.
 #[derive(Debug, Clone)]
 pub(crate) struct SwarmSender {
     pub(super) driver: mpsc::Sender<SwarmEffect>,
@@ -154,7 +154,7 @@ pub(crate) struct SwarmSender {
 }
 
 impl SwarmSender {
-    /// Has an effect carried out. Fails if the shell has stopped.
+    /// Sends an effect to its session or to the driver. Fails if the shell has stopped.
     pub(crate) async fn send(&self, effect: SwarmEffect) -> Result<(), SendError<()>> {
         match self.sessions.apply(effect) {
             Some(other) => self.driver.send(other).await.map_err(|_| SendError(())),

@@ -1,9 +1,10 @@
 //! Limits the streams that remotes open, over all connections.
 //!
 //! yamux grants every stream 256 KiB from the start, and libp2p negotiates new streams one after the other. A remote
-//! that opens many streams and fills them makes the node store all that data; with many connections it would be
-//! gigabytes. So each connection has a few streams of its own, more than a normal neighbour uses, and the others come
-//! from a shared budget. A stranger has one, and takes none from others. A stream without a place is reset.
+//! that opens many streams and fills them makes the node buffer all that data; with many connections it would be
+//! gigabytes. So each connection has a few reserved streams, more than a normal neighbour uses, and further ones come
+//! from a shared budget. Before admission a node has one stream and no access to that budget. A stream without a permit
+//! is reset.
 
 use std::io;
 use std::pin::Pin;
@@ -13,16 +14,16 @@ use std::task::{Context, Poll};
 use futures::AsyncRead;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Streams of a node that was not let in yet: it shows what it has.
+/// Streams of a node that is not yet admitted: one for the handshake.
 const HANDSHAKE_STREAMS: usize = 1;
-/// Streams that every connection may have: the session's two, and two for questions.
+/// Streams reserved for every connection: the session's two, and two for metadata requests.
 const RESERVED_STREAMS: usize = 4;
-/// Streams beyond those, of all connections: 64 MiB of first windows, a burst of questions from many newcomers.
+/// Further streams of all connections together: 64 MiB of initial windows, for a burst of requests from many new nodes.
 const SHARED_STREAMS: usize = 256;
-/// Of those, streams of one connection: the questions that a neighbour may have open.
+/// Shared streams that one connection may use: as many as a neighbour may have open requests.
 const STREAM_QUOTA: usize = super::meta::MAX_OPEN_PER_PEER;
 
-/// Places for the streams of one connection, or of those to come. A connection begins with those of a stranger.
+/// Stream permits of one connection, or the template for new connections. Starts with the limit before admission.
 #[derive(Debug, Clone)]
 pub(super) struct StreamLimiter {
     reserved: Arc<Semaphore>,
@@ -30,7 +31,7 @@ pub(super) struct StreamLimiter {
     shared: Arc<Semaphore>,
 }
 
-/// A place of a connection's own, or one of its share and of all.
+/// A reserved permit, or a permit each of the connection's quota and of the shared budget.
 type StreamPermit = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 impl Default for StreamLimiter {
@@ -41,18 +42,18 @@ impl Default for StreamLimiter {
 }
 
 impl StreamLimiter {
-    /// Those of another connection.
+    /// Creates the limiter of a new connection, with the same shared budget.
     pub(super) fn for_connection(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), ..Self::default() }
     }
 
-    /// The node at the other end is no stranger any more.
+    /// Raises the limits once the remote is admitted.
     pub(super) fn admit(&self) {
         self.reserved.add_permits(RESERVED_STREAMS - HANDSHAKE_STREAMS);
         self.quota.add_permits(STREAM_QUOTA);
     }
 
-    /// Gives a remote's stream a place, for as long as it lives. `None` where there is none.
+    /// Attaches a permit to an inbound stream, for as long as it lives. `None` if no permit is left.
     pub(super) fn try_accept<S>(&self, stream: S) -> Option<LimitedStream<S>> {
         let take = |permits: &Arc<Semaphore>| Arc::clone(permits).try_acquire_owned().ok();
         let reserved = take(&self.reserved).map(|permit| (permit, None));
@@ -61,7 +62,7 @@ impl StreamLimiter {
     }
 }
 
-/// A stream in its place.
+/// A stream and its permit.
 #[derive(Debug)]
 pub(super) struct LimitedStream<S> {
     inner: S,
@@ -69,7 +70,7 @@ pub(super) struct LimitedStream<S> {
 }
 
 impl<S> LimitedStream<S> {
-    /// One that this node opened: it needs no place.
+    /// Wraps a stream that this node opened, which needs no permit.
     pub(super) fn outbound(stream: S) -> Self {
         Self { inner: stream, _permit: None }
     }

@@ -1,10 +1,9 @@
 //! Brings up exactly one session per peer: one control stream and one data stream on one of the
 //! connections to that peer, handed over together once both are open.
 //!
-//! Two nodes that dial each other at once end up with two connections, and each could pick another
-//! one. So only one side chooses: the one with the **smaller peer id** opens both streams, on a connection of its
-//! choice, whichever side dialled. What a side does with connections that carry no session is in [`PeerLinks`], which is
-//! free of I/O.
+//! Two nodes that dial each other at once end up with two connections, and each could pick a different one. So only one
+//! side chooses: the one with the **smaller peer id** opens both streams, on a connection of its choice, whichever side
+//! dialled. [`PeerLinks`], which does no I/O, decides what happens to connections that carry no session.
 //!
 //! A connection that carries no session within [`OPEN_TIMEOUT`] is closed.
 
@@ -30,7 +29,7 @@ use updraft_protocol::transfer::{CONTROL_PROTOCOL, DATA_PROTOCOL};
 
 use super::links::{LinkAction, PeerLinks};
 
-/// Within this time of a connection's start a session runs on it, or it is closed.
+/// Time for a new connection to carry a session, after which it is closed.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The two open streams of a session.
@@ -40,7 +39,7 @@ pub(super) struct SessionStreams {
     pub(super) data: Stream,
 }
 
-/// What happens to sessions.
+/// An event of the [`SessionBehaviour`].
 #[derive(Debug)]
 pub(super) enum SessionEvent {
     /// Both streams of a session are open. Replaces the peer's earlier session, if any.
@@ -64,7 +63,7 @@ impl SessionBehaviour {
         Self { local, peers: HashMap::new(), queue: VecDeque::new(), timer: None, waker: None }
     }
 
-    /// The session on `connection` ended: that connection goes, another may take over.
+    /// Closes the connection of a session that has ended. Another connection may take over.
     pub(super) fn session_ended(&mut self, peer: PeerId, connection: ConnectionId) {
         if let Some(links) = self.peers.get_mut(&peer) {
             links.failed(connection, "its session ended".to_owned());
@@ -80,7 +79,7 @@ impl SessionBehaviour {
         }
     }
 
-    /// There is a connection to `peer` on which a session is about to come up.
+    /// Whether a session is about to come up on a connection to `peer`.
     pub(super) fn is_opening(&self, peer: &PeerId) -> bool {
         self.peers.get(peer).is_some_and(|links| links.next_deadline().is_some())
     }
@@ -109,7 +108,7 @@ impl SessionBehaviour {
         }
     }
 
-    /// Does what is due for `peer` now.
+    /// Runs the actions that are due for `peer`.
     fn run_actions(&mut self, peer: PeerId) {
         let Some(links) = self.peers.get_mut(&peer) else {
             return;
@@ -206,7 +205,7 @@ impl NetworkBehaviour for SessionBehaviour {
             if !self.poll_timer(cx) {
                 break;
             }
-            // The timer is made anew: time has moved past the deadlines that it stood for.
+            // Reset the timer: the deadlines that it stood for have passed.
             self.timer = None;
             let peers: Vec<PeerId> = self.peers.keys().copied().collect();
             for peer in peers {
@@ -230,11 +229,11 @@ pub(super) enum HandlerCommand {
 pub(super) enum HandlerEvent {
     /// Both streams are open.
     Ready(Box<SessionStreams>),
-    /// They cannot be opened.
+    /// The streams cannot be opened.
     Failed(String),
 }
 
-/// The two streams of a session.
+/// One of the two streams of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamKind {
     Control,
@@ -260,12 +259,12 @@ impl StreamKind {
 /// Opens or accepts a session's streams on one connection.
 #[derive(Debug)]
 pub(super) struct SessionHandler {
-    /// We open the streams; those that the remote opens are dropped.
+    /// This side opens the streams, and drops those that the remote opens.
     chooser: bool,
     to_open: VecDeque<StreamKind>,
     control: Option<Stream>,
     data: Option<Stream>,
-    /// Streams were handed over, or failed: a connection has one chance.
+    /// The streams were passed on, or failed. A connection gets only one attempt.
     done: bool,
     event: Option<HandlerEvent>,
 }

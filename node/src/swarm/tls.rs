@@ -1,13 +1,12 @@
-//! TLS 1.3 as libp2p speaks it (`/tls/1.0.0`), with the cipher that the machine is fastest at.
+//! TLS 1.3 as libp2p specifies it (`/tls/1.0.0`), with the cipher that is fastest on this machine.
 //!
 //! The stock upgrade lists `ChaCha20` first, so that two Rust nodes never use the AES instructions
 //! nearly every server has; encryption is the largest part of what a byte costs. Here AES-GCM comes
 //! first where both ends have those instructions. All else is as the libp2p TLS specification
 //! demands, and stock TLS connects in both directions.
 //!
-//! It must never accept a certificate that libp2p's own check refuses, never resume a session (the
-//! certificate is who the remote is, and it is sent in full handshakes only), and never log keys,
-//! whatever the environment asks for.
+//! The upgrade must never accept a certificate that libp2p's own check refuses, never resume a session (the certificate
+//! is the remote's identity, and only full handshakes send it), and never log keys, whatever the environment says.
 
 mod verifier;
 
@@ -35,10 +34,10 @@ use self::verifier::PeerCertVerifier;
 
 /// The name under which libp2p negotiates this upgrade.
 pub(super) const PROTOCOL: &str = "/tls/1.0.0";
-/// What both ends must call the protocol within TLS.
+/// The ALPN protocol name that both ends must offer.
 const ALPN: &[u8] = b"libp2p";
 
-/// Why a connection could not be secured by TLS.
+/// A failure to secure a connection with TLS.
 #[derive(Debug, Error)]
 pub(super) enum TlsError {
     /// This node's own certificate could not be made.
@@ -47,7 +46,7 @@ pub(super) enum TlsError {
     /// This node's settings are not accepted by the TLS library.
     #[error("TLS cannot be set up: {0}")]
     Setup(#[from] rustls::Error),
-    /// The handshake did not come to an end.
+    /// The handshake did not complete.
     #[error("the TLS handshake failed: {0}")]
     Handshake(#[from] io::Error),
     #[error("the remote's TLS certificate is not valid: {0}")]
@@ -71,7 +70,8 @@ impl fmt::Debug for TlsUpgrade {
 }
 
 impl TlsUpgrade {
-    /// With a fresh certificate, signed by the node's key. Its own key lives in memory only.
+    /// Creates the upgrade with a fresh certificate, signed by the node's key. The certificate's key lives in memory
+    /// only.
     pub(super) fn new(keypair: &identity::Keypair) -> Result<Self, TlsError> {
         let (certificate, key) = certificate::generate(keypair)?;
         let provider = provider(has_aes_instructions());
@@ -79,7 +79,7 @@ impl TlsUpgrade {
         Self::with_certificates(provider, CertifiedKey::new(vec![certificate], key))
     }
 
-    /// With the certificates and ciphers given: neither is checked.
+    /// Creates the upgrade with the given certificates and ciphers, and checks neither.
     pub(super) fn with_certificates(provider: CryptoProvider, own: CertifiedKey) -> Result<Self, TlsError> {
         let prefers_own_order = provider.cipher_suites.first() == Some(&cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
         let (provider, own) = (Arc::new(provider), Arc::new(SingleCertAndKey::from(own)));
@@ -102,8 +102,8 @@ impl TlsUpgrade {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         server.key_log = Arc::new(NoKeyLog);
-        // The weaker end decides: without AES instructions we insist on our order, with them the
-        // dialler's stands.
+        // The weaker end decides: without AES instructions we enforce our cipher order, with them we follow the
+        // dialler's.
         server.ignore_client_order = prefers_own_order;
         Ok(Self { client: Arc::new(client), server: Arc::new(server) })
     }
@@ -158,7 +158,7 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 
     fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
         async move {
-            // libp2p names nobody: an address makes rustls leave the server's name out.
+            // libp2p uses no server names. An IP address makes rustls omit the name.
             let no_name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
             let stream = TlsConnector::from(self.client).connect(no_name, socket).await?;
             Ok((remote_peer(stream.get_ref().1)?, TlsStream::from(stream)))
@@ -167,7 +167,7 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
     }
 }
 
-/// Who the remote has proved to be. That it is who was dialled, the swarm checks.
+/// Returns the peer id that the remote has proved. The swarm checks that it is the peer that was dialled.
 fn remote_peer(state: &CommonState) -> Result<PeerId, TlsError> {
     match state.peer_certificates() {
         Some([certificate]) => Ok(certificate::parse(certificate)?.peer_id()),

@@ -16,15 +16,15 @@ use super::admission;
 use super::links::is_dialled_from;
 use crate::engine::io::{DiscoverySource, SwarmInput};
 
-/// Bytes of a reason for people. Errors nest, and some repeat what the remote said.
+/// Maximum length of an error message. Errors nest, and some quote the remote.
 const MAX_REASON_BYTES: usize = 512;
 
-/// libp2p's peer id as every other layer knows it.
+/// Converts libp2p's peer id to the type that every other layer uses.
 pub(super) fn peer_to_protocol(peer: &PeerId) -> peer::PeerId {
     peer::PeerId::from_bytes(&peer.to_bytes()).expect("libp2p's peer ids are multihashes of at most 64 bytes")
 }
 
-/// The peer id as libp2p knows it; nothing if it is not one.
+/// Converts a peer id to libp2p's type. `None` if libp2p does not accept it.
 pub(super) fn peer_from_protocol(peer: &peer::PeerId) -> Option<PeerId> {
     PeerId::from_bytes(peer.as_bytes()).ok()
 }
@@ -49,7 +49,8 @@ pub(super) fn mdns(event: mdns::Event, own: &PeerId) -> Vec<SwarmInput> {
         .collect()
 }
 
-/// What a peer said of its addresses, and where it sees the listening port of this node.
+/// Converts a peer's address announcement: its own addresses, and the address at which it observes this node's
+/// listening port.
 pub(super) fn address_inputs(
     peer: peer::PeerId,
     own: &[String],
@@ -74,7 +75,7 @@ fn discovered(
     (!addresses.is_empty()).then_some(SwarmInput::Discovered { peer, addresses, source })
 }
 
-/// Why a dial failed, one text per address where it is known.
+/// Describes why a dial failed, with one message per address where that is known.
 pub(super) fn dial_errors(error: &DialError) -> Vec<String> {
     match error {
         DialError::Transport(errors) => errors
@@ -92,7 +93,7 @@ pub(super) fn dial_errors(error: &DialError) -> Vec<String> {
     }
 }
 
-/// Whether a dial failed because a node was reached, and one of the two did not let the other in.
+/// Returns the refusal if a dial reached a node and either side refused admission.
 pub(super) fn refusal(error: &DialError) -> Option<Refusal> {
     let DialError::Transport(errors) = error else { return None };
     errors.iter().find_map(|(_, error)| admission::refusal(error))

@@ -25,7 +25,7 @@ use super::read_ahead::ReadAhead;
 use super::{muxer, tls};
 use crate::platform::network;
 
-/// From the first packet to a connection with a node that was let in. Bounds half-open connections.
+/// Time from the first packet to the end of admission. Bounds half-open connections.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Streams that one connection may have open at once: a session's two, and 64 metadata requests each
 /// way. Bounds the windows a remote can make us keep.
@@ -34,30 +34,30 @@ const _: () = assert!(
     MAX_STREAMS <= 256,
     "yamux holds back a stream while 256 are unanswered, and with one held back a connection does not close"
 );
-/// Bytes that all QUIC connections together may make a node keep. Each gets the same part: the windows of a
-/// connection cannot change, other than those of [`super::windows`]. With 64 peers that is 100 ms at 40 Mbit/s.
+/// Bytes that all QUIC connections together may make a node buffer. Each gets the same share, because QUIC windows are
+/// fixed, unlike those of [`super::windows`]. With 64 peers that is 100 ms at 40 Mbit/s.
 const QUIC_BUDGET_BYTES: u32 = 256 * 1024 * 1024;
 
-/// A silent QUIC connection sends a keep-alive after this time, because many routers forget a UDP mapping after 30 s.
-/// A neighbour with a shorter timeout than [`QUIC_IDLE_TIMEOUT`] sends its own more often.
+/// An idle QUIC connection sends a keep-alive after this time, because many routers forget a UDP mapping after 30 s. A
+/// neighbour with a shorter timeout than [`QUIC_IDLE_TIMEOUT`] sends its own more often.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// A QUIC connection on which nothing arrived for this long is lost. Two signs of life may be lost before.
+/// A QUIC connection on which nothing arrived for this long is lost. Two keep-alives may be lost before that.
 const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const _: () = assert!(QUIC_KEEP_ALIVE.as_secs() < 30 && QUIC_IDLE_TIMEOUT.as_secs() >= 3 * QUIC_KEEP_ALIVE.as_secs());
 
-/// The system asks a connection's other end for a sign of life after a silence of this length. That costs two
-/// empty packets and wakes no program; it keeps routers from forgetting the connection, too.
+/// Idle time before the first TCP keep-alive probe. A probe costs two empty packets and wakes no program; it also keeps
+/// routers from forgetting the connection.
 const PROBE_DELAY: Duration = Duration::from_secs(30);
-/// How long it waits for an answer before it asks again.
+/// Interval between TCP keep-alive probes that get no reply.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// Questions without an answer after which the connection is lost.
+/// Number of probes without a reply after which the connection is lost.
 const MAX_PROBES: u32 = 3;
-/// A connection on which nothing that was sent has arrived for this long is lost: as long as all the questions
-/// above take. Left alone, the system goes on for a quarter of an hour. A neighbour whose disk takes no block for
-/// this long is let go, too, and connects again.
+/// A connection whose sent data stays unacknowledged for this long is lost: as long as all the probes take. By default
+/// the kernel retries for a quarter of an hour. A neighbour whose disk takes no block for this long is disconnected
+/// too, and connects again.
 const ACK_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Makes the system notice that the other end is gone.
+/// Makes the kernel detect a dead peer, with TCP keep-alive and [`ACK_TIMEOUT`].
 fn enable_keep_alive(socket: &tokio::net::TcpStream) {
     let socket = socket2::SockRef::from(socket);
     let keep_alive = TcpKeepalive::new().with_time(PROBE_DELAY).with_interval(PROBE_INTERVAL).with_retries(MAX_PROBES);
@@ -67,7 +67,7 @@ fn enable_keep_alive(socket: &tokio::net::TcpStream) {
     }
 }
 
-/// The transports of a node with at most `connections`, ready to dial and listen.
+/// Builds the transports of a node with at most `connections`, ready to dial and listen.
 pub(super) fn build(
     keypair: &identity::Keypair,
     connections: u32,
@@ -82,7 +82,7 @@ pub(super) fn build(
     let over_tcp = StrictPortReuse::new(tcp::Config::new().nodelay(true))
         .map(move |stream, _| {
             enable_keep_alive(&stream.0);
-            // Without an address the connection is lost already, and reading says so.
+            // Without a local address the connection is lost already, and the first read reports that.
             let own = stream.0.local_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
             ReadAhead::new(CountedStream::new(own_addresses.bind(own, stream), Arc::clone(&counters)))
         })
@@ -111,7 +111,7 @@ fn quic_config(keypair: &identity::Keypair, connections: u32) -> quic::Config {
     config.keep_alive_interval = QUIC_KEEP_ALIVE;
     config.max_idle_timeout = u32::try_from(QUIC_IDLE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     config.max_concurrent_stream_limit = u32::try_from(MAX_STREAMS).unwrap_or(u32::MAX);
-    // What one stream does not read leaves room for the others.
+    // One stream that is not read must leave part of the window to the others.
     config.max_stream_data = window / 5 * 4;
     config.max_connection_data = window;
     config

@@ -1,23 +1,23 @@
-//! What all connections of a node together may be sent before it reads.
+//! One budget for the yamux receive windows of all connections.
 //!
-//! A connection's streams start with small windows that grow on a fast, long link. How far they may
-//! grow is a share of one budget: without it every connection could make us keep tens of megabytes
-//! as soon as the disk falls behind, and the number of connections is for others to choose. Early
-//! connections get more than late ones, and nobody gets more than a long fat link needs.
+//! A connection's streams start with small windows that grow on a fast, long link, up to a share of one budget. Without
+//! the budget every connection could make us buffer tens of megabytes as soon as the disk falls behind, and remotes
+//! control the number of connections. Early connections get more than late ones, and none gets more than a long fat
+//! link needs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What all connections may be granted beyond the windows that streams start with.
+/// Bytes that all connections together may be granted beyond the initial windows.
 const BUDGET_BYTES: usize = 128 * 1024 * 1024;
-/// The part of what is left that a new connection gets; the first gets 16 MiB, 1 Gbit/s at 130 ms.
+/// A new connection gets the remaining budget divided by this. The first gets 16 MiB: 1 Gbit/s at 130 ms.
 const SHARE_DIVISOR: usize = 8;
 
 /// The budget. Clones share it.
 #[derive(Debug, Clone)]
 pub(super) struct WindowBudget(Arc<AtomicUsize>);
 
-/// A connection's share; given back when dropped.
+/// A connection's share of the budget. Released when dropped.
 #[derive(Debug)]
 pub(super) struct WindowShare {
     left: Arc<AtomicUsize>,

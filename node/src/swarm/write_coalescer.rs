@@ -1,9 +1,9 @@
-//! Small writes to a connection leave in one large write.
+//! Coalesces small writes to a connection into one large write.
 //!
 //! yamux writes a header of 12 bytes and then its data, and flushes each frame. Each of these writes would become a TLS
-//! record, a system call, a packet and a wake-up at the other end. So written bytes wait here until yamux has nothing more
-//! to write ([`WriteFlusher::flush`]) or until there are [`MAX_BYTES`]. Nothing waits for a timer. A full frame is not copied:
-//! it leaves with what waits.
+//! record, a system call, a packet and a wake-up at the other end. So written bytes are buffered here until yamux has
+//! nothing more to write ([`WriteFlusher::flush`]) or until there are [`MAX_BYTES`]. There is no timer. A full frame is
+//! not copied: it is sent together with the buffered bytes.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,12 +14,13 @@ use futures::{AsyncRead, AsyncWrite, ready};
 
 use crate::lock::lock;
 
-/// Bytes that wait at most, and what TLS takes at once. Bounds the memory of a connection.
+/// Maximum of buffered bytes, which is also what TLS takes at once. Bounds the memory of a connection.
 pub(super) const MAX_BYTES: usize = 64 * 1024;
-/// Where written bytes begin. See [`super::buffers`]: frames are copied here behind their headers of 12 bytes, and from
-/// here behind the 5 of TLS.
+/// Offset of the first byte in the buffer, which avoids slow copies (see [`super::buffers`]): frames are copied here
+/// behind their headers of 12 bytes, and from here behind the 5 of TLS.
 const START_OFFSET: usize = 64;
-/// With fewer bytes in front of it, TLS would copy a frame to a place where that is slow. So it is copied here first.
+/// With fewer bytes in front of a frame, TLS would copy it to an offset where copying is slow. Such a frame is buffered
+/// first.
 const MIN_PREFIX_BYTES: usize = 32;
 /// Capacity that an idle connection keeps.
 const IDLE_BYTES: usize = 4 * 1024;
@@ -28,12 +29,12 @@ const IDLE_BYTES: usize = 4 * 1024;
 struct BufferedSocket<S> {
     socket: S,
     pending: Vec<u8>,
-    /// Bytes of `waiting` that left already.
+    /// Offset in `pending` of the first byte that was not yet written.
     offset: usize,
 }
 
 impl<S: AsyncWrite + Unpin> BufferedSocket<S> {
-    /// Hands everything that waits to the socket.
+    /// Writes all pending bytes to the socket.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.offset < self.pending.len() {
             let written = ready!(Pin::new(&mut self.socket).poll_write(cx, &self.pending[self.offset..]))?;
@@ -51,7 +52,7 @@ impl<S: AsyncWrite + Unpin> BufferedSocket<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Hands everything that waits to the socket, and `buffer` behind it. Returns how much of `buffer` it took.
+    /// Writes the pending bytes to the socket, and `buffer` behind them. Returns how much of `buffer` was written.
     fn poll_write_through(&mut self, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
         let pending = &self.pending[self.offset..];
         let prefix = pending.len();
@@ -62,7 +63,7 @@ impl<S: AsyncWrite + Unpin> BufferedSocket<S> {
     }
 }
 
-/// A connection for yamux, which collects its writes. It closes when yamux drops it.
+/// The socket that yamux gets, which buffers its writes. The socket closes when yamux drops this value.
 #[derive(Debug)]
 pub(super) struct WriteCoalescer<S>(Arc<Mutex<BufferedSocket<S>>>);
 
@@ -218,7 +219,7 @@ mod tests {
         let mut at = 0;
         let mut turns = 0;
         while at < sent.len() {
-            // Some of it is copied, and some leaves behind that.
+            // Some of the data is copied, and some is written directly behind that.
             let end = if turns % 3 == 0 { sent.len().min(at + 100) } else { sent.len() };
             let taken = poll_fn(|cx| Poll::Ready(Pin::new(&mut writer).poll_write(cx, &sent[at..end]))).await;
             match taken {

@@ -1,8 +1,8 @@
-//! Streams that can neither hold up nor end the program that writes to them.
+//! Non-blocking, lossy writers, which can neither stall nor end the program that writes to them.
 //!
-//! The reader of a node's log may go away or hang, and the disk of a log file may be full. So one thread
-//! writes, and only this thread waits for the reader. What finds no room in its queue is lost, and so is
-//! what cannot be written; the next line that can be written says how much that was.
+//! The reader of a node's log may exit or hang, and the disk of a log file may be full. So one thread writes, and only
+//! this thread waits for the reader. Lines are dropped if the queue is full or the write fails; the next successful
+//! write reports how many.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
-/// Lines that may wait. Bounds the memory that a reader who hangs can cost to a few megabytes.
+/// Maximum number of queued lines. Bounds the memory that a hung reader can cost to a few megabytes.
 const MAX_QUEUED_LINES: usize = 1024;
-/// Pause before a full queue is tried again.
+/// Interval between attempts to add a barrier to a full queue.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 enum WriterCommand {
-    /// To the stream of this number.
+    /// Bytes for the stream with this index.
     Write(usize, Vec<u8>),
-    /// Drop this once everything before it is written.
+    /// A sender that is dropped once everything before it is written.
     Barrier(SyncSender<()>),
 }
 
-/// One of the streams that a thread writes. Writing always succeeds, and never waits.
+/// A stream that a background thread writes to. Writing always succeeds, and never blocks.
 #[derive(Debug, Clone)]
 pub(crate) struct BackgroundWriter {
     stream: usize,
@@ -31,7 +31,7 @@ pub(crate) struct BackgroundWriter {
 }
 
 impl BackgroundWriter {
-    /// Starts one thread for these streams, so that what is written to two of them keeps its order.
+    /// Starts one thread for all these streams, so that writes to different streams keep their order.
     pub(crate) fn start<const N: usize>(streams: [Box<dyn Write + Send>; N]) -> [Self; N] {
         let (commands, queue) = sync_channel(MAX_QUEUED_LINES);
         let lost = Arc::<AtomicU64>::default();
@@ -52,7 +52,7 @@ impl BackgroundWriter {
             command = unsent;
             std::thread::sleep(RETRY_INTERVAL);
         }
-        // Its other end is dropped when the thread comes to it.
+        // The thread drops the sender when it reaches the barrier.
         let _ = written.recv_timeout(deadline.saturating_duration_since(Instant::now()));
     }
 }
@@ -86,7 +86,7 @@ fn write_all<const N: usize>(
         let stream = &mut streams[stream];
         let missing = lost.swap(0, Ordering::Relaxed);
         let note = (missing > 0).then(|| {
-            // The last line before them may have been cut off.
+            // The line before the gap may be truncated, so start a new one.
             format!("\n{missing} lines of this log are missing: nobody read them, or the disk was full\n")
         });
         let written = stream.write_all(note.unwrap_or_default().as_bytes()).and_then(|()| stream.write_all(&bytes));

@@ -1,5 +1,5 @@
-//! Web seeds that are directories: a copy of the repository on a stick, or on a disk that machines share. It has releases
-//! as they are.
+//! Web seeds that are directories: a copy of the repository on a USB stick, or on a disk that machines share. Its
+//! releases are not encrypted.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -23,7 +23,7 @@ fn open(path: &Path) -> io::Result<File> {
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
 }
 
-/// What `read` makes of the file at `path`; `None` if there is none.
+/// Applies `read` to the file at `path`; `None` if there is no such file.
 async fn read_from<T: Send + 'static>(
     path: PathBuf,
     read: impl FnOnce(File) -> io::Result<T> + Send + 'static,
@@ -37,7 +37,7 @@ async fn read_from<T: Send + 'static>(
 }
 
 impl WebSeedClient {
-    /// Whether it is a directory, and no server.
+    /// Whether this web seed is a directory rather than a server.
     pub(super) fn is_directory(&self) -> bool {
         self.base.scheme() == "file"
     }
@@ -55,7 +55,7 @@ impl WebSeedClient {
         Ok(found)
     }
 
-    /// Reads blocks one by one. What was read leaves `run`.
+    /// Reads blocks one by one, and removes them from `run`.
     pub(super) async fn read_blocks(&self, run: &mut VecDeque<WebBlockRequest>) -> Result<(), String> {
         while let Some(WebBlockRequest { path, block, .. }) = run.front() {
             let block = *block;

@@ -1,8 +1,8 @@
 //! Metadata files from a web seed, for nodes that learn of releases over HTTP.
 //!
-//! A web seed has the files of a TUF repository with consistent snapshots. What peers send as one message, the head, is
-//! put together here from `timestamp.json` and the snapshot that it names. Nothing is verified here: the engine treats
-//! what comes as it treats the answer of a peer.
+//! A web seed has the files of a TUF repository with consistent snapshots. The head, which peers send as one message,
+//! is assembled here from `timestamp.json` and the snapshot that it names. Nothing is verified here: the engine treats
+//! the result like a peer's response.
 
 use std::sync::Arc;
 
@@ -21,36 +21,36 @@ use crate::http_client::{self, read_body};
 use crate::lock::lock;
 use crate::tasks::spawn;
 
-/// A file that is wanted of a web seed.
+/// A metadata file to fetch from a web seed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WebFileRequest {
     /// The newest timestamp and snapshot, as a head.
     Head {
-        /// The version of the root that this node checks with. A newer root is mentioned in the head.
+        /// The version of this node's trusted root. A newer root is mentioned in the head.
         root_version: u64,
-        /// The version of the timestamp that this node has in force.
+        /// The version of this node's trusted timestamp.
         timestamp_version: u64,
     },
     /// A file by its path below the base URL.
     Path { path: String, max_bytes: u64 },
 }
 
-/// The head that was put together last, and the entity tag of its timestamp. It is of use again only if the node has this
-/// timestamp or a newer one in force: otherwise a cache may have said that there is no newer root.
+/// The head that was assembled last, and the entity tag of its timestamp. It is reused only if the node trusts this
+/// timestamp or a newer one: otherwise a cache may have hidden a newer root.
 #[derive(Debug, Clone)]
 pub(super) struct CachedHead {
-    /// It says whether there is a newer root than this one.
+    /// The root version for which the head shows whether a newer root exists.
     root_version: u64,
     timestamp_version: u64,
     etag: HeaderValue,
     head: Vec<u8>,
 }
 
-/// What a web seed has to say to a request for a file.
+/// A web seed's response to a request for a file.
 struct WebFileResponse {
     status: StatusCode,
     etag: Option<HeaderValue>,
-    /// Only if the status is 200.
+    /// Empty unless the status is 200.
     body: Vec<u8>,
 }
 
@@ -62,7 +62,7 @@ fn versions(timestamp: &[u8]) -> Option<(u64, u64)> {
     Some((signed.get("version")?.as_u64()?, snapshot.get("version")?.as_u64()?))
 }
 
-/// As much of a metadata file as shows which one it is.
+/// The part of a metadata file that identifies it.
 #[derive(Deserialize)]
 struct VersionedFile {
     signed: SignedVersion,
@@ -73,8 +73,8 @@ struct SignedVersion {
     version: u64,
 }
 
-/// Whether this is the file at `path`, whose name begins with its SHA-256 or its version. Some hosts answer with a page for
-/// people where they have no file.
+/// Whether `bytes` are the file at `path`, whose name begins with its SHA-256 or its version. Some hosts respond with a
+/// web page if they have no file.
 fn matches_name(path: &str, bytes: &[u8]) -> bool {
     let id = path.rsplit('/').next().and_then(|name| name.split('.').next()).unwrap_or_default();
     let version =
@@ -83,10 +83,10 @@ fn matches_name(path: &str, bytes: &[u8]) -> bool {
 }
 
 impl WebSeedClients {
-    /// Asks a web seed for a file. The answer is a [`SwarmInput::MetaResponded`].
+    /// Requests a file from a web seed. The response is a [`SwarmInput::MetaResponded`].
     pub(crate) fn request_file(&self, id: &PeerId, request_id: u64, wanted: WebFileRequest) {
         let Some(seed) = self.seeds.get(id) else { return };
-        // A file that is on its way is not asked for again: the newest request gets the answer.
+        // A file in flight is not requested again: the newest request gets the response.
         if lock(&seed.files).insert(wanted.clone(), request_id).is_some() {
             return;
         }
@@ -128,7 +128,7 @@ impl WebSeedClient {
         Ok(WebFileResponse { status, etag, body })
     }
 
-    /// Why there is no file.
+    /// The message for a file that was not served.
     fn missing_reason(&self, path: &str, status: StatusCode) -> String {
         if self.is_directory() {
             format!("the copy there lacks {path}; `updraft mirror` completes it")
@@ -145,18 +145,18 @@ impl WebSeedClient {
             return Ok(if matches_name(path, &body) { MetaResponse::File(body) } else { something_else() });
         }
         let reason = self.missing_reason(path, status);
-        // S3 says 403 where others say 404.
+        // S3 responds with 403 where others use 404.
         let is_missing = [StatusCode::NOT_FOUND, StatusCode::GONE, StatusCode::FORBIDDEN].contains(&status);
         if is_missing { Ok(MetaResponse::Refused { reason }) } else { Err(reason) }
     }
 
-    /// The newest head. As long as the timestamp is unchanged, that costs the server an answer without a body.
+    /// Fetches the newest head. While the timestamp is unchanged, that costs the server one response without a body.
     async fn head(&self, root_version: u64, trusted_version: u64) -> Result<MetaResponse, String> {
         let path = "metadata/timestamp.json";
         let is_known =
             |last: &CachedHead| last.root_version == root_version && last.timestamp_version <= trusted_version;
         let last = lock(&self.last_head).clone().filter(is_known);
-        // A cache on the way may answer with what is a minute old.
+        // An intermediate cache may serve a copy that is up to a minute old.
         let mut headers = HeaderMap::new();
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("max-age=60"));
         if let Some(last) = &last {

@@ -1,8 +1,8 @@
-//! The keys with which web seeds have artifacts that they must not read.
+//! The keys of artifacts that are encrypted on web seeds.
 //!
-//! Neighbours send them, and so does the HTTP server of a seed to machines that reach nobody else. Any of them may lie. So a
-//! key is used for a server only after it has decrypted the first piece of the artifact from there, as it was signed. What is
-//! wrong later is the server's fault.
+//! Neighbours send them, and so does the HTTP server of a seed to machines that reach nobody else. Any sender may
+//! misbehave. So a key is used for a server only after it has decrypted that server's first piece of the artifact to
+//! the signed bytes. A corrupt piece after that is the server's fault.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,16 +22,17 @@ use crate::engine::io::Input;
 use crate::http_client::{self, LazyClient, read_body};
 use crate::tasks::blocking;
 
-/// Keys that were proven with what one server has. All go when there are more: each is proven again with one piece.
+/// Verified keys that are cached for one server. The cache is cleared when it is full: each key costs one piece to
+/// verify again.
 const MAX_VERIFIED_KEYS: usize = 256;
 
 const NO_KEY: &str = "the artifact is encrypted there, and no peer has sent its key; if this machine can only make HTTP requests, name the HTTP server of the seed, too (--web-seed URL)";
 const WRONG_KEY: &str = "the artifact is encrypted there with another key than the seed has; copy it there again";
 
-/// The right keys for one server.
+/// The verified keys for one server, by artifact.
 pub(super) type VerifiedKeys = Mutex<BTreeMap<Digest, ArtifactKey>>;
 
-/// Why a node does not let a machine in.
+/// The body with which a node refuses to admit a machine.
 #[derive(Deserialize)]
 struct RefusalBody {
     error: String,
@@ -64,13 +65,13 @@ impl WebSeedClient {
         Ok(Some(key))
     }
 
-    /// The key that fits the first piece, of those that the node has heard.
+    /// The received key, if any, that decrypts the first piece.
     async fn matching_key(&self, artifact: Digest, piece: &Arc<[u8]>) -> Option<ArtifactKey> {
         let (backend, piece) = (Arc::clone(&self.backend), Arc::clone(piece));
         blocking(move || backend.matching_key(&artifact, &piece)).await
     }
 
-    /// Asks for the key where a seed may answer.
+    /// Requests the key from each server that may be a seed.
     async fn request_key(&self, artifact: Digest) -> Result<(), String> {
         let mut reason = NO_KEY.to_owned();
         for server in &*self.servers {
@@ -83,7 +84,8 @@ impl WebSeedClient {
         Err(reason)
     }
 
-    /// Shows the node at a URL that this machine is a member. `None` if there is none, as at a mirror.
+    /// Proves this machine's membership to the node at `server`, to get the key. `None` if no node responds there, as
+    /// at a mirror.
     async fn request_key_from(&self, server: &Url, artifact: Digest) -> Option<Result<(), String>> {
         let request = self.backend.key_request(&artifact)?;
         let url = server.join(&format!("members/{}", request.request)).ok()?;

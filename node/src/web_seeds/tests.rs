@@ -18,21 +18,21 @@ use crate::engine::transfer::web_seeds::id_of;
 
 mod keys;
 
-/// What a server does with a request.
+/// The way in which a server handles a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ServerBehaviour {
     Good,
-    /// It sends the whole file, whatever was asked for.
+    /// Sends the whole file, whatever was requested.
     IgnoresRanges,
-    /// It sends other bytes than those that were asked for.
+    /// Sends other bytes than the requested ones.
     Shifts,
-    /// It sends so many bytes.
+    /// Sends this many bytes.
     BreaksOff(usize),
-    /// It sends whoever asks elsewhere.
+    /// Redirects every request.
     Redirects,
-    /// It sends a page for people.
+    /// Sends a web page.
     Page,
-    /// It sends a page that is longer than the artifact, and does not say how long.
+    /// Sends a page that is longer than the artifact, without a length.
     LongPage,
 }
 
@@ -138,7 +138,7 @@ impl WebSeedBackend for FakeBackend {
     }
 }
 
-/// A node's web seeds: one, below `/base/` at this address; and what it answers.
+/// A node with one web seed, below `/base/` at an address, and the inputs that result.
 struct WebSeedFixture {
     seeds: WebSeedClients,
     id: PeerId,
@@ -164,7 +164,7 @@ impl WebSeedFixture {
         Self { seeds, id, inputs, _stop: stop.drop_guard() }
     }
 
-    /// What came of a request for a metadata file.
+    /// The result of a request for a metadata file.
     async fn file(&mut self, wanted: WebFileRequest) -> Result<MetaResponse, String> {
         self.seeds.request_file(&self.id, 1, wanted);
         let input = tokio::time::timeout(DEADLINE, self.inputs.recv()).await.expect("in time").expect("it runs");
@@ -172,7 +172,7 @@ impl WebSeedFixture {
         result
     }
 
-    /// What came of so many blocks, in their order.
+    /// The results for `count` blocks, in their order.
     async fn received(&mut self, count: usize) -> Vec<(u64, Result<(), String>)> {
         let mut received = Vec::new();
         while received.len() < count {
@@ -242,7 +242,7 @@ async fn one_response_of_a_server_that_ignores_ranges_serves_all_later_blocks() 
     assert_eq!(fixture.received(1).await, [(2, Ok(()))]);
 }
 
-/// What a server answers to a request for metadata that has this answer where it has no file.
+/// The result of a metadata request to a server that sends this status and page for missing files.
 async fn metadata(wanted: WebFileRequest, status: u16, page: &'static str) -> Result<MetaResponse, String> {
     let address = serve_by(move |path, _| {
         let (status, body) = match path {
@@ -283,7 +283,7 @@ async fn a_newer_root_is_polled_until_the_head_is_trusted() {
             "/base/metadata/7.snapshot.json" => (200, r#"{"signed":{"version":7}}"#),
             _ => {
                 *lock(&looks) += 1;
-                // A cache knew nothing of it at first.
+                // A cache did not have the new root at first.
                 if *lock(&looks) == 2 { (200, r#"{"signed":{"version":2}}"#) } else { (404, "") }
             }
         };

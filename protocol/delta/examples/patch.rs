@@ -76,7 +76,7 @@ fn run(arguments: &[&OsStr]) -> Result<String, Box<dyn Error>> {
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
-/// The most memory that this process had, in MiB. Only Linux says so.
+/// Peak memory use of this process, in MiB. Only Linux reports it.
 fn peak_memory() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -113,7 +113,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Of all files.
+    /// Total size of all files.
     fn kilobytes(&self) -> f64 {
         let length = |entry: &TreeEntry| if let EntryKind::File { length } = entry.kind { length } else { 0 };
         let bytes: u64 = self.entries.iter().map(length).sum();

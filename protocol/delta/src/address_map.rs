@@ -1,8 +1,8 @@
-//! Where each address went.
+//! The map from old addresses to new ones.
 //!
-//! Example: old bytes 100 to 200 were copied to 130. Both images load their bytes at address = position + 4096. So
-//! what was at address 4196 to 4296 is now 30 higher, and a call of 4200 becomes a call of 4230. No byte of the patch
-//! says so.
+//! Example: old bytes 100 to 200 were copied to 130. Both images load their bytes at address = position + 4096. So the
+//! bytes at addresses 4196 to 4296 are now 30 higher, and a call of 4200 becomes a call of 4230. This costs no bytes in
+//! the patch.
 
 use std::collections::BinaryHeap;
 
@@ -30,8 +30,8 @@ pub(crate) struct AddressMap {
 /// Bounds the index to 2 MiB.
 const MAX_SLOTS: u32 = 1 << 19;
 
-/// Copies are cut where regions end. There are at most this many pieces more than copies, and later ones are left out.
-/// Only a malformed patch has more. Without this limit, it could have billions.
+/// Maximum number of extra ranges from cutting copies at region ends; later ones are dropped. Only a malformed patch
+/// has more. Without this limit, it could have billions.
 const MAX_CUTS: usize = 4 * MAX_REGIONS;
 
 impl AddressMap {
@@ -82,7 +82,8 @@ impl AddressMap {
         Self { intervals, slots, slot_bits }
     }
 
-    /// How far an address moved, and whether it was copied itself. If not, it moved as what is before it.
+    /// The shift of an address, and whether the address itself was copied. If not, it gets the shift of the range
+    /// before it.
     pub(crate) fn shift(&self, address: u32) -> (u32, bool) {
         let Some(first) = self.intervals.first() else { return (0, false) };
         let slot = (address.saturating_sub(first.start) >> self.slot_bits) as usize;

@@ -1,7 +1,7 @@
 //! The body of a patch: copies with corrections, and inserted bytes.
 //!
-//! Old bytes are copied in windows of 32. In each window the references are written anew, for the new addresses. Then
-//! one bit says whether the window is right. Nearly all are:
+//! Old bytes are copied in windows of 32. In each window the references are rewritten for the new addresses. Then one
+//! bit says whether the window is right. Nearly all are:
 //!
 //! ```text
 //! old window       55 48 89 E5 E8 10 00 00 00 ...      a call of 0x1015
@@ -24,26 +24,26 @@ use crate::references::{AddressRef, CHUNK_BYTES, FieldKind, MAX_REFERENCES, MAX_
 use crate::region::{ImageMap, ImageRegion, REGION_KINDS, RegionKind};
 use crate::translate::{AddressTranslator, CopiedRange, FieldSite};
 
-/// How many new bytes before a window are remembered.
+/// Number of new bytes before a window that are kept as context.
 const LOOKBACK: usize = 4;
 
-/// The new bytes of a window, after the last ones before it. Until they are corrected, they are the expected ones.
+/// The new bytes of a window, preceded by the lookback bytes. Until they are corrected, they are the predicted ones.
 type NewBytes = [u8; LOOKBACK + MAX_WINDOW_BYTES];
 
-/// A window that is wrong. An index counts from its first byte.
+/// A window that differs from its prediction. Indices count from its first byte.
 struct WrongWindow<'a> {
     kind: RegionKind,
     /// Position in the old image.
     position: u32,
-    /// Its references count from this many bytes before it.
+    /// Offset of the window from the origin of its references.
     start: usize,
     length: usize,
     near: NearBytes<'a>,
     references: &'a [AddressRef],
-    /// How far the target of each reference was expected to move.
+    /// The predicted shift of each reference's target.
     shifts: &'a [u32; MAX_REFERENCES],
     site: FieldSite<'a>,
-    /// What the new bytes must be. Only the creator knows it.
+    /// The actual new bytes. Only the creator knows them.
     new: &'a [u8; MAX_WINDOW_BYTES],
 }
 
@@ -57,11 +57,11 @@ pub(crate) struct BodyCoder<'a, 'b, C> {
     /// The last new bytes.
     lookback: [u8; LOOKBACK],
     buffers: ChunkBuffers,
-    /// Inserted bytes on their way.
+    /// Buffer for inserted bytes.
     inserted: Vec<u8>,
 }
 
-/// Memory that is used again for each chunk.
+/// Buffers that are reused for each chunk.
 #[derive(Default)]
 struct ChunkBuffers {
     near: Vec<u8>,
@@ -69,12 +69,12 @@ struct ChunkBuffers {
     bytes: Vec<u8>,
 }
 
-/// What was learned so far.
+/// The adaptive models of the body.
 struct BodyModels {
-    /// Is a window wrong? By kind, whether it has references, and the last 6 answers.
+    /// Predicts whether a window is wrong. Context: the kind, whether it has references, and the last 6 outcomes.
     wrong: Vec<BitModel>,
     wrong_history: usize,
-    /// Are all bytes right that are no references? By kind.
+    /// Predicts whether all bytes outside references are right. Context: the kind.
     rest_right: [BitModel; REGION_KINDS],
     references: references::ReferenceModel,
     bytes: bytes::CorrectionModel,
@@ -152,7 +152,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         let limit = limit as usize;
         let site = FieldSite { address: new.address_of(to), parameters: &new.parameters };
         let (mut start, mut rest) = (0, &references[..]);
-        // References that begin behind the chunk were not looked for.
+        // References that begin after the chunk were not searched for.
         while start < limit && start + WINDOW_BYTES <= CHUNK_BYTES {
             let mut shifts = [0; MAX_REFERENCES];
             let count = self.predict(rest, start + WINDOW_BYTES, site, &mut shifts, &mut bytes);
@@ -186,7 +186,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         Ok(start as u32)
     }
 
-    /// Writes the references that begin before `end` anew. Returns how many they are.
+    /// Rewrites the references that begin before `end`. Returns their number.
     fn predict(
         &self,
         references: &[AddressRef],
@@ -206,7 +206,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         count
     }
 
-    /// The new content from `ahead` bytes behind the last written one, if this is the creator.
+    /// The new content from `ahead` bytes after the last written one. Zeros for the applier.
     fn peek(&self, ahead: usize, length: usize) -> [u8; MAX_WINDOW_BYTES] {
         let mut new = [0; MAX_WINDOW_BYTES];
         if C::KNOWS_NEW {
@@ -226,14 +226,14 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
     /// Corrects a window: first its references, then its other bytes.
     fn correct(&mut self, window: &WrongWindow<'_>, bytes: &mut NewBytes) {
         let mut errors = 0;
-        // One bit for each byte that is no reference.
+        // One bit for each byte outside references.
         let mut others = u64::MAX >> (64 - window.length);
         for (index, reference) in window.references.iter().enumerate() {
             self.code_reference(window, index, &mut errors, bytes);
             others &= !(((1 << reference.field.size()) - 1) << window.index_of(*reference));
         }
         if errors > 0 {
-            // Often, this was all.
+            // Often only references were wrong.
             let is_right = C::KNOWS_NEW && window.is_right(others, bytes);
             if self.models.rest_right[window.kind as usize].code(self.coder, is_right) {
                 return;
@@ -244,7 +244,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         }
     }
 
-    /// `start`: where the window of these references begins.
+    /// Passes the final values of number fields to the translator. `start` is the offset of their window.
     fn learn_numbers(&mut self, references: &[AddressRef], start: usize, bytes: &NewBytes) {
         for reference in references.iter().filter(|reference| reference.field == FieldKind::Number) {
             let at = LOOKBACK + reference.at() - start;
@@ -252,7 +252,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         }
     }
 
-    /// These bytes of the new image are done.
+    /// Outputs finished bytes of the new image.
     fn write(&mut self, bytes: &[u8]) -> Result<(), DeltaError> {
         if let Some(last) = bytes.last_chunk() {
             self.lookback = *last;
@@ -263,25 +263,25 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         self.coder.write(bytes)
     }
 
-    /// Codes bytes that no model expects.
+    /// Codes bytes without a model.
     fn code_raw(&mut self, bytes: &mut [u8]) {
         self.coder.bytes(SideStream::Data, bytes);
     }
 }
 
 impl WrongWindow<'_> {
-    /// Where a reference begins in the window.
+    /// The index of a reference in the window.
     fn index_of(&self, reference: AddressRef) -> usize {
         reference.at() - self.start
     }
 
-    /// Whether the bytes with a one in `which` are as they must be. Only the creator can answer.
+    /// Whether the bytes selected by `mask` equal the actual new ones. Valid only for the creator.
     fn is_right(&self, mask: u64, bytes: &NewBytes) -> bool {
         set_bits(mask).all(|at| self.new[at] == bytes[LOOKBACK + at])
     }
 }
 
-/// The places of all ones in a number.
+/// The indices of all set bits of a number.
 fn set_bits(mut number: u64) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let index = (number != 0).then(|| number.trailing_zeros() as usize);
@@ -290,7 +290,7 @@ fn set_bits(mut number: u64) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The number in 4 or 8 bytes.
+/// The little-endian value of a field of 4 or 8 bytes.
 fn value_of(field: &[u8]) -> u64 {
     match field.first_chunk() {
         Some(long) => u64::from_le_bytes(*long),

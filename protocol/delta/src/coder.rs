@@ -9,9 +9,9 @@
 //!                                                 // the applier: 0 goes in, 17 comes back
 //! ```
 //!
-//! Bits are coded with a range coder, as in LZMA but with 64 bits: a bit that was expected costs nearly nothing.
-//! Example: all numbers of 64 bits are left, and the next bit is one with probability 3/4. A one leaves the lower 3/4 of
-//! them, and a zero the upper 1/4. The file has any number that is left at the end.
+//! Bits are coded with a range coder, as in LZMA but with 64 bits: a well predicted bit costs nearly nothing. Example:
+//! all numbers of 64 bits are left, and the next bit is one with probability 3/4. A one leaves the lower 3/4 of them,
+//! and a zero the upper 1/4. The file has any number that is left at the end.
 
 use crate::DeltaError;
 
@@ -22,34 +22,33 @@ pub(crate) enum SideStream {
     Data = 0,
     /// New machine code without its references.
     Code = 1,
-    /// Addresses, 4 bytes each, the highest byte first.
+    /// Addresses, 4 bytes each, big-endian.
     Addresses = 2,
 }
 
-/// How many streams there are.
 pub(crate) const STREAM_COUNT: usize = 3;
 
 /// One end of the coded stream.
 pub(crate) trait PatchCoder {
-    /// The creator knows the new content, and the applier does not. So only the creator must compare with it.
+    /// Whether this end knows the new content. Only the creator does, so only it compares with that content.
     const KNOWS_NEW: bool;
 
     /// Codes a bit that is one with probability `one` / 65536, which is neither 0 nor 1.
     fn bit(&mut self, bit: bool, one: u32) -> bool;
 
-    /// Codes the lowest `count` binary digits of a number, if nothing is expected of them. Returns only these digits.
+    /// Codes the lowest `count` bits of a number, without a model. Returns only these bits.
     fn raw_bits(&mut self, number: u64, count: usize) -> u64;
 
     /// Codes whole bytes.
     fn bytes(&mut self, stream: SideStream, bytes: &mut [u8]);
 
-    /// As `bytes`, for a few of them.
+    /// Like `bytes`, for a small fixed number of bytes.
     fn array<const N: usize>(&mut self, stream: SideStream, bytes: [u8; N]) -> [u8; N];
 
-    /// Shows the creator its new content from `ahead` bytes after the last written one. The applier changes nothing.
+    /// Fills `bytes` with the new content from `ahead` bytes after the last written one. Does nothing for the applier.
     fn peek(&self, ahead: usize, bytes: &mut [u8]);
 
-    /// These are the next bytes of the new content.
+    /// Outputs the next bytes of the new content.
     fn write(&mut self, bytes: &[u8]) -> Result<(), DeltaError>;
 
     /// Codes an address.
@@ -58,7 +57,7 @@ pub(crate) trait PatchCoder {
     }
 }
 
-/// Both ends fill `range` up again when it is smaller.
+/// Both ends renormalise `range` when it falls below this value.
 const MIN_RANGE: u64 = 1 << 32;
 
 /// The part of `range` that means "one".
@@ -66,13 +65,13 @@ fn part(range: u64, one: u32) -> u64 {
     (range >> 16) * u64::from(one)
 }
 
-/// So many digits are coded before `range` is filled up. More would leave nothing of it.
+/// Maximum number of raw bits coded between two renormalisations. More would exhaust `range`.
 const MAX_RAW_BITS: usize = 16;
 
 /// The creator's end.
 #[derive(Debug)]
 pub(crate) struct PatchEncoder<'a> {
-    /// What was coded so far is any number from `low` on, and below `low + range`. It has 64 bits after `bits`.
+    /// Lower bound of the current interval, `low..low + range`: the 64 bits that follow those in `bits`.
     low: u64,
     range: u64,
     bits: Vec<u8>,
@@ -110,7 +109,7 @@ impl<'a> PatchEncoder<'a> {
     /// The coded bits, and the streams.
     pub(crate) fn finish(mut self) -> (Vec<u8>, [Vec<u8>; STREAM_COUNT]) {
         debug_assert!(self.new.is_empty(), "all new content is coded");
-        // So many bytes, and then zeros, make a number in the range. The decoder reads zeros after the end.
+        // This many bytes, followed by zeros, make a number in the range. The decoder reads zeros after the end.
         let count = self.range.leading_zeros() as usize / 8 + 1;
         self.raise_low((1 << (64 - 8 * count)) - 1);
         self.bits.extend(&self.low.to_be_bytes()[..count]);
@@ -166,7 +165,7 @@ impl PatchCoder for PatchEncoder<'_> {
     }
 }
 
-/// Decodes bits from the numbers that `next` returns: 4 bytes each, the highest first.
+/// The range decoder. It reads from `next`, which returns big-endian words of 4 bytes.
 #[derive(Debug)]
 pub(crate) struct RangeDecoder {
     range: u64,
@@ -194,7 +193,7 @@ impl RangeDecoder {
         bit
     }
 
-    /// Nobody can guess these digits, and neither can the processor. So there is no branch on them.
+    /// Decodes `count` raw bits. They are unpredictable for the processor too, so the loop does not branch on them.
     pub(crate) fn raw_bits(&mut self, count: usize, mut next: impl FnMut() -> u32) -> u64 {
         let mut number = 0;
         let mut left = count;

@@ -24,16 +24,16 @@ pub(crate) struct CopyOp {
 }
 
 impl CopyOp {
-    /// How many bytes of the new image it makes.
+    /// Number of bytes that this copy adds to the new image.
     pub(crate) fn size(self) -> u32 {
         self.length + self.insert
     }
 }
 
-/// At most this many copies an image. Bounds the memory of the applier: 5 MiB here, 13 MiB in the address map.
+/// Maximum number of copies in an image. Bounds the memory of the applier: 5 MiB here, 13 MiB in the address map.
 pub(crate) const MAX_COPIES: usize = 400_000;
 
-/// How many distances between old and new positions are remembered. Most copies continue at one of them.
+/// Number of remembered distances between old and new positions. Most copies continue at one of them.
 const RECENT_DISTANCES: usize = 8;
 
 /// Codes copies that make exactly `new_length` bytes from an old image of `old_length` bytes.
@@ -71,13 +71,13 @@ struct CopyCoder {
     lengths: NumberModel,
     inserts: NumberModel,
     jumps: NumberModel,
-    /// Is it the next of the recent distances? By what the last copies did.
+    /// Predicts, for each recent distance in turn, whether the copy uses it. Context: the choices of the last copies.
     recent_bits: [[BitModel; RECENT_DISTANCES]; 16],
     low_bits: [[BitModel; 16]; 4],
     recent: [i64; RECENT_DISTANCES],
     history: usize,
     last_size: usize,
-    /// Where the last copy ended in the old image.
+    /// End of the last copy in the old image.
     last_end: i64,
 }
 
@@ -125,7 +125,7 @@ impl CopyCoder {
         CopyOp { from: u32::try_from(from).unwrap_or(u32::MAX), length: fit(length), insert: fit(insert) }
     }
 
-    /// A jump from the end of the last copy. Functions begin at multiples of 16, so the lowest digits are learned.
+    /// Codes a jump from the end of the last copy. Functions begin at multiples of 16, so the lowest bits are modelled.
     fn code_jump(&mut self, coder: &mut impl PatchCoder, jump: i64, position: i64) -> i64 {
         let aligned = usize::from(position % 16 == 0) + 2 * usize::from(self.last_end % 16 == 0);
         let low = code_tree(coder, &mut self.low_bits[aligned], jump as u64, 4);

@@ -9,7 +9,7 @@ use crate::header::ImageHeader;
 use crate::old::ReadSeek;
 use crate::streams::{LzmaReader, PatchPart};
 
-/// New content is passed on in pieces of this size.
+/// New content is buffered until it reaches this size.
 const FLUSH_BYTES: usize = 64 << 10;
 
 /// Reads the parts of an image from the patch, and writes the new content.
@@ -20,12 +20,12 @@ pub(crate) struct PatchDecoder<'a> {
     new: &'a mut dyn Write,
     buffer: Vec<u8>,
     hash: blake3::Hasher,
-    /// The first error of the patch. What was read since then is zeros.
+    /// The first error in reading the patch. Failed reads return zeros.
     error: Option<io::Error>,
 }
 
 impl<'a> PatchDecoder<'a> {
-    /// `position`: where the parts begin in the patch.
+    /// Creates a decoder for the parts that begin at `position` in the patch.
     pub(crate) fn new(
         patch: &'a RefCell<dyn ReadSeek + 'a>,
         position: u64,

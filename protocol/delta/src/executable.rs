@@ -1,7 +1,8 @@
 //! Finds the regions of executables. Only the creator does this: the applier gets the list.
 //!
 //! Example: the section `.text` of an x86-64 ELF file becomes a region of x86-64 code, and `.eh_frame` one of unwind
-//! tables. What is not understood is left out, and so is plain bytes. A wrong guess makes a patch larger, never wrong.
+//! tables. Unrecognised parts are left out, and so count as plain bytes. A wrong guess makes a patch larger, never
+//! wrong.
 
 mod elf;
 mod go;
@@ -17,7 +18,7 @@ struct Section {
     /// Position in the file, or none if it has no bytes there.
     position: Option<u64>,
     length: u64,
-    /// None if it is not loaded.
+    /// Load address, or `None` if the section is not loaded.
     address: Option<u64>,
     kind: RegionKind,
     /// As in [`RegionKind`], with addresses of the file. Parameter 0 of pointers comes later.
@@ -34,7 +35,7 @@ impl Section {
     }
 }
 
-/// Little-endian numbers of a file. Those outside are zero.
+/// Reads little-endian numbers from a file. Reads out of bounds return zero.
 #[derive(Clone, Copy)]
 struct LeReader<'a>(&'a [u8]);
 
@@ -64,7 +65,7 @@ impl LeReader<'_> {
     }
 }
 
-/// The sections of a program, and whether all of it is understood.
+/// The sections of a program, and whether all of it was parsed.
 fn sections(file: &[u8]) -> (Vec<Section>, bool) {
     let bytes = LeReader(file);
     let mut sections = if file.starts_with(b"\x7fELF\x02\x01") {
@@ -83,8 +84,8 @@ fn sections(file: &[u8]) -> (Vec<Section>, bool) {
     (sections, is_parsed)
 }
 
-/// False: the file has a Go program of which not all tables were found, probably of a new version of Go. Its patches are
-/// larger than they could be.
+/// Whether all tables of the programs in `file` were found. `false` for a Go program with missing tables, probably from
+/// a new version of Go. Its patches are larger than they could be.
 pub fn is_fully_parsed(file: &[u8]) -> bool {
     programs(file).into_iter().all(|(_, program)| sections(program).1)
 }
@@ -93,7 +94,7 @@ pub fn is_fully_parsed(file: &[u8]) -> bool {
 fn programs(file: &[u8]) -> Vec<(u32, &[u8])> {
     const MAX_PROGRAMS: u32 = 8;
     let number = |at: usize| file.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes));
-    // Classes of Java begin alike. Their next number is larger.
+    // Java class files have the same magic number, but their next number is larger.
     if number(0) != 0xcafe_babe || number(4) > MAX_PROGRAMS {
         return vec![(0, file)];
     }
@@ -137,7 +138,7 @@ pub(crate) fn regions(files: &[(u32, &[u8])]) -> Vec<ImageRegion> {
 /// The region of a section in an image whose addresses are `shift` higher.
 fn to_region(section: &Section, position: u32, shift: u64) -> ImageRegion {
     let mut parameters = section.parameters;
-    // These are addresses, too.
+    // These parameters are addresses, too.
     let addresses: &[usize] = match section.kind {
         RegionKind::Offsets => &[0, 1],
         RegionKind::Mixed => &[1, 3],
@@ -165,7 +166,7 @@ fn to_region(section: &Section, position: u32, shift: u64) -> ImageRegion {
 mod tests {
     use super::*;
 
-    /// A file with numbers at some places.
+    /// A file with numbers and texts at the given offsets.
     fn file(length: usize, numbers: &[(usize, u32)], texts: &[(usize, &str)]) -> Vec<u8> {
         let mut file = vec![0; length];
         for &(at, number) in numbers {

@@ -1,4 +1,4 @@
-//! The beginning of each image in a patch: lengths, and the hash of the new content.
+//! The header of each image in a patch: lengths, and the hash of the new content.
 
 use std::io::Read;
 
@@ -8,7 +8,7 @@ use crate::coder::STREAM_COUNT;
 /// Positions in images have 31 bits. In practice, [`crate::image`] makes smaller images.
 pub(crate) const MAX_IMAGE_BYTES: u64 = 1 << 31;
 
-/// What a reader must know before it allocates.
+/// The lengths that a reader must know before it allocates, and the expected hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ImageHeader {
     pub(crate) old_length: u64,
@@ -16,7 +16,7 @@ pub(crate) struct ImageHeader {
     pub(crate) bits_length: u64,
     /// For each stream: its length, and how long it is when compressed.
     pub(crate) streams: [(u64, u64); STREAM_COUNT],
-    /// BLAKE3.
+    /// BLAKE3 hash of the new content.
     pub(crate) new_hash: [u8; 32],
 }
 
@@ -59,14 +59,14 @@ impl ImageHeader {
         Ok(header)
     }
 
-    /// How many bytes of the patch follow for this image.
+    /// Number of patch bytes that follow the header for this image.
     pub(crate) fn parts_length(&self) -> u64 {
         self.bits_length + self.streams.iter().map(|(_, compressed)| compressed).sum::<u64>()
     }
 }
 
-/// At most this many images a patch. Without this limit, a small patch could name a million images of one byte, and
-/// each of them needs a moment.
+/// Maximum number of images in a patch. Without this limit, a small patch could declare a million images of one byte,
+/// each of which takes time to set up.
 pub(crate) const MAX_IMAGES: u64 = 1 << 12;
 
 pub(crate) fn read_image_count(patch: &mut dyn Read) -> Result<u64, DeltaError> {
@@ -74,7 +74,7 @@ pub(crate) fn read_image_count(patch: &mut dyn Read) -> Result<u64, DeltaError> 
     if count <= MAX_IMAGES { Ok(count) } else { Err(DeltaError::Damaged("too many images")) }
 }
 
-/// LEB128: 7 bits a byte, the lowest first. The highest bit says that more follow.
+/// Writes a number as LEB128: 7 bits a byte, the lowest first. The highest bit says that more follow.
 pub(crate) fn write_varint(patch: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         patch.push(number as u8 | 0x80);

@@ -17,7 +17,7 @@ use crate::region::{ImageMap, ImageRegion, RegionKind, code_regions};
 use crate::streams::{LzmaProperties, compress, dictionary_size};
 use crate::translate::AddressTranslator;
 
-/// What the creator knows, and the applier learns.
+/// The regions and copies of an image. The creator computes them, and the applier decodes them.
 #[derive(Default)]
 pub(crate) struct ImageLayout {
     pub(crate) old_regions: Vec<ImageRegion>,
@@ -25,7 +25,7 @@ pub(crate) struct ImageLayout {
     pub(crate) copies: Vec<CopyOp>,
 }
 
-/// Codes a whole image. The creator passes its plan, the applier an empty one.
+/// Codes a whole image. The creator passes its layout, the applier an empty one.
 fn code(
     coder: &mut impl PatchCoder,
     old: &mut OldReader,
@@ -61,7 +61,7 @@ pub(crate) fn create(
     create_with_regions(layout, old.bytes, new.bytes, threads, patch)
 }
 
-/// As [`create`], for a plan that has no copies yet.
+/// Like [`create`], for a layout that has regions but no copies yet.
 pub(crate) fn create_with_regions(
     mut layout: ImageLayout,
     old: &[u8],
@@ -111,7 +111,8 @@ fn compress_all(
     })
 }
 
-/// Writes the new content of an image. The patch stands behind its head, and afterwards behind its parts.
+/// Writes the new content of an image. `patch` must be positioned after the header, and is left after the image's
+/// parts.
 pub(crate) fn apply(
     old: &mut dyn ReadSeek,
     header: &ImageHeader,

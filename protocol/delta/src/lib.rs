@@ -1,9 +1,9 @@
-//! Binary patches that are as small as what changed.
+//! Binary patches (delta updates) that are as small as the change.
 //!
 //! [`tree`] makes patches between two versions of a program, or of a directory of files, and applies them.
 //!
-//! If a function grows by 32 bytes, everything behind it moves, and thousands of calls and pointers change. Other tools
-//! send each of these changes. This crate knows where everything went, and computes them.
+//! If a function grows by 32 bytes, everything after it moves, and thousands of calls and pointers change. Other tools
+//! send each of these changes. This crate knows where everything moved, and computes them.
 //!
 //! `README.md` describes the format. The stages, in the order in which a patch is made:
 //!
@@ -51,7 +51,7 @@ use std::io;
 
 pub use executable::is_fully_parsed;
 
-/// Why a patch was not made, or not applied.
+/// An error in creating or applying a patch.
 #[derive(Debug, thiserror::Error)]
 pub enum DeltaError {
     /// The old content or the patch cannot be read.

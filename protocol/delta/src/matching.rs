@@ -3,8 +3,8 @@
 //! Moved references hide what is equal. So both images are compared twice, with their references masked:
 //!
 //! 1. Each reference is replaced by zeros. `call 0x1015` and `call 0x1035` are equal.
-//! 2. Now it is known where addresses went. Each reference is replaced by a hash of the place that it names. Two calls
-//!    are equal if they call the same function.
+//! 2. The first pass shows where addresses moved. Each reference is replaced by a hash of its target. Two calls are
+//!    equal if they call the same function.
 
 mod positions;
 mod prune;
@@ -39,7 +39,7 @@ pub(crate) fn find_copies(old: (&[u8], &ImageMap), new: (&[u8], &ImageMap), thre
     prune::prune(&old, &new, copies)
 }
 
-/// What references are replaced by.
+/// The replacement for references.
 enum ReferenceMask<'a> {
     Zeros,
     /// A hash of the target, after the map has translated it.
@@ -112,7 +112,7 @@ fn compare(old: &[u8], new: &[u8], threads: usize) -> Vec<CopyOp> {
                         break;
                     }
                     let range = new.len() * slice / slices..new.len() * (slice + 1) / slices;
-                    // Of the image of a disk, for example, most slices stay as they are. They need no index.
+                    // Most slices of a disk image, for example, are unchanged. They need no index.
                     let copies = if old.get(range.clone()) == Some(&new[range.clone()]) {
                         vec![scan::ApproximateMatch { to: range.start, from: range.start, length: range.len() }]
                     } else {

@@ -1,15 +1,15 @@
-//! What the coder expects: adaptive probabilities, in integers only, so that every machine decodes the same.
+//! The coder's models: adaptive probabilities, in integers only, so that every machine decodes the same.
 //!
-//! A [`BitModel`] learns how often a bit is one. Several of them, each chosen by another fact about the place, can be
-//! mixed: the mixer learns which of them are right. Example: the byte `8B` of old code was replaced. The
-//! byte after it says "likely", the same edit seen before says "surely", so the result is near "surely".
+//! A [`BitModel`] learns how often a bit is one. Several of them, each selected by a different context, can be mixed
+//! (logistic mixing, as in PAQ): the mixer learns which of them are right. Example: the byte `8B` of old code was
+//! replaced. The byte after it says "likely", the same edit seen before says "surely", so the result is near "surely".
 
 use std::array::from_fn;
 
 use crate::coder::PatchCoder;
 
-/// The probability that a bit is one: in 1/4096, and in the lowest 4 bits how often it was seen. The first answers change
-/// it most.
+/// The probability that a bit is one, in 1/4096, with the number of observations in the lowest 4 bits. The first
+/// observations change it most.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BitModel(u16);
 
@@ -42,7 +42,8 @@ impl BitModel {
     }
 }
 
-/// Numbers of any size: first how many binary digits follow the highest one, then these digits.
+/// A model for numbers of any size, as in Elias gamma coding: first how many bits follow the highest one, then these
+/// bits.
 #[derive(Debug)]
 pub(crate) struct NumberModel {
     counts: Vec<[BitModel; 1 << Self::COUNT_BITS]>,
@@ -52,10 +53,10 @@ pub(crate) struct NumberModel {
 impl NumberModel {
     const MAX_DIGITS: usize = 40;
     const COUNT_BITS: u32 = 6;
-    /// So many digits are learned. The others are noise.
+    /// Number of leading bits that are modelled. The others are noise.
     const MODELLED_BITS: usize = 3;
 
-    /// `contexts`: how many kinds of places there are. Each learns its own sizes.
+    /// Creates a model with `contexts` contexts. Each learns its own sizes.
     pub(crate) fn new(contexts: usize) -> Self {
         let counts = vec![[BitModel::NEW; 1 << Self::COUNT_BITS]; contexts];
         Self { counts, digits: [[BitModel::NEW; 1 << Self::MODELLED_BITS]; Self::MAX_DIGITS + 1] }
@@ -79,8 +80,8 @@ impl NumberModel {
     }
 }
 
-/// Codes the lowest `count` binary digits of a number. Each is expected from those before it: `bits` has one more
-/// [`BitModel`] than there are beginnings.
+/// Codes the lowest `count` bits of a number, each predicted from those before it. `bits` has one more [`BitModel`]
+/// than there are prefixes.
 pub(crate) fn code_tree(coder: &mut impl PatchCoder, bits: &mut [BitModel], number: u64, count: usize) -> u64 {
     let mut prefix = 1;
     for index in (0..count).rev() {
@@ -124,20 +125,20 @@ const STRETCH: [i16; 4096] = {
     table
 };
 
-/// How many facts are mixed.
+/// Number of predictions that a mixer combines.
 pub(crate) const MIXER_INPUTS: usize = 2;
 
-/// How much each fact counts, in 1/16384. What counts more changes faster.
+/// A logistic mixer: the weight of each input, in 1/16384. Stronger evidence changes a weight faster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BitMixer([i32; MIXER_INPUTS]);
 
 impl BitMixer {
-    /// The facts share a little more than 1.
+    /// The initial weights, whose sum is a little over 1.
     pub(crate) const NEW: Self = Self([10_000; MIXER_INPUTS]);
-    /// 8. Without a bound, a million expected bits would overflow the sums.
+    /// The largest weight, 8. Without a bound, a million well predicted bits would overflow the sums.
     const MAX: i32 = 1 << 17;
 
-    /// Codes a bit that each fact expects.
+    /// Codes a bit with the mixed prediction of `inputs`.
     #[inline]
     pub(crate) fn code(
         &mut self,
@@ -161,12 +162,12 @@ impl BitMixer {
     }
 }
 
-/// What is expected of half a byte: a [`BitModel`] for each beginning. They are read together.
+/// The model of half a byte: a [`BitModel`] for each prefix. Aligned, because they are read together.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(32))]
 struct NibbleModel([BitModel; 16]);
 
-/// Codes bytes that are expected from two facts. Facts are hashed, and hashes that meet share what they learn.
+/// Codes bytes that are predicted from two contexts. Contexts are hashed, and colliding ones share their statistics.
 #[derive(Debug)]
 pub(crate) struct ByteModel {
     nibbles: [Vec<NibbleModel>; MIXER_INPUTS],
@@ -176,7 +177,7 @@ pub(crate) struct ByteModel {
 impl ByteModel {
     const HASH_BITS: u32 = 14;
 
-    /// `sets`: how many kinds of places there are. Each learns its own weights.
+    /// Creates a model with `sets` mixers. Each learns its own weights.
     pub(crate) fn new(sets: usize) -> Self {
         let nibbles = from_fn(|_| vec![NibbleModel([BitModel::NEW; 16]); 1 << Self::HASH_BITS]);
         Self { nibbles, mixers: vec![BitMixer::NEW; sets] }
@@ -208,7 +209,7 @@ impl ByteModel {
         value as u8
     }
 
-    /// Where the probabilities of half a byte are. `beginning`: the half before it, after a one.
+    /// The index of the model for half a byte. `prefix` is the preceding half, after a leading one.
     fn slot(context: u32, prefix: usize) -> usize {
         let hash = (u64::from(context) | (prefix as u64) << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         ((hash ^ hash >> 32).wrapping_mul(0xD6E8_FEB8_6659_FD93) >> (64 - Self::HASH_BITS)) as usize

@@ -4,32 +4,32 @@ use std::io::{self, Read, Seek, SeekFrom};
 
 use crate::references::CHUNK_BYTES;
 
-/// What can be read in any order: a file, or a [`std::io::Cursor`] over bytes.
+/// A source with random access: a file, or a [`std::io::Cursor`] over bytes.
 pub trait ReadSeek: Read + Seek {}
 
 impl<T: Read + Seek> ReadSeek for T {}
 
-/// Small, as copies jump around.
+/// Size of a cache block. Small, because copies jump around.
 const BLOCK_BYTES: u32 = 1 << 14;
 
-/// How much memory the applier has for blocks of old content, and for what LZMA keeps.
+/// The applier's memory budget for cached old content and LZMA dictionaries.
 pub(crate) const MEMORY_BYTES: usize = 32 << 20;
 
-/// Old bytes around a place: 40 before it, and as many after it as were asked for.
+/// Old bytes around a position: 40 before it, and the requested number after it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NearBytes<'a>(&'a [u8]);
 
 impl<'a> NearBytes<'a> {
     const BEFORE: usize = 40;
-    /// So many bytes more than were asked for.
+    /// Number of bytes read beyond the requested ones.
     const AFTER: usize = 88;
 
-    /// `bytes`: from [`OldReader::read_near`].
+    /// Wraps bytes from [`OldReader::read_near`].
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// Around a later place.
+    /// The view around the position `count` bytes later.
     pub(crate) fn after(self, count: usize) -> Self {
         Self(&self.0[count..])
     }
@@ -39,7 +39,7 @@ impl<'a> NearBytes<'a> {
         &self.0[Self::BEFORE + index - back..][..count]
     }
 
-    /// The byte at `index`, counted from the place.
+    /// The byte at `index`, counted from the position.
     pub(crate) fn byte(self, index: usize) -> u8 {
         self.0[Self::BEFORE + index]
     }
@@ -73,7 +73,7 @@ pub(crate) struct OldReader<'a> {
     length: u32,
     /// Each block holds the bytes around it, too, so that nothing has to be read from two blocks.
     blocks: Vec<(u32, Vec<u8>)>,
-    /// The last block that was asked for, and its index. Usually, the next one is the same.
+    /// Number and slot of the last block read. Usually the next read needs the same one.
     last: (u32, usize),
     error: Option<io::Error>,
 }
@@ -81,13 +81,13 @@ pub(crate) struct OldReader<'a> {
 impl<'a> OldReader<'a> {
     const MARGIN_BYTES: u32 = (CHUNK_BYTES + NearBytes::AFTER) as u32;
 
-    /// `memory`: bytes for blocks.
+    /// Creates a reader whose cache takes at most `memory` bytes.
     pub(crate) fn new(source: &'a mut dyn ReadSeek, length: u32, memory: usize) -> Self {
         let blocks = vec![(u32::MAX, Vec::new()); memory / (BLOCK_BYTES + 2 * Self::MARGIN_BYTES) as usize];
         Self { source, length, blocks, last: (u32::MAX, 0), error: None }
     }
 
-    /// An error of the source. What was read since then is zeros.
+    /// Returns the first error of the source, if any. Failed reads returned zeros.
     pub(crate) fn check(&mut self) -> io::Result<()> {
         self.error.take().map_or(Ok(()), Err)
     }

@@ -1,10 +1,10 @@
-//! References: numbers in old bytes that name a place, and so change when the place moves.
+//! References: numbers in old bytes that encode an address, and so change when their target moves.
 //!
 //! Example: the five bytes `E8 10 00 00 00` at address 0x1000 call address 0x1015, 16 bytes after their end. If both
 //! moved alike, the bytes stay the same. If only the called function moved by 32, they become `E8 30 00 00 00`.
 //!
-//! Nothing here knows whether bytes are a reference. Patterns are enough: a false one costs bits only if what it
-//! "names" moved differently from itself. So there is no disassembler, and any bytes can be searched.
+//! References are recognised by patterns, without certainty. That is enough: a false one costs bits only if its
+//! supposed target moved differently from itself. So there is no disassembler, and any bytes can be searched.
 
 mod aarch64;
 mod go;
@@ -18,12 +18,12 @@ use crate::region::{ImageMap, ImageRegion, RegionKind, RegionParameters};
 pub(crate) use aarch64::{ArmInstruction, RegisterPages};
 pub(crate) use x86::expects_reference;
 
-/// How a reference is written.
+/// The encoding of a reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldKind {
     /// 32 bits, counted from their end: x86-64.
     Relative,
-    /// 64 bits. Parameter 0 is what to add.
+    /// 64 bits. Adding parameter 0 gives the address in the image.
     Pointer,
     /// 32 bits, counted from the address in this parameter.
     Offset(u8),
@@ -41,19 +41,19 @@ pub(crate) enum FieldKind {
     Page,
     /// The address within the page, in units of 1, 2, 4, 8 or 16 bytes.
     PageOffset(u8),
-    /// No address: a number that changes as its neighbours do.
+    /// Not an address: a number that changes like similar numbers.
     Number,
-    /// No address: the length of what begins at the target.
+    /// Not an address: the length of the object at the target.
     Length,
 }
 
-/// How many fields there are, as [`FieldKind::index`] counts.
+/// Number of field kinds, as [`FieldKind::index`] counts them.
 pub(crate) const FIELD_KINDS: usize = 12;
 
 const PAGE_BITS: u32 = 0x60ff_ffe0;
 
 impl FieldKind {
-    /// Selects models.
+    /// The index that selects this kind's models.
     pub(crate) fn index(self) -> usize {
         match self {
             FieldKind::Relative => 0,
@@ -71,7 +71,7 @@ impl FieldKind {
         }
     }
 
-    /// Bytes.
+    /// Size of the field in bytes.
     pub(crate) fn size(self) -> usize {
         if self == FieldKind::Pointer { 8 } else { 4 }
     }
@@ -80,7 +80,7 @@ impl FieldKind {
         !matches!(self, FieldKind::Number | FieldKind::Length)
     }
 
-    /// The bits that name the target. The others are an instruction.
+    /// The bits that encode the target. The others belong to the instruction.
     pub(crate) fn mask(self) -> u64 {
         match self {
             FieldKind::Pointer => u64::MAX,
@@ -93,7 +93,7 @@ impl FieldKind {
         }
     }
 
-    /// `value` with a reference from `place` to `target` in it.
+    /// Encodes a reference from the address `site` to `target` into `value`.
     pub(crate) fn write(self, value: u64, target: u32, site: u32, parameters: &RegionParameters) -> u64 {
         let distance = target.wrapping_sub(site);
         let bits = match self {
@@ -114,7 +114,8 @@ impl FieldKind {
         value & !self.mask() | bits & self.mask()
     }
 
-    /// The target of a reference at `place`. `near` is a guess: it gives the bits that `value` does not have.
+    /// Decodes the target of a reference at the address `site`. The estimate `near` supplies the bits that `value`
+    /// lacks.
     pub(crate) fn read(self, value: u64, site: u32, parameters: &RegionParameters, near: u32) -> u32 {
         let word = value as u32;
         // The signed number of `bits` bits from `low` on.
@@ -143,7 +144,7 @@ impl FieldKind {
 pub(crate) struct AddressRef {
     at: u16,
     pub(crate) field: FieldKind,
-    /// The old address that it names. For [`FieldKind::Number`]: the number.
+    /// The old address of the target. For [`FieldKind::Number`]: the number.
     pub(crate) target: u32,
 }
 
@@ -152,7 +153,7 @@ impl AddressRef {
         Self { at: at as u16, field, target }
     }
 
-    /// Where the field begins, counted from where the search began.
+    /// Offset of the field from the start of the search.
     pub(crate) fn at(self) -> usize {
         self.at.into()
     }
@@ -162,16 +163,17 @@ impl AddressRef {
     }
 }
 
-/// References are looked for in chunks of this many bytes. The last one may end later. This is no part of the format.
+/// References are searched for in chunks of this many bytes. The last one may end later. This is not part of the
+/// format.
 pub(crate) const CHUNK_BYTES: usize = 512;
 
-/// Old bytes are copied in windows of this many bytes. If a reference does not end in one, it is longer.
+/// Old bytes are copied in windows of this many bytes. A window is extended to the end of its last reference.
 pub(crate) const WINDOW_BYTES: usize = 32;
 
 /// The longest window: a pointer begins at its last byte.
 pub(crate) const MAX_WINDOW_BYTES: usize = WINDOW_BYTES + 8;
 
-/// A reference has at least 4 bytes. So no more begin in a window.
+/// Maximum number of references that begin in a window, since each has at least 4 bytes.
 pub(crate) const MAX_REFERENCES: usize = 8;
 
 /// A chunk of an image, to be searched.
@@ -181,9 +183,9 @@ struct SearchChunk<'a> {
     near: NearBytes<'a>,
     /// Position in the image.
     position: u32,
-    /// References may begin before this index ...
+    /// References must begin before this index.
     begin_before: usize,
-    /// ... and must end at this one.
+    /// References must end at or before this index.
     end_by: usize,
 }
 
@@ -198,7 +200,7 @@ impl SearchChunk<'_> {
     }
 }
 
-/// Bytes that are looked at together: an ELF symbol.
+/// Size of the longest record that is inspected as a whole: an ELF symbol.
 const MAX_RECORD_BYTES: usize = 24;
 
 /// Finds the references in the chunk at `position`, of which the next `limit` bytes belong together.

@@ -15,17 +15,17 @@ use crate::DeltaError;
 use crate::coder::PatchCoder;
 use crate::model::NumberModel;
 
-/// What the bytes of a region are.
+/// The kind of content in a region.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum RegionKind {
-    /// Anything. No references are looked for.
+    /// Arbitrary bytes, which are not searched for references.
     #[default]
     Plain,
     /// x86-64 machine code.
     X86,
     /// `AArch64` machine code.
     Aarch64,
-    /// Aligned addresses of 64 bits. Parameter 0: what to add to get an address of the image.
+    /// Aligned addresses of 64 bits. Adding parameter 0 gives an address of the image.
     Pointers,
     /// `.eh_frame`: how to unwind the stack.
     Unwind,
@@ -41,7 +41,6 @@ pub(crate) enum RegionKind {
     Mixed,
 }
 
-/// How many kinds there are.
 pub(crate) const REGION_KINDS: usize = 9;
 
 impl RegionKind {
@@ -57,7 +56,7 @@ impl RegionKind {
         RegionKind::Mixed,
     ];
 
-    /// How many parameters it has.
+    /// Number of parameters of this kind.
     fn parameter_count(self) -> usize {
         match self {
             RegionKind::Plain | RegionKind::X86 | RegionKind::Aarch64 | RegionKind::Unwind => 0,
@@ -78,7 +77,7 @@ pub(crate) struct ImageRegion {
     /// Position in the image. Memory without bytes (`.bss`) has the position [`ImageRegion::NO_BYTES`].
     pub(crate) position: u32,
     pub(crate) length: u32,
-    /// Where it is loaded, or 0 if it is not.
+    /// Load address, or 0 if the region is not loaded.
     pub(crate) address: u32,
     pub(crate) kind: RegionKind,
     pub(crate) parameters: RegionParameters,
@@ -101,18 +100,18 @@ impl ImageRegion {
     }
 }
 
-/// At most this many regions an image. Bounds the memory of the applier: 4 MiB for both images, with the gaps between
-/// regions.
+/// Maximum number of regions in an image. Bounds the memory of the applier: 4 MiB for both images, with the gaps
+/// between regions.
 pub(crate) const MAX_REGIONS: usize = 1 << 14;
 
 /// An image as a list of regions that covers all its bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct ImageMap {
-    /// By position, without gaps.
+    /// Regions with bytes, sorted by position, without gaps.
     regions: Vec<ImageRegion>,
     /// Memory without bytes.
     memory: Vec<ImageRegion>,
-    /// One bit for each 4 KiB of addresses: is something loaded there?
+    /// One bit for each 4 KiB of addresses, set if something is loaded there.
     pages: Vec<u64>,
 }
 
@@ -172,7 +171,7 @@ impl ImageMap {
         &self.memory
     }
 
-    /// The region of a position. `hint` remembers it, as the next question is usually about the same one.
+    /// The region of a position. `hint` caches its index, because the next lookup usually hits the same region.
     pub(crate) fn region_at(&self, position: u32, hint: &mut usize) -> &ImageRegion {
         let hinted = &self.regions[*hint];
         if position < hinted.position || position >= hinted.end() {
@@ -182,7 +181,7 @@ impl ImageMap {
     }
 }
 
-/// Codes a list of regions. Values are sent as differences from what `twin`, the list of the old image, suggests.
+/// Codes a list of regions. Values are sent as differences from predictions based on `base`, the list of the old image.
 pub(crate) fn code_regions(
     coder: &mut impl PatchCoder,
     list: &mut Vec<ImageRegion>,

@@ -17,12 +17,12 @@ const MAX_DICTIONARY_BYTES: u64 = 8 << 20;
 /// content, and no patch makes that small.
 const LARGE_STREAM_BYTES: u64 = 8 << 20;
 
-/// How much of a stream LZMA keeps in memory.
+/// The LZMA dictionary size for a stream of `length` bytes.
 pub(crate) fn dictionary_size(length: u64) -> usize {
     length.clamp(4096, MAX_DICTIONARY_BYTES).next_power_of_two() as usize
 }
 
-/// How LZMA expects the next byte: from `context` bits of the last one, and from its place in a word of 2^`place` bytes.
+/// The LZMA properties: literal context bits (`lc`), literal position bits (`lp`) and position bits (`pb`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LzmaProperties {
     lc: u8,
@@ -35,7 +35,7 @@ impl LzmaProperties {
     pub(crate) const X86: Self = Self { lc: 4, lp: 0, pb: 0 };
     pub(crate) const WORDS: Self = Self { lc: 0, lp: 2, pb: 2 };
 
-    /// The byte that LZMA's own format has for this.
+    /// The properties byte of the LZMA format.
     fn to_byte(self) -> u8 {
         (self.pb * 5 + self.lp) * 9 + self.lc
     }
@@ -88,7 +88,7 @@ impl<'a> PatchPart<'a> {
         Self { patch, position, left: length, buffer: Vec::new(), used: 0 }
     }
 
-    /// Bytes that were not used yet. None are left at the end of the part.
+    /// Returns the unread buffered bytes, after refilling if needed. Empty at the end of the part.
     fn fill(&mut self) -> io::Result<&[u8]> {
         if self.used == self.buffer.len() && self.left > 0 {
             let length = self.left.min(Self::BUFFER_BYTES);
@@ -114,7 +114,7 @@ impl<'a> PatchPart<'a> {
         Ok(byte.unwrap_or(0))
     }
 
-    /// The next 4 bytes as a number, the highest first.
+    /// The next 4 bytes as a big-endian number.
     pub(crate) fn word(&mut self) -> io::Result<u32> {
         if let Some(word) = self.buffer[self.used..].first_chunk() {
             self.used += 4;
@@ -133,7 +133,7 @@ impl<'a> PatchPart<'a> {
 pub(crate) struct LzmaReader<'a> {
     part: PatchPart<'a>,
     lzma: Option<Lzma>,
-    /// Bytes that were not asked for yet.
+    /// Number of bytes not yet decompressed.
     left: u64,
     buffer: Vec<u8>,
     used: usize,
@@ -142,7 +142,7 @@ pub(crate) struct LzmaReader<'a> {
 impl<'a> LzmaReader<'a> {
     const BUFFER_BYTES: usize = 16 << 10;
 
-    /// `length`: of the stream before it was compressed.
+    /// Opens a stream whose uncompressed size is `length`.
     pub(crate) fn new(length: u64, mut part: PatchPart<'a>) -> io::Result<Self> {
         let lzma = if length > 0 {
             let settings = LzmaProperties::from_byte(part.byte()?);
@@ -221,7 +221,7 @@ mod tests {
             let compressed = compress(b"a fox, a fox, a fox", settings).expect("memory");
             assert_eq!(read(&compressed, 19).expect("the whole stream"), b"a fox, a fox, a fox");
             assert!(read(&compressed[..compressed.len() / 2], 19).is_err());
-            // It has an end marker, and there are bytes after it.
+            // The stream has an end marker, followed by more bytes.
             assert!(read(&[&compressed[..], b"more"].concat(), 20).is_err());
         }
     }

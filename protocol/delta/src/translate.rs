@@ -1,13 +1,13 @@
-//! Guesses what a reference of the old image says in the new one.
+//! Predicts the new value of each reference of the old image.
 //!
-//! Example: old code calls address 5000. The address map says that 5000 moved by 32, so the guess is 5032. If that is
-//! wrong, and the right answer is 6000, then the next call of 5000 is a call of 6000 without further cost.
+//! Example: old code calls address 5000. The address map says that 5000 moved by 32, so the prediction is 5032. If that
+//! is wrong, and the actual target is 6000, then the next call of 5000 becomes a call of 6000 without further cost.
 
 use crate::address_map::AddressMap;
 use crate::references::{AddressRef, FieldKind};
 use crate::region::RegionParameters;
 
-/// A table that remembers a shift for an address. It never grows: a new entry may replace another one.
+/// A cache of shifts by address. It never grows: a new entry may replace another one.
 #[derive(Debug)]
 struct ShiftCache {
     entries: Vec<(u32, u32)>,
@@ -44,14 +44,14 @@ impl ShiftCache {
     }
 }
 
-/// The new value of a field, and the shift that it comes from.
+/// The predicted value of a field, and the shift that it comes from.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FieldPrediction {
     pub(crate) value: u64,
     pub(crate) shift: u32,
 }
 
-/// Where a field is in the new image.
+/// The location of a field in the new image.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FieldSite<'a> {
     pub(crate) address: u32,
@@ -59,7 +59,7 @@ pub(crate) struct FieldSite<'a> {
 }
 
 impl FieldSite<'_> {
-    /// The place so many bytes later.
+    /// The site `count` bytes later.
     pub(crate) fn after(self, count: usize) -> Self {
         Self { address: self.address.wrapping_add(count as u32), ..self }
     }
@@ -70,17 +70,17 @@ impl FieldSite<'_> {
 pub(crate) struct CopiedRange {
     pub(crate) start: u32,
     pub(crate) length: u32,
-    /// Where the first one went.
+    /// New address of `start`.
     pub(crate) new_start: u32,
 }
 
-/// Guesses, and learns from corrections.
+/// Predicts references, and learns from corrections.
 #[derive(Debug)]
 pub(crate) struct AddressTranslator<'a> {
     map: &'a AddressMap,
-    /// What is being copied now. Jumps inside it stay right: most references need no search.
+    /// The range being copied. Jumps inside it stay right, so most references need no lookup.
     pub(crate) copied: CopiedRange,
-    /// By address.
+    /// Corrected shifts, by address.
     learned: ShiftCache,
     /// By 128 bytes of addresses: the last correction among them.
     nearby: ShiftCache,
@@ -128,20 +128,20 @@ impl<'a> AddressTranslator<'a> {
         }
     }
 
-    /// The second guess for an address, if there is one.
+    /// The second prediction for the shift of `target`, if there is one.
     pub(crate) fn other_shift(&self, target: u32, first: u32) -> Option<u32> {
         let mapped = self.map.shift(target).0;
         let nearby = || self.nearby.get(target >> 7).filter(|&shift| shift != first);
         if mapped == first { nearby() } else { Some(mapped) }
     }
 
-    /// A guess was wrong: the target moved by `shift`.
+    /// Records a misprediction: `target` actually moved by `shift`.
     pub(crate) fn correct(&mut self, target: u32, shift: u32) {
         self.learned.set(target, shift);
         self.nearby.set(target >> 7, shift);
     }
 
-    /// Numbers that are near each other change alike.
+    /// Predicts the change of a number from the nearest recent one: similar numbers change alike.
     fn number_shift(&self, number: u32) -> u32 {
         if number == 0 || number == u32::MAX {
             return 0;
@@ -150,7 +150,7 @@ impl<'a> AddressTranslator<'a> {
         nearest.filter(|(of, _)| of.abs_diff(number) <= 1 << 16).map_or(0, |&(_, shift)| shift)
     }
 
-    /// A number of the old image became another one, or stayed.
+    /// Records the new value of a number of the old image.
     pub(crate) fn record_number(&mut self, old: u32, new: u32) {
         if old != 0 && old != u32::MAX {
             self.numbers[self.next_number] = (old, new.wrapping_sub(old));

@@ -31,10 +31,10 @@ use split::SplitWriter;
 
 pub use crate::old::ReadSeek;
 
-/// Trees of files begin with it. The last byte is the version of the format.
+/// The first bytes of a patch. The last one is the version of the format.
 const MAGIC: [u8; 4] = *b"udt\x03";
 
-/// A list of files is held in memory. This is enough for some 200,000 of them.
+/// Maximum size of a list of files, which is held in memory. Enough for some 200,000 files.
 const MAX_LISTING_BYTES: u64 = 24 << 20;
 
 /// Files begin at multiples of this in an image, so that aligned contents stay aligned.
@@ -43,30 +43,30 @@ const ALIGNMENT: u64 = 16;
 /// A file, directory or link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TreeEntry {
-    /// From the top of the tree, with `/` between the names.
+    /// Path from the top of the tree, with `/` between the names.
     pub path: String,
-    /// Permissions, as Unix has them.
+    /// Unix permission bits.
     pub mode: u32,
-    /// Last change, in seconds since 1970.
+    /// Modification time, in seconds since 1970.
     pub modified: i64,
-    /// What it is.
+    /// The type of the entry, with its length or link target.
     pub kind: EntryKind,
 }
 
-/// What an [`TreeEntry`] is.
+/// The type of a [`TreeEntry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EntryKind {
     /// A file of `length` bytes.
     File {
-        /// Bytes.
+        /// Size in bytes.
         length: u64,
     },
     /// A directory.
     Directory,
     /// A symbolic link.
     Symlink {
-        /// As written in the link.
+        /// The link target, verbatim.
         target: String,
     },
     /// Another name of a file in the tree.
@@ -79,7 +79,7 @@ pub enum EntryKind {
 /// A tree that can be read.
 #[derive(Clone, Copy)]
 pub struct SourceTree<'a> {
-    /// In any order. The creator and the applier must have the same list of the old tree.
+    /// The entries, in any order. The creator and the applier must have the same list of the old tree.
     pub entries: &'a [TreeEntry],
     /// Opens the file with this index among the entries.
     pub open: &'a dyn Fn(usize) -> io::Result<Box<dyn ReadSeek + 'a>>,
@@ -95,15 +95,28 @@ impl std::fmt::Debug for SourceTree<'_> {
 ///
 /// Paths and links come from the patch. Before you write them to a disk, refuse those that lead out of the tree.
 pub trait TreeSink {
-    /// The next entry. If it is a file, then `same_as` is the old entry that has the same content. Without one, the
-    /// content follows.
+    /// Receives the next entry. For a file, `same_as` is the index of an old entry with the same content; if it is
+    /// `None`, the content follows.
+    ///
+    /// # Errors
+    ///
+    /// Any error aborts [`apply`].
     fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()>;
 
-    /// The next bytes of the last entry.
+    /// Receives the next bytes of the last entry.
+    ///
+    /// # Errors
+    ///
+    /// Any error aborts [`apply`].
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
 /// Makes a patch from one tree to another, on at most `threads` threads.
+///
+/// # Errors
+///
+/// [`DeltaError::Read`] if a file cannot be read or is shorter than listed. [`DeltaError::Unsupported`] if a tree
+/// exceeds the limits of the format or a path contains NUL.
 pub fn create(old: SourceTree<'_>, new: SourceTree<'_>, threads: usize) -> Result<Vec<u8>, DeltaError> {
     let (sources, images) = plan(old, new)?;
     let old_listing = listing::write(old.entries);
@@ -134,7 +147,7 @@ pub fn create(old: SourceTree<'_>, new: SourceTree<'_>, threads: usize) -> Resul
     Ok(patch)
 }
 
-/// Says where each new file comes from, and distributes those that changed over images.
+/// Determines the source of each new file, and distributes the changed ones over images.
 fn plan(old: SourceTree<'_>, new: SourceTree<'_>) -> io::Result<(Vec<FileSource>, Vec<ImagePlan>)> {
     let (old_hashes, new_hashes) = (hashes(old)?, hashes(new)?);
     let by_hash: BTreeMap<[u8; 32], usize> = old_hashes.iter().rev().map(|(&index, &hash)| (hash, index)).collect();
@@ -174,10 +187,15 @@ fn hashes(tree: SourceTree<'_>) -> io::Result<BTreeMap<usize, [u8; 32]>> {
     Ok(hashes)
 }
 
-/// Passes on the tree that a patch makes from `old`.
+/// Applies a patch to `old`, and passes the resulting tree to `new`.
 ///
 /// Needs less than 64 MiB of memory beside the lists of files. The result is right if there is no error, and if `old`
 /// has the content that the creator saw: files that are the same as before are not read.
+///
+/// # Errors
+///
+/// Fails if the patch has an unknown format, is damaged or was made for other old content, and if reading or `new`
+/// fails.
 pub fn apply(old: SourceTree<'_>, mut patch: impl Read + Seek, new: &mut dyn TreeSink) -> Result<(), DeltaError> {
     let mut magic = [0; MAGIC.len()];
     patch.read_exact(&mut magic)?;
@@ -206,7 +224,7 @@ pub fn apply(old: SourceTree<'_>, mut patch: impl Read + Seek, new: &mut dyn Tre
     split.finish().map_err(DeltaError::Write)
 }
 
-/// Everything is read. Without this check, a wrong number of images would be a shorter result.
+/// Checks that no bytes are left. Without this check, a wrong number of images would give a shorter result.
 fn ensure_end(mut patch: impl Read) -> Result<(), DeltaError> {
     if patch.read(&mut [0])? == 0 { Ok(()) } else { Err(DeltaError::Damaged("it has more bytes than it needs")) }
 }

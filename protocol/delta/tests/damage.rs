@@ -93,7 +93,8 @@ fn damaged_patches_are_refused() {
     }
 }
 
-/// Such as the image of a disk. The limit is what the index of any content of this size needs.
+/// Nearly empty content, such as a disk image. The limit is the memory that the index of any content of this size
+/// needs.
 #[test]
 fn nearly_empty_content_needs_no_more_memory_than_other() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);

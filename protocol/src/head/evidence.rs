@@ -1,11 +1,11 @@
-//! Proof that a key of the seed signed two *published* files that contradict each other.
+//! Proof of equivocation: a key of the seed signed two *published* files that contradict each other.
 //!
-//! Only what a signed timestamp names, directly or through its snapshot, was published. A file that is merely
-//! signed proves nothing: two machines that push at once, a push that is made again, and two drafts of one
-//! ceremony all sign one version twice, and harm nobody.
+//! A file counts as published only if a signed timestamp names it, directly or through its snapshot. A file that is
+//! merely signed proves nothing: two concurrent pushes, a repeated push, and two drafts of one ceremony all sign one
+//! version twice, and do no harm.
 //!
-//! Any node that knows the repository's root can check the two files. So evidence is kept, sent on, and acted on
-//! without trust in its sender.
+//! Any node that knows the repository's root can verify the two files. So evidence is stored, forwarded and acted on
+//! without trusting its sender.
 
 use prost::Message as _;
 
@@ -17,20 +17,20 @@ use super::wire::Head;
 
 /// Two published files, each validly signed under one root, that contradict each other.
 ///
-/// About the timestamp: two timestamps. Either one version with two contents, or a history in which the other does
-/// not occur, or two contents for one version of the snapshot. About the snapshot: two heads, whose snapshots list
-/// two contents for one version of a role.
+/// For the timestamp role, the files are two timestamps: one version with two contents, a history that omits the other
+/// timestamp, or two contents for one version of the snapshot. For the snapshot role, they are two heads whose
+/// snapshots list two contents for one version of a role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
     /// The role whose key signed both.
     pub role: RoleName,
-    /// The exact bytes of one; which is the lesser of the two, as bytes.
+    /// The exact bytes of the file that sorts first.
     pub one: Vec<u8>,
-    /// The exact bytes of the other.
+    /// The exact bytes of the other file.
     pub other: Vec<u8>,
 }
 
-/// Why alleged evidence proves nothing.
+/// Reasons why alleged evidence proves nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvidenceError {
     #[error("the evidence is malformed: {0}")]
@@ -38,7 +38,7 @@ pub enum EvidenceError {
     /// Only the timestamp and the snapshot show what was published.
     #[error("files of {0} are no evidence: nothing shows that both were published")]
     Unpublished(RoleName),
-    /// One of the files is not signed as the trusted metadata asks.
+    /// One of the files is not signed as the trusted metadata requires.
     #[error(transparent)]
     Metadata(#[from] TufError),
     /// One of the heads is not validly signed under the root trusted here.
@@ -48,7 +48,7 @@ pub enum EvidenceError {
     NoConflict(RoleName),
 }
 
-/// What a verified piece of evidence says, for people.
+/// A summary of verified evidence, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EvidenceSummary {
     pub role: RoleName,
@@ -69,7 +69,7 @@ struct WireEvidence {
 }
 
 impl Evidence {
-    /// The evidence that two files make, whatever their order.
+    /// Builds evidence from two files, independent of their order.
     fn new(role: RoleName, one: &[u8], other: &[u8]) -> Self {
         let (one, other) = if one <= other { (one, other) } else { (other, one) };
         Self { role, one: one.to_vec(), other: other.to_vec() }
@@ -79,8 +79,8 @@ impl Evidence {
         Self::new(RoleName::timestamp(), one.bytes(), other.bytes())
     }
 
-    /// The evidence that a published head is beside what is trusted here, if their snapshots list two contents for
-    /// one version of a role.
+    /// Builds evidence from a published head and the trusted one, if their snapshots list two contents for one version
+    /// of a role.
     pub(super) fn of_snapshots(
         trusted: &TrustedMetadata,
         timestamp: &[u8],
@@ -94,8 +94,12 @@ impl Evidence {
         Some(Self::new(RoleName::snapshot(), &current.encode(), &other.encode()))
     }
 
-    /// Checks the evidence under what `trusted` holds: both files published under the keys of now, and contradicting
-    /// each other. Evidence about a key that was replaced since is refused.
+    /// Verifies that both files were published under the current keys of `trusted`, and contradict each other.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the role is neither timestamp nor snapshot, a file is malformed or not validly signed (as with a key
+    /// that has been replaced since), or the files do not conflict.
     pub fn verify(&self, trusted: &TrustedMetadata) -> Result<EvidenceSummary, EvidenceError> {
         if self.role == RoleName::timestamp() {
             let read = |bytes| trusted.read_signed::<Timestamp>(TopRole::Timestamp, bytes);
@@ -136,17 +140,21 @@ impl Evidence {
             .encode_to_vec()
     }
 
-    /// SHA-256 of the encoding: how nodes speak of a piece of evidence.
+    /// SHA-256 of the encoding, by which messages refer to the evidence.
     pub fn id(&self) -> Digest {
         Digest::of(&self.encode())
     }
 
-    /// Whether it is small enough to be handed on.
+    /// Whether the evidence is small enough to be forwarded.
     pub fn fits(&self) -> bool {
         self.role.as_str().len() + self.one.len() + self.other.len() + 32 <= MAX_EVIDENCE_BYTES
     }
 
-    /// Decodes evidence. That it proves anything is for [`Evidence::verify`] to say.
+    /// Decodes evidence without verifying it: see [`Evidence::verify`].
+    ///
+    /// # Errors
+    ///
+    /// [`EvidenceError::Malformed`] if the bytes are too long, cannot be decoded, or name an invalid role.
     pub fn decode(bytes: &[u8]) -> Result<Self, EvidenceError> {
         if bytes.len() > MAX_EVIDENCE_BYTES {
             return Err(EvidenceError::Malformed(format!(
@@ -209,7 +217,7 @@ mod tests {
         }
     }
 
-    /// As two machines that push at once, a repeated push, and two drafts of one ceremony make them.
+    /// Two concurrent pushes, a repeated push, and two drafts of one ceremony produce such files.
     #[test]
     fn two_signed_files_of_one_version_are_no_evidence_until_both_are_published() {
         let mut repository = FixtureRepository::new();

@@ -1,4 +1,4 @@
-//! The verdict on a head.
+//! Evaluation of a received head against the trusted metadata.
 
 use std::cmp::Ordering;
 
@@ -11,58 +11,56 @@ use crate::tuf::{
 use super::evidence::Evidence;
 use super::wire::{Head, HeadError, InlineFile};
 
-/// What to do with a head.
+/// The decision on a received head.
 #[derive(Debug, Clone)]
 #[must_use]
 pub enum HeadVerdict {
-    /// Newer than what is trusted here, and verified: keep it.
+    /// The head is verified and newer than the trusted metadata: store it.
     Accept(Box<AcceptedHead>),
-    /// Not wrong, but nothing to keep.
+    /// The head is of no use here, but its sender may be honest.
     Ignore(IgnoreReason),
-    /// Wrong in itself, whoever reads it: penalise the sender.
+    /// The head is invalid for every receiver: penalise the sender.
     Reject(RejectReason),
     /// Proof that a key of the repository signed two contradicting files. The head is not kept.
     Equivocation(Box<Evidence>),
 }
 
-/// What an accepted head leads to.
+/// The state that results from an accepted head.
 #[derive(Debug, Clone)]
 pub struct AcceptedHead {
-    /// What is trusted now: the new timestamp and snapshot, and the inline roles that could be applied.
-    /// [`TrustedMetadata::missing_roles`] says what remains to be fetched.
+    /// The new trusted metadata: the timestamp, the snapshot, and the inline roles that could be applied.
+    /// [`TrustedMetadata::missing_roles`] lists what remains to be fetched.
     pub trusted: TrustedMetadata,
     /// The inline targets, by path, each as the new metadata signs it.
     pub targets: Vec<(String, Vec<u8>)>,
-    /// The root version that the sender stated. Not signed: above one's own it is a reason to ask for
-    /// roots, not to penalise anyone.
+    /// The root version that the sender stated. It is not signed, so a higher version is a reason to request roots, not
+    /// to penalise a peer.
     pub root_version: u64,
 }
 
-/// Why a head is not kept, though its sender may be honest.
+/// Reasons to ignore a head whose sender may be honest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IgnoreReason {
-    /// It is the state trusted here.
+    /// The head is trusted already.
     Same,
-    /// It is older than what is trusted here: answer with the newer one.
+    /// The head is older than the trusted one: respond with the newer head.
     Older { timestamp_version: u64 },
-    /// It, or the root trusted here, has expired.
+    /// The head or the trusted root has expired.
     Expired { since: UtcTime },
-    /// Its signatures do not hold under the root trusted here, and its sender has an older one: offer
-    /// roots.
+    /// The signatures are invalid under the trusted root, and the sender has an older root: offer roots.
     OlderRoot,
-    /// Its signatures do not hold under the root trusted here, or that root has expired, and its sender
-    /// claims a newer one: fetch roots, and penalise a sender that has none.
+    /// The signatures are invalid under the trusted root, or that root has expired, and the sender claims a newer root:
+    /// fetch roots, and penalise a sender that has none.
     NewerRoot {
         /// The version that the sender claims.
         version: u64,
     },
-    /// Its timestamp is newer, but what it names goes back behind what is trusted here. A node that
-    /// holds less cannot see that, so the sender may be honest; the repository was restored from a
-    /// backup, or is attacked.
+    /// The timestamp is newer, but rolls back metadata that is trusted here (TUF 5.4.3, 5.5.5). A node that holds less
+    /// cannot detect that, so the sender may be honest. The repository was restored from a backup, or is under attack.
     Rollback(TufError),
 }
 
-/// Why a head is wrong whoever reads it.
+/// Reasons why a head is invalid for every receiver.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RejectReason {
     #[error(transparent)]
@@ -70,8 +68,8 @@ pub enum RejectReason {
     /// The timestamp or snapshot is not a canonical envelope.
     #[error("the head's {role} is not a canonical envelope")]
     NotCanonical { role: RoleName },
-    /// Not exactly threshold many signatures, each valid and by a key of the role, under the root that
-    /// the sender claims to share.
+    /// The role does not have exactly the threshold of signatures, each valid and by one of its keys, under the root
+    /// that the sender claims to share.
     #[error("the head's {role} is not exactly signed by its role's keys")]
     Signatures { role: RoleName },
     #[error("the head does not hold together: {0}")]
@@ -80,8 +78,8 @@ pub enum RejectReason {
     InlineTarget { path: String },
 }
 
-/// Judges a received head against what is trusted here, at the time that `expiry` says. Changes nothing: the new state
-/// is in the verdict.
+/// Evaluates a received head against `trusted`, at the time that `expiry` gives. Changes nothing: the new state is in
+/// the verdict.
 pub fn evaluate(payload: &[u8], trusted: &TrustedMetadata, expiry: ExpiryCheck) -> HeadVerdict {
     match accept(payload, trusted, expiry) {
         Ok(accepted) => HeadVerdict::Accept(Box::new(accepted)),
@@ -112,7 +110,7 @@ fn accept(payload: &[u8], trusted: &TrustedMetadata, expiry: ExpiryCheck) -> Res
     Ok(AcceptedHead { trusted: next, targets, root_version: head.root_version })
 }
 
-/// Whether the verified head is newer than what is trusted here.
+/// Checks that a verified head is newer than the trusted one, and does not contradict it.
 fn check_newer(
     trusted: &TrustedMetadata,
     is_current: bool,
@@ -120,7 +118,7 @@ fn check_newer(
     snapshot: &Verified<Snapshot>,
 ) -> Result<(), HeadVerdict> {
     if let Some(current) = trusted.timestamp() {
-        // Before its age is looked at: an older head, too, can show that this node was told another
+        // Checked before the version: an older head, too, can reveal a split view, in which this node was shown another
         // history than others.
         if Timestamp::contradicts(current, timestamp) {
             return Err(HeadVerdict::Equivocation(Box::new(Evidence::of_timestamps(current, timestamp))));
@@ -138,8 +136,8 @@ fn check_newer(
     Ok(())
 }
 
-/// Applies the inline roles, parents before children whatever their order in the head. A role whose
-/// delegator is not loaded yet is left for later: the snapshot pins its bytes, so it is no junk.
+/// Applies the inline roles, parents before children whatever their order in the head. A role whose delegator is not
+/// loaded yet is skipped: the snapshot pins its bytes, so it cannot be junk.
 fn apply_roles(
     next: &mut TrustedMetadata,
     snapshot: &Verified<Snapshot>,
@@ -160,7 +158,7 @@ fn apply_roles(
         }
         waiting.push((name, bytes));
     }
-    // Each round applies one role at least or is the last.
+    // Each round applies at least one role, or is the last.
     for _ in 0..=MAX_HEAD_INLINES {
         let before = waiting.len();
         let mut deferred = Vec::new();
@@ -179,8 +177,8 @@ fn apply_roles(
     Ok(())
 }
 
-/// Keeps the inline targets that the new metadata signs; those that nobody can judge before more
-/// roles are loaded are left out.
+/// Returns the inline targets that the new metadata signs. Targets that cannot be verified until more roles are loaded
+/// are left out.
 fn verify_targets(next: &TrustedMetadata, inlines: Vec<InlineFile>) -> Result<Vec<(String, Vec<u8>)>, HeadVerdict> {
     let mut targets = Vec::new();
     for inline in inlines {
@@ -200,7 +198,8 @@ fn verify_targets(next: &TrustedMetadata, inlines: Vec<InlineFile>) -> Result<Ve
     Ok(targets)
 }
 
-/// Signatures that do not hold: a forgery if the sender has the same root, else perhaps another root.
+/// The verdict on invalid signatures: a forgery if the sender has the same root, else possibly the effect of another
+/// root.
 fn signature_verdict(role: RoleName, root_version: u64, trusted: &TrustedMetadata) -> HeadVerdict {
     match root_version.cmp(&trusted.root().version) {
         Ordering::Greater => HeadVerdict::Ignore(IgnoreReason::NewerRoot { version: root_version }),

@@ -14,7 +14,7 @@ pub enum HeadError {
     TooLarge { found: usize },
     #[error("the head is malformed: {0}")]
     Malformed(String),
-    /// Decodable, but not the one way to write this head.
+    /// The head decodes, but its encoding is not canonical.
     #[error("the head is not written in its one encoding")]
     NotCanonical,
 }
@@ -22,7 +22,7 @@ pub enum HeadError {
 /// The newest timestamp and snapshot, exact bytes, and files that belong to them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
-    /// The version of the root that the sender checks with. A hint: nothing signs it.
+    /// The version of the sender's trusted root. Only a hint, because it is not signed.
     pub root_version: u64,
     /// The timestamp, a canonical envelope.
     pub timestamp: Vec<u8>,
@@ -39,19 +39,19 @@ pub enum InlineFile {
     Role {
         name: RoleName,
         version: u64,
-        /// Its exact bytes.
+        /// The exact bytes of the metadata file.
         bytes: Vec<u8>,
     },
     /// A small target: a channel policy.
     Target {
-        /// Its target path.
+        /// The target path.
         path: String,
-        /// Its exact bytes.
+        /// The exact bytes of the target.
         bytes: Vec<u8>,
     },
 }
 
-// Field numbers are fixed by published heads. A head is exact, so a new field needs a new message.
+// Published heads fix these field numbers. Unknown fields are refused, so a new field needs a new message.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireHead {
     #[prost(uint64, tag = "1")]
@@ -123,7 +123,7 @@ impl InlineFile {
         }
     }
 
-    /// What two files of one head must not share.
+    /// The kind and name of the file, which must be unique within a head.
     fn key(&self) -> (bool, &str) {
         match self {
             Self::Role { name, .. } => (true, name.as_str()),
@@ -133,7 +133,7 @@ impl InlineFile {
 }
 
 impl Head {
-    /// The head's one encoding.
+    /// The canonical encoding of the head.
     pub fn encode(&self) -> Vec<u8> {
         self.to_wire().encode_to_vec()
     }
@@ -147,7 +147,11 @@ impl Head {
         }
     }
 
-    /// Decodes a head that is exactly one encoding of itself. Nothing in it is verified.
+    /// Decodes a head, without verifying its content.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the head is too large, malformed, or not in its canonical encoding.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
         if bytes.len() > MAX_HEAD_BYTES {
             return Err(HeadError::TooLarge { found: bytes.len() });
@@ -175,13 +179,12 @@ impl Head {
         Ok(head)
     }
 
-    /// The head of what is trusted here, with as many of `inlines`, offered in order of priority, as
-    /// fit into [`FULL_HEAD_BYTES`].
+    /// Builds the head of `trusted`, with as many of `inlines`, given in order of priority, as fit into
+    /// [`FULL_HEAD_BYTES`].
     ///
-    /// `None` while there is no head to offer: the snapshot that the timestamp names is not loaded,
-    /// one of them is not signed in the exact form that a head carries, or they alone are too large.
-    /// A file that receivers would refuse (a role that the snapshot does not pin by hash, or a file of
-    /// a name already taken) is left out.
+    /// Returns `None` if the snapshot that the timestamp names is not loaded, either of the two is not signed in the
+    /// exact form that a head carries, or they alone are too large. A file that receivers would refuse (a role that the
+    /// snapshot does not pin by hash, or a duplicate name) is left out.
     pub fn from_trusted(trusted: &TrustedMetadata, inlines: impl IntoIterator<Item = InlineFile>) -> Option<Self> {
         let snapshot = trusted.snapshot().filter(|_| trusted.missing_snapshot().is_none())?;
         let (timestamp_form, snapshot_form) = trusted.head_form()?;

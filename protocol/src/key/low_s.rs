@@ -1,9 +1,8 @@
-//! The one form of an ECDSA signature on P-256.
+//! Low-s normalisation of ECDSA signatures on P-256.
 //!
-//! Where `(r, s)` is a signature, `(r, n - s)` is one too, with `n` the order of the curve: anybody
-//! can turn one into the other without the key. A verifier must take both, because signers (hardware
-//! above all) produce both. What may have one encoding only, a head, takes the one whose `s`
-//! is the smaller of the two, the rule of Bitcoin's BIP 146.
+//! ECDSA signatures are malleable: if `(r, s)` is valid, so is `(r, n - s)`, where `n` is the order of the curve, and
+//! anybody can compute it without the key. A verifier must accept both, because signers (hardware above all) produce
+//! both. A head must have a unique encoding, so it carries the one with the smaller `s`, as in Bitcoin's BIP 146.
 
 use ed25519_dalek::pkcs8::spki::der::Encode as _;
 use ed25519_dalek::pkcs8::spki::der::asn1::UintRef;
@@ -16,7 +15,7 @@ const ORDER: [u8; 32] = [
     0xad, 0xa7, 0x17, 0x9e, 0x84, 0xf3, 0xb9, 0xca, 0xc2, 0xfc, 0x63, 0x25, 0x51,
 ];
 
-/// The signature's form with the smaller `s`, in DER. `None` for bytes that are no signature in DER.
+/// The low-s form of a signature, in DER. `None` if the bytes are not a DER signature.
 pub(super) fn normalise(signature: &[u8]) -> Option<Vec<u8>> {
     let [r, s] = two_integers(signature).ok()?;
     let (r, s) = (padded(&r)?, padded(&s)?);
@@ -24,7 +23,7 @@ pub(super) fn normalise(signature: &[u8]) -> Option<Vec<u8>> {
     [UintRef::new(&r).ok()?, UintRef::new(&s.min(mirrored)).ok()?].to_der().ok()
 }
 
-/// A number of at most 32 bytes that is not zero, with zeros before it.
+/// Left-pads an integer with zeros to 32 bytes. `None` if it is zero or longer.
 fn padded(number: &[u8]) -> Option<[u8; 32]> {
     let mut padded = [0; 32];
     let start = padded.len().checked_sub(number.len())?;

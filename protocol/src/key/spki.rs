@@ -1,9 +1,9 @@
 //! Public keys in PEM, as TUF writes ECDSA and RSA keys: `SubjectPublicKeyInfo` (RFC 5280, 4.1.2.7).
 //!
-//! The text around the DER bytes may be wrapped and ended in any way; the bytes may not. What comes
-//! out is the key itself, so that two texts of one key compare as one key. Anything else that other
-//! libraries read under "PEM" (PKCS #1, certificates, bare hexadecimal points, text before the block)
-//! is refused: two readers that disagree about a key disagree about who may sign.
+//! The PEM text may have any line wrapping and line ends; the DER bytes are parsed strictly. The result is the raw key,
+//! so that two encodings of one key compare equal. Anything else that other libraries read as "PEM" (PKCS #1,
+//! certificates, bare hexadecimal points, text before the block) is refused: two implementations that disagree about a
+//! key disagree about who may sign.
 
 use data_encoding::BASE64;
 use ed25519_dalek::pkcs8::ObjectIdentifier;
@@ -25,9 +25,9 @@ pub(super) const POINT_BYTES: usize = 65;
 
 /// Bits of the smallest RSA modulus that may sign (TUF 4.2: "All RSA keys MUST be at least 2048 bits").
 const MIN_MODULUS_BITS: usize = 2048;
-/// Bits of the largest one. Bounds what one signature costs to check.
+/// Bits of the largest RSA modulus. Bounds the cost of verifying a signature.
 const MAX_MODULUS_BITS: usize = 8192;
-/// Bits of the largest public exponent. Bounds the same.
+/// Bits of the largest public exponent. Bounds the cost of verifying a signature.
 const MAX_EXPONENT_BITS: usize = 33;
 
 /// The modulus and the exponent of an RSA key, big-endian without leading zeros.
@@ -43,11 +43,11 @@ pub(super) fn p256(pem: &str) -> Option<[u8; POINT_BYTES]> {
     let info = SubjectPublicKeyInfoRef::from_der(&der).ok()?;
     info.algorithm.assert_oids(EC_PUBLIC_KEY, SECP256R1).ok()?;
     let point: [u8; POINT_BYTES] = info.subject_public_key.as_bytes()?.try_into().ok()?;
-    // SEC 1, 2.3.3. A compressed point would be a second text of the same key.
+    // SEC 1, 2.3.3. A compressed point would be a second encoding of the same key.
     (point[0] == 4).then_some(point)
 }
 
-/// The numbers of an RSA key of 2048 to 8192 bits.
+/// The modulus and exponent of an RSA key of 2048 to 8192 bits.
 pub(super) fn rsa(pem: &str) -> Option<RsaComponents> {
     let der = unwrap_pem(pem)?;
     let info = SubjectPublicKeyInfoRef::from_der(&der).ok()?;
@@ -79,12 +79,12 @@ pub(super) fn two_integers(der: &[u8]) -> Result<[Vec<u8>; 2], der::Error> {
     Ok(numbers)
 }
 
-/// Bits of a number without leading zero bytes.
+/// The bit length of an integer without leading zero bytes.
 fn bits(number: &[u8]) -> usize {
     number.first().map_or(0, |first| number.len() * 8 - usize::try_from(first.leading_zeros()).unwrap_or(0))
 }
 
-/// The bytes of the one `PUBLIC KEY` block that `pem` is, white space aside.
+/// Decodes `pem`, which must be a single `PUBLIC KEY` block, apart from white space.
 fn unwrap_pem(pem: &str) -> Option<Vec<u8>> {
     if pem.len() > MAX_PUBLIC_KEY_BYTES {
         return None;

@@ -1,8 +1,7 @@
-//! Keys decoded so far that they verify, and so that one key in two texts compares as one.
+//! Decoded public keys, which verify signatures and compare equal whatever their encoding.
 //!
-//! Every scheme is one pair of key type and signature scheme of TUF 4.2, verified as the specification
-//! names it and in no other way: the scheme stands in the key, never in the signature, so nobody who
-//! cannot sign chooses how a signature is checked.
+//! Each supported pair of key type and signature scheme (TUF 4.2) is verified only as the specification defines it. The
+//! scheme comes from the key, never from the signature, which prevents algorithm confusion attacks.
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 use ring::signature::{ECDSA_P256_SHA256_ASN1, RSA_PSS_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey};
@@ -19,7 +18,7 @@ pub(super) enum VerifyingKey {
 }
 
 impl VerifyingKey {
-    /// The key that `public` states, for the pairs of key type and scheme that are known.
+    /// Decodes `public`, if the pair of key type and scheme is supported.
     pub(super) fn read(keytype: &str, scheme: &SignatureScheme, public: &str) -> Option<Self> {
         match (scheme, keytype) {
             (SignatureScheme::Ed25519, "ed25519") => ed25519(public),
@@ -32,7 +31,7 @@ impl VerifyingKey {
         }
     }
 
-    /// Whether `signature` is this key's over `message`.
+    /// Whether `signature` is a valid signature of `message` by this key.
     pub(super) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         match self {
             // Strict: keys of small order and signatures with a second encoding are refused (RFC
@@ -52,7 +51,7 @@ impl VerifyingKey {
         }
     }
 
-    /// The one form among those that anybody can give a valid signature.
+    /// The canonical one among the equivalent forms of a valid signature.
     pub(super) fn canonical_signature(&self, signature: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::P256(_) => low_s::normalise(signature),

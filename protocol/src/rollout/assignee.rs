@@ -1,4 +1,4 @@
-//! To which machines a product is assigned: `site=berlin`, or `all`.
+//! The machines to which a product is assigned: `site=berlin`, or `all`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,12 +12,12 @@ const ALL: &str = "all";
 /// Machines that install a product although their own settings do not name it. In JSON it is its text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Assignee {
-    /// Those with this label: its key and its value.
+    /// The machines with this label key and value.
     Labelled(Label, Label),
     All,
 }
 
-/// A text that names no machines.
+/// Error for a text that is neither a label nor `all`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a label; write KEY=VALUE, such as site=berlin")]
 pub struct InvalidAssignee(String);
@@ -46,7 +46,7 @@ impl fmt::Display for Assignee {
 crate::json_as_text!(Assignee);
 
 impl Assignee {
-    /// Whether a machine with these labels is one of them.
+    /// Whether a machine with these labels is included.
     pub fn includes(&self, labels: &Labels) -> bool {
         match self {
             Self::Labelled(key, value) => labels.get(key) == Some(value),

@@ -1,21 +1,21 @@
-//! When a channel stops by itself: the signed threshold. What is counted, and who counts, is the
-//! seed's business; what is enough is the operator's, and therefore part of the policy.
+//! The signed threshold of the automatic halt. The seed counts the failures; the operator sets the threshold, which is
+//! therefore part of the policy.
 
 use super::PolicyError;
 
-/// The shortest silence that may count: an install takes its time, and so does a probation.
+/// Minimum of `silence_s`: an install and its probation take time.
 const MIN_SILENCE_S: u64 = 60;
-/// The longest: beyond it nobody waits for a halt.
+/// Maximum of `silence_s`: a later halt would be of no use.
 const MAX_SILENCE_S: u64 = 30 * 86_400;
 
-/// When failures are too many.
+/// The failure rate at which a rollout is halted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct HaltThreshold {
-    /// Percent of the nodes that ended (or fell silent) for which the release failed, 1 to 100.
+    /// Percentage of failures among the nodes that finished or fell silent, 1 to 100.
     pub failures_percent: u8,
-    /// Nodes that must have ended before anything is concluded, at least 1.
+    /// Number of nodes that must have finished before a halt; at least 1.
     pub min_reports: u32,
-    /// Seconds after which a node that began and said nothing counts as failed; none: never.
+    /// Seconds after which a node that began an install and reported no outcome counts as failed. `None`: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silence_s: Option<u64>,
 }
@@ -34,7 +34,7 @@ impl HaltThreshold {
         Ok(())
     }
 
-    /// Whether `failed` of `ended` nodes are too many.
+    /// Whether `failed` out of `finished` nodes reach the threshold.
     pub fn is_reached(&self, failed: u64, finished: u64) -> bool {
         finished >= u64::from(self.min_reports)
             && failed > 0

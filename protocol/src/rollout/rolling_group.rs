@@ -1,4 +1,4 @@
-//! Groups of machines that install in turns, as people write them: `group=web:1`.
+//! Groups for rolling updates, as people write them: `group=web:1`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use super::RollingGroup;
 use crate::node_status::{Labels, parse_label};
 use crate::text::quote;
 
-/// A text that names no group, or not how many of it may install.
+/// Error for a text that is not a label and a positive number of machines.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "'{0}' is not a group that installs in turns; write KEY=VALUE:N, such as group=web:1 for one machine at a time"

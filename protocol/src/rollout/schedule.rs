@@ -1,6 +1,6 @@
 //! A rollout as people write it: `ring=lab@now,10@+1d,100@+3d`.
 //!
-//! Times may be relative; they become the absolute ones of a [`Rollout`] when somebody signs it.
+//! Times may be relative; they become the absolute times of a [`Rollout`] when the policy is signed.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use crate::text::quote;
 use crate::time::UtcTime;
 use crate::units::{duration_text, parse_duration};
 
-/// Whose turn comes with a stage.
+/// The nodes that a stage selects.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum StageSelector {
     /// This percentage of the nodes.
@@ -21,10 +21,10 @@ enum StageSelector {
     Labelled(Label, Label),
 }
 
-/// When a stage begins.
+/// The start time of a stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum StageTime {
-    /// So many seconds after it is signed.
+    /// This many seconds after the policy is signed.
     After(u64),
     At(UtcTime),
 }
@@ -41,7 +41,7 @@ pub enum InvalidSchedule {
         "'{0}' is not a valid rollout stage; write PERCENT@WHEN or KEY=VALUE@WHEN: ring=lab@now, 10@+1d (after a day), 100@2026-12-01T08:00:00Z; stages are separated by commas"
     )]
     Stage(String),
-    /// A stage that begins before the one in front of it, or reaches fewer nodes.
+    /// A stage that begins before the previous one, or reaches fewer nodes.
     #[error("the stage {0} does not fit the one before it: percentages and times can only grow")]
     Order(String),
     /// More stages than a policy may have.
@@ -50,12 +50,16 @@ pub enum InvalidSchedule {
 }
 
 impl RolloutSchedule {
-    /// Whether it can begin on any day.
+    /// Whether all times are relative.
     pub fn is_relative(&self) -> bool {
         self.0.iter().all(|(_, when)| matches!(when, StageTime::After(_)))
     }
 
-    /// The rollout, where it is signed at `now`.
+    /// Resolves the schedule to a rollout that is signed at `now`.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidSchedule::Order`] if a percentage stage is earlier or smaller than the previous one.
     pub fn resolve(&self, now: UtcTime) -> Result<Rollout, InvalidSchedule> {
         let (mut stages, mut labels): (Vec<PercentStage>, Vec<LabelStage>) = (Vec::new(), Vec::new());
         for stage in &self.0 {
@@ -76,10 +80,10 @@ impl RolloutSchedule {
         let times = stages.iter().map(|stage| stage.at).chain(labels.iter().map(|stage| stage.at));
         let start = times.min().unwrap_or(now);
         if stages.is_empty() {
-            // No stages would mean everybody.
+            // An empty list of stages would mean all nodes.
             stages.push(PercentStage { percent: 0, at: start });
         } else if labels.is_empty() && stages.iter().all(|stage| stage.percent == 100) {
-            // For everybody at once, none are needed.
+            // A rollout to all nodes at once needs no stages.
             stages.clear();
         }
         Ok(Rollout { start, stages, labels })
@@ -118,7 +122,7 @@ impl FromStr for RolloutSchedule {
             Ok((selector, when))
         });
         let schedule = Self(stages.collect::<Result<_, _>>()?);
-        // What is wrong among relative times alone is wrong whenever it is signed.
+        // The order of relative times does not depend on the time of signing, so it is checked now.
         if schedule.is_relative() {
             schedule.resolve(UtcTime::from_unix(0))?;
         }

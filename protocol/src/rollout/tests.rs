@@ -222,7 +222,7 @@ fn percentiles_are_uniform() {
     for node in 0..20_000_u32 {
         tenths[usize::from(percentile_of(&artifact, &node.to_be_bytes()) / 1000)] += 1;
     }
-    // Standard deviation 42; six of them.
+    // The tolerance is six standard deviations of 42.
     assert!(tenths.iter().all(|count| (1750..2250).contains(count)), "{tenths:?}");
 }
 

@@ -1,7 +1,6 @@
-//! Control messages as bytes. Those about pieces are protobuf, because there are thousands of them, and so are heads; all
-//! others are JSON.
+//! Encoding of control messages. Heads, and the thousands of messages about pieces, are protobuf; all others are JSON.
 //!
-//! What comes from outside is checked against every bound.
+//! Every received message is checked against all limits.
 
 use prost::Message;
 
@@ -14,12 +13,12 @@ use crate::limits::{
 };
 use crate::node_status::{ClosedGate, NodeStatus};
 
-/// Bytes of texts for people.
+/// Maximum size of a human-readable text.
 const MAX_TEXT_BYTES: usize = 256;
-/// Bytes of the name of a gate.
+/// Maximum size of the name of a gate.
 const MAX_GATE_BYTES: usize = 32;
 
-/// A message as protobuf: field numbers that never change, nothing checked yet.
+/// A control message as protobuf, not validated yet. The field numbers never change.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireControl {
     #[prost(oneof = "WireBody", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
@@ -145,6 +144,10 @@ impl ControlMessage {
     }
 
     /// The body length that a frame header announces, checked before any of it is buffered.
+    ///
+    /// # Errors
+    ///
+    /// [`TransferError::FrameTooLong`] if the length exceeds the limit of a control frame.
     pub fn frame_length(header: [u8; 4]) -> Result<usize, TransferError> {
         let length = u32::from_be_bytes(header);
         if length > MAX_CONTROL_FRAME_BYTES {
@@ -154,6 +157,10 @@ impl ControlMessage {
     }
 
     /// Decodes the body of a frame.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the body is malformed or exceeds a limit. An unknown message is not an error.
     pub fn decode(body: &[u8]) -> Result<Self, TransferError> {
         let message = WireControl::decode(body).map_err(|error| TransferError::Encoding(error.to_string()))?;
         let Some(kind) = message.kind else { return Ok(Self::Unknown) };
@@ -193,13 +200,13 @@ impl ControlMessage {
     pub(super) fn from_json(text: &str) -> Result<Self, TransferError> {
         match serde_json::from_str::<Self>(text) {
             Ok(message) => message.check().map(|()| message),
-            // The message, or something in it, is of a later version.
+            // The message, or a value in it, comes from a later version.
             Err(error) if error.is_data() => Ok(Self::Unknown),
             Err(error) => Err(TransferError::Encoding(error.to_string())),
         }
     }
 
-    /// The bounds that the types of a message in JSON do not have.
+    /// Checks the limits that the field types of a JSON message do not enforce.
     fn check(&self) -> Result<(), TransferError> {
         match self {
             Self::Hello(hello) => check_text(&hello.agent, MAX_TEXT_BYTES),

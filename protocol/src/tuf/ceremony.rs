@@ -1,20 +1,18 @@
-//! A ceremony: metadata on its way between the holders of the keys that must sign it.
+//! Signing ceremonies: draft metadata that passes between the holders of the keys that must sign it.
 //!
-//! One file carries everything that a machine without a network needs to understand and sign a
-//! change: the roots that the change builds on, the signed metadata that it replaces, and the drafts
-//! with the signatures they have so far. Nothing in the file is believed for being there. The roots
-//! must be a chain, each base must be signed as the last root (or a delegation below it) says, each
-//! draft must be the next version of its base, and every signature must be valid and by a key that may
-//! give it; a file that differs in one byte from its one encoding is refused. (What the change builds on
-//! is part of that encoding as it was published, so capitals in its signatures stay capitals.) What the
-//! file cannot prove is that its first root is the repository's: a key holder compares the repository id.
+//! One file carries everything that an air-gapped machine needs to review and sign a change: the roots that the change
+//! builds on, the signed metadata that it replaces (the bases), and the drafts with their signatures so far. Nothing in
+//! the file is trusted without verification. The roots must form a chain, each base must be signed as the last root (or
+//! a delegation below it) requires, each draft must be the next version of its base, and every signature must be valid
+//! and by an authorised key. A file that differs in one byte from its canonical encoding is refused. (Roots and bases
+//! are embedded as they were published, so capitals in their signatures stay capitals.) The file cannot prove that its
+//! first root is the repository's: a key holder compares the repository id.
 //!
-//! A change of keys often takes several drafts: whoever hands a role to other keys must have its
-//! metadata signed by them too, or nobody would accept it any more. They travel in one file and are
-//! applied together.
+//! A key rotation often takes several drafts: the metadata of a role that gets new keys must be signed by them too, or
+//! no client would accept it any more. The drafts travel in one file and are applied together.
 //!
-//! Drafts are not verified metadata, so no typed draft ever leaves this module: what a person needs
-//! to see of them comes out as [`CeremonyChange`]s, and what is finished as bytes that verified.
+//! Drafts are not verified metadata, so no typed draft ever leaves this module. Their content is shown as
+//! [`CeremonyChange`]s, and finished metadata is returned only after it has been verified.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,7 +45,7 @@ pub use signatures::{FinishedCeremony, Quorum};
 /// Drafts of one ceremony. Bounds the signature checks that one file causes.
 const MAX_DRAFTS: usize = 256;
 
-/// Why a ceremony file is refused, or cannot be made or finished.
+/// Errors of creating, reading, signing or finishing a ceremony.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CeremonyError {
     /// More bytes than a ceremony may have.
@@ -65,7 +63,7 @@ pub enum CeremonyError {
     #[error("the ceremony file was altered or mixed up: the signature of {keyid} on {role} is not valid")]
     BadSignature {
         role: RoleName,
-        /// The key id that it claims.
+        /// The key id that the signature claims.
         keyid: KeyId,
     },
     #[error("these are files of different ceremonies: they do not sign the same bytes")]
@@ -88,12 +86,12 @@ pub enum CeremonyError {
         .0.missing.iter().map(KeyId::as_str).collect::<Vec<_>>().join(", ")
     )]
     Incomplete(Box<Quorum>),
-    /// Everything seems signed and still does not verify.
+    /// All quorums are reached, but the metadata does not verify.
     #[error("the signed metadata does not verify: {0}")]
     Verify(TufError),
 }
 
-/// What is to be changed: the parts as they shall be. Versions are set by the ceremony.
+/// The desired content of the roles that a ceremony changes. The ceremony sets their versions.
 #[derive(Debug, Clone, Default)]
 pub struct CeremonyEdits {
     pub root: Option<Root>,
@@ -101,17 +99,17 @@ pub struct CeremonyEdits {
     pub roles: BTreeMap<RoleName, Targets>,
 }
 
-/// A change on its way to being signed.
+/// A change of metadata that is collecting signatures.
 #[derive(Clone)]
 pub struct Ceremony {
     roots: Vec<Vec<u8>>,
     chain: TrustedMetadata,
     bases: BTreeMap<RoleName, Verified<Targets>>,
-    /// Delegators before those they delegate to.
+    /// The drafts, each delegator before the roles that it delegates to.
     drafts: Vec<CeremonyDraft>,
 }
 
-/// Whether a ceremony file carries only the end of this chain.
+/// Whether this root chain is so long that a ceremony file carries only its last root.
 fn is_chain_too_long(roots: &[Vec<u8>]) -> bool {
     roots.iter().map(Vec::len).sum::<usize>() > MAX_CEREMONY_CHAIN_BYTES
 }
@@ -133,9 +131,14 @@ fn verify_chain(roots: &[Vec<u8>]) -> Result<TrustedMetadata, CeremonyError> {
 }
 
 impl Ceremony {
-    /// A ceremony that changes what `trusted` holds into `edits`. `roots` is the whole chain of exact
-    /// root files, oldest first. Roles that the change hands to other keys are drafted along with it,
-    /// unchanged but for their version and `expires`, unless `signs_itself` says that the seed does.
+    /// Creates a ceremony that applies `edits` to `trusted`. `roots` is the whole chain of exact root files, oldest
+    /// first. Roles that get new keys are drafted too, unchanged but for their version and `expires`, unless
+    /// `is_online` says that the seed signs them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there are no edits or too many, the roots or bases do not verify, a draft is invalid, or a role could
+    /// no longer reach its threshold.
     pub fn new(
         trusted: &TrustedMetadata,
         roots: Vec<Vec<u8>>,
@@ -169,7 +172,7 @@ impl Ceremony {
         Self::assemble(roots, bases, drafts)
     }
 
-    /// Every check of a ceremony is here, whether it was just made or came from a file.
+    /// Builds a ceremony and performs all its checks, whether it is new or was read from a file.
     fn assemble(
         roots: Vec<Vec<u8>>,
         bases: Vec<(RoleName, Vec<u8>)>,
@@ -232,8 +235,8 @@ impl Ceremony {
         Err(CeremonyError::Draft { role: draft.role.clone(), reason })
     }
 
-    /// Refuses every signature that is not valid by a key that may sign, and any second way of writing
-    /// one: they would only get in the way later.
+    /// Refuses every signature that is invalid, unauthorised or not canonically encoded, since it would only cause a
+    /// failure later.
     fn check_signatures(&self, draft: &CeremonyDraft) -> Result<(), CeremonyError> {
         let authorised = self.signers(draft)?;
         for signature in draft.envelope.signatures() {
@@ -265,7 +268,8 @@ impl Ceremony {
         drafted.or_else(|| self.bases.get(&RoleName::targets()).map(|base| &**base))
     }
 
-    /// Who must sign a draft, by whose word.
+    /// The keys that must sign a draft, each set with the role and version that authorises it. A root needs the old and
+    /// the new keys (TUF 5.3.4).
     fn signers(&self, draft: &CeremonyDraft) -> Result<Vec<(RoleName, u64, RoleSigners)>, CeremonyError> {
         let old = self.chain.root();
         match (&draft.content, TopRole::of(&draft.role)) {
@@ -293,7 +297,7 @@ impl Ceremony {
         }
     }
 
-    /// The repository, by its first root; `None` where the file holds only the end of a very long chain.
+    /// The repository id; `None` if the file holds only the end of a very long root chain.
     pub fn repository(&self) -> Option<Digest> {
         self.chain.repository()
     }
@@ -308,7 +312,7 @@ impl Ceremony {
         self.drafts.iter().map(|draft| (draft.role.clone(), draft.version())).collect()
     }
 
-    /// What people compare before they sign: a digest of the bytes that the signatures cover.
+    /// A digest of the bytes that the signatures cover, which key holders compare before they sign.
     pub fn digest(&self) -> Digest {
         let mut hasher = Hasher::new();
         for draft in &self.drafts {
@@ -335,7 +339,7 @@ impl Ceremony {
         list
     }
 
-    /// Whether everything that is drafted is what `trusted` holds already.
+    /// Whether `trusted` already holds all drafts.
     pub fn is_applied(&self, trusted: &TrustedMetadata) -> bool {
         self.drafts.iter().all(|draft| {
             let digest = draft.envelope.signed_digest();
@@ -348,8 +352,8 @@ impl Ceremony {
         })
     }
 
-    /// A drafted role that no longer fits `trusted`: it was changed since the draft was made, or others
-    /// may sign it now. What else was changed meanwhile does no harm.
+    /// A drafted role that no longer fits `trusted`, because its metadata or its signers have changed since the draft
+    /// was made. Changes to other roles do no harm.
     pub fn outdated(&self, trusted: &TrustedMetadata) -> Option<RoleName> {
         let is_drafted = |role: &RoleName| self.drafts.iter().any(|draft| draft.role == *role);
         let is_outdated = |draft: &&CeremonyDraft| {

@@ -1,4 +1,4 @@
-//! What an application says about a target, kept small.
+//! Application data about a target, stored compactly.
 
 use std::fmt;
 
@@ -8,25 +8,25 @@ use crate::canonical;
 
 /// The field `custom` of a target (TUF 4.5): any JSON.
 ///
-/// A node keeps that of every release that is listed, and reads it when the list changes. So it is kept as text:
-/// the value takes six times the memory.
+/// A node keeps this field for every listed release, and reads it only when the list changes. So it is stored as text:
+/// the parsed value takes six times the memory.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CustomJson(Box<str>);
 
 impl CustomJson {
-    /// What `value` says.
+    /// Stores `value` as JSON text.
     ///
     /// # Panics
-    /// Never: JSON of text is text.
+    /// Never: encoded JSON is valid UTF-8.
     pub fn new(value: &Value) -> Self {
         let json = canonical::escape_controls(canonical::encode(value));
         Self(String::from_utf8(json).expect("JSON of text is text").into())
     }
 
-    /// The value.
+    /// Parses the stored value.
     ///
     /// # Panics
-    /// Where it was made from a value nested deeper than JSON that is read can be.
+    /// If the value was nested deeper than the JSON parser allows.
     pub fn value(&self) -> Value {
         serde_json::from_str(&self.0).expect("it was written from a value")
     }

@@ -1,7 +1,7 @@
-//! Delegations: who else may speak, about which target paths (TUF 4.5 `DELEGATIONS`).
+//! Delegations: the roles that are trusted for particular target paths (TUF 4.5 `DELEGATIONS`).
 //!
-//! Matching never crosses `/`: a role trusted for `releases/a/*` must not speak about
-//! `releases/a/b/c`. A pattern is matched without recursion, so that none can exhaust the stack.
+//! Matching never crosses `/`: a role trusted for `releases/a/*` is not trusted for `releases/a/b/c`. Patterns are
+//! matched without recursion, so that none can exhaust the stack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use super::threshold::RoleAuthority;
 pub struct Delegations {
     /// The key table.
     pub keys: KeyTable,
-    /// Who may speak, the first that matches first.
+    /// The delegated roles, highest priority first.
     #[serde(default)]
     pub roles: Vec<DelegatedRole>,
     /// Fields that this version does not know.
@@ -29,9 +29,9 @@ pub struct Delegations {
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DelegatedRole {
-    /// The role that may speak.
+    /// The name of the delegated role.
     pub name: RoleName,
-    /// Its keys, in the key table beside.
+    /// The role's key ids in [`Delegations::keys`].
     pub keyids: Vec<KeyId>,
     /// Signatures by distinct keys that are needed; at least 1.
     pub threshold: u64,
@@ -40,7 +40,7 @@ pub struct DelegatedRole {
     /// Path patterns; `*` and `?` stand for characters other than `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paths: Option<Vec<String>>,
-    /// First hexadecimal digits of the SHA-256 of a path, in place of patterns.
+    /// Prefixes of the hexadecimal SHA-256 of a path, as an alternative to patterns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path_hash_prefixes: Option<Vec<String>>,
     /// Fields that this version does not know.
@@ -62,14 +62,14 @@ impl DelegatedRole {
         }
     }
 
-    /// The same delegation, terminating.
+    /// Marks the delegation as terminating.
     #[must_use]
     pub fn terminating(mut self) -> Self {
         self.terminating = true;
         self
     }
 
-    /// Whether this role may speak about `path`.
+    /// Whether this role is trusted for `path`.
     pub fn covers(&self, path: &str) -> bool {
         if let Some(patterns) = &self.paths {
             return patterns.iter().any(|pattern| path_matches(pattern, path));
@@ -99,8 +99,8 @@ impl DelegatedRole {
 }
 
 impl Delegations {
-    /// Delegates to `role`, any `threshold` of `keys` signing it, at the lowest priority; a delegation
-    /// to a role of the same name is replaced in its place.
+    /// Delegates to `role`, to be signed by any `threshold` of `keys`, at the lowest priority. An existing delegation
+    /// of the same name is replaced, and keeps its priority.
     #[must_use]
     pub fn with_role(mut self, mut role: DelegatedRole, threshold: u64, keys: &[PublicKey]) -> Self {
         role.keyids = keys.iter().map(PublicKey::id).collect();
@@ -185,8 +185,8 @@ fn segment_matches(pattern: &str, segment: &str) -> bool {
     pattern[p..].iter().all(|rest| *rest == '*')
 }
 
-/// Matches one character against the class that starts after its `[`: whether it is in it, and the
-/// characters of the class up to and including its `]`. `None` when no `]` closes it.
+/// Matches one character against the class that starts after its `[`. Returns whether it matches, and the length of the
+/// class including its `]`. `None` if no `]` closes the class.
 fn class_matches(class: &[char], character: char) -> Option<(bool, usize)> {
     let negated = class.first() == Some(&'!');
     let start = usize::from(negated);

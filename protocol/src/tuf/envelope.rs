@@ -21,7 +21,7 @@ use super::part::RoleName;
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Signature {
     pub(super) keyid: KeyId,
-    /// Hexadecimal. Text that is not decodes to no signature at all, which verifies nothing.
+    /// The signature in hexadecimal. Any other text counts as an invalid signature.
     sig: String,
     #[serde(flatten)]
     other: BTreeMap<String, Value>,
@@ -37,7 +37,7 @@ impl Signature {
     }
 }
 
-/// A parsed envelope whose signatures nobody has checked yet.
+/// A parsed envelope whose signatures have not been verified.
 #[derive(Debug, Clone)]
 pub(super) struct Envelope {
     role: RoleName,
@@ -90,7 +90,7 @@ impl Envelope {
         Ok(Self { role: role.clone(), bytes: bytes.to_vec(), signatures, signed, message })
     }
 
-    /// The role that the envelope was asked to be.
+    /// The role that the envelope was parsed as.
     pub(super) fn role(&self) -> &RoleName {
         &self.role
     }
@@ -114,8 +114,8 @@ impl Envelope {
         (self.bytes, self.signed)
     }
 
-    /// Whether the bytes are the one canonical encoding of an envelope of exactly these signatures
-    /// over this signed part: nothing unknown, no white space, signatures sorted by key id.
+    /// Whether the bytes are the canonical encoding of these signatures and this signed part: no unknown fields, no
+    /// white space, signatures sorted by key id.
     pub(super) fn is_canonical(&self) -> bool {
         self.bytes == encode(&self.signatures_plain(), &self.message)
     }

@@ -1,13 +1,13 @@
-//! Why metadata was refused.
+//! Errors of metadata verification.
 
 use crate::time::UtcTime;
 
 use super::part::RoleName;
 
-/// Why one step of the client workflow refused its metadata. Nothing was changed.
+/// Reasons why a step of the client workflow refuses metadata. A failed step changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TufError {
-    /// More bytes than the role may have.
+    /// More bytes than the role may have: an endless data attack (TUF 5.3.3, 5.4.1, 5.5.1, 5.6.1).
     #[error("{role} metadata has {found} bytes; at most {limit} are read")]
     TooLarge { role: RoleName, found: u64, limit: u64 },
     /// Not strict JSON, or not the shape of the role.
@@ -26,12 +26,12 @@ pub enum TufError {
     /// the version that the snapshot or timestamp lists (TUF 5.5.4, 5.6.4).
     #[error("{role} metadata is version {found}; version {expected} is needed")]
     Version { role: RoleName, expected: u64, found: u64 },
-    /// Metadata older than what is trusted already (TUF 5.4.3, 5.5.5).
+    /// Metadata older than the trusted version: a rollback attack (TUF 5.4.3, 5.5.5).
     #[error(
         "{role} metadata would go back from version {trusted} to {found}; a replay, or a repository restored from a backup"
     )]
     Rollback {
-        /// The role whose version goes back.
+        /// The role whose version would decrease.
         role: RoleName,
         /// The version trusted already.
         trusted: u64,
@@ -40,7 +40,7 @@ pub enum TufError {
     /// A role that the trusted snapshot lists is missing in the new one (TUF 5.5.5).
     #[error("the new snapshot no longer lists {role}, which the trusted snapshot lists")]
     Removed { role: RoleName },
-    /// Bytes of another length than signed (TUF 5.5.2, 5.6.2).
+    /// The length differs from the signed one (TUF 5.5.2, 5.6.2).
     #[error("{role} metadata has {found} bytes; {expected} are signed")]
     Length {
         role: RoleName,
@@ -48,11 +48,11 @@ pub enum TufError {
         expected: u64,
         found: u64,
     },
-    /// Bytes of another hash than signed, or none of the signed hash algorithms is known (TUF 5.5.2,
+    /// The hash differs from the signed one, or no signed hash algorithm is known: a mix-and-match attack (TUF 5.5.2,
     /// 5.6.2).
     #[error("{role} metadata does not have the {algorithm} hash that is signed")]
     Hash { role: RoleName, algorithm: String },
-    /// Metadata past its expiry (TUF 5.3.10, 5.4.4, 5.5.6, 5.6.5).
+    /// Metadata past its expiry: a freeze attack (TUF 5.3.10, 5.4.4, 5.5.6, 5.6.5).
     #[error("{role} metadata expired at {since}; it must be signed anew")]
     Expired { role: RoleName, since: UtcTime },
     /// A step taken before the one it builds on.

@@ -21,7 +21,7 @@ pub(crate) fn now() -> UtcTime {
     UtcTime::from_unix(1_800_000_000)
 }
 
-/// When the fixture's metadata expires.
+/// The expiry of the fixture's metadata.
 pub(crate) fn later() -> UtcTime {
     now().plus_days(14)
 }
@@ -151,7 +151,7 @@ impl FixtureRepository {
         self.timestamp.version += 1;
     }
 
-    /// Signs everything as it stands.
+    /// Signs all roles in their current state.
     pub(crate) fn files(&self) -> FixtureFiles {
         let roles: BTreeMap<RoleName, Vec<u8>> =
             self.roles.iter().map(|(name, (targets, seeds))| (name.clone(), sign(targets, seeds))).collect();
@@ -201,7 +201,7 @@ impl FixtureFiles {
         assert!(trusted.is_complete());
     }
 
-    /// Loads what [`TrustedMetadata::missing_roles`] asks for, until it asks for nothing.
+    /// Loads the roles that [`TrustedMetadata::missing_roles`] lists, until none is missing.
     pub(crate) fn load_roles(&self, trusted: &mut TrustedMetadata) {
         loop {
             let missing = trusted.missing_roles();

@@ -1,7 +1,7 @@
 //! The exact form of timestamp and snapshot that a [head](crate::head) may carry.
 //!
-//! TUF lets an envelope carry surplus signatures, unknown key ids, white space, and either form of an
-//! ECDSA signature. A head must not: it would then have as many encodings as anyone cares to make.
+//! TUF lets an envelope carry surplus signatures, unknown key ids, white space, and either form of an ECDSA signature.
+//! A head must not, or anybody could derive any number of encodings from it.
 
 use crate::digest::Digest;
 
@@ -14,16 +14,15 @@ use super::threshold;
 use super::trusted::TrustedMetadata;
 use super::verified::Verified;
 
-/// Why a timestamp or snapshot cannot be part of a head.
+/// Reasons why a timestamp or snapshot cannot be part of a head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HeadFormError {
-    /// Not the canonical encoding of an envelope, or valid signatures in another form than the one
-    /// that each may have.
+    /// The envelope, or a valid signature in it, is not in its canonical form.
     NotCanonical(RoleName),
-    /// Not exactly threshold many signatures, each valid and by a key of the role that is trusted
-    /// here. The sender may know another root.
+    /// The role does not have exactly the threshold of signatures, each valid and by one of its trusted keys. The
+    /// sender may have another root.
     Signatures(RoleName),
-    /// Wrong whatever the root.
+    /// The metadata is invalid under any root.
     Metadata(TufError),
 }
 
@@ -49,8 +48,8 @@ impl TrustedMetadata {
         threshold::exact_form(&metadata.envelope().ok()?, &self.root.authority(role))
     }
 
-    /// Reads one top-level role in the form that a head carries: canonical, exactly signed under the
-    /// root trusted here. Whether it is newer or current is not judged.
+    /// Reads one top-level role in the form that a head carries: canonical, with exactly the threshold of signatures
+    /// under the trusted root. Version and expiry are not checked.
     pub(crate) fn read_exact<T: Role>(&self, role: TopRole, bytes: &[u8]) -> Result<Verified<T>, HeadFormError> {
         let envelope = Envelope::parse(&role.name(), bytes, T::MAX_BYTES)?;
         if !envelope.is_canonical() {
@@ -65,8 +64,8 @@ impl TrustedMetadata {
         Verified::check(Envelope::parse(&role.name(), bytes, T::MAX_BYTES)?, &self.root.authority(role))
     }
 
-    /// Reads a targets role that a trusted delegator's keys validly signed, in any form. Returns that
-    /// delegator and the digest of its metadata, too. Whether the role is listed or current is not judged.
+    /// Reads a targets role that is validly signed, in any form, by the keys that a trusted delegator authorises. Also
+    /// returns that delegator and the digest of its metadata. Neither the snapshot nor the expiry is checked.
     pub(super) fn read_role_signed(
         &self,
         role: &RoleName,

@@ -1,7 +1,7 @@
-//! Questions to what is trusted: which target a path names, what is missing, how fresh it is.
+//! Read-only queries of the trusted metadata: target lookup, missing roles and freshness.
 //!
-//! A path is looked up as TUF 5.6.7 says: preorder, depth first, delegations in their order, each
-//! role once, ended by a terminating delegation. Nothing here changes the state.
+//! A path is looked up as in TUF 5.6.7: preorder, depth first, delegations in their order, each role once, ended by a
+//! terminating delegation.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -18,7 +18,7 @@ pub struct RoleRequest {
     pub role: RoleName,
     /// The version that the snapshot (for the snapshot: the timestamp) lists.
     pub version: u64,
-    /// Bytes to read at most.
+    /// Maximum number of bytes to read.
     pub max_length: u64,
 }
 
@@ -28,25 +28,25 @@ impl RoleRequest {
     }
 }
 
-/// Where a target path leads.
+/// The result of looking up a target path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TargetResolution {
     Found {
-        /// The role that says so.
+        /// The role that lists the target.
         role: RoleName,
         target: TargetInfo,
     },
-    /// Nobody can say before this role is loaded.
+    /// The lookup cannot continue until this role is loaded.
     Needs(RoleRequest),
     NotFound,
 }
 
-/// Whether what is trusted may still be acted upon.
+/// Whether the trusted metadata may still be acted upon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Freshness {
-    /// Until this time, at which the first of root, timestamp, snapshot and targets expires.
+    /// Valid until the first of root, timestamp, snapshot and targets expires.
     Fresh {
-        /// The first time at which it no longer is.
+        /// The earliest expiry.
         until: UtcTime,
     },
     /// A top-level role has expired.
@@ -55,8 +55,8 @@ pub enum Freshness {
         role: RoleName,
         since: UtcTime,
     },
-    /// A top-level role is not loaded, or the snapshot is not the one that the timestamp names: a
-    /// newer state exists that somebody may be withholding.
+    /// A top-level role is not loaded, or the snapshot is not the one that the timestamp names. A newer state exists,
+    /// which an attacker may be withholding.
     Incomplete { missing: RoleName },
 }
 
@@ -73,9 +73,9 @@ impl TrustedMetadata {
         (!current).then(|| RoleRequest::new(role, meta, MAX_SNAPSHOT_BYTES))
     }
 
-    /// Every targets role to fetch, parents first: those that the snapshot lists, that a loaded role
-    /// delegates to and that are not loaded themselves. More may appear as these are loaded; empty
-    /// after [`TrustedMetadata::missing_snapshot`] is `None` means complete.
+    /// The targets roles to fetch, parents first: those that the snapshot lists, that a loaded role delegates to, and
+    /// that are not loaded. More may appear as these are loaded. The metadata is complete when this list is empty and
+    /// [`TrustedMetadata::missing_snapshot`] is `None`.
     pub fn missing_roles(&self) -> Vec<RoleRequest> {
         let Some(snapshot) = &self.snapshot else {
             return Vec::new();
@@ -109,8 +109,8 @@ impl TrustedMetadata {
 
     /// Looks up a target path in preorder (TUF 5.6.7).
     ///
-    /// A role on the way that the snapshot does not list, or that is not signed as its delegator
-    /// asks, ends the search: what it would have said is unknown, and nobody below may speak for it.
+    /// The search ends at a role that the snapshot does not list, or that is not signed as its delegator requires. Its
+    /// targets are unknown, so no role of lower priority may stand in for it.
     pub fn resolve(&self, path: &str) -> TargetResolution {
         match self.find(path) {
             BorrowedResolution::Found(role, target) => {
@@ -172,7 +172,7 @@ impl TrustedMetadata {
         self.targets_below("")
     }
 
-    /// [`TrustedMetadata::all_targets`], of them those whose path begins with `prefix`. Only these are looked up.
+    /// The subset of [`TrustedMetadata::all_targets`] whose paths begin with `prefix`. Only these paths are looked up.
     pub fn targets_below(&self, prefix: &str) -> Vec<(&str, &TargetInfo, RoleName)> {
         let mut all = Vec::new();
         for (role, loaded) in self.roles.iter() {
@@ -193,7 +193,7 @@ impl TrustedMetadata {
         self.roles.keys()
     }
 
-    /// Whether what is trusted may be acted upon at `now`. Judges the four top-level roles; see
+    /// Whether the trusted metadata may be acted upon at `now`. Checks the four top-level roles; see
     /// [`TrustedMetadata::role_freshness`] for a delegated one.
     pub fn freshness(&self, now: UtcTime) -> Freshness {
         let missing = |missing| Freshness::Incomplete { missing };
@@ -217,8 +217,8 @@ impl TrustedMetadata {
         fresh_until(first, now)
     }
 
-    /// The same for `role`: also expired when the role itself, or every chain of delegations to it,
-    /// has expired.
+    /// Like [`TrustedMetadata::freshness`], but also expired if `role` itself, or every chain of delegations to it, has
+    /// expired.
     pub fn role_freshness(&self, role: &RoleName, now: UtcTime) -> Freshness {
         let top = self.freshness(now);
         let Freshness::Fresh { until } = top else {
@@ -231,9 +231,9 @@ impl TrustedMetadata {
         }
     }
 
-    /// The first expiry on the chain of delegations to `role` that lasts longest, and whose it is.
+    /// The earliest expiry on the longest-lived chain of delegations to `role`, and the role that has this expiry.
     fn role_expiry(&self, role: &RoleName) -> Option<(UtcTime, RoleName)> {
-        // Widest path, from the role up: there may be many roles, and few of them lead to it.
+        // A widest-path search from the role upwards: there may be many roles, and few of them lead to it.
         let top = RoleName::targets();
         let mut settled: BTreeSet<&RoleName> = BTreeSet::new();
         let mut open = BTreeSet::from([(self.role(role)?.expires, role, role)]);

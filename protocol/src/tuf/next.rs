@@ -1,7 +1,7 @@
 //! A role that its publisher has signed and that no snapshot lists yet.
 //!
-//! Clients never need this: what the snapshot does not list does not exist for them. A seed does,
-//! before it signs a snapshot that lists the role.
+//! Clients never need this module: for them, a role that the snapshot does not list does not exist. A seed verifies
+//! such a role before it signs a snapshot that lists it.
 
 use crate::time::UtcTime;
 
@@ -12,9 +12,12 @@ use super::trusted::{ExpiryCheck, TrustedMetadata, check_expiry, check_version};
 use super::verified::Verified;
 
 impl TrustedMetadata {
-    /// Reads the next version of a delegated role: signed as a delegator in force asks, exactly one
-    /// version after the one that the snapshot lists (1 where it lists none), not expired. What is
-    /// trusted stays as it is.
+    /// Verifies the next version of a delegated role, without changing the trusted metadata.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the file is signed as a trusted delegator requires, has not expired, and is exactly one version
+    /// after the one in the snapshot (version 1 if the snapshot lists none).
     pub fn read_next(&self, role: &RoleName, bytes: &[u8], now: UtcTime) -> Result<Verified<Targets>, TufError> {
         if role.is_top_level() {
             return Err(TufError::NotDelegated { role: role.clone() });

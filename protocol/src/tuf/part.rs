@@ -20,7 +20,7 @@ use crate::names::Product;
 use super::custom::CustomJson;
 use super::error::TufError;
 
-/// A key table: what each key id stands for.
+/// Public keys by key id (TUF 4.3 and 4.5 `keys`).
 pub type KeyTable = BTreeMap<KeyId, PublicKey>;
 
 /// A text that cannot name a role.
@@ -53,12 +53,12 @@ impl RoleName {
         Self("targets".to_owned())
     }
 
-    /// `channels`, the online role that says which release each channel points to.
+    /// `channels`, the online role that signs the policy of each channel.
     pub fn channels() -> Self {
         Self("channels".to_owned())
     }
 
-    /// `members`, the online role that says who belongs to the repository ([`crate::members`]).
+    /// `members`, the online role whose keys sign membership of the repository ([`crate::members`]).
     pub fn members() -> Self {
         Self("members".to_owned())
     }
@@ -127,7 +127,7 @@ impl fmt::Debug for RoleName {
 /// The keys of one top-level role: which may sign, and how many of them must.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RoleKeys {
-    /// Key ids in the key table beside.
+    /// Key ids in the root's key table.
     pub keyids: Vec<KeyId>,
     /// Signatures by distinct keys that are needed; at least 1.
     pub threshold: u64,
@@ -159,18 +159,18 @@ pub(super) fn check_keys(keys: &KeyTable) -> Result<(), String> {
 pub struct Hashes(Box<[(Box<str>, Box<str>)]>);
 
 impl Hashes {
-    /// The SHA-256 alone.
+    /// Hashes that consist of one SHA-256.
     pub(crate) fn of_sha256(digest: Digest) -> Self {
         Self(Box::new([("sha256".into(), digest.to_string().into())]))
     }
 
-    /// No hash stated.
+    /// Whether no hash is stated.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Every stated hash: its algorithm, and its text as signed. Whoever makes a file name of the
-    /// text (TUF's consistent snapshots) must check first that it is hexadecimal.
+    /// Every stated hash: its algorithm, and its text as signed. Before using the text in a file name (consistent
+    /// snapshots, TUF 6.2), the caller must check that it is hexadecimal.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(algorithm, hash)| (&**algorithm, &**hash))
     }
@@ -180,8 +180,11 @@ impl Hashes {
         self.iter().find(|(algorithm, _)| *algorithm == "sha256")?.1.parse().ok()
     }
 
-    /// Checks `bytes` against every stated hash whose algorithm is known, of which there must be one
-    /// at least. Fails with the algorithm that differs, or `sha256` where none is known.
+    /// Checks `bytes` against every stated hash whose algorithm is known. At least one must be known.
+    ///
+    /// # Errors
+    ///
+    /// Returns the name of the algorithm whose hash differs, or `sha256` if no algorithm is known.
     pub fn check(&self, bytes: &[u8]) -> Result<(), String> {
         let mut is_any_known = false;
         for (algorithm, stated) in self.iter() {
@@ -217,12 +220,12 @@ impl From<Hashes> for BTreeMap<String, String> {
     }
 }
 
-/// What a timestamp or snapshot says about another metadata file (TUF 4.4 `METAFILES`).
+/// The entry of a timestamp or snapshot for another metadata file (TUF 4.4 `METAFILES`).
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FileMeta {
-    /// Its version; at least 1.
+    /// The version of the file; at least 1.
     pub version: u64,
-    /// Its bytes, when stated.
+    /// The length of the file in bytes, if stated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub length: Option<u64>,
     #[serde(default, skip_serializing_if = "Hashes::is_empty", deserialize_with = "stated_hashes")]
@@ -232,8 +235,8 @@ pub struct FileMeta {
     pub other: BTreeMap<String, Value>,
 }
 
-/// TUF 4.4: "a dictionary that specifies one or more hashes". None at all is said by leaving the field
-/// out: an empty one would switch the check off where its reader expects one.
+/// Refuses an empty `hashes` field. TUF 4.4: "a dictionary that specifies one or more hashes". To state none, the field
+/// is left out: an empty one would disable the check where its reader expects one.
 fn stated_hashes<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<Hashes, D::Error> {
     let hashes = <Hashes as serde::Deserialize>::deserialize(reader)?;
     if hashes.is_empty() { Err(serde::de::Error::custom("the field 'hashes' states no hash")) } else { Ok(hashes) }
@@ -255,12 +258,12 @@ impl FileMeta {
         self.hashes.sha256()
     }
 
-    /// Bytes to read at most: the stated length, never above `limit`.
+    /// Maximum number of bytes to read: the stated length, never above `limit`.
     pub fn max_length(&self, limit: u64) -> u64 {
         self.length.map_or(limit, |length| length.min(limit))
     }
 
-    /// Whether a hash is stated and `bytes` have it.
+    /// Whether a hash is stated and `bytes` match it.
     pub fn pins(&self, bytes: &[u8]) -> bool {
         self.hashes.check(bytes).is_ok()
     }
@@ -274,7 +277,7 @@ impl FileMeta {
         if self.version == 0 { Err("version 0; versions start at 1".to_owned()) } else { Ok(()) }
     }
 
-    /// TUF 5.5.2 and 5.6.2: the hashes and the length, as far as they are stated.
+    /// Checks the length and the hashes, as far as they are stated (TUF 5.5.2, 5.6.2).
     pub(super) fn check(&self, role: &RoleName, bytes: &[u8]) -> Result<(), TufError> {
         let found = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         if let Some(expected) = self.length
@@ -289,12 +292,12 @@ impl FileMeta {
     }
 }
 
-/// What a targets role says about one target (TUF 4.5 `TARGETS`).
+/// The entry of a targets role for one target (TUF 4.5 `TARGETS`).
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TargetInfo {
     pub length: u64,
     pub hashes: Hashes,
-    /// What the application says about it.
+    /// Application data about the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub custom: Option<CustomJson>,
     /// Fields that this version does not know.
@@ -318,12 +321,13 @@ impl TargetInfo {
         self.hashes.sha256()
     }
 
-    /// SHA-256 of the whole entry in canonical form: hashes, length, custom and what is not known here.
+    /// SHA-256 of the whole entry in canonical form: hashes, length, `custom` and unknown fields.
     pub fn entry_digest(&self) -> Digest {
         Digest::of(&canonical::encode(&canonical::value_of(self)))
     }
 
-    /// Whether `bytes` are this target: length and every stated hash that is known, one at least.
+    /// Whether `bytes` match the length and every stated hash of a known algorithm, of which there must be at least one
+    /// (TUF 5.7).
     pub fn matches(&self, bytes: &[u8]) -> bool {
         self.length == bytes.len() as u64 && self.hashes.check(bytes).is_ok()
     }

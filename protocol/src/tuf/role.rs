@@ -23,21 +23,21 @@ use super::signed_part::{Role, SignedFields, SignedPart};
 use super::threshold::RoleAuthority;
 use super::verified::Verified;
 
-/// The roles whose keys the root names.
+/// The four top-level roles, whose keys the root names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TopRole {
-    /// Which keys speak for which role.
+    /// Assigns keys to the top-level roles.
     Root,
-    /// Which snapshot is the newest.
+    /// Names the newest snapshot.
     Timestamp,
-    /// Which versions of the targets roles belong together.
+    /// Lists the versions of the targets roles that belong together.
     Snapshot,
-    /// What may be installed, and who else may say so.
+    /// Lists the targets that may be installed, and delegates to other roles.
     Targets,
 }
 
 impl TopRole {
-    /// In the order in which people read them.
+    /// All top-level roles, in display order.
     pub const ALL: [Self; 4] = [Self::Root, Self::Targets, Self::Snapshot, Self::Timestamp];
 
     pub fn name(self) -> RoleName {
@@ -77,25 +77,25 @@ role!(Targets, "targets", MAX_TARGETS_BYTES);
 pub struct Root {
     /// The version, counted from 1.
     pub version: u64,
-    /// When it stops being valid.
+    /// The expiry time.
     pub expires: UtcTime,
     /// Whether file names carry a version or hash prefix.
     pub consistent_snapshot: bool,
     /// The key table.
     pub keys: KeyTable,
-    /// Who may sign which top-level role.
+    /// The keys and threshold of each top-level role.
     pub roles: RootRoles,
     /// Fields that this version does not know.
     pub other: BTreeMap<String, Value>,
 }
 
-/// Who may sign which top-level role.
+/// The keys and threshold of each top-level role (TUF 4.3 `roles`).
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RootRoles {
     pub root: RoleKeys,
     pub timestamp: RoleKeys,
     pub snapshot: RoleKeys,
-    /// Who may sign the top-level targets.
+    /// The keys of the top-level targets role.
     pub targets: RoleKeys,
     /// Roles that this version does not know.
     #[serde(flatten)]
@@ -122,8 +122,8 @@ impl Root {
         }
     }
 
-    /// Gives `role` these keys, any `threshold` of which may sign it, in place of those it had. Keys
-    /// that no role uses any more leave the key table.
+    /// Replaces the keys of `role`, any `threshold` of which may sign it. Keys that no role uses any more are removed
+    /// from the key table.
     #[must_use]
     pub fn with_role(mut self, role: TopRole, threshold: u64, keys: &[PublicKey]) -> Self {
         let keyids: Vec<KeyId> = keys.iter().map(PublicKey::id).collect();
@@ -145,7 +145,7 @@ impl Root {
         self
     }
 
-    /// Who may sign `role`.
+    /// The key ids and threshold of `role`.
     pub fn role(&self, role: TopRole) -> &RoleKeys {
         match role {
             TopRole::Root => &self.roles.root,
@@ -155,7 +155,7 @@ impl Root {
         }
     }
 
-    /// Whether `newer` takes away a key that this root names for `role`.
+    /// Whether `newer` removes a key that this root lists for `role` (TUF 5.3.11).
     pub fn is_rotated_by(&self, newer: &Self, role: TopRole) -> bool {
         !self.authority(role).is_kept_by(&newer.authority(role))
     }
@@ -198,16 +198,16 @@ impl SignedPart for Root {
 pub struct Timestamp {
     /// The version, counted from 1.
     pub version: u64,
-    /// When it stops being valid.
+    /// The expiry time.
     pub expires: UtcTime,
     /// The newest snapshot.
     pub snapshot: FileMeta,
-    /// When it was signed, by the seed's clock.
+    /// The time of signing, by the seed's clock.
     pub signed_at: Option<UtcTime>,
     /// SHA-256 of the canonical signed part of the timestamp before this one.
     pub prev_sha256: Option<Digest>,
-    /// The same of the timestamps before that one, newest first: a node that missed some still finds
-    /// out whether it was shown the same history.
+    /// Digests of the timestamps before the previous one, newest first. With them, a node that missed some timestamps
+    /// can still detect a fork.
     pub ancestors: Vec<Digest>,
     /// Fields that this version does not know.
     pub other: BTreeMap<String, Value>,
@@ -227,7 +227,7 @@ impl Timestamp {
         }
     }
 
-    /// States that this timestamp follows `before`, and what `before` followed.
+    /// Chains this timestamp to `before` and its ancestors.
     #[must_use]
     pub fn following(mut self, before: &Verified<Self>) -> Self {
         self.prev_sha256 = Some(before.signed_digest());
@@ -246,8 +246,8 @@ impl Timestamp {
         }
     }
 
-    /// Whether two validly signed timestamps cannot both be honest: one version with two contents, a history of the
-    /// one in which the other does not occur, or two contents for one version of the snapshot.
+    /// Whether two validly signed timestamps prove equivocation: one version with two contents, a history that omits
+    /// the other timestamp, or two contents for one version of the snapshot.
     pub fn contradicts(one: &Verified<Self>, other: &Verified<Self>) -> bool {
         if FileMeta::contradict(&one.snapshot, &other.snapshot) {
             return true;
@@ -306,7 +306,7 @@ impl SignedPart for Timestamp {
 pub struct Snapshot {
     /// The version, counted from 1.
     pub version: u64,
-    /// When it stops being valid.
+    /// The expiry time.
     pub expires: UtcTime,
     /// The targets roles that belong together, by `ROLE.json` (the role name itself, unquoted).
     pub meta: BTreeMap<String, FileMeta>,
@@ -326,7 +326,7 @@ impl Snapshot {
         self
     }
 
-    /// What the snapshot says about `role`.
+    /// The snapshot's entry for `role`.
     pub fn role(&self, role: &RoleName) -> Option<&FileMeta> {
         self.meta.get(&format!("{}.json", role.as_str()))
     }
@@ -357,22 +357,22 @@ impl SignedPart for Snapshot {
 pub struct Targets {
     /// The version, counted from 1.
     pub version: u64,
-    /// When it stops being valid.
+    /// The expiry time.
     pub expires: UtcTime,
-    /// What this role says about each target path.
+    /// The targets that this role signs, by path.
     pub targets: BTreeMap<String, TargetInfo>,
-    /// Who else may speak, about which paths.
+    /// The roles to which this role delegates target paths.
     pub delegations: Option<Delegations>,
-    /// The lowest version of each product that may be installed. Only the top-level role's count.
+    /// The lowest version of each product that may be installed. Counts only in the top-level targets role.
     pub security_floor: BTreeMap<Product, Version>,
-    /// Everybody may fetch, without a ticket. Only the word of the role `members` counts.
+    /// Whether guests may download without a ticket. Counts only in the role `members`.
     pub admits_guests: bool,
     /// Fields that this version does not know.
     pub other: BTreeMap<String, Value>,
 }
 
 impl Targets {
-    /// A role that says nothing yet.
+    /// A role without targets or delegations.
     pub fn new(version: u64, expires: UtcTime) -> Self {
         Self {
             version,

@@ -1,8 +1,8 @@
 //! Building signed metadata: the publisher's side.
 //!
-//! Always writes the canonical envelope, signatures sorted by key id, so that what a seed signs is
-//! what a head may carry. Where a text has control characters (line ends in notes, keys in PEM) they
-//! are escaped in the file, which must be JSON, and not in what is signed, which must be canonical. It must never sign what it did not encode itself.
+//! This module always writes the canonical envelope, with signatures sorted by key id, so that a head can carry what a
+//! seed signs. Control characters in strings (line ends in notes, keys in PEM) are escaped in the file, which must be
+//! JSON, but not in the signed bytes, which must be canonical. It must never sign what it did not encode itself.
 
 use serde_json::Value;
 
@@ -16,22 +16,26 @@ use super::signed_part::Role;
 
 /// Signs `role` with `keys`: the exact bytes of its metadata file.
 ///
-/// A head may carry only envelopes of exactly threshold many signatures: sign timestamp and snapshot
-/// with as many keys as the threshold asks for, not with all.
+/// A head may carry only envelopes with exactly the threshold of signatures, so sign timestamp and snapshot with that
+/// many keys, not with all.
 pub fn sign_role<T: Role>(role: &T, keys: &[&SigningKey]) -> Vec<u8> {
     let message = canonical::encode(&Value::Object(role.to_signed()));
     build_envelope(&message, Vec::new(), keys)
 }
 
-/// Adds the signatures of `keys` to metadata that others have signed already: a ceremony whose keys
-/// are not in one place. Signatures of the same keys are replaced. Nothing is verified.
+/// Adds the signatures of `keys` to metadata that others may have signed already, as in a ceremony. Earlier signatures
+/// of the same keys are replaced. Nothing is verified.
+///
+/// # Errors
+///
+/// Fails if `bytes` is too large or not an envelope.
 pub fn cosign<T: Role>(role: &RoleName, bytes: &[u8], keys: &[&SigningKey]) -> Result<Vec<u8>, TufError> {
     let envelope = Envelope::parse(role, bytes, T::MAX_BYTES)?;
     let signatures = envelope.signatures().to_vec();
     Ok(build_envelope(envelope.message(), signatures, keys))
 }
 
-/// The canonical envelope of `signatures` and those of `keys` over `message`.
+/// Signs `message` with `keys`, and encodes the canonical envelope of these and the existing `signatures`.
 pub(super) fn build_envelope(message: &[u8], mut signatures: Vec<Signature>, keys: &[&SigningKey]) -> Vec<u8> {
     for key in keys {
         let keyid = key.public().id();

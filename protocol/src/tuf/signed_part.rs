@@ -1,7 +1,7 @@
-//! What every role shares: the sealed [`Role`] trait, and the reading and writing of a signed part.
+//! Code that all roles share: the sealed [`Role`] trait, and the parsing and encoding of a signed part.
 //!
-//! The argument that a role is read from can only be made inside this module tree, by the signature
-//! check: there is no way from bytes to typed metadata around it.
+//! Only the signature check, inside this module tree, can construct the fields that a role is parsed from. So bytes
+//! cannot become typed metadata without that check.
 
 use std::collections::BTreeMap;
 
@@ -18,17 +18,17 @@ const SPEC_VERSION: &str = "1.0.34";
 pub trait Role: SignedPart + Clone {
     /// The `_type` that the signed part states.
     const TYPE: &'static str;
-    /// Bytes that are read at most.
+    /// Maximum size of the metadata file.
     const MAX_BYTES: u64;
 
     /// The version, counted from 1.
     fn version(&self) -> u64;
 
-    /// When the metadata stops being valid.
+    /// The expiry time.
     fn expires(&self) -> UtcTime;
 }
 
-/// How a role becomes the value that is signed, and back. Not nameable outside, which seals [`Role`].
+/// Conversion between a role and its signed JSON value. Not nameable outside, which seals [`Role`].
 pub trait SignedPart: Sized {
     /// Reads the signed part; the caller has verified its signatures. Only this module tree can make
     /// the argument.

@@ -1,7 +1,7 @@
-//! Who may sign a role, for whoever looks for the private keys.
+//! The keys that may sign a role, for callers that look for the private keys.
 //!
-//! A verifier never asks this: it counts signatures, in one place. A signer has to know beforehand
-//! which keys to bring and how many of them are enough.
+//! Verification never uses this module: signatures are counted in one place only. A signer has to know beforehand which
+//! keys are needed, and how many.
 
 use crate::key::{KeyId, PublicKey};
 
@@ -40,12 +40,12 @@ impl Root {
 }
 
 impl Delegations {
-    /// Who may sign `role`; `None` where nothing is delegated to it.
+    /// The keys that may sign `role`; `None` if nothing is delegated to it.
     pub fn signers(&self, role: &RoleName) -> Option<RoleSigners> {
         Some(RoleSigners::of(&self.authority(role)?))
     }
 
-    /// Whether `metadata` is signed as these delegations ask of its role.
+    /// Whether `metadata` is signed as these delegations require for its role.
     pub fn accepts(&self, metadata: &Verified<Targets>) -> bool {
         self.authority(metadata.role_name()).is_some_and(|authority| metadata.is_signed_by(&authority))
     }
@@ -59,8 +59,8 @@ impl TopRole {
 }
 
 impl TrustedMetadata {
-    /// Who may sign `role` by the metadata in force; for a delegated role, by the word of the top-level
-    /// targets role. `None` where it does not delegate to it.
+    /// The keys that may sign `role` under the trusted metadata. For a delegated role, the top-level targets role
+    /// decides; `None` if it has no such delegation.
     pub fn signers(&self, role: &RoleName) -> Option<RoleSigners> {
         match TopRole::of(role) {
             Some(top) => Some(self.root().signers(top)),
@@ -68,13 +68,13 @@ impl TrustedMetadata {
         }
     }
 
-    /// The keys that say who belongs to the repository ([`crate::members`]).
+    /// The keys that sign membership of the repository ([`crate::members`]).
     pub fn members_keys(&self) -> Vec<PublicKey> {
         let signers = self.signers(&RoleName::members());
         signers.into_iter().flat_map(|signers| signers.keys).map(|(_, key)| key).collect()
     }
 
-    /// Whether everybody may fetch, without a ticket.
+    /// Whether guests may download without a ticket.
     pub fn admits_guests(&self) -> bool {
         self.role(&RoleName::members()).is_some_and(|members| members.admits_guests)
     }

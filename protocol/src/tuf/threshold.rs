@@ -1,4 +1,4 @@
-//! The only place that counts signatures.
+//! Threshold verification (TUF 5.3.4, 5.4.2, 5.5.3, 5.6.3): the only place that counts signatures.
 //!
 //! A signature counts when its key id is listed for the role, the key table has that key, this
 //! version can verify with it, and it is valid over the signed part. Each *key* counts once: not
@@ -12,7 +12,7 @@ use super::envelope::{self, Envelope, Signature};
 use super::error::TufError;
 use super::part::KeyTable;
 
-/// Who may sign a role: some of the keys of one key table, and how many of them must.
+/// The keys that a delegator authorises for a role, and their threshold.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RoleAuthority<'a> {
     /// The key table of the delegator.
@@ -60,8 +60,8 @@ pub(super) fn check(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Resul
             counted.push(key);
         }
     }
-    // A threshold of 0 would let unsigned metadata through; it is refused when a role is parsed, and
-    // here again because this is the check that everything rests on.
+    // A threshold of 0 would accept unsigned metadata. It is refused when a role is parsed, and here again, because all
+    // trust depends on this check.
     let reached = u64::try_from(counted.len()).is_ok_and(|valid| valid >= authority.threshold);
     if authority.threshold >= 1 && reached {
         Ok(())
@@ -74,9 +74,8 @@ pub(super) fn check(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Resul
     }
 }
 
-/// Checks that the envelope reaches the threshold with nothing to spare: exactly `threshold` many
-/// signatures, every one of them by a distinct key of the role and valid, under the first of the ids
-/// that the key has. (Under another id it would be a second encoding of what its signer signed once.)
+/// Checks that the envelope has exactly `threshold` signatures, each valid, by a distinct key of the role, and under
+/// the first id of that key. Another id would give a second encoding of the same signature.
 pub(super) fn check_exact(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Result<(), TufError> {
     let keys = authority.distinct_keys();
     let is_listed = |signature: &Signature| keys.iter().any(|(keyid, _)| **keyid == signature.keyid);
@@ -89,8 +88,8 @@ pub(super) fn check_exact(envelope: &Envelope, authority: &RoleAuthority<'_>) ->
     Err(TufError::Signatures { role: envelope.role().clone(), valid: 0, threshold: authority.threshold })
 }
 
-/// Whether every signature of an envelope, valid ones all, is in the one form of its scheme. (An ECDSA
-/// signature has two, and anybody can turn one into the other.)
+/// Whether all signatures of a verified envelope are in their canonical form. An ECDSA signature is malleable: anybody
+/// can derive its second form.
 pub(super) fn has_canonical_signatures(envelope: &Envelope, authority: &RoleAuthority<'_>) -> bool {
     envelope.signatures().iter().all(|signature| {
         let key = authority.keys.get(&signature.keyid);
@@ -98,8 +97,8 @@ pub(super) fn has_canonical_signatures(envelope: &Envelope, authority: &RoleAuth
     })
 }
 
-/// The canonical envelope with the first `threshold` many of the signatures that count, in the order
-/// of their key ids, each in the one form of its scheme. `None` when too few count.
+/// The canonical envelope with the first `threshold` valid signatures, in the order of their key ids, each in its
+/// canonical form. `None` if too few are valid.
 pub(super) fn exact_form(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Option<Vec<u8>> {
     let needed = usize::try_from(authority.threshold).ok()?;
     let mut signatures: Vec<Signature> = Vec::new();

@@ -1,12 +1,12 @@
 //! The client workflow of TUF section 5, without input or output.
 //!
-//! [`TrustedMetadata`] is what a node believes at one moment. Each `update_*` step takes the bytes of one
-//! file, checks them in the order of the specification and either changes the state or refuses with
-//! the state as it was. It never fetches: [`TrustedMetadata::missing_snapshot`] and
-//! [`TrustedMetadata::missing_roles`] say what to fetch next.
+//! [`TrustedMetadata`] is the metadata that a node trusts at one moment. Each `update_*` step takes the bytes of one
+//! file and checks them in the order of the specification. It either updates the state, or fails and leaves the state
+//! unchanged. It never fetches: [`TrustedMetadata::missing_snapshot`] and [`TrustedMetadata::missing_roles`] list what
+//! to fetch next.
 //!
-//! A role that several others delegate to is believed only on the word of those whose keys its file
-//! is signed with: one file, but a separate voucher from each delegator.
+//! A role with several delegators is verified separately for each, and is trusted only through those whose keys have
+//! signed its file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,8 +23,11 @@ use super::signed_part::Role;
 use super::threshold::RoleAuthority;
 use super::verified::Verified;
 
-/// The name of the repository that starts with this root: SHA-256 of its canonical signed part. The root must be version
-/// 1, and signed by a threshold of its own keys.
+/// The id of the repository that starts with this root: SHA-256 of its canonical signed part.
+///
+/// # Errors
+///
+/// Fails unless the root is well-formed, is version 1, and is signed by a threshold of its own keys.
 pub fn repository_id(first_root: &[u8]) -> Result<Digest, TufError> {
     Ok(parse_first_root(first_root)?.signed_digest())
 }
@@ -32,39 +35,38 @@ pub fn repository_id(first_root: &[u8]) -> Result<Digest, TufError> {
 /// Whether a step checks expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpiryCheck {
-    /// Metadata from outside: refuse what has expired at this time.
+    /// For received metadata: refuse it if it has expired at this time.
     Enforce(UtcTime),
-    /// A node's own files at start: expired metadata still protects from rollback, and a snapshot
-    /// that the timestamp has overtaken is kept for that alone.
+    /// For a node's own files at start. Expired metadata still protects against rollback attacks, and a snapshot that
+    /// the timestamp has superseded is kept for that purpose alone.
     Deferred,
 }
 
-/// Whether a step changed what is trusted.
+/// Whether a step changed the trusted metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum MetadataChange {
     /// New metadata is trusted now.
     New,
-    /// It was trusted already.
+    /// The metadata was trusted already.
     Same,
 }
 
-/// A loaded targets role, and on whose word.
+/// A loaded targets role, and the delegators for which it was verified.
 #[derive(Debug, Clone)]
 pub(super) struct LoadedRole {
     pub(super) metadata: Verified<Targets>,
-    /// The delegators whose keys the file is signed with, each by the digest of the delegating
-    /// metadata as it was when that was checked.
+    /// The delegators whose keys have signed the file, each with the digest of its metadata at the time of the check.
     pub(super) verified_for: BTreeMap<RoleName, Digest>,
-    /// The snapshot that lists exactly this file.
+    /// Digest of the snapshot that lists exactly this file.
     listed_by: Digest,
 }
 
-/// What is trusted at one moment. Cheap to clone: try a step on a clone, keep it if it helped.
+/// The metadata that a node trusts at one moment. Cheap to clone, so that an update can be tried on a clone.
 #[derive(Debug, Clone)]
 pub struct TrustedMetadata {
     repository: Option<Digest>,
-    /// The root that brought the timestamp keys of now.
+    /// Version of the root that introduced the current timestamp keys.
     timestamp_keys_since: u64,
     pub(super) root: Verified<Root>,
     pub(super) timestamp: Option<Verified<Timestamp>>,
@@ -81,7 +83,8 @@ fn parse_first_root(bytes: &[u8]) -> Result<Verified<Root>, TufError> {
     Ok(root)
 }
 
-/// The only place where expiry is checked on the way in.
+/// The freeze attack check (TUF 5.3.10, 5.4.4, 5.5.6, 5.6.5): the only place where the expiry of incoming metadata is
+/// checked.
 pub(super) fn check_expiry<T: Role>(metadata: &Verified<T>, expiry: ExpiryCheck) -> Result<(), TufError> {
     match expiry {
         ExpiryCheck::Enforce(now) if metadata.expires() <= now => {
@@ -91,7 +94,7 @@ pub(super) fn check_expiry<T: Role>(metadata: &Verified<T>, expiry: ExpiryCheck)
     }
 }
 
-/// The only place where versions are compared with what is trusted already.
+/// The rollback attack check (TUF 5.4.3, 5.5.5): the only place where versions are compared with the trusted ones.
 fn check_rollback(role: &RoleName, trusted: u64, found: u64) -> Result<(), TufError> {
     if found < trusted {
         return Err(TufError::Rollback { role: role.clone(), trusted, found });
@@ -108,6 +111,10 @@ pub(super) fn check_version(role: &RoleName, expected: u64, found: u64) -> Resul
 
 impl TrustedMetadata {
     /// Starts from the first root of `repository`.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`repository_id`] does, or with [`TufError::WrongRepository`] if the id differs.
     pub fn from_first_root(bytes: &[u8], repository: &Digest) -> Result<Self, TufError> {
         let root = parse_first_root(bytes)?;
         if root.signed_digest() != *repository {
@@ -117,6 +124,10 @@ impl TrustedMetadata {
     }
 
     /// Starts from any root that the caller trusts, as plain TUF clients do (TUF 5.2).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the root is too large, malformed, or not signed by a threshold of its own keys.
     pub fn from_trusted_root(bytes: &[u8]) -> Result<Self, TufError> {
         let envelope = Envelope::parse(&RoleName::root(), bytes, MAX_ROOT_BYTES)?;
         Verified::self_signed(&envelope).map(Self::of_root)
@@ -127,7 +138,7 @@ impl TrustedMetadata {
         Self { repository: None, timestamp_keys_since, root, timestamp: None, snapshot: None, roles: Arc::default() }
     }
 
-    /// The repository, when trust started from its first root.
+    /// The repository id, if trust started from the first root.
     pub fn repository(&self) -> Option<Digest> {
         self.repository
     }
@@ -136,8 +147,8 @@ impl TrustedMetadata {
         &self.root
     }
 
-    /// The version of the root since which the timestamp keys of now hold, as far back as trust
-    /// started. Timestamp versions of an earlier root say nothing about those of now.
+    /// Version of the root that introduced the current timestamp keys, or of the root from which trust started.
+    /// Timestamp versions under an earlier root are not comparable with current ones.
     pub fn timestamp_keys_since(&self) -> u64 {
         self.timestamp_keys_since
     }
@@ -146,7 +157,7 @@ impl TrustedMetadata {
         self.timestamp.as_ref()
     }
 
-    /// The versions of the root and of the timestamp: the higher, the newer the set is.
+    /// The versions of the root and of the timestamp. A higher pair means newer metadata.
     pub fn versions(&self) -> (u64, u64) {
         (self.root().version, self.timestamp().map_or(0, |timestamp| timestamp.version))
     }
@@ -161,10 +172,14 @@ impl TrustedMetadata {
         self.roles.get(role).map(|loaded| &loaded.metadata)
     }
 
-    /// Takes the next root: exactly version N+1, signed by the old keys and the new (TUF 5.3.4-5.3.7).
+    /// Updates to the next root: exactly version N+1, signed by the old keys and the new (TUF 5.3.4-5.3.7).
     ///
-    /// Expiry is not checked here: old roots of a chain have expired, and the last one is checked
-    /// before a timestamp is taken.
+    /// Expiry is not checked here (TUF 5.3.6): old roots of a chain have expired, and the last one is checked before a
+    /// timestamp is accepted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the root is too large or malformed, lacks either threshold of signatures, or is not version N+1.
     pub fn update_root(&mut self, bytes: &[u8]) -> Result<(), TufError> {
         let role = RoleName::root();
         let new = self.root.successor(&Envelope::parse(&role, bytes, MAX_ROOT_BYTES)?)?;
@@ -174,10 +189,9 @@ impl TrustedMetadata {
         let next = self.root.version.checked_add(1);
         check_version(&role, next.unwrap_or(0), new.version)?;
 
-        // TUF 5.3.11: "If the timestamp and / or snapshot keys have been rotated, then delete the
-        // trusted timestamp and snapshot metadata files." Versions that a thief pushed forward must
-        // not outlive the thief's key. A key that is only added rotates nothing: dropping the state
-        // then would let the old key, still good, replay an old timestamp.
+        // TUF 5.3.11: "If the timestamp and / or snapshot keys have been rotated, then delete the trusted timestamp and
+        // snapshot metadata files." This recovers from a fast-forward attack with a stolen key. Merely adding a key is
+        // not a rotation: dropping the state then would let the old key, which is still valid, replay an old timestamp.
         let rotated = |top: TopRole| self.root.is_rotated_by(&new, top);
         if rotated(TopRole::Timestamp) {
             self.timestamp_keys_since = new.version;
@@ -194,12 +208,20 @@ impl TrustedMetadata {
     }
 
     /// Checks that the trusted root, the last of its chain, has not expired (TUF 5.3.10).
-    /// [`TrustedMetadata::update_timestamp`] checks it too; a client that asks before it fetches spares a request.
+    /// [`TrustedMetadata::update_timestamp`] checks it too; checking before the download saves a request.
+    ///
+    /// # Errors
+    ///
+    /// [`TufError::Expired`] if the root has expired.
     pub fn check_root(&self, expiry: ExpiryCheck) -> Result<(), TufError> {
         check_expiry(&self.root, expiry)
     }
 
-    /// Takes a timestamp (TUF 5.4).
+    /// Updates the timestamp (TUF 5.4).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the root has expired, or the timestamp is malformed, insufficiently signed, a rollback or expired.
     pub fn update_timestamp(&mut self, bytes: &[u8], expiry: ExpiryCheck) -> Result<MetadataChange, TufError> {
         self.check_root(expiry)?;
         let role = RoleName::timestamp();
@@ -214,7 +236,7 @@ impl TrustedMetadata {
                 check_expiry(old, expiry)?;
                 return Ok(MetadataChange::Same);
             }
-            // TUF 5.4.3.2: the same for the snapshot version that it names.
+            // TUF 5.4.3.2: the snapshot version that the timestamp names must not decrease either.
             check_rollback(&RoleName::snapshot(), old.snapshot.version, new.snapshot.version)?;
         }
         check_expiry(&new, expiry)?;
@@ -222,7 +244,12 @@ impl TrustedMetadata {
         Ok(MetadataChange::New)
     }
 
-    /// Takes the snapshot that the timestamp names (TUF 5.5).
+    /// Updates to the snapshot that the timestamp names (TUF 5.5).
+    ///
+    /// # Errors
+    ///
+    /// Fails without an unexpired timestamp, or if the snapshot differs from the named one, or is malformed,
+    /// insufficiently signed, a rollback or expired.
     pub fn update_snapshot(&mut self, bytes: &[u8], expiry: ExpiryCheck) -> Result<MetadataChange, TufError> {
         let role = RoleName::snapshot();
         let Some(timestamp) = &self.timestamp else {
@@ -250,7 +277,12 @@ impl TrustedMetadata {
         Ok(MetadataChange::New)
     }
 
-    /// Takes a targets role that the snapshot lists, top-level or delegated (TUF 5.6).
+    /// Loads a targets role that the snapshot lists, top-level or delegated (TUF 5.6).
+    ///
+    /// # Errors
+    ///
+    /// Fails without a current timestamp and snapshot, or if the role is unlisted, undelegated, not the listed file,
+    /// malformed, insufficiently signed or expired.
     pub fn update_targets(
         &mut self,
         role: &RoleName,
@@ -285,7 +317,7 @@ impl TrustedMetadata {
         Ok(MetadataChange::New)
     }
 
-    /// Every trusted delegator of `role`, with the digest of its metadata and whom it lets sign.
+    /// Every trusted delegator of `role`, with the digest of its metadata and the keys that it authorises.
     pub(super) fn delegators(&self, role: &RoleName) -> Vec<(RoleName, Digest, RoleAuthority<'_>)> {
         if *role == RoleName::targets() {
             return vec![(RoleName::root(), self.root.signed_digest(), self.root.authority(TopRole::Targets))];
@@ -299,9 +331,8 @@ impl TrustedMetadata {
             .collect()
     }
 
-    /// Keeps the loaded roles that the snapshot lists and that a chain of delegations from the root
-    /// vouches for, and drops the others. Signatures are checked again only where the delegating
-    /// metadata changed.
+    /// Drops each loaded role that the snapshot does not list, or that no chain of delegations from the root
+    /// authorises. Signatures are verified again only where the delegating metadata changed.
     fn prune_roles(&mut self) {
         let old = std::mem::take(&mut self.roles);
         let mut kept: BTreeMap<RoleName, LoadedRole> = BTreeMap::new();
@@ -337,8 +368,8 @@ impl TrustedMetadata {
         self.roles = Arc::new(kept);
     }
 
-    /// The digest of the trusted snapshot if it lists exactly the file of `loaded`. While no snapshot
-    /// is trusted, roles wait for the next one to confirm them.
+    /// The digest of the trusted snapshot, if it lists exactly the file of `loaded`. While no snapshot is trusted,
+    /// roles are kept for the next one to confirm.
     fn listing_snapshot(&self, role: &RoleName, loaded: &LoadedRole) -> Option<Digest> {
         let Some(snapshot) = &self.snapshot else {
             return Some(loaded.listed_by);

@@ -15,8 +15,8 @@ use super::threshold::{self, RoleAuthority};
 
 /// Typed metadata that a threshold of its role's keys signed. Cheap to clone.
 ///
-/// That it is verified says who signed it, not that it is current: versions, hashes and expiry are
-/// [`super::Trusted`]'s to judge.
+/// Verification proves who signed the metadata, not that it is current: [`super::TrustedMetadata`] checks versions,
+/// hashes and expiry.
 pub struct Verified<T>(Arc<VerifiedInner<T>>);
 
 struct VerifiedInner<T> {
@@ -27,7 +27,7 @@ struct VerifiedInner<T> {
 }
 
 impl<T> Verified<T> {
-    /// The exact bytes as received: what is stored, served and hashed.
+    /// The exact bytes as received, which are stored, served and hashed.
     pub fn bytes(&self) -> &[u8] {
         &self.0.bytes
     }
@@ -37,21 +37,21 @@ impl<T> Verified<T> {
         self.0.signed_digest
     }
 
-    /// The role that this metadata is.
+    /// The name of the role.
     pub fn role_name(&self) -> &RoleName {
         &self.0.role
     }
 }
 
 impl<T: Role> Verified<T> {
-    /// The signature check of TUF 5.4.2, 5.5.3 and 5.6.3. No way into the type avoids it.
+    /// Verifies the signatures (TUF 5.4.2, 5.5.3, 5.6.3). Every constructor performs this check.
     pub(super) fn check(envelope: Envelope, authority: &RoleAuthority<'_>) -> Result<Self, TufError> {
         threshold::check(&envelope, authority)?;
         Self::parse_unchecked(envelope)
     }
 
-    /// The same for an envelope that must carry exactly threshold many signatures, each in the one form
-    /// of its scheme. `Ok(None)` where they are valid and one is in another form.
+    /// Verifies an envelope that must carry exactly the threshold of signatures, each in its canonical form. `Ok(None)`
+    /// if they are valid but one is not canonical.
     pub(super) fn check_exact(envelope: Envelope, authority: &RoleAuthority<'_>) -> Result<Option<Self>, TufError> {
         threshold::check_exact(&envelope, authority)?;
         if !threshold::has_canonical_signatures(&envelope, authority) {
@@ -60,12 +60,12 @@ impl<T: Role> Verified<T> {
         Self::parse_unchecked(envelope).map(Some)
     }
 
-    /// Whether the same bytes are also signed as `authority` asks.
+    /// Whether the same bytes are also signed as `authority` requires.
     pub(super) fn is_signed_by(&self, authority: &RoleAuthority<'_>) -> bool {
         self.envelope().is_ok_and(|envelope| threshold::check(&envelope, authority).is_ok())
     }
 
-    /// The envelope again, for a check against other keys.
+    /// Parses the envelope again, for a check against other keys.
     pub(super) fn envelope(&self) -> Result<Envelope, TufError> {
         Envelope::parse(&self.0.role, &self.0.bytes, T::MAX_BYTES)
     }
@@ -81,11 +81,10 @@ impl<T: Role> Verified<T> {
 }
 
 impl Verified<Root> {
-    /// A root signed by a threshold of its own root keys: the start of trust, which the caller pins
-    /// by other means.
+    /// Verifies a root against its own root keys. The result is a trust anchor, which the caller pins by other means.
     pub(super) fn self_signed(envelope: &Envelope) -> Result<Self, TufError> {
-        // The keys come out of the candidate itself, so it is typed before it is checked; it is
-        // dropped, unseen, if the check fails.
+        // The keys come from the candidate itself, so it is parsed before it is verified. It is dropped if the check
+        // fails.
         let candidate = Self::parse_unchecked(envelope.clone())?;
         threshold::check(envelope, &candidate.authority(TopRole::Root))?;
         Ok(candidate)

@@ -1,7 +1,7 @@
-//! A plain TUF client over the verifier of the nodes. The TUF conformance suite runs it, and says what its arguments are.
+//! A plain TUF client on top of the nodes' verifier. The TUF conformance suite runs it and defines its arguments.
 //!
-//! It moves bytes: from a server to [`TrustedMetadata`], and from there to files. It must never decide what is valid: else the
-//! suite judges something that no node runs.
+//! The client only moves bytes: from a server to [`TrustedMetadata`], and from there to files. It must never decide
+//! what is valid, or the suite would test code that no node runs.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -16,7 +16,7 @@ use updraft_tests::{http, now};
 
 type ClientResult<T> = Result<T, Box<dyn Error>>;
 
-/// A file of the server, if it is there.
+/// Downloads a file, if the server has it.
 fn fetch(url: &str, limit: u64) -> ClientResult<Option<Vec<u8>>> {
     let (address, path) = url.trim_start_matches("http://").split_once('/').ok_or("no URL")?;
     let mut quoted = String::new();
@@ -42,7 +42,7 @@ struct TufClient {
 }
 
 impl TufClient {
-    /// Starts from what is on disk: however old it is, it protects from rollback.
+    /// Starts from the metadata on disk, which protects against rollback attacks however old it is.
     fn open(metadata: PathBuf, url: String) -> ClientResult<Self> {
         let trusted = TrustedMetadata::from_trusted_root(&fs::read(metadata.join("root.json"))?)?;
         let mut client = Self { metadata, url, trusted, expiry: ExpiryCheck::Enforce(now()) };

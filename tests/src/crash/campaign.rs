@@ -1,8 +1,7 @@
-//! A campaign: scenes that are played with crashes in them, and the count of it.
+//! The crash campaign: scenarios that run with crashes in them, and their statistics.
 //!
-//! A story is one play of a scene: it begins where the scene does, goes from crash to crash, each time on
-//! from what the last one left, and ends when the peer was left alone. After every crash all of it is held
-//! against what may never be; whatever that finds is a violation, none of which is forgiven.
+//! A run starts at the beginning of a scenario, restarts the peer after each crash on what that crash left, and ends
+//! when the peer is allowed to finish. All invariants are checked after every crash, and no violation is tolerated.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -13,10 +12,10 @@ use super::fault::DiskFault;
 use super::rig::{CrashRig, KillPoint, RunOptions, RunOutcome};
 use super::scenario::{CrashScenario, LOOPING, MAX_ATTEMPTS};
 
-/// How long a peer that is done is watched before it is killed once more: what it left stays left.
+/// Time for which a finished peer is watched before it is killed once more, to check that its state is stable.
 const SETTLE_PERIOD: Duration = Duration::from_millis(60);
 
-/// What a campaign counted.
+/// The statistics of a campaign.
 #[derive(Debug, Default)]
 pub struct CrashStats {
     kills: AtomicU64,
@@ -33,22 +32,22 @@ impl CrashStats {
         self.kills.load(Ordering::Relaxed)
     }
 
-    /// Of those, how many came right after a step.
+    /// Number of crashes right after a step.
     pub fn at_steps(&self) -> u64 {
         self.at_steps.load(Ordering::Relaxed)
     }
 
-    /// How many came while the disk took no more.
+    /// Number of crashes while the disk was full.
     pub fn on_full_disks(&self) -> u64 {
         self.on_full_disks.load(Ordering::Relaxed)
     }
 
-    /// Stories that came to their end.
+    /// Number of runs that reached the end of their scenario.
     pub fn recoveries(&self) -> u64 {
         self.recoveries.load(Ordering::Relaxed)
     }
 
-    /// By scene and journal state, how often a peer was dead there.
+    /// Number of crashes by scenario and journal state.
     ///
     /// # Panics
     /// After a panic.
@@ -56,7 +55,7 @@ impl CrashStats {
         self.kills_by_state.lock().expect("no panic").clone()
     }
 
-    /// Everything that may never be and was.
+    /// All invariant violations so far.
     ///
     /// # Panics
     /// After a panic.
@@ -65,38 +64,38 @@ impl CrashStats {
     }
 }
 
-/// One play of a scene.
+/// One run of a scenario.
 #[derive(Debug)]
 pub struct ScenarioRun<'a> {
     rig: &'a CrashRig,
     scenario: CrashScenario,
     stats: &'a CrashStats,
-    /// What happened so far, for people.
+    /// Descriptions of the crashes so far, for messages.
     crashes: Vec<String>,
     /// The attempt that the journal named last, and its starts.
     attempts: (String, u32),
 }
 
 impl<'a> ScenarioRun<'a> {
-    /// Begins where the scene does. The program that is installed runs all the time.
+    /// Starts at the beginning of the scenario. The installed program runs all the time.
     pub fn begin(rig: &'a CrashRig, scenario: CrashScenario, stats: &'a CrashStats) -> Self {
         rig.restore(scenario);
         rig.saves.begin();
         Self::resume(rig, scenario, stats, "")
     }
 
-    /// Goes on from what is there; `what` says how that came about.
+    /// Continues from the current state on disk; `what` describes how that came about.
     pub fn resume(rig: &'a CrashRig, scenario: CrashScenario, stats: &'a CrashStats, what: &str) -> Self {
         let crashes = if what.is_empty() { Vec::new() } else { vec![what.to_owned()] };
         Self { rig, scenario, stats, crashes, attempts: (String::new(), 0) }
     }
 
-    /// Lets the peer live until `death`, and looks at what is left.
+    /// Runs the peer until `kill`, and inspects what is left.
     pub fn crash(&mut self, kill: KillPoint) -> RunOutcome {
         self.run_peer(kill, None)
     }
 
-    /// The same, where the disk of the peer is full after `step`. It has room again once the peer is dead.
+    /// Like [`Self::crash`], but the peer's disk is full after `step`. The space is freed once the peer is dead.
     pub fn crash_full(&mut self, step: u64, kill: KillPoint) -> RunOutcome {
         self.run_peer(kill, Some(step))
     }
@@ -110,7 +109,7 @@ impl<'a> ScenarioRun<'a> {
         let (by_release, is_full) = (rig.start_count(LOOPING) > begun, DiskFault::Full.is_active(home));
         let disk = if is_full { " on a full disk" } else { "" };
         self.crashes.push(if by_release { "killed by its release".to_owned() } else { format!("{kill:?}{disk}") });
-        // Whoever had come to the end was not killed at its work.
+        // A peer that had finished was not killed in the middle of its work.
         if outcome == RunOutcome::Killed {
             self.stats.kills.fetch_add(1, Ordering::Relaxed);
             if !by_release && matches!(kill, KillPoint::AtStep(_)) {
@@ -125,7 +124,7 @@ impl<'a> ScenarioRun<'a> {
         outcome
     }
 
-    /// Looks at what is left.
+    /// Checks the invariants on what the crash left.
     fn inspect(&mut self) {
         let mut found = self.rig.inspect(self.scenario);
         if found.attempts.0 == self.attempts.0 && found.attempts.1 < self.attempts.1 {
@@ -138,10 +137,10 @@ impl<'a> ScenarioRun<'a> {
         self.stats.violations.lock().expect("no panic").extend(told);
     }
 
-    /// The peer is left alone, and ends what it began.
+    /// Lets the peer finish what it began.
     ///
     /// # Panics
-    /// Where it does not.
+    /// If it does not.
     pub fn end(mut self) {
         let lives = if self.scenario.kills_the_node() { MAX_ATTEMPTS } else { 0 };
         let mut ended = self.crash(KillPoint::WhenDone);
@@ -159,14 +158,14 @@ impl<'a> ScenarioRun<'a> {
         }
     }
 
-    /// The peer came to the end of the scene, and was killed there.
+    /// Ends a run whose peer finished the scenario and was then killed.
     pub fn ended(mut self) {
         self.inspect();
         self.stats.recoveries.fetch_add(1, Ordering::Relaxed);
         self.check_final_state();
     }
 
-    /// All is as it must be at the end of the scene.
+    /// Checks the final state of the scenario.
     fn check_final_state(&mut self) {
         let found = self.rig.inspect(self.scenario);
         let run = format!("{:?}, {}", self.scenario, self.crashes.join(", "));
@@ -183,11 +182,11 @@ impl<'a> ScenarioRun<'a> {
     }
 }
 
-/// Every step of a scene is one at which a peer dies once and is started again. What comes before the switch to a
-/// release on trial is left to the scenes without. Returns how many steps there are.
+/// Kills and restarts a peer once at every step of a scenario. Steps before the switch to a release with activation are
+/// left to the scenarios without activation. Returns the number of steps.
 ///
 /// # Panics
-/// Where a peer does not go on.
+/// If a peer does not go on.
 pub fn sweep(rig: &CrashRig, scenario: CrashScenario, stats: &CrashStats) -> u64 {
     let first = if scenario.has_activation() && scenario.unpacks() { rig.steps_until_armed(scenario) } else { 1 };
     for step in first.. {

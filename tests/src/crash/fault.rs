@@ -1,7 +1,8 @@
-//! Disks and directories that refuse in the middle of something, and no more once somebody has seen to it.
+//! Fault injection: disks and directories that fail in the middle of an operation, and work again once they are
+//! repaired.
 //!
-//! The peer makes the trouble itself, right after a step, so that it falls exactly between two. The harness
-//! ends it while the peer runs on: nobody starts it again.
+//! The peer injects the fault itself, right after a step, so that it falls exactly between two steps. The harness
+//! clears the fault while the peer keeps running, without a restart.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write as _;
@@ -14,19 +15,19 @@ use super::rig::{CrashRig, KillPoint, RunOptions};
 use super::scenario::CrashScenario;
 use crate::process::{DEADLINE, print_note};
 
-/// What fills a disk.
+/// Name of the file that fills a disk.
 const FILLER: &str = "filler";
-/// How long a trouble lasts at least once it is seen: the peer may have been done just before, and be in trouble only then.
+/// Minimum duration of a fault once it is seen: the peer may have finished just before, and hit the fault only then.
 const MIN_FAULT_PERIOD: Duration = Duration::from_millis(250);
-/// How long it lasts if the peer neither tells of it nor is done.
+/// Duration of a fault if the peer neither reports it nor finishes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between two looks at a node.
+/// Interval between two polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What goes wrong.
+/// A kind of injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
-    /// The disk takes not a byte more.
+    /// The disk is full.
     Full,
     /// The directory and those in it may not be written any more.
     Forbidden,
@@ -41,7 +42,7 @@ impl DiskFault {
         }
     }
 
-    /// What a peer that is in this trouble says.
+    /// The text with which a peer reports this fault.
     fn message(self) -> &'static str {
         match self {
             Self::Full => "room",
@@ -49,12 +50,12 @@ impl DiskFault {
         }
     }
 
-    /// The trouble of this name.
+    /// The fault with this name.
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Full, Self::Forbidden].into_iter().find(|fault| fault.name() == name)
     }
 
-    /// Makes it, as far as the system lets it.
+    /// Injects the fault, as far as the system permits.
     pub fn inject(self, directory: &Path) {
         match self {
             Self::Full => fill(&directory.join(FILLER), u64::MAX),
@@ -69,10 +70,10 @@ impl DiskFault {
         }
     }
 
-    /// Somebody sees to it.
+    /// Clears the fault.
     ///
     /// # Panics
-    /// Where that does not work.
+    /// If that does not work.
     pub fn clear(self, directory: &Path) {
         match self {
             Self::Full => fs::remove_file(directory.join(FILLER)).expect("removable"),
@@ -89,7 +90,7 @@ fn set_modes(directory: &Path, mode: u32) {
     }
 }
 
-/// Writes until the disk takes no more, or the file is so long.
+/// Writes until the disk is full, or the file has `max_bytes`.
 pub fn fill(path: &Path, max_bytes: u64) {
     let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) else { return };
     let block = vec![0xA5_u8; 1 << 16];
@@ -105,25 +106,25 @@ pub fn fill(path: &Path, max_bytes: u64) {
     }
 }
 
-/// What came of a trouble.
+/// The observations of one run with a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FaultReport {
-    /// It was made: the peer took so many steps.
+    /// The fault was injected: the peer reached that step.
     pub injected: bool,
-    /// The peer waited for its end.
+    /// The peer waited until the fault was cleared.
     pub waited: bool,
-    /// The peer said what the trouble is.
+    /// The peer reported the fault.
     pub reported: bool,
-    /// What the peer said of itself meanwhile.
+    /// The peer's status messages during the fault.
     pub messages: Vec<String>,
 }
 
 impl CrashRig {
-    /// Plays a scene with a trouble in `directory` after `step`, which ends while the peer runs, and lets the
-    /// peer end what it began. It is killed then.
+    /// Runs a scenario with a fault in `directory` after `step`, clears the fault while the peer runs, and lets the
+    /// peer finish. The peer is then killed.
     ///
     /// # Panics
-    /// Where the peer ends by itself, or never goes on.
+    /// If the peer ends by itself, or never goes on.
     pub fn run_with_fault(
         &self,
         scenario: CrashScenario,
@@ -150,7 +151,7 @@ impl CrashRig {
             }
             let has_lasted = |time| !over && since.is_some_and(|since: Instant| since.elapsed() >= time);
             let Some(status) = self.status() else {
-                // It cannot even be asked before there is room.
+                // The peer cannot even take the request before there is free space.
                 let log = peer.log();
                 let told = log.contains(fault.message());
                 if has_lasted(REPORT_TIMEOUT) || has_lasted(MIN_FAULT_PERIOD) && told {
@@ -175,7 +176,7 @@ impl CrashRig {
             if done && !owes && (over || since.is_none()) {
                 peer.kill();
                 if fault.is_active(directory) {
-                    // It came with the last step, and nothing was left to do.
+                    // The fault came with the last step, and nothing was left to do.
                     fault.clear(directory);
                 }
                 return seen;
@@ -189,10 +190,10 @@ impl CrashRig {
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts one; `None`, and a word about it, where that is not permitted.
+    /// Mounts a disk. Prints a note and returns `None` if that is not permitted.
     ///
     /// # Panics
-    /// Where there is no such place.
+    /// If there is no such directory.
     pub fn mount(at: &Path, mib: u64) -> Option<Self> {
         fs::create_dir_all(at).expect("writable");
         let size = format!("size={mib}m,mode=1777");

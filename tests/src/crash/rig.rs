@@ -1,5 +1,5 @@
-//! A peer at the point where it installs, as often as wanted: its directories are kept as they were, put
-//! back, and whatever a crash leaves of them is looked at.
+//! A peer that is about to install, repeatable at will: its directories are saved as templates and restored, and what a
+//! crash leaves of them is inspected.
 //!
 //! The peer is offline from then on: it has the artifact and the signed metadata, as a machine does whose
 //! cable was pulled. So a crash costs the start of one process and no more.
@@ -29,16 +29,16 @@ mod findings;
 
 use findings::installed;
 
-/// Names the file to which the starter adds a line for each start: the version that it was told.
+/// Names the file to which the activation script appends the version of each start.
 pub const STARTS: &str = "CRASH_STARTS";
 
-/// Where releases are installed, below the directory of a peer.
+/// The install directory, relative to the directory of a peer.
 const INSTALLED: &str = "apps/app";
 
-/// Pause between two looks at a node.
+/// Interval between two polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 
-/// When a node dies.
+/// The point at which a node is killed.
 #[derive(Debug, Clone, Copy)]
 pub enum KillPoint {
     /// Once it took so many steps.
@@ -49,25 +49,25 @@ pub enum KillPoint {
     WhenDone,
 }
 
-/// What else is asked of a node while it runs.
+/// Optional instrumentation of a node's run.
 #[derive(Debug, Clone, Default)]
 pub struct RunOptions {
     /// Write every step to this file.
     pub record: Option<PathBuf>,
-    /// Make this trouble in this directory at this step.
+    /// Inject this fault into this directory at this step.
     pub fault: Option<(u64, DiskFault, PathBuf)>,
 }
 
-/// How a node's life ended.
+/// The outcome of one run of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunOutcome {
-    /// It was killed before it was done.
+    /// The node was killed before it was done.
     Killed,
-    /// It did what it was about to do, and was killed then.
+    /// The node finished its work, and was then killed.
     Done,
 }
 
-/// A peer that runs. It ends with the value.
+/// A running peer. Killed when dropped.
 #[derive(Debug)]
 pub(super) struct CrashProcess {
     child: Child,
@@ -75,15 +75,15 @@ pub(super) struct CrashProcess {
 }
 
 impl CrashProcess {
-    /// What it has said.
+    /// The peer's log.
     pub(super) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Whether it was killed.
+    /// Whether the peer was killed.
     ///
     /// # Panics
-    /// Where it ended by itself.
+    /// If it ended by itself.
     fn is_dead(&mut self) -> bool {
         let Some(status) = self.child.try_wait().expect("a child of this process") else { return false };
         assert_eq!(status.signal(), Some(9), "the node ended by itself ({status}): {}", self.log());
@@ -91,7 +91,7 @@ impl CrashProcess {
     }
 
     /// # Panics
-    /// Where it ended.
+    /// If it ended.
     pub(super) fn require_alive(&mut self) {
         assert!(!self.is_dead(), "the node was killed: {}", self.log());
     }
@@ -109,12 +109,12 @@ impl Drop for CrashProcess {
     }
 }
 
-/// What a crash left.
+/// The state that a crash left.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CrashFindings {
     /// The journal's state, or `none`.
     pub journal: String,
-    /// The journal's attempt, with its way, and how many starts of its release were written down.
+    /// The journal's attempt, with its direction, and the number of recorded starts of its release.
     pub attempts: (String, u32),
     /// The version that `current` leads to.
     pub current: Option<String>,
@@ -122,7 +122,7 @@ pub struct CrashFindings {
     pub quarantined: Option<String>,
     /// Versions that are held.
     pub held: Vec<String>,
-    /// Everything that must never be.
+    /// Violated invariants.
     pub violations: Vec<String>,
 }
 
@@ -133,17 +133,18 @@ pub struct CrashRig {
     pub(super) home: PathBuf,
     templates: PathBuf,
     ticket: String,
-    /// What the releases share.
+    /// The paths that releases share.
     shared: &'static [&'static str],
     pub(super) saves: AppData,
     trees: BTreeMap<String, BTreeMap<PathBuf, String>>,
-    /// Counts restores: what a crash left running may still write its line, and not into the next one's.
+    /// Number of restores. A script that a crash left running may still write its line, which must not go into the next
+    /// run's file.
     restores: AtomicU64,
 }
 
 /// Makes a small release that holds every kind of entry.
 fn sources(root: &Path, version: &str) {
-    // It takes the node with it, and nothing else: whoever became the parent meanwhile is left alone.
+    // The script kills the node and nothing else: a process that became its parent meanwhile is left alone.
     let ending = if version == LOOPING {
         "case $(readlink /proc/$PPID/exe) in */crash-node) kill -9 $PPID;; esac\n"
     } else {
@@ -170,11 +171,11 @@ fn sources(root: &Path, version: &str) {
 }
 
 impl CrashRig {
-    /// Takes a peer to each scene, below `scratch`. `home` will hold its directories whenever it runs. Its releases share
-    /// what `shared` names.
+    /// Prepares the template of each scenario, below `scratch`. `home` holds the peer's directories whenever it runs.
+    /// The releases share the paths in `shared`.
     ///
     /// # Panics
-    /// Where that does not work.
+    /// If that does not work.
     pub fn prepare(program: TestProgram, scratch: &Path, home: &Path, shared: &'static [&'static str]) -> Self {
         let mut seed = seed(program, scratch);
         let ticket = seed.ticket(&[]);
@@ -207,27 +208,27 @@ impl CrashRig {
             rig.restore(CrashScenario::Rollback);
             rig.advance_to(scenario);
         }
-        // From here on it is offline: what is newest would take the place of what it is about to install.
+        // From here on the peer is offline: the newest release would replace the one that it is about to install.
         seed.terminate();
         self_kills(&rig);
         rig.save_template(CrashScenario::GivenUp);
         // Three trees, of which two are to stay.
         rig.finish(CrashScenario::Unhealthy);
         rig.save_template(CrashScenario::Collect);
-        // What it left by hand is held, and waits for a word.
+        // The release that was rolled back by hand is held until an operator lifts the hold.
         rig.finish(CrashScenario::ActivatedRollback);
         rig.save_template(CrashScenario::Unhold);
         rig
     }
 
-    /// Takes a peer to the point of unpacking, and keeps it so.
+    /// Takes a peer to the point of unpacking, and saves that state as a template.
     fn advance_to(&self, scenario: CrashScenario) {
         let touched = self.run_peer(scenario, KillPoint::WhenDone, &RunOptions::default(), true);
         assert_eq!(touched, RunOutcome::Killed, "the peer did not get to the point of unpacking for {scenario:?}");
         self.save_template(scenario);
     }
 
-    /// Plays a scene to its end.
+    /// Runs a scenario to its end.
     fn finish(&self, scenario: CrashScenario) {
         self.restore(scenario);
         assert_eq!(
@@ -246,15 +247,15 @@ impl CrashRig {
         self.home.join(INSTALLED)
     }
 
-    /// Its state database.
+    /// The path of the state database.
     pub fn state(&self) -> PathBuf {
         self.data_dir().join("state.db")
     }
 
-    /// What a version holds, as [`tree`] describes it.
+    /// The content of a version, as [`tree`] describes it.
     ///
     /// # Panics
-    /// Where there is no such version.
+    /// If there is no such version.
     pub fn expected(&self, version: &str) -> &BTreeMap<PathBuf, String> {
         self.trees.get(version).expect("one of the two")
     }
@@ -265,10 +266,10 @@ impl CrashRig {
         copy(&self.home, &template);
     }
 
-    /// Puts everything back to where a scene begins.
+    /// Restores the state at the beginning of a scenario.
     ///
     /// # Panics
-    /// Where the disk refuses.
+    /// If the disk operation fails.
     pub fn restore(&self, scenario: CrashScenario) {
         self.saves.end();
         clear(&self.home);
@@ -276,7 +277,7 @@ impl CrashRig {
         for part in ["peer", "apps"] {
             let from = self.templates.join(scenario.template()).join(part);
             if from.exists() {
-                // It may be there, as a mount.
+                // The directory may exist already, as a mount.
                 let to = self.home.join(part);
                 fs::create_dir_all(&to).expect("writable");
                 copy(&from.join("."), &to);
@@ -284,16 +285,16 @@ impl CrashRig {
         }
     }
 
-    /// Where the starter of this scene writes its lines.
+    /// The file to which the activation script of this run writes.
     fn starts(&self) -> PathBuf {
-        // Beside the templates: where the peer's disk is full, its starter works all the same.
+        // Beside the templates, so that the script works even if the peer's disk is full.
         self.templates.with_file_name(format!("starts-{}", self.restores.load(Ordering::Relaxed)))
     }
 
-    /// How many steps a peer takes in a scene until it has unpacked the release and decided to switch to it.
+    /// Number of steps in a scenario until the peer has unpacked the release and decided to switch to it.
     ///
     /// # Panics
-    /// Where none is unpacked.
+    /// If none is unpacked.
     pub fn steps_until_armed(&self, scenario: CrashScenario) -> u64 {
         self.restore(scenario);
         let record = self.home.join("record");
@@ -305,7 +306,7 @@ impl CrashRig {
         u64::try_from(unpacked + armed).expect("few") + 1
     }
 
-    /// How often a version was started since the scene began.
+    /// Number of starts of a version since the scenario began.
     pub fn start_count(&self, version: &str) -> usize {
         let lines = fs::read_to_string(self.starts()).unwrap_or_default();
         lines.lines().filter(|line| *line == version).count()
@@ -313,7 +314,7 @@ impl CrashRig {
 
     fn command(&self, scenario: CrashScenario, kill: KillPoint, options: &RunOptions, on_touch: bool) -> Command {
         write(&self.data_dir().join("updraft.toml"), scenario.configuration(&self.install_dir(), self.shared));
-        // Whoever owns the place above runs the peer.
+        // The owner of the parent directory runs the peer.
         let owner = fs::metadata(&self.home).expect("it was made");
         std::os::unix::fs::chown(self.data_dir(), Some(owner.uid()), Some(owner.gid())).expect("our own");
         let mut command = Command::new(self.program.0);
@@ -336,10 +337,10 @@ impl CrashRig {
         command
     }
 
-    /// Starts the peer and lets it live until it dies, is done, or patience ends.
+    /// Starts the peer and lets it run until it is killed, is done, or times out.
     ///
     /// # Panics
-    /// Where it ends by itself, hangs, or reports what is not so.
+    /// If the peer ends by itself, hangs, or reports a false status.
     pub fn run(&self, scenario: CrashScenario, kill: KillPoint, options: &RunOptions) -> RunOutcome {
         self.run_peer(scenario, kill, options, false)
     }
@@ -393,14 +394,14 @@ impl CrashRig {
         }
     }
 
-    /// Whether a scene is over.
+    /// Whether a scenario is over.
     pub(super) fn is_done(&self, status: &StatusView, scenario: CrashScenario) -> bool {
         let state = status.subscriptions.first().map(|subscription| subscription.state);
         let rests = state.is_some_and(|state| scenario.ends_in(state)) && installed(status) == Some(scenario.target());
         rests && (scenario != CrashScenario::Collect || self.collect_garbage())
     }
 
-    /// Asks for what the scene is about, once it can be asked for.
+    /// Sends the scenario's request, once the peer is in the state for it.
     pub(super) fn request_once(
         &self,
         scenario: CrashScenario,
@@ -422,7 +423,7 @@ impl CrashRig {
         ApiClient::connect(&self.data_dir()).ok()?.send(request).ok()
     }
 
-    /// Whether what nothing needs was removed, and nothing else.
+    /// Runs garbage collection. Returns whether it removed the unneeded tree and nothing else.
     fn collect_garbage(&self) -> bool {
         let pending = self.call(&ApiRequest::Gc { dry_run: false });
         let Some(answer) = pending.and_then(|conversation| conversation.finish::<GcView>().ok()) else { return false };
@@ -433,7 +434,7 @@ impl CrashRig {
     }
 }
 
-/// Lets a release take the node with it as often as it may.
+/// Lets a release kill the node until its attempts are used up.
 fn self_kills(rig: &CrashRig) {
     rig.restore(CrashScenario::Looping);
     for life in 1..=MAX_ATTEMPTS {

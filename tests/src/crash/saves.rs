@@ -1,4 +1,4 @@
-//! What the installed program saves while its node is killed. None of it may be lost.
+//! Data that the installed program saves while its node is killed. None of it may be lost.
 //!
 //! The campaign plays the program, with its own rights: as a rule those of root. A node that is another user can then neither
 //! read what was saved, nor empty the directory that the program made.
@@ -15,19 +15,19 @@ use updraft_protocol::digest::Digest;
 use crate::cluster::tree;
 use crate::process::differences;
 
-/// What the releases share, as a subscription names it.
+/// The paths that releases share, as a subscription names them.
 pub const SHARED: [&str; 2] = ["account", "var/"];
 /// A file that the release brings.
 const SETTINGS: &str = "settings";
 /// The program's own directory, and a file in it. The directory is there before the program changes anything else.
 const OWN: &str = "log";
 const TODAY: &str = "log/today";
-/// What the program saves, in this order.
+/// The files that the program saves, in this order.
 const FILES: [&str; 4] = [SETTINGS, TODAY, "var/rows", "account"];
-/// What `settings` and `account` hold in a release. Every text that is saved is as long.
+/// The content of `settings` and `account` in a release. Every saved text has the same length.
 pub(super) const RELEASED: &str = "00000000";
 
-/// What the program of one peer has saved.
+/// The simulated program of one peer, and the data that it has saved.
 #[derive(Debug)]
 pub(super) struct AppData {
     install_dir: PathBuf,
@@ -54,7 +54,7 @@ impl AppData {
         self.saved.lock().expect("no panic")
     }
 
-    /// No program runs any more, and what it saved does not count.
+    /// Stops the program, and forgets what it saved.
     pub(super) fn end(&self) {
         *self.lock() = None;
     }
@@ -77,7 +77,7 @@ impl AppData {
         }
     }
 
-    /// What was saved and is nowhere any more, and what the program does not find.
+    /// Lists saved data that is lost, or that the program does not find.
     pub(super) fn lost(&self) -> Vec<String> {
         let saved = self.lock();
         let Some(saved) = &*saved else { return Vec::new() };
@@ -97,7 +97,7 @@ impl AppData {
 
 impl SavedTexts {
     fn save_all(&mut self, release: &Path, is_alone: bool) {
-        // It may be there.
+        // The directory may exist already.
         let _ = DirBuilder::new().mode(0o700).create(release.join(OWN));
         for file in FILES {
             if self.save(release, file, is_alone).is_err() {
@@ -107,8 +107,8 @@ impl SavedTexts {
         }
     }
 
-    /// While no node runs, a new file takes the place of the old one, as most programs save. While one does, that file could
-    /// be put into a release that was just left.
+    /// While no node runs, a new file replaces the old one, as most programs save. While a node runs, that new file
+    /// could end up in a release that was just left.
     fn save(&mut self, release: &Path, file: &'static str, is_alone: bool) -> io::Result<()> {
         self.count += 1;
         let (text, path, own) = (format!("{:08}", self.count), release.join(file), release.join(OWN));

@@ -1,47 +1,49 @@
-//! The stories in which a peer is crashed: where each begins, what is asked of the peer, how it ends.
+//! The scenarios in which a peer is crashed: the initial state, the request to the peer, and the final state.
 //!
-//! A release without a trial is installed once `current` points at it. With one it is started, by the
-//! script `start` in its tree, and watched: it is healthy where its tree holds `healthy`.
+//! A release without activation is installed once `current` points at it. With activation it is started, by the script
+//! `start` in its tree, and checked: it is healthy if its tree holds `healthy`.
 
 use std::path::Path;
 
 use updraft::control::messages::ApiRequest;
 use updraft::control::views::InstallState;
 
-/// The releases: two good ones, one that is never healthy, one whose start takes the node with it.
+/// The releases: two good ones, one that is never healthy, and one whose start kills the node.
 pub const VERSIONS: [&str; 4] = ["1.0.0", "2.0.0", UNHEALTHY, LOOPING];
 /// Starts, and is never healthy.
 pub const UNHEALTHY: &str = "4.0.0";
 /// Kills the node that starts it.
 pub const LOOPING: &str = "3.0.0";
 
-/// Starts after which a release is given up, where it is to be given up.
+/// Number of starts after which a bad release is given up.
 pub const MAX_ATTEMPTS: u32 = 3;
-/// Starts for a release that is good: however often the node is killed in its trial, it is not to blame.
+/// Number of starts allowed to a good release, which is not at fault however often the node is killed during its
+/// probation.
 const GOOD_MAX_ATTEMPTS: u32 = 100;
 
-/// Where a peer stands when a crash is tried.
+/// The state of a peer at the beginning of a crash test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CrashScenario {
     /// The first release is about to be unpacked.
     First,
-    /// The second one is, over the first.
+    /// The second release is about to be unpacked over the first.
     Upgrade,
-    /// An operator goes back from the second to the first.
+    /// An operator rolls back from the second release to the first.
     Rollback,
-    /// The second release is about to be unpacked, and must prove itself.
+    /// The second release is about to be unpacked, and must pass its probation.
     Probation,
     /// A release that is never healthy is about to be unpacked over the second.
     Unhealthy,
-    /// The same with one that takes the node with it.
+    /// A release that kills the node is about to be unpacked over the second.
     Looping,
-    /// It has done so as often as it may.
+    /// The release that kills the node has used up its attempts.
     GivenUp,
-    /// An operator goes back from the second to the first, which is started.
+    /// An operator rolls back from the second release to the first, which is activated.
     ActivatedRollback,
-    /// The second was left by hand and is held; an operator lifts that, and it must prove itself again.
+    /// The second release was rolled back by hand and is held; an operator lifts the hold, and it must pass its
+    /// probation again.
     Unhold,
-    /// One tree more than is to be kept is there, and an operator has what nothing needs removed.
+    /// There is one tree more than is to be kept, and an operator runs garbage collection.
     Collect,
 }
 
@@ -59,10 +61,10 @@ impl CrashScenario {
         Self::Collect,
     ];
 
-    /// Those without a trial.
+    /// The scenarios without activation.
     pub const PLAIN: [Self; 3] = [Self::First, Self::Upgrade, Self::Rollback];
 
-    /// Where its directories are kept.
+    /// The name of the template directory that the scenario starts from.
     pub(super) fn template(self) -> &'static str {
         match self {
             Self::First => "first",
@@ -109,22 +111,22 @@ impl CrashScenario {
         self == Self::First
     }
 
-    /// Whether a release is unpacked in it.
+    /// Whether the scenario unpacks a release.
     pub fn unpacks(self) -> bool {
         !matches!(self, Self::GivenUp | Self::Rollback | Self::ActivatedRollback | Self::Collect)
     }
 
-    /// Whether what is started in it may end the node.
+    /// Whether a release that the scenario starts may kill the node.
     pub fn kills_the_node(self) -> bool {
         self == Self::Looping
     }
 
-    /// Whether releases are started and watched in it.
+    /// Whether the scenario activates releases and checks their health.
     pub fn has_activation(self) -> bool {
         !Self::PLAIN.contains(&self)
     }
 
-    /// Whether a subscription may stand so when it is over.
+    /// Whether a subscription may be in this state at the end of the scenario.
     pub(super) fn ends_in(self, state: InstallState) -> bool {
         match self {
             Self::First | Self::Upgrade | Self::Probation | Self::Unhold | Self::Rollback | Self::ActivatedRollback => {
@@ -134,10 +136,10 @@ impl CrashScenario {
         }
     }
 
-    /// What an operator asks for, where this version is installed.
+    /// The operator's request, and the version that must be installed before it is sent.
     pub(super) fn request(self) -> Option<(&'static str, ApiRequest)> {
         let product = "app".parse().expect("a product");
-        // By name: one that goes on by itself may be back at the first by now, and would go forth again.
+        // Name the version: a peer that resumes by itself may have rolled back already, and would roll forward again.
         let version = |text: &str| Some(text.parse().expect("a version"));
         match self {
             Self::Rollback | Self::ActivatedRollback => {
@@ -148,7 +150,7 @@ impl CrashScenario {
         }
     }
 
-    /// What the peer's configuration says.
+    /// The peer's configuration file.
     pub(super) fn configuration(self, directory: &Path, shared: &[&str]) -> String {
         // All three trees stay until they are to be collected.
         let kept = if self == Self::Collect { 2 } else { 4 };

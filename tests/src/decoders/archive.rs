@@ -1,6 +1,6 @@
 //! The tar stream of an artifact, through the real inspection and the real unpacking, into a directory in memory.
 //!
-//! What must hold: what may be published can be installed; nothing appears outside the staging directory; a tree that
+//! Invariants: whatever may be published can be installed; nothing appears outside the staging directory; a tree that
 //! was unpacked can be packed.
 
 use std::fs;
@@ -44,7 +44,7 @@ pub fn tar(bytes: &[u8]) -> bool {
         match install(packed.content) {
             Ok(_) if packed.content.entries == 1 => {}
             Ok(_) => drop(pack(&staging, &mut sink(), &OPTIONS, &mut |_| ()).expect("an installed tree can be packed")),
-            // Only whoever unpacks sees whether a hard link leads to a file.
+            // Only unpacking shows whether a hard link leads to a file.
             Err(ArchiveError::Entry(EntryError { problem: EntryProblem::BadHardLink(_), .. })) => {}
             Err(error) => panic!("what may be published is not installed: {error}"),
         }
@@ -74,7 +74,7 @@ fn with_checksums(stream: &[u8]) -> Vec<u8> {
     repaired
 }
 
-/// A tree with every kind of entry, and the same with names that lead out.
+/// A tree with every kind of entry, and a copy with path traversal names.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let tree = tempfile::tempdir().expect("a temporary directory");
     let at = |name: &str| tree.path().join(name);

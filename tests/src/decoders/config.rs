@@ -4,7 +4,7 @@ use std::path::Path;
 
 use updraft::{ConfigError, EffectiveConfig};
 
-/// A file is taken, and its values are within their bounds, or it is refused for a reason that has a line of it.
+/// A file is accepted and its values are within their bounds, or it is refused with an error that names a line.
 pub fn config(bytes: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(bytes) else { return false };
     match EffectiveConfig::from_text(Path::new("/var/lib/updraft"), text) {

@@ -1,4 +1,4 @@
-//! What a node shows before it is let in: strangers send it to every node.
+//! The credential of the admission handshake, which unauthenticated clients can send to every node.
 
 use std::sync::OnceLock;
 
@@ -23,8 +23,8 @@ fn newcomer() -> PeerId {
     PeerId::from_bytes(&[7; 38]).expect("as long as a peer id")
 }
 
-/// A credential or an answer to one, in JSON. A seed lets in who holds a ticket, and a member who was let in by a seed.
-/// Nobody else learns more than that.
+/// A credential or the response to one, in JSON. A seed admits the holder of a ticket, and a member that a seed has
+/// enrolled. Other clients learn nothing more than that.
 pub fn credential(bytes: &[u8]) -> bool {
     if let Ok(answer) = serde_json::from_slice::<Answer>(bytes) {
         let written = serde_json::to_vec(&answer).expect("plain data");

@@ -1,8 +1,7 @@
-//! The head that nodes hand on.
+//! The head that nodes gossip.
 //!
-//! The input is a head whose timestamp, snapshot and roles are signed parts. It is judged as it is,
-//! which never goes far, and *repaired*: signed, and its hashes set right, as the thief of the online
-//! keys could send it.
+//! The input is a head whose timestamp, snapshot and roles are signed parts. It is verified as it is, which never goes
+//! far, and *repaired*: signed, and its hashes set right, as a thief of the online keys could send it.
 
 use serde_json::{Value, json};
 use updraft_protocol::canonical;
@@ -35,7 +34,7 @@ pub fn head(bytes: &[u8]) -> bool {
     if !accepted {
         return false;
     }
-    // The same by the wrong keys, by one key too many, and the other way round.
+    // The same head signed by the wrong keys, by one key too many, and with the keys swapped.
     for (timestamp, snapshot) in
         [(&[STRANGER][..], &[SNAPSHOT][..]), (&[TIMESTAMP], &[STRANGER]), (&[SNAPSHOT], &[TIMESTAMP])]
     {
@@ -53,8 +52,8 @@ pub fn head(bytes: &[u8]) -> bool {
     true
 }
 
-/// Evidence whose files are signed parts: judged as it is, and signed with the keys of its role. It proves
-/// something only where both files are signed and differ, and never against who did not sign.
+/// Evidence whose files are signed parts: verified as it is, and signed with the keys of its role. It proves something
+/// only if both files are signed and differ, and never against a key that did not sign.
 pub fn evidence(bytes: &[u8]) -> bool {
     let Ok(evidence) = Evidence::decode(bytes) else { return false };
     let encoded = evidence.encode();
@@ -110,7 +109,7 @@ fn nodes() -> [&'static TrustedMetadata; 2] {
     [&fixture.node, &fixture.new_node]
 }
 
-/// Whether any node accepts it.
+/// Whether any node accepts the head.
 fn is_accepted(head: &Head) -> bool {
     let payload = head.encode();
     let mut is_accepted = false;
@@ -164,7 +163,7 @@ fn check_accepted(head: &Head, accepted: &AcceptedHead, before: &TrustedMetadata
 /// Signs the parts and makes each file name the ones below it. None where a part is no JSON object,
 /// or the head outgrows its limit.
 fn repair(head: &Head, timestamp_keys: &[u8], snapshot_keys: &[u8]) -> Option<Head> {
-    // What the root version has above its first byte says what is left unrepaired.
+    // The bits of the root version above its first byte select what is left unrepaired.
     let leave = head.root_version >> 8;
     let mut snapshot = canonical::parse(&head.snapshot).ok()?;
     let mut inlines = Vec::new();

@@ -1,5 +1,5 @@
-//! Files and texts that are judged by themselves: canonical JSON, keys, manifests, tickets, channel
-//! policies, descriptions of releases.
+//! Files and texts that are validated on their own: canonical JSON, keys, manifests, tickets, channel policies,
+//! descriptions of releases.
 
 use data_encoding::BASE32_NOPAD;
 use serde_json::Value;
@@ -125,10 +125,10 @@ fn check_pieces(manifest: &Manifest) {
     assert_eq!(manifest.piece_at(manifest.length()), None);
 }
 
-/// A ticket survives its text, whoever wrote it and however; its lists are bounded.
+/// A ticket survives a round trip through text, whatever its origin, and its lists are bounded.
 pub fn ticket(bytes: &[u8]) -> bool {
     let as_text = str::from_utf8(bytes).is_ok_and(check_ticket);
-    // The same bytes as the body of a ticket that nothing damaged on its way.
+    // Also try the bytes as the body of an undamaged ticket.
     let mut body = bytes.to_vec();
     body.extend_from_slice(&Digest::of(bytes).as_bytes()[..4]);
     check_ticket(&format!("updraft1:{}", BASE32_NOPAD.encode(&body))) || as_text
@@ -147,12 +147,12 @@ fn check_ticket(text: &str) -> bool {
     true
 }
 
-/// A channel policy that is read is one that may be published, survives its encoding, and a rollout
-/// never takes a turn back.
+/// A channel policy that parses may be published and survives its encoding, and a machine that its rollout has reached
+/// stays included.
 pub fn channel_policy(bytes: &[u8]) -> bool {
     let Ok(policy) = ChannelPolicy::parse(bytes) else { return false };
     let encoded = policy.encode();
-    // What was left out is written, so that a file at its limit may not be published as it was read.
+    // Encoding writes omitted fields, so a file at its size limit may not be publishable as it was read.
     assert_eq!(policy.validate().is_ok(), encoded.len() as u64 <= MAX_CHANNEL_FILE_BYTES);
     if policy.validate().is_ok() {
         let again = ChannelPolicy::parse(&encoded).expect("what may be published can be read");

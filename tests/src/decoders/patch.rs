@@ -1,6 +1,6 @@
 //! Patches, applied to a tree that holds a small program.
 //!
-//! What must hold: there is an error or the right content, never more content than was allowed, and never much memory.
+//! Invariants: the result is an error or the right content, never more content than was allowed, and never much memory.
 
 use std::io::{self, Cursor};
 
@@ -12,7 +12,7 @@ mod programs;
 
 use programs::{Architecture, Program};
 
-/// New bytes after which a body looks no further. A few bytes of a patch can stand for gigabytes.
+/// Output bytes after which the body stops. A few bytes of a patch can stand for gigabytes.
 const MAX_NEW_BYTES: usize = 1 << 20;
 
 /// Counts bytes, and refuses too many.

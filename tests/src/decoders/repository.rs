@@ -1,7 +1,7 @@
 //! A small signed repository around the part that a body mutates, with keys that are the same in every run.
 //!
-//! A decoder behind a signature check is reached only by bytes that are validly signed. So the bodies
-//! sign what they are given with these keys, as a thief of them would, and put it in its place.
+//! A decoder behind a signature check is reached only by bytes that are validly signed. So the bodies sign their input
+//! with these keys, as a thief of the keys would, and put it into the repository.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -183,7 +183,7 @@ impl FuzzRepository {
     }
 }
 
-/// The signed part of a role as JSON: what a body takes.
+/// The signed part of a role as JSON, which is the input of a body.
 pub(super) fn part_of<T: Role>(role: &T) -> Vec<u8> {
     let file = sign_role(role, &[]);
     let value = canonical::parse(&file).expect("just signed");

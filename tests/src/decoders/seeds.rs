@@ -1,5 +1,5 @@
-//! First inputs for decoders that need signatures or whole files: from there mutation reaches what random
-//! bytes never would. Those of all others are in `tests/fuzz/corpus`.
+//! Seed inputs for decoders that need signatures or whole files: from there mutation reaches code that random bytes
+//! never would. The seeds of all other decoders are in `tests/fuzz/corpus`.
 
 use serde_json::json;
 use updraft_protocol::head::{Evidence, Head, InlineFile};

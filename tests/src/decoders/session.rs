@@ -1,8 +1,9 @@
-//! A node in the middle of a download, an honest neighbour, and one that says whatever the input says. Both were let in.
+//! A node in the middle of a download, an honest neighbour, and a hostile one that sends whatever the input says. Both
+//! are admitted.
 //!
-//! The engine is the real one; its store and its network are models, and time passes only as the input
-//! wants. The hostile neighbour sends control messages, heads and answers as bytes that the real decoders
-//! read, and blocks that are right or wrong; once banned it comes back under another name.
+//! The engine is the real one; its store and its network are models, and time passes only as the input says. The
+//! hostile neighbour sends control messages, heads and responses as bytes that the real decoders read, and blocks that
+//! are valid or corrupt; once banned it comes back under another name.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -29,13 +30,13 @@ use crate::repository::members::member;
 
 const START_UNIX: i64 = 1_790_000_000;
 
-/// Bytes of the artifact: above 16 MiB a piece has two leaves, so that two neighbours can spoil one.
+/// Bytes of the artifact: above 16 MiB a piece has two leaves, so that two neighbours can corrupt one.
 const ARTIFACT_BYTES: usize = (16 << 20) + 50_000;
 
 /// Pieces that are missing at the start.
 const MISSING_PIECES: u32 = 20;
 
-/// Effects of one input. A neighbour that causes more with one message owns the node.
+/// Maximum number of effects of one input. A neighbour that causes more with one message can overload the node.
 const MAX_EFFECTS: usize = 4_096;
 
 /// Names that the hostile neighbour can take in one run.
@@ -81,8 +82,8 @@ fn peer(name: &[u8]) -> PeerId {
     PeerId::from_bytes(Digest::of(name).as_bytes()).expect("32 bytes")
 }
 
-/// What a node sends to others is readable; it asks and serves within the artifact; it forwards only what
-/// is signed and new; no neighbour gets an honest one banned, nor keeps the download from its end.
+/// Invariants: all that the node sends can be decoded; it requests and serves only within the artifact; it forwards
+/// only signed and new metadata; no neighbour gets an honest one banned, or keeps the download from finishing.
 pub fn session(bytes: &[u8]) -> bool {
     let mut run = FuzzSession::new();
     for (kind, payload) in InputSteps(bytes) {
@@ -107,7 +108,7 @@ impl<'a> Iterator for InputSteps<'a> {
     }
 }
 
-/// A block that the node asked for.
+/// A block that the node has requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct RequestedBlock {
     peer: PeerId,
@@ -123,12 +124,12 @@ struct FuzzSession {
     name: Option<PeerId>,
     names: u8,
     honest_is_connected: bool,
-    /// The node said what it wants, and the honest neighbour has not said yet what it has.
+    /// The node has sent what it wants, and the honest neighbour has not yet sent what it has.
     honest_owes_have: bool,
     requested: Vec<RequestedBlock>,
     meta_requests: Vec<(u64, PeerId, MetaRequest)>,
     have: Bitmap,
-    /// Leaves of pieces that are not whole, and whether each is rotten.
+    /// Leaves of incomplete pieces, and whether each is corrupt.
     pieces: PieceStore<PeerId>,
     sending: Vec<(PeerId, Digest, BlockRange)>,
     /// Whether the node took any message of the hostile neighbour.
@@ -237,7 +238,7 @@ impl FuzzSession {
         }
     }
 
-    /// One thing that the input wants to happen.
+    /// Runs one step of the input.
     fn step(&mut self, kind: u8, payload: &[u8]) {
         let number = payload.iter().take(2).fold(0_usize, |sum, byte| sum * 256 + usize::from(*byte));
         match (kind % 12, self.name.clone()) {
@@ -248,7 +249,7 @@ impl FuzzSession {
                 }
             }
             (2, Some(peer)) => {
-                // Kept inputs must not change with the repository: nothing stands for its newest head.
+                // Saved inputs must not change with the repository, so an empty payload stands for its newest head.
                 let newest = &fixture().newest.signed.head;
                 let payload = if payload.is_empty() { newest.clone() } else { payload.to_vec() };
                 self.receive(&peer, ControlMessage::NewHead(payload));
@@ -279,13 +280,13 @@ impl FuzzSession {
                 let (peer, artifact, block) = self.sending.remove(number % self.sending.len());
                 self.swarm(SwarmInput::BlockSent { peer, artifact, block });
             }
-            // What needs the hostile neighbour brings it, as far as it has names left.
+            // A step that needs the hostile neighbour connects it, as long as it has names left.
             (_, None) => self.connect_hostile(),
             _ => {}
         }
     }
 
-    /// A block that was asked of `peer` arrives; rotten or not.
+    /// Delivers a block that was requested from `peer`, corrupt or not.
     fn block_from(&mut self, peer: &PeerId, number: usize, corrupt: bool) {
         let pending: Vec<usize> = self
             .requested
@@ -310,7 +311,7 @@ impl FuzzSession {
         }
     }
 
-    /// The honest neighbour answers everything that it was asked for.
+    /// Lets the honest neighbour respond to all open requests.
     fn respond_honestly(&mut self) {
         let peer = honest();
         if std::mem::take(&mut self.honest_owes_have) && self.honest_is_connected {
@@ -404,7 +405,7 @@ impl FuzzSession {
         }
     }
 
-    /// The hostile neighbour falls silent, the honest one is there: the download ends.
+    /// Checks that the download finishes once the hostile neighbour is silent and the honest one is connected.
     fn finish(&mut self) {
         let end_ms = self.now_ms + FINISH_MS;
         while !self.have.is_full() {

@@ -8,8 +8,8 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{DelegatedRole, RoleName};
 
-/// A text that is any name, version, time, digest, peer id or path is that text again when it is
-/// written, and none that becomes part of a file name leads anywhere else.
+/// A text that parses as a name, version, time, digest, peer id or path is written as the same text, and none that
+/// becomes part of a file name permits path traversal.
 pub fn names(bytes: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(bytes) else { return false };
     let same = |written: String| assert_eq!(written, text);
@@ -130,7 +130,7 @@ pub fn path_pattern(bytes: &[u8]) -> bool {
     covers
 }
 
-/// Which prefixes of the path each prefix of the pattern matches, one after the other.
+/// The reference matcher: computes which prefixes of the path each prefix of the pattern matches.
 fn plainly_matches(pattern: &str, path: &str) -> bool {
     let path: Vec<char> = path.chars().collect();
     let mut matched = vec![false; path.len() + 1];

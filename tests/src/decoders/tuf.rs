@@ -13,7 +13,7 @@ use super::repository::{
     now, role, version_in,
 };
 
-/// What a node trusts, as far as a step may change it.
+/// The metadata that a node trusts, as far as a step may change it.
 fn state(node: &TrustedMetadata) -> Vec<(RoleName, Digest)> {
     let mut all = vec![(RoleName::root(), node.root().signed_digest())];
     all.extend(node.timestamp().map(|timestamp| (RoleName::timestamp(), Digest::of(timestamp.bytes()))));
@@ -86,7 +86,7 @@ fn resigned<T: updraft_protocol::tuf::Role>(metadata: &T, seeds: &[u8]) -> Vec<u
     sign_role(metadata, &seeds.iter().map(|seed| key(*seed)).collect::<Vec<_>>())
 }
 
-/// A timestamp is taken only if it is signed, current, and goes back neither itself nor in the
+/// A timestamp is accepted only if it is signed and not expired, and rolls back neither its own version nor that of the
 /// snapshot that it names.
 pub fn timestamp(part: &[u8]) -> bool {
     let fixture = fixture();
@@ -114,14 +114,14 @@ pub fn timestamp(part: &[u8]) -> bool {
         None => {}
     }
     read_everything(&node);
-    // A node's own file at its start, where expiry is not looked at.
+    // A node's own file at its start, when expiry is not checked.
     let mut starting = fixture.new_node.clone();
     let _ = step(&mut starting, |node| node.update_timestamp(&file, ExpiryCheck::Deferred));
     change == Some(MetadataChange::New)
 }
 
-/// A snapshot is taken only if the timestamp names exactly it, and takes nothing back that the one
-/// before listed.
+/// A snapshot is accepted only if the timestamp names exactly it, and it rolls back nothing that the previous one
+/// listed.
 pub fn snapshot(part: &[u8]) -> bool {
     let fixture = fixture();
     let name = RoleName::snapshot();
@@ -168,7 +168,7 @@ pub fn snapshot(part: &[u8]) -> bool {
     if !accepted[1] {
         return false;
     }
-    // What others signed is refused however it is named.
+    // A snapshot that other keys signed is refused, however the timestamp names it.
     let forged = envelope_of::<Snapshot>(&name, part, &[TIMESTAMP, STRANGER]).expect("it was sealed before");
     let mut node = fixture.new_node.clone();
     let named = Timestamp::new(1, now().plus_days(1), FileMeta::of(version, &forged));
@@ -178,8 +178,8 @@ pub fn snapshot(part: &[u8]) -> bool {
     accepted[0]
 }
 
-/// Targets metadata, as the top-level role and as a delegated one: what it says is found only where
-/// its delegators let it speak.
+/// Targets metadata, as the top-level role and as a delegated one: its targets are found only within the paths that are
+/// delegated to it.
 pub fn targets(part: &[u8]) -> bool {
     let fixture = fixture();
     let top = RoleName::targets();
@@ -240,7 +240,7 @@ fn load_known_roles(node: &mut TrustedMetadata) {
     }
 }
 
-/// Asks a node everything that it can be asked about what it trusts.
+/// Runs every query on the metadata that a node trusts.
 fn read_everything(node: &TrustedMetadata) {
     let _ = (node.missing_snapshot(), node.missing_roles(), node.is_complete(), node.freshness(now()));
     for (path, info, by) in node.all_targets() {

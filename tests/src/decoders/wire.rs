@@ -125,7 +125,7 @@ fn check_block(block: BlockRange) {
     assert!(block.end() > block.offset);
 }
 
-/// A metadata request and an answer: bounded, and the same after their encoding.
+/// A metadata request and a response: bounded, and the same after their encoding.
 pub fn meta(bytes: &[u8]) -> bool {
     let mut accepted = false;
     if let Ok(request) = MetaRequest::decode(bytes) {
@@ -144,7 +144,7 @@ pub fn meta(bytes: &[u8]) -> bool {
     accepted
 }
 
-/// A method and a path in the first line, then a body; or an answer. What is read survives being written.
+/// A method and a path in the first line, then a body; or a response. Whatever parses survives a round trip.
 pub fn control_socket(bytes: &[u8]) -> bool {
     reply::<StatusView>(bytes);
     reply::<PeersView>(bytes);

@@ -1,4 +1,4 @@
-//! `SeaweedFS`, a real store in a process of its own, and a bad way to it.
+//! `SeaweedFS`, a real store in a process of its own, and an unreliable proxy in front of it.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -16,7 +16,7 @@ const IDENTITIES: &str = r#"{"identities": [
     {"name": "anonymous", "actions": ["Read"]}
 ]}"#;
 
-/// Until a request arrives a second time.
+/// Delay until a request is replayed.
 const REPLAY_DELAY: Duration = Duration::from_secs(2);
 
 /// The store. Ends with this value.
@@ -25,7 +25,7 @@ pub struct SeaweedFs {
     process: Child,
     ports: Vec<u16>,
     address: SocketAddr,
-    /// Leads there, but badly.
+    /// The address of the unreliable proxy.
     way: SocketAddr,
 }
 
@@ -41,10 +41,10 @@ pub fn ports(count: u16) -> Vec<u16> {
 }
 
 impl SeaweedFs {
-    /// Starts the program `weed` with its files in `directory`, and waits until it answers.
+    /// Starts the program `weed` with its files in `directory`, and waits until it responds.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub fn start(weed: &Path, directory: &Path) -> Self {
         let (config, data) = (directory.join("s3.json"), directory.join("data"));
         write(&config, IDENTITIES);
@@ -52,7 +52,7 @@ impl SeaweedFs {
         let names = ["master", "volume", "filer", "s3"];
         let (ip, ports) = (Ipv4Addr::from(IP), ports(8));
         let mut command = Command::new(weed);
-        // Its logs go there.
+        // The store writes its logs there.
         command.env("TMPDIR", directory);
         command
             .args(["server", "-s3", "-s3.iam=false", "-s3.port.iceberg=0"])
@@ -69,7 +69,7 @@ impl SeaweedFs {
         let store = Self { process, ports, address, way: flaky_proxy(address) };
         until("the start of SeaweedFS", || TcpStream::connect(address).ok());
         let master = SocketAddr::from((ip, store.ports[0]));
-        // While it starts, it may close a connection without an answer.
+        // While it starts, the store may close a connection without a response.
         let has_room = || {
             let mut stream = TcpStream::connect(master).ok()?;
             stream.write_all(b"GET /dir/assign HTTP/1.0\r\n\r\n").ok()?;
@@ -81,13 +81,13 @@ impl SeaweedFs {
         store
     }
 
-    /// The address of a bucket, which is made with its first file. On the way there, answers to requests that write get lost,
-    /// and such requests arrive once more, late.
+    /// The address of a bucket, which is created with its first file. The proxy loses responses to writes, and replays
+    /// such requests late.
     pub fn bucket(&self) -> String {
         format!("s3://updates?endpoint=http://{}", self.way)
     }
 
-    /// Where everybody reads that bucket.
+    /// The public URL of that bucket.
     pub fn url(&self) -> String {
         format!("http://{}/updates/", self.address)
     }
@@ -106,7 +106,7 @@ impl Drop for SeaweedFs {
     }
 }
 
-/// The lines before the body of a request or an answer, and the length that they state.
+/// The lines before the body of a request or a response, and the length that they state.
 fn read_head(reader: &mut BufReader<&TcpStream>) -> io::Result<(Vec<u8>, Option<u64>)> {
     let (mut head, mut length) = (Vec::new(), None);
     loop {
@@ -142,7 +142,7 @@ fn send(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     Ok(answer)
 }
 
-/// An address that leads to `server`. Its threads end with the process.
+/// Starts an unreliable proxy to `server`, and returns its address. Its threads end with the process.
 fn flaky_proxy(server: SocketAddr) -> SocketAddr {
     static WRITTEN: AtomicUsize = AtomicUsize::new(0);
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -166,7 +166,7 @@ fn flaky_proxy(server: SocketAddr) -> SocketAddr {
     };
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            // Whoever asked may have been killed.
+            // The client may have been killed.
             thread::spawn(move || pass(client));
         }
     });

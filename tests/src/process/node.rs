@@ -1,4 +1,4 @@
-//! A node as a process, and what it answers.
+//! A node as a process, and requests to it.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -18,11 +18,10 @@ const SHOWN_LOG_LINES: usize = 60;
 /// A node of its own process.
 #[derive(Debug)]
 pub struct NodeProcess {
-    /// What logs call it.
+    /// The node's name in logs.
     pub name: String,
-    /// Its directory.
     pub data_dir: PathBuf,
-    /// Variables of its environment, beside those of this process.
+    /// Environment variables, beside those of this process.
     pub environment: Vec<(&'static str, String)>,
     program: TestProgram,
     arguments: Vec<OsString>,
@@ -30,10 +29,10 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Starts a node and waits until it answers and listens. `arguments` begins with `seed` or `peer`.
+    /// Starts a node and waits until it responds and listens. `arguments` begins with `seed` or `peer`.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub fn start<A: AsRef<OsStr>>(
         program: TestProgram,
         data_dir: &Path,
@@ -42,10 +41,10 @@ impl NodeProcess {
         Self::start_at(program, data_dir, "/ip4/127.0.0.1/tcp/0", arguments)
     }
 
-    /// The same for a node that listens elsewhere.
+    /// Like [`Self::start`], for a node that listens elsewhere.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub fn start_at<A: AsRef<OsStr>>(
         program: TestProgram,
         data_dir: &Path,
@@ -70,10 +69,10 @@ impl NodeProcess {
         Self { name, data_dir: data_dir.to_owned(), environment: Vec::new(), program, arguments, running: None }
     }
 
-    /// Starts it again with the same arguments, after it was killed or terminated.
+    /// Restarts the node with the same arguments, after it was killed or terminated.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If it does not start.
     pub fn restart(&mut self) {
         assert!(self.running.is_none(), "{} runs already", self.name);
         self.running = Some(self.program.spawn_in(&self.environment, &self.data_dir, &self.arguments));
@@ -88,17 +87,17 @@ impl NodeProcess {
     /// The process.
     ///
     /// # Panics
-    /// Where the node does not run.
+    /// If the node does not run.
     pub fn process(&mut self) -> &mut ChildProcess {
         self.running.as_mut().unwrap_or_else(|| panic!("{} does not run", self.name))
     }
 
-    /// Whether it was started and neither killed nor terminated.
+    /// Whether the node was started and neither killed nor terminated.
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// What it has said so far.
+    /// The node's log so far.
     pub fn log(&self) -> String {
         self.running.as_ref().map(ChildProcess::stderr).unwrap_or_default()
     }
@@ -111,7 +110,7 @@ impl NodeProcess {
     /// SIGTERM, and waits for a clean end.
     ///
     /// # Panics
-    /// Where it does not end, or not cleanly.
+    /// If it does not end, or not cleanly.
     pub fn terminate(&mut self) {
         if let Some(mut running) = self.running.take() {
             let status = running.terminate();
@@ -123,15 +122,15 @@ impl NodeProcess {
         ApiClient::connect(&self.data_dir)?.send(request)?.finish()
     }
 
-    /// The same as [`NodeProcess::status`], or nothing where the node does not answer.
+    /// Like [`NodeProcess::status`], but `None` if the node does not respond.
     fn try_status(&self) -> Option<StatusView> {
         status(&self.data_dir)
     }
 
-    /// What `updraft status` answers, without the cost of a process: some moments are short.
+    /// The result of `updraft status`, without the cost of a process: some states last only a moment.
     ///
     /// # Panics
-    /// Where the node does not answer.
+    /// If the node does not respond.
     pub fn status(&self) -> StatusView {
         // A node refuses a call that it does not get to within seconds. On a busy machine that may happen.
         let started = Instant::now();
@@ -144,10 +143,10 @@ impl NodeProcess {
         }
     }
 
-    /// What `updraft releases` answers.
+    /// The result of `updraft releases`.
     ///
     /// # Panics
-    /// Where the node does not answer.
+    /// If the node does not respond.
     pub fn releases(&self) -> ReleasesView {
         self.call(&ApiRequest::Releases { product: None })
             .unwrap_or_else(|error| panic!("{} does not answer: {error}", self.name))
@@ -163,20 +162,20 @@ impl NodeProcess {
         self.program.json(&self.data_dir, arguments)
     }
 
-    /// Publishes a release of `app` at this seed; returns the answer.
+    /// Publishes a release of `app` at this seed, and returns the JSON output.
     ///
     /// # Panics
-    /// Where it is refused.
+    /// If it is refused.
     pub fn publish(&self, path: &Path, version: &str, more: &[&str]) -> Value {
-        // Nobody minds how large it is.
+        // The size of the release does not matter here.
         let release = ["publish", plain(path), "--product", "app", "--version", version, "--level", "1"];
         self.json(release.iter().chain(more))
     }
 
-    /// Where its HTTP face is.
+    /// The address of the node's HTTP server.
     ///
     /// # Panics
-    /// Where it has none.
+    /// If it has none.
     pub fn http(&self) -> String {
         self.status().http.unwrap_or_else(|| panic!("{} has no HTTP face", self.name))
     }
@@ -184,7 +183,7 @@ impl NodeProcess {
     /// A ticket with these addresses; with the node's own where there are none.
     ///
     /// # Panics
-    /// Where it gives none.
+    /// If it gives none.
     pub fn ticket(&self, addresses: &[String]) -> String {
         let named = addresses.iter().flat_map(|address| ["--address".to_owned(), address.clone()]);
         let answer = self.json(["ticket".to_owned()].into_iter().chain(named));
@@ -194,7 +193,7 @@ impl NodeProcess {
     /// Waits until the node's status is as it should be.
     ///
     /// # Panics
-    /// Where it takes too long; with the status.
+    /// If it takes too long; with the status.
     pub fn until(&self, what: &str, holds: impl Fn(&StatusView) -> bool) -> StatusView {
         let started = Instant::now();
         loop {

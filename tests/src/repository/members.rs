@@ -1,4 +1,4 @@
-//! Who belongs to the repository of a test: its tickets, its grants, and what is shut out.
+//! Membership in a test repository: tickets, grants and revocations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ pub fn member() -> Member {
     member_with(terms(DEFAULT_TICKET))
 }
 
-/// The same with a ticket of other terms.
+/// Like [`member`], with a ticket of other terms.
 pub fn member_with(terms: Terms) -> Member {
     let standing = Standing::Member;
     Member { standing, grant: Some(Grant { standing, terms, expires: None }), is_new: false }
 }
 
 impl TestRepository {
-    /// The key that lets machines in and shuts them out.
+    /// The key that signs grants and revocations.
     pub fn members_key(&self) -> SigningKey {
         self.keys.key(&RoleName::members())
     }
@@ -57,14 +57,14 @@ impl TestRepository {
         }
     }
 
-    /// What a machine shows that came with a ticket.
+    /// The grant of a machine that enrolled with a ticket.
     pub fn grant(&self, peer: &PeerId, terms: Terms, now: UtcTime) -> Signed {
         Grant::new(Standing::Member, terms, now).sign(Holder::Machine(peer), &self.id, &self.members_key())
     }
 
-    /// By which rules a node lets others in, and what it shows them.
+    /// A node's admission policy, including its own credential.
     pub fn door(&self, me: &PeerId, standing: Standing, now: UtcTime) -> Door {
-        // Who joins believes the seeds of its ticket.
+        // A joining node trusts the seeds of its ticket.
         let grant = (standing == Standing::Member).then(|| self.grant(me, terms(DEFAULT_TICKET), now));
         let register = Register { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
         Door {
@@ -80,7 +80,7 @@ impl TestRepository {
         }
     }
 
-    /// An entry of what is shut out.
+    /// A signed revocation.
     pub fn revocation(&self, shut_out: ShutOut, at: UtcTime) -> Signed {
         Revocation { shut_out, at }.sign(&self.id, &self.members_key())
     }
@@ -90,7 +90,7 @@ impl TestRepository {
         self.change(&RoleName::members(), now, |role| role.admits_guests = true);
     }
 
-    /// Replaces the key that lets machines in. The next set names the new one.
+    /// Replaces the key that signs grants. The next set names the new one.
     pub fn replace_members_key(&mut self, now: UtcTime) {
         *self.keys.replaced.entry(RoleName::members()).or_default() += 1;
         self.delegate_members(now);

@@ -1,9 +1,8 @@
-//! The model of a link: every node sends through one uplink of a fixed rate, on which its sessions take
-//! turns in 16 KiB parts, as TCP flows do; a session takes 256 KiB from the scheduler before it pushes
-//! back. What was sent arrives after the latency, through the receiver's downlink where that is capped,
-//! and through the link between two sites where it crosses one; sessions wait while that has a queue.
-//! Loss is delay: a lost part holds up its session for three latencies. Control messages have the latency
-//! only. Headers cost nothing, so times compare to the fluid bound.
+//! The model of a link. Every node sends through one uplink of a fixed rate, which its sessions share round-robin in 16
+//! KiB parts, as TCP flows do. A session accepts 256 KiB from the scheduler before it applies backpressure. Data
+//! arrives after the latency, through the receiver's downlink if that is capped, and through the link between two sites
+//! if it crosses one; sessions wait while that has a queue. Loss is delay: a lost part holds up its session for three
+//! latencies. Control messages have the latency only. Headers cost nothing, so times compare to the fluid bound.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,11 +13,11 @@ use updraft_protocol::transfer::BlockRange;
 
 use super::{QueuedAction, SimArrival, Simulator};
 
-/// Bytes of one turn on an uplink.
+/// Bytes that a session sends in one round on an uplink.
 const PART_BYTES: u64 = 16 * 1024;
-/// Bytes that a session takes before it pushes back.
+/// Bytes that a session buffers before it applies backpressure.
 const SOCKET_BYTES: u64 = 256 * 1024;
-/// Bytes that wait for the link between two sites before sessions push back.
+/// Bytes that queue for the link between two sites before sessions apply backpressure.
 const LINK_QUEUE_BYTES: u64 = 256 * 1024;
 
 #[derive(Debug)]
@@ -27,18 +26,18 @@ struct BufferedBlock {
     artifact: Digest,
     block: BlockRange,
     left: u64,
-    /// The scheduler was told that the network has it.
+    /// The block was reported to the scheduler as sent.
     reported: bool,
 }
 
-/// The uplink of a node: what its sessions have to send.
+/// The uplink of a node, with the send buffers of its sessions.
 #[derive(Debug, Default)]
 pub(super) struct SimUplink {
     /// Blocks taken from the scheduler, by receiver.
     sockets: BTreeMap<usize, VecDeque<BufferedBlock>>,
     round_robin: VecDeque<usize>,
     busy: bool,
-    /// It will look again when the link between two sites has room.
+    /// A retry is scheduled for when the link between two sites has capacity.
     waits: bool,
 }
 
@@ -61,13 +60,13 @@ impl<E> Simulator<E> {
         self.transmit(node);
     }
 
-    /// The last part has left.
+    /// Handles the end of a part's transmission.
     pub(super) fn uplink_free(&mut self, node: usize) {
         self.endpoints[node].uplink.busy = false;
         self.transmit(node);
     }
 
-    /// The uplink takes the next part.
+    /// Sends the next part on the uplink.
     fn transmit(&mut self, node: usize) {
         if self.endpoints[node].uplink.busy {
             return;
@@ -139,13 +138,13 @@ impl<E> Simulator<E> {
         held_up
     }
 
-    /// The link to the other site may have room again.
+    /// Retries, because the link to the other site may have capacity again.
     pub(super) fn link_free(&mut self, node: usize) {
         self.endpoints[node].uplink.waits = false;
         self.transmit(node);
     }
 
-    /// Tells the scheduler of the blocks that now fit into the socket.
+    /// Reports to the scheduler the blocks that now fit into the socket.
     fn report_taken(&mut self, node: usize, to: usize, after_us: u64) {
         let Some(socket) = self.endpoints[node].uplink.sockets.get_mut(&to) else { return };
         let mut before = 0;

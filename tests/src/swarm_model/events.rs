@@ -1,4 +1,4 @@
-//! What happens at a node, and what follows from the decisions of its scheduler.
+//! Handles the events at a node, and applies the effects of its scheduler.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +14,11 @@ use crate::simulator::{SimArrival, SimulatedNodes, Simulator, receiver};
 
 /// Microseconds between two ticks of a node that has something to do.
 const TICK_US: u64 = 20_000;
-/// The same for an idle node.
+/// Microseconds between two ticks of an idle node.
 const IDLE_TICK_US: u64 = 100_000;
 /// All nodes learn of a release within this time.
 const GOSSIP_US: u64 = 50_000;
-/// Microseconds from a block's last byte to the news of it.
+/// Microseconds from a block's last byte to the store's report.
 const STORE_US: u64 = 2_000;
 
 impl SimulatedNodes for SwarmModel {

@@ -1,4 +1,4 @@
-//! What always holds, looked at after every step of a node and at every request and every block that leaves.
+//! Invariants, checked after every step of a node, at every request, and at every block sent.
 
 use std::collections::BTreeMap;
 
@@ -9,34 +9,34 @@ use updraft_protocol::transfer::BlockRange;
 
 use super::{HostBehaviour, SwarmModel};
 
-/// Blocks that one node may ask two neighbours for at once, when nothing is left to begin.
+/// Most blocks that one node may request from two neighbours at once, in the endgame.
 const MAX_DUPLICATES: usize = 4;
 /// Pieces of which a node has only a part: it keeps digests of their leaves in memory.
 const MAX_UNFINISHED: usize = 64;
-/// A node to which a neighbour could send what it lacks gets something within this time. A seed whose budget
-/// is used up lets one that it takes for cut off wait for 30 s.
+/// A node to which a neighbour could send a missing piece gets something within this time. A seed whose budget is used
+/// up lets a neighbour that seems isolated wait for 30 s.
 const STARVATION_TIMEOUT_US: u64 = 60_000_000;
-/// Microseconds between two looks at whether a node hungers.
+/// Interval between two checks for starvation.
 const CHECK_INTERVAL_US: u64 = 1_000_000;
 /// A neighbour that sends less is no help.
 const MIN_UPLOAD: u64 = 64 * 1024;
-/// Bytes by which repeats may exceed a budget: what was granted when there was room, and left later.
+/// Bytes by which repeats may exceed a budget: blocks that were granted within it, and sent later.
 const BUDGET_SLACK: u64 = 2 << 20;
 const LEAF: u64 = LEAF_BYTES as u64;
 /// Bytes on the wire for each 100 of payload, as a seed reckons them.
 const WIRE_PERCENT: u64 = 105;
 
-/// What is known of one node beside what it knows itself.
+/// The state that the invariant checks keep for one node.
 #[derive(Debug)]
 pub(super) struct NodeMonitor {
-    /// Pieces that it holds or has asked for something of.
+    /// Pieces that the node holds or has started.
     pub(super) begun: Bitmap,
-    /// Leaves that it stored, and was told so.
+    /// Leaves that were reported to the node as stored.
     got: Bitmap,
-    /// Since when it gets nothing, though it could.
+    /// Time since which the node gets nothing, though it could.
     pub(super) starved_since_us: Option<u64>,
     check_at_us: u64,
-    /// Bytes that left, by piece.
+    /// Bytes sent, by piece.
     sent: BTreeMap<u32, u64>,
     first: u64,
     repeats: u64,
@@ -67,7 +67,7 @@ impl NodeMonitor {
         }
     }
 
-    /// A piece was wrong: everything of it has to be asked for again.
+    /// Records a corrupt piece, all of which must be requested again.
     pub(super) fn rejected(&mut self, manifest: &Manifest, piece: u32) {
         self.begun.clear(piece);
         let Some(piece) = manifest.index(piece) else { return };
@@ -84,7 +84,7 @@ fn leaves(block: BlockRange) -> std::ops::Range<u32> {
 }
 
 impl SwarmModel {
-    /// Of a node that just did something.
+    /// Checks a node that has just handled an event.
     pub(super) fn check(&mut self, node: usize) {
         let open = self.simulator.endpoints[node].requests.len();
         let sessions = self.simulator.endpoints[node].sessions.len();
@@ -120,7 +120,7 @@ impl SwarmModel {
         assert!(now_us - since_us < STARVATION_TIMEOUT_US, "{node} gets nothing since {since_us} us, though it could");
     }
 
-    /// A node asks for a block: never for what it has, and for one that is on its way already only in the endgame.
+    /// Checks a request: never for a stored block, and for a block in flight only in the endgame.
     pub(super) fn check_request(&mut self, node: usize, block: BlockRange) {
         let (here, asked) = (&mut self.nodes[node], &self.simulator.endpoints[node].requests);
         let overlaps = |other: &BlockRange| other.offset < block.end() && block.offset < other.end();
@@ -142,7 +142,7 @@ impl SwarmModel {
         assert!(times.values().all(|times| *times <= 2), "{node} asks three neighbours for {block:?}");
     }
 
-    /// A block leaves a seed: a repeat only within the budget, unless nobody reaches anybody else.
+    /// Checks a block that a seed sends: a repeat only within the budget, unless the peers cannot reach each other.
     pub(super) fn check_budget(&mut self, node: usize, block: BlockRange) {
         let Some(piece) = self.manifest.piece_at(block.offset) else { return };
         let length = u64::from(self.manifest.length_of(piece));

@@ -1,4 +1,4 @@
-//! Who is there, where, and connected to whom.
+//! The topology of a swarm: its online nodes, their addresses, and their sessions.
 
 use core::net::{IpAddr, Ipv4Addr};
 
@@ -9,7 +9,7 @@ use super::invariants::NodeMonitor;
 use super::{ModelEvent, SwarmModel, id};
 
 impl SwarmModel {
-    /// A node dies: nothing that is not yet sent leaves it.
+    /// Crashes a node. Its unsent data is lost.
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].online = false;
         for other in self.simulator.endpoints[node].sessions.clone() {
@@ -32,7 +32,7 @@ impl SwarmModel {
         self.simulator.schedule(0, node, ModelEvent::Join);
     }
 
-    /// Nothing passes any more between nodes below `border` and the others.
+    /// Partitions the network between the nodes below `border` and the others.
     pub fn partition(&mut self, border: usize) {
         self.partition = Some(border);
         for one in 0..border {
@@ -43,7 +43,7 @@ impl SwarmModel {
         }
     }
 
-    /// The two halves see each other again.
+    /// Heals the partition.
     pub fn heal(&mut self) {
         self.partition = None;
         for node in 0..self.nodes.len() {
@@ -53,7 +53,7 @@ impl SwarmModel {
         }
     }
 
-    /// Where a node is, as others see it: in 10.0.0.0/16 or in 10.1.0.0/16, 250 to a subnet.
+    /// The address of a node: in 10.0.0.0/16 or in 10.1.0.0/16, 250 to a subnet.
     pub(super) fn address(&self, node: usize) -> IpAddr {
         let byte = |number: usize| u8::try_from(number).expect("at most 62,500 nodes");
         Ipv4Addr::new(10, self.nodes[node].host.site, byte(node / 250), byte(1 + node % 250)).into()
@@ -65,7 +65,7 @@ impl SwarmModel {
         self.nodes[other].online && self.nodes[one].online && together && !banned
     }
 
-    /// A node dials the seed while that has room, and some of those who are there.
+    /// Dials the seed if that has a free slot, and some online peers.
     pub(super) fn find_neighbours(&mut self, node: usize) {
         if node != 0 && self.simulator.endpoints[0].sessions.len() < self.world.seed_sessions {
             self.connect(node, 0);

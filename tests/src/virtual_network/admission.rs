@@ -1,4 +1,4 @@
-//! Who gets a session: the doors of both nodes decide, as in the network shell.
+//! Admission: the policies of both nodes decide whether a session begins, as in the network shell.
 
 use updraft::engine::io::{DiscoverySource, Input, SwarmInput};
 use updraft_protocol::key::{PublicKey, SigningKey};
@@ -10,12 +10,12 @@ use updraft_protocol::tuf::RoleName;
 use super::VirtualNetwork;
 
 impl VirtualNetwork {
-    /// By which rules a node lets others in.
+    /// The admission policy of a node.
     pub fn admission(&self, index: usize) -> &Door {
         self.nodes[index].admission.as_ref().expect("an engine says so before anything else")
     }
 
-    /// Whether a node lets `other` in.
+    /// Whether a node admits `other`.
     fn admit(&self, index: usize, other: usize) -> Result<Member, Refusal> {
         let private_keys = |wanted: &[PublicKey]| -> Vec<SigningKey> {
             let key = self.keys.key(&RoleName::members());
@@ -35,14 +35,15 @@ impl VirtualNetwork {
         if self.session(index, &peer).is_some() {
             return;
         }
-        // Who has not heard yet that the last session is over cannot begin another.
+        // A node that has not yet noticed the end of the last session cannot begin another.
         let is_free = |other: &usize| self.reaches(index, *other) && !self.simulator.has_session(*other, index);
         let Some(other) = target.filter(is_free) else {
             let reason = "unreachable".to_owned();
             self.later(index, SwarmInput::DialFailed { peer, addresses, reason, refusal: None });
             return;
         };
-        // Who was dialled judges first, and shows nothing to those that it refuses. Reasons are for them alone.
+        // The dialled node decides first, and shows no credentials to a node that it refuses. Only that node learns the
+        // reason.
         let judged = self.admit(other, index).and_then(|here| {
             let there = self.admit(index, other).map_err(|_| Refusal::Unknown)?;
             Ok((there, here))

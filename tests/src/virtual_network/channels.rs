@@ -1,4 +1,4 @@
-//! What publishers and operators do at the seed, signed as a real seed signs it.
+//! The actions of publishers and operators at the seed, signed as a real seed signs them.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::piece_store::PieceStore;
 use crate::repository::release;
 
 impl VirtualNetwork {
-    /// The set that the seed builds on.
+    /// The metadata that the seed builds on.
     fn seed_view(&self) -> Arc<CatalogView> {
         self.nodes[0].engine.catalog().expect("a seed has a set").clone()
     }
@@ -37,7 +37,7 @@ impl VirtualNetwork {
         self.input(0, Input::Published { head: signed.head, files: signed.files });
     }
 
-    /// A publisher pushes `bytes` as `version` and says nothing of a rollout. Returns the artifact.
+    /// Pushes `bytes` as `version`, without rollout settings. Returns the artifact.
     ///
     /// # Panics
     /// If the seed refuses it.
@@ -65,10 +65,10 @@ impl VirtualNetwork {
         self.apply_signed(draft.sign(&self.keys).expect("signed in memory"));
     }
 
-    /// The seed signs the set that it has once more, as it does every few hours.
+    /// Has the seed sign its current metadata again, as it does every few hours.
     ///
     /// # Panics
-    /// Where signing in memory fails, which would be a bug.
+    /// If signing in memory fails, which would be a bug.
     pub fn sign_again(&mut self) {
         let signed = MetadataDraft::of(&self.seed_view(), self.wall()).sign(&self.keys).expect("signed in memory");
         self.apply_signed(signed);

@@ -1,4 +1,4 @@
-//! What a test does with the network, and what it sees of it.
+//! The interface through which a test drives and observes the network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl VirtualNetwork {
         Self { records: true, ..self }
     }
 
-    /// Gives everything that a node's engine was given to a new engine.
+    /// Replays all inputs of a node's engine into a new engine.
     ///
     /// # Panics
     /// If the new engine decides anything else, or ends in another state.
@@ -52,12 +52,12 @@ impl VirtualNetwork {
         assert!(format!("{engine:?}") == format!("{:?}", node.engine), "node {index} ends in another state");
     }
 
-    /// An operator asks a node for something.
+    /// Gives an operator's command to a node.
     pub fn command(&mut self, index: usize, command: OperatorCommand) {
         self.input(index, Input::Operator(command));
     }
 
-    /// The time, as engines are told it.
+    /// The time that engines receive with their inputs.
     pub fn now(&self) -> Now {
         let seconds = i64::try_from(self.simulator.now_us / 1_000_000).expect("not that long");
         let wall = UtcTime::from_unix(START_UNIX).plus_days(self.skipped_days).plus_seconds(seconds);
@@ -74,12 +74,12 @@ impl VirtualNetwork {
         self.simulator.now_us / 1_000
     }
 
-    /// Adds a node that joins by the address of node 0 (which is the seed). Returns its number.
+    /// Adds a node that joins by the address of node 0 (which is the seed). Returns its index.
     pub fn add(&mut self, repository: &TestRepository, subscribes: bool) -> usize {
         self.add_with(repository, repository.ticket(vec![address(0)]), subscribes)
     }
 
-    /// The same with another ticket.
+    /// Like [`VirtualNetwork::add`], but with another ticket.
     pub fn add_with(&mut self, repository: &TestRepository, ticket: Ticket, subscribes: bool) -> usize {
         let index = self.nodes.len();
         let is_seed = index == 0;
@@ -153,7 +153,7 @@ impl VirtualNetwork {
         self.replace(0, EngineStart { config, stored: kept, subscriptions: Vec::new(), at: self.now() }, true);
     }
 
-    /// The operator says that nothing newer than the seed's metadata was ever signed.
+    /// Confirms, as the operator, that nothing newer than the seed's metadata was ever signed.
     pub fn trust_metadata(&mut self) {
         self.command(0, OperatorCommand::TrustMetadata);
     }
@@ -169,14 +169,14 @@ impl VirtualNetwork {
         self.serve(repository, manifest);
     }
 
-    /// The seed has an artifact that is published in the newest set of the repository.
+    /// Has the seed serve an artifact that the newest metadata of the repository lists.
     pub fn serve(&mut self, repository: &TestRepository, manifest: Arc<Manifest>) {
         self.nodes[0].files.clone_from(&repository.files);
         self.pack(manifest);
         self.load_metadata(0, repository);
     }
 
-    /// A node learns the newest set of a repository, as if it had signed it.
+    /// Gives a node the newest metadata of a repository, as if it had signed it.
     pub fn load_metadata(&mut self, index: usize, repository: &TestRepository) {
         self.keys = repository.keys.clone();
         self.nodes[index].files.extend(repository.files.clone());
@@ -207,7 +207,7 @@ impl VirtualNetwork {
             .any(|subscription| subscription.installed.as_ref().is_some_and(|i| i.version.to_string() == version))
     }
 
-    /// Version of a node's whole head.
+    /// The version of a node's last complete head.
     pub fn head_version(&self, index: usize) -> u64 {
         self.nodes[index].engine.catalog().map_or(0, |view| view.timestamp_version())
     }
@@ -217,12 +217,12 @@ impl VirtualNetwork {
         &self.nodes[index].engine
     }
 
-    /// What a node told, with virtual milliseconds.
+    /// The events that a node emitted, each with its time in virtual milliseconds.
     pub fn events(&self, index: usize) -> &[(u64, NodeEvent)] {
         &self.nodes[index].events
     }
 
-    /// Whether a node told of an event of this kind.
+    /// Whether a node emitted an event of this kind.
     pub fn emitted(&self, index: usize, kind: EventKind) -> bool {
         self.nodes[index].events.iter().any(|(_, event)| event.kind == kind)
     }

@@ -12,7 +12,7 @@ use super::stored::StoredState;
 use super::{VirtualNetwork, address};
 use crate::repository::TestRepository;
 
-/// Milliseconds for which a node watches a release before it counts as installed.
+/// Length of the probation, after which a release counts as installed.
 const PROBATION_MS: u64 = 20_000;
 
 fn with_probation() -> ActivationSettings {
@@ -29,7 +29,7 @@ fn with_probation() -> ActivationSettings {
 }
 
 impl StoredState {
-    /// Writes a line of the journal of a directory, and what follows from it.
+    /// Writes a journal entry of a directory, and applies its outcome.
     pub(super) fn journal(&mut self, line: &JournalEntry) {
         let install = self.installs.entry(line.directory.clone()).or_default();
         if let Some(AttemptOutcome { installed, quarantine, .. }) = &line.outcome {
@@ -41,7 +41,7 @@ impl StoredState {
         install.journal = Some(line.clone());
     }
 
-    /// What a node finds of an install when it starts.
+    /// The install state that a node recovers when it starts.
     pub(super) fn recover(&self, spec: &SubscriptionSpec) -> Recovered {
         let install = spec.directory.as_ref().and_then(|directory| self.installs.get(directory)).cloned();
         let install = install.unwrap_or_default();
@@ -52,7 +52,7 @@ impl StoredState {
 }
 
 impl VirtualNetwork {
-    /// Adds a node with these labels that watches each release for a while before it counts as installed.
+    /// Adds a node with these labels that puts each release on probation.
     pub fn add_with_probation(&mut self, repository: &TestRepository, labels: Labels) -> usize {
         let ticket = repository.ticket(vec![address(0)]);
         let index = self.add_node(
@@ -83,7 +83,7 @@ impl VirtualNetwork {
         self.nodes[index].stored.is_in_use = true;
     }
 
-    /// Whether a node has left one release, and the next one has not proved itself.
+    /// Whether a node has switched away from one release, and the next one has not passed probation.
     pub fn is_installing(&self, index: usize) -> bool {
         self.nodes[index].engine.subscriptions().iter().any(Subscription::is_busy)
     }

@@ -1,4 +1,4 @@
-//! What a test does with who belongs to the repository, and what it sees of that.
+//! The interface through which a test drives and observes membership.
 
 use rand::RngExt as _;
 use updraft::engine::io::{Input, MembershipRecord};
@@ -12,11 +12,11 @@ use super::{VirtualNetwork, address, peer_id};
 use crate::repository::TestRepository;
 use crate::repository::members::terms;
 
-/// Nodes that a member has met before, at most.
+/// Maximum number of peers that a new member already knows.
 const MAX_KNOWN_PEERS: usize = 8;
 
 impl VirtualNetwork {
-    /// Adds a node that was let in before, and has met some of those that came before it. It needs no seed.
+    /// Adds a node that is already enrolled, and knows some of the earlier nodes. It needs no seed.
     pub fn add_member(&mut self, repository: &TestRepository) -> usize {
         let index = self.nodes.len();
         let met = if index > 1 { MAX_KNOWN_PEERS } else { 0 };
@@ -30,7 +30,7 @@ impl VirtualNetwork {
         self.add_node(repository, Some(repository.ticket(vec![address(0)])), kept, true)
     }
 
-    /// Adds a node that joins by the seed, with a ticket of these terms.
+    /// Adds a node that enrols at the seed, with a ticket that has these claims.
     pub fn add_by(&mut self, repository: &TestRepository, terms: &Terms) -> usize {
         self.add_with(repository, repository.ticket_with(terms, vec![address(0)]), true)
     }
@@ -41,7 +41,7 @@ impl VirtualNetwork {
         self.add_with(repository, ticket, true)
     }
 
-    /// An operator shuts others out, at this node.
+    /// Revokes machines or tickets, as the operator of this node.
     pub fn revoke(&mut self, index: usize, repository: &TestRepository, targets: impl IntoIterator<Item = ShutOut>) {
         let at = self.wall();
         let signed = targets.into_iter().map(|targets| repository.revocation(targets, at)).collect();
@@ -52,17 +52,17 @@ impl VirtualNetwork {
         &self.nodes[index].id
     }
 
-    /// With whom a node has sessions.
+    /// The nodes with which a node has sessions.
     pub fn neighbours(&self, index: usize) -> Vec<usize> {
         self.simulator.endpoints[index].sessions.iter().copied().collect()
     }
 
-    /// Whether nobody has a session with a node.
+    /// Whether a node has no sessions.
     pub fn is_alone(&self, index: usize) -> bool {
         !self.simulator.endpoints.iter().any(|endpoint| endpoint.sessions.contains(&index))
     }
 
-    /// How many pieces of an artifact a node has.
+    /// The number of pieces of an artifact that a node has.
     pub fn pieces(&self, index: usize, artifact: &Digest) -> u32 {
         self.nodes[index].artifacts.get(artifact).map_or(0, |store| store.have.ones())
     }
@@ -72,7 +72,7 @@ impl VirtualNetwork {
         self.skipped_days += days;
     }
 
-    /// From now on, these nodes reach only each other.
+    /// Partitions the network: from now on, these nodes reach only each other.
     pub fn split(&mut self, apart: &[usize]) {
         for index in apart {
             self.nodes[*index].is_partitioned = true;

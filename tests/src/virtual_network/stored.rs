@@ -1,4 +1,4 @@
-//! What a node has on its disk, and finds when it starts.
+//! The state that a node keeps on disk, and restores when it starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,19 +21,19 @@ use crate::disk::StoredFiles;
 pub(super) struct StoredState {
     pub(super) disk: StoredFiles,
     pub(super) membership: MembershipRecord,
-    /// Where it met others.
+    /// The addresses of known peers.
     pub(super) peers: BTreeMap<PeerId, Vec<String>>,
     /// On a seed: the machines of the fleet.
     pub(super) machines: BTreeMap<PeerId, NodeRecord>,
     /// On a seed: the machines whose turn it is.
     pub(super) turns: BTreeMap<PeerId, TurnRecord>,
-    /// What its store holds.
+    /// The artifacts in the store.
     pub(super) artifacts: Vec<(Arc<Manifest>, Option<Bitmap>)>,
-    /// By directory.
+    /// Install state by directory.
     pub(super) installs: BTreeMap<String, Recovered>,
-    /// How it watches releases, by its configuration.
+    /// The configured activation and health check.
     pub(super) activation: ActivationSettings,
-    /// Versions that are not healthy there.
+    /// Versions that fail their health check on this node.
     pub(super) unhealthy: BTreeSet<Version>,
     /// A process uses the releases, so that no product can be removed.
     pub(super) is_in_use: bool,
@@ -68,7 +68,7 @@ impl StoredState {
     }
 }
 
-/// How an engine starts.
+/// Everything from which an engine starts.
 #[derive(Debug, Clone)]
 pub(super) struct EngineStart {
     pub(super) config: EngineConfig,
@@ -90,13 +90,13 @@ impl EngineStart {
 }
 
 impl VirtualNetwork {
-    /// A node starts again with what it has on its disk.
+    /// Stops a node cleanly, and restarts it from its disk.
     pub fn restart(&mut self, index: usize) {
         self.input(index, Input::Stopping);
         self.kill(index);
     }
 
-    /// The same without a warning.
+    /// Restarts a node from its disk without a clean stop.
     pub fn kill(&mut self, index: usize) {
         let random_seed = self.simulator.rng.random();
         let node = &self.nodes[index];
@@ -107,7 +107,7 @@ impl VirtualNetwork {
         self.replace(index, EngineStart { config, stored, subscriptions, at: self.now() }, false);
     }
 
-    /// Another engine takes the place of a node's.
+    /// Replaces the engine of a node.
     pub(super) fn replace(&mut self, index: usize, start: EngineStart, is_copy: bool) {
         self.disconnect(index);
         let (engine, effects) = start.engine();

@@ -1,7 +1,6 @@
-//! Disks that take no more and directories that may not be written any more, each in the middle of an install, of a
-//! trial, of the way back: the peer says what is wrong and what to do, waits, and goes on by itself once that is seen to.
-//! Nobody starts it again, and nothing that it knew is lost. Small disks are tmpfs: without the right to mount, the tests say
-//! `skipped` and pass.
+//! Full disks and read-only directories in the middle of an install, a probation or a rollback: the peer reports what
+//! is wrong and what to do, waits, and resumes by itself once that is repaired. It is not restarted, and loses no
+//! state. Small disks are tmpfs: without the right to mount, the tests print `skipped` and pass.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,20 +17,20 @@ use updraft_tests::process::{NodeProcess, TestProgram, plain, print_note, run_to
 
 use super::PROGRAM;
 
-/// More than the installer asks for, so that it begins.
+/// More than the installer requires, so that it begins.
 pub(super) const DISK_MIB: u64 = 40;
 
-/// Of the steps, an ordinary run takes so many a scene; all of them where more kills are asked for.
+/// Number of steps per scenario that an ordinary run tests. A run with more kills tests all steps.
 const STEPS_PER_SCENARIO: u64 = 5;
 
-/// Every how many steps there is trouble.
+/// The distance between two steps that get a fault.
 fn stride(steps: u64) -> usize {
     let all = std::env::var_os("UPDRAFT_CRASH_KILLS").is_some();
     let stride = if all { 1 } else { steps.div_ceil(STEPS_PER_SCENARIO) };
     usize::try_from(stride).expect("small")
 }
 
-/// Plays a scene with a trouble at one step after another, and returns what was seen.
+/// Runs a scenario with a fault at one step after another, and returns the reports.
 fn run(
     rig: &CrashRig,
     scenario: CrashScenario,
@@ -41,7 +40,7 @@ fn run(
 ) -> Vec<FaultReport> {
     let mut all = Vec::new();
     let first = if scenario.has_activation() && scenario.unpacks() { rig.steps_until_armed(scenario) } else { 1 };
-    // How many there are is found out on the way; the scenes are about as long as each other.
+    // The number of steps is found out on the way; the scenarios are about equally long.
     let stride = stride(if scenario.unpacks() && !scenario.has_activation() { 56 } else { 14 });
     for step in (first..).step_by(stride) {
         let seen = rig.run_with_fault(scenario, step, fault, directory);
@@ -54,7 +53,8 @@ fn run(
     all
 }
 
-/// Plays all scenes at the same time, because a peer in trouble mostly waits. `play_one` gets a directory of its own.
+/// Runs all scenarios at the same time, because a peer with a fault mostly waits. `run_one` gets a directory of its
+/// own.
 fn run_all(
     scenarios: &[CrashScenario],
     scratch: &Path,
@@ -72,7 +72,7 @@ fn run_all(
     })
 }
 
-/// All of it went on without a violation, and somebody who looked knew why it waited.
+/// Asserts that there was no violation, and that the peer reported why it waited.
 fn check(all: &[FaultReport], stats: &CrashStats, least: usize) {
     let waited: Vec<&FaultReport> = all.iter().filter(|seen| seen.waited).collect();
     let told = waited.iter().filter(|seen| seen.reported).count();
@@ -111,8 +111,7 @@ fn a_disk_that_fills_at_any_step_is_waited_for_without_a_restart() {
 /// The id of a user, and a group, without rights.
 const NOBODY: u32 = 65_534;
 
-/// The program as a user who may not do everything: `root` is never refused. `None` where nobody else can be
-/// had.
+/// The program as an unprivileged user, because `root` is never refused. `None` if no such user is available.
 pub(super) fn as_nobody(scratch: &Path) -> Option<TestProgram> {
     let own = scratch.join("crash-node");
     if fs::hard_link(PROGRAM.0, &own).is_err() {
@@ -135,7 +134,7 @@ pub(super) fn as_nobody(scratch: &Path) -> Option<TestProgram> {
     Some(TestProgram(Box::leak(plain(&start).to_owned().into_boxed_str())))
 }
 
-/// A site below `own`, whose peer runs as somebody without rights, as `program` does.
+/// A rig below `own`, whose peer runs as an unprivileged user, as `program` does.
 pub(super) fn prepare_as_nobody(program: TestProgram, own: &Path, shared: &'static [&'static str]) -> CrashRig {
     let home = own.join("home");
     fs::create_dir_all(&home).expect("writable");
@@ -192,7 +191,7 @@ impl LowSpacePeer {
     }
 }
 
-/// What a peer says of its trouble; `None` while it says nothing of the kind.
+/// The peer's message about its disk fault; `None` while it reports none.
 fn fault_message(status: &StatusView) -> Option<String> {
     let subscription = status.subscriptions.first()?;
     let waits = subscription.state != InstallState::Committed;
@@ -205,7 +204,7 @@ fn a_peer_goes_on_by_itself_however_much_of_its_disk_was_missing() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut seed = seed(PROGRAM, scratch.path());
     let ticket = seed.ticket(&[]);
-    // From nothing at all to a little less than the installer asks for.
+    // From nothing at all to a little less than the installer requires.
     let levels = [0, 64, 1_024, 3_000, 8_000, 20_000];
     let tight: Option<Vec<LowSpacePeer>> =
         levels.into_iter().map(|free_kib| LowSpacePeer::new(scratch.path(), &ticket, free_kib)).collect();
@@ -234,7 +233,8 @@ fn a_peer_goes_on_by_itself_however_much_of_its_disk_was_missing() {
         let expected = updraft_tests::cluster::tree(&source);
         let wrong = updraft_tests::process::differences(&expected, &updraft_tests::cluster::tree(&current));
         assert!(wrong.is_empty(), "{} KiB: {wrong:?}", one.free_kib);
-        // What it could not write down then is on disk now: the seed hears of it, and a restart finds it.
+        // The state that the peer could not write then is on disk now: the seed gets the report, and a restart finds
+        // it.
         one.peer.kill();
         one.peer.restart();
         one.peer.until("1.0.0 after a restart", |status| has_installed(status, "1.0.0"));

@@ -1,6 +1,6 @@
-//! The crash campaign: real nodes that install, killed at every step they take and at any instant. They install with and
-//! without a trial: releases that are healthy, that are ill, and that take the node with them; they go back by themselves
-//! and by an operator's word.
+//! The crash campaign: real nodes that install, killed at every step they take and at any instant. They install with
+//! and without activation: releases that are healthy, that are unhealthy, and that kill the node. They roll back by
+//! themselves and at an operator's request.
 //!
 //! After each crash `current` leads to a complete release whose every byte was signed, what the journal
 //! calls installed is installed, and the node goes on by itself to where it was going. What the installed program saved all the
@@ -28,16 +28,16 @@ use super::full_disk::{DISK_MIB, as_nobody, prepare_as_nobody};
 /// Kills of an ordinary run.
 const KILLS: u64 = 520;
 
-/// Of so many, one is at an instant that no step marks.
+/// One kill in this many is at a random instant instead of a step.
 const ONE_AT_ANY_INSTANT: u64 = 3;
 
-/// Of so many on a small disk, one is while that is full.
+/// On a small disk, one kill in this many happens while the disk is full.
 const ONE_ON_A_FULL_DISK: u64 = 2;
 
-/// Who has the small disk of those that kill at the same time.
+/// Index of the parallel worker that has the small disk.
 const WITH_A_SMALL_DISK: usize = 2;
 
-/// Crashes in a row, before the node is left to end what it began.
+/// Maximum number of crashes in a row before the node may finish.
 const MAX_IN_A_ROW: u64 = 12;
 
 fn number(name: &str, otherwise: u64) -> u64 {
@@ -48,7 +48,7 @@ pub(super) fn random_seed() -> u64 {
     number("UPDRAFT_CRASH_SEED", 0x0075_7064_7261_6674)
 }
 
-/// Dies over and over, each time going on from what the last crash left.
+/// Kills a peer again and again, each time resuming from what the last crash left.
 fn kill_randomly(
     rig: &CrashRig,
     is_small: bool,
@@ -78,7 +78,7 @@ fn kill_randomly(
     }
 }
 
-/// The scenes of each of those that kill at the same time.
+/// The scenarios of each parallel worker.
 fn shares() -> [Vec<CrashScenario>; 3] {
     [
         vec![CrashScenario::First, CrashScenario::Rollback, CrashScenario::ActivatedRollback],

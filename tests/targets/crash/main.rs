@@ -1,4 +1,5 @@
-//! Nodes that install while they are killed, while the power goes, and while a disk or a directory refuses.
+//! Nodes that install while they are killed, while the power fails, and while a disk is full or a directory is
+//! read-only.
 
 use updraft_tests::process::TestProgram;
 

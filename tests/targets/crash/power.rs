@@ -22,7 +22,7 @@ use self::disk::{PowerLossDisk, SurvivingEntry};
 use super::PROGRAM;
 use super::kills::random_seed;
 
-/// Trees that are looked at for each recorded step, in memory.
+/// Number of simulated power losses that are inspected, in memory, for each recorded step.
 const LOSSES_PER_STEP: usize = 40;
 
 /// Trees after a power loss on which a real node is started.
@@ -46,7 +46,7 @@ fn load(root: &Path) -> BTreeMap<PathBuf, SurvivingEntry> {
         .collect()
 }
 
-/// Makes what is left of a disk in `root`.
+/// Writes the surviving entries of a disk to `root`.
 fn store(root: &Path, left: &BTreeMap<PathBuf, SurvivingEntry>, modes: &BTreeMap<PathBuf, String>) {
     use std::os::unix::fs::PermissionsExt as _;
     fs::create_dir_all(root).expect("writable");
@@ -67,9 +67,8 @@ fn store(root: &Path, left: &BTreeMap<PathBuf, SurvivingEntry>, modes: &BTreeMap
     }
 }
 
-/// What [`tree`] would say of `prefix` in what is left, without modes: those are set before the bytes are
-/// synced.
-/// Listings of trees are left out: a node promises nothing of them, and goes on without.
+/// Describes the surviving entries below `prefix` as [`tree`] would, without modes: those are set before the bytes are
+/// synced. Listings of trees are left out: a node does not promise to keep them, and works without.
 fn describe(left: &BTreeMap<PathBuf, SurvivingEntry>, prefix: &Path) -> BTreeMap<PathBuf, String> {
     left.iter()
         .filter_map(|(path, left)| {
@@ -93,7 +92,7 @@ fn without_modes(tree: &BTreeMap<PathBuf, String>) -> BTreeMap<PathBuf, String> 
         .collect()
 }
 
-/// What is wrong with what is left after a power loss.
+/// Lists the violations in what survived a power loss.
 fn violations_of(
     rig: &CrashRig,
     scenario: CrashScenario,
@@ -138,7 +137,7 @@ fn violations_of(
     wrong
 }
 
-/// What the database said was installed after a recorded transaction, if nothing was under way.
+/// The installed version in the database after a recorded transaction, if no install was under way.
 fn reported(rig: &CrashRig, state: &Path) -> Option<String> {
     let copy = tempfile::tempdir().expect("a temporary directory");
     for name in ["state.db", "state.db-wal"] {
@@ -180,7 +179,7 @@ fn a_power_cut_loses_nothing_that_was_reported() {
         // The disk ends above the install directory, whose own name may be lost too.
         let mount = rig.install_dir();
         let mut disk = PowerLossDisk::holding(&mount, &before);
-        // The same disk, had nobody ever synced.
+        // A copy of the disk on which nothing is ever synced.
         let mut careless = disk.clone();
         let mut installed = reported(&rig, &state);
         for (at, step) in steps.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The directions in which modules may know each other, checked in the source itself.
+//! The allowed dependencies between modules, checked in the source itself.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ const ENGINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/engine/src");
 /// The folders of the engine. Each may import only those before it.
 const FOLDERS: [&str; 8] = ["io", "metadata", "peers", "transfer", "install", "publish", "fleet", "engine"];
 
-/// Shells: each is told what to do and knows no other. `runtime` is where they meet, `cli` above it.
+/// The shells. Each applies effects and depends on no other. `runtime` connects them, and `cli` is above it.
 const SHELLS: [&str; 12] = [
     "archive",
     "control",
@@ -25,9 +25,9 @@ const SHELLS: [&str; 12] = [
     "web_seeds",
 ];
 
-/// What a shell may know beside itself, the engine's words and the files all share.
+/// Dependencies that a shell may have besides the engine's types and the shared modules.
 const ALLOWED: [(&str, &str); 3] = [
-    // Unpacking and packing are the installer's and the publisher's craft.
+    // The installer unpacks archives, and the publisher packs them.
     ("installer", "archive"),
     ("publisher", "archive"),
     // A publication puts its artifact into the store.
@@ -136,7 +136,7 @@ fn libp2p_appears_only_in_the_network_shell() {
     }
 }
 
-/// By these words code names an operating system.
+/// Words by which code names an operating system.
 const SYSTEMS: [&str; 14] = [
     "std::os::",
     "rustix",

@@ -14,7 +14,7 @@ use updraft_tests::disk::config;
 use updraft_tests::repository::{TestRepository, release};
 use updraft_tests::virtual_network::VirtualNetwork;
 
-/// Virtual milliseconds after which a fleet has done what it was told.
+/// Virtual time within which a fleet has applied a change.
 const SOON_MS: u64 = 60_000;
 
 fn product(name: &str) -> Product {

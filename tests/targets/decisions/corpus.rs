@@ -1,5 +1,5 @@
-//! What fuzzing found worth keeping, through every decoder again: `tests/fuzz/corpus` and
-//! `tests/fuzz/regressions`. Needs nothing that fuzzing itself needs.
+//! Runs the inputs kept from fuzzing, in `tests/fuzz/corpus` and `tests/fuzz/regressions`, through every decoder. Needs
+//! no fuzzing toolchain.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,13 +16,13 @@ use updraft_tests::decoders::{ALL, FuzzTarget, seeds};
 
 const FUZZ: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fuzz");
 
-/// Where the files of a decoder lie: what was kept to start from, and what once went wrong.
+/// The folders with a decoder's files: its starting corpus, and inputs that once failed.
 const FOLDERS: [&str; 2] = ["corpus", "regressions"];
 
 /// Time for one input. Real ones take milliseconds; a machine may be busy, a decoder may not hang.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Inputs of each decoder that are others with a few bytes changed.
+/// Number of mutated inputs for each decoder.
 const MUTATIONS: usize = 64;
 
 /// Bytes of all corpora together: they are part of the repository.
@@ -44,7 +44,7 @@ fn decoder(name: &str) -> FuzzTarget {
     *ALL.iter().find(|decoder| decoder.name == name).expect("a decoder of this name")
 }
 
-/// The same with a few bytes changed, as fuzzing begins.
+/// Mutates a few bytes of an input, as a fuzzer does at first.
 fn mutate(bytes: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..rng.random_range(1..4) {

@@ -1,4 +1,4 @@
-//! What a node decides, without a network or a disk: engines in virtual time, and rules of the source itself.
+//! Tests of a node's decisions, without a network or a disk: engines in virtual time, and rules of the source itself.
 
 mod architecture;
 mod assigned;

@@ -1,5 +1,5 @@
-//! What a node remembers, and what it lets nobody do: one engine on a disk that is a map, a publisher
-//! that signs whatever a thief of its keys would.
+//! Tests of the facts that a node remembers, and the attacks that they stop: one engine on an in-memory disk, and a
+//! publisher that signs whatever an attacker with its keys would.
 
 use std::collections::BTreeSet;
 
@@ -220,7 +220,7 @@ fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_effect() {
     let mut machine = EngineFixture::new(repository);
     machine.take(forge.sign(at(0)));
     assert_eq!(machine.decision().verdict, Verdict::Install);
-    // Only the piece list differs: the artifact's hash is the same.
+    // Only the manifest differs: the artifact's hash is the same.
     let first = release("1.1.0", "first");
     let changed = Release { manifest: ManifestRef { sha256: Digest::ZERO, length: 100 }, ..first.clone() };
     forge.add(&changed, at(0));
@@ -313,7 +313,7 @@ fn another_products_publisher_cannot_define_a_release_first() {
     let (repository, mut forge) = publisher(&[]);
     let mut machine = EngineFixture::new(repository);
     let honest = release("1.0.0", "first");
-    // The channels role speaks of channels only; what it says of releases leads nowhere.
+    // The channels role is trusted for channels only, so its targets for releases do not resolve.
     forge.change(&RoleName::channels(), at(0), |role| {
         role.targets.insert(honest.path.clone(), release("1.0.0", "stolen").to_target());
     });

@@ -1,4 +1,4 @@
-//! When a node fetches a patch, and that nothing that happens to a patch keeps a release away.
+//! Tests of when a node fetches a patch, and that no failure of a patch prevents an update.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use updraft_tests::repository::members::member;
 
 const DIRECTORY: &str = "/opt/app";
 
-/// After the date of any build: an earlier clock is not believed, and nothing is installed by it.
+/// A time after the date of any build. An earlier clock is not trusted, and blocks installs.
 fn start() -> UtcTime {
     UtcTime::from_unix(1_900_000_000)
 }
@@ -102,7 +102,7 @@ impl PatchingNode {
         self.effects.extend(self.engine.handle(input, self.now));
     }
 
-    /// The last request for the piece list of `file`.
+    /// The last request for the manifest of `file`.
     fn request_for(&self, file: &Manifest) -> Option<u64> {
         let wanted = MetaFile::Manifest { sha256: Digest::of(&file.encode()) };
         self.effects.iter().rev().find_map(|effect| match effect {
@@ -117,8 +117,8 @@ impl PatchingNode {
         self.input(Input::Swarm(SwarmInput::MetaResponded { peer: neighbour(), request_id, result: Ok(response) }));
     }
 
-    /// The neighbour answers a request for the piece list of `file`, and the store opens it with `result`. False if
-    /// nobody asked.
+    /// Has the neighbour respond to a request for the manifest of `file`, and the store open it with `result`. Returns
+    /// false if there was no request.
     fn open(&mut self, file: &Arc<Manifest>, result: Result<Bitmap, String>) -> bool {
         let Some(request_id) = self.request_for(file) else { return false };
         self.respond(request_id, MetaResponse::File(file.encode()));
@@ -132,7 +132,7 @@ impl PatchingNode {
         assert!(self.open(&patch, Ok(Bitmap::full(patch.piece_count()))), "the patch is wanted");
     }
 
-    /// What the store was told to apply.
+    /// The patches that the store was instructed to apply.
     fn applied(&self) -> Vec<&PatchStep> {
         let steps = self.effects.iter().filter_map(|effect| match effect {
             Effect::Store(StoreEffect::Patch { step, .. }) => Some(step),
@@ -179,7 +179,7 @@ impl PatchingNode {
         assert!(self.applied().len() <= 1, "a patch that failed is not tried again");
     }
 
-    /// What installs are told to do, without looks at what is there and what may go.
+    /// The install effects, without inspections and collections.
     fn steps(&self) -> Vec<&InstallEffect> {
         let steps = self.effects.iter().filter_map(|effect| match effect {
             Effect::Install { effect: InstallEffect::Inspect { .. } | InstallEffect::Collect { .. }, .. } => None,

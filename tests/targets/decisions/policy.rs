@@ -1,5 +1,4 @@
-//! What may be installed, when, and why not yet; and what an operator may change about it. Pure: signed
-//! sets and times in, decisions out.
+//! Tests of install gates and of channel changes. They are pure: signed metadata and times go in, decisions come out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +48,7 @@ fn is_refused(result: Result<Changed, CommandRefusal>, words: &str) {
     assert!(refused.contains(words), "{refused}");
 }
 
-/// A signed set with these releases, and this policy for `stable`.
+/// Signed metadata with these releases, and this policy for `stable`.
 fn view_of(releases: Vec<Release>, policy: ChannelPolicy) -> CatalogView {
     let mut view = TestRepository::new(at(0)).view();
     view.releases = releases.into_iter().map(Arc::new).collect();
@@ -58,7 +57,7 @@ fn view_of(releases: Vec<Release>, policy: ChannelPolicy) -> CatalogView {
     view
 }
 
-/// The set of the channel tests: three versions for `stable`, the newest for `beta` only.
+/// The metadata of the channel tests: three versions for `stable`, the newest for `beta` only.
 fn view(policy: ChannelPolicy) -> CatalogView {
     let releases = vec![
         release("1.0.0", None, &["stable"]),
@@ -119,7 +118,7 @@ fn offered(decision: &Decision) -> Option<String> {
     decision.offered.as_ref().map(|release| release.id.version.to_string())
 }
 
-/// Hours of maintenance of which none is open at `at(0)`.
+/// Maintenance windows of which none is open at `at(0)`.
 fn closed_maintenance() -> MaintenanceSchedule {
     let now = at(0).unix();
     let minute = now.rem_euclid(86_400) / 60;

@@ -1,8 +1,7 @@
-//! What a hostile machine can push to a seed: the seed's engine, driven input by input, and a peer
-//! that holds a publisher's key or none and does with it what no honest node would do.
+//! Tests of hostile pushes. The seed's engine is driven input by input, against a misbehaving peer with or without a
+//! publisher's key.
 //!
-//! Whatever is pushed, the old set stays in force, the place is free again, and the honest push that
-//! comes next goes through.
+//! After any such push, the old metadata stays in effect, the slot is free again, and the next honest push succeeds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,19 +52,19 @@ fn only(product: &str) -> Terms {
     Terms { products: [product.parse().expect("a name")].into(), ..terms("ci") }
 }
 
-/// A seed with one release, `1.0.0`, and what its shells would have done.
+/// A seed with one release, `1.0.0`, and a model of its shells.
 struct PushSeed {
     engine: Engine,
     repository: Digest,
     now_ms: u64,
     next_channel: u64,
-    /// Requests of the seed that wait for an answer.
+    /// Requests of the seed that await a response.
     requests: Vec<(u64, PeerId, MetaFile)>,
     responses: BTreeMap<u64, PushResponse>,
     discarded: Vec<Digest>,
     events: Vec<String>,
     disconnected: Vec<PeerId>,
-    /// Whether there is room for artifacts.
+    /// Whether there is free space for artifacts.
     free_space: Result<(), String>,
     /// Messages to peers, and peers that were dialled.
     said: Vec<(PeerId, ControlMessage)>,
@@ -81,7 +80,7 @@ impl PushSeed {
         seed
     }
 
-    /// A node with that release, changed as its test needs it, that knows nobody yet.
+    /// A node with that release and no known peers, adjusted by `change`.
     fn engine(change: impl FnOnce(&mut EngineConfig, &mut TestRepository)) -> Self {
         let mut repository = TestRepository::new(start());
         let manifest = repository.publish("1.0.0", b"the first", start());
@@ -173,7 +172,7 @@ impl PushSeed {
         self.input(Input::Push(PushInput::Signed { number, outcome }));
     }
 
-    /// A peer makes a push; what it is answered.
+    /// Sends a push from a peer, and returns the response.
     fn push(&mut self, n: u8, push: &PushRequest) -> PushResponse {
         self.next_channel += 1;
         let channel = self.next_channel;
@@ -182,7 +181,7 @@ impl PushSeed {
         self.responses.remove(&channel).expect("every push is answered at once")
     }
 
-    /// A peer answers what the seed asks it for: this file, or nothing.
+    /// Has a peer respond to the seed's requests, with the result of `file`.
     fn deliver(&mut self, n: u8, file: impl Fn(&MetaFile) -> Option<Vec<u8>>) {
         let (due, others) = std::mem::take(&mut self.requests).into_iter().partition(|(_, asked, _)| *asked == peer(n));
         self.requests = others;
@@ -218,7 +217,7 @@ impl PushSeed {
         view.releases.iter().map(|release| release.id.version.to_string()).collect()
     }
 
-    /// The next version of the role, changed and signed by whoever.
+    /// The next version of the role, changed by `change` and signed with `key`.
     fn forge(&self, announced: Option<&Release>, key: &SigningKey, change: impl FnOnce(&mut Targets)) -> PushedRole {
         let view = self.engine.catalog().expect("a seed has a set");
         let mut next = Targets::clone(view.trusted.role(&role()).expect("the product has its role"));
@@ -261,7 +260,7 @@ impl PushSeed {
         assert!(matches!(self.push(n, &pushed.push), PushResponse::Published { .. }));
     }
 
-    /// Pushes and delivers a role; the refusal.
+    /// Pushes and delivers a role. Returns the reason for its refusal.
     fn refuses(&mut self, n: u8, pushed: &PushedRole) -> String {
         if let PushResponse::Refused { reason } = self.push(n, &pushed.push) {
             return reason;
@@ -278,7 +277,8 @@ fn key() -> SigningKey {
     TestKeys::default().key(&role())
 }
 
-/// Refused for this reason; the old set is in force and an honest push from another machine goes through.
+/// Asserts that a push is refused for this reason, the old metadata stays in effect, and an honest push from another
+/// machine succeeds.
 fn is_refused(reason: &str, pushed: impl FnOnce(&PushSeed) -> PushedRole) {
     let mut seed = PushSeed::new();
     let pushed = pushed(&seed);
@@ -308,7 +308,7 @@ fn invented_pushes_hold_no_slot() {
     for n in 1..=19 {
         assert!(matches!(seed.push(n, &invented(n)), PushResponse::Taken { .. }));
     }
-    // A liar is asked for one file at a time, whatever it pushes.
+    // The seed requests one file at a time from a misbehaving peer, whatever it pushes.
     seed.wait(2_000);
     assert!(matches!(seed.push(1, &invented(99)), PushResponse::Busy { .. }));
     assert_eq!(seed.requests.len(), 19);
@@ -325,7 +325,7 @@ fn the_slots_for_verified_pushes_are_bounded() {
         seed.deliver(n, |file| matches!(file, MetaFile::Role { .. }).then(|| pushed.file.clone()));
     }
     assert!(matches!(seed.push(9, &pushed.push), PushResponse::Busy { .. }));
-    // Silent ones give way.
+    // Idle pushes lose their slots.
     seed.wait(16_000);
     assert!(matches!(seed.push(9, &pushed.push), PushResponse::Taken { .. }));
 }
@@ -338,7 +338,7 @@ fn an_artifact_that_never_comes_is_given_up_and_removed() {
     seed.push(1, &pushed.push);
     seed.deliver(1, |_| Some(pushed.file.clone()));
     seed.deliver(1, |_| Some(manifest.encode()));
-    // It says again and again that it is there, and sends nothing.
+    // The peer keeps repeating the push, but sends no data.
     for _ in 0..10 {
         assert!(matches!(seed.push(1, &pushed.push), PushResponse::Taken { .. }));
         seed.wait(10_000);

@@ -1,5 +1,4 @@
-//! What stays in a store and what goes: one engine over a disk that is a map, with every release that its
-//! repository ever had.
+//! Tests of artifact retention: one engine over an in-memory disk, with every release that its repository ever had.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +27,7 @@ use updraft_tests::repository::members::member;
 mod free_space;
 
 const VERSIONS: [&str; 5] = ["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0"];
-/// More than the time between two looks.
+/// More than the interval between two garbage collection scans.
 const SCAN_INTERVAL_MS: u64 = 6_000;
 
 fn start() -> UtcTime {
@@ -45,7 +44,7 @@ struct PublishedReleases {
     manifests: BTreeMap<&'static str, Arc<Manifest>>,
     /// Versions of whose pieces the store lost track.
     lost: Vec<&'static str>,
-    /// Versions whose manifests rotted in the store.
+    /// Versions whose stored manifests are corrupt.
     corrupt: Vec<&'static str>,
 }
 
@@ -138,7 +137,7 @@ impl RetainingMachine {
         self.engine.inventory().into_iter().filter(|held| held.need.is_none()).collect()
     }
 
-    /// A session with the neighbour is up.
+    /// Starts a session with the neighbour.
     fn connect(&mut self) {
         let (peer, address, member) = (neighbour(), "/ip4/192.0.2.1/tcp/1".to_owned(), member());
         self.input(Input::Swarm(SwarmInput::Connected { peer, address, outbound: false, member }));
@@ -146,13 +145,13 @@ impl RetainingMachine {
         self.input(Input::Swarm(SwarmInput::Control { peer: neighbour(), message }));
     }
 
-    /// Time passes until the next look.
+    /// Advances the time to the next scan.
     fn wait_for_next_scan(&mut self) {
         self.now.mono_ms += SCAN_INTERVAL_MS;
         self.input(Input::Tick);
     }
 
-    /// Everything that was removed by the second look from now.
+    /// Everything that was removed by the second scan from now.
     fn removed(&mut self) -> BTreeSet<Digest> {
         self.wait_for_next_scan();
         self.wait_for_next_scan();
@@ -260,7 +259,7 @@ fn the_installed_release_and_the_previous_one_stay() {
 fn the_offered_release_stays_before_it_is_installed() {
     let published = PublishedReleases::new();
     let mut memory = MetadataMemory::default();
-    // Nothing is installed by a clock that is behind what was signed.
+    // A clock that is behind the last signature blocks installs.
     memory.clock.remembered = Some(start().plus_days(30));
     let mut node = published.node(RetentionRole::Installs { current: "1.2.0", previous: None }, memory, &[]);
     let removed = node.removed();
@@ -452,7 +451,7 @@ fn neighbours_are_notified_and_late_requests_are_no_alarm() {
     assert_eq!(sends(&node), 1);
     assert!(node.removed().contains(&artifact));
     assert_eq!(node.count_sent(|message| matches!(message, ControlMessage::Forget { .. })), 1);
-    // What was still to be sent cannot be read any more, and what is asked for now is not here.
+    // Queued blocks can no longer be read, and newly requested ones are not stored.
     let reason = "it is not in the store".to_owned();
     node.input(Input::Swarm(SwarmInput::BlockUnreadable { peer: neighbour(), artifact, block, reason }));
     node.input(say(ControlMessage::Request { handle: 9, block }));

@@ -57,7 +57,7 @@ fn a_small_release_leaves_the_seed_about_once() {
     const RELEASE_US: u64 = 1_000_000;
     for (peers, length, copies, bounds) in [(8, MIB, 1.3, 2), (100, MIB, 1.3, 5), (1_000, 100_000, 1.3, 20)] {
         let mut world = plain(length, 1);
-        // All of them are connected when it comes out.
+        // All peers are connected when the release comes out.
         world.release_us = RELEASE_US;
         let mut model = SwarmModel::new(world, HostProfile::new(FAST));
         for _ in 0..peers {
@@ -221,7 +221,7 @@ fn a_crowd_is_served_by_a_seed_and_a_mirror_and_by_the_seed_alone_if_the_mirror_
     let length = 64 * MIB;
     for (behaviour, most) in [(HostBehaviour::Honest, 0.95), (HostBehaviour::Corrupt, 1.25)] {
         let mut model = SwarmModel::new(plain(length, 7), HostProfile::new(FAST));
-        // It got everything from the seed a second ago.
+        // The mirror got everything from the seed a second ago.
         let mirror = model.join(HostProfile { behaviour, ..HostProfile::new(FAST) }, 0);
         assert!(model.run_until(60_000_000, |model| model.progress(mirror) >= 1.0));
         model.run_until(1_000_000, |_| false);

@@ -143,7 +143,7 @@ fn a_log_of_inputs_replays_a_whole_run() {
 fn a_split_view_is_found_spreads_stops_installs_and_ends_with_a_new_key() {
     let (mut network, mut repository) = fleet(5, 11);
     assert!(network.run_until(5_000, |n| (1..=5).all(|peer| n.head_version(peer) == 1)));
-    // Whoever has the timestamp key shows a node that is cut off another head 2 than the others.
+    // An attacker with the timestamp key shows an isolated node another head 2 than the others have.
     network.disconnect(5);
     let mut fork = repository.clone();
     fork.sign(network.wall().plus_seconds(1));
@@ -291,7 +291,7 @@ fn a_restored_seed_that_reaches_nobody_signs_nothing_until_a_peer_comes_or_the_o
     assert!(network.run_until(60_000, |n| (0..=newcomer).all(|node| n.head_version(node) == 3)));
     assert!((0..=newcomer).all(|node| !network.emitted(node, EventKind::Equivocation)), "{:?}", network.events(1));
 
-    // Where there is nobody to ask, the operator knows.
+    // Without a peer to query, the operator decides.
     network.restore_seed(&repository);
     for peer in 1..=newcomer {
         network.disconnect(peer);
@@ -319,7 +319,7 @@ fn a_seed_reverted_to_a_virtual_machine_snapshot_queries_its_peers_before_it_sig
     assert_eq!(network.head_version(0), 2, "{:?}", network.events(0));
 }
 
-/// Seconds after its last signature at which a seed asks to sign again.
+/// Seconds after its last signature at which a seed requests a new one.
 fn signs_again_after_s(random_seed: u64) -> i64 {
     let signed_at = UtcTime::from_unix(1_800_000_000);
     let repository = TestRepository::new(signed_at);

@@ -1,4 +1,4 @@
-//! Machines that install in turns: fleets in virtual time, in which seeds, machines and links fail.
+//! Rolling updates: fleets in virtual time, in which seeds, machines and links fail.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ mod seed;
 
 /// Milliseconds in which one machine has certainly installed a release, and the next one begun.
 const TURN_MS: u64 = 60_000;
-/// After this time a seed tells of machines that have the turn and are not there.
+/// Time after which a seed has raised an alarm for disconnected machines that hold a turn.
 const MISSING_TIMEOUT_MS: u64 = 1_000_000;
 
 fn labels(text: &str) -> Labels {
@@ -44,7 +44,7 @@ impl RollingFleet {
         let have_it = |n: &VirtualNetwork| (1..=machines.len()).all(|machine| n.has_installed(machine, "1.0.0"));
         assert!(fleet.network.run_until(2 * TURN_MS, have_it), "{:?}", fleet.network.events(1));
         fleet.set_turns(turns);
-        // Everybody hears of it.
+        // Wait until every machine has the change.
         fleet.network.run_until(10_000, |_| false);
         fleet
     }
@@ -73,7 +73,7 @@ impl RollingFleet {
         (1..=self.machines).filter(|machine| self.network.has_installed(*machine, version)).collect()
     }
 
-    /// Lets time pass until `done`, and looks all the time that no more machines install at once.
+    /// Advances the time until `done`, and asserts throughout that at most `at_once` machines install.
     fn run(&mut self, limit_ms: u64, at_once: usize, done: impl Fn(&VirtualNetwork) -> bool) -> bool {
         let machines = self.machines;
         self.network.run_until(limit_ms, |network| {
@@ -182,7 +182,7 @@ fn a_removed_or_revoked_machine_blocks_no_other() {
         }
         let others: Vec<usize> = (1..=3).filter(|machine| *machine != lost).collect();
         let have_it = |n: &VirtualNetwork| others.iter().all(|machine| n.has_installed(*machine, "1.1.0"));
-        // The one that is lost may still be at it.
+        // The lost machine may still be installing.
         assert!(fleet.run(4 * TURN_MS, 2, have_it), "{:#?}", fleet.network.events(0));
     }
 }

@@ -1,4 +1,4 @@
-//! How often a node asks a web seed for news, in virtual time.
+//! Tests of how often a node polls a web seed, in virtual time.
 
 use updraft::engine::io::{Effect, Input, Now, OperatorCommand, SwarmEffect, SwarmInput};
 use updraft::engine::transfer::web_seeds::id_of;
@@ -12,7 +12,7 @@ use updraft_tests::repository::TestRepository;
 
 const URL: &str = "https://cdn.example.com/";
 
-/// A peer that reaches nobody but a web seed.
+/// A peer that reaches only a web seed.
 struct IsolatedPeer {
     engine: Engine,
     started: UtcTime,
@@ -40,7 +40,7 @@ impl IsolatedPeer {
         asks.collect()
     }
 
-    /// Passes the time; the web seed answers with what `answer` says.
+    /// Advances the time, while the web seed responds with the result of `respond`.
     fn run(&mut self, seconds: u64, respond: impl Fn(&MetaFile) -> Result<MetaResponse, String>) {
         let end_ms = self.now_ms + seconds * 1_000;
         while self.now_ms < end_ms {
@@ -124,7 +124,7 @@ fn a_copy_that_is_too_old_leaves_nothing_but_its_age_and_is_seldom_read() {
     assert!((60..=130).contains(&node.requests.len()), "{} requests in an hour", node.requests.len());
 }
 
-/// A web seed greets nobody: only its heads say that there is a newer root.
+/// A web seed sends no hello: only its heads show that there is a newer root.
 #[test]
 fn a_new_root_reaches_a_machine_that_has_only_a_web_seed() {
     let started = UtcTime::from_unix(1_800_000_000);
@@ -162,7 +162,7 @@ fn an_operator_command_ends_the_backoff_of_a_web_seed() {
         skip_rollout: false,
         request_id: 1,
     }));
-    // It would rest for half a minute at least.
+    // The backoff would last at least half a minute.
     node.run(10, serve(&repository));
     assert_ne!(node.version(), 0);
 }

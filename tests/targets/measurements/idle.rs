@@ -1,18 +1,18 @@
-//! What a swarm costs that has nothing to do. Whole nodes in one process, on loopback. A short look is a test;
-//! the measurement is run by name:
+//! The traffic of an idle swarm. Whole nodes in one process, on loopback. A short sample is a test; the measurement is
+//! run by name:
 //!
 //! ```text
 //! unshare --map-root-user --net sh -c 'ip link set lo up; \
 //!     cargo test --release -p updraft --test measurements idle -- --ignored --nocapture --test-threads 1'
 //! ```
 //!
-//! Bytes are counted in two ways. What nodes wrote to their TCP connections, encryption and framing included,
-//! they count themselves. What that became on the wire, with the headers of TCP and IP and with packets that
-//! only acknowledge, the system counts for the loopback interface: exactly these nodes' packets in a network
-//! namespace of their own, as above, and an upper bound elsewhere. To each packet come [`ETHERNET_BYTES`].
+//! Bytes are counted in two ways. Nodes count what they wrote to their TCP connections, encryption and framing
+//! included. The kernel counts the bytes on the wire for the loopback interface, with TCP and IP headers and bare
+//! acknowledgements: exactly these nodes' packets in a network namespace of their own, as above, and an upper bound
+//! elsewhere. [`ETHERNET_BYTES`] is added for each packet.
 //!
-//! `UPDRAFT_IDLE_NODES` (32) and `UPDRAFT_IDLE_SECONDS` (900) choose others. A window shorter than the time
-//! between two signs of life shows too little.
+//! `UPDRAFT_IDLE_NODES` (32) and `UPDRAFT_IDLE_SECONDS` (900) choose other values. A window shorter than the keep-alive
+//! interval shows too little.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -25,18 +25,18 @@ use super::{number, runtime};
 
 /// Bytes of an Ethernet header, which a packet on loopback lacks.
 const ETHERNET_BYTES: u64 = 14;
-/// What an idle node may send a second, every header counted.
+/// Limit on what an idle node sends, every header counted.
 const MAX_IDLE_BYTES_PER_SECOND: u64 = 200;
-/// What a node of a few may write to its connections a second. One message a second to each neighbour is more.
+/// Limit on what a node of a small swarm writes to its connections. One message a second to each neighbour exceeds it.
 const MAX_QUIET_BYTES_PER_SECOND: u64 = 150;
-/// One look at whether a few nodes are quiet.
+/// Length of one sample of a small swarm's traffic.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
-/// Looks before it is clear that they will not be.
+/// Number of samples after which the swarm has failed to become quiet.
 const MAX_SAMPLES: usize = 8;
-/// The time for a swarm to come to rest: visitors have left, everybody has found neighbours.
+/// Time for a swarm to settle: transient connections have closed, and every node has found neighbours.
 const SETTLE_PERIOD: Duration = Duration::from_secs(60);
 
-/// What the network moved by now.
+/// The traffic counters at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 struct WireSample {
     /// Written to connections.
@@ -75,7 +75,7 @@ impl WireSample {
     }
 }
 
-/// Bytes and packets that the loopback interface has carried; none where the system does not tell.
+/// Bytes and packets that the loopback interface has carried; none if the system does not report them.
 fn loopback() -> (u64, u64) {
     let table = fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
     let line = table.lines().find_map(|line| line.trim_start().strip_prefix("lo:")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! One seed with a hundred thousand machines: what it needs to hear them, and to answer who asks for them.
+//! One seed with a hundred thousand machines: the cost of taking their reports and of serving queries about them.
 
 use std::time::{Duration, Instant};
 
@@ -53,7 +53,7 @@ async fn a_seed_lists_a_large_fleet() {
             println!("{what}: {:?}, {} match", start.elapsed(), view.nodes_matching);
         }
     }
-    // As the dashboard asks.
+    // The query that the dashboard makes.
     let (clock, before) = (Instant::now(), processor_seconds());
     for _ in 0..15 {
         for request in [ApiRequest::Fleet(requests[0].1.clone()), ApiRequest::Channels { product: None, channel: None }]
@@ -84,7 +84,8 @@ fn machine(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
     (peer(number), node)
 }
 
-/// All that a machine says to its seed while it installs a release: it connects, waits, begins, ends, and leaves.
+/// All inputs that a machine causes at its seed while it installs a release: it connects, waits, begins, ends, and
+/// leaves.
 fn install_inputs(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
     let closed = ClosedGate {
         product: product(),

@@ -13,11 +13,11 @@ mod soak;
 mod unpacking;
 mod update;
 
-/// What the program uses, and a count of what is allocated: memory in use says little about what is kept.
+/// The program's allocator, with a count of allocated bytes: resident memory says little about what is kept.
 #[global_allocator]
 static ALLOCATOR: Cap<MiMalloc> = Cap::new(MiMalloc, usize::MAX);
 
-/// What is measured is the whole process: one test at a time.
+/// Runs one test at a time, because the whole process is measured.
 static ALONE: Mutex<()> = Mutex::const_new(());
 
 /// A runtime whose threads suffice for the disks of so many nodes.
@@ -32,7 +32,7 @@ fn runtime(nodes: usize) -> tokio::runtime::Runtime {
         .expect("a runtime")
 }
 
-/// What the environment says instead of `otherwise`.
+/// The number in an environment variable, or `otherwise`.
 fn number(name: &str, otherwise: usize) -> usize {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(otherwise)
 }

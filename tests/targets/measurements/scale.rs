@@ -16,10 +16,10 @@ use updraft_tests::process::memory;
 
 use super::{number, runtime};
 
-/// Pause between two rounds of looking at every node, for each of them: looking costs the nodes time.
+/// Interval between two rounds of polling all nodes, per node: polling costs the nodes time.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a run took.
+/// The measurements of one run.
 #[derive(Debug)]
 struct ScaleReport {
     nodes: usize,
@@ -35,11 +35,11 @@ struct ScaleReport {
     descriptors: usize,
     /// Bytes of control messages that each peer sent while the release spread, fewest first.
     control: Vec<u64>,
-    /// The same in some quiet seconds before.
+    /// Bytes of control messages that each peer sent in some quiet seconds before.
     quiet: Vec<u64>,
     seed_out_bytes: u64,
     duplicate_bytes: u64,
-    /// Bytes that nobody had asked for.
+    /// Unsolicited bytes.
     unsolicited_bytes: u64,
     rejected_bytes: u64,
 }
@@ -89,14 +89,14 @@ async fn control(nodes: &[TestNode]) -> Vec<u64> {
     sent
 }
 
-/// What each node sent since `before`, fewest first.
+/// Control bytes that each node sent since `before`, fewest first.
 async fn since(nodes: &[TestNode], before: &[u64]) -> Vec<u64> {
     let mut sent: Vec<u64> = control(nodes).await.iter().zip(before).map(|(now, before)| now - before).collect();
     sent.sort_unstable();
     sent
 }
 
-/// `places` is how many peers the seed lets in.
+/// `seed_peers` is the number of peers that the seed accepts.
 async fn run(nodes: usize, seed_peers: usize, bytes: usize, quiet: Duration, deadline: Duration) -> ScaleReport {
     let began = Instant::now();
     let mut cluster = Cluster::start_seed(|config| config.settings.max_peers = seed_peers).await;
@@ -104,7 +104,7 @@ async fn run(nodes: usize, seed_peers: usize, bytes: usize, quiet: Duration, dea
     let head = head_version(&status(cluster.seed()).await);
     all(&cluster.peers, "the first head", deadline, |status| head_version(status) >= head).await;
     let started = began.elapsed();
-    // Until they have found their neighbours they have more bytes to say.
+    // Nodes send more until they have found their neighbours.
     let still = 400 * u64::try_from(nodes).expect("few");
     let looking = Instant::now();
     let quiet = loop {

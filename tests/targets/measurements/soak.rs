@@ -17,12 +17,12 @@ use updraft_tests::process::memory;
 const RELEASE_BYTES: usize = 1 << 20;
 /// Releases after which caches and pools have their size.
 const WARM: usize = 10;
-/// A swarm is at rest after this.
+/// Time for a swarm to become idle.
 const SETTLE_PERIOD: Duration = Duration::from_secs(7);
 /// Bytes that one more release may cost the three nodes together, for good: its signed entry at each, its piece
 /// list at the seed, and what is remembered of it.
 const MAX_KEPT_BYTES: usize = 40 << 10;
-/// The same while they remember all events: they keep the last thousand.
+/// The limit per release while the nodes still keep all events: they keep the last thousand.
 const MAX_KEPT_BYTES_AT_FIRST: usize = 128 << 10;
 /// Descriptors that may come beyond those of the warm process: connections and blocking reads vary.
 const MAX_MORE_DESCRIPTORS: usize = 12;
@@ -63,7 +63,7 @@ async fn release(cluster: &Cluster, numbers: std::ops::RangeInclusive<usize>) ->
     times
 }
 
-/// What the process has. Now and then a node does something: the least counts.
+/// Samples the resources of the process. Now and then a node is busy, so the minimum counts.
 async fn sample(releases: usize) -> ResourceSample {
     let (mut kept_bytes, mut descriptors) = (usize::MAX, usize::MAX);
     for _ in 0..20 {
@@ -74,7 +74,7 @@ async fn sample(releases: usize) -> ResourceSample {
     ResourceSample { releases, kept_bytes, resident_bytes: memory("self", "VmRSS:"), descriptors }
 }
 
-/// Bytes that each release between two looks has cost for good.
+/// Bytes that each release between two samples has cost for good.
 fn kept_each(warm: ResourceSample, end: ResourceSample) -> usize {
     end.kept_bytes.saturating_sub(warm.kept_bytes) / (end.releases - warm.releases)
 }
@@ -90,8 +90,8 @@ async fn is_flat(warm: ResourceSample, releases: usize, most: usize) {
     .await;
 }
 
-/// What lies on a node's disk and should not, if anything: peers hold the release that runs and the one before, the
-/// seed everything that is listed.
+/// Describes leftover files on a node's disk, if any: peers hold the release that runs and the one before, the seed
+/// everything that is listed.
 fn leftovers(node: &TestNode, is_seed: bool, listed: usize) -> Option<String> {
     let metadata = fs::read_dir(node.data_dir.join("metadata")).expect("readable").flatten().next();
     let metadata = metadata.expect("one repository").path();

@@ -1,11 +1,10 @@
-//! What installing costs beside what it must cost: from a whole artifact to a switched link, against
-//! `tar --zstd -x && sync` on the same disk in the same run. Only the file system at hand is synced: what others
-//! wrote elsewhere is nobody's cost here.
+//! The cost of an install compared with the minimum: from a whole artifact to a switched link, against `tar --zstd -x
+//! && sync` on the same disk in the same run. Only that file system is synced, so that writes elsewhere do not count.
 //!
-//! And what memory it takes, of the installer alone and of a peer that fetches meanwhile.
+//! Memory is measured too: of the installer alone, and of a peer that fetches meanwhile.
 //!
-//! `cargo test --release -p updraft --test measurements unpacking -- --ignored --nocapture --test-threads 1`
-//! measures, prints and judges. `UPDRAFT_BENCH_DIR` names the disk, otherwise that of the temporary files.
+//! `cargo test --release -p updraft --test measurements unpacking -- --ignored --nocapture --test-threads 1` measures,
+//! prints and checks. `UPDRAFT_BENCH_DIR` names the disk, otherwise that of the temporary files.
 
 use std::fs;
 use std::io::BufWriter;
@@ -25,7 +24,7 @@ use updraft_tests::repository::release_of;
 
 const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft"));
 
-/// How long a peer does nothing before that is measured.
+/// Time for which a peer is idle before its memory is measured.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Files of the large tree.
@@ -37,7 +36,7 @@ pub(super) const BYTES: usize = 500_000_000;
 /// Rounds, each of both contenders one after the other.
 const ROUNDS: usize = 5;
 
-/// What installing may take of what `tar` takes.
+/// Maximum ratio of the install time to the time of `tar`.
 const MAX_RATIO: f64 = 1.5;
 
 /// Bytes of memory that unpacking may take beyond what the process has anyway.
@@ -103,7 +102,7 @@ impl InstallBench {
         took
     }
 
-    /// What the installer does, with the journal's lines in between.
+    /// Times the installer's steps, with the journal writes in between.
     fn install(&self) -> Duration {
         let into = self.directory.join("install");
         self.sync();
@@ -120,7 +119,7 @@ impl InstallBench {
         took
     }
 
-    /// What was written is on the disk.
+    /// Syncs the file system.
     fn sync(&self) {
         run_to_end(Command::new("sync").arg("-f").arg(&self.directory), "sync").succeeded();
     }
@@ -212,14 +211,14 @@ fn memory_does_not_grow_with_the_artifact() {
     assert!(peaks.iter().all(|peak| *peak < MEMORY_BYTES), "{peaks:?}");
 }
 
-/// What a peer that has nothing to do takes, and how much more it took at most while it fetched and installed
-/// this many bytes that nothing compresses.
+/// Returns the memory of an idle peer, and its peak increase while it fetches and installs this many incompressible
+/// bytes.
 fn peer_peaks(bytes: usize) -> (u64, u64) {
     let scratch = disk();
     let source = scratch.path().join("source");
     let content = noise("software", 8 << 20);
     for number in 0..bytes.div_ceil(5_000_000) {
-        // Each of its own bytes: no piece is another's.
+        // Each file has its own bytes, so that no two pieces are equal.
         let mut file = noise(&format!("file {number}"), 64);
         file.extend(
             content

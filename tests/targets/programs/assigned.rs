@@ -40,7 +40,7 @@ fn a_machine_installs_what_is_assigned_to_its_label_and_keeps_what_was_written_w
     peer.restart();
     peer.until("1.0.0 again", |status| has_installed(status, "1.0.0"));
     peer.kill();
-    // It gets another name.
+    // The machine gets another name.
     seed.run(["assign", "tool", "--to", "site=berlin", "--instead-of", "app"]).succeeded();
     peer.restart();
     until("the end of the old one in the history", || {

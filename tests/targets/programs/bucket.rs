@@ -1,5 +1,5 @@
-//! Seeds that publish into a bucket of a real object store, and take over from each other. The way to the store is bad: answers
-//! get lost, and requests arrive twice.
+//! Seeds that publish into a bucket of a real object store, and fail over to each other. The connection to the store is
+//! unreliable: responses get lost, and requests arrive twice.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -14,14 +14,14 @@ use updraft_tests::process::{NodeProcess, installing_peer, plain, write};
 use super::clients::clients;
 use crate::PROGRAM;
 
-/// What nobody may say if seeds take over from each other: that somebody stole a key, or that two seeds contradict each other.
+/// Alarms that a failover must not raise: a stolen key, or two seeds that contradict each other.
 const ALARMS: [&str; 3] = ["stole", "equivocation", "another seed runs"];
 
 /// Machines, and a bucket.
 struct BucketFixture {
     scratch: tempfile::TempDir,
     store: SeaweedFs,
-    /// Where the seeds on the machines `one` and `two` listen. A ticket names both.
+    /// The listen addresses of the seeds on the machines `one` and `two`. A ticket names both.
     addresses: Vec<String>,
 }
 
@@ -53,7 +53,7 @@ impl BucketFixture {
         self.seed(name, &["--take-over", &bucket, "--bucket-key", plain(&key)])
     }
 
-    /// What publishes a release.
+    /// The arguments that publish a release.
     fn publication(&self, version: &str) -> Vec<String> {
         let file = self.directory(&format!("{version}.bin"));
         write(&file, noise(version, 100_000));
@@ -76,7 +76,7 @@ fn machines_install_from_the_bucket_and_from_a_copy_in_it_while_there_is_no_seed
     seed.run(["mirror", &copy]).succeeded();
     let places = [("till", site.store.url()), ("kiosk", format!("{}copy/", site.store.url()))];
     let tickets = places.map(|(name, url)| {
-        // Nobody answers at the only address.
+        // No node listens at the only address.
         let answer = seed.json(["ticket", "--address", "/ip4/127.0.0.1/tcp/1", "--web-seed", &url]);
         (name, answer["ticket"].as_str().expect("the contract says so").to_owned())
     });
@@ -88,7 +88,7 @@ fn machines_install_from_the_bucket_and_from_a_copy_in_it_while_there_is_no_seed
     }
 }
 
-/// Each time, the seed that was in charge is in the middle of a publication, and was killed or still runs.
+/// Fails over repeatedly. Each time, the leader is in the middle of a publication, and was killed or still runs.
 fn fail_over_repeatedly(times: u64) {
     let Some(site) = BucketFixture::open(&[]) else { return };
     let mut seed = site.seed("one", &["--bucket", &site.store.bucket()]);

@@ -20,7 +20,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("no text: {value}"))
 }
 
-/// Somebody who holds keys in a directory of his own, and no repository.
+/// A person who holds keys in a directory of their own, and has no repository.
 struct KeyHolder {
     keys: PathBuf,
     nowhere: PathBuf,
@@ -405,7 +405,7 @@ fn a_seed_whose_online_key_is_encrypted_does_not_start_and_says_how_it_would() {
 
 // ---- doctor ---------------------------------------------------------------------------------
 
-/// What a command that answers and fails nonetheless says on stdout.
+/// Checks the standard output of a command that prints its result and still fails.
 trait FailedQuietly {
     fn failed_quietly(self, code: i32, part: &str);
 }

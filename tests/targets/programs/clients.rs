@@ -1,7 +1,7 @@
-//! Update clients of others, as their users have them, that take their updates from a peer whose seed is down.
+//! Unmodified third-party update clients, which take their updates from a peer whose seed is down.
 //!
-//! `tests/clients/install` brings them, and `tests/clients` has a script for each: one half publishes as the client's
-//! users do today, the other half is an installed program that asks for its update.
+//! `tests/clients/install` installs them, and `tests/clients` has a script for each: one half publishes as the client's
+//! users do today, the other half is an installed program that requests its update.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,7 +14,7 @@ use crate::PROGRAM;
 
 pub(super) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/clients");
 
-/// Where the clients are installed, if `needed` is there: a path below that place, or a command.
+/// The directory of the installed clients, if `needed` is available: a path below that directory, or a command.
 pub(super) fn clients(needed: &str) -> Option<PathBuf> {
     let clients_dir = std::env::var_os("UPDRAFT_TEST_CLIENTS").map(PathBuf::from);
     let is_command = |name: &str| run_to_end(Command::new("which").arg(name), "which").code == Some(0);
@@ -27,7 +27,7 @@ pub(super) fn clients(needed: &str) -> Option<PathBuf> {
     found
 }
 
-/// The same for clients that refuse to run for anybody but root.
+/// Like `clients`, for clients that run only as root.
 fn clients_for_root(needed: &[&str]) -> Option<PathBuf> {
     if !geteuid().is_root() {
         print_note(&format!("skipped: only root can run {}", needed[0]));
@@ -65,7 +65,7 @@ impl ClientFixture {
     }
 }
 
-/// Publishes with one half of a script, and updates with the other. Returns what that said.
+/// Publishes with one half of a script, and updates with the other. Returns the output of the update.
 fn update(interpreter: &str, script: &str, clients_dir: &Path) -> String {
     let run = |arguments: &[&str]| {
         let mut command = Command::new(interpreter);

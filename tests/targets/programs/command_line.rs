@@ -39,7 +39,7 @@ fn tree(scratch: &Path) -> PathBuf {
     tree
 }
 
-/// How far the repository of a stopped or running seed is.
+/// The names of the metadata files of a stopped or running seed, which show its versions.
 fn versions(data_dir: &Path) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     let metadata = fs::read_dir(data_dir.join("metadata")).expect("readable").flatten();

@@ -1,4 +1,5 @@
-//! What earlier versions kept on disk, said and were asked (`tests/compatibility/record`): this version goes on with it.
+//! Backward compatibility with the recorded disk state, requests and responses of earlier versions
+//! (`tests/compatibility/record`).
 
 mod messages;
 
@@ -86,7 +87,7 @@ impl RecordedNodes {
         ticket
     }
 
-    /// Asks a node as somebody did then: by a command, at the HTTP server, or at the local API.
+    /// Replays a recorded request: a command, a call of the HTTP server, or a call of the local API.
     fn replay(&self, node: &str, request: &str, body: &Value) -> Value {
         let data_dir = self.path(node);
         let (method, path) = request.split_once(' ').expect("a method and a path");
@@ -99,7 +100,7 @@ impl RecordedNodes {
             if path != "/metrics" {
                 return answer.json();
             }
-            // Their names, and of which kind they are.
+            // The names of the metrics, and their kinds.
             let text = answer.text();
             return text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
         }
@@ -124,7 +125,7 @@ impl Drop for RecordedNodes {
     }
 }
 
-/// Whether a single value still says what it said.
+/// Decides whether a single value has kept its meaning.
 type IsKept = fn(&Value, &Value) -> bool;
 
 /// The fields that `now` lacks, or that are not kept.
@@ -154,7 +155,7 @@ fn a_seed_and_a_machine_resume_where_they_stopped_and_respond_as_they_did() {
         let answers: Vec<(String, String, Value, Value)> = serde_json::from_str(&answers).expect("JSON");
         for (node, request, body, then) in answers {
             let now = site.replay(&node, &request, &body);
-            // What was not known may be known now, and the other way round.
+            // A value that was unknown may be known now, and the other way round.
             let is_kept: IsKept =
                 |then, now| then.is_null() || now.is_null() || discriminant(then) == discriminant(now);
             let lost = lost("", &then, &now, is_kept);
@@ -174,7 +175,7 @@ fn a_seed_and_a_machine_resume_where_they_stopped_and_respond_as_they_did() {
     }
 }
 
-/// What the next version may add to a database: tables, columns with a default, and fields.
+/// Additions that the next version may make to a database: tables, columns with a default, and fields.
 const ADDED: &str = "
     CREATE TABLE later (name TEXT);
     ALTER TABLE facts ADD COLUMN later TEXT NOT NULL DEFAULT 'kept';

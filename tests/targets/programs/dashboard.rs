@@ -90,9 +90,9 @@ fn each_question_has_its_answer(browser: &mut Browser) {
     assert!(heap < 100e6, "the page needs {heap} bytes");
 }
 
-/// Where the scripts of the page decide something, they are asked themselves.
+/// Calls the page's scripts directly wherever they make a decision.
 fn scripts_decide_correctly(browser: &mut Browser) {
-    // A name is text of a stranger, and a command is copied into a shell.
+    // A name is untrusted text, and a command is copied into a shell.
     let machine = json!({ "id": "12D3KooW00000004", "name": "till-7;id>/tmp/x", "state": "gone", "product": "app" });
     let command = format!("import('/words.js').then(({{ explain }}) => explain({machine}).command)");
     assert_eq!(browser.value(&command), "updraft fleet forget 00000004");
@@ -106,13 +106,13 @@ fn scripts_decide_correctly(browser: &mut Browser) {
     let answer = format!("import('/view-runs.js').then(({{ answer }}) => answer({overview}).text)");
     assert_eq!(browser.value(&answer), "None runs a release");
 
-    // Somebody looks for a machine that is up to date.
+    // An operator searches for a machine that is up to date.
     for (parameters, outdated) in [("{}", true), ("{ search: 'till-7' }", false)] {
         let asked = format!("import('/view-why.js').then(({{ machines }}) => machines({parameters}).outdated)");
         assert_eq!(browser.value(&asked), outdated, "{parameters}");
     }
 
-    // Nobody is gone, and nothing is to be done.
+    // No machine is gone, and there is nothing to do.
     let overview = json!({ "fleet": { "states": { "current": 3 }, "channels": [], "paused": [] }, "findings": [] });
     let answer = format!("import('/view-soon.js').then(({{ answer }}) => answer({overview}).text)");
     assert_eq!(browser.value(&answer), "Nothing");
@@ -124,7 +124,7 @@ fn scripts_decide_correctly(browser: &mut Browser) {
     let stage = format!("import('/view-rollout.js').then(({{ stagesIn }}) => {stage})");
     assert_eq!(browser.value(&stage), "2026-11-22T13:00:00.000Z");
 
-    // Somebody resumed the channel, so that there are no votes.
+    // An operator resumed the channel, so that there are no votes.
     let answer = |browser: &mut Browser, other: &str, nodes: u32, is_urgent: bool| {
         let row = json!({
             "product": "app", "channel": "stable", "version": "1.0.0", "rollout_percent": 100, "is_urgent": is_urgent
@@ -136,11 +136,11 @@ fn scripts_decide_correctly(browser: &mut Browser) {
     };
     assert_eq!(answer(browser, "failed", 2, false), "Yes, none is under way");
     assert_eq!(answer(browser, "failed", 98, false), "Many failures");
-    // Some machines have not gone back yet.
+    // Some machines have not rolled back yet.
     assert_eq!(answer(browser, "offline", 98, true), "Yes, 1 under way");
 }
 
-/// Nothing is wider than the screen of a phone.
+/// Checks that no element is wider than the screen of a phone.
 fn fits_a_phone(browser: &mut Browser) {
     browser.resize(390, 844);
     for key in ["1", "2", "3", "4", "5"] {
@@ -184,7 +184,7 @@ fn changes_a_rollout(browser: &mut Browser) {
 
 const IS_DIALOG_OPEN: &str = "document.querySelector('dialog').open";
 
-/// The reason stays until somebody has read it.
+/// Checks that the reason for a refusal stays until the operator has read it.
 fn shows_a_refusal(browser: &mut Browser) {
     browser.wait_for_text("Pause");
     let change = json!({ "product": "nobody", "channel": "stable", "change": "pause" }).to_string();

@@ -11,9 +11,9 @@ use updraft_tests::process::{plain, print_note, until};
 use crate::PROGRAM;
 
 const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/dashboard.webp");
-/// If it is set, this test takes a new picture.
+/// If this variable is set, the test takes a new picture.
 const NEW_PICTURE: &str = "UPDRAFT_TEST_PICTURE";
-/// What the picture shows. If the page does not show it any more, change this list and take a new picture.
+/// Texts that the picture shows. If the page does not show them any more, change this list and take a new picture.
 const IN_PICTURE: [&str; 14] = [
     "Who runs what?",
     "Is the rollout healthy?",
@@ -70,7 +70,7 @@ fn the_page_is_as_in_the_picture(browser: &mut Browser, address: &str) {
         browser.wait_for_text(part);
     }
     if std::env::var_os(NEW_PICTURE).is_some() {
-        // A rollout that has just begun is no sight yet.
+        // A rollout that has just begun makes a poor picture.
         std::thread::sleep(Duration::from_secs(100));
         browser.call("Emulation.setScrollbarsHidden", &json!({ "hidden": true }));
         let picture = browser.call("Page.captureScreenshot", &json!({ "format": "webp", "quality": 80 }));

@@ -1,4 +1,4 @@
-//! A peer answers update clients of others in their own words, while its seed is down.
+//! A peer serves third-party update clients in their own feed formats, while its seed is down.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +16,7 @@ const DEVICES: [&str; 2] = ["device-1", "device-2"];
 /// A peer that has a release of `app` and lost its seed.
 struct FeedPeer {
     peer: NodeProcess,
-    /// Of each device.
+    /// The token of each device.
     tokens: [String; 2],
     // Dropped last: the peer writes to it as long as it lives.
     scratch: tempfile::TempDir,
@@ -46,7 +46,7 @@ impl FeedPeer {
         http::get(&self.peer.http(), path, &[])
     }
 
-    /// Has an installed program update itself from a path of the peer. Returns what it said.
+    /// Lets an installed program update itself from a path of the peer. Returns its output.
     fn update(&self, interpreter: &str, script: &str, path: &str, clients_dir: &Path) -> String {
         let url = format!("http://{}{path}", self.peer.http());
         let directory = self.scratch.path().join("files");
@@ -62,7 +62,7 @@ fn run(interpreter: &str, script: &str, clients_dir: &Path, arguments: &[&str]) 
     run_to_end(&mut command, script).succeeded().stdout
 }
 
-/// What the first half of a script writes, by its name below the directory.
+/// Runs the first half of a script, and returns the file `name` that it writes below the directory.
 fn written(interpreter: &str, script: &str, clients_dir: &Path, name: &str) -> impl FnOnce(&Path) -> PathBuf {
     move |directory| {
         run(interpreter, script, clients_dir, &["publish", plain(directory)]);
@@ -122,7 +122,7 @@ fn tauri_updates_from_a_feed_of_a_peer() {
     assert_eq!(update("2.0.0"), "nothing new\n");
 }
 
-/// The same without the app, which takes minutes to build.
+/// The Tauri test without the app, which takes minutes to build.
 #[test]
 fn tauri_finds_a_signed_file_at_a_peer() {
     let mirror = signed_for_tauri();

@@ -1,4 +1,4 @@
-//! Installs that prove themselves, or go back: real nodes, real commands as starters and health checks.
+//! Installs that pass their probation or roll back: real nodes, and real commands for activation and health checks.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -16,7 +16,7 @@ use crate::{BLOCKED_BY_POLICY, ERROR, NOTHING_TO_DO, OK, PROGRAM, ROLLED_BACK, V
 
 mod operator;
 
-/// A seed, and a place for a peer that installs `app`.
+/// A seed, and a directory for a peer that installs `app`.
 struct InstallFixture {
     scratch: TempDir,
     seed: NodeProcess,
@@ -39,7 +39,7 @@ impl InstallFixture {
         self.path("apps").join("app")
     }
 
-    /// A peer whose subscription says this beside product and directory.
+    /// Starts a peer whose subscription has these settings beside product and directory.
     fn peer(&self, program: TestProgram, general: &str, keys: &str) -> NodeProcess {
         let directory = self.install_dir();
         let text = format!(
@@ -60,12 +60,12 @@ impl InstallFixture {
         self.seed.publish(&tree, version, &[]);
     }
 
-    /// Which version runs.
+    /// The version that runs.
     fn running_version(&self) -> String {
         fs::read_to_string(self.install_dir().join("current/version")).expect("current resolves")
     }
 
-    /// What the starter noted.
+    /// The starts that the activation command has logged.
     fn starts(&self) -> Vec<String> {
         let text = fs::read_to_string(self.path("starts")).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
@@ -87,7 +87,7 @@ impl InstallFixture {
         )
     }
 
-    /// A starter that notes what it is told.
+    /// An activation command that logs what it is called with.
     fn activation(&self) -> String {
         let log = self.path("starts");
         format!(
@@ -135,7 +135,7 @@ fn a_release_that_fails_its_health_check_is_rolled_back() {
     assert_eq!(site.starts(), ["app none 1.0.0 1.0.0", "app 1.0.0 1.1.0 1.1.0", "app 1.1.0 1.0.0 1.0.0"]);
     let reason = &gate(&status, "quarantine").expect("the gate is closed").reason;
     assert!(reason.contains("not healthy within 1 s") && reason.contains("status 9"), "{reason}");
-    // The last line of the journal follows what the node says of itself.
+    // The last line of the journal is written after the node's status changes.
     let way_back = ["install_failed".to_owned(), "rolled_back".to_owned()];
     until("the end in the history", || kinds(&peer).ends_with(&way_back).then_some(()));
     let events = peer.run(["events", "--json"]).succeeded().stdout;
@@ -232,12 +232,12 @@ fn a_program_that_ended_is_reported_and_started_again_with_the_node() {
 fn health_server(current: PathBuf) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/health", listener.local_addr().expect("bound"));
-    // It ends with the process.
+    // The thread ends with the process.
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { continue };
             let mut request = [0; 1024];
-            // Whatever is asked, and whether or not it is asked whole.
+            // Respond to any request, complete or not.
             let _ = stream.read(&mut request);
             let status = if current.join("good").exists() { "200 OK" } else { "500 Oh no" };
             let _ = stream.write_all(format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").as_bytes());
@@ -347,7 +347,7 @@ impl SmallMount {
 
 impl Drop for SmallMount {
     fn drop(&mut self) {
-        // Lazily: a node may still look at it.
+        // Unmount lazily: a node may still use the file system.
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }
 }
@@ -384,7 +384,7 @@ fn a_full_and_a_read_only_disk_are_a_closed_gate_that_opens_by_itself() {
     assert_eq!(site.running_version(), "1.0.0");
     small.remount("rw");
     until("1.1.0", || {
-        // An operator who has made room does not wait.
+        // An operator who has freed space does not wait.
         peer.run(["install", "app"]);
         has_installed(&peer.status(), "1.1.0").then_some(())
     });
@@ -411,7 +411,7 @@ fn what_is_gone_from_the_disk_is_restored_with_what_the_program_wrote() {
     write(&current.join("notes"), "mine");
     write(&current.join("data/second"), "written");
     fs::remove_file(current.join("bin/app")).expect("ours");
-    // The node looks by itself, too, and may have restored it before it is asked.
+    // The node also checks by itself, and may have restored the release before the request.
     let restored = peer.run(["install", "app"]);
     assert!(matches!(restored.code, Some(OK | NOTHING_TO_DO)), "{restored:#?}");
     assert_eq!(read("bin/app").as_deref(), Some("program"));

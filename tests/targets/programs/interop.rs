@@ -1,4 +1,4 @@
-//! Others at the seed's door: a TUF client that is not ours, and apps that speak plain HTTP.
+//! Third-party clients of the seed: a TUF client that is not ours, and apps that use plain HTTP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -31,7 +31,7 @@ impl InteropSeed {
         self.scratch.path().join(name)
     }
 
-    /// Publishes a single file with this content; the answer of `publish`.
+    /// Publishes a single file with this content, and returns the output of `publish`.
     fn publish(&self, version: &str, content: &[u8], more: &[&str]) -> Value {
         let file = self.path(&format!("app-{version}.bin"));
         write(&file, content);
@@ -47,7 +47,7 @@ fn text<'v>(value: &'v Value, key: &str) -> &'v str {
     value[key].as_str().unwrap_or_else(|| panic!("no {key} in {value}"))
 }
 
-/// Content that no two places of are alike.
+/// Content in which no two lines are alike.
 fn content(salt: &str, lines: usize) -> Vec<u8> {
     (0..lines).flat_map(|line| format!("{salt} {line}\n").into_bytes()).collect()
 }
@@ -115,7 +115,7 @@ fn python_tuf_follows_the_repository_through_two_publications() {
     assert_eq!(again["versions"]["timestamp"], published["timestamp_version"]);
 }
 
-// ---- numbers --------------------------------------------------------------------------------
+// ---- metrics --------------------------------------------------------------------------------
 
 #[test]
 fn health_and_metrics_are_served_by_a_seed_and_by_a_peer_configured_to() {

@@ -1,4 +1,4 @@
-//! Limits on rates with real processes: what is said holds, and whoever asks is told which and why.
+//! Rate limits with real processes: a configured limit holds, and the status shows which limit applies and why.
 
 use std::path::Path;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use crate::PROGRAM;
 const SIZE: usize = 4 << 20;
 /// The limit, 1 MiB/s.
 const CAP: u64 = 1 << 20;
-/// More than a limit of 1 MiB/s lets through at once, with a last block for which there was room only in part.
+/// More than a limit of 1 MiB/s lets through at once, including a last block that fitted only in part.
 const BURST: u64 = 3 << 19;
 
 fn scratch() -> TempDir {
@@ -96,7 +96,7 @@ fn a_limited_seed_stays_under_its_limit_and_says_which_and_why() {
     assert!(!numbers.contains(&mirror_id) && !numbers.contains(&seed_id), "a peer is no label: {numbers}");
 }
 
-/// Asks for the release as an app does.
+/// Requests the release as an app does.
 fn download(seed: &str) -> http::TestResponse {
     let offer = http::get(seed, "/update?product=app&version=0.1.0", &[]).json();
     http::get(seed, offer["url"].as_str().expect("an offer"), &[])

@@ -28,7 +28,7 @@ mod update_path;
 
 const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft"));
 
-// How commands end.
+// Exit codes of commands.
 const OK: i32 = 0;
 const ERROR: i32 = 1;
 const USAGE: i32 = 2;

@@ -1,4 +1,4 @@
-//! Who gets in, and who is shut out, as an operator types it.
+//! Enrolment and revocation, with the commands that an operator types.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `updraft mirror` as an operator runs it, and who reads the copy.
+//! `updraft mirror` as an operator runs it, and the clients that read the copy.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,7 @@ fn an_air_gapped_machine_installs_from_a_stick_and_updates_from_the_next_copy() 
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, stick) = (seed(PROGRAM, scratch.path()), scratch.path().join("my stick"));
     publish(&seed, scratch.path(), "1.0.0", 100_000);
-    // A ticket that is there already stays. Nobody answers at the only address of this one.
+    // A ticket that is there already stays. No node listens at the only address of this one.
     write(&stick.join("ticket"), seed.ticket(&["/ip4/127.0.0.1/tcp/1".to_owned()]));
     let copy = || seed.json(["mirror", plain(&stick), "--plain"]);
     assert_eq!(copy()["encrypted"], false);
@@ -42,7 +42,7 @@ fn an_air_gapped_machine_installs_from_a_stick_and_updates_from_the_next_copy() 
     assert_eq!(first.web_seeds[0].url, format!("{}/", stick.display()));
     publish(&seed, scratch.path(), "1.1.0", 100_000);
     copy();
-    // It would look by itself within a minute.
+    // The node would poll by itself within a minute.
     peer.run(["install", "app"]);
     has("1.1.0");
     assert_eq!(fs::read(install_dir.join("current/app.bin")).expect("installed"), noise("1.1.0", 100_000));

@@ -20,7 +20,7 @@ use crate::PROGRAM;
 
 const PIPELINE: &str = include_str!("../../../docs/how-to/publish-from-ci.md");
 
-/// What is pushed while something dies: small enough for a slow machine, and many pieces.
+/// Size of a release that is pushed while a process is killed: small enough for a slow machine, and many pieces.
 const LARGE_BYTES: usize = 24 << 20;
 
 /// A seed without offline keys, and the publisher's key elsewhere.
@@ -76,7 +76,7 @@ impl PushFixture {
         PROGRAM.spawn(&self.path(machine), self.arguments(source, version, ticket, more))
     }
 
-    /// A way to the seed that is slow, and ends before a large release has passed.
+    /// A slow relay to the seed, which stops before a large release has passed.
     fn stalling_relay(&self) -> (TcpRelay, String) {
         let status = self.seed.status();
         let port = status.listen.iter().find_map(|address| address.split('/').nth(4)?.parse().ok());
@@ -126,7 +126,7 @@ fn a_release_signed_elsewhere_is_published_by_a_seed_that_has_online_keys_only()
     // The machine that pushed keeps nothing of what is out.
     let kept = fs::read_dir(bed.path("ci").join("artifacts")).expect("a store").count();
     assert_eq!(kept, 0);
-    // Saying it twice does no harm; saying something else under the same version does nothing.
+    // Pushing the same release twice does no harm; pushing other content under the same version changes nothing.
     let again = bed.push("ci", &bed.path("1.1.0"), "1.1.0", &[]).succeeded();
     assert!(again.stdout.starts_with("already published") && again.stderr.contains("nothing was done"), "{again:#?}");
     bed.push("ci", &bed.path("1.1.0"), "1.1.0", &["--channel", "beta"]).failed(1, "--also-on beta");
@@ -299,7 +299,7 @@ fn a_push_without_a_key_prints_what_to_do() {
 #[test]
 fn a_push_goes_on_where_a_killed_one_stopped() {
     let bed = PushFixture::new();
-    // From another machine: one that has met the seed would go another way.
+    // Push from another machine: one that has met the seed would bypass the relay.
     bed.push("elsewhere", &bed.source("first", 1_000), "0.1.0", &[]).succeeded();
     let source = bed.source("1.0.0", LARGE_BYTES);
     let before = bed.received();
@@ -311,7 +311,7 @@ fn a_push_goes_on_where_a_killed_one_stopped() {
     });
     pushing.kill();
     assert_eq!(bed.versions(), ["0.1.0"], "nothing is half published");
-    // The machine remembers this way, and may take it again.
+    // The machine remembers the relay's address, and may use it again.
     relay.limit_upload(0);
     relay.let_upload_through(u64::MAX);
     bed.push("ci", &source, "1.0.0", &["--no-patches"]).succeeded();
@@ -340,7 +340,7 @@ fn an_encrypted_publishers_key_opens_with_its_passphrase() {
 #[test]
 fn a_killed_seed_keeps_the_old_set_and_takes_the_same_push_again() {
     let mut bed = PushFixture::new();
-    // From another machine: one that has met the seed would go another way.
+    // Push from another machine: one that has met the seed would bypass the relay.
     bed.push("elsewhere", &bed.source("first", 1_000), "0.1.0", &[]).succeeded();
     let source = bed.source("1.0.0", LARGE_BYTES);
     let before = bed.received();

@@ -59,18 +59,18 @@ async fn until_fleet(node: &RunningNode, what: &str, holds: impl Fn(&FleetView) 
     }
 }
 
-/// How many nodes failed to install a version.
+/// Number of nodes that failed to install a version.
 fn failed(view: &FleetView, version: &str) -> usize {
     let last = view.nodes.iter().flat_map(|node| &node.products).filter_map(|product| product.last.as_ref());
     last.filter(|last| last.outcome.is_failure() && last.version.to_string() == version).count()
 }
 
-/// How many nodes have a vote in whether a rollout goes on.
+/// Number of nodes that count for the automatic halt.
 fn voters(view: &FleetView) -> usize {
     view.nodes.iter().filter(|node| node.may_vote_since.is_some()).count()
 }
 
-/// Says of every release that it is well, unless it has a file `broken`.
+/// Configures a health check that passes unless the release has a file `broken`.
 fn health_check(config: &mut NodeConfig) {
     let directory = config.data_dir.join("app");
     let is_broken = format!("test ! -e '{}'", directory.join("current/broken").display());
@@ -90,7 +90,7 @@ fn health_check(config: &mut NodeConfig) {
 async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_somebody_resumes() {
     let mut cluster = Cluster::start(0).await;
     cluster.add_mirrors(3, health_check).await;
-    // So that there is something to go back to, and something before that.
+    // So that there is a release to roll back to, and one before that.
     for version in ["0.9.0", "1.0.0"] {
         publish(&cluster, version).await;
         for peer in &cluster.peers {
@@ -99,13 +99,13 @@ async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_someb
     }
     let seed = cluster.seed();
     until_fleet(seed, "every node has a vote", |view| running(view, "1.0.0") == 3 && voters(view) == 3).await;
-    // Nobody has given the channel a limit.
+    // The channel has no configured limit.
     let source = cluster.scratch().join("1.1.0");
     make_tree(&source, "1.1.0");
     write(&source.join("broken"), "it never gets healthy");
     cluster.publish(&source, "1.1.0").await.expect("published");
     assert_eq!(channel(seed).await.outcomes.expect("it is the seed").installed, 0, "that was the release before");
-    // A machine says that it is downloading until a moment after its failure.
+    // A machine reports that it is downloading until a moment after its failure.
     let all_failed = |view: &FleetView| view.states.get(&MachineState::Failed) == Some(&3);
     let view = until_fleet(seed, "the halt", |view| !view.paused.is_empty() && all_failed(view)).await;
     let reason = view.paused[0].reason.clone().expect("it says why");
@@ -115,7 +115,7 @@ async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_someb
     assert!(shown.paused && shown.pause_reason.as_deref() == Some(reason.as_str()));
     assert!(status(seed).await.warnings.iter().any(|warning| warning.contains("3 of 3 nodes")));
 
-    // The release that repairs it goes out when somebody says so, by the plan of the channel.
+    // The fixed release goes out when an operator resumes, by the plan of the channel.
     let plan = "100@+1s".parse().expect("a schedule");
     change(seed, Change::Set(Settings { plan: Some(Setting::To(plan)), ..Settings::default() }))
         .await
@@ -135,7 +135,7 @@ async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_someb
     cluster.stop().await;
 }
 
-/// A day of the week on which it is not.
+/// A day of the week that is not today.
 fn another_day() -> &'static str {
     let days =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs() / 86_400;
@@ -143,7 +143,7 @@ fn another_day() -> &'static str {
     ["thu", "fri", "sat", "sun", "mon", "tue", "wed"][usize::try_from((days + 3) % 7).expect("small")]
 }
 
-/// Settings by which nothing is installed today, and nobody on the machine ever agrees to a restart.
+/// Settings with no maintenance window today, and a pre-install hook that never agrees.
 fn closed_hours(directory: &Path) -> String {
     format!(
         "time_zone = \"UTC\"\n\n[[maintenance_windows]]\ndays = \"{}\"\nfrom = \"02:00\"\nto = \"04:00\"\n\n[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\nask = {{ command = [\"sh\", \"-c\", \"exit 75\"] }}\n",
@@ -218,7 +218,7 @@ fn rolls_back(seed: &NodeProcess, peer: &NodeProcess) {
     peer.run(["hold", "app"]).succeeded();
     let ended = seed.run(["channel", "back", "app"]).succeeded();
     assert!(ended.stdout.contains("release: 1.1.0 -> 1.0.0"), "{ended:#?}");
-    // Who runs a newer release than that of the channel is not up to date.
+    // A machine that runs a newer release than that of the channel is not up to date.
     until_blocked_by(seed, "hold");
     peer.run(["unhold", "app"]).succeeded();
     peer.until("it goes back by itself", |status| has_installed(status, "1.0.0"));

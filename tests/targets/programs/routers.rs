@@ -1,5 +1,5 @@
-//! Real nodes on networks of their own: who reaches whom, and whether pieces take that way. Skipped, with the reason,
-//! where there can be no such networks.
+//! NAT traversal with real nodes on networks of their own: which nodes connect, and whether pieces use those
+//! connections. Skipped, with the reason, where there can be no such networks.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -33,7 +33,7 @@ fn internet() -> Option<TestInternet> {
     unless_skipped(TestInternet::new())
 }
 
-/// The same, with routers that can forward ports.
+/// Like `internet`, with routers that can forward ports.
 fn internet_with_ports() -> Option<TestInternet> {
     unless_skipped(find_miniupnpd())?;
     internet()
@@ -79,7 +79,7 @@ fn a_peer_whose_address_changes_is_back_at_once() {
     let Some(mut internet) = internet() else { return };
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, ticket) = seed(&mut internet, scratch.path());
-    // The system tells only those who listen on all addresses that one is gone.
+    // The system reports a lost address only to nodes that listen on all addresses.
     let arguments = ["peer", "--join", &ticket, "--mirror", "app", "--listen", "/ip4/0.0.0.0/tcp/0", "--verbose"];
     let peer = internet.start(0, PROGRAM, &scratch.path().join("peer"), arguments);
     peer.until("the seed's head", |status| status.repository.head.is_some());

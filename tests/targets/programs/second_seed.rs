@@ -8,8 +8,8 @@ use updraft_tests::process::{NodeProcess, run_to_end, until, write};
 
 use crate::PROGRAM;
 
-/// With a key of 32 such bytes, the seeds have a smaller id than the machine. So they open the sessions, and at once. If the
-/// machine did, it would wait for seconds before it gives up an earlier one.
+/// With a key of 32 such bytes, the seeds have a smaller peer id than the machine. So they open the sessions, and at
+/// once. If the machine did, it would wait for seconds before it gives up an earlier session.
 const SMALL_ID: &str = "4f";
 
 #[test]
@@ -22,7 +22,7 @@ fn both_seeds_report_the_duplicate_identity_before_one_of_them_signs() {
     let mut old = NodeProcess::start(PROGRAM, &data_dir, start);
     let machine = ["peer", "--join", &old.ticket(&[]), "--mirror", "app"];
     let machine = NodeProcess::start(PROGRAM, &scratch.path().join("machine"), machine);
-    // By then, the seed has written down where the machine is.
+    // By then, the seed has stored the machine's address.
     machine.until("the head", |status| status.repository.head.is_some());
     let signed = head_version(&old.status());
     old.terminate();
@@ -46,7 +46,7 @@ fn both_seeds_report_the_duplicate_identity_before_one_of_them_signs() {
     }
 }
 
-/// What the dashboard finds to be done soon.
+/// The dashboard's list of things to do soon.
 fn dashboard(node: &NodeProcess) -> String {
     let dashboard = PROGRAM.spawn(&node.data_dir, ["dashboard", "--port", "0"]);
     let url = until("the address", || dashboard.stdout().lines().next().map(str::to_owned));

@@ -1,5 +1,4 @@
-//! A node that is what it installs: the real program, replaced by the next one under a launcher that stands
-//! outside of it, and put back by it.
+//! Self-update: the real program is replaced by its next version under an external launcher, which also rolls it back.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -18,14 +17,14 @@ use updraft_tests::self_update::{ReleaseBinary, call, children_of, program_of, p
 
 use crate::PROGRAM;
 
-/// The exit code of a node that makes way for another version of itself.
+/// The exit code of a node that exits so that another version of itself can start.
 const START_AGAIN: i32 = 9;
 
 /// A seed, and a peer that follows the program that it is itself.
 struct SelfUpdateFixture {
     scratch: TempDir,
     seed: NodeProcess,
-    /// What is published.
+    /// The program that is published.
     program: PathBuf,
     launcher: Option<ChildProcess>,
     flags: Vec<&'static str>,
@@ -51,7 +50,7 @@ impl SelfUpdateFixture {
         );
         write(&data.join("updraft.toml"), text);
         site.publish("1.0.0", ReleaseBinary::Program, &["good"]);
-        // Any copy of the program installs the first release, and makes way for it: its supervisor starts it again.
+        // Any copy of the program installs the first release and exits for it; its supervisor restarts it.
         let ticket = site.seed.ticket(&[]);
         let status = PROGRAM.spawn(&data, ["peer", "--join", &ticket]).wait("the node that is to be replaced");
         assert_eq!(status.code(), Some(START_AGAIN), "{status}");
@@ -106,7 +105,7 @@ impl SelfUpdateFixture {
         self.node().is_some_and(|(_, runs)| runs == version)
     }
 
-    /// What `current` points at, by its version.
+    /// The version that `current` points at.
     fn current(&self) -> String {
         fs::read_to_string(self.directory().join("current/version")).expect("current resolves")
     }
@@ -115,8 +114,8 @@ impl SelfUpdateFixture {
         until_status(&self.data(), what, holds)
     }
 
-    /// Waits until the launcher would go back to this version: it has answered for a while, which may be later than
-    /// its installation.
+    /// Waits until this version is the launcher's last known good release: it has responded for a while, which may be
+    /// later than its installation.
     fn until_good(&self, version: &str) {
         let good = format!(r#""good":"{version}-"#);
         until(&format!("a good start of {version}"), || {
@@ -134,7 +133,7 @@ impl SelfUpdateFixture {
         lock.unlock().expect("it is ours");
     }
 
-    /// What the seed knows of the peer's last install.
+    /// Waits for the seed's record of the peer's last install.
     fn until_reported(&self, version: &str, outcome: InstallOutcome) -> FleetProduct {
         until(&format!("word of {version}: {outcome}"), || {
             let fleet: FleetView =
@@ -146,7 +145,7 @@ impl SelfUpdateFixture {
         })
     }
 
-    /// 1.0.0 runs again, and everybody knows that `bad` was no good.
+    /// Checks that 1.0.0 runs again, and that the peer and the seed know that `bad` failed.
     fn rolled_back_from(&self, bad: &str) -> String {
         let status = self.until("the way back", |status| {
             let reason = subscription(status).reason.as_deref().unwrap_or_default();
@@ -171,7 +170,7 @@ impl Drop for SelfUpdateFixture {
 
 fn kill(pid: u32) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process id");
-    // One that has just ended by itself is as good.
+    // The process may just have ended by itself.
     let _ = kill_process(pid, Signal::KILL);
 }
 
@@ -227,7 +226,7 @@ fn programs_that_do_not_start_are_rolled_back_and_reported_and_the_next_one_is_i
     site.until("the release that repairs it", |status| has_installed(status, "1.4.0"));
     assert!(site.runs("1.4.0"));
     site.until_reported("1.4.0", InstallOutcome::Installed);
-    // What the releases before wrote down is there.
+    // The state that the earlier releases stored is still there.
     until("all of it in the history", || {
         let history = PROGRAM.json(&site.data(), ["history", "app"]);
         let entries = history["entries"].as_array().expect("the contract says so");
@@ -248,7 +247,7 @@ fn a_version_that_runs_and_then_hangs_is_rolled_back_and_the_reason_is_reported(
     let real = site.scratch.path().join("tree/bin/real");
     write(&real, fs::read(&site.program).expect("readable"));
     fs::set_permissions(&real, fs::Permissions::from_mode(0o755)).expect("our own file");
-    // It has to answer its launcher before it hangs, which asks ten times a second.
+    // Before the node hangs, it has to respond to its launcher, which polls ten times a second.
     let hangs = "real=$(dirname \"$(readlink -f \"$0\")\")/real\n(while kill -0 $$; do $real status && sleep 3 && kill -STOP $$ && exit; sleep 0.05; done) >/dev/null 2>&1 &\nexec $real \"$@\"";
     write(&site.pause(), "");
     site.publish("1.1.0", ReleaseBinary::Script(hangs), GOOD);
@@ -295,7 +294,7 @@ fn a_launcher_and_a_node_that_are_killed_at_any_moment_end_in_a_good_state() {
     site.launch();
     arrives(&site, "1.3.0");
 
-    // Between the failed starts of one that is no good: they stay counted.
+    // Between the failed starts of a bad release: they stay counted.
     site.until_good("1.3.0");
     site.publish("1.4.0", ReleaseBinary::Script("exit 3"), GOOD);
     until("a failed start", || site.launcher().stderr().contains("exit status: 3").then_some(()));
@@ -343,7 +342,7 @@ impl ScriptReleases {
         until("the way back", || (current() == Path::new("releases/1.0.0-aa")).then_some(()));
     }
 
-    /// Where the launcher is to say that the program is ready.
+    /// The socket on which the launcher reports that the program is ready.
     fn supervisor(&self) -> PathBuf {
         self.scratch.path().join("supervisor")
     }
@@ -359,7 +358,7 @@ impl ScriptReleases {
 
 /// The program that a launcher has started.
 fn until_started(launcher: &ChildProcess) -> u32 {
-    // Before it is that program it is the launcher's own.
+    // Until the child executes that program, it runs the launcher's.
     let binary = fs::canonicalize(PROGRAM.0).expect("it exists");
     let is_another = |pid: &u32| program_of(*pid).is_some_and(|program| program != binary);
     until("the program", || children_of(launcher.pid()).into_iter().find(is_another))
@@ -419,7 +418,7 @@ fn a_program_has_no_socket_on_which_others_could_say_that_it_is_ready() {
     assert_eq!(told, "socket: \n");
 }
 
-/// Nothing of the switches and kills stays in the install directory: it is tidied after each install.
+/// Waits until the install directory holds no leftovers of switches and kills: it is cleaned after each install.
 fn until_no_leftovers(directory: &Path) {
     until("a tidy directory", || {
         let mut names: Vec<String> = fs::read_dir(directory)

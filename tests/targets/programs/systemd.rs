@@ -86,7 +86,7 @@ impl SystemdFixture {
         (APP, format!("[Service]\nExecStart={}\n{output}\n{lines}\n", service.display()))
     }
 
-    /// Publishes a service that says its version, and does that.
+    /// Publishes a service that logs its version and then runs `does`.
     fn publish(&self, version: &str, does: &str) {
         let tree = self.path("tree");
         script(&tree.join("service"), &format!("echo {version}\n{does}"));
@@ -101,7 +101,8 @@ impl SystemdFixture {
         lines
     }
 
-    /// Waits until [`SystemdFixture::started`] is this: systemd calls a service active before that has said its version.
+    /// Waits until [`SystemdFixture::started`] returns these versions: systemd calls a service active before it has
+    /// logged its version.
     fn until_started(&self, versions: &[&str]) {
         until(&format!("the starts of {versions:?}"), || (self.started() == versions).then_some(()));
     }
@@ -114,7 +115,7 @@ impl SystemdFixture {
         self.until(version, |status| has_installed(status, version));
     }
 
-    /// Waits for the way back from `bad` to `good`; says why it was taken.
+    /// Waits for the rollback from `bad` to `good`, and returns its reason.
     fn until_rolled_back(&self, good: &str, bad: &str) -> String {
         let status = self.until("the way back", |status| {
             let reason = subscription(status).reason.as_deref().unwrap_or_default();
@@ -145,7 +146,7 @@ fn is_in(status: &StatusView, state: InstallState) -> bool {
     subscription(status).state == state
 }
 
-/// What runs the program as it is.
+/// The command that runs the program directly.
 fn plain() -> String {
     format!("exec {} peer", PROGRAM.0)
 }
@@ -222,7 +223,7 @@ fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
     assert_ne!(machine.property(NODE, "InvocationID"), before, "systemd started it");
     assert_eq!(machine.property(NODE, "NRestarts"), "0", "by a job, not because it failed");
 
-    // The launcher goes back only to what has answered it for a while.
+    // The launcher rolls back only to a release that has responded for a while.
     until("a good start of 1.1.0", || {
         let record = fs::read_to_string(directory.join("launch.json")).unwrap_or_default();
         record.contains(r#""good":"1.1.0-"#).then_some(())

@@ -20,7 +20,7 @@ const FILES: usize = 24;
 /// Seconds that the seed needs for one copy of the second release.
 const SECONDS_PER_COPY: u64 = 3;
 
-/// What a `kill -9` may cost: pieces that were verified since progress was last saved.
+/// Bytes that a `kill -9` may lose: pieces that were verified since progress was last saved.
 const LOST_BY_KILL_BYTES: u64 = 8 << 20;
 
 /// Peers that install, by name and install directory.

@@ -10,12 +10,12 @@ use super::Engine;
 use crate::io::{Effect, EventKind, Now, StoreEffect};
 use crate::transfer::wanted::DownloadStage;
 
-/// Milliseconds until an artifact with an unreadable block may be checked again.
+/// Minimum interval between two full hash checks of an artifact with an unreadable block.
 const RECHECK_INTERVAL_MS: u64 = 60_000;
 
 impl Engine {
-    /// The store holds all of an artifact that was packed here. It is served, and stays for a while even if no metadata
-    /// names it.
+    /// Adds a complete artifact that was packed here. The node serves it, and retains it for a while even if no
+    /// metadata names it.
     pub(super) fn add_artifact(&mut self, manifest: &Arc<Manifest>, now: Now) {
         self.keep_fresh(manifest.artifact(), now);
         let have = Bitmap::full(manifest.piece_count());
@@ -24,7 +24,8 @@ impl Engine {
         }
     }
 
-    /// Adds an artifact of the store, or a part of it. It can be served, and the rest can be downloaded.
+    /// Tracks a stored artifact, complete or partial, so that it can be served and the rest downloaded. Returns false
+    /// if the node tracks too many.
     pub(super) fn track(&mut self, manifest: &Arc<Manifest>, have: Bitmap) -> bool {
         self.wanted.add_manifest(manifest);
         let artifact = *manifest.artifact();
@@ -34,15 +35,14 @@ impl Engine {
         is_tracked
     }
 
-    /// Has the store open or create an artifact, once.
+    /// Requests that the store open or create an artifact, unless that is already under way.
     pub(crate) fn open(&mut self, manifest: &Arc<Manifest>) {
         if self.wanted.open(manifest) {
             self.push(StoreEffect::Open { manifest: manifest.clone() });
         }
     }
 
-    /// A stored block could not be read: finds out what is left of its artifact. All of it is hashed once in a
-    /// while only.
+    /// Checks which pieces of an artifact are left after a read error. Hashing all of them is rate-limited.
     pub(super) fn check_artifact(&mut self, artifact: Digest, reason: &str, now: Now) {
         self.checks.retain(|_, again_ms| now.mono_ms < *again_ms);
         let hash = !self.checks.contains_key(&artifact);
@@ -55,7 +55,7 @@ impl Engine {
         self.push(StoreEffect::Check { artifact, have, hash });
     }
 
-    /// The store checked an artifact, and may have lost pieces of it.
+    /// Handles the result of an artifact check, in which the store may have lost pieces.
     pub(super) fn artifact_checked(&mut self, artifact: &Digest, lost: &[u32], now: Now) {
         let was_complete = self.fetch.is_complete(artifact);
         let Some(outcome) = self.fetch.lose(artifact, lost) else { return };
@@ -82,11 +82,11 @@ impl Engine {
                     let outcome = self.fetch.want(artifact, now.mono_ms);
                     self.apply_outcome(outcome, now);
                 } else if self.config.is_seed && !is_complete {
-                    // It had all of what it lists when that was published.
+                    // A seed had each listed artifact in full when it was published.
                     self.mark_damaged(&artifact);
                 }
             }
-            // The disk has more room by now.
+            // Eviction has freed space since the attempt.
             Err(_) if std::mem::take(&mut self.retention.has_evicted) && self.wanted.get(&artifact).is_some() => {
                 self.open(manifest);
             }
@@ -94,7 +94,7 @@ impl Engine {
         }
     }
 
-    /// An artifact cannot be stored now.
+    /// Handles an artifact that cannot be stored now.
     pub(super) fn artifact_refused(&mut self, artifact: &Digest, reason: &str, now: Now) {
         self.emit(EventKind::FetchStopped, None, format!("{}: {reason}", artifact.short()));
         self.patch_failed(artifact, reason);
@@ -118,7 +118,7 @@ impl Engine {
         self.reconcile(now);
     }
 
-    /// Subscriptions that wait for these artifacts go on.
+    /// Resumes the subscriptions that wait for these artifacts.
     pub(super) fn notify_complete(&mut self, artifacts: &[Digest]) {
         self.each_subscription(|subscription| {
             for artifact in artifacts {

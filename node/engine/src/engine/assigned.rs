@@ -1,10 +1,11 @@
 //! Products that are assigned to this machine at the seed, by its labels.
 //!
-//! Signed data names a product and a channel, and nothing else. Where the product goes and how it is started, this machine's
-//! own settings say, which the engine does not know: it asks ([`Effect::Subscribe`]). What these settings name themselves is not
-//! touched.
+//! Signed metadata names only a product and a channel. The install directory and the activation come from this
+//! machine's own settings, which the engine does not know, so it requests them with [`Effect::Subscribe`]. Products
+//! that those settings name themselves are not touched.
 //!
-//! A product that is no longer assigned is stopped and removed. That needs a signed set that is whole, fresh and undisputed.
+//! A product that is no longer assigned is stopped and removed. Removal requires metadata that is complete, fresh and
+//! free of contradictions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,15 +21,15 @@ use crate::io::{Activation, Effect, EventKind, InstallEffect, InstallState, Node
 use crate::metadata::catalog::CatalogView;
 use crate::publish::policy::replaced;
 
-/// Milliseconds until this machine is asked again to take a product, or to remove one.
+/// Delay before a subscription to an assigned product, or a removal, is retried.
 const RETRY_DELAY_MS: u64 = 60_000;
 
-/// A product that this machine was asked to take.
+/// An assigned product that has no subscription yet.
 #[derive(Debug)]
 struct PendingAssignment {
     channel: Channel,
     retry_ms: u64,
-    /// Why it does not.
+    /// Reason why the last attempt to subscribe failed.
     reason: Option<String>,
 }
 
@@ -39,31 +40,31 @@ struct PendingRemoval {
     channel: Channel,
     installed: Option<Version>,
     activation: Option<Activation>,
-    /// `None` while it is under way.
+    /// Time of the next attempt; `None` while one is under way.
     retry_ms: Option<u64>,
-    /// Why it is still there.
+    /// Reason why the last attempt failed.
     reason: Option<String>,
 }
 
-/// What is assigned and not followed yet, and what is followed no longer and still there.
+/// Products that are assigned but not yet subscribed, or unassigned but not yet removed.
 #[derive(Debug, Default)]
 pub(super) struct AssignmentState {
     pending: BTreeMap<Product, PendingAssignment>,
-    /// By its directory.
+    /// Removals by install directory.
     removals: BTreeMap<String, PendingRemoval>,
-    /// What this machine's own settings name and the node does not follow, and why.
+    /// Products in this machine's own settings that the node cannot follow, each with the reason.
     refused: Vec<(Product, Channel, String)>,
 }
 
 impl AssignmentState {
-    /// Whether there is a product that this machine should have, in its own words, and does not follow.
+    /// Whether this machine's own settings name a product that the node cannot follow.
     pub(super) fn has_refused(&self) -> bool {
         !self.refused.is_empty()
     }
 }
 
-/// The products that are assigned to a machine with these labels, and from which channel each comes. If there are several,
-/// the most special one counts: a label before `all`, and any other channel before `stable`.
+/// The products assigned to a machine with these labels, each with its channel. Of several channels the most specific
+/// wins: a label before `all`, and any other channel before `stable`.
 fn assigned(view: &CatalogView, labels: &Labels) -> BTreeMap<Product, Channel> {
     let stable = Channel::stable();
     let mut found: BTreeMap<&Product, (bool, bool, &Channel)> = BTreeMap::new();
@@ -77,7 +78,8 @@ fn assigned(view: &CatalogView, labels: &Labels) -> BTreeMap<Product, Channel> {
     found.into_iter().map(|(product, (.., channel))| (product.clone(), channel.clone())).collect()
 }
 
-/// The products whose place one takes, as its channel says. `channels`: from which one this machine gets each product.
+/// The products that `product` replaces, according to its channel. `channels` maps each product to the channel that
+/// this machine follows.
 fn instead_of(view: &CatalogView, channels: &BTreeMap<Product, Channel>, product: &Product) -> BTreeSet<Product> {
     let followed = channels.get(product).map(|channel| (product.clone(), channel.clone()));
     let policy = followed.and_then(|followed| view.channels.get(&followed));
@@ -85,7 +87,7 @@ fn instead_of(view: &CatalogView, channels: &BTreeMap<Product, Channel>, product
 }
 
 impl Engine {
-    /// Follows what is assigned to this machine now, and leaves what is not any more.
+    /// Subscribes to the products assigned to this machine, and removes those no longer assigned.
     pub(super) fn reconcile_assigned(&mut self, view: &CatalogView, now: Now) {
         if self.config.is_seed || self.is_transient() {
             return;
@@ -95,7 +97,7 @@ impl Engine {
             |product: &Product| self.subscriptions.iter().any(|s| !s.is_assigned && s.spec.product == *product);
         wanted.retain(|product, _| !is_own(product));
         self.drop_replaced(view, &mut wanted);
-        // What could not be removed, and is wanted again, need not go first.
+        // A product whose removal failed, and that is assigned again, need not be removed first.
         let has_failed = |removal: &PendingRemoval| removal.reason.is_some() && removal.retry_ms.is_some();
         self.assigned.removals.retain(|_, removal| !(has_failed(removal) && wanted.contains_key(&removal.product)));
         self.remove_unassigned(&wanted, now);
@@ -122,8 +124,8 @@ impl Engine {
         }
     }
 
-    /// The answer to [`Effect::Subscribe`]: how this machine installs the product, and how far that is. An error says why it
-    /// does not.
+    /// Handles the response to [`Effect::Subscribe`]: the subscription and its recovered state, or the reason why this
+    /// machine does not install the product.
     #[must_use]
     pub fn on_subscribed(
         &mut self,
@@ -138,7 +140,7 @@ impl Engine {
                 self.subscriptions.push(subscription);
                 self.reconcile(now);
             }
-            // It was asked twice.
+            // A duplicate response.
             Ok(_) => {}
             Err(reason) => {
                 if let Some(pending) = self.assigned.pending.get_mut(product) {
@@ -149,8 +151,8 @@ impl Engine {
         std::mem::take(&mut self.effects)
     }
 
-    /// Leaves out the products whose place another one takes that is assigned as well. What is installed stays until the
-    /// other one may start: nobody there minds, and it is the turn of this machine.
+    /// Drops from `wanted` the products that another assigned product replaces. An installed one stays until its
+    /// replacement may start: the pre-install hook agrees, and this machine has its turn.
     fn drop_replaced(&self, view: &CatalogView, wanted: &mut BTreeMap<Product, Channel>) {
         let followed =
             |product: &Product| self.subscriptions.iter().find(|s| s.is_assigned && s.spec.product == *product);
@@ -166,7 +168,7 @@ impl Engine {
         wanted.retain(|product, _| !gone.contains(product));
     }
 
-    /// Products that do not start yet, because what they take the place of is still there.
+    /// Products that cannot start yet, because a product that they replace is still present.
     pub(super) fn pending_replacements(&self, view: &CatalogView) -> BTreeSet<Product> {
         let is_present = |old: &Product| {
             self.subscriptions.iter().any(|s| s.is_assigned && s.spec.product == *old)
@@ -180,7 +182,7 @@ impl Engine {
         new.filter(waits).cloned().collect()
     }
 
-    /// Has those products removed that are not wanted any more. An install that cannot be broken off ends first.
+    /// Removes the products that are no longer wanted. An install that cannot be aborted finishes first.
     fn remove_unassigned(&mut self, wanted: &BTreeMap<Product, Channel>, now: Now) {
         let is_obsolete = |subscription: &Subscription| {
             let is_idle = !subscription.is_busy() || subscription.state == InstallState::Probation;
@@ -211,7 +213,8 @@ impl Engine {
         }
     }
 
-    /// Whether the signed set is one to remove software by, and this is a time for it.
+    /// Whether removal is allowed now: the metadata is sound and fresh, the clock is trusted, and a maintenance window
+    /// is open.
     fn may_remove(&self, now: Now) -> bool {
         let is_fresh = |view: &CatalogView| {
             matches!(view.trusted.role_freshness(&RoleName::channels(), now.wall), Freshness::Fresh { .. })
@@ -221,7 +224,7 @@ impl Engine {
             && self.windows.at(now.wall).open
     }
 
-    /// A product is gone from its directory, or is not. `result`: where the files are that stay.
+    /// Handles the result of a removal. On success, `result` lists the paths of the files that stay.
     pub(super) fn on_removed(&mut self, directory: &str, result: Result<Vec<String>, String>, now: Now) {
         let Some(mut removal) = self.assigned.removals.remove(directory) else { return };
         match result {
@@ -250,7 +253,7 @@ impl Engine {
         }
     }
 
-    /// Products that are assigned and that this machine does not take, or that should be gone and are not; each with the
+    /// Assigned products that this machine cannot install, and unassigned ones that it cannot remove, each with the
     /// reason.
     pub fn assignment_errors(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
         let pending = self.assigned.pending.iter();
@@ -261,12 +264,12 @@ impl Engine {
         coming.chain(going)
     }
 
-    /// The node does not follow a product that this machine's own settings name. The seed hears of it, too.
+    /// Records that the node cannot follow a product in this machine's own settings. This is also reported to the seed.
     pub fn refuse_product(&mut self, product: Product, channel: Channel, reason: String) {
         self.assigned.refused.push((product, channel, reason));
     }
 
-    /// Every product that should be here or gone, and is not, as the seed hears of it.
+    /// All products that could not be subscribed or removed, as reported to the seed.
     pub(super) fn product_errors(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
         let refused = self.assigned.refused.iter();
         self.assignment_errors().chain(refused.map(|(product, channel, reason)| (product, channel, reason.as_str())))

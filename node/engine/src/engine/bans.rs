@@ -1,4 +1,4 @@
-//! Peers that are refused because they provably sent wrong data.
+//! Bans of peers that provably sent corrupt data.
 
 use updraft_protocol::peer::PeerId;
 
@@ -7,12 +7,12 @@ use crate::io::{CommandRefusal, EventKind, Now, PeerBan, StoreEffect, SwarmEffec
 use crate::peers::bans::NewBan;
 
 impl Engine {
-    /// Every ban in force.
+    /// All active bans.
     pub fn bans(&self) -> impl Iterator<Item = &PeerBan> {
         self.bans.active()
     }
 
-    /// Bans a peer that sent provably wrong data, and ends its session.
+    /// Bans a peer that provably sent corrupt data, and ends its session.
     pub(super) fn ban(&mut self, peer: &PeerId, reason: &str, now: Now) {
         let Some(NewBan { ban, evicted }) = self.bans.ban(peer, reason, now.wall) else { return };
         if let Some(first) = evicted {
@@ -23,7 +23,7 @@ impl Engine {
         self.enforce_ban(peer);
     }
 
-    /// Begins and ends bans whose time has come.
+    /// Enforces the bans that have begun, and lifts those that have expired.
     pub(super) fn update_bans(&mut self, now: Now) {
         let (begun, expired) = self.bans.reconcile(now.wall);
         for peer in begun {

@@ -1,5 +1,5 @@
-//! Machines that cannot update, because something there is in the way, such as a full disk. A node tries again by itself. If
-//! that does not help for a while, there is an alarm: at the machine, and at its seed for all machines.
+//! Blockers: local problems that keep a machine from updating, such as a full disk. A node retries by itself. A blocker
+//! that persists raises an alarm on the machine, and on its seed for all machines.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use crate::fleet::machine_status::MAX_UNSEEN_S;
 use crate::install::gates::GateName;
 use crate::io::{EventKind, NodeRecord, Now};
 
-/// Seconds for which something may be in the way before there is an alarm.
+/// Time for which a blocker may persist before it raises an alarm.
 const ALARM_DELAY_S: u64 = 600;
-/// Milliseconds without it after which it is over. While a node tries again, it does not know yet.
+/// Time for which a blocker must be absent to count as cleared. A node reports none while it retries.
 const CLEAR_DELAY_MS: u64 = 60_000;
 
-/// Something that is in the way.
+/// A local problem that keeps one machine from updating.
 #[derive(Debug)]
 struct MachineBlocker {
     since_ms: u64,
-    /// Since when a machine says nothing of it any more.
+    /// Time since which the machine no longer reports the blocker.
     absent_ms: Option<u64>,
     has_alarmed: bool,
 }
@@ -30,18 +30,18 @@ struct MachineBlocker {
 #[derive(Debug, Default)]
 pub(super) struct BlockerTracker {
     machines: BTreeMap<PeerId, MachineBlocker>,
-    /// Machines for which it is time for an alarm, and what is in the way, in their words.
+    /// Machines for which an alarm is due, each with the reason that it reported.
     overdue: Vec<(PeerId, String)>,
 }
 
-/// What is in the way of an update on a machine. What it said before it left gets old.
+/// The blocker that a machine reports, unless its report is stale.
 fn blocker(node: &NodeRecord, now: Now) -> Option<&ClosedGate> {
     let is_recent = now.wall.seconds_since(node.last_seen) <= MAX_UNSEEN_S;
     node.status.closed.iter().find(|closed| is_recent && closed.gate == GateName::Machine.to_string())
 }
 
 impl BlockerTracker {
-    /// Notes what a machine says now; `None`: it is not known any more.
+    /// Updates a machine's blocker from its record; `None` if the machine was forgotten.
     pub(super) fn update(&mut self, peer: &PeerId, node: Option<&NodeRecord>, now: Now) {
         let is_cleared = |known: &MachineBlocker| {
             known.absent_ms.is_some_and(|since| now.mono_ms.saturating_sub(since) >= CLEAR_DELAY_MS)

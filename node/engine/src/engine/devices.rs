@@ -6,19 +6,19 @@ use super::Engine;
 use crate::io::{DeviceKey, DeviceRecord, DeviceReport, Now, StoreEffect};
 
 impl Engine {
-    /// What devices behind this node have installed.
+    /// The install records of the devices behind this node.
     pub fn devices(&self) -> &BTreeMap<DeviceKey, DeviceRecord> {
         self.devices.records()
     }
 
-    /// Remembers when a device was here last.
+    /// Records when a device last polled for an update.
     pub(super) fn device_polled(&mut self, device: DeviceKey, now: Now) {
         if let Some(record) = self.devices.touch(&device, now.wall).cloned() {
             self.push(StoreEffect::SaveDevice(device, record));
         }
     }
 
-    /// Remembers how an install went. Seeds hear of it in what this node says about itself, so all its devices together have
+    /// Records the result of a device's install. Seeds learn it from this node's own status, so all its devices share
     /// one vote.
     pub(super) fn device_reported(&mut self, report: &DeviceReport, now: Now) {
         let device = &report.device;

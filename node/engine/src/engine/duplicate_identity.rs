@@ -1,9 +1,10 @@
-//! Two running machines with the identity or the keys of one.
+//! Duplicate identities: two running machines with the same peer id or the same signing keys.
 //!
-//! Clones of a disk image have one peer id, and would take each other's session for ever: one of them gets a new identity. Two
-//! seeds with the same keys would contradict each other, and all installs would stop. They keep their keys, and tell their
-//! operators. If they have the same peer id, too, they never meet: the members that they take turns with tell them. A member
-//! may lie, so there is no alarm until a seed is met, or has signed something.
+//! Clones of a disk image share a peer id, and would replace each other's sessions for ever, so one of them gets a new
+//! identity. Two seeds with the same keys would contradict each other, and all installs would stop. They keep their
+//! keys, and alert their operators. If they also share a peer id, they never connect to each other, and only members
+//! that see both can notify them. A member's claim may be false, so there is no alarm until the other seed connects or
+//! signs something.
 
 use updraft_protocol::outcome::truncate_message;
 use updraft_protocol::peer::PeerId;
@@ -12,20 +13,20 @@ use updraft_protocol::transfer::ControlMessage;
 use super::Engine;
 use crate::io::{Effect, EventKind, Now, SwarmEffect};
 
-/// Milliseconds without a word of it after which another seed has stopped.
+/// Time without a sign of a duplicate seed after which it counts as stopped.
 const DUPLICATE_TTL_MS: u64 = 600_000;
 
 /// Another seed with the keys of this one.
 #[derive(Debug)]
 pub(super) struct DuplicateSeed {
     location: String,
-    /// It was here. Otherwise a member says so.
+    /// The duplicate has connected to this seed. Otherwise only a member has reported it.
     is_confirmed: bool,
     seen_ms: u64,
 }
 
 impl Engine {
-    /// What to do about another seed with the keys of this one, if there is one.
+    /// A warning with advice, if another seed runs with the keys of this one.
     pub fn duplicate_seed(&self, now: Now) -> Option<String> {
         let is_connected = || self.peers.sessions().keys().any(|peer| self.peers.is_seed(peer));
         let DuplicateSeed { location, seen_ms, .. } = self.duplicate_seed.as_ref()?;
@@ -48,7 +49,7 @@ impl Engine {
         }
     }
 
-    /// A peer came back, and `other` has its peer id, too. Returns whether the session ends.
+    /// Handles a peer whose id is also used by `other`. Returns whether the session ends.
     pub(super) fn on_duplicate_identity(&mut self, peer: &PeerId, other: &str) -> bool {
         let is_clone = self.config.is_seed;
         if is_clone || self.peers.is_seed(peer) {

@@ -1,7 +1,7 @@
 //! The machines of a repository, as this node knows them: a seed knows all of them, and a peer knows only itself.
 //!
-//! A seed keeps what machines say, counts them, and tells its operator who is missing and which release fails. It pauses a
-//! channel if too many installs fail.
+//! A seed stores and counts the machines' reports, and alerts its operator to missing machines and failing releases. It
+//! halts a channel if too many installs fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,18 +28,16 @@ use crate::fleet::registry::{NodeRegistry, ReportedAttempt};
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{CommandRefusal, Effect, EventKind, NodeEvent, NodeRecord, Now, StoreEffect};
 
-/// What one machine may say to a seed: how it is, and that it asks for its turn.
+/// Rate limit on one machine's status reports and turn requests.
 const REPORT_RATE: TokenRate = TokenRate { per_second: 1, burst: 96 };
-/// Milliseconds between two looks at the fleet.
+/// Interval between two scans of the fleet.
 const SCAN_INTERVAL_MS: u64 = 2_000;
-/// Nodes that are written at once.
+/// Node records that are written in one batch.
 const WRITE_BATCH_NODES: usize = 512;
-/// Milliseconds until a failed automatic pause is tried again, doubled each time. So a locked key does not fill the
-/// log.
+/// Initial backoff before a failed halt is retried. It doubles each time, so that a locked key does not fill the log.
 const HALT_BACKOFF_MS: u64 = 60_000;
-/// Longest such pause.
 const MAX_HALT_BACKOFF_MS: u64 = 6 * 3_600_000;
-/// Seconds that machines have to connect again after the seed slept.
+/// Time that machines have to reconnect after the seed was suspended.
 const RECONNECT_GRACE_S: i64 = 3_600;
 /// Machines that an alarm names.
 const MAX_NAMED_MACHINES: usize = 10;
@@ -49,45 +47,45 @@ pub(super) struct FleetTracker {
     pub(super) registry: NodeRegistry,
     counters: FleetCounters,
     uptime: ListenerUptime,
-    /// How much is heard of each machine that is here.
+    /// The rate limiter of each connected machine.
     pub(super) rates: BTreeMap<PeerId, TokenBucket>,
     scan_at_ms: u64,
-    /// Pauses that were asked for and are not in force yet: when they are asked for again, and how long after that.
+    /// Halts that were requested and are not in effect yet, each with the time of its retry and the next backoff.
     pending_halts: BTreeMap<(Product, Channel), (u64, u64)>,
-    /// Published releases that failed on a machine since the start. The operator had an alarm for each.
+    /// Published releases that failed on a machine since the start. Each has raised one alarm.
     failed: BTreeSet<(Product, Version)>,
-    /// How many machines have begun to install an artifact since the start.
+    /// Number of machines that have begun to install each artifact since the start.
     begun: BTreeMap<Digest, u64>,
 }
 
-/// The first of some machines, for an alarm.
+/// Lists the first few machine names, for an alarm.
 pub(super) fn truncated_list(names: impl ExactSizeIterator<Item = String>) -> String {
     let more = if names.len() > MAX_NAMED_MACHINES { ", ..." } else { "" };
     format!("{}{more}", names.take(MAX_NAMED_MACHINES).collect::<Vec<_>>().join(", "))
 }
 
 impl Engine {
-    /// What the seed knows of the nodes of its fleet. Empty at other nodes.
+    /// The seed's records of the nodes of its fleet. Empty on other nodes.
     pub fn fleet(&self) -> &BTreeMap<PeerId, NodeRecord> {
         self.fleet.registry.nodes()
     }
 
-    /// The numbers of the fleet, as [`Engine::count_machines`] left them.
+    /// The fleet counters, as of the last [`Engine::count_machines`].
     pub fn fleet_counters(&self) -> &FleetCounters {
         &self.fleet.counters
     }
 
-    /// What became of the release that a channel points to, as the nodes say.
+    /// The reported install results of the release that a channel points to.
     pub fn tally(&self, followed: &(Product, Channel)) -> InstallTally {
         self.fleet.counters.tally(followed)
     }
 
-    /// How many machines have begun to install an artifact since the start. Each had to get it from somewhere.
+    /// Number of machines that have begun to install each artifact since the start. Each of them had to download it.
     pub fn installs_begun(&self) -> &BTreeMap<Digest, u64> {
         &self.fleet.begun
     }
 
-    /// Whether a machine is in touch with this node.
+    /// Whether a machine is connected to this node, away or gone.
     pub fn presence(&self, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> MachinePresence {
         if *peer == self.config.me || self.peers.is_ready(peer) {
             MachinePresence::Connected
@@ -98,7 +96,7 @@ impl Engine {
         }
     }
 
-    /// What people call a machine of the fleet.
+    /// The display name of a machine: its reported name, or else its peer id.
     pub(super) fn machine_name(&self, peer: &PeerId) -> String {
         let name = self.fleet().get(peer).and_then(|node| node.status.name.as_ref());
         name.map_or_else(|| peer.to_string(), ToString::to_string)
@@ -113,9 +111,9 @@ impl Engine {
         Err(CommandRefusal::NothingToDo(format!("no node {peer} is known here")))
     }
 
-    // ---- what machines say ------------------------------------------------------------------
+    // ---- reports from machines --------------------------------------------------------------
 
-    /// A machine is here, and may speak. Guests have no say.
+    /// Registers a connected machine and accepts its reports from now on. Guests are ignored.
     pub(super) fn machine_connected(&mut self, peer: &PeerId, now: Now) {
         if !self.config.is_seed || self.is_guest(peer) {
             return;
@@ -123,7 +121,8 @@ impl Engine {
         let Some(session) = self.peers.sessions().get(peer) else { return };
         self.fleet.rates.insert(peer.clone(), TokenBucket::full(REPORT_RATE, now.mono_ms));
         let registry = &mut self.fleet.registry;
-        // A build machine is no part of the fleet, but for the ticket by which it came.
+        // A transient connection, such as that of a build machine, does not add a node to the fleet. Only its ticket is
+        // recorded.
         if session.hello.as_ref().is_some_and(|hello| !hello.visitor) {
             registry.mark_seen(peer, now.wall);
         }
@@ -139,8 +138,8 @@ impl Engine {
         }
     }
 
-    /// A neighbour says how it is. What exceeds its rate is lost until it says more. It has no say on products that its ticket
-    /// does not name.
+    /// Handles a neighbour's status report. A report beyond its rate limit is dropped, and products that its ticket
+    /// does not cover are ignored.
     pub(super) fn on_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
         if self.fleet.rates.get_mut(peer).is_some_and(|rate| rate.take(1, now.mono_ms)) {
             if let Some(grant) = self.peers.member(peer).and_then(|member| member.grant.as_ref()) {
@@ -150,7 +149,7 @@ impl Engine {
         }
     }
 
-    /// Notes how a machine is, this one included.
+    /// Records the status of a machine, which may be this one.
     pub(super) fn record_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
         for ReportedAttempt { product, attempt, is_new_artifact } in
             self.fleet.registry.apply_status(peer, status, now.wall)
@@ -160,7 +159,7 @@ impl Engine {
                     && release.id.product == product
                     && release.id.version == attempt.version
             };
-            // Anybody can invent releases.
+            // A report may name a release that does not exist.
             if !self.catalog.view().is_some_and(|view| view.releases.iter().any(is_attempted)) {
                 continue;
             }
@@ -174,7 +173,7 @@ impl Engine {
         self.invalidate_results(peer);
     }
 
-    /// Raises one alarm for each release that fails, however many machines say so.
+    /// Raises one alarm for each failing release, however many machines report it.
     fn emit_first_failure(
         &mut self,
         peer: &PeerId,
@@ -193,7 +192,7 @@ impl Engine {
         self.push(Effect::Event(NodeEvent { kind: EventKind::ReleaseFailed, product, version, peer, text }));
     }
 
-    // ---- what follows with the time ---------------------------------------------------------
+    // ---- periodic work ----------------------------------------------------------------------
 
     pub(super) fn scan_fleet(&mut self, now: Now) {
         if now.mono_ms < self.fleet.scan_at_ms {
@@ -217,7 +216,7 @@ impl Engine {
         }
     }
 
-    /// Brings the numbers of the fleet up to date with all that was said.
+    /// Updates the fleet counters with all reports received so far.
     pub fn count_machines(&mut self, now: Now) {
         let view = self.catalog.view().cloned();
         let is_new = view.is_some_and(|view| self.fleet.counters.set_view(&view));
@@ -237,8 +236,8 @@ impl Engine {
         }
     }
 
-    /// Tells the operator of a seed which machines do not connect any more. After a start or a sleep, the seed
-    /// first waits until each machine has had time to connect.
+    /// Raises an alarm for machines that no longer connect. After a start or a suspend, the seed first waits until each
+    /// machine has had time to connect.
     fn check_missing(&mut self, now: Now) {
         let gone_after_s = self.config.settings.gone_after_s;
         let awake_ms = now.mono_ms.saturating_sub(self.jumped_ms);
@@ -259,7 +258,7 @@ impl Engine {
         self.emit(EventKind::MachinesGone, None, text);
     }
 
-    /// The node stops: saves everything about the fleet that is not saved yet.
+    /// Saves all unsaved fleet state, at shutdown.
     pub(super) fn save_fleet(&mut self) {
         let changes = self.fleet.registry.take_all();
         self.save_nodes(changes);

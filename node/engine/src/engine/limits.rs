@@ -13,17 +13,17 @@ use crate::io::addresses::{MAX_OWN_ADDRESSES, identifies_network, ip_of, is_lan}
 use crate::io::{BandwidthLimits, EventKind, Now};
 use crate::transfer::limits::{EffectiveLimit, EffectiveLimits, HttpLimit};
 
-/// The limits of an engine and what they come to now.
+/// The configured bandwidth limits, and the caps currently in effect.
 #[derive(Debug)]
 pub(crate) struct ActiveLimits {
     limits: BandwidthLimits,
     current: EffectiveLimits,
     checked_at: Option<UtcTime>,
-    /// Where this node listens: what is next to it is local.
+    /// IP addresses on which this node listens. Addresses in their subnets are local.
     own_ips: BTreeSet<IpAddr>,
-    /// The same as it was told. Several listeners may have one IP address.
+    /// The listen addresses as multiaddresses. Several listeners may share one IP address.
     listeners: BTreeSet<String>,
-    /// The cap has just made peers wait.
+    /// The upload cap has just made peers wait.
     is_saturated: bool,
 }
 
@@ -39,10 +39,10 @@ impl ActiveLimits {
         }
     }
 
-    /// Other limits hold from now on.
+    /// Replaces the configured limits.
     pub(super) fn replace(&mut self, limits: BandwidthLimits) {
         self.limits = limits;
-        // What was found in force holds until this very moment.
+        // Expire the cached caps, so that the next check computes them again.
         if let Some(checked_at) = self.checked_at {
             self.current.upload.until = Some(checked_at);
         }
@@ -57,7 +57,7 @@ impl ActiveLimits {
         &self.own_ips
     }
 
-    /// This node accepts connections at `address`.
+    /// Records that this node accepts connections at `address`.
     pub(crate) fn add_listener(&mut self, address: &str) {
         if ip_of(address).is_some_and(identifies_network) && self.listeners.len() < MAX_OWN_ADDRESSES {
             self.listeners.insert(address.to_owned());
@@ -65,7 +65,7 @@ impl ActiveLimits {
         }
     }
 
-    /// It does not any more.
+    /// Records that this node no longer accepts connections at `address`.
     pub(crate) fn remove_listener(&mut self, address: &str) {
         if self.listeners.remove(address) {
             self.update_own_addresses();
@@ -76,12 +76,12 @@ impl ActiveLimits {
         self.own_ips = self.listeners.iter().filter_map(|address| ip_of(address)).collect();
     }
 
-    /// Whether caps do not hold for a session with the remote end at `address`.
+    /// Whether a session with the remote end at `address` is exempt from caps.
     pub(crate) fn exempts(&self, address: &str) -> bool {
         self.limits.lan_exempt && is_lan(address, &self.own_ips)
     }
 
-    /// What holds for HTTP clients: a half of the cap where neighbours get too little.
+    /// The limit for HTTP clients: the upload cap, or half of it while neighbours are kept waiting.
     fn http_limit(&self) -> HttpLimit {
         let cap = self.current.upload.bytes_per_second;
         HttpLimit {
@@ -90,9 +90,9 @@ impl ActiveLimits {
         }
     }
 
-    /// Applies the windows. Returns the limits that were in force before, if they changed.
+    /// Applies the time windows. Returns the previous limits if they changed.
     fn apply_windows(&mut self, now: UtcTime) -> Option<EffectiveLimits> {
-        // The clock may have been set back, or the answer has run out.
+        // Compute again if the clock was set back or the cached caps have expired.
         let is_valid = |limit: &EffectiveLimit| limit.until.is_none_or(|until| now < until);
         if self.checked_at.is_some_and(|checked_at| checked_at <= now)
             && is_valid(&self.current.upload)
@@ -107,7 +107,7 @@ impl ActiveLimits {
     }
 }
 
-/// `upload 1MiB/s (window 08:00-18:00 mon-fri) until 2026-11-23T17:00:00Z`.
+/// Describes a limit, such as `upload 1MiB/s (window 08:00-18:00 mon-fri) until 2026-11-23T17:00:00Z`.
 fn describe(subject: &str, limit: &EffectiveLimit) -> String {
     let rate = match limit.bytes_per_second {
         None => "no longer limited".to_owned(),
@@ -119,7 +119,7 @@ fn describe(subject: &str, limit: &EffectiveLimit) -> String {
 }
 
 impl Engine {
-    /// Brings caps and exemptions in line with the hours. Called with every review.
+    /// Updates caps and exemptions from the time windows. Called at every periodic reconciliation.
     pub(crate) fn apply_limits(&mut self, now: Now) {
         if let Some(before) = self.limits.apply_windows(now.wall) {
             let after = self.limits.current();
@@ -139,7 +139,7 @@ impl Engine {
         }
     }
 
-    /// The HTTP server sent bytes that count against the upload limit.
+    /// Charges bytes that the HTTP server sent to the upload limit.
     pub(super) fn sent_over_http(&mut self, bytes: u64, now: Now) {
         self.fetch.count_upload(bytes, now.mono_ms);
         self.limits.is_saturated = self.fetch.take_throttled();
@@ -150,7 +150,7 @@ impl Engine {
         self.limits.http_limit()
     }
 
-    /// Notes whether a new session is exempt from caps, and whether the peer is near, before the first block is
+    /// Records in the scheduler whether a peer is a guest, exempt from caps, or near. Called before the first block is
     /// requested.
     pub(crate) fn classify_peer(&mut self, peer: &PeerId) {
         if let Some(session) = self.peers.sessions().get(peer) {
@@ -162,7 +162,7 @@ impl Engine {
         }
     }
 
-    /// Why nothing is downloaded, if the operator's limits are the reason.
+    /// The reason why downloads are paused, if the operator's limits cause it.
     pub(crate) fn download_pause(&self) -> Option<String> {
         let limit = &self.limits.current().download;
         let any_exempt = || self.peers.sessions().values().any(|session| self.limits.exempts(&session.address));

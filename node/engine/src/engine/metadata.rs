@@ -1,4 +1,4 @@
-//! Heads and metadata files: requested, received, verified and put in force.
+//! Requests, receives, verifies and applies heads and metadata files.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ use crate::metadata::{catalog, evidence};
 use crate::peers::PeerSession;
 use crate::peers::bans::is_wrong_file;
 
-/// Neighbours that get a new head unasked. The others ask for it. If a seed sent it to thousands at once, it would have no
-/// memory for that, and end sessions.
+/// Neighbours that are sent a new head unsolicited. The others request it. Sending it to thousands at once would
+/// exhaust a seed's memory, and end sessions.
 const MAX_HEADS_SENT: usize = 64;
 
 impl Engine {
@@ -77,7 +77,7 @@ impl Engine {
                 }
                 return;
             }
-            // A failed request says nothing about the file: it is requested again.
+            // A failed request proves nothing about the file, which is requested again.
             Err(_) => return,
         };
         let is_wrong = is_wrong_file(&file, &bytes);
@@ -102,9 +102,9 @@ impl Engine {
         }
         let change = self.catalog.on_file(file, bytes, now.wall)?;
         if let Some(peer) = peer.filter(|_| *file == MetaFile::Head && change.head_verified.is_none()) {
-            // Others may have the newer one that they claim to have.
+            // Other peers may have the newer head that they claim.
             self.give_up(file, peer);
-            // Without a rest, a web seed would be asked for what this node lacks again and again.
+            // Without a backoff, the missing file would be requested from a web seed in a tight loop.
             if change.claimed_root.is_none() && self.catalog.needed_files().contains(file) {
                 self.back_off_web_seed(
                     peer,
@@ -119,7 +119,8 @@ impl Engine {
         Ok(())
     }
 
-    /// A peer does not have a file that it need not have. What this node lacks it goes on asking for, and of others.
+    /// Stops requesting an optional file that a peer does not have. A file that this node needs is still requested,
+    /// also from other peers.
     fn give_up(&mut self, file: &MetaFile, peer: &PeerId) {
         if self.catalog.view().is_some() && !self.catalog.needed_files().contains(file) {
             self.requests.give_up(file, peer);
@@ -191,8 +192,8 @@ impl Engine {
             self.accept_signed(file, bytes, now);
         }
         self.accept_signed(&MetaFile::Head, head, now);
-        // Files that the head carried inline are there already. What else is needed shows as delegators
-        // arrive, so that no order of `files` is asked for.
+        // Files inlined in the head are already present. Further needs appear as delegating roles arrive, so `files`
+        // may be in any order.
         let mut accepted = BTreeSet::new();
         loop {
             let needs = self.catalog.needed_files();
@@ -210,8 +211,8 @@ impl Engine {
         }
     }
 
-    /// Sends a new head to neighbours that may lack it, and tells all that this node has it. Those that have not greeted yet
-    /// were told of an older one in the hello of this node.
+    /// Sends a new head to neighbours that may lack it, and announces it to all. That includes those whose hello is
+    /// pending, because this node's hello named an older head.
     fn gossip_head(&mut self, from: Option<&PeerId>) {
         let mut stale = self.stale_peers();
         stale.retain(|peer| Some(peer) != from);
@@ -226,9 +227,9 @@ impl Engine {
         }
     }
 
-    /// Neighbours with older metadata than this node, as far as they said.
+    /// Neighbours that have announced older metadata than this node has.
     pub(super) fn stale_peers(&self) -> Vec<PeerId> {
-        // A new root may start the timestamp versions anew.
+        // A new root may reset the timestamp version, so the root version is compared first.
         let own = (self.catalog.root_version(), self.catalog.timestamp_version());
         let is_stale = |session: &PeerSession| {
             session.hello.as_ref().is_some_and(|hello| (hello.root_version, hello.timestamp_version) < own)
@@ -237,7 +238,7 @@ impl Engine {
         sessions.map(|(peer, _)| peer.clone()).collect()
     }
 
-    /// What this node has, for a neighbour that may lack it.
+    /// The message that announces this node's root and head versions.
     pub(super) fn head_hint(&self) -> ControlMessage {
         ControlMessage::Head {
             root_version: self.catalog.root_version(),
@@ -260,7 +261,7 @@ impl Engine {
         }
     }
 
-    /// A neighbour holds this evidence.
+    /// Requests the announced evidence that this node lacks.
     pub(super) fn on_evidence(&mut self, peer: &PeerId, ids: Vec<Digest>) {
         for sha256 in ids {
             if self.catalog.wants_evidence(&sha256) {
@@ -274,7 +275,7 @@ impl Engine {
         if self.requests.is_empty() {
             return;
         }
-        // Web seeds come last: their bytes are paid for.
+        // Web seeds come last, because their traffic costs money.
         let mut ready = self.peers.ready_by_trust();
         ready.extend(self.available_web_seeds(now).cloned());
         for due in self.requests.due_requests(&ready, now.mono_ms) {

@@ -1,9 +1,10 @@
-//! What a node says about its machine to seeds: name, labels, what it runs, how its installs go, and why it does not update.
+//! The status that a node reports to seeds: name, labels, installed versions, install results, and why it does not
+//! update.
 //!
-//! Each message says everything, and in a new session the node repeats it. If a session breaks off, the last message may be
-//! lost, so the node looks for a seed again. An install never waits for it. A seed has few neighbours at a time. So if there
-//! is news, a node connects to one after a random pause, and once a day without news. A machine that the seed does not see
-//! for days is off, or has a problem. Seeds ignore reports of guests.
+//! Each report is complete, and the node repeats it in every new session. If a session breaks off, the last report may
+//! be lost, so the node reconnects to a seed. An install never waits for a report. A seed has few neighbours at a time,
+//! so a node connects to one after a random delay if its status has changed, and otherwise once a day. A machine that
+//! the seed does not see for days is off, or has a problem. Seeds ignore the reports of guests.
 
 use std::collections::BTreeMap;
 
@@ -25,28 +26,29 @@ use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{Effect, NodeRecord, Now, StoreEffect, SwarmEffect, WallTimer};
 use crate::transfer::wanted::DownloadStage;
 
-/// Least and most milliseconds until a node connects to its seed because of an install.
+/// Range of the delay before a node connects to its seed to report an install.
 const INSTALL_DELAY_MS: (u64, u64) = (2_000, 60_000);
-/// The same because something else changed.
+/// Range of the delay before a node connects to its seed to report any other change.
 const CHANGE_DELAY_MS: (u64, u64) = (60_000, 1_800_000);
-/// Least and most seconds until a node connects to its seed although nothing changed.
+/// Range of the interval at which a node connects to its seed although nothing changed.
 pub(super) const CHECK_IN_INTERVAL_S: (i64, i64) = (18 * 3_600, 24 * 3_600);
-/// A seed with a crowd at its door cuts sessions off that are shorter. If those machines came back soon, the crowd would stay.
+/// A shorter session may have been cut off by an overloaded seed. Reconnecting soon would prolong the overload.
 const SHORT_SESSION_MS: u64 = 10_000;
-/// Messages to seeds. A seed listens to more, and what exceeds its rate is lost. Here it waits, and is part of the next one.
+/// Rate limit on reports to seeds, below the rate at which a seed drops them. A change that exceeds it waits, and goes
+/// into the next report.
 const SEND_RATE: TokenRate = TokenRate { per_second: 1, burst: 32 };
-/// If a gate opens at another time than the seed was told, the node reports it only from this many seconds on.
+/// Smallest shift of a gate's opening time that is reported to the seed.
 const OPENS_AT_TOLERANCE_S: i64 = 60;
 
-/// What seeds were told.
+/// The last status sent to seeds, and the schedule of the next report.
 #[derive(Debug)]
 pub(super) struct StatusReporter {
     sent: Option<NodeStatus>,
-    /// When to connect to a seed because of news.
+    /// Time at which to connect to a seed to report a change.
     seek_at_ms: Option<u64>,
-    /// Until this is over, the machine connects to a seed only if it has news.
+    /// Timer for the daily check-in. While it runs, the machine connects to a seed only to report a change.
     check_in: Option<WallTimer>,
-    /// Messages that may be sent now.
+    /// Rate limiter for reports.
     rate: TokenBucket,
 }
 
@@ -56,14 +58,15 @@ impl Default for StatusReporter {
     }
 }
 
-/// Whether a seed should know. Reasons alone change all the time: some contain an age.
+/// Whether a status has changed enough to be reported. Reasons are not compared: some contain an age, and change all
+/// the time.
 fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
     let is_same = |old: &ClosedGate, new: &ClosedGate| {
         let same_opening = match (old.opens_at, new.opens_at) {
             (Some(old), Some(new)) => new.seconds_since(old).abs() < OPENS_AT_TOLERANCE_S,
             (old, new) => old == new,
         };
-        // This one names the machine whose turn it is.
+        // The reason of this gate names the machine whose turn it is.
         let is_other_turn = new.gate == GateName::Turn.to_string() && old.reason != new.reason;
         (&old.product, &old.channel, &old.gate) == (&new.product, &new.channel, &new.gate)
             && same_opening
@@ -95,7 +98,7 @@ impl Engine {
         for (followed, record) in self.devices.products() {
             products.entry(followed).or_insert(record);
         }
-        // What cannot be installed is known by its reason only.
+        // A product that cannot be installed has only its closed gate, and an empty record.
         for ClosedGate { product, channel, .. } in &closed {
             products.entry((product.clone(), channel.clone())).or_default();
         }
@@ -109,7 +112,8 @@ impl Engine {
         }
     }
 
-    /// Why a node does not run what the channel offers; `None` if it does, or if the install has begun.
+    /// The gate that keeps a subscription from the offered release; `None` if the release runs, or if its install has
+    /// begun.
     fn closed_gate(&self, subscription: &Subscription) -> Option<ClosedGate> {
         let decision = subscription.decision.as_ref().filter(|_| !subscription.is_busy())?;
         let (gate, reason, opens_at) = match decision.verdict {
@@ -128,11 +132,11 @@ impl Engine {
         Some(ClosedGate { product, channel, gate, reason, opens_at })
     }
 
-    /// This node, as a seed knows it, and what it mirrors.
+    /// This node's record as a seed would have it, plus the products that it mirrors.
     pub fn own_record(&self, now: Now) -> NodeRecord {
         let mut status = self.node_status();
         for last in status.products.values_mut().map(|record| &mut record.last) {
-            // Only a seed has noted when it was installed.
+            // Only a seed records the time of an install.
             *last = last
                 .take()
                 .filter(|last| last.outcome != InstallOutcome::Installed)
@@ -149,7 +153,7 @@ impl Engine {
         NodeRecord { status, products, ..NodeRecord::new(now.wall) }
     }
 
-    /// Why the store does not take an artifact, or the patch to it.
+    /// The reason why the store refuses an artifact, or the patch to it.
     fn storage_error(&self, artifact: &Digest) -> Option<String> {
         let fetched = self.patches.active(artifact).map_or(artifact, |step| &step.patch.sha256);
         match &self.wanted.get(fetched)?.stage {
@@ -166,15 +170,16 @@ impl Engine {
         seeds
     }
 
-    /// A session with a seed has begun: it hears everything. It may have forgotten what it knew.
+    /// Sends the full status to a seed whose session has just begun. The seed may have lost the previous one.
     pub(super) fn resend_status(&mut self, now: Now) {
         self.status.sent = None;
-        // The seed counts anew, too.
+        // The seed's rate limiter also starts full.
         self.status.rate = TokenBucket::full(SEND_RATE, now.mono_ms);
         self.send_status(now);
     }
 
-    /// A session ended. If a seed vanished without a goodbye, maybe it did not hear the last message, or did not keep it.
+    /// Schedules a new report if a seed disconnected without a goodbye: it may not have received or stored the last
+    /// one.
     pub(super) fn status_disconnected(&mut self, peer: &PeerId, now: Now) {
         if self.config.is_seed || !self.peers.is_seed(peer) {
             return;
@@ -189,7 +194,7 @@ impl Engine {
         }
     }
 
-    /// Sends what follows from the current effects, if they are about installs.
+    /// Sends the status if the pending effects concern an install.
     pub(super) fn report_installs(&mut self, now: Now) {
         if self.has_install_effects() {
             self.send_status(now);
@@ -202,7 +207,7 @@ impl Engine {
         self.effects.iter().any(is_install)
     }
 
-    /// Tells the seeds what they do not know yet.
+    /// Reports the status to the seeds if it has changed.
     pub(super) fn send_status(&mut self, now: Now) {
         let status = self.node_status();
         if self.status.sent.as_ref().is_some_and(|sent| !has_changed(sent, &status)) {
@@ -232,13 +237,14 @@ impl Engine {
         self.schedule_check_in(now);
     }
 
-    /// For about a day, the machine connects to a seed only if it has news.
+    /// Restarts the check-in timer. For about a day, the machine connects to a seed only to report a change.
     pub(super) fn schedule_check_in(&mut self, now: Now) {
         self.status.check_in =
             Some(WallTimer::new(now.wall, self.rng.random_range(CHECK_IN_INTERVAL_S.0..=CHECK_IN_INTERVAL_S.1)));
     }
 
-    /// Whether a seed is looked for because of this. Whoever follows nothing has nothing to say.
+    /// Whether a status report requires a connection to a seed now. A node that follows no product has nothing to
+    /// report.
     pub(super) fn status_needs_seed(&self, now: Now) -> bool {
         let has_change = self.status.seek_at_ms.is_some_and(|at_ms| now.mono_ms >= at_ms);
         let is_overdue = self.status.check_in.is_some_and(|timer| timer.until(now.wall).is_none());

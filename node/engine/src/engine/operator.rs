@@ -1,4 +1,4 @@
-//! What an operator asks of the node.
+//! Handles the commands of an operator.
 
 use rand::RngExt as _;
 use semver::Version;
@@ -10,7 +10,7 @@ use crate::install::Subscription;
 use crate::io::{CommandRefusal, Now, OperatorCommand};
 
 impl Engine {
-    /// Does what an operator asks for. An error says why not.
+    /// Executes an operator's command, or returns the reason for refusing it.
     pub(super) fn handle_command(&mut self, command: OperatorCommand, now: Now) -> Result<(), CommandRefusal> {
         match command {
             OperatorCommand::Fetch(release) => self.request_artifact(&release.artifact, now),
@@ -47,7 +47,7 @@ impl Engine {
             OperatorCommand::Unban(peer) => self.unban(&peer)?,
             OperatorCommand::ForgetNode(peer) => self.forget_node(&peer)?,
             OperatorCommand::EndTurn(peer) => self.end_turn(&peer)?,
-            // Without waiting for a second look.
+            // Skips the second scan that periodic collection waits for.
             OperatorCommand::CollectGarbage => self.remove_artifacts(self.unneeded()),
             OperatorCommand::Push(role) => self.begin_push(*role, now),
             OperatorCommand::EndPush => self.pushes.outgoing = None,
@@ -64,8 +64,8 @@ impl Engine {
         }
     }
 
-    /// Asks every subscription that installs `product`; each gets a name for an attempt. What one of them refuses is an error
-    /// only if nothing changes.
+    /// Applies `action` to every subscription that installs `product`, each with a new transaction id. A refusal is an
+    /// error only if no subscription changes.
     fn for_each_install(
         &mut self,
         product: &Product,

@@ -1,4 +1,5 @@
-//! Patches on their way: chosen, fetched like an artifact, installed, and applied by the store. See [`crate::transfer::patches`].
+//! Drives patches (delta updates): each is chosen, fetched like an artifact, installed, and applied by the store. See
+//! [`crate::transfer::patches`].
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::io::{Effect, EventKind, FailureCause, InstallState, NodeEvent, Now, P
 use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
 impl Engine {
-    /// What is to be fetched for a release: patches, or the artifact.
+    /// The files to download for a release: patches, or the artifact.
     pub(super) fn downloads_for(
         &mut self,
         release: &Arc<Release>,
@@ -36,7 +37,7 @@ impl Engine {
         step.chain().map(download).collect()
     }
 
-    /// Installed releases that came as patches, and whose artifacts are still to be made: other nodes may need them.
+    /// Releases that were installed from patches, and whose artifacts must still be reconstructed for other nodes.
     pub(super) fn to_reconstruct(&self, view: &CatalogView) -> Vec<Arc<Release>> {
         let is_stored = |file: &Digest| self.fetch.is_complete(file);
         let came_as_patch = |release: &&Arc<Release>| {
@@ -47,8 +48,7 @@ impl Engine {
         installed.filter_map(|installed| view.release_of(&installed.artifact)).filter(came_as_patch).cloned().collect()
     }
 
-    /// Gives up patches of which nothing arrives, and uses those that are complete: first to install, then to make the
-    /// artifact.
+    /// Abandons stalled patches and uses the complete ones: first to install, then to reconstruct the artifact.
     pub(super) fn reconcile_patches(&mut self, view: &CatalogView, now: Now) {
         self.patches.prune(|artifact| view.release_of(artifact).is_some() || self.pushes.keeps(artifact));
         let is_idle = self.peers.ready().is_empty() || self.download_pause().is_some();
@@ -78,9 +78,10 @@ impl Engine {
             && self.subscriptions.iter().any(|subscription| subscription.tree_of(artifact).is_some())
     }
 
-    /// A patch is of no use, named by its own digest or that of the artifact. The next review fetches the artifact.
+    /// Abandons a patch, identified by its own digest or that of the artifact. The next reconciliation fetches the
+    /// artifact.
     pub(super) fn patch_failed(&mut self, file: &Digest, reason: &str) {
-        // What came first is the cause: the artifact is needed only since then.
+        // An earlier failure to patch the tree is the root cause: the artifact is needed only because of it.
         let cause = self.subscriptions.iter().find_map(|subscription| subscription.why_unpatched(file));
         let reason = cause.unwrap_or(reason).to_owned();
         if let Some(PatchStep { from, to, .. }) = self.patches.fail(file, &reason) {
@@ -92,11 +93,11 @@ impl Engine {
         }
     }
 
-    /// The store made an artifact with a patch, or could not.
+    /// Handles the result of reconstructing an artifact from a patch.
     pub(super) fn patched(&mut self, artifact: &Digest, result: Result<Arc<Manifest>, StepFailure>, now: Now) {
         match result {
             Ok(manifest) => {
-                // The store had a part of it, perhaps. That is replaced.
+                // The result replaces any partial download.
                 let outcome = self.fetch.remove(artifact);
                 self.effects.extend(outcome.effects.into_iter().map(Effect::Swarm));
                 if self.track(&manifest, Bitmap::full(manifest.piece_count())) {
@@ -118,12 +119,13 @@ impl Engine {
         self.patches.active(artifact)
     }
 
-    /// The patch that made `artifact` since the node started.
+    /// The patch from which `artifact` was reconstructed since the node started.
     pub fn patched_by(&self, artifact: &Digest) -> Option<&PatchStep> {
         self.patches.applied(artifact)
     }
 
-    /// How an artifact came since the node started, as the end of a sentence. `None`: there was no older release.
+    /// Describes how an artifact was fetched since the node started, as the end of a sentence. `None` if there was no
+    /// older release.
     pub fn describe_fetch(&self, artifact: &Digest) -> Option<String> {
         let step = self.patches.used(artifact);
         let whole = || Some(format!("fetched as a whole: {}", self.patches.full_fetch_reason(artifact)?));

@@ -20,33 +20,33 @@ use crate::publish::patch_bases::patch_bases;
 use crate::publish::push_rule;
 use crate::transfer::fetch::PieceScheduler;
 
-/// Milliseconds after which a seed that cannot say anything yet may be asked again.
+/// Delay after which a publisher may retry a seed that is not ready.
 const NOT_READY_RETRY_MS: u32 = 2_000;
 
-/// Whether this node may begin to push.
+/// The facts that decide whether this node may begin a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PushReadiness {
     pub peers: usize,
-    /// Those that are seeds.
+    /// Connected peers that are seeds.
     pub seeds: usize,
-    /// The signed set is whole.
+    /// This node's metadata is complete.
     pub is_complete: bool,
-    /// Some seed says that it has a newer one.
+    /// A seed has announced newer metadata.
     pub is_behind: bool,
 }
 
-/// Both sides of one node. A seed takes, everybody else makes.
+/// The pushes of one node: incoming on a seed, outgoing on any other node.
 #[derive(Debug, Default)]
 pub(super) struct PushState {
     pub(super) incoming: IncomingPushes,
     pub(super) outgoing: Option<OutgoingPush>,
     next_id: u64,
-    /// Manifests that were asked for on account of pushes, by artifact.
+    /// Manifests that were requested for pushes, by artifact.
     manifests: BTreeMap<Digest, MetaFile>,
 }
 
 impl PushState {
-    /// Whether an artifact is here for a push, made or taken.
+    /// Whether an incoming or outgoing push needs an artifact.
     pub(super) fn keeps(&self, artifact: &Digest) -> bool {
         let pushed = self.outgoing.as_ref().map(|outgoing| &outgoing.pushed);
         let is_pushed = |role: &PushedRole| {
@@ -57,7 +57,7 @@ impl PushState {
     }
 }
 
-/// Requests on account of pushes have numbers of their own kind.
+/// The bit that marks the id of a request made for a push.
 const PUSH_ID_BIT: u64 = 1 << 63;
 
 fn next_id(counter: &mut u64) -> u64 {
@@ -69,7 +69,7 @@ fn verified_bytes(fetch: &PieceScheduler, artifact: &Digest) -> (u64, bool) {
     (fetch.view(artifact).map_or(0, |view| view.bytes_done), fetch.is_complete(artifact))
 }
 
-/// Bytes that came in, verified or not yet: shows life long before a large piece is whole.
+/// Bytes received, verified or not. They show progress long before a large piece is complete.
 fn received_bytes(fetch: &PieceScheduler, artifact: &Digest) -> (u64, bool) {
     let counts = fetch.view(artifact).map(|view| view.counts).unwrap_or_default();
     (counts.received(), false)
@@ -84,7 +84,8 @@ impl Engine {
         self.drain_push_actions(now);
     }
 
-    /// What is wanted for pushes though no set names it yet. If a patch makes a new artifact, that is not downloaded.
+    /// The files that pushes need although no metadata names them yet. An artifact that a patch reconstructs is not
+    /// downloaded.
     pub(super) fn pushed_downloads(&mut self, view: &CatalogView, now: Now) -> Vec<DownloadTarget> {
         let incoming = &self.pushes.incoming;
         for (release, patches) in incoming.releases() {
@@ -104,7 +105,8 @@ impl Engine {
         let Some(view) = self.catalog.view().filter(|view| view.trusted.is_complete()).cloned() else {
             return PushResponse::busy("the seed's own set is not complete yet", NOT_READY_RETRY_MS);
         };
-        // A restored seed learns from its peers what was published after the backup. Until then, it may be wrong.
+        // A restored seed learns from its peers what was published after the backup. Until then, a refusal may be
+        // wrong.
         if let Some(reason) = self.startup_sync.reason(self.versions())
             && push_rule::check(&push, &view).is_err()
         {
@@ -157,7 +159,7 @@ impl Engine {
                 }
                 PushAction::Effect(effect) => self.push(effect),
                 PushAction::Fetch { download, peer } => {
-                    // A part of it may be here, since a push that was interrupted.
+                    // The store may hold a part of the file from an interrupted push.
                     self.find_products_of(&download.sha256);
                     let file = MetaFile::Manifest { sha256: download.manifest.sha256 };
                     if !self.fetch.contains(&download.sha256) {
@@ -185,7 +187,7 @@ impl Engine {
 
     // ---- the publisher's side ---------------------------------------------------------------
 
-    /// Whether a push may be begun: there is a seed, and nothing newer to build on.
+    /// Whether a push may begin: a seed is connected, and has no newer metadata to build on.
     pub fn push_readiness(&self) -> PushReadiness {
         let hellos =
             || self.peers.sessions().iter().filter_map(|(peer, session)| Some((peer, session.hello.as_ref()?)));
@@ -200,19 +202,19 @@ impl Engine {
         }
     }
 
-    /// Pushes a role to every connected seed, instead of the role before.
+    /// Pushes a role to every connected seed, replacing any previous push.
     pub(super) fn begin_push(&mut self, pushed: PushedRole, now: Now) {
         self.pushes.outgoing = Some(OutgoingPush::new(pushed, now.mono_ms));
         self.pushes_tick(now);
     }
 
-    /// Where the push stands; `None` where nothing is pushed.
+    /// The status of the outgoing push; `None` if there is none.
     pub fn push_status(&self, now: Now) -> Option<PushView> {
         let outgoing = self.pushes.outgoing.as_ref()?;
         Some(outgoing.view(self.catalog.view().map(AsRef::as_ref), now.mono_ms))
     }
 
-    /// The pushed role, for a seed that asks for it.
+    /// The pushed role, for a seed that requests it.
     pub(super) fn pushed_role(&self, peer: &PeerId, file: &MetaFile) -> Option<Vec<u8>> {
         let MetaFile::Role { name, version } = file else { return None };
         let outgoing = self.pushes.outgoing.as_ref()?;
@@ -221,7 +223,7 @@ impl Engine {
 
     fn poll_outgoing_push(&mut self, now: Now) {
         let PushState { outgoing: Some(outgoing), next_id: counter, .. } = &mut self.pushes else { return };
-        // Its files stay in the store until the push ends: patches may still be made.
+        // The files of a published push stay in the store until the push ends: patches may still be made.
         let push = &outgoing.pushed.push;
         if self.catalog.view().is_some_and(|view| push_rule::current_version(view, &push.role) >= push.version) {
             return;
@@ -243,7 +245,7 @@ impl Engine {
 
     // ---- both -------------------------------------------------------------------------------
 
-    /// Takes an answer to a request on account of a push; false where it was another request.
+    /// Handles the response to a request made for a push. Returns false for any other request.
     pub(super) fn on_push_response(
         &mut self,
         request_id: u64,

@@ -1,5 +1,4 @@
-//! Compares what the node does with what it should do: plans every subscription and requests the artifacts it
-//! needs.
+//! Reconciles the node with its desired state: plans every subscription and requests the artifacts that it needs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use crate::metadata::catalog::{CatalogView, DownloadTarget};
 use crate::transfer::wanted::DownloadAction;
 
 impl Engine {
-    /// The installer shell took a step in `directory`.
+    /// Handles the result of a step that the installer shell took in `directory`.
     pub(super) fn step_ended(&mut self, directory: &str, response: InstallResponse, now: Now) {
         if let InstallResponse::Removed { result } = response {
             return self.on_removed(directory, result, now);
@@ -29,13 +28,13 @@ impl Engine {
         subscription.answered(response, now.mono_ms);
         let is_awaited = subscription.wish.as_ref().is_some_and(|request| request.end.is_none());
         self.effects.extend(subscription.take_effects());
-        // Trees are looked at all the time, and a review plans every subscription: it comes each second anyway.
+        // Inspections are frequent, and a reconciliation plans every subscription. One runs each second anyway.
         if !is_inspection || is_awaited {
             self.reconcile(now);
         }
     }
 
-    /// Lets every subscription act, and collects what follows.
+    /// Applies `act` to every subscription, and collects the effects.
     pub(super) fn each_subscription(&mut self, mut act: impl FnMut(&mut Subscription)) {
         for subscription in &mut self.subscriptions {
             act(subscription);
@@ -43,8 +42,7 @@ impl Engine {
         }
     }
 
-    /// Brings what is done in line with what is known: plans every subscription, and wants exactly
-    /// the artifacts that follow. Idempotent.
+    /// Plans every subscription, and wants exactly the artifacts that the plans need. Idempotent.
     pub(super) fn reconcile(&mut self, now: Now) {
         for file in self.catalog.needed_files() {
             self.requests.add(file, None);
@@ -66,7 +64,7 @@ impl Engine {
             self.ensure_download(download, now);
         }
         for gone in self.wanted.retain(|artifact| downloads.iter().any(|download| download.sha256 == *artifact)) {
-            // Nobody is asked for its manifest any more, and nobody is to blame who still sends it.
+            // Stop requesting the manifest. A peer that still sends it is not at fault.
             self.requests.remove(&MetaFile::Manifest { sha256: gone.manifest.sha256 });
             let outcome = self.fetch.unwant(&gone.sha256);
             self.effects.extend(outcome.effects.into_iter().map(Effect::Swarm));
@@ -85,7 +83,7 @@ impl Engine {
         for spec in all {
             let builds = view.releases_of(&spec.product).iter();
             let mut platforms: BTreeSet<&Platform> = builds.map(|release| &release.id.platform).collect();
-            // The mirror itself takes these.
+            // The mirror's own subscription covers these builds.
             if !platforms.remove(own) {
                 platforms.remove(&Platform::any());
             }
@@ -100,7 +98,7 @@ impl Engine {
         }
     }
 
-    /// Plans every subscription. Returns what is fetched ahead of its install.
+    /// Plans every subscription. Returns the releases to prefetch before their install.
     fn plan_all(&mut self, view: &CatalogView, now: Now) -> Vec<Arc<Release>> {
         let mut prefetch = Vec::new();
         let (takes_turns, turn) = (self.update_groups(view), self.own_turn(now));
@@ -143,7 +141,7 @@ impl Engine {
                 };
                 view.releases.iter().find(is_installed).filter(|_| may_change)
             });
-            // Restoring takes a moment where the artifact is here, and an update may wait for peers.
+            // A repair from a stored artifact is quick, so it comes before an update that may wait for peers.
             let is_stored = |release: &&Arc<Release>| self.fetch.is_complete(&release.artifact);
             let update = decision.offered.as_ref().filter(|_| proceeds);
             match damaged.filter(is_stored).or(update).or(damaged).cloned() {

@@ -1,13 +1,13 @@
-//! Which artifacts stay in the store, and when the others are removed.
+//! Retention and garbage collection of the artifacts in the store.
 //!
-//! A node keeps the current release and the one before it, and everything that it is downloading, installing or was
-//! asked for. A seed keeps every release that is listed, because the publisher signed it. If the disk has no room for an
-//! update, copies go that only other nodes need.
+//! A node keeps the current release and the one before it, and everything that it is downloading or installing, or that
+//! an operator requested. A seed keeps every listed release, because the publisher signed it. If the disk lacks space
+//! for an update, copies that only other nodes need are evicted.
 //!
-//! An artifact is first forgotten here, and peers are told. Then it is removed from the disk. After a crash in
+//! The engine first forgets an artifact and notifies its peers. Then the store removes it from disk. After a crash in
 //! between, the next start removes it again.
 //!
-//! Nothing is removed while metadata is incomplete or contradicts itself. Otherwise a stolen key could delete
+//! Collection is suspended while metadata is incomplete or contradicts itself. Otherwise a stolen key could delete
 //! releases.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,54 +24,53 @@ use crate::install::retention::{Keeper, Need, needed};
 use crate::io::{Effect, EventKind, Now, StoreEffect};
 use crate::metadata::catalog::CatalogView;
 
-/// Milliseconds between two looks at what may go. An artifact goes at the second look that finds it of no
-/// use: one that a policy drops and takes up again at once stays.
+/// Interval between two garbage collection scans. An artifact is removed at the second scan that finds it unneeded, so
+/// one that a policy drops only briefly stays.
 const SCAN_INTERVAL_MS: u64 = 5_000;
-/// Milliseconds for which an artifact that was packed or pushed here stays, signed or not.
+/// Time for which an artifact that was packed or pushed here is retained, signed or not.
 const FRESH_TTL_MS: u64 = 600_000;
-/// Seconds for which an artifact that an operator asked for stays.
+/// Time for which an artifact that an operator requested is retained.
 const PIN_TTL_S: i64 = 7 * 24 * 3_600;
-/// Artifacts that operators asked for and that stay; beyond it the oldest goes. Bounds disk and memory.
+/// Maximum number of pinned artifacts; beyond it the oldest is unpinned. Bounds disk and memory.
 const MAX_PINS: usize = 256;
 
-/// What is remembered between two looks.
+/// State of garbage collection between two scans.
 #[derive(Debug, Default)]
 pub(super) struct RetentionState {
     scan_at_ms: u64,
-    /// Of no use at the last look.
+    /// Artifacts that the last scan found unneeded.
     candidates: BTreeSet<Digest>,
-    /// Asked for by an operator, and until when each stays.
+    /// Artifacts that an operator requested, each with its expiry.
     pub(super) pins: BTreeMap<Digest, UtcTime>,
-    /// Packed or pushed here, and until when each stays.
+    /// Artifacts that were packed or pushed here, each with its expiry.
     fresh: BTreeMap<Digest, u64>,
-    /// Artifacts that lost their manifests, or pieces that were there, and the bytes
-    /// that each takes.
+    /// Artifacts that lost their manifest or some pieces, each with its size in bytes.
     damaged: BTreeMap<Digest, u64>,
-    /// Version of the timestamp by which small files were tidied last.
+    /// Timestamp version at which small files were last pruned.
     pruned_version: u64,
-    /// Copies went because the disk had no room for something that is wanted.
+    /// Copies were evicted to free space for a wanted artifact.
     pub(super) has_evicted: bool,
 }
 
-/// An artifact that is here, and why it stays.
+/// An artifact in the store, and the reason for retaining it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InventoryEntry {
     pub artifact: Digest,
-    /// Its bytes when whole.
+    /// Size in bytes when complete.
     pub length: u64,
-    /// Verified bytes that are here.
+    /// Verified bytes in the store.
     pub bytes_done: u64,
-    /// Why it stays; `None` where it goes.
+    /// The reason for retaining the artifact; `None` if it is to be removed.
     pub need: Option<Need>,
 }
 
 impl Engine {
-    /// Artifacts that the store holds and cannot open, for their manifests rotted, with the bytes that each
-    /// takes. Those that are needed are taken up again with a manifest of a neighbour's; the others go.
+    /// Records stored artifacts whose manifests are corrupt, with their sizes. Needed ones are recovered with a
+    /// neighbour's manifest; the others are removed.
     pub(super) fn add_damaged(&mut self, found: Vec<(Digest, u64)>) {
         self.retention.damaged.extend(found);
         if self.config.is_seed {
-            // It had all of what it lists when it was published.
+            // A seed had each listed artifact in full when it was published.
             let is_partial = |artifact: &&Digest| self.fetch.have(artifact).is_some_and(|have| !have.is_full());
             let partial: Vec<Digest> = self.wanted.known().filter(is_partial).copied().collect();
             for artifact in partial {
@@ -80,18 +79,18 @@ impl Engine {
         }
     }
 
-    /// An artifact lost pieces that it had.
+    /// Records that an artifact has lost pieces.
     pub(super) fn mark_damaged(&mut self, artifact: &Digest) {
         let length = self.fetch.view(artifact).map_or(0, |transfer| transfer.bytes_total);
         self.retention.damaged.insert(*artifact, length);
     }
 
-    /// An artifact is whole.
+    /// Records that an artifact is complete again.
     pub(super) fn mark_repaired(&mut self, artifact: &Digest) {
         self.retention.damaged.remove(artifact);
     }
 
-    /// What is damaged, is needed for more than being repaired, and is not whole yet.
+    /// Releases whose artifacts are damaged, still incomplete, and needed for a reason other than the repair itself.
     pub(super) fn to_repair(&self, view: &CatalogView) -> Vec<Arc<Release>> {
         if self.retention.damaged.is_empty() {
             return Vec::new();
@@ -105,12 +104,12 @@ impl Engine {
         damaged.filter(is_needed).filter_map(|stored| view.release_of(&stored.artifact).cloned()).collect()
     }
 
-    /// An artifact was packed or pushed here: it stays for a while, whether or not anything names it yet.
+    /// Retains an artifact that was packed or pushed here for a while, whether or not metadata names it yet.
     pub(super) fn keep_fresh(&mut self, artifact: &Digest, now: Now) {
         self.retention.fresh.insert(*artifact, now.mono_ms + FRESH_TTL_MS);
     }
 
-    /// An operator asked for an artifact: it stays where it can be found.
+    /// Retains an artifact that an operator requested.
     pub(super) fn pin(&mut self, artifact: &Digest, now: Now) {
         let until = now.wall.plus_seconds(PIN_TTL_S);
         self.retention.pins.insert(*artifact, until);
@@ -128,14 +127,14 @@ impl Engine {
         }
     }
 
-    /// Artifacts here that nothing needs. Empty while the set in force is not one to remove anything by.
+    /// Stored artifacts that nothing needs. Empty while the current metadata is not sound.
     pub(super) fn unneeded(&self) -> Vec<Digest> {
         self.inventory().into_iter().filter(|stored| stored.need.is_none()).map(|stored| stored.artifact).collect()
     }
 
-    /// The set in force, if it is one to remove anything by.
+    /// The current metadata, if it is sound enough to justify removals.
     pub(super) fn sound_catalog(&self) -> Option<&Arc<CatalogView>> {
-        // A seed may have the only copy of a release that a later version lists.
+        // A seed may have the only copy of a release that only a later version of Updraft can read.
         let is_readable = |view: &CatalogView| !self.config.is_seed || view.refused.is_empty();
         let is_sound = |view: &&Arc<CatalogView>| {
             view.trusted.is_complete() && view.contradictions.is_empty() && view.altered.is_empty() && is_readable(view)
@@ -143,10 +142,10 @@ impl Engine {
         self.catalog.view().filter(is_sound).filter(|_| self.catalog.needed_files().is_empty())
     }
 
-    /// Every artifact here, and why it stays.
+    /// Every stored artifact, with the reason for retaining it.
     pub fn inventory(&self) -> Vec<InventoryEntry> {
         let view = self.sound_catalog();
-        // What is about to be repaired is as good as whole: it stays for what it stayed for before.
+        // An artifact that awaits repair counts as complete, so it keeps its reason to stay.
         let is_whole =
             |artifact: &Digest| self.fetch.is_complete(artifact) || self.retention.damaged.contains_key(artifact);
         let keeper = Keeper {
@@ -184,8 +183,8 @@ impl Engine {
         self.wanted.known().filter_map(stored).chain(damaged).collect()
     }
 
-    /// Removes artifacts that only other nodes need, the oldest first, because the disk lacks `bytes` for what is wanted.
-    /// A seed keeps what is listed.
+    /// Evicts artifacts that only other nodes need, oldest first, to free `bytes` for a wanted one. A seed evicts
+    /// nothing.
     pub(super) fn evict_copies(&mut self, bytes: u64) {
         let is_copy = |stored: &InventoryEntry| {
             matches!(stored.need, None | Some(Need::Installed | Need::Previous | Need::Spare | Need::Patch))
@@ -205,26 +204,26 @@ impl Engine {
         self.remove_artifacts(gone);
     }
 
-    /// The place of an artifact by age: what is listed is in the order of versions, and what is not comes before all of it.
+    /// The rank of an artifact by age: listed ones are in version order, and unlisted ones come first.
     fn age_rank(&self, artifact: &Digest) -> Option<usize> {
         self.catalog.view()?.releases.iter().position(|release| release.artifact == *artifact)
     }
 
-    /// Artifacts that any channel is at.
+    /// Artifacts that any channel points to.
     fn offered_artifacts(&self) -> BTreeSet<Digest> {
         let Some(view) = self.catalog.view() else { return BTreeSet::new() };
         view.releases.iter().filter(|release| view.offers(release)).map(|release| release.artifact).collect()
     }
 
-    /// Takes up the artifacts of a store. If there are more than a node can serve, those that no channel points to are
-    /// left out.
+    /// Tracks the artifacts found in the store. If there are more than a node can serve, those that no channel points
+    /// to are left out.
     pub(super) fn track_stored(&mut self, artifacts: Vec<(Arc<Manifest>, Option<Bitmap>)>, now: Now) {
         let offered = self.offered_artifacts();
         let (first, others): (Vec<_>, Vec<_>) =
             artifacts.into_iter().partition(|(manifest, _)| offered.contains(manifest.artifact()));
         for (manifest, have) in first.into_iter().chain(others) {
             if self.config.is_seed {
-                // A push may have been under way, and goes on soon.
+                // An interrupted push may resume soon.
                 self.keep_fresh(manifest.artifact(), now);
             }
             let Some(have) = have else {
@@ -239,14 +238,14 @@ impl Engine {
         }
     }
 
-    /// Stops speaking of one artifact that no channel is at, for one that was just packed. It stays in the
-    /// store. False where there is none.
+    /// Stops serving one artifact that no channel points to, to free a slot for one that was just packed. The artifact
+    /// stays in the store. Returns false if there is none.
     pub(super) fn untrack_oldest(&mut self) -> bool {
         let offered = self.offered_artifacts();
         let can_go = |artifact: &&Digest| {
             !offered.contains(artifact) && self.wanted.get(artifact).is_none() && self.fetch.contains(artifact)
         };
-        // What is to stay for a while comes last.
+        // Fresh artifacts are chosen last.
         let age = |artifact: &&Digest| (self.retention.fresh.get(artifact), self.age_rank(artifact));
         let oldest = self.wanted.known().filter(can_go).min_by_key(age);
         let Some(oldest) = oldest.copied() else { return false };
@@ -254,13 +253,14 @@ impl Engine {
         true
     }
 
-    /// Looks at what may go, now and then.
+    /// Runs a garbage collection scan if one is due.
     pub(super) fn collect_garbage(&mut self, now: Now) {
         if now.mono_ms < self.retention.scan_at_ms {
             return;
         }
         self.retention.scan_at_ms = now.mono_ms + SCAN_INTERVAL_MS;
-        // Once its release was listed, an artifact stays for that, and goes when the release retires.
+        // Once its release is listed, an artifact is retained for that reason alone, and is removed when the release
+        // retires.
         let view = self.catalog.view();
         let is_listed = |artifact: &Digest| view.is_some_and(|view| view.release_of(artifact).is_some());
         self.retention.fresh.retain(|artifact, until_ms| now.mono_ms < *until_ms && !is_listed(artifact));
@@ -273,7 +273,7 @@ impl Engine {
             self.unneeded().into_iter().partition(|artifact| self.retention.candidates.contains(artifact));
         self.retention.candidates = candidates.into_iter().collect();
         self.remove_artifacts(gone);
-        // Manifests that came for what is not wanted any more, and that the store never opened.
+        // Forget manifests that are no longer wanted, and that the store never opened.
         let is_stray = |artifact: &&Digest| {
             self.wanted.get(artifact).is_none() && !self.wanted.is_opening(artifact) && !self.fetch.contains(artifact)
         };
@@ -293,7 +293,7 @@ impl Engine {
         }
     }
 
-    /// Nothing of an artifact is asked for or served any more; neighbours that know of it are told.
+    /// Stops requesting and serving an artifact, and notifies the neighbours that know of it.
     fn forget_artifact(&mut self, artifact: &Digest) {
         let outcome = self.fetch.remove(artifact);
         self.effects.extend(outcome.effects.into_iter().map(Effect::Swarm));
@@ -302,7 +302,7 @@ impl Engine {
         self.retention.damaged.remove(artifact);
     }
 
-    /// Old channel policies and notes are named by nothing once a newer set is in force.
+    /// Removes old channel policies and release notes that the current metadata no longer names.
     fn prune_small_files(&mut self) {
         let version = self.catalog.timestamp_version();
         let Some(view) = self.catalog.view().filter(|view| view.trusted.is_complete()) else { return };

@@ -15,11 +15,11 @@ use crate::metadata::startup_sync::HeadVersions;
 use crate::peers::{PeerSession, SessionUse};
 use crate::transfer::fetch::{FetchEvent, FetchOutcome};
 
-/// Addresses of a failed dial that are told.
+/// Addresses that the message about a failed dial lists.
 const MAX_SHOWN_ADDRESSES: usize = 3;
-/// Milliseconds without a byte of the wanted releases after which a seed is looked for.
+/// Time without a byte of the wanted releases after which the node connects to a seed.
 const STALL_TIMEOUT_MS: u64 = 4_000;
-/// The longest time between two such looks.
+/// Longest backoff between two attempts to reach a seed during a stall.
 const MAX_SEEK_BACKOFF_MS: u64 = 60_000;
 
 impl Engine {
@@ -29,7 +29,7 @@ impl Engine {
                 self.limits.remove_listener(&address);
                 self.peers.set_own_ips(self.limits.own_ips());
             }
-            // The shell bounds how many.
+            // The network shell limits the number of such blocks.
             SwarmInput::BlockUnwanted { peer, cancelled, block } => {
                 self.fetch.block_dropped(&peer, cancelled, block, now.mono_ms);
             }
@@ -85,7 +85,7 @@ impl Engine {
 
     fn dial_failed(&mut self, peer: &PeerId, addresses: &[String], reason: &str, refusal: Option<Refusal>, now: Now) {
         let address = |text: &String| text.split("/p2p/").next().unwrap_or_default().to_owned();
-        // A peer may have an address with its id and without.
+        // The same address may be listed with and without the peer id.
         let tried: BTreeSet<String> = addresses.iter().map(address).collect();
         let tried: Vec<String> = tried.into_iter().take(MAX_SHOWN_ADDRESSES).collect();
         let tried = tried.join(" and ");
@@ -116,13 +116,14 @@ impl Engine {
     fn block_unreadable(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, reason: &str, now: Now) {
         let outcome = self.fetch.block_unreadable(peer, artifact, block, now.mono_ms);
         self.apply_outcome(outcome, now);
-        // What was removed while it waited to be sent is no sign of a bad disk.
+        // An artifact that was removed while its block was queued is no sign of a bad disk.
         if self.fetch.contains(&artifact) {
             self.check_artifact(artifact, reason, now);
         }
     }
 
-    /// Whether this node follows no product, and will not: it is here to publish a release, or to look.
+    /// Whether this node is transient: it follows no product and never will, and connects only to publish a release or
+    /// to query.
     pub(super) fn is_transient(&self) -> bool {
         let follows = !self.subscriptions.is_empty() || self.assigned.has_refused();
         !self.config.is_seed && !self.config.installs_assigned && !follows
@@ -143,7 +144,7 @@ impl Engine {
     }
 
     fn connected(&mut self, peer: &PeerId, address: String, outbound: bool, member: Member, now: Now) {
-        // The engine may have learned something since the door let the peer in.
+        // The peer may have been banned or revoked since its admission.
         if self.peers.is_banned(peer) || self.is_shut_out(peer, &member) || !self.admit(peer, &address, &member, now) {
             self.push(SwarmEffect::Disconnect { peer: peer.clone() });
             return;
@@ -152,11 +153,11 @@ impl Engine {
         if member.standing == Standing::Seed {
             self.members.refusals.clear();
         }
-        // This session may take the place of another one.
+        // This session may replace an earlier one.
         self.turn_disconnected(peer);
         self.peers.connected(peer, address, outbound, member, now.mono_ms);
         if self.config.is_seed {
-            // Before the hello: a newcomer shows its grant to the peers that it hears of next.
+            // Send the grant before the hello: a new member presents it to the peers that it learns of next.
             self.renew_grants(now);
         }
         let message = self.hello();
@@ -176,7 +177,7 @@ impl Engine {
         self.emit(EventKind::PeerDisconnected, Some(peer), reason);
     }
 
-    /// The first message of a session.
+    /// Handles the hello, the first message of a session.
     fn on_hello(&mut self, peer: &PeerId, hello: Hello, now: Now) {
         let (instance, revoked, sha256) = (hello.instance, hello.revoked, hello.timestamp_sha256);
         let head = HeadVersions { root: hello.root_version, timestamp: hello.timestamp_version };
@@ -215,7 +216,7 @@ impl Engine {
     pub(super) fn on_control(&mut self, peer: &PeerId, message: ControlMessage, now: Now) {
         match message {
             ControlMessage::Hello(hello) => self.on_hello(peer, hello, now),
-            // A newcomer hears it before anything else.
+            // A new member receives its grant before the hello.
             ControlMessage::Grant(signed) if self.peers.is_seed(peer) => self.granted(signed, now),
             _ if !self.peers.is_ready(peer) => self.record_fault(peer, "spoke before its hello", now),
             ControlMessage::Head { root_version, timestamp_version, timestamp_sha256 } => {
@@ -246,12 +247,13 @@ impl Engine {
             message @ (ControlMessage::AskTurn { .. } | ControlMessage::Turn { .. }) => {
                 self.on_turn(peer, message, now)
             }
-            // A seed that has lost its bucket to another one makes way soon.
+            // A seed that has lost the lease to another one steps down soon.
             ControlMessage::IdentityInUse { .. } if self.config.has_bucket => {}
             ControlMessage::IdentityInUse { by } if self.config.is_seed && !self.is_guest(peer) => {
                 self.record_duplicate_seed(format!("{by}, as {} says", self.machine_name(peer)), false, now);
             }
-            // Only a seed is believed: anybody else could make this node change its identity again and again.
+            // Only a seed is trusted with this: any other peer could make this node change its identity again and
+            // again.
             ControlMessage::IdentityInUse { .. } if self.peers.is_seed(peer) => self.push(Effect::RenewIdentity),
             ControlMessage::Goodbye { .. } => {
                 self.peers.pruned(peer, now.mono_ms);
@@ -267,7 +269,7 @@ impl Engine {
                 if let ControlMessage::Announce { artifact, .. } = &message
                     && let Some(manifest) = self.wanted.missing_manifest(artifact)
                 {
-                    // It has the manifest, which neighbours may have lacked when they were asked.
+                    // This peer has the manifest, which neighbours may have lacked when it was requested.
                     self.requests.add(manifest, Some(peer));
                 }
                 let outcome = self.fetch.control(peer, message, now.mono_ms);
@@ -276,8 +278,8 @@ impl Engine {
         }
     }
 
-    /// Makes a peer known to others and to the next start. Its hello and its addresses arrive in
-    /// either order, so this is done at both.
+    /// Shares a peer's addresses with neighbours and saves them for the next start. Called for both its hello and its
+    /// addresses, which arrive in either order.
     pub(super) fn share_peer(&mut self, peer: &PeerId, now: Now) {
         self.peers.advertise(peer, now.mono_ms, &mut self.effects);
         if let Some(addresses) = self.peers.addresses_to_save(peer, now.mono_ms) {
@@ -286,7 +288,7 @@ impl Engine {
         }
     }
 
-    /// Parts from neighbours that this node can spare, and looks for one in place of another.
+    /// Prunes spare neighbours, rotates one, and connects to a seed if necessary.
     pub(super) fn maintain_neighbours(&mut self, now: Now) {
         let (fetch, pushes, turns) = (&self.fetch, &self.pushes, &self.turns);
         let tie = |peer: &PeerId| match () {
@@ -297,19 +299,19 @@ impl Engine {
         self.peers.prune(now.mono_ms, tie, &mut self.effects);
         self.peers.rotate(now.mono_ms, &mut self.effects);
         let is_stalled = self.check_stalled(now);
-        // Nobody listens to a guest.
+        // Seeds ignore the reports of guests.
         let has_report =
             self.standing() != Standing::Guest && (self.status_needs_seed(now) || self.turn_needs_seed(now));
         let needs_seed = is_stalled || self.pushes.outgoing.is_some() || has_report;
         if needs_seed && self.peers.dial_seeds(now.mono_ms, &mut self.effects) && is_stalled {
-            // Rarer each time: a fleet whose seed lacks the release must not besiege it.
+            // Back off, so that a fleet does not overload a seed that lacks the release.
             let waited_ms = now.mono_ms.saturating_sub(self.progress_ms);
             self.seek_at_ms = now.mono_ms + (waited_ms / 2).min(MAX_SEEK_BACKOFF_MS);
         }
     }
 
-    /// Whether neighbours have brought nothing of the wanted releases for a while, and it is time to look for a seed. They
-    /// may all be strangers who took the places of those that have it.
+    /// Whether neighbours have sent nothing of the wanted releases for so long that the node should connect to a seed.
+    /// Hostile peers may have taken all connection slots (an eclipse attack).
     fn check_stalled(&mut self, now: Now) -> bool {
         let received = |artifact| self.fetch.view(artifact).map_or(0, |transfer| transfer.counts.received());
         let bytes = self.wanted.awaited().map(received).reduce(u64::saturating_add);
@@ -321,11 +323,11 @@ impl Engine {
         now.mono_ms >= self.seek_at_ms
     }
 
-    /// A peer has this root and this head, as it says.
+    /// Handles the root and head versions that a peer claims to have.
     pub(super) fn on_head(&mut self, peer: &PeerId, head: HeadVersions, sha256: Option<Digest>, now: Now) {
         self.peers.on_head(peer, head.root, head.timestamp);
         let next = self.catalog.root_version().saturating_add(1);
-        // A web seed has looked before it claims a root, and is asked seldom.
+        // A web seed needs no rate limit: it claims a root only through a head that it served, and is rarely polled.
         let is_web_seed = self.web_seeds.contains_key(peer);
         if head.root >= next && (is_web_seed || self.peers.try_request_root(peer, next, now.mono_ms)) {
             self.requests.add(MetaFile::Root { version: next }, Some(peer));
@@ -338,7 +340,8 @@ impl Engine {
         }
     }
 
-    /// Whether one more head of a neighbour is looked at: each costs a check of signatures.
+    /// Applies the rate limit on a neighbour's heads, each of which costs a signature verification. Returns whether
+    /// this one is allowed.
     fn allow_head(&mut self, peer: &PeerId, now: Now) -> bool {
         let is_allowed = self.peers.session_mut(peer).is_none_or(|session| session.heads.take(1, now.mono_ms));
         self.limited.heads += u64::from(!is_allowed);
@@ -347,7 +350,7 @@ impl Engine {
 
     pub(super) fn penalise(&mut self, peer: &PeerId, error: &SenderFault, now: Now) {
         if self.back_off_web_seed(peer, &error.reason, now) {
-            // A cache on the way may have mixed old and new files.
+            // An HTTP cache may have mixed old and new files.
         } else if error.is_malicious {
             self.ban(peer, &error.reason, now);
         } else {
@@ -355,7 +358,7 @@ impl Engine {
         }
     }
 
-    /// Counts what may be bad luck. A session with too much of it ends; the peer may come again.
+    /// Counts a fault that may be innocent. Too many end the session, but the peer may reconnect.
     pub(super) fn record_fault(&mut self, peer: &PeerId, reason: &str, now: Now) {
         if self.peers.count_fault(peer, MAX_FAULTS) {
             self.peers.penalise(peer, now.mono_ms);

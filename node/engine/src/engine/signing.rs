@@ -1,5 +1,5 @@
-//! What depends on the time: whether the clock is right, whether metadata has expired, and whether a seed may sign.
-//! Each change is reported once.
+//! Checks that depend on the time: whether the clock is right, whether metadata has expired, and whether a seed may
+//! sign. Each change emits one event.
 
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::tuf::{Freshness, RoleName};
@@ -15,9 +15,9 @@ use crate::metadata::startup_sync::{HeadVersions, StartupSync, SyncOutcome};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SigningReadiness {
     Ready,
-    /// Not yet: the sentence says what it waits for. Ends by itself.
+    /// The seed waits for the condition that the text describes. No action is needed.
     Waiting(String),
-    /// No: somebody has to do something.
+    /// The seed does not sign until an operator acts.
     Refused {
         reason: String,
         hint: &'static str,
@@ -35,18 +35,18 @@ pub(super) struct ReportedConditions {
 }
 
 impl Engine {
-    /// What is remembered beyond the set in force.
+    /// Facts retained from earlier metadata.
     pub fn memory(&self) -> &MetadataMemory {
         self.catalog.memory()
     }
 
-    /// Whether the wall clock can be believed.
+    /// Whether the wall clock can be trusted.
     pub fn clock(&self, now: Now) -> ClockState {
         let clock = self.catalog.view().map_or(self.memory().clock, |view| view.clock);
         clock.check(now.wall)
     }
 
-    /// The first role whose age keeps this node from installing, and since when.
+    /// The first expired role that keeps this node from installing, and when it expired.
     pub fn expired(&self, now: Now) -> Option<(RoleName, updraft_protocol::time::UtcTime)> {
         let trusted = &self.catalog.view()?.trusted;
         let products = self.subscriptions.iter().map(|subscription| RoleName::releases(&subscription.spec.product));
@@ -61,7 +61,7 @@ impl Engine {
         })
     }
 
-    /// Whether this seed may sign now. Whoever signs asks first.
+    /// Whether this seed may sign now. Must be checked before every signature.
     pub fn signing(&self, now: Now) -> SigningReadiness {
         let own = self.versions();
         if let Some(reason) = self.startup_sync.reason(own) {
@@ -90,8 +90,8 @@ impl Engine {
         Ok(())
     }
 
-    /// The data directory of this seed is a restored copy. It does not know what was signed after the copy was made, so
-    /// it signs nothing until a peer has answered or the operator vouches for the metadata.
+    /// Marks the data directory of this seed as a restored copy. The seed does not know what was signed after the copy
+    /// was made, so it signs nothing until a peer has responded or the operator vouches for the metadata.
     pub(super) fn distrust_metadata(&mut self, now: Now) {
         let own = self.versions();
         self.distrust_revoked();
@@ -113,7 +113,7 @@ impl Engine {
         Ok(())
     }
 
-    /// What is whole and in force here.
+    /// The versions of the current root and of the last complete head.
     pub(super) fn versions(&self) -> HeadVersions {
         let timestamp = self.catalog.view().map_or(0, |view| view.timestamp_version());
         HeadVersions { root: self.catalog.root_version(), timestamp }
@@ -152,12 +152,12 @@ impl Engine {
         }
     }
 
-    /// This machine slept, or this process was held up, or somebody set the clock.
+    /// Handles a clock jump: the machine was suspended, the process stalled, or the clock was set.
     pub(super) fn clocks_jumped(&mut self, before: Now, now: Now) {
         self.jumped_ms = now.mono_ms;
         if !self.clock(before).is_trusted() {
-            // A device without a battery for its clock begins in 1970. Once the clock is set, its sessions go on, and pauses
-            // of hours are not over.
+            // A device without a battery-backed clock starts in 1970. Setting its clock must end neither its sessions
+            // nor its wall-clock timers.
             self.each_subscription(Subscription::begin_pause_again);
             self.schedule_check_in(now);
         } else if now.has_slept(before) {
@@ -165,8 +165,9 @@ impl Engine {
         }
     }
 
-    /// This machine slept, or it is a virtual one that was put back to an earlier time. Its neighbours have given up their
-    /// sessions with it. A seed does not know what was signed meanwhile: before it signs, it asks its peers as at a start.
+    /// Handles a resume from suspend, or a virtual machine that was reverted to a snapshot. Neighbours have dropped
+    /// their sessions. A seed does not know what was signed meanwhile, so it syncs with its peers before it signs, as
+    /// at a start.
     fn wake_up(&mut self, now: Now) {
         self.woke_ms = now.mono_ms;
         for peer in self.peers.ready() {
@@ -179,7 +180,7 @@ impl Engine {
         }
     }
 
-    /// Asks the peers for newer metadata, until the seed may sign.
+    /// Requests newer metadata from peers until the seed may sign.
     pub(super) fn sync_before_signing(&mut self, now: Now) {
         // A seed continues from what it signed last, however long ago that was.
         self.catalog.accepts_expired = !self.startup_sync.is_done();
@@ -197,15 +198,15 @@ impl Engine {
             }
         }
         let is_copy = self.startup_sync.is_restored();
-        // A guest is asked for what it has, like others. But its word alone delays nothing, and does not end the wait of a
-        // restored copy for members that may know more.
+        // Newer metadata is requested from guests too. But a guest's claim alone delays nothing, and does not end a
+        // restored copy's wait for members, which may know more.
         claims.retain(|peer, _| !(is_copy && self.is_guest(peer)));
         for (_, claimed) in claims.iter_mut().filter(|(peer, _)| self.is_guest(peer)) {
             *claimed = own;
         }
         let ended = self.startup_sync.poll(&claims, &|peer| self.peers.has_failed(peer), own, now.mono_ms);
         if is_copy && ended.is_some() {
-            // After what was taken over: the next start finds both.
+            // Saved after the adopted metadata, so that the next start finds both.
             self.push(StoreEffect::Save(vec![SaveItem::Original]));
         }
         let (kind, text) = match ended {

@@ -1,12 +1,12 @@
-//! Machines that install in turns: of those with a label that a channel names, only so many install at once, whatever they
-//! install.
+//! Rolling updates: of the machines with a label that a channel names, only a limited number install at once, across
+//! all products. A turn is one machine's permission to install.
 //!
-//! Each of them asks a seed once its release is unpacked, and gives the turn back when it installs nothing any more, after its
-//! report of how that ended. Whose turn it is, the seed has on disk before anybody hears of it. A machine that vanishes keeps
-//! its turn. Otherwise a release that cuts machines off the network would reach all of them.
+//! A machine requests its turn from a seed once its release is unpacked. It releases the turn when it has nothing left
+//! to install, after reporting the result. The seed writes a turn to disk before it grants it. A machine that vanishes
+//! keeps its turn. Otherwise a release that cuts machines off the network would reach all of them.
 //!
-//! A machine says one thing at a time, and waits for the answer. If the session ends before that, it says in the next one how
-//! it stands by then. So both agree in the end, whatever was lost, and whoever was started again.
+//! A machine has one request in flight at a time. If the session ends before the response, the machine sends its
+//! current state in the next one. So both sides converge despite lost messages and restarts.
 
 use std::collections::BTreeMap;
 
@@ -26,59 +26,60 @@ use crate::fleet::halt::is_forgiven;
 use crate::io::{CommandRefusal, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, TurnRecord};
 use crate::metadata::catalog::CatalogView;
 
-/// Least and most milliseconds until a machine asks again whose turn it is not.
+/// Range of the delay before a machine that was denied its turn requests it again.
 const RETRY_DELAY_MS: (u64, u64) = (2_000, 4_000);
-/// Milliseconds after that time until it connects to its seed to ask. A seed cannot have the whole group as neighbours.
+/// Further delay before the machine dials its seed to send that request. A seed cannot have the whole group as
+/// neighbours.
 const SEEK_DELAY_MS: u64 = 30_000;
-/// Seconds after which an operator hears of a machine that has the turn and is not connected.
+/// Time after which a disconnected machine that holds a turn raises an alarm.
 const MISSING_TIMEOUT_S: u32 = 900;
-/// Milliseconds for which it is remembered how a release fared in a group.
+/// Time for which the install results of a release in a group are cached.
 const RESULTS_TTL_MS: u64 = 2_000;
 
-/// How this machine stands with its seed.
+/// The state of this machine's own turn.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 enum OwnTurn {
-    /// It said nothing since the start. It may have a turn from before.
+    /// The machine has sent nothing since the start. It may hold a turn from an earlier run.
     #[default]
     Initial,
-    /// The session with the seed ended while it asked, or had the turn.
+    /// The session with the seed ended during a request or a turn.
     Unknown,
-    /// It has no turn. The reason is empty if it needs none.
+    /// The machine has no turn. The reason is empty if it needs none.
     NotGranted(String),
     Granted,
 }
 
-/// Whose turn it is.
+/// The state of rolling updates: this machine's own turn and, on a seed, all granted turns.
 #[derive(Debug, Default)]
 pub(super) struct TurnState {
-    /// Any channel names a group.
+    /// Some channel defines a group.
     has_groups: bool,
     own: OwnTurn,
-    /// The seed has not answered yet.
+    /// A request to the seed awaits its response.
     is_pending: bool,
     retry_at_ms: u64,
     /// On a seed: the machines that may install now.
     pub(super) granted: BTreeMap<PeerId, TurnRecord>,
-    /// How often that changed.
+    /// Sequence number of the last change to `granted`.
     sequence: u64,
-    /// Machines that hear of their turn once the change with this number is on disk.
+    /// Machines that get their response once the change with this sequence number is on disk.
     awaiting_save: BTreeMap<u64, PeerId>,
-    /// Until when this counts; on how many machines a release failed, and on how many it ended. To count them takes a look at
-    /// the whole fleet, and a group that waits asks all the time.
+    /// Cached results: the expiry, then the numbers of failed and of ended installs. Counting them scans the whole
+    /// fleet, and a waiting group sends requests all the time.
     results: BTreeMap<GroupRelease, (u64, [u64; 2])>,
 }
 
-/// A release of a channel, on machines with a label.
+/// A group's label (key and value), and a release of a channel.
 type GroupRelease = (Label, Label, Product, Channel, Version);
 
 impl TurnState {
-    /// Whether it is the turn of a machine, as this seed knows.
+    /// Whether this seed has granted a turn to a machine.
     pub(super) fn has(&self, peer: &PeerId) -> bool {
         self.granted.contains_key(peer)
     }
 }
 
-/// How a release ended on a machine since the channel offers it, unless that is forgiven.
+/// The outcome of a release on a machine since the channel began to offer it, unless a resume has forgiven it.
 fn outcome(
     node: &NodeRecord,
     followed: &(Product, Channel),
@@ -98,13 +99,13 @@ fn groups<'a>(view: &'a CatalogView, labels: &'a Labels) -> impl Iterator<Item =
 impl Engine {
     // ---- a machine --------------------------------------------------------------------------
 
-    /// Looks which groups there are, and returns whether this machine is in one. Nobody counts guests.
+    /// Notes whether any channel defines a group, and returns whether this machine is in one. Guests are in none.
     pub(super) fn update_groups(&mut self, view: &CatalogView) -> bool {
         self.turns.has_groups = view.channels.values().any(|policy| !policy.turns.is_empty());
         self.standing() != Standing::Guest && groups(view, &self.config.settings.labels).next().is_some()
     }
 
-    /// Whether it is the turn of this machine; an error says why not.
+    /// Succeeds if this machine has its turn. The error says why not.
     pub(super) fn own_turn(&self, now: Now) -> Result<(), String> {
         let is_late = || now.mono_ms >= self.turns.retry_at_ms + SEEK_DELAY_MS && self.turn_seed().is_none();
         match &self.turns.own {
@@ -115,12 +116,12 @@ impl Engine {
         }
     }
 
-    /// The seed that decides.
+    /// The seed that grants turns to this machine.
     fn turn_seed(&self) -> Option<PeerId> {
         if self.config.is_seed { Some(self.config.me.clone()) } else { self.seeds().into_iter().next() }
     }
 
-    /// What a seed should hear from this machine now.
+    /// The request or release of a turn that this machine should send now.
     fn turn_message(&self, now: Now) -> Option<ControlMessage> {
         let needs = self.subscriptions.iter().filter_map(|subscription| {
             let (version, has_begun) = subscription.needs_turn()?;
@@ -138,14 +139,14 @@ impl Engine {
         }
     }
 
-    /// Tells the seed how this machine stands, if that is news. Called after every input.
+    /// Requests or releases this machine's turn as needed. Called after every input.
     pub(super) fn reconcile_turn(&mut self, now: Now) {
         if self.turns.is_pending {
             return;
         }
         let Some(message) = self.turn_message(now) else { return };
         if self.turns.own == OwnTurn::Granted {
-            // It is over, even if nobody hears of it yet.
+            // The turn has ended, although the seed has not been notified yet.
             self.turns.own = OwnTurn::Unknown;
         }
         let Some(seed) = self.turn_seed() else { return };
@@ -157,13 +158,13 @@ impl Engine {
         }
     }
 
-    /// Whether a seed is looked for because of this.
+    /// Whether this machine's turn requires a connection to a seed now.
     pub(super) fn turn_needs_seed(&self, now: Now) -> bool {
         let needs_one = || self.subscriptions.iter().any(|subscription| subscription.needs_turn().is_some());
         match self.turns.own {
             _ if self.config.is_seed => false,
             OwnTurn::Initial => needs_one(),
-            // A machine that is away for long is taken for lost.
+            // The seed considers a machine lost if it stays disconnected for long.
             OwnTurn::Unknown | OwnTurn::Granted => true,
             OwnTurn::NotGranted(_) => now.mono_ms >= self.turns.retry_at_ms + SEEK_DELAY_MS && needs_one(),
         }
@@ -183,7 +184,7 @@ impl Engine {
         self.turns.own = OwnTurn::NotGranted(reason);
     }
 
-    /// A session ended. What was not answered in it will not be, and the seed may forget what it knew.
+    /// Handles the end of a session. Its pending requests get no response, and the seed may lose its state.
     pub(super) fn turn_disconnected(&mut self, peer: &PeerId) {
         self.turns.awaiting_save.retain(|_, waiting| waiting != peer);
         if !self.config.is_seed && self.peers.is_seed(peer) {
@@ -196,7 +197,7 @@ impl Engine {
 
     // ---- the seed ---------------------------------------------------------------------------
 
-    /// A machine says how it stands, or the seed answers that.
+    /// Handles a machine's request or release of a turn, or the seed's response.
     pub(super) fn on_turn(&mut self, peer: &PeerId, message: ControlMessage, now: Now) {
         match message {
             ControlMessage::Turn { granted, reason } if !self.config.is_seed && self.peers.is_seed(peer) => {
@@ -206,7 +207,7 @@ impl Engine {
             ControlMessage::AskTurn { product, channel, version, has_begun } => {
                 self.on_turn_request(peer, &(product, channel), version, has_begun, now);
             }
-            // It gives its turn back.
+            // The machine releases its turn.
             _ => {
                 self.release_turn(peer);
                 self.send_turn(peer, false, String::new(), now);
@@ -241,14 +242,14 @@ impl Engine {
         self.turns.awaiting_save.insert(self.turns.sequence, peer.clone());
     }
 
-    /// Whether it is the turn of a machine has changed.
+    /// Saves a change to a machine's turn.
     fn save_turn(&mut self, peer: &PeerId) {
         self.turns.sequence += 1;
         let (turn, number) = (self.turns.granted.get(peer).cloned(), self.turns.sequence);
         self.push(StoreEffect::SaveTurn { peer: peer.clone(), turn, number });
     }
 
-    /// The change with this number is on disk: the machine may hear of its turn.
+    /// Sends the response that waited for the change with this sequence number to reach the disk.
     pub(super) fn turn_saved(&mut self, number: u64, now: Now) {
         let Some(peer) = self.turns.awaiting_save.remove(&number) else { return };
         let granted = self.turns.has(&peer);
@@ -264,7 +265,7 @@ impl Engine {
         }
     }
 
-    /// Whether it is the turn of a machine now; an error says why not.
+    /// Succeeds if a machine may have a turn now. The error says why not.
     fn evaluate_turn(
         &mut self,
         peer: &PeerId,
@@ -284,7 +285,7 @@ impl Engine {
         if policy.is_some_and(|policy| policy.paused && policy.previous.as_ref() != Some(version)) {
             return Err(format!("{}:{} is paused", followed.0, followed.1));
         }
-        // The fault may have been elsewhere: a machine on which it failed may try again.
+        // The release may not have been the cause, so a machine on which it failed may retry.
         let has_failed = policy.is_some_and(|policy| {
             let outcome = self.fleet().get(peer).and_then(|node| outcome(node, followed, version, policy));
             outcome.is_some_and(InstallOutcome::is_failure)
@@ -305,7 +306,7 @@ impl Engine {
         self.fleet().get(peer).map(|node| &node.status.labels)
     }
 
-    /// Whether one more machine of a group may install.
+    /// Succeeds if a group is below its max unavailable, so that one more machine may install.
     fn check_capacity(&self, group: &Group) -> Result<(), String> {
         let is_in_group = |(peer, turn): &(&PeerId, &TurnRecord)| {
             group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels))
@@ -315,7 +316,7 @@ impl Engine {
             return Ok(());
         }
         let is_connected = |peer: &PeerId| *peer == self.config.me || self.peers.is_ready(peer);
-        // Somebody must do something about one that is away.
+        // Prefer to name a disconnected machine, because it needs an operator.
         let Some((peer, turn)) = granted.iter().min_by_key(|(peer, _)| is_connected(peer)) else { return Ok(()) };
         let more = if granted.len() > 1 { format!(" and {} more", granted.len() - 1) } else { String::new() };
         let away = if is_connected(peer) {
@@ -335,8 +336,8 @@ impl Engine {
         ))
     }
 
-    /// Where too many failures pause a channel, the same part of a group is too much for the others of it. They go one by one,
-    /// so nobody waits for a number of reports.
+    /// Applies the channel's failure threshold to a group. Its machines install one after another, so no minimum number
+    /// of reports applies.
     fn check_failures(
         &mut self,
         group: &Group,
@@ -370,19 +371,20 @@ impl Engine {
         ))
     }
 
-    /// A machine reported how an install ended.
+    /// Invalidates the cached results of a machine's groups after it has reported.
     pub(super) fn invalidate_results(&mut self, peer: &PeerId) {
         if let Some(node) = self.fleet.registry.nodes().get(peer) {
             self.turns.results.retain(|(key, value, ..), _| node.status.labels.get(key) != Some(value));
         }
     }
 
-    /// Ends the turns of machines that were removed from the fleet, and tells of those that do not come back.
+    /// Ends the turns of machines that were removed from the fleet, and raises an alarm for those that stay
+    /// disconnected.
     pub(super) fn check_turns(&mut self, now: Now) {
         if !self.config.is_seed || self.turns.granted.is_empty() {
             return;
         }
-        // After a start or a sleep, each machine first has time to connect.
+        // After a start or a suspend, each machine first has time to connect.
         if now.mono_ms.saturating_sub(self.jumped_ms) < u64::from(MISSING_TIMEOUT_S) * 1_000 {
             return;
         }
@@ -408,7 +410,7 @@ impl Engine {
         }
     }
 
-    /// Others go on in place of a machine: it needs no turn any more, or is not in the fleet any more. False if it had none.
+    /// Releases the turn of a machine that no longer needs it or has left the fleet. Returns false if it had none.
     pub(super) fn release_turn(&mut self, peer: &PeerId) -> bool {
         let had_one = self.turns.granted.remove(peer).is_some();
         if had_one {
@@ -417,7 +419,7 @@ impl Engine {
         had_one
     }
 
-    /// An operator lets others go on in place of a machine.
+    /// Ends a machine's turn on an operator's command, so that others can proceed.
     pub(super) fn end_turn(&mut self, peer: &PeerId) -> Result<(), CommandRefusal> {
         if self.release_turn(peer) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! What the engine shows of its state. Reading never changes a decision.
+//! Read-only views of the engine's state. Reading never changes a decision.
 
 use std::sync::Arc;
 
@@ -27,9 +27,9 @@ pub struct PeerView {
     pub session: PeerSession,
     /// Dialable addresses.
     pub addresses: Vec<String>,
-    /// Bytes and artifacts.
+    /// Transfer statistics of the session.
     pub link: LinkView,
-    /// Limits on rates do not hold for it.
+    /// The peer is exempt from bandwidth limits.
     pub lan_exempt: bool,
 }
 
@@ -38,12 +38,12 @@ impl Engine {
         self.catalog.repository()
     }
 
-    /// What this node runs on.
+    /// The platform that this node runs on.
     pub fn platform(&self) -> &Platform {
         &self.config.platform
     }
 
-    /// The signed set in force.
+    /// The current trusted metadata.
     pub fn catalog(&self) -> Option<&Arc<CatalogView>> {
         self.catalog.view()
     }
@@ -77,7 +77,7 @@ impl Engine {
             .collect()
     }
 
-    /// How many subscriptions are in each state.
+    /// The number of subscriptions in each state.
     pub fn subscriptions_by_state(&self) -> Vec<(InstallState, u64)> {
         InstallState::ALL
             .into_iter()
@@ -88,7 +88,7 @@ impl Engine {
             .collect()
     }
 
-    /// What neighbours asked too much of.
+    /// Counts of neighbours' messages that exceeded a rate limit.
     pub fn rate_limited(&self) -> RateLimitCounts {
         self.limited
     }
@@ -98,27 +98,27 @@ impl Engine {
         self.peers.ready().len()
     }
 
-    /// How other peers reach this node, and at which address a router shows it.
+    /// The reachability of this node, and its external address behind a router.
     pub fn reachability(&self) -> (Reachability, Option<&str>) {
         self.peers.reachability()
     }
 
-    /// Where a router forwards a port to this node, or why none does. `None` if it was not asked.
+    /// The external address of this node's port mapping, or why there is none. `None` if no mapping was requested.
     pub fn port_mapping(&self) -> Option<Result<&str, &str>> {
         self.peers.forwarded()
     }
 
-    /// How introductions of this node ended.
+    /// The results of this node's hole punching attempts.
     pub fn hole_punches(&self) -> HolePunchCounts {
         self.peers.punch_counts()
     }
 
-    /// Where this node looked for peers in vain, and why; `None` while a peer is connected.
+    /// The addresses and reason of the last failed dial; `None` while a peer is connected.
     pub fn dial_error(&self) -> Option<&str> {
         self.dial_error.as_deref().filter(|_| self.connected_peers() == 0)
     }
 
-    /// Who has a session whose hello was accepted.
+    /// Peers with a session whose hello was accepted.
     pub fn ready_peers(&self) -> std::collections::BTreeSet<PeerId> {
         self.peers.ready().into_iter().collect()
     }
@@ -128,12 +128,12 @@ impl Engine {
         &self.fetch
     }
 
-    /// The settings that hold now.
+    /// The current settings.
     pub fn settings(&self) -> &LiveSettings {
         &self.config.settings
     }
 
-    /// The limits on rates that hold now.
+    /// The bandwidth limits currently in effect.
     pub fn current_limits(&self) -> &EffectiveLimits {
         self.limits.current()
     }
@@ -143,7 +143,7 @@ impl Engine {
         self.fetch.is_complete(artifact)
     }
 
-    /// Why a wanted artifact is not on its way, in words; `None` while it is, or is not wanted.
+    /// The reason why a wanted artifact is not downloading; `None` while it is, or if it is not wanted.
     pub fn waiting_for(&self, artifact: &Digest) -> Option<String> {
         if let Some(step) = self.patches.active(artifact) {
             let is_applying = self.patches.is_applying(artifact);
@@ -159,7 +159,7 @@ impl Engine {
             _ if peers == 0 && self.is_downloading(artifact) => None,
             _ if peers == 0 => {
                 let dial_error = self.dial_error().map(|reason| format!(": {reason}")).unwrap_or_default();
-                // A machine that can only make HTTP requests reads here why it gets nothing.
+                // On a machine that can only make HTTP requests, this explains why nothing arrives.
                 let web_seed = self.web_seed_error().map(|reason| format!("; {reason}")).unwrap_or_default();
                 Some(format!("no peer is connected{dial_error}{web_seed}"))
             }
@@ -188,13 +188,17 @@ impl Engine {
         }
     }
 
-    /// Whether bytes of an artifact come in, from neighbours or from a web seed.
+    /// Whether bytes of an artifact are arriving, from neighbours or from a web seed.
     fn is_downloading(&self, artifact: &Digest) -> bool {
         self.fetch.view(artifact).is_some_and(|view| view.active && view.rate_bytes_per_second > 0)
     }
 
-    /// Which release a caller of `GET /update` may have now: the same gates as for a subscriber. An error says why this
-    /// node does not know whether there is one.
+    /// The release that a client of `GET /update` may install now. The same gates apply as for a subscription.
+    ///
+    /// # Errors
+    ///
+    /// A message if this node cannot tell whether there is an update: its clock is not trusted, or its metadata has
+    /// expired or is stale.
     pub fn offer(view: &CatalogView, client: &UpdateClient<'_>, now: UtcTime) -> Result<Option<Arc<Release>>, String> {
         let facts = Facts {
             product: client.product,
@@ -232,14 +236,14 @@ impl Engine {
     }
 }
 
-/// Somebody who asks for an update over HTTP.
+/// A client that queries for an update over HTTP.
 #[derive(Debug, Clone, Copy)]
 pub struct UpdateClient<'a> {
     pub product: &'a Product,
     pub channel: &'a Channel,
-    /// What the caller runs on.
+    /// The platform that the client runs on.
     pub platform: &'a Platform,
     pub version: Option<&'a semver::Version>,
-    /// Places it in a rollout.
+    /// Determines the client's rollout percentile.
     pub id: Option<&'a [u8]>,
 }

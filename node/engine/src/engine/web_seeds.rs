@@ -1,8 +1,7 @@
-//! Web seeds: HTTP servers that have the repository. They are asked for pieces that no peer sends, and for new
-//! metadata.
+//! Web seeds: HTTP servers with a copy of the repository. They supply pieces that no peer sends, and new metadata.
 //!
-//! The scheduler treats a web seed as a peer with an invented id. This file counts its errors, and decides when it
-//! is asked again.
+//! The scheduler treats a web seed as a peer with a synthetic id. This module counts its failures, and decides on
+//! backoff and polling.
 
 use std::collections::BTreeMap;
 
@@ -21,37 +20,37 @@ use super::reconcile::seconds_until;
 use crate::io::{EventKind, Now};
 use crate::transfer::web_seeds::id_of;
 
-/// Milliseconds for which a web seed that failed is not asked; doubled with each failure in a row.
+/// Backoff after the first failure of a web seed. It doubles with each consecutive failure.
 const INITIAL_BACKOFF_MS: u64 = 15_000;
 const MAX_BACKOFF_MS: u64 = 600_000;
-/// The longest rest while nobody else can be asked.
+/// The longest backoff while the node has no neighbours.
 const MAX_ISOLATED_BACKOFF_MS: u64 = 60_000;
-/// Milliseconds for which one that sent wrong bytes is not asked. Some machines have no other source.
+/// Duration of the ban of a web seed that sent corrupt data. It is short, because some machines have no other source.
 const BAN_PERIOD_MS: u64 = 3_600_000;
-/// Least and most milliseconds between two requests for the newest metadata by a node without neighbours. Somebody pays for
-/// each request, and there may be a million such machines. With neighbours it waits longer by as many times as there are
-/// neighbours: whoever learns of something tells the others, so that a site asks about as often as one machine.
+/// Range of the interval between two metadata polls by a node without neighbours. Each request costs money, and there
+/// may be a million such machines. Each neighbour adds one more interval: new metadata spreads by gossip, so a whole
+/// site polls about as often as one machine.
 const POLL_INTERVAL_MS: (u64, u64) = (300_000, 600_000);
-/// The same for a directory.
+/// Range of the poll interval for a web seed that is a local directory.
 const DIRECTORY_INTERVAL_MS: (u64, u64) = (30_000, 60_000);
-/// Least and most milliseconds before the first of them: neighbours bring the news sooner if there are any.
+/// Range of the delay before the first poll. Neighbours, if there are any, supply new metadata sooner.
 const FIRST_DELAY_MS: (u64, u64) = (500, 2_000);
 
-/// The answer to a request for a metadata file; an error is for people.
+/// The response to a request for a metadata file, or an error message.
 type FileResponse = Result<MetaResponse, String>;
 
-/// What is known of one web seed.
+/// The state of one web seed.
 #[derive(Debug, Default)]
 pub(super) struct WebSeed {
     url: String,
-    /// Bytes that it brought.
+    /// Bytes received from the web seed.
     bytes_in: u64,
-    /// Failures in a row.
+    /// Consecutive failures.
     failures: u32,
     retry_at_ms: u64,
-    /// Why it failed last, where it has brought nothing since.
+    /// The reason of the last failure, unless a request has succeeded since.
     error: Option<String>,
-    /// It sent wrong bytes, and is no neighbour until its rest is over.
+    /// The web seed sent corrupt data, and is not scheduled until `retry_at_ms`.
     is_banned: bool,
 }
 
@@ -61,21 +60,21 @@ impl WebSeed {
     }
 }
 
-/// One web seed, for people.
+/// The status of one web seed, for display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebSeedView {
-    /// Its base URL.
+    /// Base URL.
     pub url: String,
-    /// Bytes that it brought since the start.
+    /// Bytes received from the web seed since the start.
     pub bytes_in: u64,
-    /// What is wrong with it, where something is.
+    /// The current error, if any.
     pub error: Option<String>,
-    /// When it may be asked again; `None` where it may be now.
+    /// The end of the backoff; `None` if the web seed may be used now.
     pub rests_until: Option<UtcTime>,
 }
 
 impl Engine {
-    /// Base URLs of HTTP servers to fall back on.
+    /// Registers the configured web seeds as fallback sources.
     pub(super) fn register_web_seeds(&mut self) {
         for url in &self.config.web_seeds {
             let id = id_of(url);
@@ -84,7 +83,7 @@ impl Engine {
         }
     }
 
-    /// Every web seed, as it was named.
+    /// The status of every configured web seed.
     pub fn web_seeds(&self, now: Now) -> Vec<WebSeedView> {
         let view = |seed: &WebSeed| {
             let backs_off = seed.error.is_some() && now.mono_ms < seed.retry_at_ms;
@@ -98,23 +97,23 @@ impl Engine {
         self.web_seeds.values().map(view).collect()
     }
 
-    /// What is wrong with one of them.
+    /// The error of the first failing web seed.
     pub(super) fn web_seed_error(&self) -> Option<&str> {
         self.web_seeds.values().find_map(|seed| seed.error.as_deref())
     }
 
-    /// Names of web seeds among senders.
+    /// The URL of the web seed with this synthetic peer id.
     pub fn web_seed_url(&self, id: &PeerId) -> Option<&str> {
         self.web_seeds.get(id).map(|seed| seed.url.as_str())
     }
 
-    /// Web seeds that may be asked now. Only a peer learns from them: a seed signs the news itself.
+    /// Web seeds from which metadata may be requested now. A seed uses none, because it signs new metadata itself.
     pub(super) fn available_web_seeds(&self, now: Now) -> impl Iterator<Item = &PeerId> {
         let is_peer = !self.config.is_seed;
         self.web_seeds.iter().filter(move |(_, seed)| is_peer && seed.is_available(now.mono_ms)).map(|(id, _)| id)
     }
 
-    /// Asks one web seed for the newest metadata, where it is time for that.
+    /// Polls one web seed for the newest metadata, if a poll is due.
     pub(super) fn poll_web_seeds(&mut self, now: Now) {
         for (id, seed) in &mut self.web_seeds {
             if now.mono_ms >= seed.retry_at_ms && std::mem::take(&mut seed.is_banned) {
@@ -142,8 +141,8 @@ impl Engine {
         self.requests.add(file, Some(&seed));
     }
 
-    /// An operator wants something: whatever is new is to be known soon. What failed may be mended by now, or there is
-    /// another stick.
+    /// Makes a poll due and ends all backoffs, after an operator's command. A fault may have been fixed, or another USB
+    /// stick plugged in.
     pub(super) fn poll_web_seeds_now(&mut self, now: Now) {
         self.poll_at_ms = self.poll_at_ms.map(|at_ms| at_ms.min(now.mono_ms));
         for seed in self.web_seeds.values_mut() {
@@ -151,15 +150,15 @@ impl Engine {
         }
     }
 
-    /// A web seed did something: it works.
+    /// Resets the failure count of a web seed after a success.
     fn reset_backoff(&mut self, id: &PeerId) {
         if let Some(seed) = self.web_seeds.get_mut(id).filter(|seed| !seed.is_banned) {
             (seed.failures, seed.error) = (0, None);
         }
     }
 
-    /// A web seed failed, and is left alone for a while. Of requests that fail together only the first counts. False
-    /// where it is no web seed.
+    /// Starts the backoff of a web seed that failed. Of concurrent failures only the first counts. Returns false if
+    /// `id` is not a web seed.
     pub(super) fn back_off_web_seed(&mut self, id: &PeerId, reason: &str, now: Now) -> bool {
         let is_isolated = self.peers.sessions().is_empty();
         let Some(seed) = self.web_seeds.get_mut(id) else { return false };
@@ -178,20 +177,20 @@ impl Engine {
         true
     }
 
-    /// A web seed answered a request for a metadata file, or did not. What it does not have, and this node needs, is a
-    /// failure: without a rest it would be asked again and again.
+    /// Handles a web seed's response to a metadata request. A missing file that this node needs counts as a failure:
+    /// without a backoff it would be requested in a tight loop.
     pub(super) fn on_web_seed_response(&mut self, id: &PeerId, file: &MetaFile, response: &FileResponse, now: Now) {
         if !self.web_seeds.contains_key(id) {
             return;
         }
         match response {
-            // Whether a head that this node lacks is of use shows later.
+            // Only verification shows whether a needed head is usable.
             Ok(MetaResponse::File(_)) if *file == MetaFile::Head && self.catalog.needed_files().contains(file) => {}
             Ok(MetaResponse::File(_)) => self.reset_backoff(id),
             Err(reason) => {
                 self.back_off_web_seed(id, reason, now);
             }
-            // Copies of a repository may have releases only.
+            // A copy of a repository may hold releases without their patches.
             Ok(_) if self.lacks_patch(file) => {}
             Ok(other) => {
                 let is_needed = matches!(file, MetaFile::Head | MetaFile::Manifest { .. });
@@ -206,7 +205,8 @@ impl Engine {
         }
     }
 
-    /// Whether a file that a web seed does not have is the piece list of a patch. Then the artifact is fetched instead.
+    /// Abandons a patch if `file`, which a web seed lacks, is its manifest, and returns whether it was. The artifact is
+    /// fetched instead.
     fn lacks_patch(&mut self, file: &MetaFile) -> bool {
         let MetaFile::Manifest { sha256 } = file else { return false };
         let view = self.catalog.view();
@@ -214,14 +214,14 @@ impl Engine {
         patch.inspect(|patch| self.patch_failed(&patch.sha256, "the web seed does not have it")).is_some()
     }
 
-    /// A block came from somebody: if it is a web seed, it works.
+    /// Counts a received block as a success, if a web seed sent it.
     pub(super) fn web_seed_delivered(&mut self, id: &PeerId, block: BlockRange) {
         let Some(seed) = self.web_seeds.get_mut(id) else { return };
         seed.bytes_in += u64::from(block.length);
         self.reset_backoff(id);
     }
 
-    /// A web seed did not deliver a block.
+    /// Handles a block that a web seed failed to deliver.
     pub(super) fn web_seed_failed(
         &mut self,
         id: &PeerId,
@@ -238,7 +238,7 @@ impl Engine {
         self.apply_outcome(outcome, now);
     }
 
-    /// It is proven that a web seed sent wrong bytes. True where it is one.
+    /// Bans a web seed that provably sent a corrupt piece. Returns false if `id` is not a web seed.
     pub(super) fn ban_web_seed(&mut self, id: &PeerId, piece: u32, now: Now) -> bool {
         let Some(seed) = self.web_seeds.get_mut(id) else { return false };
         if !std::mem::replace(&mut seed.is_banned, true) {
@@ -256,5 +256,5 @@ impl Engine {
     }
 }
 
-/// Web seeds by the id that the scheduler knows them by.
+/// Web seeds by their synthetic peer id.
 pub(super) type WebSeedTable = BTreeMap<PeerId, WebSeed>;

@@ -1,7 +1,7 @@
-//! How many machines are alike, kept up to date with each report.
+//! Counts of machines by status, updated incrementally with each report.
 //!
-//! There may be a hundred thousand machines. So what each of them adds to the numbers is remembered, and taken away before it
-//! is counted again. All are counted only when a channel changes.
+//! There may be a hundred thousand machines. So each machine's contribution is stored, and subtracted before the
+//! machine is counted again. A full recount happens only when a channel changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,38 +21,39 @@ use crate::metadata::catalog::CatalogView;
 
 type ChannelKey = (Product, Channel);
 
-/// What machines have in common that follow a channel.
+/// The status by which the machines that follow a channel are grouped.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StatusGroup {
     pub state: MachineState,
     pub gate: Option<GateName>,
-    /// Only where a person must act: each machine that waits has its own turn, and says so.
+    /// The reason, only if an operator must act. The reasons of waiting machines all differ, and would split the
+    /// groups.
     pub reason: Option<String>,
-    /// When the gate opens by itself.
+    /// Time at which the gate opens by itself.
     pub opens_at: Option<UtcTime>,
     pub runs: Option<Version>,
 }
 
-/// What a channel says.
+/// The policy of a channel, and the builds whose installs count for it.
 #[derive(Debug, PartialEq, Eq)]
 struct ChannelRules {
     policy: Arc<ChannelPolicy>,
     builds: CountedBuilds,
 }
 
-/// The machines that follow a channel.
+/// Counters of the machines that follow a channel.
 #[derive(Debug, Default)]
 pub struct ChannelCount {
-    /// None: there is no such channel.
+    /// `None` if the channel does not exist.
     rules: Option<ChannelRules>,
     pub groups: BTreeMap<Arc<StatusGroup>, u64>,
-    /// When those that are current had installed the release.
+    /// The machines that run the current release, counted by install time.
     pub installed: BTreeMap<UtcTime, u64>,
-    /// What became of the release, as they say.
+    /// The reported install results of the release.
     tally: InstallTally,
 }
 
-/// What a machine adds to the numbers of a channel.
+/// One machine's contribution to the counters of a channel.
 #[derive(Debug)]
 struct ChannelShare {
     followed: Arc<ChannelKey>,
@@ -68,19 +69,19 @@ struct CountedMachine {
     shares: Box<[ChannelShare]>,
 }
 
-/// All machines.
+/// Counters of all machines, by state and by channel.
 #[derive(Debug, Default)]
 pub struct FleetCounters {
-    /// By which the machines were counted.
+    /// The metadata against which the machines were counted.
     view: Option<Arc<CatalogView>>,
     machines: BTreeMap<PeerId, CountedMachine>,
-    /// Each machine counts once, as that of its products which needs somebody most.
+    /// Machines by state. Each counts once, with the most urgent state of its products.
     pub states: BTreeMap<MachineState, u64>,
-    /// With machines or without.
+    /// All channels, including those without machines.
     pub channels: BTreeMap<Arc<ChannelKey>, ChannelCount>,
 }
 
-/// One more, or one less.
+/// Increments or decrements a counter, and drops it at zero.
 fn adjust<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
     let before = counts.get(&key).copied().unwrap_or(0);
     let after = if is_added { before + 1 } else { before.saturating_sub(1) };
@@ -101,7 +102,7 @@ impl ChannelCount {
     }
 }
 
-/// What each channel says.
+/// The rules of each existing channel.
 fn rules(
     channels: &BTreeMap<Arc<ChannelKey>, ChannelCount>,
 ) -> impl Iterator<Item = (&Arc<ChannelKey>, &ChannelRules)> {
@@ -109,7 +110,7 @@ fn rules(
 }
 
 impl FleetCounters {
-    /// Goes by these channels from now on. Returns whether all machines must be counted again.
+    /// Switches to the channels of `view`. Returns whether all machines must be counted again.
     pub(crate) fn set_view(&mut self, view: &Arc<CatalogView>) -> bool {
         if self.view.as_ref().is_some_and(|before| Arc::ptr_eq(before, view)) {
             return false;
@@ -129,7 +130,8 @@ impl FleetCounters {
         true
     }
 
-    /// Counts a machine as it is now. `None`: it was forgotten. `listening_since`: as in [`TallyQuery`].
+    /// Counts a machine in its current state, or removes it if `node` is `None`. For `listening_since`, see
+    /// [`TallyQuery`].
     pub(crate) fn count(
         &mut self,
         peer: &PeerId,
@@ -174,7 +176,7 @@ impl FleetCounters {
             opens_at: status.opens_at,
             runs: record.runs.clone(),
         };
-        // Machines that are alike share it.
+        // Machines with the same status share one allocation.
         let same = known.and_then(|(_, count)| Some(count.groups.get_key_value(&group)?.0.clone()));
         ChannelShare {
             followed: known.map_or_else(|| Arc::new(followed.clone()), |(followed, _)| followed.clone()),
@@ -191,14 +193,14 @@ impl FleetCounters {
         for share in shares {
             let count = self.channels.entry(share.followed.clone()).or_default();
             count.adjust(share, is_added);
-            // Machines can invent names.
+            // A machine may report a channel that does not exist.
             if count.rules.is_none() && count.groups.is_empty() {
                 self.channels.remove(&share.followed);
             }
         }
     }
 
-    /// What became of the release that a channel points to, as machines say.
+    /// The reported install results of the release that a channel points to.
     pub(crate) fn tally(&self, followed: &ChannelKey) -> InstallTally {
         self.channels.get(followed).map(|count| count.tally).unwrap_or_default()
     }

@@ -1,7 +1,7 @@
-//! What devices behind this node have installed.
+//! Install records of the devices behind this node.
 //!
-//! They do not say which version they run, so a node must remember what it gave them. Otherwise they would install the
-//! same release again and again.
+//! Devices do not report which version they run, so a node must remember what it gave them. Otherwise they would
+//! install the same release again and again.
 
 use std::collections::BTreeMap;
 
@@ -12,26 +12,26 @@ use updraft_protocol::time::UtcTime;
 
 use crate::io::{DeviceKey, DeviceRecord, DeviceReport};
 
-/// Devices of one node.
+/// Maximum number of devices that one node tracks.
 const MAX_DEVICES: usize = 1_024;
-/// Seconds without a question after which a device may be forgotten for a new one. If it were forgotten earlier, more
-/// than [`MAX_DEVICES`] devices would take turns, and install the same release again and again.
+/// Time without a poll after which a device may be evicted for a new one. With earlier eviction, more than
+/// [`MAX_DEVICES`] devices would displace each other, and install the same release again and again.
 const IDLE_TTL_S: i64 = 24 * 60 * 60;
-/// Ended installs that are remembered of one device.
+/// Ended installs that are remembered for one device.
 const MAX_ENDED_INSTALLS: usize = 16;
 
-/// Whether a new device can be remembered.
+/// Whether a new device can be tracked.
 pub fn has_capacity(records: &BTreeMap<DeviceKey, DeviceRecord>, now: UtcTime) -> bool {
     records.len() < MAX_DEVICES || evictable(records, now).is_some()
 }
 
-/// The device that was not seen for longest, if that is long enough to forget it.
+/// The least recently seen device, if it has been idle long enough to be evicted.
 fn evictable(records: &BTreeMap<DeviceKey, DeviceRecord>, now: UtcTime) -> Option<&DeviceKey> {
     let (device, record) = records.iter().min_by_key(|(_, record)| record.seen)?;
     record.seen.is_none_or(|seen| now.seconds_since(seen) >= IDLE_TTL_S).then_some(device)
 }
 
-/// Whether the engine should know that a device asked. Not each time: it is written to disk.
+/// Whether a device's poll should be passed to the engine. Most are not, because each causes a disk write.
 pub fn needs_refresh(record: &DeviceRecord, now: UtcTime) -> bool {
     record.seen.is_none_or(|seen| now.seconds_since(seen) >= IDLE_TTL_S / 2)
 }
@@ -49,14 +49,14 @@ impl DeviceRegistry {
         &self.0
     }
 
-    /// Notes that a known device asked for an update. Returns its record.
+    /// Records that a known device polled for an update. Returns its record.
     pub(crate) fn touch(&mut self, device: &DeviceKey, now: UtcTime) -> Option<&DeviceRecord> {
         let record = self.0.get_mut(device)?;
         record.seen = Some(now);
         Some(record)
     }
 
-    /// Forgets a device if there is no room for this one otherwise. Returns which.
+    /// Evicts an idle device if the registry is too full for `device`. Returns the evicted one.
     pub(crate) fn evict_for(&mut self, device: &DeviceKey, now: UtcTime) -> Option<DeviceKey> {
         if self.0.contains_key(device) || self.0.len() < MAX_DEVICES {
             return None;
@@ -66,7 +66,7 @@ impl DeviceRegistry {
         Some(gone)
     }
 
-    /// Takes a report. Returns the record of the device if that is news.
+    /// Applies a report. Returns the record of the device if it changed.
     pub(crate) fn apply(&mut self, report: &DeviceReport, now: UtcTime) -> Option<&DeviceRecord> {
         let DeviceReport { device, version, artifact, outcome, text } = report;
         if !self.0.contains_key(device) && self.0.len() >= MAX_DEVICES {
@@ -98,8 +98,9 @@ impl DeviceRegistry {
         Some(record)
     }
 
-    /// What a seed hears of devices. Those that take a product from one channel have one vote together: what counts is the
-    /// newest release that one of them tried, and if that failed on one, it failed. What runs is said of that one, too.
+    /// The devices' results, as reported to a seed. Devices that follow the same channel share one vote: the newest
+    /// release that any of them tried counts, and one failure makes it a failure. The running version is taken from the
+    /// same device.
     pub(crate) fn products(&self) -> BTreeMap<(Product, Channel), ProductRecord> {
         let mut products: BTreeMap<_, ProductRecord> = BTreeMap::new();
         for (device, record) in &self.0 {

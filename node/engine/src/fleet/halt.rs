@@ -1,8 +1,8 @@
-//! Whether so many installs of a release failed that its channel is paused.
+//! The automatic halt: decides whether so many installs of a release failed that its channel is paused.
 //!
-//! Each node has one vote. It counts only if the node was known before the channel pointed to the release, and if
-//! the rollout has reached the node. So nobody can add votes with machines that join later. A node that starts an
-//! install and never reports its end counts as failed: the release may have broken the machine.
+//! Each node has one vote. It counts only if the node was known before the channel pointed to the release, and if the
+//! rollout has reached the node. So an attacker cannot add votes with machines that join later (a Sybil attack). A node
+//! that starts an install and never reports its end counts as failed: the release may have broken the machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,17 +23,17 @@ use crate::metadata::catalog::CatalogView;
 /// The results of installs of a release, as nodes have reported them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct InstallTally {
-    /// Nodes that run it.
+    /// Nodes that run the release.
     pub installed: u64,
     /// Nodes where the install failed or was rolled back.
     pub failed: u64,
     /// Nodes that have started to install.
     pub pending: u64,
-    /// Of all results, those that count for an automatic pause. A node that does not report in time counts as failed.
+    /// Results that count for the automatic halt. A node that does not report in time counts as failed.
     pub votes: u64,
-    /// Of those: the failed ones.
+    /// Votes that are failures.
     pub votes_failed: u64,
-    /// Of the failed ones: nodes that did not report in time.
+    /// Failed votes of nodes that did not report in time.
     #[serde(skip)]
     pub votes_silent: u64,
 }
@@ -42,14 +42,15 @@ pub struct InstallTally {
 /// install on the way there.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CountedBuilds {
-    /// Of the release itself.
+    /// Builds of the release itself.
     pub own: BTreeSet<Digest>,
-    /// Of the way there, each with the builds of the release that it leads to: the turn of one of them is its own.
+    /// Builds of intermediate releases, each with the builds that it leads to. The rollout reaches an intermediate
+    /// build when it reaches one of those.
     pub intermediate: BTreeMap<Digest, BTreeSet<Digest>>,
 }
 
 impl CountedBuilds {
-    /// Of the release that a channel points to.
+    /// The builds that count for the release that a channel points to.
     pub fn of(view: &CatalogView, (product, channel): &(Product, Channel), target: &Version) -> Self {
         let offered = || view.releases_of(product).iter().filter(|release| release.channels.contains(channel));
         let targets: Vec<&Arc<Release>> = offered().filter(|release| release.id.version == *target).collect();
@@ -68,7 +69,8 @@ impl CountedBuilds {
         Self { own, intermediate }
     }
 
-    /// Whether the turn has come that a word on this artifact is about; none: it tells nothing of the release.
+    /// Whether the rollout has reached a node that reports on `artifact`; `None` if the artifact is unrelated to the
+    /// release.
     fn is_reached(&self, artifact: &Digest, is_open: impl Fn(&Digest) -> bool) -> Option<bool> {
         if self.own.contains(artifact) {
             return Some(is_open(artifact));
@@ -77,19 +79,19 @@ impl CountedBuilds {
     }
 }
 
-/// What is asked about: the release that a channel points to.
+/// The release to tally: the one that a channel points to.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TallyQuery<'a> {
     pub(super) followed: &'a (Product, Channel),
     pub(super) policy: &'a ChannelPolicy,
-    /// The artifacts whose installs tell how the release fares.
+    /// The artifacts whose installs count for the release.
     pub(super) builds: &'a CountedBuilds,
-    /// Since when the seed could receive reports. `None`: it cannot, so silence proves nothing.
+    /// Time since which the seed has been able to receive reports. `None` if it cannot, so that silence proves nothing.
     pub(super) listening_since: Option<UtcTime>,
 }
 
 impl InstallTally {
-    /// Adds what one node says, or takes it away.
+    /// Adds or subtracts the tally of one node.
     pub(super) fn adjust(&mut self, one: &Self, is_added: bool) {
         for (sum, one) in [
             (&mut self.installed, one.installed),
@@ -104,8 +106,8 @@ impl InstallTally {
     }
 }
 
-/// Whether a node runs the release, and what it says of installing it (all its builds) since the channel points there. What it
-/// said of other channels, and earlier, does not count.
+/// The tally of one node: whether it runs the release, and the result of installing any of its builds. Reports on other
+/// channels, or from before the channel pointed to the release, do not count.
 pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> InstallTally {
     let TallyQuery { followed, policy, builds, listening_since } = query;
     let Some(record) = node.product(followed) else { return InstallTally::default() };
@@ -114,7 +116,7 @@ pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now
     let Some(last) = &record.last else { return tally };
     let clock = policy.rollout_time(now);
     let is_open = |artifact: &Digest| {
-        // Then nobody's place is needed, which takes a hash.
+        // A full rollout needs no percentile, which saves a hash.
         policy.rollout.is_full_at(clock) || {
             let percentile = percentile_of(artifact, peer.as_bytes());
             policy.rollout.opens_at(percentile, &node.status.labels, clock) == RolloutOpening::Now
@@ -135,7 +137,7 @@ pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now
     tally
 }
 
-/// Whether the release failed on this node; `None` while that is open. Silence counts from the time at which the
+/// Whether the release failed on this node; `None` while that is undecided. Silence counts from the time at which the
 /// release could have broken the node.
 fn verdict(
     policy: &ChannelPolicy,
@@ -160,17 +162,17 @@ fn has_vote(node: &NodeRecord, policy: &ChannelPolicy, last: &InstallReport) -> 
     was_known && !is_forgiven(policy, last)
 }
 
-/// Whoever resumes a release forgives its failures so far. Machines on which it works still count beside those that fail
-/// again.
+/// Whether a later resume of the channel has forgiven a failure. Earlier successes still count beside new failures.
 pub(crate) fn is_forgiven(policy: &ChannelPolicy, last: &InstallReport) -> bool {
     last.outcome != InstallOutcome::Installed && policy.resumed_at.is_some_and(|resumed_at| last.at <= resumed_at)
 }
 
-/// A limit of every channel, whatever its own is: what failed on every machine is not for new ones.
+/// A halt threshold that applies to every channel besides its own: a release that failed on every machine must not
+/// reach new ones.
 pub const FAILED_EVERYWHERE: HaltThreshold = HaltThreshold { failures_percent: 100, min_reports: 3, silence_s: None };
 
-/// Why the channel is to pause; `None` if it continues. The reason has numbers only: everybody can read it, but what
-/// nodes report is for their seed.
+/// The reason to halt the channel; `None` if it continues. The reason contains only numbers, because it is public,
+/// while the reports of nodes are only for their seed.
 pub fn evaluate(policy: &ChannelPolicy, tally: &InstallTally) -> Option<String> {
     let version = policy.version.as_ref().filter(|_| !policy.paused)?;
     let limits = [policy.halt, Some(FAILED_EVERYWHERE)];
@@ -238,7 +240,7 @@ mod tests {
         }
     }
 
-    /// One build, and a stone on the way to it.
+    /// One build, and an intermediate release that leads to it.
     fn builds() -> CountedBuilds {
         let intermediate = BTreeMap::from([(release_between(), BTreeSet::from([artifact()]))]);
         CountedBuilds { own: BTreeSet::from([artifact()]), intermediate }
@@ -248,7 +250,7 @@ mod tests {
         Digest::of(b"a release_between")
     }
 
-    /// What all nodes say to a seed that has listened since then.
+    /// The tally of all nodes at a seed that has listened since `since`.
     fn tally_since(since: Option<i64>, policy: &ChannelPolicy, nodes: &[NodeRecord], now: i64) -> InstallTally {
         let (followed, builds) = (app(), builds());
         let query = TallyQuery { followed: &followed, policy, builds: &builds, listening_since: since.map(at) };
@@ -356,7 +358,7 @@ mod tests {
         assert_eq!((tally.installed, tally.votes, tally.votes_failed), (0, 10, 10));
     }
 
-    /// A node that says this of another release.
+    /// A node that reports this outcome for another release.
     fn of_another(artifact: Digest, outcome: InstallOutcome) -> NodeRecord {
         let mut node = node(-10, outcome, 5);
         node.products[0].1.last.as_mut().expect("an install").artifact = artifact;
@@ -409,7 +411,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever nodes that came after the release say, the channel goes on as without them.
+        /// The reports of nodes that joined after the release never affect the channel.
         #[test]
         fn nodes_that_came_later_change_nothing(
             honest in prop::collection::vec(any::<bool>(), 0..30),

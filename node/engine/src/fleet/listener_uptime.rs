@@ -1,4 +1,4 @@
-//! Since when a seed has been able to receive reports.
+//! The time since which a seed has been able to receive reports.
 //!
 //! A node that does not report is counted as failed only for the time in which the seed was running and connected.
 
@@ -24,7 +24,7 @@ impl ListenerUptime {
         };
     }
 
-    /// Since when reports could be received without a break; `None` if they cannot.
+    /// The time since which reports could be received without a break; `None` if they cannot.
     pub(crate) fn since(&self) -> Option<UtcTime> {
         self.since
     }

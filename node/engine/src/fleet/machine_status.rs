@@ -1,6 +1,6 @@
-//! How a machine stands with the release that its channel points to, as far as its seed knows.
+//! The status of a machine with regard to the release that its channel points to, as far as its seed knows.
 //!
-//! This is the only place that decides it. What lists, searches or counts machines uses the answer.
+//! Only this module derives the status. All code that lists, searches or counts machines uses its result.
 
 use serde::de::IntoDeserializer as _;
 use serde::de::value::{Error, StrDeserializer};
@@ -14,57 +14,57 @@ use updraft_protocol::time::UtcTime;
 use crate::install::gates::{GateName, OpenedBy};
 use crate::io::NodeRecord;
 
-/// What a node sends in place of a gate's name if all gates are open and the release is on its way.
+/// The pseudo gate name that a node reports while all gates are open and the release is downloading.
 pub(crate) const DOWNLOADING: &str = "downloading";
 
-/// Seconds after which a machine that updates should have been seen again: all connect to their seed once a day.
+/// Time within which a working machine should have been seen again: all connect to their seed once a day.
 pub(crate) const MAX_UNSEEN_S: i64 = 25 * 60 * 60;
 
 /// The state of a machine, in one word. States in which a person must act come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MachineState {
-    /// The install failed or was rolled back. It is tried again later.
+    /// The install failed or was rolled back, and is retried later.
     Failed,
     /// A gate is closed until a person changes something.
     Blocked,
     /// The machine did not connect for a long time.
     Gone,
-    /// It runs another release, and has not said why.
+    /// The machine runs another release, and has reported no reason.
     Behind,
-    /// It is not connected, and what it said last explains nothing any more.
+    /// The machine is not connected, and its last report is stale.
     Offline,
     /// A gate is closed and opens by itself.
     Waiting,
     /// The release is being downloaded or installed.
     Installing,
-    /// It runs exactly the release that its channel points to.
+    /// The machine runs exactly the release that its channel points to.
     Current,
 }
 
 updraft_protocol::display_as_in_json!(MachineState);
 
-/// How a machine stands, and why. While machines are only counted or searched, nothing is copied of what they say.
+/// The state of a machine, with its cause. Counting and searching use `T = &str`, to avoid copying the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineStatus<T = String> {
     pub state: MachineState,
     /// The gate that is closed.
     pub gate: Option<GateName>,
-    /// In the machine's words.
+    /// The reason, as the machine reported it.
     pub reason: Option<T>,
-    /// When the gate opens by itself.
+    /// Time at which the gate opens by itself.
     pub opens_at: Option<UtcTime>,
-    /// Who can change it. None: there is nothing to do.
+    /// The party that can open the gate; `None` if no action is needed.
     pub opened_by: Option<OpenedBy>,
 }
 
-/// Whether a machine is in touch with its seed. In a large fleet most connect once a day only.
+/// Whether a machine is connected to its seed. In a large fleet most connect only once a day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MachinePresence {
     Connected,
-    /// It is not connected.
+    /// The machine is not connected.
     Away,
-    /// It did not connect for a long time.
+    /// The machine has not connected for a long time.
     Gone,
 }
 
@@ -80,7 +80,7 @@ impl<'a> MachineStatus<&'a str> {
         MachineStatus { state, gate, reason: reason.map(str::to_owned), opens_at, opened_by }
     }
 
-    /// What a machine says about itself.
+    /// The status that follows from a gate that a machine reports as closed.
     fn from_gate(closed: &'a ClosedGate) -> Self {
         if closed.gate == DOWNLOADING {
             return Self::new(MachineState::Installing, &closed.reason);
@@ -89,14 +89,14 @@ impl<'a> MachineStatus<&'a str> {
         let gate = match GateName::deserialize(name) {
             Ok(GateName::Quarantine) => return Self::new(MachineState::Failed, &closed.reason),
             Ok(gate) => gate,
-            // A gate of a later version.
+            // A gate that only a later version of Updraft knows.
             Err(_) => return Self::new(MachineState::Blocked, &closed.reason),
         };
         let opened_by = gate.opened_by(closed.opens_at);
         let is_waiting = opened_by == OpenedBy::Time;
         Self {
             gate: Some(gate),
-            // A full disk is looked at again at some time. That does not open the gate.
+            // A full disk is checked again at that time, but that does not open the gate.
             opens_at: closed.opens_at.filter(|_| is_waiting),
             opened_by: Some(opened_by),
             ..Self::new(if is_waiting { MachineState::Waiting } else { MachineState::Blocked }, &closed.reason)
@@ -104,7 +104,7 @@ impl<'a> MachineStatus<&'a str> {
     }
 }
 
-/// How `node` stands with the release that this channel points to by its `policy`.
+/// The status of `node` with regard to the release that the channel's `policy` points to.
 pub fn machine_status<'a>(
     node: &'a NodeRecord,
     followed: &(Product, Channel),
@@ -124,7 +124,7 @@ pub fn machine_status<'a>(
     let last = record.and_then(|record| record.last.as_ref());
     let failed = last.filter(|last| last.outcome.is_failure() && target == Some(&last.version));
     let of_channel = |closed: &&ClosedGate| closed.product == followed.0 && closed.channel == followed.1;
-    // The seed knows better what it has permitted. A machine may say so for a day, until it connects again.
+    // The seed's own policy overrides the report, which may be up to a day old.
     let is_lifted = |reported: &MachineStatus<&str>| {
         let Some(policy) = policy.filter(|_| reported.state == MachineState::Blocked) else { return false };
         match reported.gate {

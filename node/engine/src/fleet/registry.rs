@@ -1,8 +1,8 @@
-//! What a seed knows of each machine: since when, by which ticket, what it runs, and how its last install ended.
+//! A seed's record of each machine: when it was first seen, its ticket, what it runs, and how its last install ended.
 //!
-//! A ticket let each of them in, and they report the rest themselves. One ticket can let in many, so only a few
-//! newcomers a day may vote. There may be a hundred thousand machines: what is done every few seconds looks at those
-//! that are connected, or of which something is new, not at all.
+//! Each machine enrols with a ticket, and reports the rest itself. One ticket can enrol many machines, so only a few
+//! newcomers a day get a vote. There may be a hundred thousand machines, so periodic work visits those that are
+//! connected or have changed, not all of them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -17,29 +17,30 @@ use updraft_protocol::time::UtcTime;
 
 use crate::io::NodeRecord;
 
-/// Seconds for which a machine is listed whose membership ended while it was away. People may ask what became of it.
+/// Time for which a machine stays listed after its membership ended while it was away, so that operators can still look
+/// it up.
 const RETENTION_PERIOD_S: i64 = DAY_S;
 /// Newcomers that get a vote each day, however small the fleet is.
 const MIN_NEW_VOTERS_A_DAY: usize = 16;
-/// And one for so many that have one.
+/// A large fleet instead gets one new voter a day for this many existing voters.
 const VOTERS_PER_NEW_VOTER: usize = 10;
 const DAY_S: i64 = 86_400;
 const HOUR_S: i64 = 3_600;
-/// Seconds between two notes on disk that a node was seen.
+/// Interval between two writes of the time at which a node was last seen.
 const SAVE_SEEN_INTERVAL_S: i64 = 300;
-/// Machines that are counted again at once although nothing is new of them. With the time, what they said gets old.
+/// Unchanged machines that are counted again in each round, because their reports become stale with time.
 const RECOUNT_BATCH: usize = 1_024;
 
-/// Something new about an install, as a machine tells it.
+/// An install attempt that a machine has reported for the first time, or with a new outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReportedAttempt {
     pub(crate) product: Product,
     pub(crate) attempt: InstallReport,
-    /// It is of another artifact than what this seed knew before.
+    /// The attempt concerns another artifact than the previous one known to this seed.
     pub(crate) is_new_artifact: bool,
 }
 
-/// Nodes of which something is new.
+/// Nodes whose changes are not yet saved or counted.
 #[derive(Debug, Default)]
 struct DirtyNodes {
     unsaved: BTreeSet<PeerId>,
@@ -53,26 +54,26 @@ impl DirtyNodes {
     }
 }
 
-/// All nodes.
+/// The records of all nodes of the fleet.
 #[derive(Debug, Default)]
 pub(crate) struct NodeRegistry {
     nodes: BTreeMap<PeerId, NodeRecord>,
-    /// The terms of those that a ticket let in here. Whoever decides about a machine at the door has the same map, until one
-    /// of them changes.
+    /// The ticket claims of the machines that enrolled here. The map is shared with the admission policy, and copied on
+    /// write.
     terms: Arc<BTreeMap<PeerId, Terms>>,
     /// Nodes that have a vote.
     voters: usize,
-    /// When the votes of the last day were given, oldest first.
+    /// The times at which the votes of the last day were granted, oldest first.
     recent_votes: VecDeque<UtcTime>,
     dirty: DirtyNodes,
     forgotten: BTreeSet<PeerId>,
-    /// Whoever comes after this one is counted next.
+    /// The last node of the previous recount round.
     cursor: Option<PeerId>,
-    /// When each node was last seen, as far as that is saved.
+    /// The last-seen time of each node, as saved on disk.
     saved_seen: BTreeMap<PeerId, UtcTime>,
     /// This seed's clock at the last update, to notice that it was set back.
     latest: Option<UtcTime>,
-    /// None of the machines that could be missed was seen last before this.
+    /// A lower bound on the last-seen times of all machines that could go missing.
     oldest_seen: Option<UtcTime>,
 }
 
@@ -81,7 +82,7 @@ fn is_resident(node: &NodeRecord) -> bool {
     !node.products.is_empty() && node.terms.as_ref().is_none_or(|terms| terms.member_for_s.is_none())
 }
 
-/// Whether a machine is away for good, by the terms of its ticket.
+/// Whether a machine has left for good, according to the claims of its ticket.
 fn has_left(node: &NodeRecord, now: UtcTime) -> bool {
     let away_s = now.seconds_since(node.last_seen);
     let is_expired =
@@ -104,8 +105,8 @@ impl NodeRegistry {
         self.latest = Some(now);
     }
 
-    /// The clock was wrong and is right now: forgets times in the future. Votes given at such times would never count,
-    /// and would take the place of new ones.
+    /// Clamps future times to `now` after the clock was corrected. Votes granted at such times would never count, and
+    /// would use up the quota for new ones.
     fn clamp_future_times(&mut self, now: UtcTime) {
         self.oldest_seen = None;
         for (peer, node) in &mut self.nodes {
@@ -121,8 +122,8 @@ impl NodeRegistry {
         }
     }
 
-    /// Notes which nodes are connected. The votes that are free today go to those of them that follow a product, in the
-    /// order in which they came. Machines that have left for good are forgotten.
+    /// Records which nodes are connected. Today's free votes go to those of them that follow a product, in the order in
+    /// which they were first seen. Machines that have left for good are forgotten.
     pub(crate) fn update(&mut self, connected: &[PeerId], now: UtcTime) {
         let latest = self.latest.replace(now);
         if latest.is_some_and(|latest| now < latest) {
@@ -141,7 +142,7 @@ impl NodeRegistry {
         for peer in waiting {
             self.grant_vote(&peer, now);
         }
-        // This looks at all machines, so it is done once an hour.
+        // This scans all machines, so it runs only once an hour.
         if latest.is_none_or(|latest| latest.unix() / HOUR_S != now.unix() / HOUR_S) {
             let left = self.nodes.iter().filter(|(_, node)| has_left(node, now));
             for peer in left.map(|(peer, _)| peer.clone()).collect::<Vec<_>>() {
@@ -150,7 +151,7 @@ impl NodeRegistry {
         }
     }
 
-    /// A node that stays gets its vote, if one is free today.
+    /// Grants a resident node its vote, if today's quota allows.
     fn grant_vote(&mut self, peer: &PeerId, now: UtcTime) {
         let is_free = self.free_votes(now) > 0;
         let waits = |node: &&mut NodeRecord| node.may_vote_since.is_none() && is_resident(node);
@@ -162,7 +163,7 @@ impl NodeRegistry {
         }
     }
 
-    /// How many nodes may get a vote now.
+    /// The number of votes that may still be granted today.
     fn free_votes(&mut self, now: UtcTime) -> usize {
         while self.recent_votes.front().is_some_and(|since| now.seconds_since(*since) >= DAY_S) {
             self.recent_votes.pop_front();
@@ -175,12 +176,12 @@ impl NodeRegistry {
         &self.nodes
     }
 
-    /// The terms of every machine that a ticket let in here.
+    /// The ticket claims of every machine that enrolled here.
     pub(crate) fn terms(&self) -> Arc<BTreeMap<PeerId, Terms>> {
         Arc::clone(&self.terms)
     }
 
-    /// A machine is here that a ticket with these terms let in.
+    /// Enrols a connected machine that presented a ticket with these claims.
     pub(crate) fn enrol(&mut self, peer: &PeerId, terms: Terms, now: UtcTime) {
         self.mark_seen(peer, now);
         let Some(node) = self.nodes.get_mut(peer).filter(|_| self.terms.get(peer) != Some(&terms)) else { return };
@@ -189,7 +190,8 @@ impl NodeRegistry {
         self.dirty.add(peer);
     }
 
-    /// The grant of a machine names a ticket. Whoever signed it may be a thief of the key, so this does not let it in.
+    /// Records the ticket that a machine's grant names. The grant may be signed with a stolen key, so this does not
+    /// enrol the machine.
     pub(crate) fn note_ticket(&mut self, peer: &PeerId, terms: &Terms) {
         if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.terms.is_none()) {
             (node.terms, node.is_known_by_grant) = (Some(terms.clone()), true);
@@ -197,7 +199,7 @@ impl NodeRegistry {
         }
     }
 
-    /// A node is here.
+    /// Records that a node is connected now.
     pub(crate) fn mark_seen(&mut self, peer: &PeerId, now: UtcTime) {
         let node = self.nodes.entry(peer.clone()).or_insert_with(|| NodeRecord::new(now));
         node.last_seen = node.last_seen.max(now);
@@ -226,7 +228,7 @@ impl NodeRegistry {
         true
     }
 
-    /// A node says what it is, what it runs, and how its installs go. Returns what is new of the installs.
+    /// Applies a node's status report. Returns the install attempts that are new in it.
     pub(crate) fn apply_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: UtcTime) -> Vec<ReportedAttempt> {
         let Some(node) = self.nodes.get_mut(peer) else { return Vec::new() };
         let mut attempts = Vec::new();
@@ -247,12 +249,12 @@ impl NodeRegistry {
             (node.status, node.products) = (status, products);
             self.dirty.add(peer);
         }
-        // At once: the next release may come before the next update.
+        // Grant the vote at once: the next release may come before the next `update`.
         self.grant_vote(peer, now);
         attempts
     }
 
-    /// The nodes that did not connect for this long, each once. Only those that are expected to come back.
+    /// Resident nodes that have not connected for `gone_after_s`. Each is returned only once.
     pub(crate) fn take_missing(&mut self, gone_after_s: i64, now: UtcTime) -> Vec<PeerId> {
         let is_gone = |seen: UtcTime| now.seconds_since(seen) >= gone_after_s;
         if self.oldest_seen.is_some_and(|seen| !is_gone(seen)) {
@@ -272,24 +274,24 @@ impl NodeRegistry {
         missing
     }
 
-    /// Something about a node changed that is not written here, such as whether it is connected.
+    /// Marks a node for a recount after a change outside its record, such as a disconnect.
     pub(crate) fn mark_uncounted(&mut self, peer: &PeerId) {
         self.dirty.uncounted.insert(peer.clone());
     }
 
-    /// The nodes to be counted: those of which something is new since the last call, and a few others in turns.
+    /// The nodes to count: those that changed since the last call, and a batch of others in round-robin order.
     pub(crate) fn take_uncounted(&mut self) -> BTreeSet<PeerId> {
         let mut uncounted = std::mem::take(&mut self.dirty.uncounted);
         let next = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let batch = self.nodes.range((next, Bound::Unbounded)).take(RECOUNT_BATCH).map(|(peer, _)| peer.clone());
         let batch: Vec<PeerId> = batch.collect();
-        // After the last one comes the first.
+        // Wrap around after the last node.
         self.cursor = batch.last().filter(|_| batch.len() == RECOUNT_BATCH).cloned();
         uncounted.extend(batch);
         uncounted
     }
 
-    /// What changed since the last call, for at most `most` nodes: those to keep, and those to forget.
+    /// The changes since the last call: at most `limit` records to save, and the nodes to delete.
     pub(crate) fn take_changes(&mut self, limit: usize) -> (Vec<(PeerId, NodeRecord)>, Vec<PeerId>) {
         let peers: Vec<PeerId> = self.dirty.unsaved.iter().take(limit).cloned().collect();
         let mut kept = Vec::new();
@@ -300,7 +302,7 @@ impl NodeRegistry {
                 kept.push((peer, node.clone()));
             }
         }
-        // Who came back since is not forgotten.
+        // A node that has come back since is not deleted.
         let gone = std::mem::take(&mut self.forgotten);
         (kept, gone.into_iter().filter(|peer| !self.nodes.contains_key(peer)).collect())
     }

@@ -1,22 +1,22 @@
-//! How a release is started, and how its health is checked. This comes from the configuration of the node, never
-//! from signed metadata: only the operator decides what runs on a machine.
+//! Settings for starting a release and checking its health. They come from the configuration of the node, never from
+//! signed metadata: only the operator decides what runs on a machine.
 
-/// What a subscription allows a release, and what follows the switch.
+/// A subscription's pre-install hook, activation, health check and file permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActivationSettings {
-    /// Who is asked before a release replaces the one that runs.
+    /// The pre-install hook, run before a release replaces the running one.
     pub hook: Option<PreInstallHook>,
-    /// How a release is started; `None` starts nothing.
+    /// The way to start a release; `None` starts nothing.
     pub activation: Option<Activation>,
-    /// What proves that it works; `None` asks for no proof.
+    /// The health check; `None` for none.
     pub health: Option<HealthPolicy>,
-    /// Starts of one release that may be tried before it is given up.
+    /// Maximum number of starts of one release before it is given up.
     pub max_attempts: u32,
-    /// Whether its files may get setuid, setgid and capabilities.
+    /// Whether a release's files may get setuid, setgid and capabilities.
     pub allow_setuid: bool,
 }
 
-/// Starts that are tried where nobody says otherwise.
+/// The default of [`ActivationSettings::max_attempts`].
 pub const DEFAULT_MAX_ATTEMPTS: u32 = 3;
 
 impl Default for ActivationSettings {
@@ -31,67 +31,65 @@ impl ActivationSettings {
         self.activation.is_some() || self.health.is_some()
     }
 
-    /// Whether it was started too often.
+    /// Whether a release was started too often.
     pub(crate) fn is_exhausted(&self, attempts: u32) -> bool {
         self.can_fail() && attempts > self.max_attempts
     }
 }
 
-/// A program that says whether the machine may be disturbed now.
+/// A program that decides whether a release may be installed now (the setting `ask`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreInstallHook {
-    /// It ends with status 0 if it may.
+    /// The command, which exits with status 0 to allow the install.
     pub command: Vec<String>,
-    /// Milliseconds that it may take.
     pub timeout_ms: u64,
-    /// Seconds for which it may say no to a release.
+    /// Longest time for which the hook may defer a release.
     pub max_defer_s: u32,
 }
 
-/// How a release is started.
+/// The start method of a release, and its timeout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Activation {
     pub starter: StartMethod,
-    /// Milliseconds that it may take.
     pub timeout_ms: u64,
 }
 
-/// What starts a release.
+/// The mechanism that starts a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartMethod {
     /// A restart of this systemd unit.
     Unit(String),
     /// This command with its arguments.
     Command(Vec<String>),
-    /// The node itself is what is installed: it ends, and whoever keeps it up starts it from `current`.
+    /// A self-update: the node exits, and its supervisor starts it again from `current`.
     Node,
 }
 
-/// How a release proves that it works.
+/// The health check of a new release, with its schedule and thresholds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthPolicy {
     pub check: HealthProbe,
-    /// Milliseconds between two checks.
+    /// Interval between two checks.
     pub interval_ms: u64,
-    /// Milliseconds that one check may take.
+    /// Timeout of one check.
     pub timeout_ms: u64,
-    /// Checks in a row that must succeed.
+    /// Consecutive checks that must succeed.
     pub successes: u32,
-    /// Checks in a row that must fail before a release that worked is given up.
+    /// Consecutive checks that must fail before a release that worked is given up.
     pub failures: u32,
-    /// Milliseconds for which a release is watched.
+    /// Length of the probation (soak time).
     pub probation_ms: u64,
 }
 
-/// A question that has a yes or no.
+/// A probe that a healthy release passes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HealthProbe {
-    /// Does this command end with status 0?
+    /// Passes if this command exits with status 0.
     Command(Vec<String>),
-    /// Does a GET of this `http://` URL answer with 2xx?
+    /// Passes if a GET of this `http://` URL returns 2xx.
     Http(String),
-    /// Is this systemd unit active, without having been restarted by systemd?
+    /// Passes if this systemd unit is active, and systemd has not restarted it.
     Unit(String),
-    /// Does this node run? That it asks is the answer: what is watched is whether it goes on running.
+    /// Passes whenever this node runs the check, so the probation tests that the node keeps running.
     Node,
 }

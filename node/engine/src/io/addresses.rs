@@ -1,12 +1,12 @@
 //! Whether a peer is on the local network, by the address of its session.
 //!
-//! Local are this machine, its links, private networks (RFC 1918, RFC 4193), and addresses next to one that this
-//! node listens on. DNS names and relayed sessions are never local.
+//! Local addresses are those of this machine, its links, private networks (RFC 1918, RFC 4193), and the subnets in
+//! which this node listens. DNS names and relayed sessions are never local.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::collections::BTreeSet;
 
-/// Own addresses that are remembered. Bounds what interfaces that come and go may leave behind.
+/// Maximum number of own addresses. Bounds what short-lived interfaces leave behind.
 pub(crate) const MAX_OWN_ADDRESSES: usize = 64;
 
 /// The IP address that a multiaddress begins with.
@@ -28,7 +28,8 @@ pub(crate) fn is_tcp(address: &str) -> bool {
     address.split('/').any(|part| part == "tcp")
 }
 
-/// Whether an own address tells which others are local. A loopback or link-local one does not: all of its kind are.
+/// Whether an own address identifies a local network. A loopback or link-local one does not: all such addresses are
+/// local anyway.
 pub fn identifies_network(own: IpAddr) -> bool {
     match own {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local()),
@@ -42,7 +43,7 @@ pub(crate) fn is_lan(address: &str, own: &BTreeSet<IpAddr>) -> bool {
     !address.contains("/p2p-circuit") && ip_of(address).is_some_and(|ip| is_local(ip, own))
 }
 
-/// The same for an IP address that was seen itself.
+/// Whether `ip` is on the local network of a node that listens on `own`.
 pub fn is_local(ip: IpAddr, own: &BTreeSet<IpAddr>) -> bool {
     match ip {
         IpAddr::V4(ip) => is_local_v4(ip) || own.iter().any(|own| is_subnet_v4(*own, ip)),
@@ -50,9 +51,9 @@ pub fn is_local(ip: IpAddr, own: &BTreeSet<IpAddr>) -> bool {
     }
 }
 
-/// Whether the remote end at the multiaddress `address` is at the site of a node that listens on `own`: on
-/// the same machine, link or subnet, or in what one site has of a large private network. All of a
-/// private network may span the world, so that it makes nobody near.
+/// Whether the remote end at the multiaddress `address` is at the site of a node that listens on `own`: on the same
+/// machine, link or subnet, or in the same site prefix of a large private network. A private network may span the
+/// world, so sharing one is not enough.
 pub fn is_near(address: &str, own: &BTreeSet<IpAddr>) -> bool {
     if address.contains("/p2p-circuit") {
         return false;
@@ -66,14 +67,13 @@ pub fn is_near(address: &str, own: &BTreeSet<IpAddr>) -> bool {
     }
 }
 
-/// A site rarely has more than two bytes' worth of the large private networks; in 192.168.0.0/16
-/// every third byte may be another site.
+/// A site rarely has more than a /16 of the large private networks. In 192.168.0.0/16, every /24 may be another site.
 fn is_site_v4(own: IpAddr, ip: Ipv4Addr) -> bool {
     let large = |ip: Ipv4Addr| ip.is_private() && ip.octets()[0] != 192;
     is_subnet_v4(own, ip) || matches!(own, IpAddr::V4(own) if large(ip) && own.octets()[..2] == ip.octets()[..2])
 }
 
-/// The first 48 bits of a unique local address are one site (RFC 4193 3.2).
+/// The first 48 bits of a unique local address identify one site (RFC 4193 §3.2).
 fn is_site_v6(own: IpAddr, ip: Ipv6Addr) -> bool {
     is_subnet_v6(own, ip)
         || matches!(own, IpAddr::V6(own) if ip.is_unique_local() && own.octets()[..6] == ip.octets()[..6])
@@ -87,12 +87,12 @@ fn is_local_v6(ip: Ipv6Addr) -> bool {
     ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local()
 }
 
-/// The first three bytes: nobody tells how large an IPv4 subnet is, and smaller ones are rare.
+/// Assumes a /24: the size of an IPv4 subnet is unknown, and smaller ones are rare.
 fn is_subnet_v4(own: IpAddr, ip: Ipv4Addr) -> bool {
     matches!(own, IpAddr::V4(own) if own.octets()[..3] == ip.octets()[..3])
 }
 
-/// An IPv6 subnet has 64 bits (RFC 4291 2.5.1).
+/// An IPv6 subnet is a /64 (RFC 4291 §2.5.1).
 fn is_subnet_v6(own: IpAddr, ip: Ipv6Addr) -> bool {
     matches!(own, IpAddr::V6(own) if own.octets()[..8] == ip.octets()[..8])
 }

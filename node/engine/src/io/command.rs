@@ -1,4 +1,4 @@
-//! What an operator asks of a running node.
+//! The commands that an operator gives to a running node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use updraft_protocol::release::Release;
 
 use super::{InstalledRelease, PushedRole};
 
-/// A request of an operator. If it is refused, the only effect is [`super::Effect::Refused`].
+/// A command of an operator. If it is refused, the only effect is [`super::Effect::Refused`].
 #[derive(Debug, Clone)]
 pub enum OperatorCommand {
     /// Download an artifact, installed or not.
@@ -23,19 +23,19 @@ pub enum OperatorCommand {
         version: Option<Version>,
         /// Do not wait for the rollout or for maintenance.
         skip_rollout: bool,
-        /// A number of its own, under which a subscription says how it ended.
+        /// The id under which a subscription reports the result of this command.
         request_id: u64,
     },
-    /// Go back to an earlier release.
+    /// Roll back to an earlier release.
     RollBack {
         product: Product,
-        /// The version to go back to; `None` for the previous one.
+        /// The version to roll back to; `None` for the previous one.
         to: Option<Version>,
-        /// Keep the version that is left from being installed again.
+        /// Hold the version that is rolled back, so that it is not installed again.
         hold: bool,
         /// The releases that each install directory still has.
         kept: BTreeMap<String, Vec<InstalledRelease>>,
-        /// As for `Install`.
+        /// The id under which a subscription reports the result of this command.
         request_id: u64,
     },
     /// Keep a version from being installed; `None` for all versions.
@@ -49,19 +49,19 @@ pub enum OperatorCommand {
         product: Product,
         version: Option<Version>,
     },
-    /// The clock is right, although it is behind the time of a signature.
+    /// Trust the clock, although it is behind the time of a signature.
     TrustClock,
-    /// Nothing newer than the metadata here was ever signed.
+    /// Confirm that no metadata newer than this node's was ever signed.
     TrustMetadata,
     /// End the ban of a peer.
     Unban(PeerId),
     /// Remove a node from the list of the fleet.
     ForgetNode(PeerId),
-    /// Let others install in place of a machine whose turn it is.
+    /// End a machine's turn in a rolling update, so that others can install.
     EndTurn(PeerId),
     /// Remove all artifacts that nothing needs.
     CollectGarbage,
-    /// Push a signed role to the seeds, instead of the one before.
+    /// Push a signed role to the seeds, replacing any previous push.
     Push(Box<PushedRole>),
     EndPush,
     /// Remove an artifact that was pushed, if no product here needs it.

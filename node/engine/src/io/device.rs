@@ -7,7 +7,7 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport, if_understood};
 use updraft_protocol::time::UtcTime;
 
-/// A device, and what it follows.
+/// Identifies a device by its name and the channel that it follows.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DeviceKey {
     pub product: Product,
@@ -18,35 +18,35 @@ pub struct DeviceKey {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeviceInput {
-    /// It asks for an update.
+    /// The device polls for an update.
     Polled(DeviceKey),
-    /// It says how an install went.
+    /// The device reports on an install.
     Reported(DeviceReport),
 }
 
-/// What a device says about an install.
+/// A device's report on an install.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceReport {
     pub device: DeviceKey,
     /// The version of the release, and its artifact.
     pub version: Version,
     pub artifact: Digest,
-    /// How far the install came.
+    /// The progress or result of the install.
     pub outcome: InstallOutcome,
-    /// The device's words.
+    /// The device's own message.
     pub text: String,
 }
 
-/// What a node remembers of a device.
+/// A node's stored record of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRecord {
-    /// The version that it installed last.
+    /// The version that the device installed last.
     pub runs: Option<Version>,
     /// Versions whose install ended, the latest last.
     pub ended: Vec<Version>,
-    /// Its last install.
+    /// The device's last install attempt.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<InstallReport>,
-    /// When it last asked for an update or reported one, within half a day.
+    /// Time of the last poll or report, accurate to half a day.
     pub seen: Option<UtcTime>,
 }

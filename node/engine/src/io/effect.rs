@@ -1,4 +1,4 @@
-//! Everything a node can decide to do, as data. Shells carry it out.
+//! Everything a node can decide to do, as data. The shells apply these effects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::{
     PushEffect, SwarmEffect, TurnRecord,
 };
 
-/// A file to be kept. Saved in the order given; a crash between any two does no harm.
+/// An item to write to disk. Items are saved in order; a crash between any two does no harm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SaveItem {
     /// Metadata, by file name.
@@ -31,14 +31,14 @@ pub enum SaveItem {
     },
     /// A small target.
     Target {
-        /// Its digest, under which it is kept.
+        /// The digest under which the target is stored.
         sha256: Digest,
         /// Exact bytes.
         bytes: Vec<u8>,
     },
-    /// What the set that follows teaches for good.
+    /// Facts that the following metadata establishes permanently.
     Memory(LearnedFacts),
-    /// This directory holds the newest metadata that was signed: it is the original, and no restored copy.
+    /// Marks this directory as the original rather than a restored copy: it holds the newest signed metadata.
     Original,
 }
 
@@ -47,9 +47,9 @@ pub enum SaveItem {
 pub enum Effect {
     /// For the network shell.
     Swarm(SwarmEffect),
-    /// For the thread that keeps files and the database.
+    /// For the thread that writes files and the database.
     Store(StoreEffect),
-    /// Answer a metadata request from the store.
+    /// Respond to a metadata request with a file from the store.
     RespondFromStore {
         /// From [`super::SwarmInput::MetaRequested`].
         channel: u64,
@@ -59,46 +59,47 @@ pub enum Effect {
     Journal(Box<JournalEntry>),
     /// For the installer shell.
     Install { directory: String, effect: InstallEffect },
-    /// A product is assigned to this machine: look where it goes, and what is there. `Engine::followed` takes the answer.
+    /// Resolve the install directory and state of a product assigned to this machine. `Engine::on_subscribed` takes the
+    /// response.
     Subscribe { product: Product, channel: Channel },
-    /// To be remembered before what follows is begun.
+    /// Save a change of a hold before any following effect begins.
     Hold(HoldChange),
     /// For a pushed release.
     Push(PushEffect),
-    /// Sign a pause, unless the channel points to another version by now.
+    /// Halt a rollout by signing a pause, unless the channel points to another version by now.
     Halt {
         product: Product,
         channel: Channel,
         /// The version that failed.
         version: Version,
-        /// Why, for everybody to read.
+        /// The public reason.
         reason: String,
     },
-    /// The head grows old: sign it again (seed).
+    /// Sign the head again before it gets stale. Only on a seed.
     Resign,
-    /// Sign a grant for a machine, and send it there. That of this seed itself is answered by [`super::Input::Granted`].
+    /// Sign a grant and send it to the machine. This seed's own grant is returned as [`super::Input::Granted`].
     Grant { peer: PeerId, grant: Grant },
-    /// Another running machine has this node's key: start again with a new one.
+    /// Restart with a new identity, because another running machine has this node's key.
     RenewIdentity,
-    /// Another seed seems to have the keys of this one: an alarm, unless that one is in charge by now. `head`: it signed this.
+    /// Raise an alarm about another seed with the same keys, unless that seed is the leader by now. `head` is the
+    /// version that it signed.
     DuplicateSeed { alarm: NodeEvent, head: Option<u64> },
     /// A command of the operator is refused. The only effect of that command.
     Refused(CommandRefusal),
-    /// Tell people.
+    /// Emit an event to the operator.
     Event(NodeEvent),
 }
 
-/// What is to be kept or removed on disk. Done in the order given.
+/// A write or a removal on disk. These effects are applied in order.
 #[derive(Debug, Clone)]
 pub enum StoreEffect {
-    /// Keep these files, in order.
+    /// Save these items, in order.
     Save(Vec<SaveItem>),
-    /// Open or create an artifact in the store. Answered by `ArtifactOpened`.
+    /// Open or create an artifact in the store. The response is `ArtifactOpened`.
     Open {
         manifest: Arc<Manifest>,
     },
-    /// Compare what is held of an artifact, of which a block could not be read. Answered by `ArtifactChecked` where
-    /// pieces are lost.
+    /// Check the stored pieces of an artifact after a read error. The response is `ArtifactChecked` if pieces are lost.
     Check {
         artifact: Digest,
         /// The pieces that count as held.
@@ -106,18 +107,18 @@ pub enum StoreEffect {
         /// Hash all of them, too.
         hash: bool,
     },
-    /// Make the artifact of a release with a patch. Answered by `Patched`.
+    /// Reconstruct the artifact of a release from a patch. The response is `Patched`.
     Patch {
         step: PatchStep,
-        /// Where the release is installed, or will be: the directory, and the name of its tree below `releases/`.
+        /// The install directory of the release, and the name of its tree below `releases/`, which may not exist yet.
         tree: Option<(String, String)>,
     },
-    /// Remember where a peer was reached.
+    /// Save the addresses at which a peer was reached.
     SavePeer {
         peer: PeerId,
-        /// Its dialable addresses.
+        /// Dialable addresses.
         addresses: Vec<String>,
-        /// Everybody who is connected now, and must not be forgotten for it.
+        /// The peers connected now, which must not be evicted for this one.
         connected: Vec<PeerId>,
     },
     SaveBan(PeerBan),
@@ -128,50 +129,49 @@ pub enum StoreEffect {
     Remove {
         artifacts: Vec<Digest>,
     },
-    /// Remember that an operator asked for an artifact.
+    /// Record that an operator requested an artifact.
     Pin {
         artifact: Digest,
-        /// How long it stays.
+        /// Expiry of the pin.
         until: UtcTime,
     },
-    /// An artifact does not stay any more for having been asked for.
+    /// Remove the pin of an artifact.
     Unpin {
         artifact: Digest,
     },
-    /// Remove small files that nothing names any more, but for the last of them.
+    /// Remove small files that no metadata names any more, except the most recent of them.
     PruneSmallFiles {
-        /// Those that stay.
+        /// The files that metadata still names.
         named: BTreeSet<Digest>,
     },
-    /// In place of what was kept before.
+    /// Replace the stored membership record.
     SaveMembership(MembershipRecord),
-    /// Keep that it is the turn of a machine to install, or is not any more. Answered by [`super::Input::TurnSaved`] when it is
-    /// on disk.
+    /// Save or delete the turn of a machine. The response is [`super::Input::TurnSaved`], once the change is on disk.
     SaveTurn {
         peer: PeerId,
         turn: Option<TurnRecord>,
-        /// Grows with every change.
+        /// Sequence number of the change.
         number: u64,
     },
     SaveDevice(DeviceKey, DeviceRecord),
     ForgetDevice(DeviceKey),
-    /// Keep what is known of nodes.
+    /// Save and delete node records.
     SaveNodes {
-        /// New or changed.
+        /// New or changed records.
         kept: Vec<(PeerId, NodeRecord)>,
-        /// Not remembered any more.
+        /// Nodes whose records are deleted.
         forgotten: Vec<PeerId>,
     },
 }
 
-/// What a node keeps of who belongs to the repository.
+/// A node's stored state of membership in the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MembershipRecord {
-    /// Its own grant.
+    /// The node's own grant.
     pub grant: Option<Signed>,
-    /// All that was shut out.
+    /// All revocations.
     pub revoked: Vec<Signed>,
-    /// At a seed: which machine has used each ticket for one.
+    /// On a seed: the machine that has used each single-use ticket.
     pub used: BTreeMap<u64, PeerId>,
 }
 
@@ -191,29 +191,29 @@ impl From<SwarmEffect> for Effect {
 pub struct PeerBan {
     #[serde(rename = "peer_id")]
     pub peer: PeerId,
-    /// What the peer did, such as "sent a wrong piece".
+    /// The offence, such as "sent a wrong piece".
     pub reason: String,
     pub banned_at: UtcTime,
-    /// When it may come back.
+    /// End of the ban.
     #[serde(rename = "until")]
     pub ends_at: UtcTime,
-    /// How often it was banned, this time included.
+    /// Number of bans of this peer, including this one.
     pub offences: u32,
 }
 
-/// What must be on disk before the set that taught it.
+/// Facts from new metadata that must reach the disk before the metadata itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LearnedFacts {
     /// Releases seen for the first time: target path, SHA-256 of the signed entry.
     pub targets: Vec<(String, Digest)>,
     /// Floors that are new or higher.
     pub floors: Vec<(Product, SecurityFloor)>,
-    /// When the newest believable head was signed.
+    /// Signing time of the newest head with a plausible date.
     pub signed_at: Option<UtcTime>,
 }
 
 impl LearnedFacts {
-    /// Whether there is nothing to keep.
+    /// Whether there is nothing to save.
     pub fn is_empty(&self) -> bool {
         self.targets.is_empty() && self.floors.is_empty() && self.signed_at.is_none()
     }
@@ -224,7 +224,7 @@ impl LearnedFacts {
 pub struct SecurityFloor {
     /// No version below may be installed.
     pub version: Version,
-    /// The root under whose targets key it was signed. Once a later root takes that key away, the
-    /// floor no longer holds: that is how a floor is lowered on purpose, and no online key can do it.
+    /// The root under whose targets key the floor was signed. The floor lapses once a later root removes that key. That
+    /// is how a floor is lowered on purpose, and no online key can do it.
     pub root_version: u64,
 }

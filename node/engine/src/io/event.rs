@@ -1,4 +1,4 @@
-//! What a node reports to people: its log, `updraft events`, `updraft history`.
+//! Events that a node emits for operators: to its log, `updraft events` and `updraft history`.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -6,15 +6,14 @@ use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
-/// What a node tells people: its log, `updraft events`, `updraft history`.
+/// An event for the node's log, `updraft events` and `updraft history`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeEvent {
-    /// What happened, one word in snake case.
     pub kind: EventKind,
     pub product: Option<Product>,
     pub version: Option<Version>,
     pub peer: Option<PeerId>,
-    /// The sentence for people.
+    /// A human-readable description.
     pub text: String,
 }
 
@@ -26,11 +25,11 @@ pub struct HistoryRow {
     pub kind: String,
     pub product: Option<Product>,
     pub version: Option<Version>,
-    /// The sentence for people.
+    /// A human-readable description.
     pub text: String,
 }
 
-/// What kinds of things happen.
+/// The kind of an event, serialised in snake case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
@@ -38,35 +37,35 @@ pub enum EventKind {
     PeerDisconnected,
     /// Two running machines have the identity of a peer.
     IdentityShared,
-    /// A peer sent something provably wrong.
+    /// A peer misbehaved, and was banned or disconnected.
     PeerBlamed,
     /// A newer head was verified.
     HeadVerified,
-    /// A newer set of releases and policies is in force.
+    /// Newer releases and policies are in effect.
     CatalogUpdated,
     FetchStarted,
     /// Every piece of an artifact is verified.
     FetchComplete,
-    /// A download cannot go on.
+    /// A download cannot continue.
     FetchStopped,
     /// A release was unpacked and made durable.
     Staged,
     Installed,
-    /// The previous release is back.
+    /// The node rolled back to the previous release.
     RolledBack,
     /// A release failed here for good: it is quarantined.
     InstallFailed,
-    /// An install cannot go on now, and is tried again.
+    /// An install cannot continue now, and is retried.
     InstallPostponed,
     /// A product was stopped and removed, because it is not assigned to this machine any more.
     Removed,
-    /// Something of an installed release is missing or damaged on disk.
+    /// Files of an installed release are missing or damaged.
     InstallDamaged,
-    /// Somebody changed or added files in a release, which the next update leaves behind.
+    /// Files were changed in or added to an installed release, and the next update does not carry them over.
     FilesLeftBehind,
     /// An operator held a product or a version, or lifted that.
     HoldChanged,
-    /// What a command of the operator said: an activation, or a health check that failed.
+    /// The output of a configured command: an activation, or a health check that failed.
     CommandOutput,
     Published,
     /// Old releases left a product's list.
@@ -75,62 +74,62 @@ pub enum EventKind {
     KeysChanged,
     /// Proof was found that a key of the repository signed two contradicting files.
     Equivocation,
-    /// The key that such proof was held against was replaced.
+    /// The key that had equivocated was replaced.
     EquivocationCleared,
     /// A release that was pushed to this seed is not published.
     PushRefused,
-    /// Something an operator must look at.
+    /// A problem that needs an operator's attention.
     Alarm,
-    /// A release is not what it was when it was signed first; it is refused.
+    /// A release differs from how it was first signed, and is refused.
     ReleaseAltered,
-    /// Signed metadata lowers a security floor; the higher one holds.
+    /// Signed metadata lowers a security floor; the higher one stays in effect.
     FloorHeld,
     /// The clock is wrong beyond doubt; nothing is installed or signed by it.
     ClockUntrusted,
-    /// The clock is believed again.
+    /// The clock is trusted again.
     ClockTrusted,
     /// The metadata expired; nothing new is installed.
     MetadataExpired,
     /// The metadata is fresh again.
     MetadataFresh,
-    /// A seed took over a newer head that its peers held.
+    /// A seed adopted a newer head from its peers.
     HeadAdopted,
     /// Peers claimed a newer head, and none of them delivered it.
     HeadWithheld,
     /// A seed signs without having reached any of the peers that it knew.
     PeersUnreachable,
-    /// A seed runs in a restored copy of its data directory, and signs nothing until a peer has answered.
+    /// A seed runs in a restored copy of its data directory, and signs nothing until a peer has responded.
     MetadataDistrusted,
     /// A peer that had been banned may come back.
     PeerUnbanned,
-    /// Another limit on rates is in force: a window opened or closed.
+    /// A bandwidth limit changed, because a time window opened or closed.
     LimitChanged,
     /// The policy of a channel was changed here.
     ChannelChanged,
-    /// Too many nodes reported failure: the seed paused a channel by itself.
+    /// The seed halted a rollout, because too many nodes reported failure.
     ChannelHalted,
     /// A machine of the fleet is the first to report that this release failed.
     ReleaseFailed,
     /// Machines of the fleet do not connect any more.
     MachinesGone,
-    /// Signed metadata expires soon, and somebody must renew it.
+    /// Signed metadata expires soon, and must be renewed.
     ExpiresSoon,
     /// A web seed does not deliver.
     WebSeedFailed,
-    /// A machine came with a ticket, and was let in.
+    /// A machine enrolled with a ticket.
     MemberJoined,
-    /// A machine or a ticket was shut out.
+    /// A machine or a ticket was revoked.
     MemberRevoked,
     /// Guests are admitted from now on, or not any more.
     GuestsChanged,
-    /// A seed does not let this node in.
+    /// A seed refuses to admit this node.
     Refused,
 }
 
 updraft_protocol::display_as_in_json!(EventKind);
 
 impl EventKind {
-    /// Whether `updraft history` keeps it.
+    /// Whether `updraft history` keeps events of this kind.
     pub fn is_history(self) -> bool {
         matches!(
             self,
@@ -152,7 +151,7 @@ impl EventKind {
         ) || self.is_alarm()
     }
 
-    /// Whether an operator must look at it: shown as a warning, kept in the history.
+    /// Whether events of this kind need an operator's attention. They are shown as warnings, and kept in the history.
     pub fn is_alarm(self) -> bool {
         matches!(
             self,

@@ -1,24 +1,24 @@
-//! Which entry of a full table is dropped to make room for a new one.
+//! Fair eviction: chooses the entry that a full table drops for a new one.
 //!
-//! A table that refuses the newest entry belongs to whoever filled it first. A table that drops its oldest entry
-//! belongs to whoever adds the most. So a full table drops the entry that was idle longest **of the group that has the
-//! most entries**: a group can fill the table while nobody else needs room, and gives way as soon as somebody does.
-//! Groups are nested, the widest first: a subnet, then the addresses in it.
+//! A table that refuses new entries is captured by the first peer to fill it. A table that drops its oldest entry is
+//! captured by the peer that adds the most. So a full table evicts the longest-idle entry **of the group that has the
+//! most entries**: one group can fill the table while no other needs a slot, and shrinks as soon as one does. Groups
+//! are nested, the widest first: a subnet, then the addresses in it.
 //!
-//! Every table of a node that strangers can fill uses this function, or has a limit for each neighbour.
+//! Every table that untrusted peers can fill uses this function, or has a limit for each neighbour.
 //! `docs/threat-model.md` lists them.
 
 use core::net::{IpAddr, Ipv6Addr};
 use std::collections::BTreeMap;
 
-/// Leading bits of an IPv4 address that name a subnet. One machine often has several addresses of one subnet.
+/// Prefix length of an IPv4 subnet. One machine often has several addresses of one subnet.
 const V4_SUBNET_BITS: u32 = 24;
-/// Leading bits of an IPv6 address that name what one customer of a provider has (RFC 6177).
+/// Prefix length of the IPv6 addresses that a provider assigns to one customer (RFC 6177).
 const V6_SITE_BITS: u32 = 48;
-/// Leading bits of an IPv6 address that name a subnet: one machine can use all addresses in it (RFC 4291 2.5.1).
+/// Prefix length of an IPv6 subnet. One machine can use all addresses in it (RFC 4291 §2.5.1).
 const V6_SUBNET_BITS: u32 = 64;
 
-/// The networks of a remote address, the widest first; two unspecified addresses where there is none.
+/// The network prefixes of a remote address, the widest first. Both are unspecified if there is no address.
 pub type NetworkPrefixes = [IpAddr; 2];
 
 /// The networks that an address belongs to.
@@ -34,8 +34,8 @@ pub fn networks(ip: Option<IpAddr>) -> NetworkPrefixes {
     }
 }
 
-/// The entry to drop: of the largest group the one with the lowest `idle` value, which is a time of last use or
-/// anything else that orders entries by how little they would be missed. `None` if there are no entries.
+/// Chooses the entry to evict: in the largest group, the one with the lowest `I` value. That is a time of last use, or
+/// any other measure of an entry's worth. `None` if there are no entries.
 pub fn to_evict<K, G: Ord + Copy, I: Ord, const LEVELS: usize>(
     entries: impl IntoIterator<Item = (K, [G; LEVELS], I)>,
 ) -> Option<K> {

@@ -17,28 +17,28 @@ use super::{
     StepFailure, SwarmInput, TurnRecord,
 };
 
-/// Milliseconds between two looks at the clocks after which this process or the machine must have slept. Also how far the two
-/// clocks may drift apart before one of them must have been set.
+/// A longer gap between two clock readings means that the process or the machine was suspended. A larger drift between
+/// the two clocks means that one of them was set.
 const MAX_GAP_MS: u64 = 60_000;
 
-/// The time of an input, brought by the runtime.
+/// The time of an input, supplied by the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// Wall clock, for what signed metadata states.
+    /// Wall clock, for the times in signed metadata.
     pub wall: UtcTime,
     /// Monotonic milliseconds since some fixed instant, for deadlines and rates.
     pub mono_ms: u64,
 }
 
 impl Now {
-    /// Whether nothing but time has passed since `before`: the machine did not sleep, and nobody set its clock.
+    /// Whether time has passed continuously since `before`: the machine was not suspended, and its clock was not set.
     pub(crate) fn follows(self, before: Self) -> bool {
         let passed_ms = self.mono_ms.saturating_sub(before.mono_ms);
         passed_ms <= MAX_GAP_MS && self.lead_ms(before).unsigned_abs() <= MAX_GAP_MS
     }
 
-    /// Whether the machine slept since `before`. Then its monotonic clock stood still. While this process waits for a slow
-    /// disk, both clocks go on, and so do its sessions.
+    /// Whether the machine was suspended since `before`, which stops its monotonic clock. While the process merely
+    /// waits for a slow disk, both clocks run, and its sessions survive.
     pub(crate) fn has_slept(self, before: Self) -> bool {
         u64::try_from(self.lead_ms(before)).is_ok_and(|lead_ms| lead_ms > MAX_GAP_MS)
     }
@@ -50,7 +50,7 @@ impl Now {
     }
 }
 
-/// What an earlier run of the node left, beside what [`crate::RestoredState`] needs.
+/// The state that an earlier run of the node saved, besides [`crate::RestoredState`].
 #[derive(Debug, Clone, Default)]
 pub struct SavedState {
     /// The nodes of the fleet.
@@ -59,7 +59,7 @@ pub struct SavedState {
     pub turns: BTreeMap<PeerId, TurnRecord>,
     /// Devices that take their updates from this node.
     pub devices: Vec<(DeviceKey, DeviceRecord)>,
-    /// Artifacts that an operator asked for, and until when each stays.
+    /// Artifacts that an operator requested, each with the expiry of its pin.
     pub pins: Vec<(Digest, UtcTime)>,
     /// Artifacts that the store cannot open because their manifests are damaged, and their bytes.
     pub damaged: Vec<(Digest, u64)>,
@@ -71,37 +71,37 @@ pub struct SavedState {
 #[derive(Debug, Clone)]
 pub enum Input {
     Tick,
-    /// An operator asks for something.
+    /// A command of an operator.
     Operator(OperatorCommand),
-    /// Other settings hold from now on.
+    /// The settings have changed.
     Configure(Box<LiveSettings>),
-    /// What an earlier run of the node left. Given once, right after the start.
+    /// The state that an earlier run saved. Sent once, right after the start.
     Restore(Box<SavedState>),
-    /// The node stops: everything that is not saved yet is to be saved.
+    /// The node is shutting down, so all unsaved state must be saved.
     Stopping,
     /// The HTTP server sent this many bytes that count against the upload limit.
     SentOverHttp(u64),
-    /// A device that takes its updates from this node did something.
+    /// A poll or a report of a device that takes its updates from this node.
     Device(DeviceInput),
-    /// News from the network shell.
+    /// An event of the network shell.
     Swarm(SwarmInput),
-    /// This seed published: a new head of its own, and every file that it names and is new.
+    /// This seed has published: its new head, and every new file that the head names.
     Published {
         head: Vec<u8>,
-        /// Files by name, as a peer would have answered.
+        /// Files by name, as a peer would have served them.
         files: Vec<(MetaFile, Vec<u8>)>,
     },
     /// The store opened an artifact, or could not.
     ArtifactOpened {
         manifest: Arc<Manifest>,
-        /// The pieces that are there and verified; an error is for people.
+        /// The verified pieces in the store, or an error message.
         result: Result<Bitmap, String>,
     },
-    /// The disk of the store lacks so many bytes for something that is wanted.
+    /// The store's disk lacks this many bytes for a wanted artifact.
     NoSpace {
         bytes: u64,
     },
-    /// An artifact was packed here. It stays for a while, even if no metadata names it.
+    /// An artifact was packed here. It is retained for a while, even if no metadata names it.
     ArtifactPacked(Digest),
     /// The store holds all of an artifact that was packed here: it can be served.
     ArtifactAdded(Arc<Manifest>),
@@ -110,46 +110,46 @@ pub enum Input {
         artifact: Digest,
         reason: String,
     },
-    /// The store looked again at what it holds of an artifact that proved damaged.
+    /// The store has checked an artifact that proved damaged.
     ArtifactChecked {
         artifact: Digest,
-        /// Pieces that were there and are not any more.
+        /// Pieces that the store no longer has.
         lost: Vec<u32>,
     },
-    /// The store made an artifact with a patch: [`super::StoreEffect::Patch`].
+    /// The response to [`super::StoreEffect::Patch`].
     Patched {
         artifact: Digest,
-        /// Its piece list. A fault of the environment is missing disk space.
+        /// The manifest of the reconstructed artifact. A failure of the environment means a lack of disk space.
         result: Result<Arc<Manifest>, StepFailure>,
     },
-    /// A web seed did not deliver a block. One that it delivered is a [`SwarmInput::BlockArrived`] like any other.
+    /// A web seed did not deliver a block. A delivered block is a [`SwarmInput::BlockArrived`] like any other.
     WebSeedFailed {
-        /// By which id it was asked.
+        /// The synthetic peer id of the web seed.
         seed: PeerId,
         artifact: Digest,
         block: BlockRange,
         reason: String,
     },
-    /// The router forwards a port to this node: the multiaddress at which others reach it, or why there is none.
+    /// The result of port mapping: the multiaddress at which others reach this node, or why there is none.
     PortForwarded(Result<String, String>),
-    /// A seed let this node in over HTTP, or is this node: its new grant.
+    /// This node's new grant, from a seed that enrolled it over HTTP, or from itself if it is the seed.
     Granted(Signed),
-    /// The HTTP server of this seed let a machine in. Answered by [`super::Effect::Grant`] if it gets a new grant. One that is
-    /// new and gets none must go after all.
+    /// This seed's HTTP server has admitted a machine. The response is [`super::Effect::Grant`] if the machine gets a
+    /// new grant. A new machine that gets none is rejected after all.
     Joined {
         peer: PeerId,
-        /// From where it came.
+        /// The remote address of the request.
         address: String,
         member: Member,
     },
-    /// An operator shuts machines or tickets out, here: [entries](updraft_protocol::members::Revocation) that were just
-    /// signed.
+    /// An operator has revoked machines or tickets on this node. Holds the newly signed
+    /// [entries](updraft_protocol::members::Revocation).
     Revoked(Vec<Signed>),
-    /// It is on disk whose turn it is, as of the change with this number.
+    /// The change of turns with this sequence number is on disk.
     TurnSaved(u64),
-    /// Something that a push waited for.
+    /// The result of a step that a push waited for.
     Push(PushInput),
-    /// The installer shell took a step.
+    /// The installer shell has finished a step.
     Install {
         directory: String,
         response: InstallResponse,

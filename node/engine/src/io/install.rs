@@ -1,4 +1,4 @@
-//! What passes between the engine and the installer shell.
+//! The messages between the engine and the installer shell.
 
 use std::sync::Arc;
 
@@ -9,27 +9,28 @@ use updraft_protocol::time::UtcTime;
 
 use super::{Activation, HealthProbe, PatchStep, PreInstallHook};
 
-/// One step of an install, for the installer. After a crash the same step may come again. Some have an [`InstallResponse`].
+/// One step of an install, for the installer. After a crash the same step may come again. Some have an
+/// [`InstallResponse`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InstallEffect {
     /// Unpack into `staging/<transaction>` and rename it to `releases/<release_dir>`.
     Stage {
         transaction: String,
         release: Arc<Release>,
-        /// Make it from the tree that `current` points at and this patch, and not from its artifact.
+        /// Build the tree from this patch and the tree that `current` points at, instead of from the artifact.
         patch: Option<PatchStep>,
-        /// Where to put it, below `releases/`.
+        /// The destination, below `releases/`.
         release_dir: String,
-        /// Whether its files may get setuid, setgid and capabilities.
+        /// Whether the release's files may get setuid, setgid and capabilities.
         allow_setuid: bool,
     },
-    /// Ask a program of the machine whether what runs may be replaced now.
+    /// Run the pre-install hook, which decides whether the running release may be replaced now.
     RunHook {
         transaction: String,
-        /// What would replace it, below `releases/`.
+        /// The new release, below `releases/`.
         release_dir: String,
         hook: PreInstallHook,
-        /// With the new version.
+        /// The context, with the new version.
         context: HookContext,
     },
     /// Point `current` at `releases/<release_dir>`.
@@ -37,59 +38,59 @@ pub enum InstallEffect {
         transaction: String,
         /// The new target of `current`, below `releases/`.
         release_dir: String,
-        /// It was just unpacked. If anything changed there since, that is an error.
+        /// The tree was just unpacked, so any change in it since is an error.
         is_new: bool,
     },
-    /// Start what `current` points at.
+    /// Start the release that `current` points at.
     Activate {
         transaction: String,
         activation: Activation,
         context: HookContext,
-        /// It was not installed until now: what its starter changes in it belongs to it.
+        /// The release was not installed until now, so changes that its activation makes in the tree count as part of
+        /// it.
         is_first: bool,
     },
-    /// Ask whether what `current` points at works.
+    /// Run a health check of the release that `current` points at.
     Check {
         transaction: String,
-        /// Tells the answer to this check from another's.
+        /// Matches the response to this check.
         number: u32,
         check: HealthProbe,
-        /// Milliseconds that it may take.
         timeout_ms: u64,
         context: HookContext,
         /// As for `Activate`.
         is_first: bool,
     },
-    /// Look at an installed tree.
+    /// Inspect an installed tree for damage and changes.
     Inspect {
         /// The tree, below `releases/`.
         release_dir: String,
     },
     /// Remove what an attempt left in staging.
     Discard { transaction: String },
-    /// Remove releases other than these, and what older ones left.
+    /// Remove all releases except these, and the leftovers of older ones.
     Collect {
         /// Names below `releases/` that stay.
         keep: Vec<String>,
     },
-    /// Stop what was started, and remove all but what was written there.
+    /// Stop the product and remove it, except for files that were written into its directory.
     Remove { activation: Option<Activation> },
 }
 
-/// How a step that the installer shell was told to take ended.
+/// The result of an [`InstallEffect`].
 #[derive(Debug, Clone)]
 pub enum InstallResponse {
     /// Unpacking ended.
     Staged {
         transaction: String,
-        /// What the operator should know of the tree, in a sentence.
+        /// On success, an optional notice about the tree for the operator.
         result: Result<Option<String>, StepFailure>,
     },
-    /// The program was asked.
+    /// The pre-install hook ended.
     HookEnded {
         transaction: String,
         result: Result<(), HookDeferral>,
-        /// The end of what it said.
+        /// The tail of the hook's output.
         output: String,
     },
     /// Swapping the link ended.
@@ -98,31 +99,31 @@ pub enum InstallResponse {
     Activated {
         transaction: String,
         result: Result<(), StepFailure>,
-        /// The end of what it said.
+        /// The tail of the activation's output.
         output: String,
     },
     Checked {
         transaction: String,
-        /// The number that the check had.
+        /// The number of the check.
         number: u32,
         result: Result<(), String>,
-        /// The end of what it said.
+        /// The tail of the check's output.
         output: String,
     },
-    /// An installed tree was looked at.
+    /// An installed tree was inspected.
     Inspected {
         /// The tree, below `releases/`.
         release_dir: String,
         found: TreeInspection,
     },
-    /// The product is gone from the directory.
+    /// The removal of the product ended.
     Removed {
-        /// Where the files are that stay; an error is for people.
+        /// The paths of the files that stay, or an error message.
         result: Result<Vec<String>, String>,
     },
 }
 
-/// What a command of the operator is about.
+/// The product and versions that are passed to a hook, an activation or a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookContext {
     pub product: Product,
@@ -131,69 +132,69 @@ pub struct HookContext {
     pub previous: Option<Version>,
 }
 
-/// A program of the machine does not want to be disturbed.
+/// A refusal of the pre-install hook, which defers the install.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookDeferral {
-    /// How it said so, or why it gave no answer.
+    /// The hook's reason, or why it gave no response.
     pub reason: String,
-    /// Since when it has said so of this release.
+    /// Time since which the hook has deferred this release.
     pub since: UtcTime,
-    /// Until when, if it told.
+    /// End of the deferral, if the hook named one.
     pub until: Option<UtcTime>,
 }
 
-/// A version, or everything, is kept from being installed in a directory, or not any more. A person waits for
-/// it, and it must not wait for what is being unpacked; but what follows from it does wait for it.
+/// Sets or lifts a hold on one version, or on all, in an install directory. An operator waits for this change, so it
+/// must not queue behind an unpack; but the effects that follow from it wait for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoldChange {
     pub directory: String,
     pub product: Product,
-    /// Which version; everything where there is none.
+    /// The version to hold; `None` for all.
     pub version: Option<Version>,
-    /// Why; `None` lifts the hold, and without a version every hold.
+    /// The reason for the hold. `None` lifts the hold, or every hold if `version` is `None`.
     pub reason: Option<String>,
 }
 
-/// What is wrong with an installed tree.
+/// Damage to an installed tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TreeDamage {
-    /// Nothing can be started from it.
+    /// The release cannot be started from the tree.
     pub is_gone: bool,
-    /// What is missing or damaged, for people.
+    /// A description of the missing or damaged files.
     pub text: String,
 }
 
-/// What was found in an installed tree.
+/// The result of inspecting an installed tree.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TreeInspection {
-    /// None: nothing is missing, and nothing was changed but by somebody.
+    /// `None` if no file is missing or corrupt. Deliberate changes are not damage.
     pub damage: Option<TreeDamage>,
-    /// Files of the release that somebody changed, for people.
+    /// A description of the release's files that were modified.
     pub changed: Option<String>,
-    /// Files in the tree that the release did not bring, for people.
+    /// A description of the files in the tree that are not part of the release.
     pub foreign: Option<String>,
-    /// How long the look took.
+    /// Duration of the inspection.
     pub duration_ms: u64,
 }
 
-/// Why an install step failed.
+/// The failure of an install step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepFailure {
-    /// The sentence for people.
+    /// A human-readable description.
     pub reason: String,
     pub cause: FailureCause,
 }
 
-/// What is at fault when a step failed.
+/// The cause of a failed install step, which decides whether it is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureCause {
-    /// What was to be installed: trying again cannot help.
+    /// The release itself is faulty, so a retry cannot help.
     Release,
-    /// Something on the machine: no permission, a file that changed meanwhile. It is tried again.
+    /// A problem on the machine, such as a missing permission or a file that changed meanwhile. The step is retried.
     Environment,
-    /// A disk without room. It is tried again, too, and a patch is not given up for it: a whole release needs more.
+    /// The disk is full. The step is retried, and a patch is not abandoned, because a whole release needs more space.
     NoSpace,
-    /// What starts releases here: it could not even be asked, so that nothing was started and nothing ended.
-    /// It says nothing about the release.
+    /// The start method could not even be invoked, so nothing was started or stopped. This proves nothing about the
+    /// release.
     Starter,
 }

@@ -1,4 +1,4 @@
-//! The install journal: what is written before each step of an install.
+//! The install journal: a write-ahead log of the steps of an install.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -13,26 +13,25 @@ use super::EventKind;
 pub struct InstalledRelease {
     pub version: Version,
     pub artifact: Digest,
-    /// Its name below `releases/`.
+    /// The name of the tree below `releases/`.
     pub release_dir: String,
 }
 
-/// Which way an attempt goes.
+/// Whether an attempt is an update or a rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstallDirection {
-    /// To a release that the channel offers.
+    /// An update to a release that the channel offers.
     Forward,
-    /// Back from a release that did not prove itself.
+    /// A rollback from a release that failed its activation or probation.
     Back,
-    /// Back because an operator said so.
+    /// A rollback on an operator's command.
     BackByOperator,
-    /// Back from a release that nobody could be asked to start. What ran before runs on.
+    /// A rollback from a release whose start method could not be invoked. The previous release is still running.
     BackUntried,
 }
 
 impl InstallDirection {
-    /// Going back, not forward.
     pub fn is_rollback(self) -> bool {
         self != Self::Forward
     }
@@ -46,53 +45,52 @@ pub struct JournalEntry {
     /// The state that is being entered.
     pub state: InstallState,
     pub transaction: String,
-    /// What is left.
+    /// The release that is being replaced.
     pub from: Option<InstalledRelease>,
-    /// What is being installed, or comes back.
+    /// The release that is being installed, or rolled back to.
     pub to: Option<InstalledRelease>,
     /// Starts of `to` that were tried, this one included.
     pub attempts: u32,
-    /// Which way it goes.
     pub direction: InstallDirection,
     /// Milliseconds of probation that are left, in probation. Counted down by elapsed time and not by the
     /// wall clock, so that setting the clock neither ends nor prolongs it.
     pub remaining_ms: Option<u64>,
-    /// Why it goes back, or ended badly.
+    /// The reason for the rollback or the failure.
     pub reason: Option<String>,
-    /// What a seed hears of installs in this directory.
+    /// The last attempt in this directory, as reported to a seed.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<InstallReport>,
-    /// What changes together with this line.
+    /// The changes that are committed together with this entry.
     #[serde(skip)]
     pub outcome: Option<AttemptOutcome>,
 }
 
-/// What an attempt, or a part of it, came to. Written in one transaction with its journal line.
+/// The result of an attempt, or of a part of it. Written in one transaction with its journal entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttemptOutcome {
     /// `InstalledRelease`, `RolledBack` or `InstallFailed`.
     pub kind: EventKind,
-    /// About which version: the one that runs now, or the one that failed.
+    /// The version that runs now, or the one that failed.
     pub version: Version,
-    /// In a sentence, for people.
+    /// A human-readable description.
     pub text: String,
-    /// What runs from now on, and what there is to go back to; `None` leaves that as it was.
+    /// The release that runs from now on, and the rollback target; `None` leaves both unchanged.
     pub installed: Option<(InstalledRelease, Option<InstalledRelease>)>,
-    /// An artifact that failed, and what it did.
+    /// An artifact to quarantine, and the reason.
     pub quarantine: Option<(Digest, String)>,
 }
 
-/// Where an install stands. The journal has the same word for each state as JSON.
+/// The state of an install. The journal uses the same word for each state as JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstallState {
-    /// Nothing to do, or a gate is closed. Next: `Fetching`.
+    /// There is nothing to do, or a gate is closed. Next: `Fetching`.
     #[default]
     Idle,
-    /// The artifact is on its way. Next: `Verified`.
+    /// The artifact is downloading. Next: `Verified`.
     Fetching,
-    /// Every piece is verified, of the artifact or of a patch to it. A mirror stays here. Next: `Armed`, or `Fetching` if
-    /// the patch is of no use.
+    /// Every piece of the artifact, or of a patch to it, is verified. A mirror stays here. Next: `Armed`, or `Fetching`
+    /// if the patch is unusable.
     Verified,
     /// Unpacked, verified whole, durable; the switch is journalled. Next: `Switched`, or `RollingBack` when it was tried
     /// too often.
@@ -104,9 +102,9 @@ pub enum InstallState {
     Probation,
     /// Installed. Next: `Fetching` of a newer release.
     Committed,
-    /// Going back to the previous release. Next: `Committed`.
+    /// Rolling back to the previous release. Next: `Committed`.
     RollingBack,
-    /// What people are told instead of `Committed` or `Idle` while the release that is offered is one that failed here.
+    /// Displayed instead of `Committed` or `Idle` while the offered release is one that failed here.
     Quarantined,
 }
 
@@ -126,7 +124,7 @@ impl InstallState {
         Self::Quarantined,
     ];
 
-    /// Past the point at which a newer release may take over: first it must end, forward or back.
+    /// Whether the attempt can no longer be superseded by a newer release: it must first commit or roll back.
     pub(crate) fn is_committed_to(self) -> bool {
         matches!(self, Self::Armed | Self::Switched | Self::Probation | Self::RollingBack)
     }

@@ -1,4 +1,4 @@
-//! What passes between the engine and the network shell.
+//! The messages between the engine and the network shell.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use updraft_protocol::meta::{MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
-/// What the network shell reports.
+/// An event that the network shell passes to the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwarmInput {
     /// A local address accepts connections.
@@ -24,55 +24,55 @@ pub enum SwarmInput {
         peer: PeerId,
         /// The remote end's multiaddress.
         address: String,
-        /// We dialled.
+        /// This node dialled.
         outbound: bool,
-        /// What it is in the repository, as it has proved.
+        /// The peer's role and grant, as proven in the handshake.
         member: Member,
     },
     /// The session with a peer ended.
     Disconnected { peer: PeerId, reason: String },
-    /// A dial that the engine asked for failed at every address.
+    /// A dial that the engine requested failed at every address.
     DialFailed {
         peer: PeerId,
         /// The addresses that were tried.
         addresses: Vec<String>,
         reason: String,
-        /// A node was reached, and it or this node did not let the other one in.
+        /// Set if a node was reached, but either side refused admission.
         refusal: Option<Refusal>,
     },
-    /// A peer was found, or told its own addresses.
+    /// A peer was discovered, or announced its own addresses.
     Discovered {
         peer: PeerId,
         /// Dialable multiaddresses.
         addresses: Vec<String>,
         source: DiscoverySource,
     },
-    /// A peer told at which address it sees the listening port of this node.
+    /// A peer reported the address at which it observes this node's listening port.
     ObservedAt { peer: PeerId, address: String },
     /// A dial found another peer at an address than the one that was expected. [`SwarmInput::DialFailed`] follows if no
     /// other address works.
     WrongPeer {
         expected: PeerId,
-        /// Who answered.
+        /// The peer that responded.
         found: PeerId,
         address: String,
     },
     /// A control message arrived.
     Control { peer: PeerId, message: ControlMessage },
-    /// A block that was asked for arrived and went to the store.
+    /// A requested block arrived and was passed to the store.
     BlockArrived {
         peer: PeerId,
         artifact: Digest,
         block: BlockRange,
-        /// What the store made of it.
+        /// The result of storing the block.
         outcome: BlockOutcome,
     },
-    /// The store has proof that a peer sent wrong bytes: they are not those of the piece as it was signed.
+    /// The store has proof that a peer sent bytes that do not match the signed hash of a piece.
     CorruptPiece { peer: PeerId, piece: u32 },
-    /// A block arrived that nobody wants; it was read and dropped.
+    /// An unwanted block arrived, and was read and dropped.
     BlockUnwanted {
         peer: PeerId,
-        /// Of which artifact, where it was asked for once and cancelled too late.
+        /// The artifact of the block, if it had been requested and was cancelled too late.
         cancelled: Option<Digest>,
         block: BlockRange,
     },
@@ -80,104 +80,104 @@ pub enum SwarmInput {
     BlockSent { peer: PeerId, artifact: Digest, block: BlockRange },
     /// A block could not be read, so it was not sent.
     BlockUnreadable {
-        /// For whom it was meant.
+        /// The intended recipient.
         peer: PeerId,
         artifact: Digest,
         block: BlockRange,
         reason: String,
     },
-    /// A peer asks for a metadata file.
+    /// A peer requests a metadata file.
     MetaRequested {
         /// Identifies the stream in [`super::SwarmEffect::RespondMeta`].
         channel: u64,
         peer: PeerId,
         request: MetaRequest,
     },
-    /// An answer to a metadata request of ours, or why there is none.
+    /// The response to a metadata request of this node, or its failure.
     MetaResponded {
-        /// The number that the request had.
         request_id: u64,
         peer: PeerId,
-        /// The answer; an error is for people.
+        /// The response, or an error message.
         result: Result<MetaResponse, String>,
     },
 }
 
-/// How a peer was found.
+/// The source of a peer's addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiscoverySource {
     /// Multicast DNS on a local link.
     Mdns,
-    /// Its own word.
+    /// The peer announced them itself.
     Identify {
         /// The remote end's multiaddress.
         remote: String,
     },
 }
 
-/// What the store made of a block.
+/// The result of storing a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockOutcome {
     /// Written; its piece is not complete yet.
     Stored {
-        /// How often the piece was wrong before. News comes in another order than blocks were written.
+        /// Number of earlier rejections of the piece. Outcomes may arrive in another order than the blocks were
+        /// written.
         attempt: u32,
     },
-    /// Written, and its piece is now complete and verified.
+    /// Written, and the piece is now complete and verified.
     PieceVerified(u32),
-    /// Its piece is complete and wrong; the piece's blocks were dropped.
+    /// The piece is complete but corrupt, so its blocks were dropped.
     PieceRejected(u32),
-    /// It was already there; nothing changed.
+    /// The block was already stored; nothing changed.
     Duplicate,
-    /// The same, and all of this piece is there and right.
+    /// The block was already stored, and its whole piece is verified.
     AlreadyVerified(u32),
-    /// The disk refused it.
+    /// The write failed.
     Failed(String),
 }
 
-/// What the network shell is told to do.
+/// An instruction from the engine to the network shell.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwarmEffect {
-    /// From now on, let nodes in by these rules. Connections that are open stay.
+    /// Admit nodes by this policy from now on. Open connections stay.
     SetAdmission(Arc<Door>),
-    /// Dial a peer at these multiaddresses (concurrently). Answered by `Connected` or `DialFailed`.
+    /// Dial a peer at these multiaddresses (concurrently). The response is `Connected` or `DialFailed`.
     Dial {
         /// Checked against the remote's key.
         peer: PeerId,
         /// Multiaddresses, with or without `/p2p/PEER`.
         addresses: Vec<String>,
     },
-    /// Dial a peer that dials this node at the same moment, from the port that this node listens on. Answered by
-    /// `Connected`, or not at all.
+    /// Punch a hole: from this node's listening port, dial a peer that dials this node at the same moment (TCP
+    /// simultaneous open). The response is `Connected`, or there is none.
     HolePunch {
         peer: PeerId,
-        /// Multiaddresses of TCP.
+        /// TCP multiaddresses.
         addresses: Vec<String>,
         /// This node is the client of the connection, although both dial.
         is_client: bool,
     },
-    /// Tell all peers that others reach this node at an address, or that they do not any more.
+    /// Announce to all peers that this node is reachable at an address, or no longer is.
     Announce { address: String, is_valid: bool },
     /// End the session and close every connection with a peer.
     Disconnect { peer: PeerId },
     /// As `Disconnect`, and refuse the peer from now on.
     Ban { peer: PeerId },
-    /// Let a banned peer back in.
+    /// Admit a banned peer again.
     Unban { peer: PeerId },
     /// Send a control message other than `Request` and `Cancel`.
     Control { peer: PeerId, message: ControlMessage },
-    /// Ask for a block, and accept it from that peer until it arrives or is cancelled. The peer may be a web seed.
+    /// Request a block, and accept it from that peer until it arrives or is cancelled. The peer may be a web seed.
     Request {
         peer: PeerId,
         /// Our handle in this session.
         handle: u32,
-        /// What it stands for.
+        /// The artifact that the handle identifies.
         artifact: Digest,
         block: BlockRange,
     },
-    /// Withdraw a request.
+    /// Cancel a request.
     Cancel {
-        /// From whom the block was wanted.
+        /// The peer from which the block was requested.
         peer: PeerId,
         /// Our handle in this session.
         handle: u32,
@@ -188,26 +188,26 @@ pub enum SwarmEffect {
         peer: PeerId,
         /// The receiver's handle.
         handle: u32,
-        /// What it stands for.
+        /// The artifact that the handle identifies.
         artifact: Digest,
         block: BlockRange,
     },
     /// Drop a block that waits to be sent.
     DropBlock {
-        /// To whom it would have gone.
+        /// The intended recipient.
         peer: PeerId,
         /// The receiver's handle.
         handle: u32,
         block: BlockRange,
     },
-    /// Ask a peer for a metadata file.
+    /// Request a metadata file from a peer.
     RequestMeta {
-        /// Our number for the request.
+        /// Matches the response to this request.
         request_id: u64,
         peer: PeerId,
         request: MetaRequest,
     },
-    /// Answer a peer's metadata request.
+    /// Respond to a peer's metadata request.
     RespondMeta {
         /// From [`super::SwarmInput::MetaRequested`].
         channel: u64,

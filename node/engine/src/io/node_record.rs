@@ -1,4 +1,4 @@
-//! What a seed stores of one node.
+//! A seed's stored record of one node.
 
 use serde::{Deserialize, Serialize};
 use updraft_protocol::members::Terms;
@@ -6,28 +6,28 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{NodeStatus, ProductRecord};
 use updraft_protocol::time::UtcTime;
 
-/// What is known of a node.
+/// A seed's record of one node of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub first_seen: UtcTime,
     pub last_seen: UtcTime,
-    /// Of the ticket that let it in; none for a seed.
+    /// The claims of the ticket with which the node enrolled; `None` for a seed.
     pub terms: Option<Terms>,
-    /// Only its grant says so: an operator had removed it from the list, and it came back.
+    /// `terms` comes only from the node's grant: an operator had removed the node from the list, and it came back.
     pub is_known_by_grant: bool,
-    /// Since when its word counts; none: not yet.
+    /// Time since which the node has a vote in automatic halts; `None` if it has none yet.
     pub may_vote_since: Option<UtcTime>,
-    /// The operator was told that it is gone.
+    /// An alarm was raised that the node is gone.
     pub is_missed: bool,
-    /// What it says about its machine.
+    /// The status that the node reported last.
     pub status: NodeStatus,
-    /// What it installs, in the order of the names. A seed has a hundred thousand nodes, and nearly all have one product: a map
-    /// would take ten times the memory.
+    /// The products that the node installs, sorted by name. A seed has a hundred thousand nodes, and nearly all have
+    /// one product: a map would take ten times the memory.
     pub products: Box<[((Product, Channel), ProductRecord)]>,
 }
 
 impl NodeRecord {
-    /// A node that is here for the first time.
+    /// The record of a node that is seen for the first time.
     pub fn new(now: UtcTime) -> Self {
         Self {
             first_seen: now,
@@ -41,7 +41,7 @@ impl NodeRecord {
         }
     }
 
-    /// What is known of a product that it installs from a channel.
+    /// The record of a product that the node installs from a channel.
     pub fn product(&self, followed: &(Product, Channel)) -> Option<&ProductRecord> {
         self.products.iter().find(|(other, _)| other == followed).map(|(_, record)| record)
     }

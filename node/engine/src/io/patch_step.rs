@@ -12,11 +12,11 @@ use updraft_protocol::units::bytes;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatchStep {
     pub patch: Arc<Patch>,
-    /// The release that it starts from.
+    /// The base release.
     pub from: Arc<Release>,
     /// The wanted release.
     pub to: Arc<Release>,
-    /// The patch that makes `from`, if that is not here either.
+    /// The patch that reconstructs `from`, if that is not stored either.
     pub before: Option<Arc<PatchStep>>,
 }
 

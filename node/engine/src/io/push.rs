@@ -1,4 +1,4 @@
-//! What passes between the engine and the runtime for releases that are pushed to a seed.
+//! The messages between the engine and the runtime about releases that are pushed to a seed.
 
 use std::sync::Arc;
 
@@ -20,23 +20,23 @@ pub struct PushedRole {
     pub patches: Vec<Arc<Patch>>,
 }
 
-/// What the runtime does for pushes.
+/// A step that the runtime takes for a push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PushEffect {
-    /// Find out whether this node could sign and has room for the artifact. Answered by [`PushInput::Admitted`].
+    /// Check that this node can sign and has free space for the artifact. The response is [`PushInput::Admitted`].
     Admit {
-        /// Names the push.
+        /// Identifies the push.
         number: u64,
         artifact: Option<Digest>,
         /// Bytes of all files.
         length: u64,
     },
-    /// Sign and keep the set that takes the role as it is. Answered by [`PushInput::Signed`], after
-    /// the set is in force.
+    /// Sign and save metadata that includes the role unchanged. The response is [`PushInput::Signed`], once that
+    /// metadata is in effect.
     Sign {
-        /// Names the push.
+        /// Identifies the push.
         number: u64,
-        /// Who pushed it, for people.
+        /// The publisher, for display.
         peer: PeerId,
         push: PushRequest,
         /// The role, exact bytes.
@@ -44,18 +44,18 @@ pub enum PushEffect {
     },
 }
 
-/// What the runtime found out for pushes.
+/// The result of a [`PushEffect`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PushInput {
-    /// Whether a push may go on.
+    /// Whether a push may proceed.
     Admitted {
-        /// Names the push.
+        /// Identifies the push.
         number: u64,
-        /// An error is for whoever pushes.
+        /// The error is sent to the publisher.
         result: Result<(), String>,
     },
     Signed {
-        /// Names the push.
+        /// Identifies the push.
         number: u64,
         outcome: SignOutcome,
     },
@@ -63,10 +63,10 @@ pub enum PushInput {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SignOutcome {
-    /// The set is signed, kept and in force.
+    /// The metadata is signed, saved and in effect.
     Done,
     /// Another version of the role came first.
     Overtaken,
-    /// It cannot be signed, and why.
+    /// Signing failed, for this reason.
     Failed(String),
 }

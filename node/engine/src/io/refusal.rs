@@ -1,9 +1,9 @@
-//! Why something that an operator asks for is refused.
+//! Refusals of an operator's commands.
 
-/// The texts are for people.
+/// The reason why an operator's command is refused. Each variant holds a human-readable message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandRefusal {
-    /// It is as the operator wants it already.
+    /// The requested state is already in effect.
     #[error("{0}")]
     NothingToDo(String),
     /// The clock is before the date on which this program was built.

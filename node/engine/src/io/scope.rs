@@ -1,14 +1,14 @@
-//! Where an address is valid: on one machine, one link, one site, or everywhere.
+//! The scope of an address: one machine, one link, one site, or global.
 //!
-//! A loopback or private address means another machine to each peer. A stranger could report one to make this node
-//! dial itself or its own network. A DNS name can mean any address, and another one each time.
+//! A loopback or private address means another machine to each peer. An attacker could report one to make this node
+//! dial itself or its own network. A DNS name can resolve to any address, and to another one each time (DNS rebinding).
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::collections::BTreeSet;
 
 use super::addresses::{ip_of, is_near};
 
-/// Where an address can be reached from.
+/// The part of the network from which an address can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressScope {
     /// From the same machine.
@@ -21,7 +21,7 @@ pub enum AddressScope {
     Global,
 }
 
-/// How far a multiaddress reaches.
+/// The scope of a multiaddress.
 pub fn scope_of(address: &str) -> AddressScope {
     match ip_of(address) {
         Some(ip) => scope_of_ip(ip),
@@ -32,7 +32,7 @@ pub fn scope_of(address: &str) -> AddressScope {
     }
 }
 
-/// How far an IP address reaches.
+/// The scope of an IP address.
 pub fn scope_of_ip(ip: IpAddr) -> AddressScope {
     match ip {
         IpAddr::V4(ip) => scope_v4(ip),
@@ -66,8 +66,8 @@ fn scope_v6(ip: Ipv6Addr) -> AddressScope {
     }
 }
 
-/// Whether a peer at `remote` may be told of `address`. A private address is told to everybody: the peer may be at the
-/// same site, where only it can know.
+/// Whether `address` may be shared with a peer at `remote`. A private address is shared with all peers, because only
+/// the peer can know whether it is at the same site.
 pub fn is_shared_with(address: &str, remote: &str) -> bool {
     match scope_of(address) {
         AddressScope::Global | AddressScope::Site => true,
@@ -75,7 +75,7 @@ pub fn is_shared_with(address: &str, remote: &str) -> bool {
     }
 }
 
-/// Whether a node with the addresses `own` believes what a peer at `remote` says of `address`. A name is never believed.
+/// Whether a node with the addresses `own` accepts `address` from a peer at `remote`. A DNS name is never accepted.
 pub(crate) fn is_plausible(address: &str, remote: &str, own: &BTreeSet<IpAddr>) -> bool {
     ip_of(address).is_some()
         && match scope_of(address) {

@@ -1,4 +1,4 @@
-//! What an operator can set, and change while the node runs.
+//! Settings that an operator can change while the node runs.
 
 use updraft_protocol::node_status::{Label, Labels};
 
@@ -14,20 +14,20 @@ const DEFAULT_GONE_AFTER_S: i64 = 7 * 86_400;
 /// Settings that need no restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveSettings {
-    /// How fast the node may send and receive, and when.
+    /// Bandwidth limits, and the times at which they apply.
     pub limits: BandwidthLimits,
     /// Percent of one copy of each artifact that may leave this node; `None` for no limit.
     pub egress_budget_percent: Option<u32>,
     /// Bytes of artifacts beyond which a mirror keeps fewer old releases. It always keeps the current release, the one
-    /// before it, and releases that are installed or were asked for.
+    /// before it, and releases that are installed or were requested.
     pub cache_limit_bytes: Option<u64>,
     /// Releases that a mirror keeps of each channel, at least one.
     pub keep_releases: u32,
-    /// When installs may begin.
+    /// The windows in which installs may begin.
     pub maintenance: MaintenanceSchedule,
     /// Connections that the node may have.
     pub max_peers: usize,
-    /// The name of the place where the machine is, if addresses do not tell who else is there.
+    /// The name of the machine's site, for networks in which addresses do not show which peers are near.
     pub site: Option<String>,
     /// Seconds after which a machine that does not connect counts as gone.
     pub gone_after_s: i64,
@@ -54,31 +54,31 @@ impl Default for LiveSettings {
     }
 }
 
-/// What may pass in a second. None: no cap. 0: nothing passes.
+/// Bandwidth caps. `None` means unlimited, and 0 means paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RateCaps {
     pub upload_bytes_per_second: Option<u64>,
     pub download_bytes_per_second: Option<u64>,
 }
 
-/// What an operator said about rates.
+/// The bandwidth limits that an operator configured.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BandwidthLimits {
-    /// Caps that always hold.
+    /// Caps that always apply.
     pub always: RateCaps,
-    /// Hours in which lower ones hold. The lowest of all that hold at a time is in force.
+    /// Time windows with lower caps. Of all caps that apply at a time, the lowest is in effect.
     pub windows: Vec<TimeWindow>,
-    /// By whose clock the windows open.
+    /// The time zone of the windows.
     pub zone: ZoneOffsets,
-    /// Peers of the local network are not held back, and what passes between them does not count.
+    /// Traffic with peers on the local network is neither limited nor counted.
     pub lan_exempt: bool,
 }
 
-/// What an operator said about maintenance.
+/// The maintenance windows that an operator configured.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MaintenanceSchedule {
     /// Hours in which installs may begin; empty: at any time.
     pub windows: Vec<TimeWindow>,
-    /// By whose clock.
+    /// The time zone of the windows.
     pub zone: ZoneOffsets,
 }

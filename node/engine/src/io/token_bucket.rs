@@ -1,42 +1,42 @@
 //! A token bucket: limits how often something happens, or how many bytes pass.
 //!
-//! It bounds the requests of each peer and the rates of transfers. What exceeds the rate waits, and nobody is
-//! blamed for it.
+//! Token buckets bound the requests of each peer and the rates of transfers. Traffic beyond the rate waits, and does
+//! not count as misbehaviour.
 
-/// Thousandths of a token: what one token a second comes to in a millisecond.
+/// Millitokens in a token. One token a second is one millitoken a millisecond.
 const MILLIS_PER_TOKEN: i128 = 1_000;
 
 fn millitokens(tokens: u64) -> i128 {
     i128::from(tokens) * MILLIS_PER_TOKEN
 }
 
-/// What a bucket holds and how fast it fills.
+/// The capacity and refill rate of a token bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TokenRate {
-    /// Tokens that come every second.
+    /// Tokens added every second.
     pub per_second: u64,
-    /// Tokens of a full bucket: what may pass at once.
+    /// The capacity: tokens that may be taken at once.
     pub burst: u64,
 }
 
 impl TokenRate {
-    /// So many bytes a second, for blocks that [`TokenBucket::overdraw`]: a fifth of a second's at once. Of nothing,
-    /// nothing passes.
+    /// A rate in bytes a second, for use with [`TokenBucket::overdraw`]. The burst is 200 ms of traffic, so a rate of
+    /// zero passes nothing.
     pub fn bytes(per_second: u64) -> Self {
         Self { per_second, burst: per_second.div_ceil(5) }
     }
 
-    /// Parts of a full bucket.
+    /// The capacity in millitokens.
     fn capacity(&self) -> i128 {
         millitokens(self.burst)
     }
 }
 
-/// Tokens that are left.
+/// A token bucket rate limiter, whose balance may be overdrawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TokenBucket {
     rate: TokenRate,
-    /// In thousandths, so that a millisecond at one token a second counts. Less than nothing where more was taken.
+    /// In millitokens, so that a millisecond at one token a second counts. Negative if overdrawn.
     balance: i128,
     filled_ms: u64,
 }
@@ -46,7 +46,7 @@ impl TokenBucket {
         Self { rate, balance: rate.capacity(), filled_ms: now_ms }
     }
 
-    /// Takes `count` tokens; false, and takes none, where there are fewer.
+    /// Takes `count` tokens. Returns false, and takes none, if there are fewer.
     pub fn take(&mut self, count: u64, now_ms: u64) -> bool {
         self.refill(now_ms);
         let left = self.balance - millitokens(count);
@@ -56,14 +56,14 @@ impl TokenBucket {
         left >= 0
     }
 
-    /// Whether anything is left.
+    /// Whether the balance is positive.
     pub fn has_tokens(&mut self, now_ms: u64) -> bool {
         self.refill(now_ms);
         self.balance > 0
     }
 
-    /// Takes `count` tokens where anything is left; what is missing is taken from those that come. So whoever needs
-    /// many waits no longer than those who need few.
+    /// Takes `count` tokens if the balance is positive, even if that overdraws it. So a large request waits no longer
+    /// than a small one.
     pub fn overdraw(&mut self, count: u64, now_ms: u64) -> bool {
         let has_tokens = self.has_tokens(now_ms);
         if has_tokens {
@@ -72,19 +72,19 @@ impl TokenBucket {
         has_tokens
     }
 
-    /// Puts back `count` tokens that were taken for nothing.
+    /// Returns `count` unused tokens, up to the capacity.
     pub fn refund(&mut self, count: u64) {
         self.balance = self.balance.saturating_add(millitokens(count)).min(self.rate.capacity());
     }
 
-    /// Takes `count` tokens, there or not: what is missing is taken from those that come.
+    /// Takes `count` tokens unconditionally. Later refills pay off any debt.
     pub fn charge(&mut self, count: u64, now_ms: u64) {
         self.refill(now_ms);
         self.balance = self.balance.saturating_sub(millitokens(count));
     }
 
-    /// The first millisecond at which [`Self::take`] gives `count` tokens, as far as is known now; `None`
-    /// where it never will: more than a full bucket, or a bucket that is not filled any more.
+    /// The earliest time at which [`Self::take`] can grant `count` tokens. `None` if it never will: `count` exceeds the
+    /// burst, or the rate is zero.
     pub fn next_ms(&self, count: u64) -> Option<u64> {
         let missing = u128::try_from(millitokens(count).saturating_sub(self.balance)).unwrap_or(0);
         if missing == 0 {
@@ -97,7 +97,7 @@ impl TokenBucket {
         Some(self.filled_ms.saturating_add(u64::try_from(wait_ms).unwrap_or(u64::MAX)))
     }
 
-    /// Goes on with another rate. What is in the bucket stays, as far as the new one holds it.
+    /// Changes the rate. The balance is kept, up to the new capacity.
     pub fn set_rate(&mut self, rate: TokenRate, now_ms: u64) {
         self.refill(now_ms);
         self.rate = rate;

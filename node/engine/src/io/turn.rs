@@ -1,4 +1,4 @@
-//! A machine that may install, while others of its group wait.
+//! A turn: one machine's permission to install in a rolling update.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -6,15 +6,15 @@ use updraft_protocol::names::Product;
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::time::UtcTime;
 
-/// What a seed stores of the turn of a machine.
+/// A seed's stored record of a machine's turn.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TurnRecord {
-    /// What it installs. It may install more in the same turn.
+    /// The product that the machine installs. It may install others in the same turn.
     pub product: Product,
     pub version: Version,
-    /// Of the machine when it asked: they tell its groups.
+    /// The machine's labels at the time of its request, which determine its groups.
     pub labels: Labels,
     pub since: UtcTime,
-    /// The operator was told that it does not come back.
+    /// An alarm was raised that the machine has not reconnected.
     pub is_missed: bool,
 }

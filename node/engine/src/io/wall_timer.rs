@@ -1,9 +1,10 @@
-//! Pauses of hours.
+//! A timer for delays of hours, by the wall clock.
 
 use updraft_protocol::time::UtcTime;
 
-/// A pause of hours, by the wall clock: the monotonic clock stands still while a machine sleeps, and a laptop sleeps most of
-/// the day. A clock that is set back ends the pause, because nobody knows how much of it is over.
+/// A timer for delays of hours. It uses the wall clock, because the monotonic clock stops during a suspend, and a
+/// laptop is suspended most of the day. Setting the clock back expires the timer, because the elapsed time is then
+/// unknown.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WallTimer {
     since: UtcTime,
@@ -15,7 +16,7 @@ impl WallTimer {
         Self { since, seconds }
     }
 
-    /// When it ends; `None` if it is over.
+    /// The time at which the timer expires; `None` if it has expired.
     pub(crate) fn until(self, now: UtcTime) -> Option<UtcTime> {
         let is_running = (0..self.seconds).contains(&now.seconds_since(self.since));
         is_running.then(|| self.since.plus_seconds(self.seconds))

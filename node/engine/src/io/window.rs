@@ -1,4 +1,4 @@
-//! Hours of the week, as people write them: `mon-fri`, `08:00` to `18:00`.
+//! Weekly time windows, as operators write them: `mon-fri`, `08:00` to `18:00`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,8 +10,8 @@ use super::{RateCaps, ZoneOffsets};
 /// Seconds of a day by the wall clock.
 pub(crate) const DAY_S: i64 = 86_400;
 
-/// Days within which a change is looked for. Windows repeat every week; in the week in which clocks
-/// are set forward one may not occur at all, so that the next week is looked at too.
+/// Horizon of the search for the next change. Windows repeat every week, but one may be skipped when clocks are set
+/// forward, so the search covers two weeks.
 pub(crate) const LOOK_AHEAD_S: i64 = 15 * DAY_S;
 
 /// Days as they are written, Monday first.
@@ -35,7 +35,7 @@ impl Weekdays {
     /// Every day.
     pub const DAILY: Self = Self(ALL);
 
-    /// The same days, each a day later.
+    /// These days, each shifted to the next day.
     fn tomorrow(self) -> Self {
         Self(((self.0 << 1) | (self.0 >> 6)) & ALL)
     }
@@ -120,21 +120,21 @@ impl fmt::Display for TimeOfDay {
     }
 }
 
-/// Hours in which caps hold. Those that end before they begin go on over midnight, and belong to
-/// the day on which they begin.
+/// A weekly time window, optionally with bandwidth caps. A window that ends before it begins spans midnight, and
+/// belongs to the day on which it begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimeWindow {
     days: Weekdays,
     from: TimeOfDay,
     to: TimeOfDay,
-    /// What holds while it is open.
+    /// The caps that apply while the window is open.
     pub caps: RateCaps,
 }
 
-/// Hours that make no sense.
+/// The reason why a time window is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidWindow {
-    /// It ends as it begins.
+    /// The window ends when it begins.
     #[error("a window from {0} to {0} is never open; for a whole day write from = \"00:00\", to = \"24:00\"")]
     Empty(TimeOfDay),
     #[error("a window cannot begin at 24:00; write 00:00 and the next day")]
@@ -144,7 +144,11 @@ pub enum InvalidWindow {
 }
 
 impl TimeWindow {
-    /// The hours from `from` to `to`, `to` not included, that begin on `days`.
+    /// A window with caps from `from` to `to` (exclusive) that begins on `days`.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidWindow`] if `from` equals `to`, `from` is 24:00, or `caps` limits nothing.
     pub fn new(days: Weekdays, from: TimeOfDay, to: TimeOfDay, caps: RateCaps) -> Result<Self, InvalidWindow> {
         let window = Self { caps, ..Self::open_hours(days, from, to)? };
         if caps == RateCaps::default() {
@@ -153,7 +157,11 @@ impl TimeWindow {
         Ok(window)
     }
 
-    /// Hours in which something may be done, and no caps.
+    /// A window without caps, such as a maintenance window.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidWindow`] if `from` equals `to`, or `from` is 24:00.
     pub fn open_hours(days: Weekdays, from: TimeOfDay, to: TimeOfDay) -> Result<Self, InvalidWindow> {
         if from == to {
             return Err(InvalidWindow::Empty(from));
@@ -169,12 +177,12 @@ impl TimeWindow {
         self.from.0 == 0 && self.to.0 == DAY_MINUTES
     }
 
-    /// Minutes for which it is open.
+    /// The length of the window in minutes.
     pub(crate) fn length_minutes(&self) -> u16 {
         (self.to.0 + DAY_MINUTES - self.from.0) % DAY_MINUTES
     }
 
-    /// The same, begun so many minutes later: fewer than it is long.
+    /// This window with its start delayed by `minutes`, which must be less than its length.
     pub(crate) fn later_by(&self, minutes: u16) -> Self {
         let from = self.from.0 + minutes;
         if from < DAY_MINUTES {
@@ -183,7 +191,7 @@ impl TimeWindow {
         Self { from: TimeOfDay(from - DAY_MINUTES), days: self.days.tomorrow(), ..self.clone() }
     }
 
-    /// The days on which it begins.
+    /// The days on which the window begins.
     pub fn days(&self) -> Weekdays {
         self.days
     }
@@ -200,12 +208,12 @@ impl TimeWindow {
         format!("{}-{} {}", self.from, self.to, self.days)
     }
 
-    /// Minutes of the day at which it may open or close.
+    /// Minutes of the day at which the window may open or close.
     pub(crate) fn boundaries(&self) -> [u16; 2] {
         [self.from.0, self.to.0 % DAY_MINUTES]
     }
 
-    /// Whether it is open at `local` seconds of the wall clock since 1970.
+    /// Whether the window is open at `local`, in wall-clock seconds since 1970.
     pub(crate) fn is_open(&self, local: i64) -> bool {
         let weekday = (local.div_euclid(DAY_S) + FIRST_WEEKDAY).rem_euclid(7);
         let today = usize::try_from(weekday).unwrap_or(0);
@@ -224,7 +232,7 @@ impl fmt::Display for TimeWindow {
     }
 }
 
-/// The first time after `now` at which a window opens or closes and `holds` is true, if that is soon.
+/// The first time after `now` at which a window opens or closes and `holds` is true, within `LOOK_AHEAD_S`.
 pub(crate) fn first_boundary<'a>(
     zone: &ZoneOffsets,
     windows: impl Iterator<Item = &'a TimeWindow>,

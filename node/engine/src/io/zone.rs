@@ -1,19 +1,18 @@
-//! The time zone of a place, as data: its offset from UTC, and when that changes. The engine has no time zone
-//! database.
+//! A time zone as data: its offset from UTC, and the transitions of that offset. The engine has no time zone database.
 
 use std::fmt;
 
-/// Times at which clocks of a place are set. Bounds what a zone costs: twice a year for a century.
+/// Bounds the size of a zone: two transitions a year for a century.
 const MAX_TRANSITIONS: usize = 256;
 /// The farthest that a wall clock may be from UTC.
 const MAX_OFFSET_S: i32 = 26 * 3_600;
 
-/// How far the wall clock of a place is from UTC, now and later.
+/// The UTC offsets of a time zone, now and later.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ZoneOffsets {
     name: String,
     first_offset_s: i32,
-    /// From when on (seconds since 1970) which offset holds, in order.
+    /// Each transition's time (seconds since 1970) and new offset, in order.
     transitions: Vec<(i64, i32)>,
 }
 
@@ -23,8 +22,12 @@ pub struct ZoneOffsets {
 pub struct InvalidOffset(i32);
 
 impl ZoneOffsets {
-    /// A place whose clocks are `first_offset_s` seconds ahead of UTC and are set as `sets` says:
-    /// (seconds since 1970, seconds ahead of UTC from then on). What is beyond the bound is left out.
+    /// A zone that starts `first_offset_s` seconds ahead of UTC. Each of `transitions` is a time in seconds since 1970
+    /// and the offset from then on. Transitions beyond `MAX_TRANSITIONS` are dropped.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOffset`] if an offset is more than 26 hours from UTC.
     pub fn new(
         name: impl Into<String>,
         first_offset_s: i32,
@@ -49,12 +52,12 @@ impl ZoneOffsets {
         before.checked_sub(1).map_or(self.first_offset_s, |index| self.transitions[index].1)
     }
 
-    /// What the wall clock shows at `at`, in seconds since its own 1970.
+    /// The local time at `at`, in seconds since 1970 by the wall clock.
     pub(crate) fn local(&self, at: i64) -> i64 {
         at.saturating_add(i64::from(self.offset_s(at)))
     }
 
-    /// When the clock is set next after `at`.
+    /// The time of the first transition after `at`.
     pub(super) fn next_transition(&self, at: i64) -> Option<i64> {
         self.transitions.get(self.transitions.partition_point(|(from, _)| *from <= at)).map(|(from, _)| *from)
     }
@@ -66,7 +69,7 @@ impl Default for ZoneOffsets {
     }
 }
 
-/// A century of settings helps nobody who reads a log.
+/// Omits the transitions, which would flood a log.
 impl fmt::Debug for ZoneOffsets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Zone({}, {} s, set {} times)", self.name, self.first_offset_s, self.transitions.len())

@@ -1,8 +1,8 @@
-//! The signed metadata in force: roles, releases and channel policies.
+//! The currently trusted metadata: roles, releases and channel policies.
 //!
 //! A newer head is verified when it arrives, and becomes the *candidate*. The node collects the files that it names
-//! from any peer. When the set is complete, it replaces the current one in one step. Until then the current set
-//! stays in force, so that a head whose files nobody has cannot take releases away.
+//! from any peer. When the set is complete, it replaces the current one in one step. Until then the current set stays
+//! in effect, so that a head whose files no peer has cannot take releases away.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,41 +33,41 @@ mod view;
 #[derive(Debug, Default)]
 #[must_use]
 pub(crate) struct CatalogUpdate {
-    /// To be saved, in this order.
+    /// Files and records to save, in this order.
     pub(crate) save: Vec<SaveItem>,
-    /// Files to ask for, and who is likely to have them.
+    /// Files to request from peers.
     pub(crate) wants: Vec<MetaFile>,
-    /// A newer head passed verification.
+    /// Version of a newer head that passed verification.
     pub(crate) head_verified: Option<u64>,
     /// The current set was replaced.
     pub(crate) replaced: bool,
-    /// The sender checks with a root of this version, which is newer than the one here.
+    /// Version of the sender's root, if that is newer than the local one.
     pub(crate) claimed_root: Option<u64>,
-    /// Proof that a key is in wrong hands, not known before.
+    /// New proof that a key is compromised.
     pub(crate) contradictions: Vec<EvidenceSummary>,
-    /// Roles against which nothing is held any more.
+    /// Roles whose evidence no longer applies.
     pub(crate) cleared: Vec<RoleName>,
-    /// What memory found in a set that is in force now.
+    /// Events about altered releases and lowered floors in the new current set.
     pub(crate) notices: Vec<(EventKind, String)>,
 }
 
-/// What a sender did.
+/// Reason for rejecting a file that a peer sent.
 #[derive(Debug)]
 pub(crate) struct SenderFault {
     pub(crate) reason: String,
-    /// No honest node would have sent it. Otherwise the sender may be behind.
+    /// No honest node would have sent the file. If false, the sender may merely be behind.
     pub(crate) is_malicious: bool,
 }
 
 impl From<String> for SenderFault {
-    /// A fault, not a lie.
+    /// Creates a fault that does not prove misbehaviour.
     fn from(reason: String) -> Self {
         Self { reason, is_malicious: false }
     }
 }
 
-/// Whether nobody who judges heads as this node does would have sent a head that is rejected for this.
-/// Metadata that does not hold together may have been signed so, and its sender may know less.
+/// Whether this rejection proves misbehaviour: no node that verifies heads as this one does would have sent the head.
+/// Inconsistent metadata proves nothing, because it may have been signed so, and its sender may know less.
 fn is_malicious(reason: &RejectReason) -> bool {
     match reason {
         RejectReason::Encoding(_)
@@ -78,7 +78,7 @@ fn is_malicious(reason: &RejectReason) -> bool {
     }
 }
 
-/// What a joiner must meet.
+/// The root and the minimum timestamp version that the ticket pins for a joining node.
 #[derive(Debug, Clone, Default)]
 struct TicketPin {
     root_version: u64,
@@ -91,27 +91,27 @@ struct TicketPin {
 pub(crate) struct Catalog {
     repository: Digest,
     pin: TicketPin,
-    /// Roots only, until the pinned root is reached.
+    /// The root chain so far, until it reaches the pinned root.
     joining: Option<TrustedMetadata>,
     current: Option<Arc<CatalogView>>,
     candidate: Option<TrustedMetadata>,
-    /// The set before a new root, until a set under the new root is complete. Files that the new keys sign again need
-    /// no second download.
+    /// The set from before a new root, kept until a set under the new root is complete. Files that the new keys sign
+    /// again need no second download.
     previous: Option<TrustedMetadata>,
     /// Channel files, by digest.
     files: BTreeMap<Digest, Arc<Vec<u8>>>,
     head: Option<Vec<u8>>,
     evidence: EvidenceStore,
-    /// Evidence that came before the root to check it with.
+    /// Evidence that arrived before there was a root to verify it with.
     unverified: Vec<Evidence>,
     memory: MetadataMemory,
-    /// The last root that took a targets key away.
+    /// Version of the last root that removed a targets key.
     rotated_at: u64,
     /// Expired heads are accepted, because a seed signs the next one on top of them.
     pub(crate) accepts_expired: bool,
 }
 
-/// Takes the next root; returns whether it took a targets key away.
+/// Applies the next root (TUF 5.3). Returns whether it removed a targets key.
 fn apply_root(trusted: &mut TrustedMetadata, bytes: &[u8]) -> Result<bool, TufError> {
     let before = trusted.root().clone();
     trusted.update_root(bytes)?;
@@ -119,7 +119,7 @@ fn apply_root(trusted: &mut TrustedMetadata, bytes: &[u8]) -> Result<bool, TufEr
 }
 
 impl Catalog {
-    /// Whether the chain reached the root that the ticket pins; an error where it is another root.
+    /// Whether the chain has reached the root that the ticket pins. Fails if it has another root of that version.
     fn meets_pin(&self, trusted: &TrustedMetadata) -> Result<bool, String> {
         let root = trusted.root();
         if root.version < self.pin.root_version {
@@ -133,13 +133,13 @@ impl Catalog {
         Ok(true)
     }
 
-    /// Puts a set in force: what it teaches is saved before the set itself is.
+    /// Makes a set current. The facts to remember from it are saved before the set itself.
     fn set_current(&mut self, trusted: &TrustedMetadata, now: UtcTime, change: &mut CatalogUpdate) {
         for role in self.evidence.drop_outdated(trusted) {
             change.save.push(self.evidence.save(&role));
             change.cleared.push(role);
         }
-        // Looking up a path costs: it is done once for both.
+        // Resolving paths is expensive, so the view and the memory share the result.
         let targets = trusted.all_targets();
         let mut view = CatalogView::from_targets(trusted, &targets, &self.files);
         view.contradictions = self.evidence.contradictions();
@@ -147,7 +147,7 @@ impl Catalog {
         let known = self.current.as_ref().map(|current| &current.altered);
         let altered = seen.altered.iter().filter(|path| known.is_none_or(|known| !known.contains(*path)));
         change.notices.extend(altered.take(MAX_EVENTS).map(|path| altered_event(path)));
-        // Told when it begins to be so, not with every head.
+        // Emit the event only when the targets role changes, not with every head.
         if trusted.role(&RoleName::targets()).map(|top| top.version) != self.targets_version() {
             change.notices.extend(seen.lowered.iter().take(MAX_EVENTS).map(lowered_event));
         }
@@ -163,7 +163,7 @@ impl Catalog {
         self.joining = None;
     }
 
-    /// Puts a set in force in place of another.
+    /// Replaces the current set, and verifies evidence that was waiting for a root.
     fn replace_current(&mut self, trusted: &TrustedMetadata, now: UtcTime, change: &mut CatalogUpdate) {
         self.set_current(trusted, now, change);
         for evidence in std::mem::take(&mut self.unverified) {
@@ -172,7 +172,8 @@ impl Catalog {
         change.replaced = true;
     }
 
-    /// Takes evidence, found here or brought by a peer. What proves nothing here may do so under the sender's root.
+    /// Adds evidence that was found locally or received from a peer. Invalid evidence is no fault: it may be valid
+    /// under the sender's root.
     fn add_evidence(&mut self, evidence: &Evidence, change: &mut CatalogUpdate) {
         let Some(view) = &mut self.current else {
             if self.unverified.len() < MAX_EVIDENCE {
@@ -187,7 +188,7 @@ impl Catalog {
         }
     }
 
-    /// Digests of the channel files in memory: those of the set in force, and of one that is being collected.
+    /// Digests of the channel files in memory, both of the current set and of the candidate.
     pub(crate) fn channel_files(&self) -> impl Iterator<Item = &Digest> {
         self.files.keys()
     }
@@ -196,7 +197,7 @@ impl Catalog {
         &self.evidence
     }
 
-    /// Whether a piece of evidence is worth fetching: it was not looked at yet.
+    /// Whether a piece of evidence is new, and so worth fetching.
     pub(crate) fn wants_evidence(&self, id: &Digest) -> bool {
         self.evidence.wants(id) && self.unverified.iter().all(|evidence| evidence.id() != *id)
     }
@@ -206,8 +207,8 @@ impl Catalog {
         self.current.as_ref()
     }
 
-    /// The keys that say who belongs to the repository, and whether guests are admitted. After a new root, both stay as
-    /// they were until a set below it is whole.
+    /// The keys that sign membership, and whether guests are admitted. After a new root, both stay unchanged until a
+    /// set under that root is complete.
     pub(crate) fn members(&self) -> Option<(Vec<PublicKey>, bool)> {
         let mut sets = self.current.iter().map(|view| &view.trusted).chain(&self.previous);
         let complete = sets.find(|trusted| trusted.role(&RoleName::members()).is_some())?;
@@ -218,12 +219,12 @@ impl Catalog {
         self.current.as_ref()?.trusted.role(&RoleName::targets()).map(|top| top.version)
     }
 
-    /// What is remembered beyond the set in force.
+    /// The facts remembered from this and earlier sets.
     pub(crate) fn memory(&self) -> &MetadataMemory {
         &self.memory
     }
 
-    /// An operator vouches for the clock: times of signing say nothing against it, until another head is in force.
+    /// Forgets all signing times, because an operator vouches for the clock. The next head is checked against it again.
     pub(crate) fn trust_clock(&mut self) {
         self.memory.clock = ClockBounds::default();
         if let Some(view) = &mut self.current {
@@ -235,7 +236,7 @@ impl Catalog {
         self.repository
     }
 
-    /// The newest whole head, as neighbours get it.
+    /// The newest complete head, encoded for neighbours.
     pub(crate) fn head(&self) -> Option<&Vec<u8>> {
         self.head.as_ref()
     }
@@ -246,7 +247,7 @@ impl Catalog {
         current.or(joining).unwrap_or(0)
     }
 
-    /// Version of the newest verified timestamp, whole or not.
+    /// Version of the newest verified timestamp, even if its set is incomplete.
     pub(crate) fn timestamp_version(&self) -> u64 {
         self.newest_timestamp().map_or(0, |timestamp| timestamp.version)
     }
@@ -261,8 +262,8 @@ impl Catalog {
         self.newest_timestamp().map(Verified::signed_digest)
     }
 
-    /// Whether somebody who holds this timestamp was told another history than this node, and nothing is
-    /// known against the timestamp key yet.
+    /// Whether this timestamp belongs to another history than the local one (a fork), while there is no evidence
+    /// against the timestamp key yet.
     pub(crate) fn is_new_fork(&self, version: u64, sha256: &Digest) -> bool {
         let Some(mine) = self.newest_timestamp() else { return false };
         let stated = if mine.version == version { Some(mine.signed_digest()) } else { mine.ancestor(version) };
@@ -272,7 +273,7 @@ impl Catalog {
         !known && stated.is_some_and(|stated| stated != *sha256)
     }
 
-    /// Files that are needed now.
+    /// Files that must be fetched now.
     pub(crate) fn needed_files(&self) -> Vec<MetaFile> {
         let Some(view) = &self.current else {
             return vec![MetaFile::Root { version: self.root_version().saturating_add(1) }];
@@ -299,7 +300,7 @@ impl Catalog {
         roles.chain(files).collect()
     }
 
-    /// Judges a head, and keeps it if it is newer.
+    /// Verifies a head, and keeps it as the candidate if it is newer.
     fn on_head(&mut self, payload: &[u8], now: UtcTime, change: &mut CatalogUpdate) -> Result<(), SenderFault> {
         let Some(view) = &self.current else {
             change.wants = self.needed_files();
@@ -315,7 +316,7 @@ impl Catalog {
                     return Ok(());
                 }
                 change.head_verified = Some(version);
-                // An unsigned hint: a newer root may exist, and nobody is to blame if it does not.
+                // An unsigned hint: a newer root may exist, and it is not the sender's fault if it does not.
                 if accepted.root_version > self.root_version() {
                     change.wants.push(MetaFile::Root { version: self.root_version().saturating_add(1) });
                 }
@@ -338,15 +339,19 @@ impl Catalog {
                 return Err(SenderFault { is_malicious: is_malicious(&reason), reason: reason.to_string() });
             }
             HeadVerdict::Equivocation(evidence) => {
-                // Under a newer candidate's metadata the pair may not verify here any more; then it
-                // has no weight.
+                // Evidence found under a newer candidate may not verify under the current set. Then it is ignored.
                 self.add_evidence(&evidence, change);
             }
         }
         Ok(())
     }
 
-    /// A file that was asked for. `Err` says why it is of no use: ask another peer.
+    /// Handles a requested metadata file.
+    ///
+    /// # Errors
+    ///
+    /// If the file is malformed, fails verification or is not the requested one. The caller should then try another
+    /// peer.
     pub(crate) fn on_file(
         &mut self,
         file: &MetaFile,
@@ -362,8 +367,8 @@ impl Catalog {
                 let current = || self.current.as_ref().map(|view| view.trusted.clone());
                 let mut trusted =
                     self.candidate.clone().or_else(current).ok_or_else(|| "no set to complete".to_owned())?;
-                // An expired role is no fault of the peer that handed it on: the set is completed with
-                // it, and the freshness gate keeps anything from being installed.
+                // An expired role is no fault of the peer that relayed it. It completes the set, and the freshness gate
+                // blocks installs.
                 let _same_or_new =
                     trusted.update_targets(&role, bytes, ExpiryCheck::Deferred).map_err(|error| error.to_string())?;
                 if trusted.role(&role).is_none_or(|role| role.version != *version) {
@@ -429,7 +434,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Makes the candidate current if it is whole; else asks for what it lacks.
+    /// Makes the candidate current if it is complete. Otherwise requests its missing files.
     fn advance(&mut self, now: UtcTime, change: &mut CatalogUpdate) {
         let Some(mut trusted) = self.candidate.take() else { return };
         for known in self.current.iter().map(|view| &view.trusted).chain(&self.previous) {

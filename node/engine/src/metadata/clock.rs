@@ -1,47 +1,46 @@
-//! Whether the wall clock is right.
+//! Plausibility check of the wall clock.
 //!
 //! A clock that is behind the time of a signature, or behind the release date of this program, is wrong. Then the
 //! node installs nothing, and a seed signs nothing. It still downloads and serves.
 //!
-//! A thief of the timestamp key could sign a time in the future, to make every clock look wrong. So the node
-//! remembers a time of signing only if it is close to its own clock.
+//! An attacker with the timestamp key could sign a time in the future, to make every clock look wrong. So the node
+//! remembers a signing time only if it is close to its own clock.
 
 use updraft_protocol::time::UtcTime;
 
-/// A day that is certainly past: the release of this version, seconds since 1970 (2026-11-22). A
-/// constant that is raised at each release, and not the clock of the machine that builds: two builds of
-/// one source are the same bytes.
+/// Release date of this version in Unix seconds (2026-11-22), and so certainly in the past. It is raised by hand at
+/// each release, not taken from the build machine's clock, to keep builds reproducible.
 pub const BUILD_DATE_UNIX: i64 = 1_795_305_600;
 
-/// Seconds by which a clock may be behind a signature. Machines that are set by the network differ by
-/// less than a second, ones that are set by hand or drift for months by minutes.
+/// Seconds by which a clock may be behind a signature. Clocks that are synchronised over the network differ by less
+/// than a second; clocks that are set by hand or drift for months differ by minutes.
 pub const MAX_SKEW_S: i64 = 300;
 
-/// Seconds by which a signature may be ahead of the clock and still be remembered: more than any mistake
-/// of time zones (14 h), and the longest for which a wrong time outlives the head that stated it.
+/// Seconds by which a signing time may be ahead of the clock and still be remembered. It exceeds any time zone error
+/// (14 h), and bounds how long a wrong time outlives the head that stated it.
 pub const MAX_AHEAD_S: i64 = 86_400;
 
-/// What the clock is judged by.
+/// Signing times against which the wall clock is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClockBounds {
-    /// The latest time of signing that was verified and near this clock; survives restarts.
+    /// The latest verified signing time that was close to the local clock. Survives restarts.
     pub remembered: Option<UtcTime>,
-    /// When the head in force was signed.
+    /// Signing time of the current head.
     pub head: Option<UtcTime>,
 }
 
-/// Whether the clock can be believed.
+/// Result of checking the wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClockState {
-    /// Nothing speaks against it.
+    /// The clock agrees with all known signing times.
     Trusted,
-    /// It is below the day on which this program was released.
+    /// The clock is before the release date of this program.
     BeforeBuild,
-    /// It is below a time at which verified metadata was signed.
+    /// The clock is before the signing time of verified metadata.
     BeforeSigned { signed_at: UtcTime },
-    /// The head in force was signed more than a day ahead of it: one of the two is wrong.
+    /// The current head was signed more than a day ahead of the clock: one of the two is wrong.
     Contradicted {
-        /// When the head says that it was signed.
+        /// Signing time that the head states.
         signed_at: UtcTime,
     },
 }
@@ -52,7 +51,7 @@ pub fn build_date() -> UtcTime {
 }
 
 impl ClockBounds {
-    /// Judges the clock that says `now`.
+    /// Checks the wall clock reading `now`.
     pub fn check(&self, now: UtcTime) -> ClockState {
         let latest_possible = now.plus_seconds(MAX_SKEW_S);
         if latest_possible < build_date() {
@@ -68,12 +67,12 @@ impl ClockBounds {
         }
     }
 
-    /// The time below which the clock is not believed.
+    /// The earliest time at which the clock is trusted.
     pub fn floor(&self) -> UtcTime {
         self.remembered.map_or(build_date(), |signed_at| signed_at.max(build_date()))
     }
 
-    /// Takes note of when a head that is now in force was signed. True where the memory changed.
+    /// Records the signing time of a head that became current. Returns whether the remembered time changed.
     pub(crate) fn observe(&mut self, signed_at: Option<UtcTime>, now: UtcTime) -> bool {
         self.head = signed_at;
         let Some(signed_at) = signed_at else { return false };
@@ -86,9 +85,9 @@ impl ClockBounds {
     }
 }
 
-/// What to do about metadata that has expired by the clock that says `now`. By a clock that is ahead, all of it has.
+/// Advice for metadata that has expired at `now`. A clock that is ahead makes all metadata look expired.
 pub fn expiry_advice(now: UtcTime) -> String {
-    // Without the time of the day, which differs each time and on each machine.
+    // Leave out the time of day, which differs each time and on each machine.
     let now = now.to_string();
     let today = now.split('T').next().unwrap_or_default();
     format!(
@@ -97,18 +96,18 @@ pub fn expiry_advice(now: UtcTime) -> String {
 }
 
 impl ClockState {
-    /// Whether what depends on the time may be done.
+    /// Whether actions that depend on the time are allowed.
     pub fn is_trusted(self) -> bool {
         self == Self::Trusted
     }
 
-    /// Whether a seed may state this clock's time under a signature. A head from the far future does
-    /// not keep it from that: a seed whose clock once ran ahead must be able to sign a sane time again.
+    /// Whether a seed may sign with this clock's time. A head from the far future does not prevent that: a seed whose
+    /// clock once ran ahead must be able to sign a sane time again.
     pub fn may_sign(self) -> bool {
         matches!(self, Self::Trusted | Self::Contradicted { .. })
     }
 
-    /// Why the clock that says `now` is not believed, for people.
+    /// Explains this state to an operator, given the clock reading `now`.
     pub fn reason(self, now: UtcTime) -> String {
         match self {
             Self::Trusted => "the clock agrees with the signed metadata".to_owned(),
@@ -192,8 +191,7 @@ mod tests {
         fn a_remembered_time_blocks_a_correct_clock_for_a_day_at_most(
             signatures in prop::collection::vec(-400_000_000..400_000_000_i64, 0..8),
         ) {
-            // Whatever times were stated while the clock was right, what is remembered of them has passed a
-            // day later.
+            // Any time that was remembered while the clock was correct has passed a day later.
             let mut clock = ClockBounds::default();
             for signed_at in signatures {
                 let _remembered = clock.observe(Some(at(signed_at)), at(0));

@@ -1,7 +1,7 @@
-//! Proof that a key of the repository signed two contradicting files.
+//! Proof of equivocation: a key of the repository signed two contradicting files.
 //!
-//! It is kept, sent to other nodes, and stops all installs until the key is replaced. One proof for each role is
-//! enough.
+//! Evidence is saved, sent to other nodes, and blocks all installs until the key is replaced. One proof for each role
+//! is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,18 +12,18 @@ use updraft_protocol::tuf::{RoleName, TrustedMetadata};
 
 use crate::io::SaveItem;
 
-/// Ids of useless evidence that are remembered, so that nobody makes this node fetch it for ever.
+/// Most ids of invalid evidence that are remembered, so that peers cannot make this node fetch it again and again.
 const MAX_INVALID: usize = 64;
 
 #[derive(Debug, Clone)]
 struct VerifiedEvidence {
     id: Digest,
-    /// `None` where it is too large to be handed on.
+    /// The encoded evidence; `None` if it is too large to relay.
     bytes: Option<Vec<u8>>,
     contradiction: EvidenceSummary,
 }
 
-/// All evidence that holds under the metadata in force.
+/// All evidence that is valid under the current metadata.
 #[derive(Debug, Default)]
 pub(crate) struct EvidenceStore {
     by_role: BTreeMap<RoleName, VerifiedEvidence>,
@@ -35,7 +35,7 @@ fn file_name(role: &RoleName) -> String {
 }
 
 impl EvidenceStore {
-    /// Evidence that was kept, as far as it still holds.
+    /// Loads saved evidence that is still valid.
     pub(crate) fn restore(&mut self, trusted: &TrustedMetadata, read: &dyn Fn(&str) -> Option<Vec<u8>>) {
         for role in [RoleName::timestamp(), RoleName::snapshot()] {
             let saved = read(&file_name(&role)).and_then(|bytes| Evidence::decode(&bytes).ok());
@@ -45,7 +45,7 @@ impl EvidenceStore {
         }
     }
 
-    /// Takes evidence from wherever it came. Returns what it proves, if nothing was known against that role.
+    /// Verifies and stores evidence. Returns the contradiction that it proves, if it is the first against that role.
     pub(crate) fn add(&mut self, evidence: &Evidence, trusted: &TrustedMetadata) -> Option<EvidenceSummary> {
         if self.by_role.contains_key(&evidence.role) {
             return None;
@@ -63,13 +63,13 @@ impl EvidenceStore {
         Some(contradiction)
     }
 
-    /// Drops what no longer holds, because the role's key was replaced. Returns the roles cleared.
+    /// Drops evidence against keys that were replaced. Returns the roles that were cleared.
     pub(crate) fn drop_outdated(&mut self, trusted: &TrustedMetadata) -> Vec<RoleName> {
-        // Under another root, what was useless may hold.
+        // Invalid evidence may be valid under another root.
         self.invalid.clear();
         let lapsed = |held: &VerifiedEvidence| {
-            // What is too large to keep as bytes is dropped with the first new set; the fork that it
-            // showed is found again at the next honest peer.
+            // Evidence that is too large to keep as bytes is dropped with the first new set. The fork that it showed is
+            // found again at the next honest peer.
             let evidence = held.bytes.as_ref().and_then(|bytes| Evidence::decode(bytes).ok());
             evidence.is_none_or(|evidence| evidence.verify(trusted).is_err())
         };
@@ -81,13 +81,13 @@ impl EvidenceStore {
         cleared
     }
 
-    /// What to write so that the evidence about `role`, or that there is none any more, is remembered.
+    /// The write that persists the evidence about `role`, or its absence.
     pub(crate) fn save(&self, role: &RoleName) -> SaveItem {
         let bytes = self.by_role.get(role).and_then(|held| held.bytes.clone()).unwrap_or_default();
         SaveItem::Metadata { name: file_name(role), bytes }
     }
 
-    /// The ids of all that can be handed on.
+    /// Ids of all evidence that can be relayed.
     pub(crate) fn ids(&self) -> Vec<Digest> {
         let shareable = self.by_role.values().filter(|held| held.bytes.is_some());
         shareable.map(|held| held.id).take(MAX_EVIDENCE).collect()
@@ -98,18 +98,18 @@ impl EvidenceStore {
         self.by_role.values().find(|held| held.id == *id)?.bytes.as_ref()
     }
 
-    /// Whether there is any use in fetching this piece.
+    /// Whether the evidence with this id is worth fetching.
     pub(crate) fn wants(&self, id: &Digest) -> bool {
         !self.invalid.contains(id) && self.by_role.values().all(|held| held.id != *id)
     }
 
-    /// What is known, by role.
+    /// The proven contradictions, one for each role.
     pub(crate) fn contradictions(&self) -> Vec<EvidenceSummary> {
         self.by_role.values().map(|held| held.contradiction.clone()).collect()
     }
 }
 
-/// What people are told.
+/// The alarm text for operators.
 pub fn alarm(contradiction: &EvidenceSummary) -> String {
     let role = &contradiction.role;
     format!(

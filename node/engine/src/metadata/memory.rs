@@ -1,6 +1,6 @@
-//! What a node remembers of earlier metadata: every release that it verified, and the highest security floors.
+//! Facts that a node remembers from earlier metadata: every release that it verified, and the highest security floors.
 //!
-//! So a stolen key cannot change what was signed before. A release that changed is refused, and so is a version
+//! They keep a stolen key from changing what was signed before. A release that changed is refused, and so is a version
 //! below a remembered floor. Memory is saved before the set that it comes from.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,40 +17,40 @@ use super::catalog::CatalogView;
 use super::clock::ClockBounds;
 use crate::io::{EventKind, LearnedFacts, SecurityFloor};
 
-/// Releases that are remembered. Bounds memory (some 40 MB) and disk against a publisher that adds and
-/// retires releases for ever; beyond it new ones are used, and the node says that it cannot watch them.
+/// Most releases that are remembered. Bounds memory (some 40 MB) and disk against a publisher that adds and retires
+/// releases for ever. Further releases are still used, and the node warns that it cannot detect changes to them.
 pub const MAX_REMEMBERED: usize = 1 << 18;
 
-/// Changed releases, and lowered floors, that are told.
+/// Most events emitted for one set about altered releases, and about lowered floors.
 pub(crate) const MAX_EVENTS: usize = 10;
 
 /// The prefix of every target that may never change.
 const IMMUTABLE_PREFIX: &str = "releases/";
 
-/// Everything that is remembered of one repository.
+/// All remembered facts about one repository.
 #[derive(Debug, Clone, Default)]
 pub struct MetadataMemory {
     /// SHA-256 of the signed entry, by target path.
     pub targets: BTreeMap<String, Digest>,
     /// The highest floor of each product.
     pub floors: BTreeMap<Product, SecurityFloor>,
-    /// What the clock is judged by.
+    /// Signing times against which the wall clock is checked.
     pub clock: ClockBounds,
 }
 
-/// What a set teaches, and what of it is refused.
+/// Result of comparing a set with the memory: new facts, and refused changes.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryDiff {
     pub(crate) learned: LearnedFacts,
-    /// Releases that are not what they were.
+    /// Paths of releases that changed after they were first seen.
     pub(crate) altered: BTreeSet<String>,
-    /// Floors that hold, whatever the set says: product, floor, what the set says.
+    /// Floors that the set tries to lower: product, remembered floor, floor in the set.
     pub(crate) lowered: Vec<(Product, Version, Option<Version>)>,
 }
 
 impl MetadataMemory {
-    /// Whether `target` may be signed at `path`: the path says what it always said, or is new and no other file was ever
-    /// signed for its version and platform, listed still or retired.
+    /// Whether `target` may be signed at `path`. A known path must keep its entry. A new path must be the first ever
+    /// signed for its version and platform, counting retired releases.
     pub fn permits(&self, path: &str, target: &TargetInfo) -> bool {
         match self.targets.get(path) {
             Some(known) => *known == target.entry_digest(),
@@ -71,8 +71,8 @@ impl MetadataMemory {
             .any(|(other, _)| other.platform == id.platform && same_precedence(&other.version, &id.version))
     }
 
-    /// Compares a set and its `targets` with what is remembered, and remembers what is new. `rotated_at` is the
-    /// last root that took a targets key away.
+    /// Compares a set and its `targets` with the memory, and records new facts. `rotated_at` is the version of the last
+    /// root that removed a targets key.
     pub(crate) fn observe(
         &mut self,
         trusted: &TrustedMetadata,
@@ -81,8 +81,8 @@ impl MetadataMemory {
         now: UtcTime,
     ) -> MemoryDiff {
         let mut diff = MemoryDiff::default();
-        // Only where a path leads by the delegations counts: another product's publisher must not be
-        // able to say first what this one's releases are.
+        // Only targets that resolve through the delegations count. Otherwise the publisher of another product could
+        // define this product's releases first.
         for (path, target, _) in targets {
             if !path.starts_with(IMMUTABLE_PREFIX) {
                 continue;
@@ -112,7 +112,7 @@ impl MetadataMemory {
     }
 
     fn observe_floors(&mut self, trusted: &TrustedMetadata, rotated_at: u64, diff: &mut MemoryDiff) {
-        // Without its targets role a set says nothing about floors: what is remembered holds.
+        // A set without its targets role has no floors, so the remembered ones apply.
         let Some(targets) = trusted.role(&RoleName::targets()) else { return };
         self.floors.retain(|_, floor| floor.root_version >= rotated_at);
         let root_version = trusted.root().version;
@@ -131,7 +131,7 @@ impl MetadataMemory {
         }
     }
 
-    /// Takes out of `view` what memory forbids, and says why.
+    /// Removes altered releases from `view`, with the reason, and applies the remembered floors and signing times.
     pub(crate) fn apply(&self, view: &mut CatalogView, altered: BTreeSet<String>) {
         view.releases.retain(|release| !altered.contains(&release.path));
         view.refused.extend(altered.iter().map(|path| altered_reason(path)));
@@ -158,12 +158,12 @@ fn altered_reason(path: &str) -> String {
     )
 }
 
-/// A release changed after it was signed.
+/// The event for a release that changed after it was signed.
 pub(crate) fn altered_event(path: &str) -> (EventKind, String) {
     (EventKind::ReleaseAltered, format!("a release is refused: {}", altered_reason(path)))
 }
 
-/// Metadata lowers a floor: product, floor, what the set says.
+/// The event for metadata that lowers a floor, from: product, remembered floor, floor in the set.
 pub(crate) fn lowered_event((product, floor, signed): &(Product, Version, Option<Version>)) -> (EventKind, String) {
     let stated = signed.as_ref().map_or_else(|| "names none".to_owned(), |signed| format!("says {signed}"));
     let text = format!("the security floor of {product} stays at {floor}, though the signed metadata {stated} now");

@@ -1,12 +1,12 @@
-//! Metadata files that the node asks other peers for, and which peer is asked for each.
+//! Requests for metadata files, and the choice of a peer for each.
 //!
-//! Every peer is a mirror: a "not found" or a wrong file from one peer proves nothing about the others. So the node asks
-//! one peer after the other for each file, with a pause after a full round.
+//! Every peer is a mirror: a "not found" or a wrong file from one peer proves nothing about the others. So the node
+//! tries one peer after the other for each file, and backs off after a full round.
 //!
-//! There are two kinds of files. Files that verified metadata names are **needed**: there is always room for them, and
-//! they are asked for first. Files that exist only by a neighbour's word (evidence) are **claimed**: each neighbour may
-//! claim a few, only those neighbours are asked, and each of them has one request open at a time. So no claim takes a
-//! place from a needed file.
+//! There are two kinds of files. Files that verified metadata names are **needed**: they are always accepted, and
+//! requested first. Files that only a neighbour advertises (evidence) are **claimed**: each neighbour may claim a few,
+//! only claimants get the request, and each of them has one request open at a time. So no claim takes a slot from a
+//! needed file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,55 +14,55 @@ use updraft_protocol::limits::MAX_EVIDENCE;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::peer::PeerId;
 
-/// Milliseconds after which a second peer is asked for the same file. A neighbour that is silent on purpose delays an
-/// update by this much.
+/// Time after which a file is requested from a second peer. A deliberately silent neighbour delays an update by this
+/// much.
 const FIRST_TIMEOUT_MS: u64 = 2_000;
-/// Milliseconds after which each further peer is asked.
+/// Time after which a file is requested from each further peer.
 const NEXT_TIMEOUT_MS: u64 = 5_000;
-/// Milliseconds of pause once every peer was asked in vain.
+/// Backoff after every peer was tried without success.
 const ROUND_BACKOFF_MS: u64 = 2_000;
-/// Needed files asked for at once, and claimed ones. Bounds memory and the load on neighbours.
+/// Most open requests for needed files, and likewise for claimed files. Bounds memory and the load on neighbours.
 const MAX_IN_FLIGHT: usize = 16;
-/// Late requests for one file that may still be answered. The network gives up each after a while.
+/// Most timed-out requests for one file whose responses are still accepted. The network layer ends each eventually.
 const MAX_LATE: usize = 8;
-/// Peers remembered as having a file. Bounds what false claims cost.
+/// Most peers remembered as having a file. Bounds the cost of false claims.
 const MAX_HINTS: usize = 64;
 
 #[derive(Debug, Default)]
 struct PendingFile {
     tried: BTreeSet<PeerId>,
     in_flight: Option<(u64, PeerId, u64)>,
-    /// Earlier requests without an answer: a large file takes its time on a thin link.
+    /// Earlier requests that timed out. They stay valid, because a large file takes long on a slow link.
     late: BTreeSet<(u64, PeerId)>,
     retry_at_ms: u64,
-    /// Peers that claimed to have the file. They are asked first, in turn, so that repeated claims of one do not keep
-    /// the others from being asked.
+    /// Peers that claimed to have the file. They are tried first, round-robin, so that one peer's repeated claims do
+    /// not starve the others.
     hints: BTreeSet<PeerId>,
     last: Option<PeerId>,
 }
 
-/// Whether a file exists only by a neighbour's word.
+/// Whether a file is known only from a neighbour's claim.
 fn is_claimed(file: &MetaFile) -> bool {
     matches!(file, MetaFile::Evidence { .. })
 }
 
 impl PendingFile {
-    /// The peer to ask next, of `peers` with the most trusted first. A peer that left a request unanswered is asked
-    /// only if nobody else is left.
+    /// The peer to try next. `peers` has the most trusted first. A peer that left a request unanswered is chosen only
+    /// if no other is left.
     fn next_peer(&self, peers: &[PeerId], silent: &BTreeSet<PeerId>, hinted_only: bool) -> Option<PeerId> {
         let among = |is_silent: bool| {
             let fits = move |peer: &&PeerId| silent.contains(*peer) == is_silent && !self.tried.contains(*peer);
             let hinted = || self.hints.iter().filter(|hint| peers.contains(hint)).filter(fits);
             let hint = hinted().find(|hint| Some(*hint) > self.last.as_ref()).or_else(|| hinted().next());
             let others = || peers.iter().filter(fits).filter(|_| !hinted_only);
-            // Any peer may be asked first, so that not the whole fleet asks the seed. If it is late, the most trusted
-            // peer is asked next, so that many silent peers cost no more time than one.
+            // Any peer may be tried first, so that not the whole fleet loads the seed. After a timeout the most trusted
+            // peer is next, so that many silent peers cost no more time than one.
             if self.late.is_empty() { hint.or_else(|| others().min()) } else { others().next().or(hint) }
         };
         among(false).or_else(|| among(true)).cloned()
     }
 
-    /// Stops waiting for a late answer. Returns the peer that did not send it.
+    /// Marks the open request as late if it has timed out. Returns the peer that did not respond.
     fn check_timeout(&mut self, now_ms: u64) -> Option<PeerId> {
         let timeout_ms = if self.late.is_empty() { FIRST_TIMEOUT_MS } else { NEXT_TIMEOUT_MS };
         let is_late = |(_, _, since_ms): &mut (u64, PeerId, u64)| now_ms.saturating_sub(*since_ms) > timeout_ms;
@@ -79,7 +79,7 @@ impl PendingFile {
 #[derive(Debug, Default)]
 pub(crate) struct MetadataRequests {
     files: BTreeMap<MetaFile, PendingFile>,
-    /// Peers that did not answer their last request in time.
+    /// Peers whose last request timed out.
     silent: BTreeSet<PeerId>,
     next_id: u64,
 }
@@ -93,7 +93,7 @@ pub(crate) struct FileRequest {
 }
 
 impl MetadataRequests {
-    /// Adds a file; `hint` is asked first. A claimed file is ignored if its neighbour has claimed too many.
+    /// Adds a file, to be requested from `hint` first. A claimed file is ignored if its neighbour has too many claims.
     pub(crate) fn add(&mut self, file: MetaFile, hint: Option<&PeerId>) {
         if is_claimed(&file) && !hint.is_some_and(|peer| self.may_claim(peer, &file)) {
             return;
@@ -113,13 +113,13 @@ impl MetadataRequests {
         claims.filter(|(other, _)| *other != file).count() < MAX_EVIDENCE
     }
 
-    /// The file is here, or no longer needed.
+    /// Removes a file that has arrived or is no longer needed.
     pub(crate) fn remove(&mut self, file: &MetaFile) {
         self.files.remove(file);
     }
 
-    /// `peer` does not have the file, and need not have it. The file is no longer wanted, unless another peer claims to
-    /// have it, or is being asked for it.
+    /// Records that `peer` lacks a file that need not exist. The file stays wanted only if another claimant is untried
+    /// or has an open request.
     pub(crate) fn give_up(&mut self, file: &MetaFile, peer: &PeerId) {
         let Some(want) = self.files.get_mut(file) else { return };
         want.hints.remove(peer);
@@ -129,7 +129,7 @@ impl MetadataRequests {
         }
     }
 
-    /// Keeps only the files that `keep` says are still needed.
+    /// Keeps only the files for which `keep` returns true.
     pub(crate) fn retain(&mut self, keep: impl Fn(&MetaFile) -> bool) {
         self.files.retain(|file, _| keep(file));
     }
@@ -138,7 +138,7 @@ impl MetadataRequests {
         self.files.is_empty()
     }
 
-    /// The file that request `request_id` to `peer` was for, if it is still wanted.
+    /// Handles the response to request `request_id` from `peer`. Returns the requested file, if it is still wanted.
     pub(crate) fn on_response(&mut self, request_id: u64, peer: &PeerId) -> Option<MetaFile> {
         self.silent.remove(peer);
         let request = (request_id, peer.clone());
@@ -151,7 +151,7 @@ impl MetadataRequests {
         })
     }
 
-    /// A peer disconnected: its requests go to others, and what only it claimed is forgotten.
+    /// Handles a disconnect: the peer's requests go to others, and files that only it claimed are forgotten.
     pub(crate) fn disconnected(&mut self, peer: &PeerId) {
         self.silent.remove(peer);
         for want in self.files.values_mut() {
@@ -165,7 +165,7 @@ impl MetadataRequests {
         self.files.retain(|file, want| !is_claimed(file) || !want.hints.is_empty());
     }
 
-    /// What to ask now, of the connected `peers`, the most trusted first.
+    /// The requests to send now. `peers` are the connected peers, the most trusted first.
     pub(crate) fn due_requests(&mut self, peers: &[PeerId], now_ms: u64) -> Vec<FileRequest> {
         for want in self.files.values_mut() {
             self.silent.extend(want.check_timeout(now_ms));

@@ -1,29 +1,29 @@
-//! What a seed does before its first signature after a start or a sleep: it asks its peers for newer metadata.
+//! A seed's check for newer metadata among its peers, before its first signature after a start or a sleep.
 //!
 //! A seed that was restored from a backup does not know what it signed after the backup. If it went on from there, two
-//! different heads would have the same version, which looks like a stolen key. So the seed first takes over the newest
-//! head that its peers hold. It verifies that head with its own root, as every node does.
+//! different heads would have the same version, which looks like a stolen key. So the seed first adopts the newest head
+//! that its peers hold. It verifies that head with its own root, as every node does.
 //!
-//! How long it waits depends on the data directory. If it was never restored, it holds the newest head: the seed waits
-//! for a few seconds. A restored copy may be behind, and waiting does not change that: the seed signs nothing until a
-//! peer that knows at least as much has answered, or until the operator says that nothing newer exists.
+//! The wait depends on the data directory. One that was never restored holds the newest head, so the seed waits a few
+//! seconds. A restored copy may be behind, and waiting does not change that: the seed signs nothing until a peer that
+//! knows at least as much has responded, or until the operator confirms that nothing newer exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use updraft_protocol::peer::PeerId;
 
-/// Answers that are enough. Heads reach all peers, so that this many are not all behind.
+/// Number of responses that ends the wait. Heads reach all peers, so this many are not all behind.
 const QUORUM: usize = 8;
 
 /// Whether a seed still waits for its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StartupSync {
-    /// It may sign.
+    /// The seed may sign.
     Done,
     Waiting(SyncWait),
 }
 
-/// What the seed knows while it waits.
+/// State of a seed that waits for its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SyncWait {
     known: BTreeSet<PeerId>,
@@ -33,9 +33,9 @@ pub(crate) struct SyncWait {
     deadline_ms: u64,
     initial: HeadVersions,
     claimed: HeadVersions,
-    /// The data directory is a copy. Time alone does not end the waiting.
+    /// The data directory is a restored copy, so a timeout alone does not end the wait.
     is_restored: bool,
-    /// Peers that knew as much as this seed or more when they connected, and what each knew. A newcomer learns
+    /// Peers that knew at least as much as this seed when they connected, with their versions. A newcomer learns
     /// everything from this seed and can confirm nothing.
     informed: BTreeMap<PeerId, HeadVersions>,
 }
@@ -53,22 +53,21 @@ impl HeadVersions {
     }
 }
 
-/// How the waiting ended.
+/// Outcome of a seed's wait for its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SyncOutcome {
-    /// Nobody holds anything newer.
+    /// No peer holds newer metadata.
     Current,
-    /// A newer head was taken over.
+    /// A newer head was adopted.
     Adopted,
-    /// Somebody claims a newer one, and nobody delivered it in time.
+    /// A peer claims a newer head, but no peer delivered it in time.
     Withheld(HeadVersions),
     /// None of the known peers could be reached in time.
     Unreachable,
 }
 
 impl StartupSync {
-    /// A seed that starts at `now_ms` with `own` metadata and knew these peers; `wait_ms` is the longest
-    /// it waits for them.
+    /// Starts the wait for the `known` peers, for at most `wait_ms`. `own` are the versions of the local metadata.
     pub(crate) fn start<'a>(
         known: impl Iterator<Item = &'a PeerId>,
         own: HeadVersions,
@@ -82,7 +81,7 @@ impl StartupSync {
         Self::Waiting(SyncWait::new(known, own, wait_ms, now_ms, false))
     }
 
-    /// The data directory is a restored copy: the seed waits until a peer has answered, known before or not.
+    /// Marks the data directory as a restored copy: the seed waits until a peer has responded, known before or not.
     pub(crate) fn mark_restored(&mut self, own: HeadVersions, wait_ms: u64, now_ms: u64) {
         if let Self::Waiting(waiting) = self {
             waiting.is_restored = true;
@@ -91,7 +90,7 @@ impl StartupSync {
         *self = Self::Waiting(SyncWait::new(BTreeSet::new(), own, wait_ms, now_ms, true));
     }
 
-    /// A peer said what it holds when it connected.
+    /// Records the versions in a peer's hello.
     pub(crate) fn on_hello(&mut self, peer: &PeerId, versions: HeadVersions, now_ms: u64) {
         let Self::Waiting(waiting) = self else { return };
         if waiting.is_restored && !waiting.initial.exceed(versions) {
@@ -103,12 +102,12 @@ impl StartupSync {
         }
     }
 
-    /// Whether it waits because the data directory is a restored copy.
+    /// Whether the seed waits because the data directory is a restored copy.
     pub(crate) fn is_restored(&self) -> bool {
         matches!(self, Self::Waiting(waiting) if waiting.is_restored)
     }
 
-    /// Whether only a peer or the operator can end the waiting.
+    /// Whether only a peer or the operator can end the wait.
     pub(crate) fn is_stuck(&self, own: HeadVersions, now_ms: u64) -> bool {
         matches!(self, Self::Waiting(waiting)
             if waiting.is_restored && !waiting.is_confirmed(own) && now_ms >= waiting.deadline_ms)
@@ -118,7 +117,7 @@ impl StartupSync {
         *self == Self::Done
     }
 
-    /// What it waits for, for people; `None` once it may sign.
+    /// Describes what the seed waits for; `None` once it may sign.
     pub(crate) fn reason(&self, own: HeadVersions) -> Option<String> {
         let Self::Waiting(waiting) = self else { return None };
         if waiting.claimed.exceed(own) {
@@ -135,8 +134,8 @@ impl StartupSync {
         Some(format!("waiting for peers before signing: {responded} of {known} have answered"))
     }
 
-    /// Whether the waiting has ended, and how; told once. `claims` are the versions that the connected peers report,
-    /// `own` those of the complete set in force here.
+    /// Returns the outcome, once, when the wait has ended. `claims` are the versions that the connected peers report,
+    /// `own` those of the current complete set.
     pub(crate) fn poll(
         &mut self,
         claims: &BTreeMap<PeerId, HeadVersions>,
@@ -167,7 +166,7 @@ impl SyncWait {
         }
     }
 
-    /// Whether a peer that knew enough knew nothing that this seed lacks now.
+    /// Whether some informed peer had nothing newer than this seed has now.
     fn is_confirmed(&self, own: HeadVersions) -> bool {
         self.informed.values().any(|versions| !versions.exceed(own))
     }
@@ -186,7 +185,7 @@ impl SyncWait {
         if self.claimed.exceed(own) {
             return (now_ms >= self.deadline_ms).then_some(SyncOutcome::Withheld(self.claimed));
         }
-        // With nobody reached the network may not be up yet: only then the whole time passes.
+        // If no peer was reached, the network may not be up yet. Only then does the seed wait for the full timeout.
         let is_done = |peer| self.responded.contains(peer) || (!self.is_restored && self.unreachable.contains(peer));
         let all = !self.known.is_empty() && self.known.iter().all(is_done);
         let enough = !self.responded.is_empty() && (all || self.responded.len() >= QUORUM);
@@ -210,7 +209,7 @@ mod tests {
         PeerId::from_bytes(&[n; 8]).expect("in bounds")
     }
 
-    /// What the seed sees of its peers.
+    /// The seed's view of its peers.
     #[derive(Default)]
     struct FakePeers {
         claims: BTreeMap<PeerId, HeadVersions>,
@@ -288,7 +287,7 @@ mod tests {
             assert!(!sync.is_stuck(OWN, 1));
             assert_eq!(poll(&mut sync, &peers, OWN, 100 * WAIT_MS), None);
             assert!(sync.is_stuck(OWN, 100 * WAIT_MS));
-            // Somebody who has just joined learned all that it knows from here.
+            // A peer that has just joined learned everything from this seed.
             send_hello(&mut sync, &mut peers, 7, 0, 100 * WAIT_MS);
             claim(&mut peers, 7, OWN.timestamp);
             assert_eq!(poll(&mut sync, &peers, OWN, 200 * WAIT_MS), None);

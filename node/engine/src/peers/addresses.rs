@@ -1,7 +1,8 @@
-//! The addresses of one peer, and who reported them.
+//! The addresses of one peer, and the source of each.
 //!
-//! Addresses from the operator stay. What a peer reports of itself replaces everything else, because machines move
-//! and others may be wrong. Other peers get only addresses from the operator or from the peer itself.
+//! Addresses from the operator stay. Addresses that a peer advertises itself replace all others, because machines move
+//! and third parties may be wrong. Only addresses from the operator or from the peer itself are shared with other
+//! peers.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +10,14 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 use updraft_protocol::limits::MAX_PEER_ADDRESSES;
 
-/// Of the addresses that are dialled, those for which there is always room, by each word.
+/// Slots in one dial that are reserved for the addresses of each source.
 const PER_SOURCE: usize = 4;
 
-/// By whose word a peer has an address.
+/// Source of a peer's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AddressSource {
     Ticket,
-    /// Its own, or it was found there.
+    /// The peer advertised the address, or was reached there.
     Own,
     Unverified,
 }
@@ -35,7 +36,7 @@ impl PeerAddresses {
         self.0.keys()
     }
 
-    /// Those that others may be told, what the peer says itself first.
+    /// Addresses that may be shared with other peers, the peer's own first.
     pub(super) fn verified(&self) -> impl Iterator<Item = &String> {
         self.of(AddressSource::Own).chain(self.of(AddressSource::Ticket))
     }
@@ -44,17 +45,17 @@ impl PeerAddresses {
         self.0.iter().filter(move |(_, of)| **of == source).map(|(address, _)| address)
     }
 
-    /// Whether the ticket names any of them.
+    /// Whether any address comes from the ticket.
     pub(super) fn has_configured(&self) -> bool {
         self.of(AddressSource::Ticket).next().is_some()
     }
 
-    /// Whether only others said that the peer is there.
+    /// Whether only third parties reported this address.
     pub(super) fn is_unverified(&self, address: &str) -> bool {
         self.0.get(address) == Some(&AddressSource::Unverified)
     }
 
-    /// Those to dial now: as many as are dialled at once, by everybody's word. Which of too many is left to chance.
+    /// Addresses for one dial, from all sources. If there are too many, a random sample is taken.
     pub(super) fn to_dial(&self, rng: &mut SmallRng) -> Vec<String> {
         let mut chosen: Vec<String> = Vec::new();
         let mut reserved: usize = SOURCES.iter().map(|source| self.count(*source).min(PER_SOURCE)).sum();
@@ -75,12 +76,12 @@ impl PeerAddresses {
         self.0.values().filter(|of| **of == source).count()
     }
 
-    /// The operator named an address.
+    /// Adds an address that the operator configured.
     pub(super) fn add_configured(&mut self, address: &str) {
         self.0.insert(address.to_owned(), AddressSource::Ticket);
     }
 
-    /// The peer was found at an address.
+    /// Adds an address at which the peer was reached, or that it advertised.
     pub(super) fn add_own(&mut self, address: &str) {
         let source = self.0.get(address).copied();
         if source == Some(AddressSource::Unverified)
@@ -90,7 +91,8 @@ impl PeerAddresses {
         }
     }
 
-    /// The peer says where it is to be found, and was found at `at`. Returns whether any of it is new.
+    /// Replaces all but the configured addresses with those that the peer advertises, and `at`, where it was reached.
+    /// Returns whether any is new.
     pub(super) fn set_advertised<'a>(
         &mut self,
         addresses: impl Iterator<Item = &'a String>,
@@ -106,9 +108,8 @@ impl PeerAddresses {
         self.0.keys().any(|address| !before.contains_key(address))
     }
 
-    /// Others say where the peer is to be found. Returns whether there was room for anything new: what comes when
-    /// there is none takes the place of something else that others said, so that nobody's inventions keep the
-    /// truth out.
+    /// Adds addresses that third parties reported. Returns whether a new one got a free slot. If none is free, it
+    /// replaces a random unverified address, so that invented addresses cannot keep out the right one.
     pub(super) fn add_unverified(&mut self, addresses: &[String], rng: &mut SmallRng) -> bool {
         let mut had_slot = false;
         for address in addresses {

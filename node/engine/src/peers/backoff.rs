@@ -1,30 +1,29 @@
-//! How long the node waits before it dials a peer again. The pause is random, so that a fleet does not reconnect to
-//! its seed within one second.
+//! Exponential backoff between dials to a peer. Jitter keeps a fleet from reconnecting to its seed within one second.
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use updraft_protocol::members::Refusal;
 
-/// First pause after a failed dial, doubled with every further one.
+/// Backoff after the first failed dial, doubled with every further one.
 pub(super) const BASE_BACKOFF_MS: u64 = 1_000;
-/// Longest pause for a peer of the ticket, and for any peer while nobody is connected.
+/// Longest backoff for urgent dials: to a bootstrap peer, or to any peer while this node has no neighbour.
 pub(super) const URGENT_BACKOFF_MS: u64 = 8_000;
-/// Longest pause for other peers, and for all once they were dialled in vain for minutes.
+/// Longest backoff for other dials, and for urgent ones that have failed for minutes.
 pub(super) const MAX_BACKOFF_MS: u64 = 60_000;
-/// Failed dials after which the longest pause for a near peer grows as well: some three minutes. A seed
-/// that is away for a night is not missed the less for being asked less often, and its fleet is large.
+/// Failed dials (some three minutes) after which the backoff of urgent dials grows too. Frequent dials do not help if a
+/// seed is down for a night, and its fleet is large.
 const URGENT_ATTEMPTS: u32 = 32;
-/// Least and most milliseconds until a peer is dialled again that is most likely lost for good: another one answered in its
-/// place and is a neighbour now, or one of the two did not let the other one in.
+/// Range of the backoff for a peer that is probably lost for good: another peer responded at its address and is a
+/// neighbour now, or admission failed on either side.
 pub(super) const LOST_BACKOFF_MS: (u64, u64) = (600_000, 1_200_000);
-/// The same for a peer of the ticket that does not let this node in.
+/// Range of the backoff for a bootstrap peer that refuses to admit this node.
 const REFUSED_BACKOFF_MS: (u64, u64) = (60_000, 120_000);
-/// The same for a seed that has just started.
+/// Range of the backoff for a seed that refuses because it has just started.
 const NOT_YET_BACKOFF_MS: (u64, u64) = (4_000, 6_000);
-/// Doublings after which the pause is beyond every bound above.
+/// Doublings after which the backoff exceeds every bound above.
 const MAX_DOUBLINGS: u32 = 10;
 
-/// Milliseconds to wait after so many failures in a row, between half of the bound and all of it.
+/// Backoff after `failures` failed dials in a row: a random time between half of the bound and all of it.
 pub(super) fn backoff_ms(failures: u32, is_urgent: bool, rng: &mut SmallRng) -> u64 {
     let max_ms = if is_urgent && failures <= URGENT_ATTEMPTS {
         URGENT_BACKOFF_MS
@@ -37,7 +36,7 @@ pub(super) fn backoff_ms(failures: u32, is_urgent: bool, rng: &mut SmallRng) -> 
     rng.random_range(bound_ms / 2..=bound_ms)
 }
 
-/// Milliseconds to wait after a refusal.
+/// Backoff after admission failed.
 pub(super) fn refusal_backoff_ms(refusal: Refusal, is_bootstrap: bool, rng: &mut SmallRng) -> u64 {
     let (min_ms, max_ms) = match refusal {
         Refusal::NotYet => NOT_YET_BACKOFF_MS,

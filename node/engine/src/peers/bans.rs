@@ -1,8 +1,8 @@
-//! Peers that sent provably wrong data, and until when they are refused.
+//! Temporary bans of peers that sent provably wrong data.
 //!
-//! A ban needs proof that every node would accept. Slow or broken connections only end a session. A ban is for a
-//! peer id, because many peers may share an address. It mostly stops peers with a broken disk: a new id costs a guest
-//! nothing, and a member that means harm is shut out by an operator.
+//! A ban needs proof that every node would accept. Slow or broken connections only end a session. A ban is for a peer
+//! id, because many peers may share an address. It mostly stops peers with a broken disk: a new id costs a guest
+//! nothing, and a malicious member is revoked by an operator.
 
 use std::collections::BTreeMap;
 
@@ -14,29 +14,29 @@ use updraft_protocol::time::UtcTime;
 
 use crate::io::PeerBan;
 
-/// Bans that are remembered. Bounds what a stream of new identities does to memory and disk.
+/// Most bans remembered. Bounds the memory and disk that a stream of new identities can fill.
 pub const MAX_BANS: usize = 1_024;
 
-/// Seconds of the first ban: long enough that a broken peer costs nothing, short enough that one whose
-/// disk was replaced comes back by itself.
+/// Length of the first ban: long enough that a broken peer costs nothing, short enough that one whose disk was replaced
+/// comes back by itself.
 const FIRST_BAN_S: i64 = 7 * 86_400;
 
 /// Times that a ban doubles: the longest is 16 weeks.
 const MAX_DOUBLINGS: u32 = 4;
 
-/// Bytes of a reason. Bounds what a liar writes into the database.
+/// Longest reason for a ban. Bounds the text that a misbehaving peer can get into the database.
 const MAX_REASON_BYTES: usize = 256;
 
-/// What a new ban changes.
+/// Result of banning a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NewBan {
     pub(crate) ban: PeerBan,
-    /// Who was banned until now and is remembered no more: whoever is refused without being on the list
-    /// would be refused for ever, and fill the lists of others.
+    /// A banned peer that was evicted from the full list. The caller must unban it: otherwise it would be refused for
+    /// ever, and fill other lists.
     pub(crate) evicted: Option<PeerId>,
 }
 
-/// All bans, those that are over included: they make the next one longer.
+/// All bans. Expired ones are kept, because they make the next ban longer.
 #[derive(Debug, Default)]
 pub(crate) struct BanList(BTreeMap<PeerId, (PeerBan, bool)>);
 
@@ -45,7 +45,7 @@ fn length_s(offences: u32) -> i64 {
 }
 
 impl BanList {
-    /// What was remembered. Nobody is banned before [`BanList::reconcile`] says so.
+    /// Restores saved bans. They are inactive until [`BanList::reconcile`] is called.
     pub(crate) fn restore(bans: Vec<PeerBan>) -> Self {
         Self(bans.into_iter().take(MAX_BANS).map(|ban| (ban.peer.clone(), (ban, false))).collect())
     }
@@ -56,13 +56,13 @@ impl BanList {
         self.0.get(peer).is_some_and(|(_, active)| *active)
     }
 
-    /// Every ban in force.
+    /// The active bans.
     pub(crate) fn active(&self) -> impl Iterator<Item = &PeerBan> {
         self.0.values().filter(|(_, active)| *active).map(|(ban, _)| ban)
     }
 
-    /// Bans a peer; longer than the last time. `None` where it is banned already: what was under way when
-    /// it was shut out belongs to the same offence, and must not make the ban longer.
+    /// Bans a peer, for longer than the last time. Returns `None` if it is already banned: data that was in flight at
+    /// that time belongs to the same offence, and must not extend the ban.
     pub(crate) fn ban(&mut self, peer: &PeerId, reason: &str, now: UtcTime) -> Option<NewBan> {
         let before = self.0.get(peer);
         if before.is_some_and(|(ban, active)| *active && now < ban.ends_at) {
@@ -86,7 +86,7 @@ impl BanList {
         Some(NewBan { ban, evicted })
     }
 
-    /// Brings the bans in line with the time: who is refused from now on, and who no longer is. A ban
+    /// Activates and expires bans according to `now`. Returns the newly banned and the newly unbanned peers. A ban
     /// never lasts longer than its length from now, so that one made under a clock that ran ahead ends.
     pub(crate) fn reconcile(&mut self, now: UtcTime) -> (Vec<PeerId>, Vec<PeerId>) {
         let (mut begun, mut expired) = (Vec::new(), Vec::new());
@@ -104,19 +104,19 @@ impl BanList {
         (begun, expired)
     }
 
-    /// An operator forgives a peer. False where it was not banned.
+    /// Lifts a ban at an operator's request. Returns false if the peer was not banned.
     pub(crate) fn unban(&mut self, peer: &PeerId) -> bool {
         self.0.remove(peer).is_some_and(|(_, active)| active)
     }
 }
 
-/// Whether `bytes`, sent as `file`, are a lie: the file was asked for by its hash, and these are others.
+/// Whether `bytes` prove misbehaviour: `file` was requested by its hash, and they do not match it.
 pub(crate) fn is_wrong_file(file: &MetaFile, bytes: &[u8]) -> bool {
     match file {
         MetaFile::Target { sha256, .. } | MetaFile::Manifest { sha256 } | MetaFile::Evidence { sha256 } => {
             Digest::of(bytes) != *sha256
         }
-        // Which root, head or role is right depends on what else is trusted here by now.
+        // The validity of a root, head or role depends on the metadata that is trusted here by now.
         MetaFile::Root { .. } | MetaFile::Head | MetaFile::Role { .. } | MetaFile::Push(_) => false,
     }
 }

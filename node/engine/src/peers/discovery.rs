@@ -1,4 +1,4 @@
-//! How peers and their addresses become known.
+//! Discovery of peers and their addresses.
 
 use std::cmp::Reverse;
 
@@ -12,11 +12,11 @@ use super::{MAX_KNOWN, MAX_UNVERIFIED, NEWCOMER_DELAY_MS, NEWCOMER_PERIOD_MS, Pe
 use crate::io::addresses::ip_of;
 use crate::io::scope::{self, AddressScope};
 
-/// Private addresses of one peer that are kept for those behind the same router.
+/// Most private addresses kept for one peer, for use by peers behind the same NAT.
 const MAX_PRIVATE: usize = 4;
 
 impl PeerManager {
-    /// Addresses of the ticket: dialled whenever there is nobody to talk to.
+    /// Adds the bootstrap addresses of the ticket. They are dialled whenever the node has no neighbour.
     pub(crate) fn add_ticket_addresses(&mut self, addresses: &[String]) {
         for address in addresses {
             if let Some(peer) = peer_of(address).filter(|peer| *peer != self.me) {
@@ -27,9 +27,9 @@ impl PeerManager {
         }
     }
 
-    /// A neighbour told this node about a peer. `alone`: the message named only this peer, because it has just connected. If
-    /// this node has reached the peer before, the message counts only after a dial to the peer has failed, and a guest's word
-    /// about a member never counts.
+    /// Handles a peer record from peer exchange. `alone` means that the message named only this peer, because it has
+    /// just connected. If this node has reached the peer before, the record counts only after a dial to the peer has
+    /// failed. A guest's record of a member never counts.
     pub(crate) fn on_exchanged_peer(
         &mut self,
         from: &PeerId,
@@ -65,7 +65,7 @@ impl PeerManager {
             return;
         }
         self.update_addresses(peer, |known, rng| known.add_unverified(&addresses, rng));
-        // Of two that came at the same time, one goes ahead.
+        // If both nodes joined at the same time, the one with the lower id dials first.
         let waits = alone && !(is_young && self.me < *peer);
         if let Some(known) = self.known.get_mut(peer).filter(|_| is_new) {
             known.reported_by = Some(from.clone());
@@ -76,13 +76,13 @@ impl PeerManager {
         }
     }
 
-    /// Those addresses that a peer at `remote` is believed.
+    /// The addresses that are plausible when a peer at `remote` reports them.
     pub(super) fn plausible(&self, addresses: &[String], remote: &str) -> Vec<String> {
         addresses.iter().filter(|address| scope::is_plausible(address, remote, &self.own_ips)).cloned().collect()
     }
 
-    /// Makes room for one more peer. Of those that are away, guests and those that were never here go first: the one that was
-    /// dialled in vain most often, else the one that was here longest ago.
+    /// Frees a slot for one more known peer, and returns whether there is one. Of the disconnected peers, guests and
+    /// those never reached are evicted first: the one with the most failed dials, else the one seen longest ago.
     pub(super) fn free_slot(&mut self) -> bool {
         if self.known.len() < MAX_KNOWN {
             return true;
@@ -95,7 +95,7 @@ impl PeerManager {
         worst.is_some_and(|worst| self.known.remove(&worst).is_some())
     }
 
-    /// Learns something of a peer's addresses, where there is room; `learn` tells whether it should be dialled at once.
+    /// Updates a peer's addresses, if it is known or a slot is free. `update` returns whether to dial it at once.
     pub(super) fn update_addresses(
         &mut self,
         peer: &PeerId,
@@ -114,12 +114,12 @@ impl PeerManager {
         self.degree.rescan();
     }
 
-    /// A peer that was here before the node started, and where it was then.
+    /// Adds a peer that was saved before the node started, with its addresses at that time.
     pub(crate) fn restored(&mut self, peer: &PeerId, addresses: &[String]) {
         self.update_addresses(peer, |known, _| known.set_advertised(addresses.iter(), None));
     }
 
-    /// A peer was found on a local link.
+    /// Adds a peer that was discovered on the local link.
     pub(crate) fn discovered(&mut self, peer: &PeerId, addresses: &[String]) {
         let addresses = self.plausible(addresses, "/ip4/127.0.0.1");
         if !addresses.is_empty() {
@@ -127,9 +127,9 @@ impl PeerManager {
         }
     }
 
-    /// A neighbour at `remote` told its own addresses: they replace what it and others said of it before. It is the
-    /// judge of where it is in its own network and at the address where it was seen; anything else may be somebody
-    /// else's address. A peer of the ticket may have a new name.
+    /// Handles the addresses that a neighbour at `remote` advertises. They replace those that it and others reported
+    /// before. Only its private addresses and those at the IP address where it is seen count as verified: any other may
+    /// belong to a third party. A bootstrap peer is trusted with all, because it may have a new name.
     pub(crate) fn identified(&mut self, peer: &PeerId, addresses: &[String], remote: &str) {
         let is_bootstrap = self.is_bootstrap(peer);
         let is_plausible = |address: &&String| {
@@ -150,7 +150,7 @@ impl PeerManager {
             is_new
         });
         if let Some(session) = self.sessions.get_mut(peer).filter(|_| is_new) {
-            // Others are told again: they may not reach it at the old addresses.
+            // Advertise the peer again: others may not reach it at the old addresses.
             session.is_advertised = false;
         }
         if let Some(known) = self.known.get_mut(peer) {
@@ -161,8 +161,8 @@ impl PeerManager {
         }
     }
 
-    /// Another peer than `expected` answered at an address. It may be the same machine with a new key, such as a seed that
-    /// was restored from a backup: it is dialled under its own name.
+    /// Handles a dial at which `found` responded instead of `expected`. It may be the same machine with a new key, such
+    /// as a seed that was restored from a backup, so it is dialled under its own id.
     pub(crate) fn on_wrong_peer(&mut self, expected: &PeerId, found: &PeerId, address: &str) {
         let is_bootstrap = self.is_bootstrap(expected);
         self.update_addresses(found, |known, _| {

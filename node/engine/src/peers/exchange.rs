@@ -1,7 +1,7 @@
-//! Which peers are told of each other.
+//! Peer exchange (PEX): nodes share the addresses of their peers.
 //!
-//! Only peers that were reached are reported to others, with addresses that are valid there. They are chosen at
-//! random. Members and guests do not hear of each other.
+//! Only peers that were reached are shared, with addresses that are valid for the receiver. They are chosen at random.
+//! Members and guests do not learn of each other.
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
@@ -13,45 +13,45 @@ use updraft_protocol::transfer::{ControlMessage, PeerRecord};
 use super::{KnownPeer, PeerManager, PeerSession};
 use crate::io::{Effect, SwarmEffect, scope};
 
-/// Peers that one who dialled us is told of: a newcomer finds its neighbours among them.
+/// Peer records sent to an inbound peer. A newcomer finds its neighbours among them.
 const NEWCOMER_RECORDS: usize = 24;
-/// Peers that one whom we dialled is told of: it was here before us.
+/// Peer records sent to an outbound peer, which was online before this node, and in a periodic exchange.
 const ROUTINE_RECORDS: usize = 6;
-/// Neighbours told of a newcomer, so that whoever came first is dialled and dials as well.
+/// Neighbours to which a newcomer is advertised, so that earlier peers dial too and are not only dialled.
 const FANOUT: usize = 4;
-/// Least and most milliseconds between two peer exchange messages, to one neighbour each. Of an idle
-/// node's traffic this is some ten bytes a second.
+/// Range of the interval between two peer exchange messages, each to one neighbour. They cost an idle node some ten
+/// bytes a second.
 const EXCHANGE_INTERVAL_MS: (u64, u64) = (60_000, 120_000);
-/// A peer that was not here for this long is not told of any more, and its addresses are free for others.
+/// A peer that was not seen for this long is no longer shared, and its addresses are free for others.
 const PEER_TTL_MS: u64 = 1_800_000;
 
 const _: () = assert!(NEWCOMER_RECORDS <= MAX_EXCHANGED_PEERS);
 
-/// At most so many, by chance.
+/// A random sample of at most `max` items.
 fn sample<T>(mut from: Vec<T>, max: usize, rng: &mut SmallRng) -> Vec<T> {
-    // The chosen end up at the end.
+    // `partial_shuffle` moves the chosen items to the end.
     let _ = from.partial_shuffle(rng, max);
     from.split_off(from.len().saturating_sub(max))
 }
 
 impl KnownPeer {
-    /// Whether the peer was here a while ago at most.
+    /// Whether the peer was seen recently.
     pub(super) fn is_fresh(&self, now_ms: u64) -> bool {
         self.seen_ms.is_some_and(|seen_ms| now_ms.saturating_sub(seen_ms) <= PEER_TTL_MS)
     }
 }
 
 impl PeerManager {
-    /// What `to` may be told of `about`: never an address that means another machine there.
+    /// The record of `about` for the receiver `to`. It never has an address that means another machine there.
     fn record(about: &PeerId, known: &KnownPeer, to: &PeerSession) -> Option<PeerRecord> {
         let shared = known.addresses.verified().filter(|address| scope::is_shared_with(address, &to.address));
         let addresses: Vec<String> = shared.take(MAX_PEER_ADDRESSES).cloned().collect();
         (!addresses.is_empty()).then(|| PeerRecord { peer: about.clone(), addresses })
     }
 
-    /// Chooses the peers that `to` is told of. Most are neighbours of this node: they are online, and this node can introduce
-    /// them. Up to a quarter are other known peers. Without these, whoever fills a seed with his own nodes could choose all the
-    /// peers that newcomers hear of.
+    /// Chooses the peer records for `to`. Most are neighbours of this node: they are online, and this node can be their
+    /// rendezvous peer. Up to a quarter are other known peers. Without these, an attacker who fills a seed's sessions
+    /// could choose all the peers that newcomers learn of (an eclipse attack).
     fn records(&mut self, to: &PeerId, max: usize, now_ms: u64) -> Vec<PeerRecord> {
         let Some(session) = self.sessions.get(to) else { return Vec::new() };
         let is_ready = |peer: &PeerId| self.sessions.get(peer).is_some_and(|session| session.hello.is_some());
@@ -66,8 +66,8 @@ impl PeerManager {
         online.into_iter().chain(offline).filter_map(|(peer, known)| Self::record(peer, known, session)).collect()
     }
 
-    /// Makes a peer known that is ready now: it learns of others, some of them learn of it. Its hello and
-    /// its addresses arrive in either order, so this is called at both and does what is left to do.
+    /// Sends peer records to a new neighbour, and advertises it to some others. Its hello and its addresses arrive in
+    /// either order, so this is called for both and does the remaining part.
     pub(crate) fn advertise(&mut self, newcomer: &PeerId, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(session) = self.sessions.get(newcomer) else { return };
         let (outbound, sent_peers, is_advertised) = (session.outbound, session.sent_peers, session.is_advertised);
@@ -82,7 +82,7 @@ impl PeerManager {
             }
         }
         let has_addresses = self.known.get(newcomer).is_some_and(|known| known.addresses.verified().next().is_some());
-        // A neighbour could say something else of itself all the time.
+        // A neighbour could advertise new addresses all the time.
         let advertises = !is_advertised
             && has_addresses
             && self.session_mut(newcomer).is_some_and(|session| session.records.take(FANOUT as u64, now_ms));
@@ -105,7 +105,7 @@ impl PeerManager {
         }
     }
 
-    /// Every minute or two, one neighbour, chosen by chance, learns of a few others.
+    /// Sends a few peer records to one random neighbour, every minute or two.
     pub(crate) fn exchange(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         if now_ms < self.exchange_at_ms {
             return;

@@ -1,14 +1,14 @@
-//! Connects peers that cannot dial each other, because both are behind routers.
+//! NAT traversal by TCP hole punching, for peers that cannot dial each other because both are behind routers.
 //!
-//! A router lets packets in only from addresses to which packets went out. So a neighbour of both peers tells each of
-//! them, at the same moment, where it sees the other one. Both dial from the port that they listen on, and each opens
-//! its own router for the other.
+//! A NAT lets packets in only from addresses to which packets went out. So a neighbour of both peers, the rendezvous
+//! peer, sends each of them the observed address of the other at the same moment (an *introduction*). Both dial from
+//! the port that they listen on, and each opens its own NAT for the other.
 //!
-//! An introduction makes nodes dial. These rules keep it from being a weapon:
+//! An introduction makes nodes dial. These rules prevent its abuse against third parties:
 //!
-//! - A node asks for a peer, never for an address. The neighbour tells only addresses at which it sees that peer.
-//! - A node dials at most two addresses for each introduction, and few peers at once that it did not ask for. Such a
-//!   peer counts as one that came by itself: it can be let go.
+//! - A node requests a peer, never an address. The rendezvous peer sends only addresses at which it sees that peer.
+//! - A node dials at most two addresses for each introduction, and few unsolicited peers at once. Such a peer counts as
+//!   inbound, so it can be pruned.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
@@ -23,48 +23,48 @@ use crate::io::scope::{AddressScope, are_in_one_network, scope_of};
 use crate::io::token_bucket::TokenRate;
 use crate::io::{Effect, SwarmEffect};
 
-/// Introductions that one neighbour may ask for, or cause here. A seed introduces every newcomer to some peers.
+/// Rate of introductions that one neighbour may request or send. A seed introduces every newcomer to some peers.
 pub(super) const INTRODUCTION_RATE: TokenRate = TokenRate { per_second: 2, burst: 32 };
-/// A dial needs help if nothing has answered after this time. Most peers that can be reached have answered.
+/// Time after which a pending dial falls back to hole punching. Most reachable peers have responded by then.
 const PUNCH_DELAY_MS: u64 = 200;
-/// A neighbour that has not introduced the peer after this time has no session with it. The next one is asked.
+/// Time after which the next rendezvous peer is tried. One that has not responded has no session with the peer.
 const RENDEZVOUS_TIMEOUT_MS: u64 = 1_000;
-/// An introduction has failed after this time. Only then there can be another one to the same peer.
+/// Time after which a hole punch has failed. Only then can another one to the same peer start.
 const PUNCH_TIMEOUT_MS: u64 = 10_000;
-/// Addresses that are dialled for one introduction: the one that the neighbour sees, and the port that the peer listens on.
+/// Addresses dialled for one hole punch: the observed one, and the one with the port that the peer listens on.
 const MAX_ADDRESSES: usize = 2;
-/// Dials at once to peers that this node did not ask for. Bounds what others can make it do.
+/// Most concurrent dials to peers that this node did not request. Bounds the dials that others can trigger.
 const MAX_UNSOLICITED: usize = 16;
 
-/// How introductions of this node ended.
+/// Counts of this node's hole punches, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HolePunchCounts {
-    /// With a session.
+    /// A session was established.
     pub connected: u64,
     /// Both dialled, and did not reach each other.
     pub failed: u64,
-    /// The neighbours that were asked have no session with the peer, or do not know the message.
+    /// The rendezvous peers that were tried have no session with the peer, or do not know the message.
     pub unanswered: u64,
 }
 
 #[derive(Debug)]
 struct HolePunch {
-    /// When another neighbour is asked, or when it has failed.
+    /// Time at which the next rendezvous peer is tried, or the hole punch has failed.
     next_ms: u64,
-    /// Neighbours that were asked.
+    /// Rendezvous peers that were tried.
     tried: Vec<PeerId>,
     /// This node wants the peer. Otherwise the peer wants this node.
     is_wanted: bool,
-    /// A neighbour said where to dial.
+    /// A rendezvous peer sent addresses, and they were dialled.
     is_dialled: bool,
-    /// Where the peer is. `None` if a failure says nothing about the router of this node.
+    /// The peer's public IP address. `None` if a failure would prove nothing about this node's NAT.
     remote_ip: Option<IpAddr>,
 }
 
-/// Introductions of this node to others.
+/// This node's hole punches to other peers.
 #[derive(Debug, Default)]
 pub(super) struct HolePunches {
-    /// Each begins with an ordinary dial. Most end at once, because the peer answers.
+    /// Attempts by peer. Each begins with an ordinary dial, and most end at once because the peer responds.
     pending: BTreeMap<PeerId, HolePunch>,
     counts: HolePunchCounts,
 }
@@ -76,7 +76,7 @@ impl HolePunches {
         self.pending.entry(peer.clone()).or_insert(punch);
     }
 
-    /// Some routers refuse a dial at once.
+    /// Starts hole punching without delay. Some routers refuse a dial at once.
     pub(super) fn dial_failed(&mut self, peer: &PeerId, now_ms: u64) {
         let waits = |punch: &&mut HolePunch| !punch.is_dialled && punch.tried.is_empty();
         if let Some(punch) = self.pending.get_mut(peer).filter(waits) {
@@ -84,17 +84,17 @@ impl HolePunches {
         }
     }
 
-    /// The peer was reached.
+    /// Ends the attempt after admission failed: the peer was reached.
     pub(super) fn refused(&mut self, peer: &PeerId) {
         self.pending.remove(peer);
     }
 
-    /// This node is in another network than before.
+    /// Forgets the remote IP addresses, because this node has moved to another network.
     pub(super) fn forget_remote_ips(&mut self) {
         self.pending.values_mut().for_each(|punch| punch.remote_ip = None);
     }
 
-    /// A session is up. Returns whether this node wanted the peer, if they were introduced.
+    /// Ends the attempt because a session is up. If it was hole punched, returns whether this node wanted the peer.
     pub(super) fn connected(&mut self, peer: &PeerId) -> Option<bool> {
         let punch = self.pending.remove(peer).filter(|punch| punch.is_dialled)?;
         self.counts.connected += 1;
@@ -103,7 +103,7 @@ impl HolePunches {
 }
 
 impl PeerManager {
-    /// Asks neighbours to introduce this node to peers that do not answer a dial, one after another.
+    /// Requests introductions to peers that do not respond to a dial, from one rendezvous peer after another.
     pub(crate) fn punch_holes(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         let is_due = |(_, punch): &(&PeerId, &HolePunch)| now_ms >= punch.next_ms;
         let due: Vec<PeerId> = self.punches.pending.iter().filter(is_due).map(|(peer, _)| peer.clone()).collect();
@@ -124,9 +124,9 @@ impl PeerManager {
         }
     }
 
-    /// The next neighbour to ask for a peer: one that the ticket names, and then one that told of the peer. Only the first are
-    /// believed if the peer is behind the same router. In each group, every new dial starts with the next neighbour. A
-    /// neighbour in the same private network is no help, because it does not see the outer address of this node.
+    /// The next rendezvous peer to try: a bootstrap peer, then a neighbour that reported the peer. Only bootstrap peers
+    /// are trusted if the peer is behind the same NAT. In each group, every new dial starts with the next neighbour. A
+    /// neighbour in the same private network is no help, because it does not see the public address of this node.
     fn next_rendezvous(&self, peer: &PeerId, tried: &[PeerId]) -> Option<PeerId> {
         let known = self.known.get(peer).filter(|known| !known.is_bootstrap)?;
         let is_remote = |reporter: &&PeerId| {
@@ -143,10 +143,10 @@ impl PeerManager {
         pick(bootstrap.collect()).or_else(|| pick(reporters.collect()))
     }
 
-    /// A neighbour wants to meet another one: both are told where the other one is, at the same moment.
+    /// Acts as the rendezvous peer of two neighbours: sends each the addresses of the other, at the same moment.
     ///
-    /// `other` gets its message first, and is the client of the connection. If `asker` has no router, the first packet from
-    /// `other` arrives as an ordinary connection, even if `asker` has not dialled yet.
+    /// `other` gets its message first, and is the client of the connection. If `from` has no NAT, the first packet from
+    /// `other` arrives as an ordinary connection, even if `from` has not dialled yet.
     pub(crate) fn introduce(&mut self, from: &PeerId, other: &PeerId, now_ms: u64, effects: &mut Vec<Effect>) {
         let is_allowed = self.sessions.get_mut(from).is_some_and(|session| session.introductions.take(1, now_ms));
         if !is_allowed || from == other || !self.is_ready(other) {
@@ -162,8 +162,9 @@ impl PeerManager {
         }
     }
 
-    /// Where `to` may find `peer`, if they may meet: at the address that this node sees, with the port that it sees or that the
-    /// peer listens on. Behind one router, that address often leads nowhere. There the private addresses come first.
+    /// Addresses at which `to` may reach `peer`, if they may connect: the observed IP address, with the observed port
+    /// or the one that the peer listens on. If both are behind one NAT, that address often leads nowhere, so the
+    /// private addresses come first.
     fn punch_targets(&self, peer: &PeerId, to: &PeerId, now_ms: u64) -> Vec<String> {
         let (Some(session), Some(other)) = (self.sessions.get(peer), self.sessions.get(to)) else { return Vec::new() };
         if !session.member.standing.meets(other.member.standing)
@@ -193,7 +194,7 @@ impl PeerManager {
         addresses
     }
 
-    /// A neighbour says that a peer dials this node now. This node dials it, too, if it may.
+    /// Handles an introduction from a rendezvous peer: `peer` dials this node now. This node dials it too, if allowed.
     pub(crate) fn on_introduction(
         &mut self,
         neighbour: &PeerId,

@@ -1,10 +1,11 @@
-//! How many sessions a node has, and with whom.
+//! The degree of a node (its number of sessions), and its choice of neighbours.
 //!
-//! Each node dials a few random peers, and accepts about as many. If more connect, it ends some sessions. So ten
-//! thousand nodes can join through one seed that has room for a few.
+//! Each node dials a few random peers, and accepts about as many. If more connect, it prunes some sessions. So ten
+//! thousand nodes can join through one seed that has capacity for a few.
 //!
-//! Nobody must be able to surround a node with machines of his own. So it never ends sessions that it dialled itself to make
-//! room, it replaces a few peers over time, and guests, of whom anybody can make many, give way to members.
+//! An attacker must not be able to surround a node with its own machines (an eclipse attack). So a node never prunes
+//! outbound sessions to free a slot, it replaces a few peers over time, and it prunes guests, whose identities are
+//! free, before members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,80 +20,78 @@ use super::{KnownPeer, PeerManager, PeerSession};
 use crate::io::addresses::is_near;
 use crate::io::{Effect, SwarmEffect};
 
-/// Sessions that a node dials by itself. As many again come to it on average.
+/// Target number of outbound sessions. On average a node has as many inbound ones.
 const TARGET_OUTBOUND: usize = 6;
-/// Sessions that a node has dialled itself however many dial it. Whoever takes every place by connecting
-/// first must not cut a node off from everybody else.
+/// Outbound sessions that a node keeps however many peers dial it. An attacker that takes every slot by connecting
+/// first must not isolate the node.
 const MIN_OUTBOUND: usize = 4;
-/// With fewer sessions a node dials more, once it has waited for others to dial it.
+/// Below this degree a node dials more peers, after waiting a moment for inbound sessions.
 const LOW_DEGREE: usize = 10;
-/// With so many, [`MIN_OUTBOUND`] of its own will do.
+/// From this degree on, [`MIN_OUTBOUND`] outbound sessions are enough.
 const TARGET_DEGREE: usize = 12;
-/// With more, a node lets go of some. Every session costs both ends memory, and each piece a message.
+/// Above this degree a node prunes sessions. Every session costs both ends memory, and a message for each piece.
 const HIGH_DEGREE: usize = 16;
-/// Of the sessions that a seed may have, the part above which it lets go of some: what is left is for
-/// newcomers.
+/// A seed prunes above its session limit divided by this. The other slots are for newcomers.
 const SEED_LIMIT_DIVISOR: usize = 2;
-/// With fewer a node dials even those that pruned it: it has no choice.
+/// Below this degree a node dials even peers that pruned it: it has no choice.
 const CRITICAL_DEGREE: usize = 3;
-/// Dials at once that are younger than [`DIAL_GRACE_MS`]. Bounds half-open connections, and what one message about many peers
-/// can cause.
+/// Most concurrent dials that are younger than [`DIAL_GRACE_MS`]. Bounds half-open connections, and the dials that one
+/// message about many peers can cause.
 const MAX_DIALS: usize = 8;
-/// Another peer is dialled in place of one that has not answered after this time, by itself or after an introduction.
+/// Time after which another peer is dialled instead of one that has not responded, directly or by hole punching.
 const DIAL_GRACE_MS: u64 = 2_000;
-/// A dial without any answer is over after this.
+/// Time after which a dial without a result is abandoned.
 const DIAL_DEADLINE_MS: u64 = 30_000;
-/// Milliseconds after which peers are looked at again that may not be dialled yet, because too many were dialled on the
-/// word of others.
+/// Delay before retrying peers that the rate limit for unverified addresses held back.
 const UNVERIFIED_RETRY_MS: u64 = 500;
-/// Least and most milliseconds that a node with few neighbours waits to be dialled.
+/// Range of the time for which a node with few neighbours waits for inbound sessions.
 const SETTLE_DELAY_MS: (u64, u64) = (1_000, 2_000);
-/// Milliseconds for which a neighbour is not let go of: it came to find others, and needs time for that.
+/// Grace period in which a new neighbour is not pruned: it came to find other peers, and needs time for that.
 const PRUNE_GRACE_MS: u64 = 10_000;
-/// The same while there is a crowd at the door: two dials and a round trip.
+/// Grace period before pruning while the node is over its session limit: two dials and a round trip.
 const OVERLOAD_GRACE_MS: u64 = 500;
-/// The same for one that has not said hello.
+/// Grace period before pruning a neighbour that has sent no hello, while the node is over its session limit.
 const NO_HELLO_GRACE_MS: u64 = 2_000;
-/// Of a crowd, those that came first stay. Each wave of newcomers learns of them, or it would not find the waves before it.
-/// They get a quarter of the places at most.
+/// Oldest sessions that are not pruned under overload. Each wave of newcomers learns of them, or it would not find the
+/// waves before it. They get at most a quarter of the slots.
 const PROTECTED_SESSIONS: usize = 4;
-/// Milliseconds after a block for which a transfer counts as under way: there are pauses between blocks.
+/// Time after a block for which a transfer counts as active, to bridge the gaps between blocks.
 const TRANSFER_GRACE_MS: u64 = 2_000;
-/// Least and most milliseconds for which a pruned peer is not dialled.
+/// Range of the backoff before dialling a pruned peer.
 const PRUNE_BACKOFF_MS: (u64, u64) = (180_000, 360_000);
-/// The same for a node that has hardly anybody else.
+/// Backoff before dialling a pruned peer, for a node below [`CRITICAL_DEGREE`].
 const CRITICAL_BACKOFF_MS: u64 = 2_000;
-/// Least and most milliseconds between two replacements of a neighbour.
+/// Range of the interval between two replacements of a neighbour.
 const ROTATE_INTERVAL_MS: (u64, u64) = (300_000, 900_000);
-/// A replacement is from the ticket once in so many times, where none of its peers is a neighbour: halves
-/// of a fleet that know nothing of each other meet there. More often, and a large fleet would besiege it.
+/// One in this many replacements is a bootstrap peer, if none is a neighbour. Partitions of a fleet that know nothing
+/// of each other meet there. With more, a large fleet would overload the bootstrap peers.
 const BOOTSTRAP_ODDS: u32 = 8;
 
-/// What a session is needed for.
+/// Current use of a session, which decides whether it may be pruned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SessionUse {
-    /// Nothing at the moment.
+    /// The session is unused at the moment.
     Idle,
-    /// Blocks are under way; others could bring them.
+    /// Blocks are in flight, but other peers could send them.
     Busy,
-    /// Something that would be lost with it.
+    /// Closing the session would lose work.
     Essential,
 }
 
-/// What is known and planned about the number of neighbours.
+/// Limits and timers that control the number of neighbours.
 #[derive(Debug)]
 pub(super) struct DegreeControl {
-    /// With more sessions some are let go.
+    /// Degree above which sessions are pruned.
     high: usize,
-    /// With more there is a crowd.
+    /// Session limit, above which the node is overloaded.
     max: usize,
-    /// When a node with few neighbours dials more; `None` while it has enough.
+    /// Time at which a node with few neighbours dials more; `None` while it has enough.
     top_up_at_ms: Option<u64>,
-    /// Nobody is due for a dial before this.
+    /// No peer is due for a dial before this time.
     scan_at_ms: u64,
-    /// When a neighbour is replaced next; 0 before the first look.
+    /// Time of the next replacement of a neighbour; 0 before the first tick.
     rotate_at_ms: u64,
-    /// Who comes in place of another.
+    /// The peer that was dialled to replace a neighbour.
     replacement: Option<PeerId>,
 }
 
@@ -110,14 +109,14 @@ impl Default for DegreeControl {
 }
 
 impl DegreeControl {
-    /// Something changed about whom to dial.
+    /// Makes the next [`PeerManager::dial_due`] scan the known peers, because the candidates changed.
     pub(super) fn rescan(&mut self) {
         self.scan_at_ms = 0;
     }
 }
 
 impl KnownPeer {
-    /// From when on the peer may be dialled.
+    /// Earliest time at which the peer may be dialled.
     fn due_ms(&self, is_critical: bool) -> u64 {
         let pruned_ms = match self.pruned {
             Some((since_ms, _)) if is_critical => since_ms + CRITICAL_BACKOFF_MS,
@@ -129,7 +128,7 @@ impl KnownPeer {
 }
 
 impl PeerManager {
-    /// How many sessions this node may have, and whether it is the one that newcomers ask first.
+    /// Sets the session limit. A seed prunes later, because newcomers dial it first.
     pub(crate) fn set_limits(&mut self, max: usize, is_seed: bool) {
         let max = max.max(1);
         let high = if is_seed { HIGH_DEGREE.max(max / SEED_LIMIT_DIVISOR) } else { HIGH_DEGREE };
@@ -137,12 +136,13 @@ impl PeerManager {
         self.degree.high = high.min(max);
     }
 
-    /// A source of chance for use while parts of `self` are looked at.
+    /// A new random generator, for use while parts of `self` are borrowed.
     fn fork_rng(&mut self) -> SmallRng {
         SmallRng::seed_from_u64(self.rng.random())
     }
 
-    /// Whether a neighbour is at the site of this node, which may have a name. If both have one, addresses do not count.
+    /// Whether a neighbour is at this node's site. If both have a site name, the names decide; otherwise the addresses
+    /// do.
     pub(crate) fn is_near(&self, peer: &PeerId, site: Option<&str>) -> bool {
         let Some(session) = self.sessions.get(peer) else { return false };
         match (site, session.hello.as_ref().and_then(|hello| hello.site)) {
@@ -155,12 +155,12 @@ impl PeerManager {
         self.sessions.values().filter(|session| session.outbound).count()
     }
 
-    /// Whether this node has all the sessions that it may have.
+    /// Whether this node has reached its session limit.
     pub(super) fn is_full(&self) -> bool {
         self.sessions.len() >= self.degree.max
     }
 
-    /// How many peers to dial now.
+    /// Number of peers to dial now.
     fn dial_slots(&mut self, now_ms: u64) -> usize {
         let dialing = self.dialing.values().filter(|since_ms| now_ms < **since_ms + DIAL_GRACE_MS).count();
         let total = self.sessions.len() + dialing;
@@ -189,8 +189,8 @@ impl PeerManager {
         if slots > 0 && now_ms >= self.degree.scan_at_ms {
             let (order, next_ms) = self.dial_order(now_ms);
             let (mut order, mut waits) = (order.into_iter(), false);
-            // A peer whose addresses may not be dialled yet stays due. So the first peer in the order gets the next dial, not the
-            // one that happens to ask at the right moment.
+            // A peer whose addresses may not be dialled yet stays due. So the next dial goes to the first peer in the
+            // order, not to the one that happens to be checked at the right moment.
             while slots > 0
                 && let Some(peer) = order.next()
             {
@@ -229,9 +229,9 @@ impl PeerManager {
         })
     }
 
-    /// Those that are due, in the order to dial them, and when the next one is due. First the ticket's peers, then those
-    /// that failed least; and the first peer that each neighbour told of before the second of any. So nobody's word counts
-    /// more for being long. Otherwise by chance, or all nodes of a fleet would dial the same few.
+    /// The due peers in dial order, and the time at which the next one is due. Bootstrap peers come first, then those
+    /// with the fewest failures. The first peer that each neighbour reported comes before the second of any, so a long
+    /// list gives a reporter no more weight. Ties are random, or all nodes of a fleet would dial the same few.
     fn dial_order(&mut self, now_ms: u64) -> (Vec<PeerId>, u64) {
         let mut rng = self.fork_rng();
         let is_critical = self.sessions.len() < CRITICAL_DEGREE;
@@ -253,14 +253,15 @@ impl PeerManager {
                 *count += 1;
                 *count - 1
             });
-            // Of two first ones, that of a neighbour that told of many would else be in front nearly always.
+            // Draw again: after the shuffle alone, a neighbour that reported many peers would nearly always lead its
+            // round.
             (!known.is_bootstrap, known.failures, round, rng.random::<u32>())
         });
         (due.into_iter().map(|(peer, _)| peer.clone()).collect(), next_ms)
     }
 
-    /// Ends sessions if there are more than needed, or if a neighbour was replaced. `tie` tells of sessions that would be
-    /// missed.
+    /// Closes sessions if there are more than needed, or if a neighbour was replaced. `usage` returns the current use
+    /// of a session.
     pub(crate) fn prune(&mut self, now_ms: u64, usage: impl Fn(&PeerId) -> SessionUse, effects: &mut Vec<Effect>) {
         let is_active =
             |session: &PeerSession| session.last_block_ms.is_some_and(|block_ms| now_ms < block_ms + TRANSFER_GRACE_MS);
@@ -285,7 +286,7 @@ impl PeerManager {
         if surplus == 0 {
             return Vec::new();
         }
-        // With a crowd at the door, who comes next needs the place more than who has been here.
+        // Under overload, the next newcomer needs the slot more than a peer that was already served.
         let overloaded = total > self.degree.max;
         let grace_ms = if overloaded { OVERLOAD_GRACE_MS } else { PRUNE_GRACE_MS };
         let served = self.sessions.iter().filter(|(_, session)| overloaded && session.sent_peers);
@@ -298,7 +299,7 @@ impl PeerManager {
             .filter(|(peer, session)| !protected.contains(&(session.since_ms, *peer)))
             .filter(|(peer, session)| {
                 let age_ms = now_ms.saturating_sub(session.since_ms);
-                // Whoever does not even greet has no claim to a place that others wait for.
+                // A peer that sends no hello must not hold a slot that others wait for.
                 let served = session.sent_peers || (overloaded && age_ms >= NO_HELLO_GRACE_MS);
                 !session.outbound && served && age_ms >= grace_ms && !self.is_bootstrap(peer)
             })
@@ -307,12 +308,12 @@ impl PeerManager {
         let mut candidates: Vec<(bool, SessionUse, PeerId)> = candidates.collect();
         candidates.shuffle(&mut self.rng);
         candidates.sort_by_key(|(is_member, usage, _)| (*is_member, *usage));
-        // Not all at once: each of them may have to look for another.
+        // Prune gradually: each pruned peer may have to find another neighbour.
         let max = if overloaded { total - self.degree.max } else { surplus.div_ceil(16) };
         candidates.into_iter().take(max).map(|(.., peer)| peer).collect()
     }
 
-    /// The neighbour whose place was taken by a replacement that is here now.
+    /// The neighbour to prune because its replacement is now connected.
     fn pick_replaced(&mut self, usage: &impl Fn(&PeerId) -> SessionUse) -> Option<PeerId> {
         let replacement = self.degree.replacement.clone().filter(|peer| self.is_ready(peer))?;
         self.degree.replacement = None;
@@ -326,7 +327,7 @@ impl PeerManager {
         old.map(|(peer, _)| peer).choose(&mut rng).cloned()
     }
 
-    /// This node or the peer ended the session because it has enough neighbours.
+    /// Starts the backoff after this node or the peer closed the session because it has enough neighbours.
     pub(crate) fn pruned(&mut self, peer: &PeerId, now_ms: u64) {
         let until_ms = now_ms + self.rng.random_range(PRUNE_BACKOFF_MS.0..=PRUNE_BACKOFF_MS.1);
         if let Some(known) = self.known.get_mut(peer) {
@@ -339,8 +340,8 @@ impl PeerManager {
         self.known.get(peer).is_some_and(|known| known.pruned.is_some())
     }
 
-    /// Dials the ticket's peers if a seed is needed and none is a neighbour: what is to be published can be pushed to nobody
-    /// else. Returns whether any is dialled.
+    /// Dials the bootstrap peers unless a seed is a neighbour, because a release can be pushed only to a seed. Returns
+    /// whether any was dialled.
     pub(crate) fn dial_seeds(&mut self, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         if self.sessions.keys().any(|peer| self.is_seed(peer)) {
             return false;

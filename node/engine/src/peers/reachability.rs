@@ -1,7 +1,7 @@
-//! How other peers can reach this node, from what it sees anyway.
+//! Passive detection of whether other peers can reach this node.
 //!
-//! This node does not ask peers to dial it as a test. It learns its outer address from the peers that its ticket names, and
-//! ignores what others say about it, unless its router says the same.
+//! This node does not request test dials. It learns its public address from its bootstrap peers, and ignores the
+//! address that other peers observe, unless its router reports the same.
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,45 +14,46 @@ use crate::io::addresses::{identifies_network, ip_of, is_near};
 use crate::io::scope::{AddressScope, scope_of, scope_of_ip};
 use crate::io::{Effect, SwarmEffect};
 
-/// The router of this node is blamed if introductions to so many places failed, and none succeeded. Those to one place
-/// may all have failed because of the router there.
+/// This node's NAT counts as the cause if hole punches to this many IP addresses failed, and none succeeded. All
+/// failures to one address may be caused by the NAT there.
 const MAX_FAILED_IPS: usize = 3;
 
-/// How other peers can reach a node.
+/// Reachability of a node from other networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reachability {
-    /// It has not met peers of other networks.
+    /// The node has not met peers of other networks.
     #[default]
     Unknown,
-    /// Peers of other networks dial it.
+    /// Peers of other networks dial the node directly.
     Open,
-    /// It is behind a router or firewall. Neighbours introduce it to others.
+    /// The node is behind a NAT or firewall, and is reached by hole punching.
     Introduced,
-    /// The router uses another port for each destination, or introductions fail. Peers behind other routers cannot reach
-    /// this node.
+    /// The NAT uses another port for each destination (symmetric NAT), or hole punching fails. Peers behind other NATs
+    /// cannot reach this node.
     Closed,
 }
 
-/// What others show of this node.
+/// Observations about this node's reachability from outside.
 #[derive(Debug, Default)]
 pub(super) struct NatState {
     was_dialled: bool,
     was_punched: bool,
-    /// Where peers are to which introductions failed: [`MAX_FAILED_IPS`] at most.
+    /// IP addresses to which hole punching failed, at most [`MAX_FAILED_IPS`].
     failed_ips: BTreeSet<IpAddr>,
-    /// At which address each peer of the ticket sees this node.
+    /// This node's address as each bootstrap peer observes it.
     observed: BTreeMap<PeerId, String>,
-    /// Where a router forwards a port to this node, or why none does. `None` if the node did not ask.
+    /// The external address of the router's port mapping, or the reason why there is none. `None` if none was
+    /// requested.
     forwarded: Option<Result<String, String>>,
-    /// Peers were told that address.
+    /// The mapped address was announced to peers.
     is_announced: bool,
 }
 
 impl PeerManager {
-    /// This node listens at these IP addresses.
+    /// Sets the IP addresses on which this node listens.
     pub(crate) fn set_own_ips(&mut self, own: &BTreeSet<IpAddr>) {
-        // In another network nothing of it holds any more.
+        // Observations from the previous network no longer apply.
         if self.own_ips != *own {
             self.own_ips.clone_from(own);
             let is_announced = self.nat.is_announced;
@@ -61,7 +62,7 @@ impl PeerManager {
         }
     }
 
-    /// The router answered the request to forward a port.
+    /// Handles the router's response to the request for a port mapping.
     pub(crate) fn set_forwarded(&mut self, mapping: Result<String, String>, effects: &mut Vec<Effect>) {
         let mapping = mapping.and_then(|address| match scope_of(&address) {
             AddressScope::Global => Ok(address),
@@ -80,8 +81,8 @@ impl PeerManager {
         self.announce_forwarded(effects);
     }
 
-    /// Tells peers where the router forwards a port, once one of them sees this node at that IP address. They believe what a
-    /// seed says of itself, so a router that lies could make the whole fleet dial a victim.
+    /// Announces the mapped address, once a peer observes this node at that IP address. Peers trust the addresses that
+    /// a seed advertises, so a malicious router could otherwise make the whole fleet dial a victim.
     fn announce_forwarded(&mut self, effects: &mut Vec<Effect>) {
         let Some(Ok(address)) = &self.nat.forwarded else { return };
         let is_seen = |ip| self.sessions.values().any(|session| session.observed_ip == Some(ip));
@@ -90,13 +91,14 @@ impl PeerManager {
         }
         effects.push(SwarmEffect::Announce { address: address.clone(), is_valid: true }.into());
         self.nat.is_announced = true;
-        // Peers that this node dialled in vain can reach it now. A new introduction tells them where.
+        // Peers that this node failed to dial can reach it now. A new introduction gives them the address.
         self.known.values_mut().filter(|known| known.failures > 0).for_each(|known| known.next_dial_ms = 0);
         self.degree.rescan();
     }
 
-    /// Where a router forwards a port to this node, or why none does. `None` if it was not asked. The router is believed
-    /// until a peer of another network is here: the first ticket of a seed needs the address.
+    /// The external address of the router's port mapping, or the reason why there is none. `None` if none was
+    /// requested. The router is trusted until a peer of another network connects, because a seed's first ticket needs
+    /// the address.
     pub(crate) fn forwarded(&self) -> Option<Result<&str, &str>> {
         let sees_public = |session: &PeerSession| {
             session.observed_ip.is_some_and(|ip| ip.is_ipv4() && scope_of_ip(ip) == AddressScope::Global)
@@ -108,20 +110,20 @@ impl PeerManager {
         Some(mapping)
     }
 
-    /// A session with a peer at `address` is up.
+    /// Records a new session with a peer at `address`.
     pub(super) fn record_session(&mut self, address: &str, outbound: bool, is_punched: bool) {
         self.nat.was_punched |= is_punched;
         self.nat.was_dialled |= !outbound && !is_punched && !is_near(address, &self.own_ips);
     }
 
-    /// An introduction to a peer in another network failed.
+    /// Records a failed hole punch to a peer in another network.
     pub(super) fn record_failed_punch(&mut self, remote_ip: Option<IpAddr>) {
         if self.nat.failed_ips.len() < MAX_FAILED_IPS {
             self.nat.failed_ips.extend(remote_ip);
         }
     }
 
-    /// A peer sees the listening port of this node at `address`.
+    /// Records that a peer observes this node's listening port at `address`.
     pub(crate) fn on_observed_address(&mut self, peer: &PeerId, address: &str, effects: &mut Vec<Effect>) {
         if self.is_bootstrap(peer) {
             self.nat.observed.insert(peer.clone(), address.to_owned());
@@ -132,7 +134,7 @@ impl PeerManager {
         }
     }
 
-    /// How others reach this node, and at which address a router shows it.
+    /// This node's reachability, and its public address if it is behind a NAT.
     pub(crate) fn reachability(&self) -> (Reachability, Option<&str>) {
         let is_external =
             |address: &&String| ip_of(address).is_some_and(|ip| identifies_network(ip) && !self.own_ips.contains(&ip));

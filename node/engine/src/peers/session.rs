@@ -1,4 +1,4 @@
-//! What is known of one connected peer.
+//! The state and rate limits of one connected peer.
 
 use core::net::IpAddr;
 
@@ -8,21 +8,21 @@ use updraft_protocol::transfer::Hello;
 use super::hole_punching::INTRODUCTION_RATE;
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 
-/// Heads of one neighbour that are verified: a repository's busiest minute, and its rest.
+/// Rate at which one neighbour's heads are verified. The burst covers a repository's busiest minute.
 const HEAD_RATE: TokenRate = TokenRate { per_second: 2, burst: 32 };
 
-/// Metadata files that one neighbour may ask for: all of a large repository at once, then 64 a second.
+/// Rate of one neighbour's metadata requests: all of a large repository at once, then 64 a second.
 const REQUEST_RATE: TokenRate = TokenRate { per_second: 64, burst: 1_024 };
 
-/// Peers of which one neighbour may tell: four full messages at once, then some as a fleet grows. Each costs a look at all
-/// that are known.
+/// Rate of one neighbour's peer records: four full messages at once, then some as a fleet grows. Each costs a scan of
+/// all known peers.
 const RECORD_RATE: TokenRate = TokenRate { per_second: 16, burst: 256 };
 
-/// Entries about who was shut out that may be dropped before their sender is blamed: as many as an honest one sends at once.
-/// They are dropped if others have filled the place for entries that cannot be checked yet.
+/// Rate at which one neighbour's revocations may be dropped before that counts as its fault. The burst is the most that
+/// an honest peer sends at once. They are dropped if the buffer for revocations that cannot be verified yet is full.
 const REVOCATION_RATE: TokenRate = TokenRate { per_second: 16, burst: 1_024 };
 
-/// Milliseconds between two requests for a root to a peer that claims to have it.
+/// Shortest interval between two requests for a root to a peer that claims to have it.
 pub(super) const ROOT_RETRY_MS: u64 = 10_000;
 
 #[derive(Debug, Clone)]
@@ -32,36 +32,36 @@ pub struct PeerSession {
     pub address: String,
     /// This node dialled the peer because it wanted a session.
     pub outbound: bool,
-    /// Both dialled because a neighbour introduced them.
+    /// The session was established by hole punching.
     pub is_punched: bool,
-    /// What the peer is in the repository, as it has proved.
+    /// The peer's proven membership.
     pub member: Member,
-    /// When it came up.
+    /// Start time of the session.
     pub since_ms: u64,
-    /// What the peer said of itself; `None` until it did.
+    /// The peer's hello; `None` until it arrives.
     pub hello: Option<Hello>,
     /// Provable faults so far.
     pub faults: u32,
-    /// When the last block came from it or went to it.
+    /// Time of the last block sent or received.
     pub(crate) last_block_ms: Option<u64>,
-    /// Where it sees this node.
+    /// This node's IP address as the peer observes it.
     pub(super) observed_ip: Option<IpAddr>,
     pub(super) sent_peers: bool,
-    /// Others were told of it.
+    /// The peer was advertised to other neighbours.
     pub(super) is_advertised: bool,
-    /// The addresses that were written down for the next start.
+    /// The addresses that were saved for the next start.
     pub(super) saved: Vec<String>,
-    /// The root it was asked for last because it claimed to have it, and when.
+    /// Version and time of the last request for a root that the peer claimed to have.
     root_request: Option<(u64, u64)>,
-    /// Heads that are still looked at.
+    /// Rate limit for verifying the peer's heads.
     pub(crate) heads: TokenBucket,
-    /// Metadata requests that are still answered.
+    /// Rate limit for the peer's metadata requests.
     pub(crate) requests: TokenBucket,
-    /// Peers of which it may tell.
+    /// Rate limit for the peer records that the peer sends.
     pub(super) records: TokenBucket,
-    /// Entries about who was shut out that may be dropped.
+    /// Rate limit for the peer's revocations that are dropped.
     pub(crate) revocations: TokenBucket,
-    /// Introductions that it may ask for, or cause.
+    /// Rate limit for introductions that the peer requests or sends.
     pub(super) introductions: TokenBucket,
 }
 
@@ -89,7 +89,7 @@ impl PeerSession {
         }
     }
 
-    /// Where the peer is, and what it is called, for people.
+    /// The peer's name and address, for messages.
     pub(crate) fn describe(&self) -> String {
         let address = self.address.split("/p2p/").next().unwrap_or_default();
         match self.hello.as_ref().and_then(|hello| hello.name.as_ref()) {
@@ -98,7 +98,7 @@ impl PeerSession {
         }
     }
 
-    /// Whether it is to be asked for root `version` (again), which it claims to have. Notes that it is.
+    /// Whether root `version`, which the peer claims to have, may be requested now. Records the request if so.
     pub(super) fn try_request_root(&mut self, version: u64, now_ms: u64) -> bool {
         let last = self.root_request.filter(|(last, _)| *last == version);
         let due = last.is_none_or(|(_, at_ms)| now_ms.saturating_sub(at_ms) >= ROOT_RETRY_MS);

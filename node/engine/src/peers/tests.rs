@@ -1,4 +1,4 @@
-//! What a node knows of peers and whom it dials, in one node and (`fleet`) in whole fleets.
+//! Tests of peer management, in one node and (`fleet`) in whole fleets.
 
 mod fleet;
 mod hole_punching;
@@ -28,7 +28,7 @@ fn ready(peers: &mut PeerManager, n: u8, address: &str) {
     peers.on_hello(&peer(n), Hello::default()).expect("its first hello");
 }
 
-/// What `call` wants done.
+/// The swarm effects of `call`.
 fn effects_of(call: impl FnOnce(&mut Vec<Effect>)) -> Vec<SwarmEffect> {
     let mut effects = Vec::new();
     call(&mut effects);
@@ -36,7 +36,7 @@ fn effects_of(call: impl FnOnce(&mut Vec<Effect>)) -> Vec<SwarmEffect> {
     effects.into_iter().map(of_swarm).collect()
 }
 
-/// Whom `call` dials.
+/// The peers that `call` dials.
 fn dialled_by(call: impl FnOnce(&mut Vec<Effect>)) -> Vec<PeerId> {
     let whom = |effect| if let SwarmEffect::Dial { peer, .. } = effect { peer } else { panic!("{effect:?}") };
     effects_of(call).into_iter().map(whom).collect()
@@ -46,14 +46,14 @@ fn dials(peers: &mut PeerManager, now_ms: u64) -> Vec<PeerId> {
     dialled_by(|effects| peers.dial_due(now_ms, effects))
 }
 
-/// Whom a node dials that needs a seed.
+/// The peers that a node dials when it needs a seed.
 fn seed_dials(peers: &mut PeerManager, now_ms: u64) -> Vec<PeerId> {
     dialled_by(|effects| {
         peers.dial_seeds(now_ms, effects);
     })
 }
 
-/// Whom a node parts from.
+/// The peers that a node prunes.
 fn prune(peers: &mut PeerManager, now_ms: u64, usage: impl Fn(&PeerId) -> SessionUse) -> Vec<PeerId> {
     let whom = |effect| if let SwarmEffect::Disconnect { peer } = effect { Some(peer) } else { None };
     effects_of(|effects| peers.prune(now_ms, usage, effects)).into_iter().filter_map(whom).collect()

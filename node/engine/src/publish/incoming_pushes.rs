@@ -1,4 +1,4 @@
-//! The pushes that a seed works on, and how far each is.
+//! The state machine of the pushes that a seed receives.
 //!
 //! ```text
 //! received ─▶ Checking ─▶ Admitting ─▶ Fetching ─▶ Signing ─▶ published
@@ -6,9 +6,9 @@
 //!                 └─▶ Answering: the publisher asked only from which releases to make patches
 //! ```
 //!
-//! Until the signature of the publisher is verified, anybody could have sent the push. So each peer may have only
-//! one that is being checked. A verified push may use disk space, and keeps its place while data arrives. After a
-//! crash the old set is in force, and the same push continues with the pieces in the store.
+//! Until the signature of the publisher is verified, any peer could have sent the push. So each peer may have only one
+//! that is being checked. A verified push may use disk space, and keeps its slot while data arrives. After a crash the
+//! old metadata is in effect, and the same push continues with the pieces in the store.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -31,63 +31,63 @@ mod pending;
 
 /// Verified pushes under way at once. Bounds disk space and signatures.
 const MAX_VERIFIED: usize = 8;
-/// Pushes whose roles are being checked at once, one for each peer. Half of the requests that the network allows, so
-/// that the node can still ask for what it needs itself.
+/// Pushes whose roles are being checked at once, one for each peer. This is half of the requests that the network
+/// allows, which leaves the rest for the node's own needs.
 const MAX_CHECKING: usize = 256;
-/// Milliseconds between two different pushes of one peer.
+/// Minimum interval between two different pushes of one peer.
 const PUSH_INTERVAL_MS: u64 = 1_000;
-/// Milliseconds until a requested role must have arrived, or the push loses its place.
+/// Time within which a requested role must arrive, or the push loses its slot.
 const ROLE_TIMEOUT_MS: u64 = 20_000;
-/// Milliseconds after which a push that was not repeated may lose its place.
+/// Time after which a push that was not repeated may lose its slot.
 const IDLE_TIMEOUT_MS: u64 = 15_000;
-/// Milliseconds after which a push is given up if its artifact does not grow.
+/// Time without download progress after which a push is abandoned.
 const STALL_TIMEOUT_MS: u64 = 120_000;
-/// Refusals remembered, so that repeating a push costs nothing.
+/// Refusals that are cached, so that a repeated push costs nothing.
 const MAX_REFUSALS: usize = 64;
-/// Milliseconds for which a refusal is remembered. It is short, because the reason may be fixed soon.
+/// Time for which a refusal is cached. It is short, because the reason may be fixed soon.
 const REFUSAL_TTL_MS: u64 = 30_000;
-/// Milliseconds after which the publisher asks again if there was no place.
+/// Delay after which the publisher retries if no slot was free.
 const RETRY_MS: u32 = 2_000;
 
-/// What must be done for a push.
+/// An action that the engine must take for a push.
 #[derive(Debug, Clone)]
 pub(crate) enum PushAction {
     /// For the shells.
     Effect(Effect),
-    /// The role is not here yet: the peer is asked for it.
+    /// Request the pushed role from the peer.
     RequestRole { request_id: u64, peer: PeerId, file: MetaFile, length: u64 },
-    /// The file is wanted; the peer is asked for its manifest first.
+    /// Download the file, and request its manifest from the peer first.
     Fetch { download: DownloadTarget, peer: PeerId },
-    /// A push was given up. What is here of its artifact stays for a while, for a retry.
+    /// Retain the partial artifact of an abandoned push for a while, for a retry.
     Retain { artifact: Digest },
-    /// The peer did what no honest node does.
+    /// Count a fault of a misbehaving peer.
     Fault { peer: PeerId, reason: String },
-    /// The operator may want to know.
+    /// Emit an event about a refused push.
     Refused { peer: PeerId, text: String },
 }
 
-/// Every push that this seed hears of.
+/// All pushes that this seed is handling.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingPushes {
     pending: Vec<PendingPush>,
     next_number: u64,
-    /// When each peer last pushed something new.
+    /// The time of each peer's last new push.
     new_at_ms: BTreeMap<PeerId, u64>,
     refusals: VecDeque<(PeerId, PushRequest, PushResponse, u64)>,
-    /// What is to be done next.
+    /// Actions that the engine has not taken yet.
     actions: Vec<PushAction>,
 }
 
-/// How many verified bytes of an artifact are here, and whether it is whole.
+/// Returns the verified bytes of an artifact in the store, and whether it is complete.
 pub(crate) type ProgressFn<'a> = &'a dyn Fn(&Digest) -> (u64, bool);
 
 impl IncomingPushes {
-    /// What follows from the calls before.
+    /// Takes the actions that earlier calls have queued.
     pub(crate) fn take_actions(&mut self) -> Vec<PushAction> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Artifacts and patches that are wanted here before any signed set names them.
+    /// Artifacts and patches to download before any signed metadata names them.
     pub(crate) fn wanted(&self) -> impl Iterator<Item = DownloadTarget> {
         self.pending.iter().filter(|pending| pending.stage == IncomingStage::Fetching).flat_map(PendingPush::files)
     }
@@ -98,31 +98,31 @@ impl IncomingPushes {
         fetching.filter_map(|pending| Some((pending.release.as_ref()?, &pending.patches[..])))
     }
 
-    /// Whether a push needs what the store has of an artifact.
+    /// Whether a push needs the stored pieces of an artifact.
     pub(crate) fn needs(&self, artifact: &Digest) -> bool {
         self.pending.iter().any(|pending| pending.has(artifact))
     }
 
-    /// The product of a pushed artifact or patch, which no signed set names yet.
+    /// The product of a pushed artifact or patch, which no signed metadata names yet.
     pub(crate) fn product_of(&self, file: &Digest) -> Option<&Product> {
         let pending = self.pending.iter().find(|pending| pending.has(file))?;
         let release = pending.release.as_ref().map(|release| &release.id.product);
         release.or_else(|| pending.patches.first().map(|patch| &patch.product))
     }
 
-    /// Who pushes an artifact.
+    /// The peers that push an artifact.
     pub(crate) fn publishers(&self, artifact: &Digest) -> Vec<PeerId> {
         let pushed = self.pending.iter().filter(|pending| pending.has(artifact));
         pushed.map(|pending| pending.peer.clone()).collect()
     }
 
-    /// Whether a push of this peer is being looked at.
+    /// Whether this peer has a pending push.
     pub(crate) fn has_peer(&self, peer: &PeerId) -> bool {
         self.pending.iter().any(|pending| pending.peer == *peer)
     }
 
-    /// The new release, if this push only asks from which others to make patches to it, and its role is verified. What the
-    /// fleet runs is not for strangers.
+    /// The new release, if this push only queries the bases for its patches and its role is verified. Only publishers
+    /// may learn which releases the fleet runs.
     pub(crate) fn bases_query(&self, peer: &PeerId, push: &PushRequest) -> Option<&Release> {
         let is_query = |pending: &&PendingPush| {
             pending.stage == IncomingStage::Querying && pending.peer == *peer && pending.push == *push
@@ -130,7 +130,7 @@ impl IncomingPushes {
         self.pending.iter().find(is_query)?.release.as_deref()
     }
 
-    /// A peer pushes something, for the first time or again.
+    /// Handles a new or repeated push.
     pub(crate) fn on_push(
         &mut self,
         peer: &PeerId,
@@ -187,7 +187,7 @@ impl IncomingPushes {
         response
     }
 
-    /// Makes room for a push, or says why there is none.
+    /// Frees a slot for a push, or returns the reason why there is none.
     fn free_slot(&mut self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<String> {
         if let Some(other) = self.rival(peer, push, now) {
             return Some(format!(
@@ -195,7 +195,7 @@ impl IncomingPushes {
                 other.push.role, other.push.version
             ));
         }
-        // One push a peer: the newer one is what it means now.
+        // Each peer has one push at a time, and its newer push replaces the older one.
         if let Some(index) = self.pending.iter().position(|pending| pending.peer == *peer) {
             match self.pending[index].stage {
                 IncomingStage::Signing => return Some("the push before it is being signed".to_owned()),
@@ -213,13 +213,13 @@ impl IncomingPushes {
         if self.pending.iter().filter(|pending| is_checking(pending)).count() >= MAX_CHECKING
             && let Some(oldest) = self.pending.iter().position(is_checking)
         {
-            // An honest peer answers at once. The one that has been silent longest loses its place.
+            // An honest peer responds at once, so the oldest unverified push loses its slot.
             self.pending.remove(oldest);
         }
         None
     }
 
-    /// Makes room for a verified push, or says why there is none.
+    /// Frees a slot for a verified push, or returns the reason why there is none.
     fn free_verified_slot(&mut self, now: Now) -> Option<String> {
         let verified: Vec<usize> = (0..self.pending.len()).filter(|index| self.pending[*index].is_verified()).collect();
         if verified.len() < MAX_VERIFIED {
@@ -247,7 +247,7 @@ impl IncomingPushes {
         })
     }
 
-    /// The role that was asked for, or why it did not come. `terms`: of the ticket of the publisher.
+    /// Handles the requested role, or the failure of the request. `terms` are the claims of the publisher's ticket.
     pub(crate) fn role_arrived(
         &mut self,
         request_id: u64,
@@ -264,7 +264,7 @@ impl IncomingPushes {
         else {
             return;
         };
-        // Whoever pushes and cannot deliver yet pushes again.
+        // A publisher that cannot deliver the role yet will push again.
         let Ok(bytes) = file else {
             self.pending.remove(index);
             return;
@@ -293,7 +293,7 @@ impl IncomingPushes {
         let (peer, push) = (self.pending[index].peer.clone(), self.pending[index].push.clone());
         let number = self.pending[index].number;
         if self.rival(&peer, &push, now).is_some() || self.free_verified_slot(now).is_some() {
-            // Others were verified first. This one is made again.
+            // Other pushes were verified first. The publisher will repeat this one.
             self.pending.retain(|pending| pending.number != number);
             return;
         }
@@ -306,7 +306,7 @@ impl IncomingPushes {
         pending.patches = validated.patches;
         let length = pending.files().map(|file| file.length).sum();
         let artifact = pending.artifact().copied();
-        // Silent pushes of another file give way now, not before.
+        // Idle pushes of another file are abandoned only now that this one is verified.
         let is_superseded = |other: &PendingPush| {
             other.number != number
                 && other.is_verified()
@@ -320,7 +320,7 @@ impl IncomingPushes {
         self.actions.push(PushAction::Effect(Effect::Push(admit)));
     }
 
-    /// Whether there is room for a push.
+    /// Handles the result of [`PushEffect::Admit`].
     pub(crate) fn admitted(&mut self, number: u64, result: Result<(), String>, progress: ProgressFn<'_>, now: Now) {
         let Some(index) = self
             .pending
@@ -343,7 +343,7 @@ impl IncomingPushes {
         self.actions.extend(missing.map(|download| PushAction::Fetch { download, peer: pending.peer.clone() }));
     }
 
-    /// An artifact or a patch is whole and verified.
+    /// Handles an artifact or a patch that is complete and verified.
     pub(crate) fn complete(&mut self, file: &Digest, progress: ProgressFn<'_>) {
         // One signature is enough: others who push the same file find it published.
         let waiting = self
@@ -356,7 +356,7 @@ impl IncomingPushes {
         }
     }
 
-    /// The store refused an artifact.
+    /// Refuses the pushes whose artifact the store cannot take.
     pub(crate) fn failed(&mut self, artifact: &Digest, reason: &str, now: Now) {
         while let Some(index) =
             self.pending.iter().position(|pending| pending.stage == IncomingStage::Fetching && pending.has(artifact))
@@ -366,7 +366,7 @@ impl IncomingPushes {
         }
     }
 
-    /// The set was signed and kept, or could not be.
+    /// Handles the result of [`PushEffect::Sign`].
     pub(crate) fn signed(&mut self, number: u64, outcome: SignOutcome, now: Now) {
         let Some(index) = self.pending.iter().position(|pending| pending.number == number) else { return };
         match outcome {
@@ -387,7 +387,8 @@ impl IncomingPushes {
         }
     }
 
-    /// A peer disconnected. Its push keeps its place unless another one needs it.
+    /// Drops the unverified push of a peer that disconnected. A verified one keeps its slot unless another push needs
+    /// it.
     pub(crate) fn disconnected(&mut self, peer: &PeerId) {
         self.pending.retain(|pending| pending.peer != *peer || pending.is_verified());
     }
@@ -395,12 +396,12 @@ impl IncomingPushes {
     pub(crate) fn tick(&mut self, progress: ProgressFn<'_>, is_being_made: &dyn Fn(&Digest) -> bool, now: Now) {
         for pending in &mut self.pending {
             let bytes = pending.progress(progress).0;
-            // To make an artifact from a patch may take minutes, in which nothing arrives.
+            // Reconstructing an artifact from a patch may take minutes, in which nothing arrives.
             if bytes != pending.bytes || pending.files().any(|file| is_being_made(&file.sha256)) {
                 (pending.bytes, pending.progress_ms) = (bytes, now.mono_ms);
             }
         }
-        // Older entries do not hold anybody back.
+        // Older entries no longer limit their peer.
         self.new_at_ms.retain(|_, at_ms| now.mono_ms.saturating_sub(*at_ms) < PUSH_INTERVAL_MS);
         let overdue = |pending: &PendingPush| match pending.stage {
             IncomingStage::Checking { .. } | IncomingStage::Querying => {
@@ -430,7 +431,7 @@ impl IncomingPushes {
         }
     }
 
-    /// Ends a push for good.
+    /// Refuses a pending push, and caches the refusal.
     fn refuse(&mut self, index: usize, reason: &dyn std::fmt::Display, now: Now) {
         let pending = self.pending.remove(index);
         self.cache_refusal(&pending.peer, &pending.push, &reason.to_string(), now);
@@ -458,7 +459,7 @@ fn sign(pending: &mut PendingPush, actions: &mut Vec<PushAction>) {
     actions.push(PushAction::Effect(Effect::Push(PushEffect::Sign { number, peer, push, file })));
 }
 
-/// The answer to a push of a version that is in force already.
+/// The response to a push of a role version that is already published.
 fn already_published(push: &PushRequest, current: u64, view: &CatalogView) -> PushResponse {
     let held = view.trusted.role(&push.role);
     if held.is_some_and(|held| held.version == push.version && Digest::of(held.bytes()) == push.sha256) {

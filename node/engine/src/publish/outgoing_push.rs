@@ -1,5 +1,5 @@
-//! A push, at the publisher: it is pushed to every connected seed, until the metadata in force shows that it was published,
-//! or that another version was.
+//! A push, at the publisher. It is repeated to every connected seed until the trusted metadata shows that this version
+//! of the role, or another one, was published.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +13,23 @@ use super::push_rule;
 use crate::io::PushedRole;
 use crate::metadata::catalog::CatalogView;
 
-/// Milliseconds between two askings.
+/// Interval between two polls of a seed.
 const POLL_INTERVAL_MS: u64 = 1_000;
-/// Milliseconds after which a seed that did not answer is asked again.
+/// Delay before a failed request to a seed is retried.
 const RETRY_MS: u64 = 2_000;
-/// Longest pause that a seed may ask for.
+/// Longest retry delay that a seed may request.
 const MAX_RETRY_MS: u64 = 10_000;
-/// An asking without any answer is over after this.
+/// Time after which a request without a response has failed.
 const RESPONSE_TIMEOUT_MS: u64 = 20_000;
 
-/// Where the push stands, and since when.
+/// The status and progress of an outgoing push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PushView {
-    /// What the set in force shows, or else a seed says; none: nothing yet.
+    /// The status according to the trusted metadata, or else to a seed; `None` if there is none yet.
     pub status: Option<PushResponse>,
-    /// Milliseconds since any seed last answered.
+    /// Milliseconds since any seed last responded.
     pub silent_ms: u64,
-    /// Bytes of the artifact and its patches that have left.
+    /// Uploaded bytes of the artifact and its patches.
     pub sent: u64,
 }
 
@@ -41,7 +41,7 @@ struct SeedPoll {
 }
 
 impl SeedPoll {
-    /// Something is wrong with an answer. What was said before still counts.
+    /// Records a failed request. An earlier response other than `Busy` still counts.
     fn fail(&mut self, reason: String) {
         if matches!(self.response, None | Some(PushResponse::Busy { .. })) {
             self.response = Some(PushResponse::Busy { reason, retry_after_ms: 0 });
@@ -49,13 +49,13 @@ impl SeedPoll {
     }
 }
 
-/// A push that is being made.
+/// A push in progress, and the state of each seed that it is sent to.
 #[derive(Debug)]
 pub(crate) struct OutgoingPush {
     pub(crate) pushed: PushedRole,
     polls: BTreeMap<PeerId, SeedPoll>,
     responded_ms: u64,
-    /// Bytes of the artifact that have left.
+    /// Uploaded bytes of the artifact.
     sent: u64,
 }
 
@@ -64,14 +64,14 @@ impl OutgoingPush {
         Self { pushed, polls: BTreeMap::new(), responded_ms: now_ms, sent: 0 }
     }
 
-    /// A seed that takes data of the artifact is alive, even if its answers wait behind other data.
+    /// Records upload progress. A seed that accepts data is alive, even if its responses queue behind other data.
     pub(crate) fn set_sent(&mut self, bytes: u64, now_ms: u64) {
         if bytes != self.sent {
             (self.sent, self.responded_ms) = (bytes, now_ms);
         }
     }
 
-    /// Which of the connected `seeds` to ask now. Request numbers come from `next_id`.
+    /// The connected `seeds` to send the push to now, each with a request id from `next_id`.
     pub(crate) fn due_requests(
         &mut self,
         seeds: &[PeerId],
@@ -95,7 +95,7 @@ impl OutgoingPush {
         requests
     }
 
-    /// Takes the answer of a seed. True if this node's metadata is outdated.
+    /// Handles the response of a seed. Returns true if this node's metadata is outdated.
     pub(crate) fn on_response(
         &mut self,
         request_id: u64,
@@ -128,20 +128,20 @@ impl OutgoingPush {
         false
     }
 
-    /// The pushed role, for whom it was pushed to.
+    /// The pushed role, if `peer` is a seed that it was pushed to.
     pub(crate) fn serves(&self, peer: &PeerId, name: &str, version: u64) -> Option<&[u8]> {
         let push = &self.pushed.push;
         let is_pushed = push.role.as_str() == name && push.version == version && self.polls.contains_key(peer);
         is_pushed.then_some(self.pushed.file.as_slice())
     }
 
-    /// Where the push stands by the set in force and by what was answered.
+    /// The status of the push, from the trusted metadata and the seeds' responses.
     pub(crate) fn view(&self, view: Option<&CatalogView>, now_ms: u64) -> PushView {
         let status = view.and_then(|view| self.final_status(view)).or_else(|| self.best_response());
         PushView { status, silent_ms: now_ms.saturating_sub(self.responded_ms), sent: self.sent }
     }
 
-    /// Where the push stands if this version of the role, or a later one, is in force.
+    /// The result of the push, if this version of the role, or a later one, is published.
     fn final_status(&self, view: &CatalogView) -> Option<PushResponse> {
         let PushedRole { push, release, .. } = &self.pushed;
         let version = push_rule::current_version(view, &push.role);
@@ -150,7 +150,7 @@ impl OutgoingPush {
         }
         let held = view.trusted.role(&push.role);
         let same = held.is_some_and(|held| held.version == push.version && Digest::of(held.bytes()) == push.sha256);
-        // A later version may be in force already; releases stay.
+        // A later version may already be published, and would still list the release.
         let listed = release.as_ref().is_some_and(|release| {
             let target = held.and_then(|held| held.targets.get(&release.path));
             target.and_then(TargetInfo::sha256) == Some(release.artifact)
@@ -162,7 +162,7 @@ impl OutgoingPush {
         })
     }
 
-    /// The answer that matters most.
+    /// The most significant response of any seed.
     fn best_response(&self) -> Option<PushResponse> {
         let rank = |response: &&PushResponse| match response {
             PushResponse::Bases { .. } => (4, 0),
@@ -172,11 +172,11 @@ impl OutgoingPush {
             PushResponse::Refused { .. } => (0, 0),
         };
         match self.polls.values().filter_map(|poll| poll.response.as_ref()).max_by_key(rank)? {
-            // A seed says that it has signed the role; the new metadata is on its way.
+            // A seed claims to have signed the role, but the new metadata has not arrived yet.
             PushResponse::Published { .. } | PushResponse::Overtaken { .. } => {
                 Some(PushResponse::Taken { stage: PushStage::Signing, bytes_done: 0, bytes_total: 0 })
             }
-            // Another seed may take it.
+            // Another seed may still accept the push.
             PushResponse::Refused { .. } if self.polls.values().any(|poll| poll.response.is_none()) => None,
             response => Some(response.clone()),
         }

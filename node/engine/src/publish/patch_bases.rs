@@ -1,4 +1,4 @@
-//! From which earlier releases a new one gets patches, and which patches stay listed.
+//! Chooses the base releases for the patches of a new release, and the patches that stay listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +14,13 @@ use updraft_protocol::release::Release;
 use crate::io::NodeRecord;
 use crate::metadata::catalog::CatalogView;
 
-/// Patches of one release if the publisher names none. Bounds the time that publishing takes, and what every node reads
-/// about them.
+/// Number of patches of one release if the publisher names no bases. Bounds the time that publishing takes, and the
+/// metadata that every node reads.
 const DEFAULT_PATCHES: usize = 3;
 
-/// The releases of the versions that the publisher has `named`, else those that machines of the `fleet` run or that a
-/// channel points to. The one that most machines run comes first. Only those that can update to the `new` release.
+/// The base releases for patches to `new`: the versions that the publisher has `named`, or else those that machines of
+/// the `fleet` run or that a channel points to. Only releases that can update to `new` qualify. The one that most
+/// machines run comes first.
 pub fn patch_bases(
     new: &ReleaseId,
     min_from: Option<&Version>,
@@ -51,9 +52,9 @@ pub fn patch_bases(
     bases.into_iter().take(limit).map(|(_, release)| release.clone()).collect()
 }
 
-/// The patches that nodes need if `versions` are offered, by the artifacts that each connects: those that lead to an offered
-/// release, and those by which older nodes get to where such a patch starts. Every node reads the list, so that the others
-/// do not stay.
+/// The patches that nodes need if `versions` are offered, as pairs of base and result artifacts: those that lead to an
+/// offered release, and those that lead to the base of such a patch. Every node reads the list, so all other patches
+/// are dropped.
 pub fn needed_patches<'a>(
     view: &CatalogView,
     versions: &BTreeSet<&Version>,

@@ -19,10 +19,10 @@ use updraft_protocol::tuf::{RoleName, TargetInfo, Targets, TufError, Verified};
 use super::retire;
 use crate::metadata::catalog::CatalogView;
 
-/// Bytes by which a role may grow with one release. Bounds what a stranger can make a seed parse.
+/// Bytes by which a role may grow with one release. Bounds what an unauthenticated peer can make a seed parse.
 const MAX_GROWTH_BYTES: u64 = 64 * 1024;
 
-/// Why a pushed role is not published. The texts are for people.
+/// The reason why a pushed role is not published.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     /// The product is not known, or its role is not the publisher's yet.
@@ -33,11 +33,11 @@ pub enum RuleError {
     #[error("{role} is at version {current}; {pushed} was pushed, and {next} comes next", next = .current + 1)]
     NotNext {
         role: RoleName,
-        /// The version in force, 0 for none.
+        /// The current version; 0 for none.
         current: u64,
         pushed: u64,
     },
-    /// Another release has that place.
+    /// A release of that version exists for the same platform.
     #[error("{wanted} cannot be published: {existing} exists for the same platform, and releases are immutable")]
     Exists { wanted: Version, existing: Version },
     #[error("channel '{channel}' is at {current}; {wanted} would move it back{}", explain_order(wanted, current))]
@@ -45,10 +45,10 @@ pub enum RuleError {
     /// The file is not the one that the push describes.
     #[error("the file that came is not the one that was pushed")]
     OtherFile,
-    /// Not signed as it must be, or not current.
+    /// The role fails TUF verification, or is not current.
     #[error(transparent)]
     Signed(#[from] TufError),
-    /// It adds, changes or removes what a publisher may not.
+    /// The role adds, changes or removes something that a publisher may not.
     #[error("{0}")]
     Contents(String),
 }
@@ -75,9 +75,9 @@ impl RuleError {
 pub struct ValidatedPush {
     /// The role, verified under its delegation.
     pub file: Verified<Targets>,
-    /// The release that is new in it.
+    /// The release that is new in the role.
     pub release: Option<Arc<Release>>,
-    /// Patches to it.
+    /// Patches to that release.
     pub patches: Vec<Arc<Patch>>,
     /// Target paths of the releases that leave the list.
     pub retired: Vec<String>,
@@ -89,8 +89,12 @@ pub fn existing<'a>(view: &'a CatalogView, id: &ReleaseId) -> Option<&'a Arc<Rel
     builds.find(|other| same_precedence(&other.id.version, &id.version))
 }
 
-/// Refuses a release whose version exists, or was yanked on its channel, or would move that back, or that no machine would
-/// install.
+/// Checks that a new release may be published on `channel`.
+///
+/// # Errors
+///
+/// [`RuleError`] if the version exists, is below the security floor, was yanked on the channel, would move the channel
+/// back, or conflicts with an earlier build; or if the channel's policy cannot be read.
 pub fn check_version(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> Result<(), RuleError> {
     let wanted = id.version.clone();
     if let Some(existing) = existing(view, id) {
@@ -120,7 +124,12 @@ pub fn check_version(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> R
     }
 }
 
-/// Refuses to publish an existing release again if its channel does not offer it, or a later one.
+/// Checks that an existing release may be published again.
+///
+/// # Errors
+///
+/// [`RuleError`] if the channel offers neither this version nor a later one, has yanked it, or has a policy that cannot
+/// be read.
 pub fn check_offered(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> Result<(), RuleError> {
     let ReleaseId { product, version, .. } = id;
     match current_unless_yanked(view, id, channel)? {
@@ -142,7 +151,7 @@ fn current_unless_yanked(view: &CatalogView, id: &ReleaseId, channel: &Channel) 
     Ok(policy.version.clone())
 }
 
-/// The version of `role` that the set in force lists; 0 for none.
+/// The version of `role` in the current snapshot; 0 for none.
 pub fn current_version(view: &CatalogView, role: &RoleName) -> u64 {
     let listed = view.trusted.snapshot().and_then(|snapshot| snapshot.role(role));
     listed.map_or(0, |listed| listed.version)
@@ -153,7 +162,12 @@ pub fn product_of(role: &RoleName) -> Option<Product> {
     role.as_str().strip_prefix("releases-")?.parse().ok()
 }
 
-/// What can be said before the file is here.
+/// Checks a push as far as is possible before its file has arrived.
+///
+/// # Errors
+///
+/// [`RuleError`] if the role is not a delegated releases role, is incomplete here, skips a version or grows too much;
+/// or if the release does not belong to the role or fails [`check_version`].
 pub fn check(push: &PushRequest, view: &CatalogView) -> Result<(), RuleError> {
     let role = &push.role;
     let product =
@@ -190,7 +204,12 @@ pub fn check(push: &PushRequest, view: &CatalogView) -> Result<(), RuleError> {
     check_version(view, &id, &release.channel)
 }
 
-/// Judges the file of a push against the set in force.
+/// Validates the file of a push against the trusted metadata.
+///
+/// # Errors
+///
+/// [`RuleError`] if [`check`] fails, the file does not match the push or fails TUF verification, or it makes a change
+/// that a publisher may not make.
 pub fn validate(
     push: &PushRequest,
     bytes: &[u8],
@@ -253,9 +272,9 @@ pub fn validate(
     Ok(ValidatedPush { file, release: Some(Arc::new(release)), patches, retired })
 }
 
-/// Refuses a release of a product that the ticket of the publisher does not permit: its files would never arrive. And a file
-/// that only such products have. A publisher may know the hash of a file that it does not have: this seed would add the file,
-/// and the publisher could fetch it from here.
+/// Refuses a release of a product that the publisher's ticket does not permit, because its files would never arrive.
+/// Also refuses a file that only such products have: a publisher that knows just its hash could have this seed add the
+/// file, and then fetch it from here.
 pub(crate) fn check_files(validated: &ValidatedPush, terms: &Terms, view: &CatalogView) -> Result<(), RuleError> {
     let Some(release) = &validated.release else { return Ok(()) };
     if !terms.covers(&release.id.product) {

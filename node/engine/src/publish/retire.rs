@@ -1,8 +1,8 @@
-//! Which old releases may be removed from the list of a product.
+//! Chooses the old releases that may be removed from the list of a product.
 //!
-//! Every node downloads the whole list. It needs the newest versions, the version that each channel points to, the one
-//! that it would go back to, and the releases that older nodes must install on the way there (`--min-from`). The number
-//! of a removed version is never used again.
+//! Every node downloads the whole list. It needs the newest versions, the version that each channel points to, the
+//! channel's rollback target, and the intermediate releases that older nodes must install first (`--min-from`). The
+//! number of a removed version is never used again.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use updraft_protocol::time::UtcTime;
 use super::policy::way_back;
 use crate::metadata::catalog::CatalogView;
 
-/// How many of the newest versions of a product stay listed by default.
+/// The number of newest versions of a product that stay listed by default.
 pub const KEPT_VERSIONS: u32 = 20;
 
 /// Versions of `product` that nodes need, now and once a channel points to the `new` release.
@@ -60,7 +60,7 @@ fn step_to<'a>(target: &Release, channel: &Channel, platform: &Platform, steps: 
 }
 
 /// Target paths of `product` that may be removed from the list, oldest version first. The newest `keep` versions stay,
-/// and those to which channels can go back.
+/// and so do the channels' rollback targets.
 pub fn retirable(
     view: &CatalogView,
     product: &Product,

@@ -1,9 +1,9 @@
-//! The piece scheduler: which block is requested from which neighbour, and who is served next.
+//! The piece scheduler: decides which block is requested from which neighbour, and which neighbour is served next.
 //!
-//! `docs/scheduler.md` explains it on one page. Blocks never pass through here, only reports that one arrived and what
-//! the store made of it. This file connects sessions and artifacts; the decisions are in
-//! - `transfer`: one artifact, what is requested and from whom (`transfer/pick.rs`),
-//! - `locality`: neighbours at the same site first; `fallback`: web seeds last; `suspects`: wrong pieces,
+//! `docs/scheduler.md` explains it on one page. Blocks never pass through here, only reports that one arrived and how
+//! the store handled it. This file connects sessions and artifacts; the decisions are in
+//! - `transfer`: one artifact, and the choice of blocks and neighbours (`transfer/pick.rs`),
+//! - `locality`: neighbours at the same site first; `fallback`: web seeds last; `suspects`: corrupt pieces,
 //! - `super_seeding`; `uploads`: the order in which requests are served,
 //! - `tuning`: all numbers.
 
@@ -51,18 +51,18 @@ mod web_seeds;
 pub use self::byte_counts::ByteCounts;
 pub use self::views::{FetchEvent, FetchOutcome, LinkView, PeerArtifact, TransferView};
 
-/// One session, as the fetcher sees it.
+/// The scheduler's state for one session.
 #[derive(Debug, Default)]
 struct TransferLink {
     class: PeerClass,
-    /// The products that it gets; empty: all.
+    /// The products that the neighbour may receive; empty means all.
     products: BTreeSet<Product>,
-    /// The numbers that the neighbour uses for artifacts.
+    /// Artifacts by the neighbour's handles for them.
     handles: BTreeMap<u32, Digest>,
     announced: BTreeSet<Digest>,
-    /// Rate limits do not apply to it.
+    /// Rate limits do not apply to the neighbour.
     lan_exempt: bool,
-    /// Bytes so far.
+    /// Byte counters of the session.
     view: LinkView,
     rate_in: rate::RateEstimator,
     rate_out: rate::RateEstimator,
@@ -72,16 +72,16 @@ struct TransferLink {
 #[derive(Debug)]
 pub struct PieceScheduler {
     me: PeerId,
-    /// A seed reveals what it has piece by piece.
+    /// This node is a seed, so it reveals artifacts piece by piece (super-seeding).
     is_seed: bool,
     budget_percent: Option<u32>,
     transfers: BTreeMap<Digest, ArtifactTransfer>,
     links: BTreeMap<PeerId, TransferLink>,
     uploads: UploadScheduler,
-    /// Bytes of artifacts that were removed.
+    /// Byte counts of artifacts that were removed.
     removed: ByteCounts,
     limiter: RateLimiter,
-    /// The number that the next artifact gets, if it is free.
+    /// The handle for the next artifact, if it is free.
     next_handle: u32,
     rng: SmallRng,
 }
@@ -103,14 +103,14 @@ impl PieceScheduler {
         }
     }
 
-    /// A neighbour is a guest. Anybody can be many guests, so all of them together get one share of the uplink.
+    /// Marks a neighbour as a guest. Guest identities are free, so all guests together get one share of the uplink.
     pub fn add_guest(&mut self, peer: &PeerId) {
         if self.links.contains_key(peer) {
             self.uploads.add_guest(peer);
         }
     }
 
-    /// Whether a neighbour is at the site of this node.
+    /// Sets whether a neighbour is at the site of this node.
     pub fn set_near(&mut self, peer: &PeerId, is_near: bool) {
         if let Some(link) = self.links.get_mut(peer)
             && link.class.is_near != is_near
@@ -122,13 +122,13 @@ impl PieceScheduler {
         }
     }
 
-    /// Limits what a seed sends of each artifact, in percent of its length. It sends more only if no connected peer has a
-    /// piece.
+    /// Sets the egress budget: how much a seed sends of each artifact, in percent of its length. It sends more only if
+    /// no connected peer has a piece.
     pub fn set_budget(&mut self, percent: Option<u32>) {
         self.budget_percent = percent;
     }
 
-    /// Useful bytes of an artifact by who sent them.
+    /// Useful bytes of an artifact, by sender.
     pub fn sources(&self, artifact: &Digest) -> BTreeMap<PeerId, u64> {
         self.transfers.get(artifact).map(|transfer| transfer.bytes.sources.clone()).unwrap_or_default()
     }
@@ -141,7 +141,7 @@ impl PieceScheduler {
         }
     }
 
-    /// A block was dropped when it arrived: its request was `cancelled`, or there never was one.
+    /// Counts a block that was dropped on arrival, because its request was `cancelled` or never existed.
     pub(crate) fn block_dropped(&mut self, peer: &PeerId, cancelled: Option<Digest>, block: BlockRange, now_ms: u64) {
         let bytes = u64::from(block.length);
         let Some(artifact) = cancelled else {
@@ -154,7 +154,7 @@ impl PieceScheduler {
             link.view.bytes_in += bytes;
             link.view.bytes_duplicate += bytes;
             if !link.lan_exempt {
-                // Others may have been asked for as much since.
+                // The cancellation refunded these bytes, and they may have been requested from others since.
                 self.limiter.count_request(block, now_ms);
             }
         }
@@ -162,13 +162,14 @@ impl PieceScheduler {
         counts.duplicate += bytes;
     }
 
-    /// An artifact of which the store holds `have`. Objects beyond the session limit are refused.
+    /// Adds an artifact of which the store holds the pieces `have`. Returns false if a session's limit of artifacts is
+    /// reached.
     pub fn add(&mut self, artifact: Digest, manifest: Arc<Manifest>, have: Bitmap) -> bool {
         if self.transfers.contains_key(&artifact) {
             return true;
         }
         let used: BTreeSet<u32> = self.transfers.values().map(|transfer| transfer.handle).collect();
-        // A number that was given up is used again as late as possible: blocks may still be under way.
+        // Reuse a freed handle as late as possible: blocks may still be in flight under it.
         let handles = (0..MAX_SESSION_ARTIFACTS).map(|step| (self.next_handle + step) % MAX_SESSION_ARTIFACTS);
         let Some(handle) = handles.into_iter().find(|handle| !used.contains(handle)) else {
             return false;
@@ -186,14 +187,14 @@ impl PieceScheduler {
         self.transfers.contains_key(artifact)
     }
 
-    /// A neighbour pushed an artifact here, so that others get it from here.
+    /// Records that a neighbour pushed an artifact to this node, which is to distribute it.
     pub(crate) fn pushed_by(&mut self, artifact: &Digest, peer: &PeerId) {
         if let Some(transfer) = self.transfers.get_mut(artifact) {
             transfer.pushed_by(peer);
         }
     }
 
-    /// Some pieces are no longer in the store. Neighbours are told. `None` if that was known.
+    /// Marks pieces as lost from the store, and notifies neighbours. Returns `None` if they were already missing.
     pub fn lose(&mut self, artifact: &Digest, lost: &[u32]) -> Option<FetchOutcome> {
         let transfer = self.transfers.get_mut(artifact)?;
         if !transfer.lose(lost) {
@@ -204,7 +205,7 @@ impl PieceScheduler {
         Some(FetchOutcome { effects, ..FetchOutcome::default() })
     }
 
-    /// The pieces of an artifact that are here.
+    /// The verified pieces of an artifact.
     pub fn have(&self, artifact: &Digest) -> Option<&Bitmap> {
         self.transfers.get(artifact).map(|transfer| &transfer.have)
     }
@@ -214,7 +215,7 @@ impl PieceScheduler {
         self.transfers.values().any(ArtifactTransfer::is_active)
     }
 
-    /// Whether every piece of the artifact is here.
+    /// Whether every piece of the artifact is verified.
     pub fn is_complete(&self, artifact: &Digest) -> bool {
         self.transfers.get(artifact).is_some_and(|transfer| transfer.have.is_full())
     }
@@ -256,7 +257,7 @@ impl PieceScheduler {
         self.refund_cancelled(outcome)
     }
 
-    /// The store no longer has an artifact: it is neither requested nor served any more.
+    /// Removes an artifact that the store no longer has. It is neither requested nor served any more.
     pub fn remove(&mut self, artifact: &Digest) -> FetchOutcome {
         let mut outcome = self.unwant(artifact);
         let Some(transfer) = self.transfers.remove(artifact) else { return outcome };
@@ -271,7 +272,7 @@ impl PieceScheduler {
         outcome
     }
 
-    /// A session is up and both sides said hello.
+    /// Adds a neighbour after both sides have sent their hello.
     pub fn connected(&mut self, peer: &PeerId, seed: bool) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         let link = self.links.entry(peer.clone()).or_default();
@@ -297,7 +298,7 @@ impl PieceScheduler {
         self.refund_cancelled(outcome)
     }
 
-    /// Time passed: late blocks are requested from others, and idle neighbours get requests.
+    /// Advances time: late blocks are requested from others, and idle neighbours get requests.
     pub fn tick(&mut self, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         for link in self.links.values_mut() {
@@ -325,7 +326,8 @@ impl PieceScheduler {
         self.refund_cancelled(outcome)
     }
 
-    /// Whether anything moves, so that the time matters. A pause stops everything but transfers without rate limits.
+    /// Whether any transfer is active, so that ticks are needed. A pause stops all but transfers that are exempt from
+    /// rate limits.
     pub fn is_busy(&self) -> bool {
         let is_open = |cap: Option<u64>| cap != Some(0) || self.links.values().any(|link| link.lan_exempt);
         let is_uploading = || !self.uploads.is_idle() || self.transfers.values().any(ArtifactTransfer::is_revealing);
@@ -346,7 +348,8 @@ impl PieceScheduler {
     fn request_from(&mut self, peer: &PeerId, now_ms: u64, outcome: &mut FetchOutcome) {
         let exempt = self.links.get(peer).is_some_and(|link| link.lan_exempt);
         let states = self.transfers.values().filter_map(|transfer| transfer.peers.get(peer));
-        // Half of what a neighbour allows: it counts a block until its network has taken it, and so more than this node.
+        // Use half of a neighbour's limit: it counts a block until its network has accepted it, and so counts more than
+        // this node.
         let mut slots = (MAX_QUEUED_REQUESTS / 2).saturating_sub(states.map(|state| state.outstanding.len()).sum());
         for transfer in self.transfers.values_mut().filter(|transfer| transfer.is_active()) {
             let before = outcome.effects.len();
@@ -377,7 +380,7 @@ impl PieceScheduler {
         }
     }
 
-    /// Whether blocks are under way to or from a neighbour.
+    /// Whether blocks are in flight to or from a neighbour.
     pub(crate) fn has_in_flight(&self, peer: &PeerId) -> bool {
         let is_requested =
             |transfer: &ArtifactTransfer| transfer.peers.get(peer).is_some_and(|h| !h.outstanding.is_empty());
@@ -397,7 +400,7 @@ fn announcement(peer: &PeerId, link: &TransferLink, transfer: &ArtifactTransfer)
     }
 }
 
-/// Tells near neighbours at once which pieces come from other sites, so that they do not start them, too.
+/// Notifies near neighbours at once of pieces that come from other sites, so that they do not fetch them too.
 fn push_intents(transfer: &mut ArtifactTransfer, now_ms: u64, outcome: &mut FetchOutcome) {
     let handle = transfer.handle;
     for (peer, rank, pieces) in transfer.take_fetch_intents(now_ms) {
@@ -408,7 +411,7 @@ fn push_intents(transfer: &mut ArtifactTransfer, now_ms: u64, outcome: &mut Fetc
     }
 }
 
-/// Tells a neighbour of pieces.
+/// Announces pieces to a neighbour.
 fn push_have(outcome: &mut FetchOutcome, peer: &PeerId, handle: u32, pieces: &[u32]) {
     for pieces in pieces.chunks(MAX_HAVE_PIECES) {
         let message = ControlMessage::Have { handle, pieces: pieces.to_vec() };

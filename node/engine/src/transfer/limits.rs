@@ -1,4 +1,4 @@
-//! Rate limits: which cap is in force now, why, and until when. Metadata and control messages never wait for a
+//! Rate limits: the cap in effect at a time, its cause, and its end. Metadata and control messages never wait for a
 //! limit.
 
 use core::net::IpAddr;
@@ -10,7 +10,7 @@ use updraft_protocol::time::UtcTime;
 use crate::io::window::first_boundary;
 use crate::io::{BandwidthLimits, RateCaps, TimeWindow};
 
-/// Which way bytes go.
+/// Direction of traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TrafficDirection {
     Up,
@@ -24,7 +24,7 @@ pub struct EffectiveLimit {
     pub bytes_per_second: Option<u64>,
     /// The setting that applies, such as `always` or `window 08:00-18:00 mon-fri`.
     pub why: String,
-    /// When another setting applies.
+    /// Time at which another setting applies.
     pub until: Option<UtcTime>,
 }
 
@@ -35,16 +35,16 @@ pub struct EffectiveLimits {
     pub download: EffectiveLimit,
 }
 
-/// What holds for clients of the HTTP face.
+/// The rate limit for clients of the HTTP server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HttpLimit {
-    /// The cap of all together; none: no limit; 0: nothing passes.
+    /// The cap for all clients together. `None`: no limit; 0: paused.
     pub bytes_per_second: Option<u64>,
-    /// It does not hold for clients on the local network of a node with these addresses; none: it holds for all.
+    /// Clients on the local network of a node with these addresses are exempt. `None`: no client is exempt.
     pub exempt_next_to: Option<BTreeSet<IpAddr>>,
 }
 
-/// What sets a cap.
+/// The setting that determines a cap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CapSource {
     Unset,
@@ -64,7 +64,7 @@ impl RateCaps {
 }
 
 impl BandwidthLimits {
-    /// The limits in force at `now`.
+    /// The limits in effect at `now`.
     pub fn effective_at(&self, now: UtcTime) -> EffectiveLimits {
         EffectiveLimits {
             upload: self.limit(TrafficDirection::Up, now),
@@ -72,7 +72,7 @@ impl BandwidthLimits {
         }
     }
 
-    /// Windows that lower no cap at any time, because a lower one always holds: most likely a mistake.
+    /// Windows that lower no cap at any time, because a lower one always applies: most likely a mistake.
     pub fn redundant_windows(&self) -> Vec<&TimeWindow> {
         let lowers = |window: &TimeWindow, direction| match (window.caps.of(direction), self.always.of(direction)) {
             (Some(cap), Some(always)) => cap < always,
@@ -101,7 +101,7 @@ impl BandwidthLimits {
         self.windows.iter().any(|window| window.caps.of(direction).is_some())
     }
 
-    /// The lowest cap that holds at `at`. Of equal ones the one that was named first.
+    /// The lowest cap that applies at `at`. Of equal caps, the one that is configured first wins.
     fn lowest_cap(&self, direction: TrafficDirection, at: i64) -> ActiveCap {
         let local = self.zone.local(at);
         let always = self.always.of(direction).map(|cap| (cap, CapSource::Always));

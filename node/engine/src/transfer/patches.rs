@@ -1,9 +1,9 @@
-//! Decides which releases are fetched as patches.
+//! Decides which releases are fetched as patches (delta updates).
 //!
-//! A patch needs the artifact of an older release. Either that is here, or another patch makes it. The last patch can also
-//! start from the installed tree. Of all such ways, the node takes the one with the fewest bytes still to fetch, unless the
-//! new artifact itself lacks no more than that. If anything goes wrong, it fetches the artifact, and tries no other patch
-//! to it.
+//! A patch needs the artifact of an older release. Either that is stored, or another patch produces it. The last patch
+//! can also start from the installed tree. Of all such routes, the node takes the one with the fewest bytes still to
+//! fetch, unless the new artifact itself lacks no more than that. If anything goes wrong, it fetches the artifact, and
+//! tries no other patch to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use super::fetch::PieceScheduler;
 use crate::io::PatchStep;
 use crate::metadata::catalog::CatalogView;
 
-/// Milliseconds without a byte of a patch after which the artifact is fetched instead: neighbours may have that only.
+/// Time without a byte of a patch after which the artifact is fetched instead: neighbours may have only the artifact.
 const STALL_TIMEOUT_MS: u64 = 60_000;
 
-/// Milliseconds until the disk may have room for an artifact that only other nodes need.
+/// Delay before retrying an artifact that only other nodes need, after the disk lacked free space for it.
 const NO_SPACE_RETRY_MS: u64 = 60_000;
 
-/// Patches in a row. Each takes as long as packing a whole release.
+/// Most patches in a chain. Each takes as long as packing a whole release.
 const MAX_CHAIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PatchState {
-    /// So many bytes have arrived, the last at this time.
+    /// The patch is being fetched: `received` bytes have arrived, the last at `since_ms`.
     Fetching { received: u64, since_ms: u64 },
-    /// The store makes the artifact.
+    /// The store is building the artifact.
     Applying,
-    /// The artifact is here.
+    /// The artifact is built.
     Applied,
-    /// The artifact is fetched.
+    /// The patch is unusable, so the artifact is fetched instead.
     Failed,
-    /// The disk has no room for the artifact, which only other nodes need. It is made after this time.
+    /// The disk lacks free space for the artifact, which only other nodes need. It is built after this time.
     Deferred { until_ms: u64 },
 }
 
@@ -49,13 +49,13 @@ impl PatchState {
 #[derive(Debug, Default)]
 pub(crate) struct PatchPlanner {
     chosen: BTreeMap<Digest, (PatchStep, PatchState)>,
-    /// Why artifacts are fetched as a whole, though there was an older release.
+    /// The reason why each of these artifacts is fetched in full, though there was an older release.
     full_reasons: BTreeMap<Digest, String>,
 }
 
 impl PatchPlanner {
-    /// The patch by which `release` is fetched. It is chosen once. `None`: its artifact is here, or is fetched. `installed`:
-    /// the artifact of the tree where the release goes, or is.
+    /// Chooses, once, the patch by which `release` is fetched. Returns `None` if its artifact is stored or is fetched
+    /// in full. `installed` is the artifact of the tree that the release replaces, or already is.
     pub(crate) fn choose(
         &mut self,
         release: &Release,
@@ -91,7 +91,8 @@ impl PatchPlanner {
         self.active(&release.artifact)
     }
 
-    /// As [`Self::choose`], for a release that is pushed: it is not listed yet, and these patches are pushed with it.
+    /// Like [`Self::choose`], for a release that is being pushed: it is not listed yet, and `patches` are pushed with
+    /// it.
     pub(crate) fn choose_pushed(
         &mut self,
         release: &Arc<Release>,
@@ -111,12 +112,12 @@ impl PatchPlanner {
         self.chosen.insert(release.artifact, (step, PatchState::Fetching { received: 0, since_ms: now_ms }));
     }
 
-    /// Why an artifact was fetched as a whole, though there was an older release.
+    /// The reason why an artifact was fetched in full, though there was an older release.
     pub(crate) fn full_fetch_reason(&self, artifact: &Digest) -> Option<&str> {
         self.full_reasons.get(artifact).map(String::as_str)
     }
 
-    /// The way to `release` with the fewest bytes still to fetch, if that is by patches.
+    /// The route to `release` with the fewest bytes still to fetch, if that is by patches.
     fn cheapest(
         &self,
         release: &Release,
@@ -130,7 +131,7 @@ impl PatchPlanner {
         let full = missing(&release.artifact, release.length);
         let has_failed =
             |artifact: &Digest| self.chosen.get(artifact).is_some_and(|(_, state)| *state == PatchState::Failed);
-        // The old tree can take the place of its artifact. If the new tree is there already, nothing else is needed.
+        // The old tree can replace its artifact as the base. If the new tree is there already, nothing else is needed.
         let has_tree = |patch: &Patch| {
             let is_made = |tree: &Digest| *tree == patch.to && fetch.is_complete(&patch.sha256);
             patch.to == release.artifact
@@ -158,7 +159,7 @@ impl PatchPlanner {
         self.chosen.get(artifact).filter(|(_, state)| state.is_active()).map(|(step, _)| step)
     }
 
-    /// Whether the store works on a patch to `artifact`.
+    /// Whether the store is applying a patch to build `artifact`.
     pub(crate) fn is_applying(&self, artifact: &Digest) -> bool {
         self.chosen.get(artifact).is_some_and(|(_, state)| *state == PatchState::Applying)
     }
@@ -168,12 +169,12 @@ impl PatchPlanner {
         self.chosen.get(artifact).filter(|(_, state)| *state == PatchState::Applied).map(|(step, _)| step)
     }
 
-    /// The patch by which the release of `artifact` came, or is coming.
+    /// The patch by which the release of `artifact` was fetched, or is being fetched.
     pub(crate) fn used(&self, artifact: &Digest) -> Option<&PatchStep> {
         self.chosen.get(artifact).filter(|(_, state)| *state != PatchState::Failed).map(|(step, _)| step)
     }
 
-    /// The disk has no room for an artifact that only other nodes need.
+    /// Defers an artifact that only other nodes need, because the disk lacks free space.
     pub(crate) fn defer(&mut self, artifact: &Digest, now_ms: u64) {
         if let Some((_, state)) = self.chosen.get_mut(artifact) {
             *state = PatchState::Deferred { until_ms: now_ms.saturating_add(NO_SPACE_RETRY_MS) };
@@ -184,13 +185,13 @@ impl PatchPlanner {
         matches!(self.chosen.get(artifact), Some((_, PatchState::Deferred { until_ms })) if now_ms < *until_ms)
     }
 
-    /// Whether a patch that is under way needs `artifact` to be made first.
+    /// Whether an active patch needs `artifact` to be built first.
     pub(crate) fn is_base(&self, artifact: &Digest) -> bool {
         let needs = |step: &PatchStep| step.before.as_ref().is_some_and(|before| before.to.artifact == *artifact);
         self.chosen.values().any(|(step, state)| state.is_active() && needs(step))
     }
 
-    /// Patches that are complete, and that the store does not work on.
+    /// Patches that are completely fetched and not yet being applied.
     pub(crate) fn complete(&self, fetch: &PieceScheduler) -> impl Iterator<Item = &PatchStep> {
         let is_complete = move |(step, state): &&(PatchStep, PatchState)| {
             matches!(state, PatchState::Fetching { .. }) && fetch.is_complete(&step.patch.sha256)
@@ -211,14 +212,15 @@ impl PatchPlanner {
         Some(step)
     }
 
-    /// The store has made `artifact`.
+    /// Records that the store has built `artifact`.
     pub(crate) fn succeeded(&mut self, artifact: &Digest) {
         if let Some((_, state)) = self.chosen.get_mut(artifact) {
             *state = PatchState::Applied;
         }
     }
 
-    /// The patch to `artifact`, or the patch that has this digest itself, is of no use. Returns it if that is news.
+    /// Marks a patch as unusable. `file` is the digest of the patch, or of the artifact that it builds. Returns the
+    /// patch if it was active.
     pub(crate) fn fail(&mut self, file: &Digest, reason: &str) -> Option<PatchStep> {
         let mut chosen = self.chosen.iter_mut().filter(|(_, (_, state))| state.is_active());
         let (_, (step, state)) = chosen.find(|(to, (step, _))| *to == file || step.patch.sha256 == *file)?;
@@ -234,7 +236,7 @@ impl PatchPlanner {
         Some(failed)
     }
 
-    /// Patches of which nothing has arrived for too long. Time does not count while `is_idle`, when nothing could arrive.
+    /// Artifacts whose patch has stalled. Time does not count while `is_idle`, when nothing could arrive.
     pub(crate) fn stalled(&mut self, fetch: &PieceScheduler, is_idle: bool, now_ms: u64) -> Vec<Digest> {
         let mut stalled = Vec::new();
         for (artifact, (step, state)) in &mut self.chosen {
@@ -257,17 +259,17 @@ impl PatchPlanner {
     }
 }
 
-/// How an artifact can be made.
+/// A chain of patches that builds an artifact.
 struct PatchRoute<'a> {
-    /// Still to be fetched.
+    /// Bytes still to fetch.
     bytes: u64,
     /// The last patch.
     patch: &'a Arc<Patch>,
-    /// What it starts from must be made, too.
+    /// The base of the last patch must be built, too.
     is_chain: bool,
 }
 
-/// The last of the patches that make `artifact`. `None` if there are more than `most`.
+/// The last of the patches that build `artifact`. `None` if there are more than `max`.
 fn step_to(
     artifact: &Digest,
     routes: &BTreeMap<Digest, PatchRoute<'_>>,

@@ -1,4 +1,4 @@
-//! Artifacts that the node needs, and what each still lacks: its manifest, a place in the store, or pieces.
+//! Artifacts that the node needs, and what each still lacks: its manifest, space in the store, or pieces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,21 +9,21 @@ use updraft_protocol::meta::MetaFile;
 
 use crate::metadata::catalog::DownloadTarget;
 
-/// Milliseconds before the store is asked again after it refused.
+/// Delay before retrying after the store refused an artifact.
 const RETRY_MS: u64 = 30_000;
 
-/// How far an artifact has come.
+/// Progress of a wanted artifact.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DownloadStage {
-    /// Its piece list is not here yet.
+    /// The manifest is missing.
     NeedManifest,
-    /// The store is making room.
+    /// The store is allocating space.
     Opening,
-    /// Pieces are on their way.
+    /// Pieces are being fetched.
     Fetching,
-    /// All here, all verified.
+    /// All pieces are verified.
     Complete,
-    /// The store refused; tried again at this time.
+    /// The store refused the artifact. It is retried at this time.
     Refused { reason: String, retry_at_ms: u64 },
 }
 
@@ -38,16 +38,16 @@ pub(crate) struct WantedArtifact {
 pub(crate) struct WantedArtifacts {
     map: BTreeMap<Digest, WantedArtifact>,
     manifests: BTreeMap<Digest, Arc<Manifest>>,
-    /// What the store is at work on, wanted or not.
+    /// Artifacts that the store is opening, wanted or not.
     opening: BTreeSet<Digest>,
 }
 
-/// What must happen next for an artifact.
+/// The next action for a wanted artifact.
 #[derive(Debug)]
 pub(crate) enum DownloadAction {
     RequestManifest(MetaFile),
     Open(Arc<Manifest>),
-    /// Its pieces.
+    /// Fetch the pieces.
     Fetch,
     Nothing,
 }
@@ -63,7 +63,7 @@ impl WantedArtifacts {
         }
     }
 
-    /// Artifacts that neighbours are to bring.
+    /// Artifacts whose manifest or pieces are expected from neighbours.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = &Digest> {
         let is_awaited =
             |entry: &WantedArtifact| matches!(entry.stage, DownloadStage::NeedManifest | DownloadStage::Fetching);
@@ -82,29 +82,30 @@ impl WantedArtifacts {
         self.manifests.keys()
     }
 
-    /// An artifact's manifest is known (from the store, or fetched and checked).
+    /// Adds a manifest that was loaded from the store, or fetched and verified.
     pub(crate) fn add_manifest(&mut self, manifest: &Arc<Manifest>) {
         self.manifests.insert(*manifest.artifact(), manifest.clone());
     }
 
-    /// The store is to open an artifact. False where it is at work on it already.
+    /// Records that the store is to open an artifact. Returns false if it is already doing so.
     pub(crate) fn open(&mut self, manifest: &Arc<Manifest>) -> bool {
         self.add_manifest(manifest);
         self.set_stage(manifest.artifact(), DownloadStage::Opening);
         self.opening.insert(*manifest.artifact())
     }
 
-    /// The store has answered.
+    /// Records the store's response to opening an artifact.
     pub(crate) fn opened(&mut self, artifact: &Digest) {
         self.opening.remove(artifact);
     }
 
-    /// Whether the store has not answered yet.
+    /// Whether the store's response to opening an artifact is pending.
     pub(crate) fn is_opening(&self, artifact: &Digest) -> bool {
         self.opening.contains(artifact)
     }
 
-    /// Says that `download` is wanted; `held` is whether the fetcher already has it whole.
+    /// Marks `download` as wanted, and returns the next action. `held`: the scheduler has all its pieces. `known`: the
+    /// scheduler has a transfer for it.
     pub(crate) fn want(&mut self, download: &DownloadTarget, held: bool, known: bool, now_ms: u64) -> DownloadAction {
         let entry = self
             .map
@@ -129,8 +130,11 @@ impl WantedArtifacts {
         }
     }
 
-    /// Takes a manifest that was asked for. Returns it where it is the one that is signed for something wanted, and fits
-    /// that.
+    /// Verifies and adds a requested manifest.
+    ///
+    /// # Errors
+    ///
+    /// If no wanted artifact has this manifest, or the bytes do not decode to it, or it describes another artifact.
     pub(crate) fn manifest_arrived(&mut self, sha256: &Digest, bytes: &[u8]) -> Result<Arc<Manifest>, String> {
         let entry = self
             .map

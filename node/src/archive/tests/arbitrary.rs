@@ -1,4 +1,5 @@
-//! Arbitrary and damaged bytes end in an error or a contained tree, never in a panic. What unpacks has one encoding.
+//! Arbitrary and damaged bytes end in an error or a contained tree, never in a panic. A stream that unpacks is
+//! canonical.
 
 use super::*;
 use proptest::prelude::*;
@@ -13,7 +14,7 @@ fn survive(stream: &[u8]) {
                 let (again, _) = pack_bytes(&bench.staging(), 1).expect("an installed tree can be packed");
                 assert!(zstd::decode_all(&again[..]).expect("zstd") == stream, "a second encoding of one tree");
             }
-            // Only whoever unpacks sees whether a hard link leads to a file.
+            // Only unpacking detects whether a hard link leads to a file.
             Err(ArchiveError::Entry(EntryError { problem: EntryProblem::BadHardLink(_), .. })) => {}
             Err(error) => panic!("what may be published is not installed: {error}"),
         }
@@ -21,7 +22,7 @@ fn survive(stream: &[u8]) {
     bench.assert_contained();
 }
 
-/// A well-formed stream. A hard link may have other attributes than its file, to which nobody looks.
+/// A well-formed stream. A hard link may have other attributes than its file; they are ignored.
 fn well_formed() -> Vec<u8> {
     let long = vec!["long"; 30].join("/");
     let (bytes, _) = packed(&TestTree::from([

@@ -7,7 +7,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use super::*;
 use crate::archive::attributes::DEFAULT_MTIME;
 
-/// What is compared of an entry: permissions, seconds, and how many names it has.
+/// The compared attributes of an entry: permissions, modification time and link count.
 pub(super) type EntryStat = (u32, i64, u64);
 
 fn set_time(path: &Path, seconds: i64) {

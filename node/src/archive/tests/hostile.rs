@@ -27,7 +27,7 @@ fn a_hard_link_reaches_nothing_outside_and_no_link() {
         let refused = tar_refusal(|tar| tar.entry(b'1', b"evil", 0o644, target).file(b"z", b"x"));
         assert!(refused.starts_with("entry `"), "{refused}");
     }
-    // Only whoever unpacks sees what is there.
+    // Only unpacking detects the type of the target.
     for (target, there) in [(&b"link"[..], b'2'), (b"dir", b'5'), (b"a", b'2')] {
         let name = if there == b'5' { &b"dir/"[..] } else { b"link" };
         let mode = if there == b'5' { 0o755 } else { 0o777 };

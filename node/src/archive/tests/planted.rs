@@ -1,5 +1,5 @@
-//! Somebody else writes into the staging directory while it is filled. Whatever is planted there, nothing
-//! is written, linked or made outside.
+//! Another process writes into the staging directory while it is filled. Whatever it plants there, nothing is written,
+//! linked or created outside.
 
 use super::*;
 
@@ -17,8 +17,8 @@ fn add(root: &Path, name: &str) {
     make(root, [(&path(name.as_bytes()), &plain(*b"x"))]);
 }
 
-/// Unpacks, with `plant` called once in the middle on the staging directory and one outside of it. What the
-/// outside held after that and holds at the end must be the same.
+/// Unpacks, and calls `plant` once in the middle with the staging directory and a directory outside it. Asserts that
+/// the outside directory does not change afterwards.
 fn unpack_while(
     (fixture, packed): &(UnpackFixture, ArtifactInfo),
     plant: impl Fn(&Path, &Path),

@@ -1,4 +1,4 @@
-//! What goes in comes out.
+//! Round trips: unpacking a packed tree restores it.
 
 use super::*;
 use proptest::prelude::*;

@@ -101,7 +101,7 @@ fn fetched(store: &Store) -> (std::sync::Arc<ArtifactHandle>, Release) {
     (artifact, release)
 }
 
-/// How a staging ends in the middle of which `meddle` is called once.
+/// Stages a release, calls `meddle` once in the middle, and returns the result.
 fn stage_while(
     artifact: &ArtifactHandle,
     release: &Release,

@@ -1,4 +1,4 @@
-//! `draft`: the change that its flags describe.
+//! The `draft` subcommand: builds a change from its flags.
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -20,22 +20,22 @@ pub(crate) struct DraftArgs {
     /// Add a key to a role: a public key file, or the name of a key on this machine
     #[arg(long = "add-key", value_name = "ROLE=PUBFILE", value_parser = parse_pair::<RoleName>)]
     add_keys: Vec<(RoleName, String)>,
-    /// Remove a key from a role; the beginning of its id is enough
+    /// Remove a key from a role; a prefix of its id is enough
     #[arg(long = "remove-key", value_name = "ROLE=KEYID", value_parser = parse_pair::<RoleName>)]
     remove_keys: Vec<(RoleName, String)>,
-    /// Require M signatures for a role
+    /// Set the signature threshold of a role to M
     #[arg(long = "threshold", value_name = "ROLE=M", value_parser = |text: &str| parse_pair_with::<RoleName, _, _>(text, str::parse::<NonZeroU64>))]
     thresholds: Vec<(RoleName, NonZeroU64)>,
-    /// Add a product that these keys publish: public key files, or names of keys on this machine
+    /// Add a product and its publisher keys: public key files, or names of keys on this machine
     #[arg(long = "add-product", value_name = "P=PUBFILE[,PUBFILE...]", value_parser = parse_pair::<Product>)]
     add_products: Vec<(Product, String)>,
     /// Remove a product and all of its releases
     #[arg(long = "remove-product", value_name = "P")]
     remove_products: Vec<Product>,
-    /// The lowest version of a product that may be installed
+    /// Set the security floor: the lowest version of a product that may be installed
     #[arg(long = "security-floor", value_name = "P=VERSION", value_parser = |text: &str| parse_pair_with::<Product, _, _>(text, parse_version))]
     floors: Vec<(Product, Version)>,
-    /// Change only the expiry
+    /// Renew the metadata: change only its expiry
     #[arg(long)]
     renew: bool,
     /// The role that --renew renews, such as releases-PRODUCT [default: the one that the command is named after]
@@ -48,12 +48,12 @@ pub(crate) struct DraftArgs {
     pub(super) flags: ChangeFlags,
 }
 
-/// `NAME=TEXT`.
+/// Parses `NAME=TEXT`.
 fn parse_pair<N: FromStr<Err: Display>>(text: &str) -> Result<(N, String), String> {
     parse_pair_with(text, |value| Ok::<_, Infallible>(value.to_owned()))
 }
 
-/// `NAME=VALUE`.
+/// Parses `NAME=VALUE`, with `value` as the parser of the right side.
 fn parse_pair_with<N: FromStr<Err: Display>, V, E: Display>(
     text: &str,
     value: impl FnOnce(&str) -> Result<V, E>,
@@ -64,7 +64,7 @@ fn parse_pair_with<N: FromStr<Err: Display>, V, E: Display>(
 }
 
 impl DraftArgs {
-    /// `renewed`: the role that `--renew` renews if it names none.
+    /// Builds the change. `--renew` renews `default_role` unless `--role` is given.
     pub(super) fn change(&self, default_role: RoleName, keys: &KeyStore) -> Result<TrustChange, CommandError> {
         let mut change = TrustChange::default();
         for (role, text) in &self.add_keys {

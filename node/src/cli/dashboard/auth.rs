@@ -1,7 +1,7 @@
-//! Who may see the dashboard: a browser of the person who started it.
+//! Authentication for the dashboard: only browsers of the user who started it get access.
 //!
-//! The terminal shows a code. The page exchanges it for a key, which must be in each request. Browsers keep that to one
-//! port. A cookie would go to all ports of this machine, also to a server of another user.
+//! The terminal shows a one-time code. The page exchanges it for a session key, which every request must carry.
+//! Browsers keep that key to one port. A cookie would go to all ports of this machine, including another user's server.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -14,26 +14,26 @@ use updraft_protocol::digest::Digest;
 use crate::gateway::has_local_host;
 use crate::lock::lock;
 
-/// Browsers that are remembered. A newer one replaces the oldest.
+/// Maximum number of logged-in browsers. A new login evicts the oldest.
 const MAX_SESSIONS: usize = 16;
 
-/// The header with a browser's key.
+/// The header that carries a browser's session key.
 const KEY_HEADER: &str = "x-updraft-key";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AuthFailure {
-    /// It is for another host.
+    /// The request names another host, as in DNS rebinding.
     WrongHost,
-    /// Another web page sent it.
+    /// Another web page sent the request (cross-site request forgery).
     CrossSite,
-    /// The browser has shown no code.
+    /// The browser has no valid code or session key.
     Unauthenticated,
 }
 
 pub(super) struct DashboardAuth {
-    /// It works once.
+    /// The current one-time login code.
     code: watch::Sender<String>,
-    /// Hashes, so that the time of a comparison tells nothing.
+    /// Hashes of the session keys, so that the timing of a comparison reveals nothing.
     keys: Mutex<VecDeque<Digest>>,
 }
 
@@ -48,19 +48,19 @@ impl DashboardAuth {
         Ok(Self { code: watch::Sender::new(random_secret()?), keys: Mutex::default() })
     }
 
-    /// The code that works next.
+    /// Subscribes to the current login code.
     pub(super) fn codes(&self) -> watch::Receiver<String> {
         self.code.subscribe()
     }
 
-    /// Checks where a request comes from. Every request must pass.
+    /// Checks the host and origin of a request. Every request must pass.
     pub(super) fn check_origin(method: &Method, path: &str, headers: &HeaderMap) -> Result<(), AuthFailure> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST.as_str()).unwrap_or_default();
         if !has_local_host(headers) {
             return Err(AuthFailure::WrongHost);
         }
-        // A link to the page itself may be anywhere, such as in a chat. It shows nothing without the secrets.
+        // Any site, such as a chat, may link to the page itself: it shows nothing without the secrets.
         let is_link = method == Method::GET && path == "/" && text("sec-fetch-dest") == Some("document");
         let is_same_site = text("sec-fetch-site").is_none_or(|site| matches!(site, "same-origin" | "none"));
         let origin = text(header::ORIGIN.as_str());
@@ -68,13 +68,13 @@ impl DashboardAuth {
         if (is_same_site && is_same_origin) || is_link { Ok(()) } else { Err(AuthFailure::CrossSite) }
     }
 
-    /// Checks that a browser has shown a code before.
+    /// Checks that the request carries a valid session key.
     pub(super) fn check_key(&self, headers: &HeaderMap) -> Result<(), AuthFailure> {
         let key = headers.get(KEY_HEADER).map(|key| Digest::of(key.as_bytes()));
         if key.is_some_and(|key| lock(&self.keys).contains(&key)) { Ok(()) } else { Err(AuthFailure::Unauthenticated) }
     }
 
-    /// Takes a code, and returns a key for it. The next code takes its place.
+    /// Exchanges the login code for a session key, and generates the next code.
     pub(super) fn exchange(&self, code: &str) -> Result<String, AuthFailure> {
         let [next, key] =
             [random_secret(), random_secret()].map(|secret| secret.map_err(|_| AuthFailure::Unauthenticated));

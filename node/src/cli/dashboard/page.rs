@@ -1,4 +1,4 @@
-//! The files of the page. They are served as they are in `page/`.
+//! The static files of the dashboard, served unchanged from `page/`.
 
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";

@@ -25,24 +25,24 @@ use crate::gateway::{error_response, json};
 use crate::runtime::doctor::{self, DoctorFinding};
 use crate::tasks::blocking;
 
-/// Bytes of a request's body: a code, or the reason of a pause.
+/// Maximum size of a request body, which holds a code or the reason for a pause.
 const MAX_BODY_BYTES: usize = 4_096;
 
-/// For so long all viewers get the same answer to the same question. The page asks again after this time.
+/// Time for which all viewers get the same response to the same query. The page polls at this interval.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 
-/// Only files of this page run and load, nothing embeds it, and text never becomes HTML.
+/// Content Security Policy: only the page's own files load and run, no page embeds it, and text never becomes HTML.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
 
 pub(super) struct DashboardState {
     pub(super) auth: DashboardAuth,
-    /// Of the node.
+    /// The node's data directory.
     pub(super) data_dir: PathBuf,
-    /// The page may pause and resume channels, and have them go back.
+    /// The page may pause, resume and roll back channels.
     pub(super) may_change: bool,
-    /// What the node answered last, by request. For viewers, it is asked one thing at a time.
+    /// Recent responses of the node, by request target. The lock also makes viewers' queries run one at a time.
     pub(super) cache: Mutex<Vec<(String, Instant, Value)>>,
 }
 
@@ -81,14 +81,14 @@ impl AuthFailure {
     }
 }
 
-/// What the node did not do, and as on the command line what helps.
+/// Converts a failed request to a response, with the same hint as on the command line.
 fn failure(error: ClientError) -> Response {
     let error = CommandError::from(error);
     let hint = error.hint().map(|hint| format!("; {hint}")).unwrap_or_default();
     error_response(StatusCode::BAD_GATEWAY, format_args!("{error}{hint}"))
 }
 
-/// What this command knows itself: the answer to `GET /doctor`.
+/// The response to `GET /doctor`, which this command computes without the node.
 #[derive(Serialize)]
 struct DoctorResponse {
     findings: Vec<DoctorFinding>,
@@ -113,7 +113,7 @@ impl DashboardState {
         if let Some((_, kind, text)) = FILES.iter().find(|(name, ..)| *name == path) {
             return Ok(([(header::CONTENT_TYPE, *kind)], *text).into_response());
         }
-        // A longer body is as wrong as an empty one.
+        // An oversized body is treated like an empty one.
         let body = to_bytes(body, MAX_BODY_BYTES).await.unwrap_or_default();
         if (&head.method, path) == (&Method::POST, "/login") {
             return self.login(&body);
@@ -133,7 +133,7 @@ impl DashboardState {
         })
     }
 
-    /// Whether the page may ask the node for this.
+    /// Whether the page may send this request to the node.
     fn permits(&self, request: &NodeRequest) -> bool {
         match request {
             NodeRequest::Status { .. }
@@ -142,7 +142,7 @@ impl DashboardState {
             | NodeRequest::History { .. }
             | NodeRequest::Fleet(_) => true,
             NodeRequest::ChangeChannel(request) => {
-                // To an older release than the last good one, only the command line goes back.
+                // Only the command line can roll back further than the last known good release.
                 let is_rollout =
                     matches!(request.change, Change::Pause { .. } | Change::Resume {} | Change::Back { to: None });
                 self.may_change && is_rollout
@@ -151,7 +151,7 @@ impl DashboardState {
         }
     }
 
-    /// Has the node answer. What it shows is asked once for all viewers.
+    /// Forwards a request to the node. Responses to queries are cached for all viewers.
     async fn forward(&self, target: &str, request: NodeRequest) -> Response {
         if matches!(request, NodeRequest::ChangeChannel(_)) {
             // Signing may take long. Viewers do not wait for it.

@@ -1,6 +1,6 @@
-//! The nodes and commands of the demo. Each is a process of this program, as if somebody had typed it.
+//! The nodes and commands of the demo. Each is a separate process of this program.
 //!
-//! They are in groups of their own, which Ctrl-C does not reach: the demo ends them.
+//! Each runs in its own process group, which Ctrl-C does not reach, so the demo stops them itself.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -18,15 +18,15 @@ use crate::control::messages::ApiRequest;
 use crate::platform::process::ProcessGroup;
 use crate::tasks::blocking;
 
-/// The node that publishes. All commands run there.
+/// Name of the seed, at which all commands run.
 pub(super) const SEED: &str = "seed";
-/// What takes longer on one machine is stuck, however busy it is.
+/// Time after which a step counts as stuck, however busy the machine is.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
-/// Pause between two looks at a node.
+/// Interval between polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct DemoFleet {
-    /// Each node has a directory of its name in it.
+    /// Parent of the nodes' data directories, which are named after the nodes.
     pub(super) directory: PathBuf,
     pub(super) program: PathBuf,
     nodes: Vec<(String, Child, ProcessGroup)>,
@@ -49,7 +49,7 @@ impl DemoFleet {
         command
     }
 
-    /// Starts a node. It ends with this process, whatever ends that.
+    /// Starts a node that exits with this process, however this process ends.
     pub(super) fn start(&mut self, name: &str, arguments: &[&str]) -> Result<(), CommandError> {
         let log = File::create(self.log_path(name)).map_err(|error| failed(name, error))?;
         let own_id = std::process::id().to_string();
@@ -65,7 +65,7 @@ impl DemoFleet {
         self.directory.join(format!("{name}.log"))
     }
 
-    /// Ends a node like a power cut: `kill -9`.
+    /// Kills a node abruptly (`kill -9`), like a power cut.
     pub(super) async fn kill(&mut self, name: &str) {
         if let Some(index) = self.nodes.iter().position(|(known, ..)| known == name) {
             let (_, mut node, group) = self.nodes.remove(index);
@@ -82,7 +82,7 @@ impl DemoFleet {
         }
     }
 
-    /// Runs a command at the seed, and returns its answer.
+    /// Runs a command at the seed, and returns its stdout.
     pub(super) async fn run(&self, command: &str) -> Result<String, CommandError> {
         let failed = |error: &dyn Display| failed(format_args!("updraft {command}"), error);
         let mut process = self.command();
@@ -96,7 +96,7 @@ impl DemoFleet {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Asks a node until `look` finds something in its answer.
+    /// Polls a node until `extract` returns a value for its response.
     pub(super) async fn poll<R: DeserializeOwned + Send + 'static, T>(
         &mut self,
         name: &str,
@@ -107,7 +107,7 @@ impl DemoFleet {
         loop {
             let (data_dir, request) = (self.directory.join(name), request.clone());
             let response = blocking(move || ApiClient::connect(&data_dir)?.send(&request)?.finish::<R>());
-            // A node that has just started does not answer yet.
+            // A node that has just started does not respond yet.
             if let Some(found) = response.await.ok().and_then(&extract) {
                 return Ok(found);
             }

@@ -1,4 +1,4 @@
-//! What the demo shows, and in which order. Nothing is played: each number was measured just now.
+//! The steps of the demo. Every number that it prints is measured during the run.
 
 use std::fmt::Display;
 use std::fs;
@@ -23,15 +23,15 @@ const STEPS: [&str; 5] = [
     "The seed is killed, and machines still update each other",
 ];
 
-/// The first one has the label `ring=first`.
+/// The first machine is the canary, with the label `ring=first`.
 const MACHINES: [&str; 4] = ["machine-1", "machine-2", "machine-3", "machine-4"];
 const ANY_PORT: &str = "/ip4/127.0.0.1/tcp/0";
 const STATUS: ApiRequest = ApiRequest::Status { explain: false };
 
-/// The software is random bytes, which no compression makes smaller. Most of them stay the same in an update.
+/// The demo's software is incompressible random bytes. Most of them stay the same in an update.
 const PICTURES_BYTES: usize = 16 << 20;
 const PROGRAM_BYTES: usize = 64 << 10;
-/// Starting the software is reading its settings, with this program: a container may have no other.
+/// The activation command is this program's `config check` on these settings: a container may have no other program.
 const SETTINGS: &str = "name = \"hello\"\n";
 const BAD_SETTINGS: &str = "nmae = \"hello\"\n";
 
@@ -41,7 +41,7 @@ struct DemoScript<'a> {
     pictures: Vec<u8>,
 }
 
-/// Plays the demo. Returns at its end if that is wanted, else never.
+/// Runs the demo. Returns after the last step if `exit` is set, and otherwise never.
 pub(super) async fn run(fleet: &mut DemoFleet, exit: bool, output: &mut Output) -> Result<(), CommandError> {
     let began = Instant::now();
     output.line(format_args!("A seed and four machines start in {}. You will see:", fleet.directory.display()))?;
@@ -92,7 +92,7 @@ impl DemoScript<'_> {
             written.map_err(|error| failed(machine, error))?;
             self.fleet.start(machine, &["peer"])?;
         }
-        // What is measured from now on is updating, not joining.
+        // Wait for enrolment, so that later measurements cover only updates.
         for machine in MACHINES {
             self.fleet.poll(machine, &STATUS, |status: StatusView| status.repository.head).await?;
         }
@@ -126,7 +126,7 @@ impl DemoScript<'_> {
         self.command(&format!("publish hello-{version} --product hello --version {version}{options}")).await
     }
 
-    /// Waits until a release runs on these machines, and says who sent it. Returns the bytes that one of them needed.
+    /// Waits until a release runs on these machines, and prints its sources. Returns the bytes that one machine needed.
     async fn await_release(&mut self, version: &str, machines: &[&str]) -> Result<u64, CommandError> {
         let published = Instant::now();
         let (mut from_seed, mut from_machines, mut needed) = (0, 0, 0);
@@ -154,7 +154,7 @@ impl DemoScript<'_> {
         Ok(needed)
     }
 
-    /// One machine tries a release that does not start. The others never get it.
+    /// The canary tries a release that does not start. The other machines never get it.
     async fn bad_release(&mut self) -> Result<(), CommandError> {
         self.print("machine-1 gets the next release first. One failure is enough to stop the rollout.")?;
         self.command("channel set hello --halt-min-reports 1").await?;
@@ -196,7 +196,7 @@ impl DemoScript<'_> {
         self.print(format_args!("machine-4, which was shut out, still runs {version}."))
     }
 
-    /// Leaves the fleet to whoever looks, with a rollout that takes three minutes.
+    /// Starts a three-minute rollout, and leaves the fleet running for the user to explore.
     async fn rollout_to_watch(&mut self, address: &str) -> Result<(), CommandError> {
         self.output
             .line("\nThe seed starts again, and gives the next release to all machines within three minutes:")?;
@@ -223,7 +223,7 @@ fn seed_at(address: &str) -> [&str; 7] {
 /// The configuration file of a machine.
 fn settings(fleet: &DemoFleet, machine: &str, ticket: &str) -> String {
     let ring = if machine == MACHINES[0] { "first" } else { "later" };
-    // A text in JSON is one in TOML, too.
+    // A JSON string is also a valid TOML string.
     let directory = json!(fleet.directory.join(format!("hello-on-{machine}")).display().to_string());
     let program = json!(fleet.program.display().to_string());
     format!(

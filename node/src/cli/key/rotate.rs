@@ -1,5 +1,4 @@
-//! `updraft key rotate` and `revoke`: the change of metadata that they stand for, signed as far as the
-//! keys here go.
+//! `updraft key rotate` and `revoke`: drafts the metadata change, and signs it with the local keys.
 
 use clap::Args;
 use updraft_protocol::tuf::{RoleName, TopRole, TrustedMetadata};
@@ -14,10 +13,10 @@ use crate::runtime::inspect;
 pub(crate) struct RotateArgs {
     /// The role: root, targets, snapshot, timestamp, channels, members, or releases-PRODUCT
     pub role: RoleName,
-    /// The new key: a public key file, or the name of a key on this machine [default: a key that is created now]
+    /// The new key: a public key file, or the name of a key on this machine [default: a newly generated key]
     #[arg(long, value_name = "PUBFILE|LABEL")]
     pub new: Option<String>,
-    /// The id of the old key, or the beginning of it; repeatable [default: the role's only key]
+    /// The id of the old key, or a prefix of it; repeatable [default: the role's only key]
     #[arg(long = "remove", value_name = "KEYID")]
     pub remove: Vec<String>,
     #[command(flatten)]
@@ -26,7 +25,7 @@ pub(crate) struct RotateArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeKeyArgs {
-    /// The id of the key, or the beginning of it
+    /// The id of the key, or a prefix of it
     #[arg(value_name = "KEYID")]
     pub key: String,
     #[command(flatten)]
@@ -36,7 +35,7 @@ pub(crate) struct RevokeKeyArgs {
 pub(super) fn rotate(args: &RotateArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
     let repository = inspect::repository(&global.data_dir()?)?;
     let (trusted, keys) = (&repository.view.trusted, args.change.keys.directory(global)?);
-    // Before a key is made for it.
+    // Check the role before generating a key for it.
     if trusted.signers(&args.role).is_none() {
         return Err(ChangeError::NoSuchRole(args.role.clone()).into());
     }
@@ -48,8 +47,8 @@ pub(super) fn rotate(args: &RotateArgs, global: &GlobalArgs, output: &mut Output
     ceremony::propose(change, true, &args.change, global, output)
 }
 
-/// Makes the next key of a role; returns its label. The label names the metadata that is to list the key, so that a
-/// rotation which was interrupted goes on with the same key.
+/// Generates the next key of a role and returns its label. The label includes the version of the metadata that will
+/// list the key, so that an interrupted rotation resumes with the same key.
 fn generate_key(
     args: &RotateArgs,
     trusted: &TrustedMetadata,

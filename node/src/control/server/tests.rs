@@ -1,4 +1,4 @@
-//! The control socket as clients meet it: real sockets, a runtime played by the test.
+//! Tests of the control socket with real sockets and a fake runtime.
 
 use super::*;
 use crate::control::MAX_QUEUED_EVENTS;
@@ -108,7 +108,7 @@ async fn an_error_keeps_its_code_message_and_hint() {
     assert!(matches!(error, ClientError::Refused(refusal) if refusal == body));
 }
 
-/// Sends `request` as it is, and returns everything that the node answers.
+/// Sends `request` unchanged, and returns the node's whole response.
 fn exchange(node: &FakeNode, request: impl Into<Vec<u8>>) -> JoinHandle<String> {
     use std::io::{Read as _, Write as _};
 

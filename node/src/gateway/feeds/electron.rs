@@ -1,7 +1,7 @@
 //! electron-updater, provider `generic`: `/feeds/electron/PRODUCT/latest-linux.yml`.
 //!
-//! The client does not say its version, and chooses the file by its extension and the architecture in its name. It
-//! reads YAML, and so JSON. There is no answer for "nothing new".
+//! The client does not send its version, and chooses the file by its extension and the architecture in its name. It
+//! reads YAML, and so JSON. The protocol has no response for "no update".
 
 use axum::response::Response;
 use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
@@ -14,7 +14,7 @@ use super::{FeedError, FeedRequest, UpdateOffer, json_response, platforms};
 /// Formats for Linux. A feed lists them all.
 const FORMATS: [Option<&str>; 5] = [None, Some("appimage"), Some("deb"), Some("rpm"), Some("pacman")];
 
-/// Names the installation.
+/// The header that identifies the installation.
 const CALLER_HEADER: &str = "x-user-staging-id";
 
 pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedError> {
@@ -32,7 +32,7 @@ pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedErro
         }
     }
     if offers.is_empty() {
-        // Refused only if there is no file here for any of these platforms.
+        // Fails only if this node has no file for any of these platforms.
         request.find_update(None, platforms, caller)?;
     }
     Ok(json_response(&render(&offers)))
@@ -62,7 +62,7 @@ fn platforms_of(system: &str, archs: [&str; 3]) -> Vec<Platform> {
 pub(super) fn render(offers: &[UpdateOffer]) -> Value {
     let version = |offer: &UpdateOffer| Version::parse(&offer.version).ok();
     let Some(newest) = offers.iter().max_by_key(|offer| version(offer)) else {
-        // Nobody is in this stage. Without it, apps that may go back would take it for an older version.
+        // A stage of 0 % reaches nobody. Without it, apps that allow downgrades would take this for an older version.
         return json!({ "version": "0.0.0", "files": [], "stagingPercentage": 0 });
     };
     let files = offers.iter().filter(|offer| offer.version == newest.version).map(|offer| {

@@ -1,7 +1,8 @@
 //! The device API of Eclipse hawkBit (DDI): `/PRODUCT/controller/v1/DEVICE`, for swupdate and `rauc-hawkbit-updater`.
 //!
-//! The name of hawkBit's tenant is the product here, or `PLACEHOLDER:CHANNEL`. A device asks for work, downloads the
-//! artifact and says how its install ended. It never says which version it has, so the node remembers what it installed.
+//! The name of hawkBit's tenant is the product here, or `PLACEHOLDER:CHANNEL`. A device polls for a deployment,
+//! downloads the artifact and reports how its install ended. It never sends its version, so the node remembers what it
+//! installed.
 //!
 //! Reports count against a release, and the node remembers each device. So a device needs a token with its own name, also
 //! on the same machine, where other users are.
@@ -26,27 +27,27 @@ use crate::gateway::{SharedRepository, UpdateOffer, json};
 /// Bytes of a report. Clients send the end of their log with it.
 const MAX_REPORT_BYTES: usize = 64 * 1024;
 
-/// How often a device asks that is on this machine, as hours, minutes and seconds. It begins an install only when it
-/// asks again.
+/// Polling interval for a device on this machine, as hours, minutes and seconds. A device begins an install only at its
+/// next poll.
 const LOCAL_POLL_INTERVAL: &str = "00:00:05";
-/// How often others ask.
+/// Polling interval for other devices.
 const POLL_INTERVAL: &str = "00:05:00";
 
 const DEVICE_ROUTE: &str = "/{followed}/controller/v1/{name}";
 
-/// What a device says about a deployment.
+/// A device's report on a deployment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DeviceFeedback {
     pub device: DeviceKey,
-    /// Which deployment: [`action`] of the release.
+    /// The deployment, by the [`action_id`] of its release.
     pub action: u32,
-    /// How far the install came.
+    /// The progress or the result of the install.
     pub outcome: InstallOutcome,
-    /// The device's words.
+    /// The details that the device sent.
     pub text: String,
 }
 
-/// The number of a release's deployment. Clients read 31 bits, and install no number twice.
+/// The id of a release's deployment. Clients read 31 bits, and install no id twice.
 pub(crate) fn action_id(version: &str, artifact: &Digest) -> u32 {
     let [a, b, c, d, ..] = *Digest::of(format!("{version} {artifact}").as_bytes()).as_bytes();
     u32::from_be_bytes([a & 0x7f, b, c, d])
@@ -61,7 +62,7 @@ pub(in crate::gateway) fn routes() -> Router<SharedRepository> {
         .layer(DefaultBodyLimit::max(MAX_REPORT_BYTES))
 }
 
-/// The device that asks.
+/// The device that sent a request. Fails unless the caller's token has the device's name and covers the product.
 fn authenticate(caller: &HttpCaller, product: &str, name: String) -> Result<DeviceKey, FeedError> {
     let (product, channel) = product_and_channel(product)?;
     let is_authorised =
@@ -73,7 +74,7 @@ fn authenticate(caller: &HttpCaller, product: &str, name: String) -> Result<Devi
     Ok(DeviceKey { product, channel, name })
 }
 
-/// What a device asks for: its work, or a deployment.
+/// The path parameters of a poll, or of a request for one deployment.
 #[derive(Deserialize)]
 struct DevicePath {
     followed: String,
@@ -123,7 +124,7 @@ fn render(base: &str, offer: &UpdateOffer) -> Value {
     })
 }
 
-/// What a report means for a release; nothing if the install neither began nor ended.
+/// The outcome in a report; `None` if the install neither began nor ended.
 fn outcome(status: &Value) -> Result<Option<InstallOutcome>, FeedError> {
     let (execution, finished) = (status["execution"].as_str(), status["result"]["finished"].as_str());
     Ok(
@@ -136,7 +137,7 @@ fn outcome(status: &Value) -> Result<Option<InstallOutcome>, FeedError> {
     )
 }
 
-/// What a device says of itself. Nothing here needs it, but swupdate asks for no update until it is taken.
+/// Accepts and ignores a device's attributes: swupdate requests no update until they are accepted.
 async fn config_data(
     Extension(caller): Extension<HttpCaller>,
     Path((product, name)): Path<(String, String)>,

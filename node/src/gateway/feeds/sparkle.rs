@@ -1,7 +1,7 @@
 //! Sparkle and `WinSparkle`: an appcast at `/feeds/sparkle/PRODUCT/PLATFORM.xml`.
 //!
-//! The client does not say its version. It compares `sparkle:version` with its build number, which is often no semantic
-//! version, so the publisher can state it.
+//! The client does not send its version. It compares `sparkle:version` with its build number, which is often no
+//! semantic version, so the publisher can state it.
 
 use std::fmt::Write as _;
 
@@ -51,7 +51,7 @@ pub(super) fn render(product: &str, offer: Option<&UpdateOffer>) -> String {
     text
 }
 
-/// Text for XML, without characters that XML cannot hold.
+/// Escapes text for XML, and drops characters that XML cannot hold.
 fn escape_xml(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {

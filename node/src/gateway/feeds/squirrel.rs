@@ -1,6 +1,6 @@
 //! Squirrel.Mac, which is Electron's own updater on macOS: `/feeds/squirrel/PRODUCT/darwin-arm64/VERSION`.
 //!
-//! `update-electron-app` asks such URLs by itself. The app installs whatever it is offered.
+//! `update-electron-app` requests such URLs by itself. The app installs whatever it is offered.
 
 use axum::response::Response;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Tauri 2: `/feeds/tauri/PRODUCT/{{target}}/{{arch}}/{{current_version}}?bundle={{bundle_type}}`.
 //!
-//! The app compares versions itself and checks its own minisign signature. After any answer but 200 and 204 it asks its
-//! next endpoint.
+//! The app compares versions itself and checks its own minisign signature. After any status but 200 and 204 it tries
+//! its next endpoint.
 
 use axum::response::Response;
 use serde_json::{Value, json};

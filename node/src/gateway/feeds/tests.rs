@@ -1,4 +1,4 @@
-//! What each client gets, in full, and what its question means.
+//! The full response that each client gets, and the meaning of its request.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Velopack: `/feeds/velopack/PRODUCT/releases.CHANNEL.json`, and the package beside it.
 //!
-//! Velopack's channels name the system, and may name the machine or one of our channels: `win`, `linux-arm64`,
+//! Velopack's channels name the system, and may name the architecture or one of our channels: `win`, `linux-arm64`,
 //! `osx-beta`.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
@@ -9,7 +9,7 @@ use updraft_protocol::names::{Channel, Platform, parse_version};
 
 use super::{FeedError, FeedRequest, UpdateOffer, json_response, platforms};
 
-/// Names of machines in channels.
+/// Names of architectures in Velopack's channels.
 const ARCHITECTURES: [&str; 3] = ["x64", "arm64", "x86"];
 
 pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedError> {

@@ -1,4 +1,4 @@
-//! Who gets what, if the repository is for members only.
+//! Access control in a repository that is for members only.
 
 use super::*;
 use crate::cipher;
@@ -8,7 +8,7 @@ pub(super) fn token(name: &str, product: &str) -> String {
     format!("{}.AA", BASE64URL_NOPAD.encode(format!("{name}/{product}").as_bytes()))
 }
 
-/// Asks a node of a repository that is for members only.
+/// Sends a request to a node whose repository is for members only.
 async fn get_members_only(head: &str) -> (u16, String, String) {
     let fake = FakeRepository { admits_guests: false, ..site(&[("docs/index.html", b"<h1>")]) };
     let (gateway, _shutdown) = start(fake, RouteSet::Full).await;

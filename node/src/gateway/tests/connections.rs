@@ -1,4 +1,4 @@
-//! How many may ask, for how long, and what the others have of that.
+//! Connection limits and timeouts, and their effect on other clients.
 
 use super::*;
 use crate::platform::descriptors::raise_limit;
@@ -63,7 +63,7 @@ async fn a_client_that_takes_every_slot_starves_no_other() {
     }
     for _ in 0..10 {
         let asked = send_raw(gateway.address, "GET /healthz HTTP/1.1");
-        // Later the silent ones are given up, and their places are free in any case.
+        // Later the idle connections time out, and their slots are free in any case.
         let (status, ..) = tokio::time::timeout(HEADER_TIMEOUT, asked).await.expect("in time");
         assert!(status == 200 || status == 503);
     }
@@ -74,7 +74,7 @@ async fn a_client_that_takes_every_slot_starves_no_other() {
 #[tokio::test]
 async fn nothing_waits_for_an_address_that_this_machine_may_get_later() {
     let shutdown = CancellationToken::new();
-    // It is reserved for documentation.
+    // This address is reserved for documentation.
     let address = "192.0.2.1:8888".parse().expect("an address");
     let served = serve(address, Arc::new(FakeRepository::new()), RouteSet::Full, shutdown.clone()).await;
     let (_, task) = served.expect("it is tried again");

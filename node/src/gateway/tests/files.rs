@@ -1,4 +1,4 @@
-//! Metadata, targets and the files of installed releases: whole, in parts, or not again.
+//! Metadata, targets and the files of installed releases: whole, in ranges, or not modified.
 
 use super::*;
 
@@ -98,7 +98,7 @@ async fn corrupt_bytes_of_a_target_are_not_sent() {
     let mut stream = TcpStream::connect(gateway.address).await.expect("connects");
     stream.write_all(b"GET /targets/large HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sends");
     let mut all = Vec::new();
-    // It ends in a reset or early, as the system likes.
+    // The body ends in a reset or early, depending on the system.
     let _ = stream.read_to_end(&mut all).await;
     let head = all.windows(4).position(|four| four == b"\r\n\r\n").expect("an answer") + 4;
     assert!(all.len() - head < 2_000_000, "{} bytes", all.len() - head);
@@ -114,7 +114,7 @@ async fn a_file_that_is_written_to_while_it_is_served_breaks_off() {
     stream.read_exact(&mut some).await.expect("reads");
     large.set_modified(SystemTime::now() + Duration::from_secs(9)).expect("ours");
     let mut rest = Vec::new();
-    // It ends in a reset or early, as the system likes.
+    // The body ends in a reset or early, depending on the system.
     let _ = stream.read_to_end(&mut rest).await;
     assert!(rest.len() < 60 * 1024 * 1024, "{} bytes more were sent", rest.len());
 }

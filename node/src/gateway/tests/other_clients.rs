@@ -1,4 +1,4 @@
-//! What update clients of others get over HTTP.
+//! Responses to third-party update clients.
 
 use super::access::token;
 use super::*;

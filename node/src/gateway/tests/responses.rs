@@ -1,4 +1,4 @@
-//! What the node knows without reading a file: updates, health and metrics.
+//! Responses that need no file: updates, health and metrics.
 
 use super::access::token;
 use super::*;

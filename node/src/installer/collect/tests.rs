@@ -84,8 +84,7 @@ fn a_release_that_runs_is_spared_until_it_ends() {
     assert_eq!(left(&directory), ["2-b"]);
 }
 
-/// Something mounted elsewhere on the same file system, which nothing but the kernel's list tells from an
-/// ordinary directory.
+/// A bind mount from the same file system, which only the kernel's list tells from an ordinary directory.
 struct BindMount(PathBuf);
 
 impl BindMount {
@@ -208,7 +207,7 @@ fn one_tree_that_cannot_be_removed_blocks_no_other() {
     let (scratch, directory) = installed(&["1-a", "2-b", "3-c"]);
     directory.switch("3-c").expect("it exists");
     fs::create_dir_all(scratch.path().join("staging/7")).expect("writable");
-    // Where the first has to pass through.
+    // Blocks the path in staging to which the first tree must be moved.
     fs::write(scratch.path().join("staging/leaving-2-b"), b"in the way").expect("writable");
     fs::write(scratch.path().join("releases/README"), b"an operator's").expect("writable");
     let error = directory.collect_garbage(&[], 1).expect_err("somebody is told").to_string();
@@ -245,7 +244,7 @@ fn a_tree_is_measured_by_its_files() {
     assert_eq!(["releases/1-a", "releases", "kept"].map(|path| directory.disk_usage(path)), [7, 14, 0]);
 }
 
-/// A directory from which releases went that left these things, in this order.
+/// A directory with these entries in `kept/`, left by removed releases in this order.
 fn with_kept(names: &[String]) -> (tempfile::TempDir, InstallDir, PathBuf) {
     let (scratch, directory) = installed(&["1-a"]);
     directory.switch("1-a").expect("it exists");

@@ -14,7 +14,7 @@ use crate::platform::access::as_owner;
 use crate::platform::access::tests::{has_users, other_users_directory};
 use crate::platform::file::{FileKind, FileStat};
 
-/// What whoever unpacks a tree knows of its files.
+/// The digests and file status that unpacking records for the files of a tree.
 pub(in crate::installer) fn files_in(tree: &Path) -> FileDigests {
     let (mut files, mut open) = (FileDigests::new(), vec![tree.to_owned()]);
     while let Some(path) = open.pop() {
@@ -72,7 +72,7 @@ impl Bed {
         fs::write(path, text).expect("writable");
     }
 
-    /// Saves a file as many programs do: a new one takes its place.
+    /// Saves a file as many programs do: by replacing it with a new one.
     pub(in crate::installer) fn save(&self, path: &str, text: &str) {
         self.write("new", text);
         fs::rename(self.root().join("new"), self.root().join(path)).expect("writable");
@@ -84,7 +84,7 @@ impl Bed {
         for (path, text) in files {
             self.write(&format!("staging/1/{path}"), text);
             let file = File::open(self.root().join("staging/1").join(path)).expect("readable");
-            // As unpacked files, so that whoever writes to it gives it another time, however soon.
+            // An old time, as unpacked files have, so that even an immediate write changes it.
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1)).expect("ours");
         }
         let staging = self.directory.staging("1");
@@ -202,7 +202,7 @@ fn a_repair_restores_what_is_missing_and_touches_nothing_else() {
     let mut log = File::options().append(true).open(current.join("data/log")).expect("ours");
     fs::remove_dir_all(current.join("help")).expect("writable");
     fs::remove_file(current.join("bin/app")).expect("writable");
-    // A release may be closed even to its owner.
+    // A release may be read-only even for its owner.
     fs::set_permissions(current.join("bin"), fs::Permissions::from_mode(0o555)).expect("ours");
     bed.install("1-a", &FILES);
     log.write_all(b", day 2").expect("the program did not notice");
@@ -316,7 +316,7 @@ fn a_release_is_removed_though_another_user_wrote_into_it() {
     let new = File::open(bed.root().join("new")).expect("ours");
     new.set_modified(SystemTime::now() + Duration::from_secs(1)).expect("two that are written at once may be as old");
     fs::rename(bed.root().join("new"), bed.root().join("current/defaults.ini")).expect("as editors do");
-    // It takes a file of the release for itself, and does not write to it.
+    // The program takes ownership of a file of the release, and does not write to it.
     chown(bed.root().join("current/bin/app"), Some(0), Some(0)).expect("root may");
     hide("current/bin/app");
     bed.as_node(|| {

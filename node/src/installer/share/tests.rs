@@ -1,4 +1,4 @@
-//! What releases share, and who wrote it last.
+//! Shared paths, and which writer wins.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::sync::Arc;
@@ -74,7 +74,7 @@ fn a_program_that_saves_by_replacing_the_link_has_the_newest_settings() {
     assert_eq!(bed.read("releases/1-a/defaults.ini").as_deref(), Some("a=3"), "also for the way back");
 }
 
-/// Says when a file was written.
+/// Sets the modification time of a file.
 fn set_modified(bed: &Bed, path: &str, time: SystemTime) {
     fs::File::open(bed.root().join(path)).and_then(|file| file.set_modified(time)).expect("ours");
 }
@@ -142,7 +142,7 @@ fn what_is_shared_stays_there_though_the_disk_takes_no_link_to_it() {
     symlink("releases/2-b", at("current")).expect("writable");
     fs::write(at("releases/1-a/defaults.ini"), "newest").expect("writable");
     fs::write(at("shared/defaults.ini"), "older").expect("writable");
-    // The program has it open. So it takes its place on the disk although another one replaces it.
+    // The program has the file open, so it occupies disk space even after it is replaced.
     let open = fs::File::open(at("shared/defaults.ini")).expect("readable");
     disk.use_up();
     let [tree, store] = ["releases/1-a", "shared"].map(|path| Dir::open(&at(path)).expect("there"));
@@ -238,7 +238,7 @@ fn a_link_of_an_operator_to_what_several_products_share_stays() {
     for directory in [&common, &bed.root().join(SHARED_DIR)] {
         fs::create_dir_all(directory).expect("writable");
     }
-    // It has the text of the links in releases.
+    // The operator's link has the same target text as the links in releases.
     symlink("../../shared/data", bed.root().join("shared/data")).expect("writable");
     bed.install("1-a", &FILES);
     bed.write("current/data/rows", "1");
@@ -294,7 +294,7 @@ fn a_directory_of_which_one_file_was_shared_is_shared_with_all_that_is_in_it() {
     for (path, text) in files {
         bed.write(&format!("current/{path}"), text);
     }
-    // What a node leaves that is killed right after it began.
+    // The state that a node leaves if it is killed right after it began.
     symlink("../../../shared/data/notes", bed.root().join("shared/data/notes")).expect("writable");
     // As `status` advises.
     let bed = bed.sharing(&["data/"]);

@@ -1,4 +1,4 @@
-//! With what requests to a bucket are signed: from the places in which the tools of AWS look, too.
+//! Credentials for signing requests to a bucket, from the same sources that the AWS tools use.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -7,14 +7,15 @@ use rusty_s3::Credentials;
 
 use crate::bounded;
 
-/// Where the file is, below the data directory or the home of the user.
+/// Path of the credentials file, below the data directory or the user's home.
 const FILE: &str = ".aws/credentials";
-/// Bytes of that file. Bounds what a wrong path costs.
+/// Size limit of the credentials file. Bounds the cost of a wrong path.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 const HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
-/// Looks for them. It is done for each request: some are valid for an hour only, and others put new ones there.
+/// Finds the credentials. Called for each request: temporary credentials last only an hour, and other programs renew
+/// them.
 pub(super) fn find(data_dir: &Path) -> Result<Credentials, String> {
     if let Some(found) = Credentials::from_env() {
         return Ok(found);
@@ -31,7 +32,7 @@ pub(super) fn find(data_dir: &Path) -> Result<Credentials, String> {
         .ok_or_else(|| format!("{} has no credentials below [{profile}]: correct it, or {HINT}", path.display()))
 }
 
-/// What one section of the file says.
+/// Parses the section of one profile.
 fn parse(text: &str, profile: &str) -> Option<Credentials> {
     let mut lines = text.lines().map(str::trim);
     lines

@@ -14,7 +14,7 @@ use super::file::{free_space, open_nonblocking};
 use super::system;
 pub(crate) use crate::platform::common::is_disk_full;
 
-/// Time that the writer of a pipe has for its first byte: a command may have to ask a server for a key.
+/// Timeout for the first byte from a pipe: a command may have to fetch a key from a server.
 const PIPE_TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
 
 /// Opens a file that a person named: a regular file, or a pipe such as `<(command)` of a shell. A pipe that nobody
@@ -35,7 +35,7 @@ pub(crate) fn open_named(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// How a command gets the rights to do everything on this machine.
+/// Advice on how to run a command with root's rights.
 pub(crate) const ELEVATION_ADVICE: &str = "put `sudo` before the command";
 
 /// Whether this process may do everything on this machine.
@@ -43,12 +43,12 @@ pub(crate) fn is_root() -> bool {
     geteuid().is_root()
 }
 
-/// What a database of `SQLite` begins with.
+/// The first bytes of an `SQLite` database.
 const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";
 
-/// The user and group that a node's files belong to. The state database decides: a container may mount a directory
-/// of one user and run as another. But the user of a directory may give any file the name of the database, such as the
-/// settings that root wrote there, or put a link in its place.
+/// The user and group that a node's files belong to. The state database decides: a container may mount a directory of
+/// one user and run as another. But the directory's user may give the database's name to a link, or to any file, such
+/// as the settings that root wrote there.
 fn owner(data_dir: &Path) -> Option<(Uid, Gid)> {
     let database = || -> io::Result<fs::Metadata> {
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
@@ -119,11 +119,12 @@ fn user_name(uid: u32) -> String {
     found.unwrap_or(number)
 }
 
-/// What only the node writes in its directory. Configuration and offline keys may well belong to others.
+/// The entries of the data directory that only the node writes. Configuration and offline keys may well belong to
+/// others.
 const WRITTEN_BY_NODE: [&str; 8] =
     ["artifacts", "lock", "metadata", "node.key", "state.db", "state.db-shm", "state.db-wal", "targets"];
 
-/// Files that only the node writes and that another user than its own left: that user, and how many.
+/// Finds files that only the node writes but that belong to another user. Returns that user and their number.
 pub(crate) fn foreign_files(data_dir: &Path) -> Option<(String, u64)> {
     fn count(path: &Path, owner: u32, found: &mut (u32, u64)) {
         let Ok(metadata) = fs::symlink_metadata(path) else { return };
@@ -155,13 +156,13 @@ pub(crate) fn check_write(directory: &Path) -> io::Result<()> {
     Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
-/// Whether the file system of `path` lets nobody run programs.
+/// Whether the file system of `path` is mounted `noexec`.
 pub(crate) fn is_noexec(path: &Path) -> bool {
     statvfs(path).is_ok_and(|found| system::has_noexec_flag(found.f_flag))
 }
 
-/// What the system said about `path`, why, and what helps, as far as users and file systems explain it. Every message about
-/// a file gets its cause here.
+/// Describes an I/O error on `path`, with its cause and remedy as far as users and file systems explain it. Every
+/// message about a file gets its cause here.
 pub(crate) fn explain(path: &Path, error: &io::Error) -> String {
     let why = match errno(error) {
         Some(Errno::ACCESS) => explain_denial(path),
@@ -175,7 +176,7 @@ pub(crate) fn explain(path: &Path, error: &io::Error) -> String {
     }
 }
 
-/// What the system said. If a library has wrapped that, only its kind is left.
+/// The error number. If a library has wrapped the error, it is derived from the kind.
 fn errno(error: &io::Error) -> Option<Errno> {
     Errno::from_io_error(error).or_else(|| match error.kind() {
         io::ErrorKind::StorageFull => Some(Errno::NOSPC),
@@ -186,7 +187,7 @@ fn errno(error: &io::Error) -> Option<Errno> {
     })
 }
 
-/// What an error means for files, whichever file it is about.
+/// The cause and remedy of an error number, independent of the file.
 fn explanation(errno: Errno) -> Option<&'static str> {
     let text = match errno {
         Errno::ROFS => {
@@ -221,10 +222,11 @@ fn explanation(errno: Errno) -> Option<&'static str> {
     Some(text)
 }
 
-/// So few files have no room for what takes several. What was made before one of them failed is gone again by now.
+/// Fewer free inodes than this count as none: a failed operation may need several, and has removed its files again by
+/// now.
 const MIN_FREE_INODES: u64 = 16;
 
-/// Why the file system of `path` takes no more.
+/// Explains whether the file system of `path` lacks space or inodes.
 fn explain_no_space(path: &Path) -> &'static str {
     let found = path.ancestors().find_map(|ancestor| free_space(ancestor).ok());
     if found.and_then(|found| found.inodes).is_some_and(|inodes| inodes < MIN_FREE_INODES) {
@@ -279,7 +281,7 @@ pub(crate) mod tests {
     pub(crate) struct FewInodes(tempfile::TempDir);
 
     impl FewInodes {
-        /// `None`, and a word about it, where nothing can be mounted.
+        /// Prints a note and returns `None` if nothing can be mounted.
         pub(crate) fn mount(inodes: u32) -> Option<Self> {
             let at = tempfile::tempdir().expect("a directory");
             let options = format!("nr_inodes={inodes},mode=0755");

@@ -41,12 +41,12 @@ pub(super) fn mode_and_device(stat: &Stat) -> (u32, u64) {
     (stat.st_mode.into(), stat.st_dev.cast_unsigned().into())
 }
 
-/// Nobody can tell what is in memory.
+/// macOS cannot read from the page cache alone.
 pub(super) fn read_cached(_: &File, _: &mut [u8], _: u64) -> Result<usize, Errno> {
     Err(Errno::AGAIN)
 }
 
-/// A process has the rights of one user.
+/// On macOS, all threads of a process have the same user.
 pub(super) fn become_user(_: Uid, _: Gid) -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }
@@ -59,7 +59,7 @@ pub(super) fn die_with_parent() -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }
 
-/// The system gives it up by itself, later.
+/// Does nothing: the system drops the connection by itself, later.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn set_user_timeout(_: &socket2::Socket, _: Duration) -> io::Result<()> {
     Ok(())

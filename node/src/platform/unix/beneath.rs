@@ -1,11 +1,11 @@
-//! Opening what lies below a directory, and nothing else, whoever else writes there meanwhile.
+//! Opens paths strictly below a directory, even while others write there.
 //!
 //! The kernel resolves the whole path in one go and refuses a symbolic link, a mount or `..` in it
 //! (`openat2`, Linux 5.6). Where there is no `openat2`, every component is opened by itself, each
 //! relative to the one before and following no link, which refuses the same but for mounts.
 //!
-//! Nothing here may ever resolve a path as a string: between a look at a name and its use somebody
-//! may put a link there.
+//! No code here may resolve a path as a string: between the check of a name and its use somebody may put a link there
+//! (TOCTOU).
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,19 +15,19 @@ use rustix::io::Errno;
 
 use super::system::{PATH, open_beneath};
 
-/// Tries after each of which the kernel says that it could not be sure, because something was renamed.
+/// Attempts at `openat2`, which fails with `EAGAIN` if a concurrent rename leaves the kernel unsure.
 const MAX_TRIES: u32 = 16;
 
-/// The kernel has no `openat2`; it is not asked again.
+/// The kernel has no `openat2`, so it is not tried again.
 static WITHOUT_OPENAT2: AtomicBool = AtomicBool::new(false);
 
-/// Opens `path`, one or more names separated by `/`, below `root`. The result is not inherited by
-/// other programs. `ELOOP`, `ENOTDIR` and `EXDEV` say that something led elsewhere.
+/// Opens `path`, one or more names separated by `/`, below `root`. The result is not inherited by other programs.
+/// `ELOOP`, `ENOTDIR` and `EXDEV` mean that the path would escape.
 pub(super) fn open(root: BorrowedFd<'_>, path: &[u8], flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     if !WITHOUT_OPENAT2.load(Ordering::Relaxed) {
         match by_kernel(root, path, flags, mode) {
-            // Some sandboxes answer to calls that they do not know that they are not permitted.
+            // Some sandboxes return `EPERM` for calls that they do not know.
             Err(Errno::PERM) => {}
             Err(Errno::NOSYS) => WITHOUT_OPENAT2.store(true, Ordering::Relaxed),
             result => return result,
@@ -72,7 +72,7 @@ mod tests {
 
     const READ: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-    /// Both ways must give the same answers, whichever the kernel at hand would take.
+    /// Both implementations must give the same results, whichever the kernel at hand would use.
     fn each_opener(test: impl Fn(Opener, BorrowedFd<'_>)) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let inside = directory.path().join("root");

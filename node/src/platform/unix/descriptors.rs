@@ -1,16 +1,19 @@
-//! How many files and sockets the process may have open: systems start programs with few and let them
-//! ask for more.
+//! The limit on open files and sockets: systems start programs with a low one and let them raise it.
 
 use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What is asked for at most. More serves no node, and loops over all descriptors in programs that are
-/// started from here would take long.
+/// The highest limit that is requested. No node needs more, and loops over all descriptors in child processes would
+/// take long.
 const MAX_DESCRIPTORS: u64 = 65_536;
 
-/// Raises the limit on open descriptors as far as the system allows without privileges, at most to what a
-/// node can use. Returns the limit that is in force then; a limit that was higher stays.
+/// Raises the limit on open descriptors as far as the system allows without privileges, at most to what a node can use.
+/// Returns the limit that is then in effect; a higher limit stays.
+///
+/// # Errors
+///
+/// If the system refuses the new limit.
 pub fn raise_limit() -> io::Result<u64> {
     let now = getrlimit(Resource::Nofile);
     let wanted = now.maximum.map_or(MAX_DESCRIPTORS, |hard| hard.min(MAX_DESCRIPTORS));

@@ -1,7 +1,7 @@
-//! What lies below an open directory, whoever else writes there meanwhile.
+//! File operations relative to an open directory, which are safe while others write there.
 //!
-//! A path is one or more names separated by `/`. No link on the way is followed, nor one at the end: an error says that
-//! something led elsewhere ([`is_path_escape`]).
+//! A path is one or more names separated by `/`. No link is followed, in the middle or at the end: that is an error,
+//! which [`is_path_escape`] recognises.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -24,13 +24,13 @@ pub(crate) const ALLOWS_ALL_NAMES: bool = true;
 /// An open directory.
 #[derive(Debug)]
 pub(crate) struct Dir {
-    /// Where it was opened, for the names in steps. The directory may have been moved since.
+    /// The path at which the directory was opened, for recording steps. It may have been moved since.
     path: PathBuf,
     file: File,
     enters_mounts: bool,
 }
 
-/// Whether something on a path below a directory leads out of it, or is no directory.
+/// Whether an error means that a component of a path leads out of the directory, or is no directory.
 pub(crate) fn is_path_escape(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::LOOP | Errno::NOTDIR | Errno::XDEV))
 }
@@ -56,7 +56,7 @@ impl Dir {
         Ok(Self { path: path.to_owned(), file: fs::open(path, flags, Mode::empty())?.into(), enters_mounts: false })
     }
 
-    /// The same, where what is mounted below belongs to the tree.
+    /// Lets paths cross mount points below the directory.
     #[must_use]
     pub(crate) fn entering_mounts(self) -> Self {
         Self { enters_mounts: true, ..self }
@@ -73,7 +73,7 @@ impl Dir {
         Ok(Self { path: self.path.join(to_path(path)), file, ..*self })
     }
 
-    /// Opens a file for reading. Waits for nobody, where it is a pipe.
+    /// Opens a file for reading. Does not block on a pipe.
     pub(crate) fn read(&self, path: &[u8]) -> io::Result<File> {
         Ok(self.beneath(path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty())?.into())
     }
@@ -102,12 +102,12 @@ impl Dir {
         self.at(path, system::make_fifo)
     }
 
-    /// Where a symbolic link leads.
+    /// The target of a symbolic link.
     pub(crate) fn read_link(&self, path: &[u8]) -> io::Result<Vec<u8>> {
         Ok(self.at(path, |parent, name| fs::readlinkat(parent, name, Vec::new()))?.into_bytes())
     }
 
-    /// Says when a symbolic link was modified, in seconds since 1970.
+    /// Sets the modification time of a symbolic link, in seconds since 1970.
     pub(crate) fn set_link_modified(&self, path: &[u8], seconds: i64) -> io::Result<()> {
         let times = modified_at(seconds);
         self.at(path, |parent, name| ignore_unsupported(fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)))
@@ -165,7 +165,7 @@ impl Dir {
         self.at(path, |parent, name| fs::unlinkat(parent, name, AtFlags::REMOVEDIR))
     }
 
-    /// Looks at what is at `path`.
+    /// The status of the entry at `path`. Follows no link.
     pub(crate) fn stat(&self, path: &[u8]) -> io::Result<FileStat> {
         let stat = self.at(path, |parent, name| fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW))?;
         Ok(FileStat::from(&stat))
@@ -201,7 +201,7 @@ impl Dir {
         }
     }
 
-    /// Does something to a name in the directory that it lies in.
+    /// Calls `act` with the parent directory and the last name of `path`.
     fn at<T>(&self, path: &[u8], act: impl FnOnce(BorrowedFd<'_>, &[u8]) -> Result<T, Errno>) -> io::Result<T> {
         self.at_dir(path, |parent, name| Ok(act(parent, name)?))
     }

@@ -25,10 +25,10 @@ use crate::lock::lock;
 const SYNCFS_FILE_SYSTEMS: [u64; 7] =
     [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0xCA45_1A4E, 0x0102_1994, 0x794C_7630];
 
-/// Files up to which a tree does not wait for other programs' data.
+/// Files up to which a tree is synced file by file, and so does not wait for other programs' data.
 const SYNCFS_THRESHOLD: u64 = 1_000;
 
-/// Directories in each other. Bounds the recursion; no archive has more.
+/// Depth of nested directories. Bounds the recursion; no archive has more.
 const MAX_DEPTH: usize = 128;
 
 /// Files that are synced at the same time.
@@ -58,7 +58,7 @@ fn sync_each(root: &Dir) -> io::Result<()> {
     let next = || lock(&receiver).recv();
     let sync = || {
         let mut result = Ok(());
-        // To the end, whatever fails: the sender waits for room.
+        // Drains the channel even after a failure: the sender blocks while it is full.
         while let Ok(file) = next() {
             result = result.and(sync_entries(file));
         }
@@ -67,7 +67,7 @@ fn sync_each(root: &Dir) -> io::Result<()> {
     thread::scope(|scope| {
         let start = || thread::Builder::new().spawn_scoped(scope, sync);
         let mut threads = vec![start()?];
-        // A container may have no more to give.
+        // A container may limit the number of threads.
         threads.extend((1..SYNC_THREADS).map_while(|_| start().ok()));
         let opened = open_each(root, 0, &sender);
         drop(sender);

@@ -1,9 +1,9 @@
-//! The first process of a container, or of any other PID namespace.
+//! The init process (PID 1) of a container, or of any other PID namespace.
 //!
-//! Every process whose parent has ended becomes a child of the first process, which has to wait for it: else it
-//! stays as a zombie, and looks alive to whoever knows only its pid. The program itself cannot do that: it waits
-//! for the commands that it runs, and somebody who waits for every process would take their ends away from it.
-//! So the first process starts the program as its child, passes signals on, and waits for everything.
+//! Every orphaned process becomes a child of the init process, which has to reap it: else it stays as a zombie, and
+//! looks alive to whoever knows only its pid. The program itself cannot do that: it waits for the commands that it
+//! runs, and a reaper would steal their exit statuses. So the init process starts the program as its child, forwards
+//! signals, and reaps everything.
 
 use std::ffi::OsString;
 use std::io;
@@ -20,12 +20,12 @@ use crate::tasks::spawn;
 const FORWARDED_SIGNALS: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::WINCH];
 
-/// Runs `program` with the arguments of this process, as a child if this is the first one. Returns its exit code.
+/// Runs `program` with the arguments of this process, as a child if this is PID 1. Returns its exit code.
 pub(crate) fn run(program: fn(Vec<OsString>) -> u8) -> ExitCode {
     run_child().unwrap_or_else(|| program(std::env::args_os().collect()).into())
 }
 
-/// None: this process is to run the program.
+/// Runs the program as a child. `None` if this process is to run it itself.
 fn run_child() -> Option<ExitCode> {
     if getpid() != Pid::INIT {
         return None;
@@ -49,7 +49,7 @@ async fn supervise() -> io::Result<ExitCode> {
     for (number, mut received) in signals {
         spawn(async move {
             while received.recv().await.is_some() {
-                // One that has ended needs no signal.
+                // A process that has ended needs no signal.
                 let _ = kill_process(program, number);
             }
         });

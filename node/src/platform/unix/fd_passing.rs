@@ -21,7 +21,7 @@ use crate::lock::lock;
 /// Files that one request carries at most: a release and the key that signs it.
 const MAX_FILES: usize = 2;
 
-/// Bytes that the kernel needs beside a message for these files.
+/// Bytes of the ancillary data for these files.
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(MAX_FILES));
 
 /// Sends the beginning of `bytes` together with `files`. Returns how many bytes were sent.

@@ -40,12 +40,12 @@ impl From<FileType> for FileKind {
 }
 
 impl FileStat {
-    /// Looks at what is at `path`. Follows no link at its end.
+    /// The status of the entry at `path`. Follows no link at its end.
     pub(crate) fn at(path: &Path) -> io::Result<Self> {
         Ok(Self::from(&lstat(path)?))
     }
 
-    /// Looks at an open file or directory.
+    /// The status of an open file or directory.
     pub(crate) fn of(file: &File) -> io::Result<Self> {
         Ok(Self::from(&fstat(file)?))
     }
@@ -67,7 +67,7 @@ impl From<&Stat> for FileStat {
     }
 }
 
-/// Opens a file for reading. Waits for nobody: a pipe is open before it has a writer.
+/// Opens a file for reading. Does not block on a pipe that has no writer yet.
 pub(crate) fn open_nonblocking(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)
 }
@@ -96,7 +96,7 @@ pub(crate) fn create_public_dir(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(0o755))
 }
 
-/// Says who may read, write and run a file, whatever the umask.
+/// Sets the mode of a file, whatever the umask.
 pub(crate) fn set_mode(file: &File, mode: u32) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(mode))
 }
@@ -107,12 +107,12 @@ pub(crate) fn copy_owner(from: &File, to: &File) {
     let _ = from.metadata().and_then(|old| fchown(to, Some(old.uid()), Some(old.gid())));
 }
 
-/// When a file was made, if its file system says that.
+/// The creation time of a file, if its file system records it.
 pub(crate) fn birth_time(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).ok()?.created().ok()
 }
 
-/// Says when a file or directory was modified, in seconds since 1970. The time of the last access stays.
+/// Sets the modification time of a file or directory, in seconds since 1970. The access time stays.
 pub(crate) fn set_modified(file: &File, seconds: i64) -> io::Result<()> {
     Ok(ignore_unsupported(futimens(file, &modified_at(seconds)))?)
 }
@@ -124,7 +124,7 @@ pub(super) fn modified_at(seconds: i64) -> Timestamps {
     }
 }
 
-/// A program that only lacks its time runs: file systems that keep none are no reason to refuse it.
+/// Ignores the errors of file systems that keep no times: a program runs without them.
 pub(super) fn ignore_unsupported(set: Result<(), Errno>) -> Result<(), Errno> {
     match set {
         Err(Errno::PERM | Errno::NOTSUP | Errno::NOSYS | Errno::INVAL) => Ok(()),
@@ -165,8 +165,8 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     sync_entries(File::open(path)?)
 }
 
-/// Makes the entries of an open directory survive a power cut. Some network file systems cannot be asked for that, and
-/// say that the request is invalid: they write names at once, or when they like.
+/// Makes the entries of an open directory survive a power cut. Some network file systems reject the call as invalid:
+/// they write names at once, or when they like.
 pub(crate) fn sync_entries(directory: impl AsFd) -> io::Result<()> {
     match fsync(directory) {
         Err(Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
@@ -174,20 +174,20 @@ pub(crate) fn sync_entries(directory: impl AsFd) -> io::Result<()> {
     }
 }
 
-/// Reads what the system has in memory, and fails if it would have to ask the disk.
+/// Reads from the page cache, and fails if the read would need the disk.
 pub(crate) fn read_cached_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     const TMPFS: i128 = 0x0102_1994;
     let wanted = buffer.len();
     match system::read_cached(file, buffer, offset) {
         Ok(read) if read == wanted => Ok(()),
         Ok(_) => Err(io::ErrorKind::WouldBlock.into()),
-        // It has no disk.
+        // tmpfs has no disk.
         Err(Errno::OPNOTSUPP) if i128::from(fstatfs(file)?.f_type) == TMPFS => file.read_exact_at(buffer, offset),
         Err(error) => Err(error.into()),
     }
 }
 
-/// The room on the file system of `path`.
+/// The free space on the file system of `path`.
 pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     let found = statvfs(path)?;
     // File systems that make inodes as needed report none at all.
@@ -195,8 +195,8 @@ pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     Ok(FreeSpace { bytes: found.f_bavail.saturating_mul(found.f_frsize), inodes })
 }
 
-/// Reserves the first `length` bytes of a file on its disk. Network file systems and sandboxes that cannot do that say so in
-/// many ways. So only a lack of room is an error.
+/// Reserves the first `length` bytes of a file on its disk. Network file systems and sandboxes that cannot do that fail
+/// in many ways. So only a lack of space is an error.
 pub(crate) fn reserve(file: &File, length: u64) -> io::Result<()> {
     // macOS would cut a longer file.
     if file.metadata()?.len() >= length {

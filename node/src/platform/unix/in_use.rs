@@ -1,11 +1,10 @@
-//! Which releases a process still runs from, whoever started it: an old program may live on for long
-//! after `current` has moved.
+//! Finds the releases that a process still runs from, whoever started it: an old program may live on for long after
+//! `current` has moved.
 //!
-//! Linux tells by `/proc`: the executable, the working and the root directory, open files, mapped files
-//! and the command line of every process. Into processes of other users only root may look, but for the
-//! command line: where that names `current` and the process began before `current` moved last, nobody can
-//! tell from which release it runs, and that is the answer. A process of another user that names no path is not
-//! found: a node that must spare those runs as root.
+//! On Linux, `/proc` shows the executable, the working and the root directory, open files, mapped files and the command
+//! line of every process. For processes of other users, only root sees more than the command line. If that names
+//! `current` and the process began before `current` last moved, its release is unknown, and that is the result. A
+//! process of another user that names no path is not found: a node that must spare those runs as root.
 //!
 //! A container has mounts of its own, and may see the releases at another path, or only one of them. A release that is
 //! mounted somewhere is used, whatever runs there.
@@ -20,20 +19,20 @@ use std::time::{Duration, SystemTime};
 
 use super::mounts::{self, DiskLocation};
 
-/// Where the kernel tells of processes.
+/// The mount point of the kernel's process information.
 pub(super) const PROC: &str = "/proc";
 
-/// Bytes of one process's list of mappings that are looked at.
+/// Bytes that are read of one process's list of mappings.
 const MAX_MAPS_BYTES: u64 = 16 * 1024 * 1024;
 
-/// In what `stat` counts time, on every machine that there is a Rust for.
+/// The unit of time in `stat` (`USER_HZ`), on every architecture that Rust supports.
 const TICKS_PER_SECOND: u64 = 100;
 
 /// Fields of a process's `stat` between the end of its name and the time of its start.
 const FIELDS_BEFORE_START: usize = 19;
 
-/// Names of the entries of `directory` that a process uses, each with the id of one that does. An error
-/// means that nobody knows. `current`: the link through which programs are started.
+/// Names of the entries of `directory` that a process uses, each with the id of one such process. An error means that
+/// this is unknown. `current` is the link through which programs are started.
 pub(crate) fn in_use(directory: &Path, current: &Path) -> io::Result<BTreeMap<String, u32>> {
     in_use_by(Path::new(PROC), directory, current)
 }
@@ -65,7 +64,7 @@ fn in_use_by(processes: &Path, directory: &Path, current: &Path) -> io::Result<B
         for part in &parts {
             note(&directory.join(part));
         }
-        // What cannot be read belongs to somebody else, or has ended meanwhile.
+        // A process that cannot be read belongs to another user, or has ended meanwhile.
         read_process(&entry.path(), &mut note);
         if uses_current && is_hidden(&entry.path()) && !began_after(processes, &entry.path(), current) {
             return Err(io::Error::other(format!(
@@ -120,7 +119,7 @@ fn read_process(process: &Path, note: &mut dyn FnMut(&Path)) {
     }
 }
 
-/// The beginning of a file that the kernel makes up.
+/// Reads the beginning of a file that the kernel generates.
 pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     use io::Read as _;
     let mut bytes = Vec::new();
@@ -186,8 +185,8 @@ mod tests {
         assert!(!found.contains_key("idle"));
     }
 
-    /// A `/proc` made up here, of a machine that started a thousand seconds ago, beside an install directory
-    /// with the release `1-a` that `current` points at.
+    /// A fake `/proc` of a machine that started a thousand seconds ago, beside an install directory with the release
+    /// `1-a` that `current` points at.
     struct FakeProc(tempfile::TempDir);
 
     impl FakeProc {

@@ -1,5 +1,5 @@
-//! What `activate` left running: found by the variable that each of its processes inherits, or by the file
-//! that a process runs.
+//! Finds the processes that `activate` left running: by an environment variable that they inherit, or by their
+//! executable.
 //!
 //! A process that has ended and was not waited for (a zombie) has neither. Processes of other users are seen
 //! by root only.
@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use super::in_use::{PROC, entry_of, read_bounded};
 
-/// How often the variables of a process are read if there are none.
+/// Attempts to read the environment of a process while it is empty.
 const MAX_TRIES: u32 = 10;
-/// Time between two tries.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// A process that was started for an install directory.
@@ -24,8 +23,8 @@ pub(crate) struct RunningProcess {
     pub tree: Option<String>,
 }
 
-/// The processes that were started for the install directory `root` and still run, without this one. `variable` names
-/// the directory to them.
+/// The processes that were started for the install directory `root` and still run, without this one. `variable` is the
+/// environment variable that names the directory.
 pub(crate) fn left_running(root: &Path, variable: &str) -> Vec<RunningProcess> {
     let mark = [variable.as_bytes(), b"=", root.as_os_str().as_bytes()].concat();
     let releases = fs::canonicalize(root.join("releases")).ok();
@@ -39,7 +38,7 @@ pub(crate) fn left_running(root: &Path, variable: &str) -> Vec<RunningProcess> {
     fs::read_dir(PROC).into_iter().flatten().flatten().filter_map(inspect).collect()
 }
 
-/// The variables of a process. They read as empty for a moment while it replaces its program by another.
+/// The environment of a process. It reads as empty for a moment during an `exec`.
 fn environment(process: &Path) -> Vec<u8> {
     for _ in 0..MAX_TRIES {
         let found = read_bounded(&process.join("environ")).unwrap_or_default();

@@ -15,7 +15,7 @@ pub(crate) fn replace(link: &Path, target: &Path) -> io::Result<()> {
     persist(temp, link)
 }
 
-/// Where `link` leads, from the directory that it is in. Fails where something else is.
+/// The target of `link`, relative to its directory. Fails if `link` is not a link.
 pub(crate) fn read(link: &Path) -> io::Result<PathBuf> {
     fs::read_link(link)
 }
@@ -30,10 +30,10 @@ pub(crate) fn remove(link: &Path) -> io::Result<()> {
     fs::remove_file(link)
 }
 
-/// Fails where such links cannot be made: tries it at `link`, and removes it.
+/// Checks that such links can be made: creates one at `link`, and removes it.
 pub(crate) fn probe(link: &Path) -> io::Result<()> {
     match symlink("current", link) {
-        // One that a crash left is as good.
+        // A link that a crash left is proof enough.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => fs::remove_file(link),
     }

@@ -1,4 +1,4 @@
-//! What only Linux has. Other systems do without: see `apple.rs`.
+//! Calls that only Linux has. For other systems, see `apple.rs`.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
@@ -14,11 +14,11 @@ use rustix::net::{RecvFlags, SendFlags};
 use rustix::process::{Gid, Signal, Uid, set_parent_process_death_signal};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-/// Opens a place without its content.
+/// Opens a path without access to its content.
 pub(super) const PATH: OFlags = OFlags::PATH;
 /// A reader that is gone is an error, and no signal.
 pub(super) const SEND: SendFlags = SendFlags::NOSIGNAL;
-/// Programs that are started later do not get what is received.
+/// Child processes do not inherit received descriptors.
 pub(super) const RECEIVE: RecvFlags = RecvFlags::CMSG_CLOEXEC;
 
 /// Opens `path` below `root` in one go: a link, a mount or `..` in it is an error.
@@ -46,12 +46,12 @@ pub(super) fn mode(bits: u32) -> Mode {
     Mode::from_raw_mode(bits)
 }
 
-/// The mode of a file, and the number of its disk.
+/// The mode of a file, and the number of its device.
 pub(super) fn mode_and_device(stat: &Stat) -> (u32, u64) {
     (stat.st_mode, stat.st_dev)
 }
 
-/// Reads only what is in memory.
+/// Reads only from the page cache.
 pub(super) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> Result<usize, Errno> {
     preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)
 }
@@ -63,23 +63,23 @@ pub(super) fn become_user(user: Uid, group: Gid) -> Result<(), Errno> {
         .and_then(|()| set_thread_res_uid(user, user, user))
 }
 
-/// What is running here, whatever has become of its name.
+/// A path to the running executable, even if that was renamed or removed.
 pub(crate) fn own_executable() -> PathBuf {
     "/proc/self/exe".into()
 }
 
-/// Has the system end this process when the one ends that started it.
+/// Has the system kill this process when its parent ends.
 pub(super) fn die_with_parent() -> Result<(), Errno> {
-    // KILL, because the next parent may be there at once; whatever a node does bears that.
+    // KILL, because the next parent may start at once; a node tolerates being killed at any point.
     set_parent_process_death_signal(Some(Signal::KILL))
 }
 
-/// A connection on which nothing that was sent arrives for this long is lost.
+/// Sets `TCP_USER_TIMEOUT`: the connection fails if sent data stays unacknowledged for this long.
 pub(crate) fn set_user_timeout(socket: &socket2::Socket, timeout: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(timeout))
 }
 
-/// The address of a socket whose name the kernel keeps.
+/// The address of a socket in the abstract namespace.
 pub(super) fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(name)
 }

@@ -1,6 +1,6 @@
 //! The local API's socket in the data directory of its node, which only the node's user can connect to.
 //!
-//! A socket address has room for a path of 108 bytes. If the path is longer, the directory is opened and the socket is
+//! A socket address holds a path of at most 108 bytes. If the path is longer, the directory is opened and the socket is
 //! addressed through the descriptor.
 
 use std::fs::{File, TryLockError};
@@ -28,7 +28,7 @@ const SUN_PATH_BYTES: usize = 108;
 
 /// A node that starts, or whose socket somebody removed, makes its socket within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two tries to connect.
+/// Interval between attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Clients that may wait until the node accepts them.
 const BACKLOG: i32 = 128;
@@ -38,7 +38,7 @@ pub(crate) fn socket_path(data_dir: &Path) -> PathBuf {
     data_dir.join(SOCKET_NAME)
 }
 
-/// Connects to the node in `data_dir`. Reading and writing fail if nothing happens for so long.
+/// Connects to the node in `data_dir`. Reads and writes fail after `timeout` without progress.
 pub(crate) fn connect(data_dir: &Path, timeout: Duration) -> io::Result<Connection> {
     let began = Instant::now();
     let connection = loop {
@@ -64,7 +64,7 @@ pub(crate) fn is_locked(data_dir: &Path) -> bool {
     matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
 }
 
-/// The node's end.
+/// The node's listener on the control socket.
 #[derive(Debug)]
 pub(crate) struct ControlListener {
     listener: tokio::net::UnixListener,
@@ -106,7 +106,7 @@ impl ControlListener {
 /// Binds the control socket of the node in `data_dir` with mode 0600. Replaces the socket of a node that was killed.
 /// The caller holds the lock of the data directory, so that it cannot be the socket of a running node.
 ///
-/// On a full disk, the node starts all the same, because this takes no more room than the old socket leaves.
+/// The node starts even on a full disk, because this needs no more space than the old socket frees.
 pub(crate) fn bind(data_dir: &Path) -> io::Result<UnixListener> {
     let path = socket_path(data_dir);
     match std::fs::symlink_metadata(&path) {
@@ -120,7 +120,7 @@ pub(crate) fn bind(data_dir: &Path) -> io::Result<UnixListener> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(_) => {}
     }
-    // Clients wait until it has its name, and find one that listens.
+    // The socket listens before it gets its name, so that no client finds one that refuses.
     let (listener, temp) = with_temp_name(data_dir, listen)?;
     std::fs::rename(&temp, &path)?;
     // Nothing is left to remove.
@@ -145,7 +145,7 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(socket.into())
 }
 
-/// Why no socket can be made in a directory.
+/// Explains why no socket can be made in a directory.
 fn explain_bind_error(directory: &Path, error: io::Error) -> io::Error {
     if is_disk_full(&error) || check_write(directory).is_err() {
         return error;

@@ -16,7 +16,8 @@ pub(crate) fn id() -> Option<String> {
     persistent_id(Path::new("/etc/machine-id"))
 }
 
-/// Where systemd cannot write the file, as on a read-only root, it mounts one there, with another id after each start.
+/// Reads the machine id, unless it is transient: if systemd cannot write the file, as on a read-only root, it mounts
+/// one with a new id at each boot.
 fn persistent_id(file: &Path) -> Option<String> {
     let is_persistent = mounts::within(&mounts::all().ok()?, file).is_none();
     fs::read_to_string(file).ok().filter(|_| is_persistent)
@@ -32,7 +33,7 @@ pub(crate) fn free_memory() -> Option<u64> {
     Some(free_in_groups(&groups, Path::new("/sys/fs/cgroup")).map_or(free, |in_groups| in_groups.min(free)))
 }
 
-/// The same for the control groups that `/proc/self/cgroup` names. `None` if they have no limit.
+/// The free memory in the control groups that `/proc/self/cgroup` names. `None` if they have no limit.
 fn free_in_groups(groups: &str, mounted: &Path) -> Option<u64> {
     let free = |line: &str| {
         let (_, line) = line.split_once(':')?;
@@ -53,7 +54,7 @@ fn free_in_groups(groups: &str, mounted: &Path) -> Option<u64> {
     groups.lines().filter_map(free).min()
 }
 
-/// The same for one group. Its files are named, and what names in its statistics begin with.
+/// The free memory in one control group, given the names of its limit and usage files and the prefix of its statistics.
 fn free_in_group(group: &Path, [limit, used, prefix]: [&str; 3]) -> Option<u64> {
     let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
     let stats = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
@@ -61,15 +62,15 @@ fn free_in_group(group: &Path, [limit, used, prefix]: [&str; 3]) -> Option<u64> 
         let (name, bytes) = line.strip_prefix(prefix)?.split_once(' ')?;
         if ["active_file", "inactive_file"].contains(&name) { bytes.parse::<u64>().ok() } else { None }
     });
-    // Cached files make room for programs.
+    // The page cache can be reclaimed for programs.
     let used = number(used)?.saturating_sub(cached.sum());
     Some(number(limit)?.saturating_sub(used))
 }
 
-/// Where the service of the packages keeps its data.
+/// The data directory of the packaged service.
 const SERVICE_DATA_DIR: &str = "/var/lib/updraft";
 
-/// What helps somebody who finds no node of his own in `data_dir`, on a machine where the service has one.
+/// A hint for a user who has no node in `data_dir`, on a machine where the service has one.
 pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);
     (is_own && Path::new(SERVICE_DATA_DIR).exists())

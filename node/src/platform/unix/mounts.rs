@@ -1,7 +1,7 @@
-//! What is mounted where.
+//! The mount table.
 //!
-//! What somebody mounted inside a release is not ours: removing the release would empty it. And one directory may have
-//! several paths: only the kernel's own list tells a bind mount from any other directory.
+//! Content that is mounted inside a release is not ours: removing the release would empty it. And one directory may
+//! have several paths: only the kernel's own list tells a bind mount from any other directory.
 
 use std::ffi::OsString;
 use std::fs;
@@ -9,19 +9,19 @@ use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Component, Path, PathBuf};
 
-/// Where the kernel lists what this process sees mounted.
+/// The kernel's list of the mounts that this process sees.
 const MOUNTINFO: &str = "/proc/self/mountinfo";
 
 #[derive(Debug, PartialEq, Eq)]
 struct MountEntry {
     device: Vec<u8>,
-    /// The directory of the device that is shown.
+    /// The directory of the device that is mounted.
     root: PathBuf,
-    /// Where it is shown.
+    /// The mount point.
     point: PathBuf,
 }
 
-/// Where a path really leads, whatever links and bind mounts are on the way.
+/// The device and path that a path resolves to, through links and bind mounts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DiskLocation {
     device: Vec<u8>,
@@ -41,8 +41,8 @@ impl DiskLocation {
         Self { device: mount.device.clone(), path }
     }
 
-    /// How somebody sees this directory, by the kernel's list of his mounts: at which paths, and what in it is mounted by
-    /// itself, as in a container that shows one release.
+    /// This directory as a process with the mount table `list` sees it: the paths at which it appears, and the parts of
+    /// it that are mounted by themselves, as in a container that shows one release.
     pub(super) fn seen_in(&self, list: &[u8]) -> (Vec<PathBuf>, Vec<PathBuf>) {
         let (mut points, mut parts) = (Vec::new(), Vec::new());
         for mount in parse(list).into_iter().filter(|mount| mount.device == self.device) {
@@ -55,19 +55,19 @@ impl DiskLocation {
         (points, parts)
     }
 
-    /// Whether one is the other, or lies in it.
+    /// Whether the two locations are equal, or one lies in the other.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         self.device == other.device && (self.path.starts_with(&other.path) || other.path.starts_with(&self.path))
     }
 }
 
-/// The mount that `path` lies in. Of several at one place the last hides the others.
+/// The mount that `path` lies in. Of several at one mount point, the last hides the others.
 fn covering<'a>(mounts: &'a [MountEntry], path: &Path) -> Option<&'a MountEntry> {
     let covering = mounts.iter().filter(|mount| path.starts_with(&mount.point));
     covering.max_by_key(|mount| mount.point.components().count())
 }
 
-/// Where the file system is mounted that holds `path`, or would hold it.
+/// The mount point of the file system that holds `path`, or would hold it.
 pub(crate) fn point_of(path: &Path) -> io::Result<PathBuf> {
     let path = resolve(path)?;
     let mounts = parse(&fs::read(MOUNTINFO)?);
@@ -89,19 +89,19 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Whether two paths lie on one disk: what is removed at one of them makes room at the other.
+/// Whether two paths lie on one disk, so that removing files at one frees space at the other.
 pub(crate) fn share_disk(one: &Path, other: &Path) -> bool {
     matches!([one, other].map(DiskLocation::of), [Ok(one), Ok(other)] if one.device == other.device)
 }
 
-/// Every place where something is mounted, as this process sees it. An error means that nobody knows.
+/// Every mount point that this process sees. An error means that they are unknown.
 pub(crate) fn all() -> io::Result<Vec<PathBuf>> {
     Ok(parse(&fs::read(MOUNTINFO)?).into_iter().map(|mount| mount.point).collect())
 }
 
-/// The first of `places` that is `tree` or lies in it.
+/// The first of `points` that is `tree` or lies in it.
 pub(crate) fn within<'a>(points: &'a [PathBuf], tree: &Path) -> Option<&'a Path> {
-    // The kernel names places by the path without links.
+    // The kernel names mount points by the path without links.
     let tree = fs::canonicalize(tree).ok()?;
     points.iter().map(PathBuf::as_path).find(|point| point.starts_with(&tree))
 }
@@ -130,7 +130,8 @@ fn parse(list: &[u8]) -> Vec<MountEntry> {
     list.split(|byte| *byte == b'\n').filter_map(mount).collect()
 }
 
-/// A path as the kernel spells it in a list: spaces, tabs, line ends and backslashes are written as three octal digits.
+/// Unescapes a path in a list of the kernel, which writes spaces, tabs, line ends and backslashes as three octal
+/// digits.
 pub(super) fn unescape_path(text: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -149,7 +150,7 @@ pub(super) fn unescape_path(text: &[u8]) -> PathBuf {
 
 #[cfg(test)]
 impl DiskLocation {
-    /// The line of the kernel's list that shows this directory at `place`.
+    /// The line of the kernel's list that shows this directory at `point`.
     pub(super) fn as_mounted_at(&self, point: &str) -> String {
         format!(
             "99 1 {} {} {point} rw - ext4 /dev/sda1 rw\n",

@@ -1,4 +1,4 @@
-//! Which addresses of this machine mean nothing to other machines, and where its router is.
+//! Finds this machine's router, and those of its addresses that mean nothing to other machines.
 //!
 //! Programs for containers and virtual machines make bridges such as `docker0`. Many machines have the same address
 //! there. A machine that dials such an address reaches its own bridge, or nothing.
@@ -15,7 +15,7 @@ pub(crate) use super::system::set_user_timeout;
 /// A route has a gateway (`RTF_GATEWAY`).
 const GATEWAY: u32 = 2;
 
-/// What the system tells about its interfaces. Empty where it tells nothing.
+/// The system's routes and interface addresses. A table that cannot be read is empty.
 ///
 /// A new bridge has an address before it has a route.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ struct NetworkTables {
     routes_v4: String,
     /// `/proc/net/ipv6_route`: flags in the ninth column, then the interface.
     routes_v6: String,
-    /// Each with the name of its interface.
+    /// The addresses, each with the name of its interface.
     addresses: Vec<(String, IpAddr)>,
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn router() -> Option<Ipv4Addr> {
     NetworkTables::read().router()
 }
 
-/// How somebody gets a port that the system refused to this node, if the port is the reason.
+/// Advice for a port that could not be bound, if the port is the reason.
 pub(crate) fn port_advice(port: &str, error: ErrorKind) -> Option<String> {
     match error {
         ErrorKind::AddrInUse => Some(format!(

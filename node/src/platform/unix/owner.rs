@@ -1,8 +1,8 @@
-//! Where a node that runs as root may write and delete: only below directories that no other user can change. Elsewhere
-//! such a user could put a link in the place of `staging`, and have root remove what lies behind it.
+//! A defence against symlink attacks: a node that runs as root writes and deletes only below directories that no other
+//! user can change. Elsewhere such a user could replace `staging` with a link, and have root remove its target.
 //!
-//! Who may write in a directory decides what its names lead to. So every directory on the way is looked at, also behind
-//! links; after that the path means the same until root changes it.
+//! A user who may write in a directory decides what its names lead to. So every ancestor is checked, also behind links;
+//! after that the path means the same until root changes it.
 
 use std::fs;
 use std::io;
@@ -31,13 +31,13 @@ const OVERFLOW_UID: u32 = 65_534;
 pub struct UnsafeDirectory {
     /// The directory, or one above it.
     path: PathBuf,
-    /// Whose it is, or who may write.
+    /// The problem: another owner, or write permission for others.
     problem: String,
-    /// What repairs it.
+    /// The command that repairs the problem.
     command: String,
 }
 
-/// Whether a path belongs to another user, or one may write there. Asked only if this process is root.
+/// Finds a component of `path` that another user owns or may write in. Checks only if this process is root.
 pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>> {
     if is_root() { TrustedOwners::system().find_unsafe(path) } else { Ok(None) }
 }

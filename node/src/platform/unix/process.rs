@@ -1,4 +1,4 @@
-//! Processes that this one starts, and what ends with what.
+//! Child processes: their groups, signals and exit statuses.
 
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -11,12 +11,12 @@ use tokio::process::{Child, Command};
 use super::system::die_with_parent;
 pub(crate) use super::system::own_executable;
 
-/// Where the program of a command is that runs in `directory`: the system finds it itself.
+/// The program of a command that runs in `directory`. On Unix the system resolves it by itself.
 pub(crate) fn resolve_program(_: &Path, program: &str) -> PathBuf {
     program.into()
 }
 
-/// A shell ends with this and the number of the signal that ended what it ran.
+/// A shell exits with this plus the number of the signal that ended its command.
 pub(super) const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// A process and all that it starts. They are killed when this is dropped.
@@ -31,7 +31,7 @@ impl ProcessGroup {
         Ok((child, group))
     }
 
-    /// Asks all of them to stop.
+    /// Sends TERM to the whole group.
     pub(crate) fn terminate(&self) {
         self.signal(Signal::TERM);
     }
@@ -40,14 +40,14 @@ impl ProcessGroup {
         self.signal(Signal::KILL);
     }
 
-    /// Leaves them running: they are their own affair.
+    /// Leaves the processes running when this is dropped.
     pub(crate) fn detach(mut self) {
         self.0 = None;
     }
 
     fn signal(&self, signal: Signal) {
         if let Some(group) = self.0 {
-            // Whoever has ended needs no signal.
+            // A group that has ended needs no signal.
             let _ = kill_process_group(group, signal);
         }
     }
@@ -67,7 +67,7 @@ pub(crate) fn was_terminated(status: ExitStatus) -> bool {
     })
 }
 
-/// How a process ended, as the end of a sentence.
+/// Describes an exit status, as the end of a sentence.
 pub(crate) fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("ended with status {code}"),
@@ -85,7 +85,7 @@ pub(crate) fn exit_with_parent(parent: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs another program in the place of this one. Returns only where that fails.
+/// Replaces this process with another program. Returns only if that fails.
 pub(crate) fn exec_program(program: &Path, arguments: &[String]) -> io::Error {
     std::process::Command::new(program).args(arguments).exec()
 }
@@ -106,7 +106,7 @@ fn pid_of(child: &Child) -> Option<Pid> {
 
 fn signal(child: &Child, signal: Signal) {
     if let Some(pid) = pid_of(child) {
-        // One that has ended needs no signal.
+        // A process that has ended needs no signal.
         let _ = kill_process(pid, signal);
     }
 }

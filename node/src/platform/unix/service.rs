@@ -1,5 +1,5 @@
-//! Services, which systemd runs. It is asked through `systemctl`: its own job restarts a unit, so nothing of that hangs on
-//! this process.
+//! Services under systemd, controlled through `systemctl`. systemd's own job restarts a unit, so the restart does not
+//! depend on this process.
 
 use std::ffi::OsStr;
 use std::io;
@@ -14,24 +14,24 @@ use tokio::time::Instant;
 use super::system::abstract_address;
 use crate::platform::command::{CommandOutcome, CommandSpec, run};
 
-/// Where products go that are assigned to this machine, and the service that the package has for each.
+/// The install directory of products that are assigned to this machine, and the packaged service for each.
 pub(crate) const APPS: &str = "/opt/apps";
 pub(crate) const APP_DIRECTORY: &str = "/opt/apps/{product}";
 pub(crate) const APP_SERVICE: Option<&str> = Some("updraft-app@{product}.service");
 
-/// For questions, and for what is only asked of systemd.
+/// Timeout of `systemctl` calls that wait for no job.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The least that is left for a question, however long the one before it took.
+/// The shortest timeout of a call, however long the previous call took.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How `systemctl` begins to say that systemd was not reached, or took no job: the unit is unknown, masked or
-/// cannot be read, or whoever asks may not.
+/// Prefixes with which `systemctl` reports that systemd was not reached, or accepted no job: the unit is unknown,
+/// masked or unreadable, or the caller lacks permission.
 const REFUSAL_PREFIXES: [&str; 2] = ["Failed to restart ", "Failed to connect to "];
 
-/// Names the socket on which a service says that it runs. What begins with `@` is no path but a name that the kernel
-/// keeps.
+/// The environment variable that names the socket for readiness notifications (`sd_notify`). A value that begins with
+/// `@` is in the abstract namespace.
 pub(crate) const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
-/// The line that counts.
+/// The readiness notification.
 const READY: &[u8] = b"READY=1";
 
 async fn systemctl(arguments: &[&str], directory: &Path, timeout: Duration) -> CommandOutcome {
@@ -39,9 +39,9 @@ async fn systemctl(arguments: &[&str], directory: &Path, timeout: Duration) -> C
     run(&CommandSpec { command: &command, directory, variables: &[], timeout }).await
 }
 
-/// Restarts a unit and waits for the job's end. Where this process runs in that unit it only asks for the
-/// restart: systemd ends this process, `systemctl` included, and goes on by itself. All of it ends within
-/// `limit`, but for the seconds in which a `systemctl` that hangs is ended: whoever waits gives it up soon after.
+/// Restarts a unit and waits for the job's end. If this process runs in that unit, it only requests the restart:
+/// systemd ends this process, `systemctl` included, and continues by itself. The call ends within `timeout`, plus the
+/// seconds that it takes to kill a hung `systemctl`; the caller gives up soon after.
 pub(crate) async fn restart(unit: &str, directory: &Path, timeout: Duration) -> CommandOutcome {
     let deadline = Instant::now() + timeout;
     let remaining = || deadline.saturating_duration_since(Instant::now()).max(MIN_TIMEOUT);
@@ -59,10 +59,10 @@ pub(crate) async fn restart(unit: &str, directory: &Path, timeout: Duration) -> 
     outcome
 }
 
-/// Stops a unit and waits for the job's end. One that systemd does not know runs nowhere.
+/// Stops a unit and waits for the job's end. A unit that systemd does not know counts as stopped.
 pub(crate) async fn stop(unit: &str, directory: &Path, timeout: Duration) -> Result<(), String> {
     let CommandOutcome { result, output, .. } = systemctl(&["stop", "--", unit], directory, timeout).await;
-    // Else it stays in the list of those that failed, if it did.
+    // Otherwise a failed unit stays in systemd's list of failed units.
     let _ = systemctl(&["reset-failed", "--", unit], directory, QUERY_TIMEOUT).await;
     match result {
         Err(reason) if !output.contains(" not loaded") => Err(format!("{reason}: {}", output.trim())),
@@ -70,8 +70,8 @@ pub(crate) async fn stop(unit: &str, directory: &Path, timeout: Duration) -> Res
     }
 }
 
-/// Why systemd took no job from this node, so that the unit is as it was; none where it did, and where nobody
-/// can tell. `systemctl` has one exit status for both.
+/// The reason why systemd accepted no job, so that the unit is unchanged. `None` if it accepted one, or if that is
+/// unknown. `systemctl` has one exit status for a refused and a failed job.
 pub(crate) fn refusal(outcome: &CommandOutcome) -> Option<String> {
     let reason = outcome.result.as_ref().err()?;
     if !outcome.was_started {
@@ -99,8 +99,8 @@ pub(crate) async fn is_active(unit: &str, directory: &Path, timeout: Duration) -
     CommandOutcome::new(result, String::new())
 }
 
-/// Why systemd could not start a unit of this name; asks and changes nothing. Whether this user may start it is
-/// known once he tries.
+/// Fails if systemd cannot load a unit of this name. Changes nothing. Whether this user may start it shows only in the
+/// attempt.
 pub(crate) fn check_unit(unit: &str) -> Result<(), String> {
     let outcome = Command::new("systemctl").args(["show", "--property=LoadState", "--", unit]).output();
     let output = outcome.map_err(|error| format!("'systemctl' cannot be run: {error}"))?;
@@ -148,13 +148,13 @@ pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     Err(format!("`journalctl -t updraft` says why; change {file}, then run: systemctl restart {unit}"))
 }
 
-/// Where this program says what it does.
+/// The destination of this program's log.
 pub(crate) fn log_writer() -> Box<dyn io::Write + Send> {
     Box::new(io::stderr())
 }
 
-/// Tells the supervisor, if there is one, that this node runs, as `Type=notify` asks for it. That must never keep a node
-/// from running.
+/// Notifies the supervisor, if there is one, that this node is ready, as `Type=notify` requires. A failure must never
+/// keep a node from running.
 pub(crate) fn notify_ready() {
     let Some(name) = std::env::var_os(NOTIFY_VARIABLE) else { return };
     if let Err(error) = send_ready(&name) {
@@ -162,7 +162,7 @@ pub(crate) fn notify_ready() {
     }
 }
 
-/// Makes a program that this process starts a part of this service: this one tells the supervisor.
+/// Makes a child process a part of this service: only this process notifies the supervisor.
 pub(crate) fn adopt(command: &mut tokio::process::Command) {
     command.env_remove(NOTIFY_VARIABLE);
 }

@@ -1,4 +1,4 @@
-//! What people and supervisors tell this process.
+//! Signals from people and supervisors.
 
 use std::io;
 
@@ -13,14 +13,14 @@ pub(crate) struct StopSignals {
 }
 
 impl StopSignals {
-    /// From now on they arrive here. Must be called inside a runtime.
+    /// Installs the signal handlers. Must be called inside a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         // Without this, writing beyond the limit on file sizes ends the process.
         drop(signal(SignalKind::from_raw(Number::XFSZ.as_raw()))?);
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
-    /// Waits for one of them.
+    /// Waits for a request to stop.
     pub(crate) async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -34,12 +34,12 @@ impl StopSignals {
 pub(crate) struct ReloadSignal(Signal);
 
 impl ReloadSignal {
-    /// From now on they arrive here. Must be called inside a runtime.
+    /// Installs the signal handler. Must be called inside a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         Ok(Self(signal(SignalKind::hangup())?))
     }
 
-    /// Waits for one.
+    /// Waits for a request to reload.
     pub(crate) async fn recv(&mut self) {
         if self.0.recv().await.is_none() {
             std::future::pending::<()>().await;

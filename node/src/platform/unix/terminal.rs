@@ -1,4 +1,4 @@
-//! Reading what somebody types without showing it, and colours.
+//! Terminal input without echo, and colour support.
 
 use std::io;
 
@@ -9,8 +9,7 @@ pub(crate) fn has_colors() -> bool {
     true
 }
 
-/// Standard input, without a buffer that would keep what was typed. The terminal shows nothing of it until this is
-/// dropped.
+/// Standard input, without a buffer that would keep what was typed. Echo is off until this is dropped.
 pub(crate) struct HiddenInput(Termios);
 
 impl HiddenInput {

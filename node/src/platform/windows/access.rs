@@ -1,4 +1,4 @@
-//! Users and their rights, and what an error means.
+//! Users, permissions, and explanations of file system errors.
 
 use std::fs::File;
 use std::io;
@@ -6,26 +6,26 @@ use std::path::Path;
 
 pub(crate) use crate::platform::common::is_disk_full;
 
-/// How a command gets the rights to do everything on this machine.
+/// Advice on how to run a command with administrator rights.
 pub(crate) const ELEVATION_ADVICE: &str = "run the command in a terminal of an administrator";
 
-/// Opens a file that a person named.
+/// Opens a regular file that a user named.
 pub(crate) fn open_named(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
 }
 
-/// Whether this process may do everything on this machine.
+/// Whether this process has administrator rights.
 pub(crate) fn is_root() -> bool {
     updraft_platform_windows::is_administrator()
 }
 
-/// Who a node's files belong to, if administrators cannot use them as their own: nobody.
+/// The owner of a node's files, if administrators cannot use them as their own. Always `None` on Windows.
 pub(crate) fn other_owner(_: &Path) -> Option<String> {
     None
 }
 
-/// A new file belongs to whom the access list of its directory says.
+/// Does nothing: a new file inherits the ACL of its directory.
 pub(crate) fn give_to_owner(_: &Path, _: &Path) -> io::Result<()> {
     Ok(())
 }
@@ -35,33 +35,34 @@ pub(crate) fn become_owner(_: &Path) -> Option<String> {
     None
 }
 
-/// Does `work`: see [`give_to_owner`].
+/// Runs `work` as the current user: see [`give_to_owner`].
 pub(crate) fn as_owner<T: Send>(_: &Path, work: impl FnOnce() -> T + Send) -> T {
     work()
 }
 
-/// Files that the node cannot use because of their owner: none.
+/// Files that the node cannot use because of their owner. Always `None` on Windows.
 pub(crate) fn foreign_files(_: &Path) -> Option<(String, u64)> {
     None
 }
 
-/// Whether this process may make files in `directory`, or the directory itself; if not, why.
+/// Checks that this process may create files in `directory`, or create the directory itself. The error explains why
+/// not.
 pub(crate) fn may_write(directory: &Path) -> Result<(), String> {
     let Some(ancestor) = directory.ancestors().find(|ancestor| ancestor.exists()) else { return Ok(()) };
     check_write(ancestor).map_err(|error| explain(ancestor, &error))
 }
 
-/// Fails where this process may not make files in `directory`.
+/// Checks that this process may create files in `directory`.
 pub(crate) fn check_write(directory: &Path) -> io::Result<()> {
     tempfile::tempfile_in(directory).map(drop)
 }
 
-/// Whether the file system of `path` lets nobody run programs.
+/// Whether the file system of `path` forbids running programs. Never so on Windows.
 pub(crate) fn is_noexec(_: &Path) -> bool {
     false
 }
 
-/// What the system said about `path`, why, and what helps.
+/// Formats an I/O error, with its likely cause and a remedy.
 pub(crate) fn explain(_: &Path, error: &io::Error) -> String {
     match explanation(error) {
         Some(why) => format!("{error}: {why}"),
@@ -70,7 +71,7 @@ pub(crate) fn explain(_: &Path, error: &io::Error) -> String {
 }
 
 fn explanation(error: &io::Error) -> Option<&'static str> {
-    // As `winerror.h` numbers them.
+    // Error codes of `winerror.h`.
     let text = match error.raw_os_error()? {
         5 => "this user has no right to it, or a program uses it; run the command as administrator",
         19 => "the disk is write-protected",

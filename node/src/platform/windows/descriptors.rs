@@ -1,8 +1,12 @@
-//! How many files and sockets the process may have open.
+//! The limit on open files and sockets.
 
 use std::io;
 
-/// There is no limit to raise.
+/// Returns `u64::MAX`: Windows has no limit to raise.
+///
+/// # Errors
+///
+/// Never fails on Windows.
 pub fn raise_limit() -> io::Result<u64> {
     Ok(u64::MAX)
 }

@@ -1,7 +1,8 @@
-//! What lies below an open directory, whoever else writes there meanwhile.
+//! Access to the entries below an open directory, safe against concurrent changes by other users.
 //!
-//! A path is one or more names separated by `/`. Before something is done to a name, its directory is opened, so that nobody
-//! can move it or one above it, and its real path is compared: so no link on the way is followed. Nor is one at the end.
+//! A path is one or more names separated by `/`. Before an operation on a name, its parent directory is held open, so
+//! that neither it nor an ancestor can be moved, and its real path is checked. So no link on the path is followed, not
+//! even in the last component.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -18,24 +19,24 @@ use super::file::{self, FileKind, FileStat, sync_directory};
 use super::link;
 use crate::atomic::steps::{DiskStep, emit_step};
 
-/// Whether a name may have every character but `/`.
+/// Whether a file name may contain every character but `/`.
 pub(crate) const ALLOWS_ALL_NAMES: bool = false;
 
 /// An open directory.
 #[derive(Debug)]
 pub(crate) struct Dir {
-    /// Without links.
+    /// The canonical path, without links.
     path: PathBuf,
     file: File,
 }
 
-/// Something in a directory that nobody can move as long as this lives.
+/// A path whose parent directory cannot be moved while this value lives.
 struct PinnedPath {
     path: PathBuf,
     _parent: Option<File>,
 }
 
-/// Whether something on a path below a directory leads out of it, or is no directory.
+/// Whether `error` means that a path component escapes the directory, or is not a directory.
 pub(crate) fn is_path_escape(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotADirectory
 }
@@ -44,7 +45,7 @@ fn escape_error() -> io::Error {
     io::ErrorKind::NotADirectory.into()
 }
 
-/// A path below a directory, as `std` takes it.
+/// Converts a relative path from bytes to a `Path`.
 pub(crate) fn to_path(path: &[u8]) -> &Path {
     Path::new(str::from_utf8(path).unwrap_or("\u{fffd}"))
 }
@@ -62,7 +63,7 @@ impl Dir {
         if fs::symlink_metadata(path)?.is_dir() { Self::open(path) } else { Err(escape_error()) }
     }
 
-    /// The same: what is mounted below is behind a link.
+    /// Returns the directory unchanged: on Windows, volumes are mounted behind links.
     #[must_use]
     pub(crate) fn entering_mounts(self) -> Self {
         self
@@ -99,17 +100,17 @@ impl Dir {
         if metadata.file_attributes() & FILE_ATTRIBUTE_REPARSE_POINT == 0 {
             return Ok(file);
         }
-        // Windows keeps its content elsewhere, deduplicated or compressed. Opened like this, it would be zeros.
+        // The file is a deduplicated or compressed reparse point. Read through this handle, it would be all zeros.
         let content = options.custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(&pinned.path)?;
         if FileStat::of(&content)?.id == FileStat::of(&file)?.id { Ok(content) } else { Err(escape_error()) }
     }
 
-    /// Makes a file where nothing is, and opens it for writing.
+    /// Creates a new file, and opens it for writing.
     pub(crate) fn create(&self, path: &[u8], _: u32) -> io::Result<File> {
         OpenOptions::new().write(true).create_new(true).open(self.pin(path)?.path)
     }
 
-    /// Makes a directory; false where something is already.
+    /// Creates a directory. Returns false if the name exists.
     pub(crate) fn create_dir(&self, path: &[u8], _: u32) -> io::Result<bool> {
         match fs::create_dir(self.pin(path)?.path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
@@ -122,26 +123,27 @@ impl Dir {
         link::create(&self.pin(path)?.path, to_path(target))
     }
 
-    /// There are none.
+    /// Fails: Windows has no FIFOs.
     #[expect(clippy::unused_self, reason = "elsewhere it is used")]
     pub(crate) fn create_fifo(&self, _: &[u8]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Where a link leads, from the directory that it is in.
+    /// The target of a link, relative to the link's directory.
     pub(crate) fn read_link(&self, path: &[u8]) -> io::Result<Vec<u8>> {
         link::target(&self.pin(path)?.path).map(String::into_bytes)
     }
 
-    /// Nobody needs the time of a link.
+    /// Does nothing: the modification time of a link is not needed.
     #[expect(clippy::unnecessary_wraps, clippy::unused_self, reason = "elsewhere it is so")]
     pub(crate) fn set_link_modified(&self, _: &[u8], _: i64) -> io::Result<()> {
         Ok(())
     }
 
-    /// Gives a file another name, `new` in `to`; false where the file system has no hard links, or no more for this file.
+    /// Creates the hard link `new` in `to`. Returns false if the file system has no hard links, or no more for this
+    /// file.
     pub(crate) fn hard_link(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<bool> {
-        /// No such function, not supported, too many: as `winerror.h` numbers them.
+        /// Codes of `winerror.h`: invalid function, not supported, too many links.
         const NO_LINK_ERRORS: [i32; 3] = [1, 50, 1142];
         match fs::hard_link(self.pin(path)?.path, to.pin(new)?.path) {
             Err(error) if error.raw_os_error().is_some_and(|code| NO_LINK_ERRORS.contains(&code)) => Ok(false),
@@ -149,7 +151,7 @@ impl Dir {
         }
     }
 
-    /// Moves what is at `path` to `new` in `to`, on the same disk. A file that is there is replaced.
+    /// Moves the entry at `path` to `new` in `to`, on the same disk. An existing file is replaced.
     pub(crate) fn rename(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<()> {
         let (from, to) = (self.pin(path)?, to.pin(new)?);
         file::rename(&from.path, &to.path)?;
@@ -157,11 +159,12 @@ impl Dir {
         Ok(())
     }
 
-    /// The same, and leaves a link. A link to a file takes a privilege. If no link can be made, the entry is moved back.
+    /// Moves an entry like [`Self::rename`], and leaves a link behind. A link to a file needs a privilege. If the link
+    /// cannot be created, the entry is moved back.
     pub(crate) fn replace_by_link(&self, path: &[u8], to: &Self, new: &[u8], target: &[u8]) -> io::Result<()> {
         self.rename(path, to, new)?;
         self.symlink(target, path).inspect_err(|_| {
-            // The first error says more.
+            // The first error is the more useful one.
             let _ = to.rename(new, self, path);
         })
     }
@@ -181,17 +184,17 @@ impl Dir {
         fs::remove_dir(self.pin(path)?.path)
     }
 
-    /// Looks at what is at `path`.
+    /// Reads the metadata of the entry at `path`.
     pub(crate) fn stat(&self, path: &[u8]) -> io::Result<FileStat> {
         FileStat::at(&self.pin(path)?.path)
     }
 
-    /// Makes the entries of the directory that `path` lies in survive a power cut.
+    /// Syncs the parent directory of `path`, so that its entries survive a power cut.
     pub(crate) fn sync_parent(&self, path: &[u8]) -> io::Result<()> {
         sync_directory(self.pin(path)?.path.parent().unwrap_or(&self.path))
     }
 
-    /// The names in the directory, and what each is.
+    /// The name and type of each entry of the directory.
     pub(crate) fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<(Vec<u8>, FileKind)>> + '_> {
         Ok(fs::read_dir(&self.path)?.map(|entry| {
             let entry = entry?;
@@ -204,7 +207,7 @@ impl Dir {
         }))
     }
 
-    /// Finds a path below, and holds the directory that it lies in.
+    /// Resolves a relative path, and holds its parent directory open.
     fn pin(&self, path: &[u8]) -> io::Result<PinnedPath> {
         for name in path.split(|byte| *byte == b'/') {
             if name.is_empty() || windows_name_error(name).is_some() {
@@ -214,7 +217,7 @@ impl Dir {
         let path = self.path.join(to_path(path));
         let parent = path.parent().filter(|parent| *parent != self.path);
         let held = parent.map(|parent| {
-            // Whoever may not share the right to delete it cannot move it.
+            // Without `FILE_SHARE_DELETE`, no other process can move the directory.
             let share = FILE_SHARE_READ | FILE_SHARE_WRITE;
             let flags = FILE_FLAG_BACKUP_SEMANTICS | FILE_FLAG_OPEN_REPARSE_POINT;
             let held = OpenOptions::new().read(true).share_mode(share).custom_flags(flags).open(parent)?;

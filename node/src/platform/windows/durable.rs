@@ -5,8 +5,8 @@ use std::io;
 use super::dir::Dir;
 use super::file::FileKind;
 
-/// Returns once every file below `root` is on stable storage. Names are in the log of the file system, which is written
-/// with the files.
+/// Syncs every file below `root` to stable storage. Names are in the file system's journal, which is written with the
+/// files.
 pub(crate) fn sync_tree(root: &Dir, _: u64) -> io::Result<()> {
     sync_below(root)
 }

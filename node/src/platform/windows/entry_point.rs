@@ -1,6 +1,6 @@
-//! A process that the service control manager started. It hears from the manager what to do, and tells it how things are.
+//! Running as a Windows service: receives requests from the service control manager, and reports the status to it.
 //!
-//! If it is a launcher, the node is a process of its own. What concerns both is handed down to it: see [`adopt`].
+//! If the service is a launcher, the node is a child process, which is made part of the service by [`adopt`].
 
 use std::ffi::OsString;
 use std::io;
@@ -17,15 +17,15 @@ use windows_service::service::{
 use windows_service::service_control_handler::{self, ServiceControlHandlerResult, ServiceStatusHandle};
 use windows_service::{define_windows_service, service_dispatcher};
 
-/// How long a service may take to stop. A node with a large database takes its time.
+/// Time that the service may take to stop. A node with a large database is slow to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
-/// The exit code of a node whose configuration is wrong: another start would end the same.
+/// The exit code of a node whose configuration is wrong, so that a restart would not help.
 const EXIT_MISCONFIGURED: u8 = 2;
 
-/// The last argument of a process that is to be a service.
+/// The last argument of a process that is to run as a service.
 pub(super) const SERVICE_FLAG: &str = "--service";
 
-/// Tells the node of a launcher which process the service is.
+/// Environment variable that passes the service's process id from a launcher to its node.
 const SERVICE_PID_VARIABLE: &str = "UPDRAFT_SERVICE_PROCESS";
 
 static PROGRAM: OnceLock<fn(Vec<OsString>) -> u8> = OnceLock::new();
@@ -37,10 +37,10 @@ pub(super) static RELOAD: Notify = Notify::const_new();
 
 define_windows_service!(begin, serve);
 
-/// Runs `program` with the arguments of this process, as a service if it is to be one. Returns its exit code.
+/// Runs `program` with the arguments of this process, as a service if they end with `--service`. Returns its exit code.
 pub(crate) fn run(program: fn(Vec<OsString>) -> u8) -> ExitCode {
     PROGRAM.get_or_init(|| program);
-    // The name counts only where several services share a process. Who starts a service by hand gets an error here.
+    // The name matters only if several services share a process. The call fails if a user started the program by hand.
     if has_service_flag() && service_dispatcher::start("", begin).is_ok() {
         return ExitCode::SUCCESS;
     }
@@ -58,7 +58,7 @@ fn arguments() -> Vec<OsString> {
 fn serve(_: Vec<OsString>) {
     let Ok(service) = service_control_handler::register("", handle_control) else { return };
     let _ = SERVICE.set(service);
-    // Before it does: the manager could not stop a service that is still starting.
+    // Reported early, because the manager cannot stop a service that is still starting.
     set_status(ServiceState::Running, 0);
     let code = PROGRAM.get().map_or(1, |program| program(arguments()));
     set_status(ServiceState::Stopped, code);
@@ -82,17 +82,17 @@ pub(super) fn is_service() -> bool {
     SERVICE.get().is_some() || service_pid().is_some()
 }
 
-/// The process that is the service, if this is its node.
+/// The process id of the service, if this process is its node.
 pub(super) fn service_pid() -> Option<String> {
     std::env::var(SERVICE_PID_VARIABLE).ok()
 }
 
-/// The request that a service makes to its node: to read the configuration again.
+/// The event with which a service makes its node reload the configuration.
 pub(super) fn reload_event(pid: &str) -> io::Result<NamedEvent> {
     NamedEvent::open(&format!("updraft-reload-{pid}"))
 }
 
-/// Makes a program that this process starts a part of this service, if this is one.
+/// Makes a child process part of this service, if this process is a service.
 pub(crate) fn adopt(command: &mut Command) {
     if SERVICE.get().is_some() {
         // A service has no console. Without this flag, each program that it starts would open a hidden window.
@@ -100,7 +100,8 @@ pub(crate) fn adopt(command: &mut Command) {
     }
 }
 
-/// Tells the manager, if there is one. It starts a service again whose `code` says that it failed.
+/// Reports the status to the service control manager, if this process is a service. The manager restarts a service
+/// whose `code` indicates a failure.
 fn set_status(state: ServiceState, code: u8) {
     let accepted = ServiceControlAccept::STOP | ServiceControlAccept::SHUTDOWN | ServiceControlAccept::PARAM_CHANGE;
     let status = ServiceStatus {

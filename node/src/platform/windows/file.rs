@@ -1,4 +1,4 @@
-//! Files, beside what `std` does on every system.
+//! File operations beyond the portable ones of `std`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek as _, SeekFrom};
@@ -13,21 +13,21 @@ use updraft_platform_windows::{FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARS
 use super::owner::find_unsafe_dir;
 pub(crate) use crate::platform::common::{FileKind, FileStat, FreeSpace, WRITE_CHUNK_BYTES, bytes_below};
 
-/// Units of 100 ns from 1601, where Windows begins to count, to 1970.
+/// The Unix epoch as a Windows file time: units of 100 ns from 1601 to 1970.
 const EPOCH: i128 = 116_444_736_000_000_000;
 
-/// Who may do what in a directory that is only for its owner: the system, administrators and the owner, everything.
+/// ACL of a private directory: full access for `SYSTEM`, administrators and the owner.
 const PRIVATE_SDDL: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)";
-/// The same, where all users may read and run what is in it.
+/// ACL of a public directory: as a private one, and all users may read and execute.
 const PUBLIC_SDDL: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)(A;OICI;0x1200a9;;;BU)";
 
-/// How long something may be held by others before that is an error. Virus scanners look at every new file, and a large release
-/// that is unpacked again is looked at again.
+/// Time for which an operation is retried while another process holds the file. Virus scanners inspect every new file,
+/// and scan a large release again each time it is unpacked.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The first pause between two tries, and the longest.
+/// The initial and the maximum delay between two attempts.
 const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
 
-/// Reads and writes at an offset. What is read next without one stays the same.
+/// Positional reads and writes. A read leaves the file's cursor unchanged.
 pub(crate) trait FileExt {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
@@ -63,13 +63,13 @@ impl FileExt for File {
 }
 
 impl FileStat {
-    /// Looks at what is at `path`. Follows no link at its end.
+    /// Reads the metadata of `path`, without following a link in its last component.
     pub(crate) fn at(path: &Path) -> io::Result<Self> {
         let flags = FILE_FLAG_BACKUP_SEMANTICS | FILE_FLAG_OPEN_REPARSE_POINT;
         Self::of(&OpenOptions::new().access_mode(FILE_READ_ATTRIBUTES).custom_flags(flags).open(path)?)
     }
 
-    /// Looks at an open file or directory.
+    /// Reads the metadata of an open file or directory.
     pub(crate) fn of(file: &File) -> io::Result<Self> {
         let (metadata, identity) = (file.metadata()?, windows::identify(file)?);
         let kind = match metadata.file_type() {
@@ -80,7 +80,7 @@ impl FileStat {
         let since_1970 = |time: i128| (time - EPOCH) * 100;
         Ok(Self {
             kind,
-            // Programs need no permission to run. Who gets them from here may be on Linux.
+            // Windows has no execute permission, but the receiver of the file may be on Linux.
             mode: 0o755,
             size: metadata.len(),
             modified_ns: since_1970(metadata.last_write_time().into()),
@@ -101,15 +101,15 @@ pub(crate) fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)
 }
 
-/// Makes a file where nothing is, readable by whom its directory says.
+/// Creates a new file, which inherits the ACL of its directory.
 pub(crate) fn create_new(path: &Path, _: u32) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create_new(true).open(path)
 }
 
-/// Makes a directory for its owner alone, and those above it where they are missing.
+/// Creates a directory that only its owner may access, and any missing parents.
 pub(crate) fn create_private_dirs(path: &Path) -> io::Result<()> {
     match windows::create_dir(path, PRIVATE_SDDL) {
-        // Of a drive, Windows says that it refuses access.
+        // For the root of a drive, Windows reports that access is denied.
         Err(_) if path.is_dir() => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             create_private_dirs(path.parent().ok_or(error)?)?;
@@ -117,11 +117,12 @@ pub(crate) fn create_private_dirs(path: &Path) -> io::Result<()> {
         }
         created => created?,
     }
-    // Every user may make a directory in `%ProgramData%`, and rename what lies in most directories of `C:`.
+    // Every user may create a directory in `%ProgramData%`, and rename entries in most directories of `C:`.
     find_unsafe_dir(path)?.map_or(Ok(()), |others| Err(io::Error::other(others)))
 }
 
-/// Makes a directory that everybody may enter and only the owner may write in. In one that is safe it gets the same rights.
+/// Creates a directory that all users may read and only the owner may write in. Below a safe parent, it inherits the
+/// parent's ACL.
 pub(crate) fn create_public_dir(path: &Path) -> io::Result<()> {
     if path.parent().is_some_and(|parent| matches!(windows::inherited_writer(parent), Ok(None))) {
         fs::create_dir(path)
@@ -130,50 +131,51 @@ pub(crate) fn create_public_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// There are no modes.
+/// Does nothing: Windows has no file modes.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn set_mode(_: &File, _: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// A new file gets its rights from its directory.
+/// Does nothing: a new file inherits the ACL of its directory.
 pub(crate) fn copy_owner(_: &File, _: &File) {}
 
-/// Nobody can tell: a copy may have the time of its original, and a file that replaces another gets the time of that one.
+/// The creation time of a file. Always `None`, because it is unreliable on Windows: a copy may keep the time of its
+/// original, and a file that replaces another takes over that file's time.
 pub(crate) fn birth_time(_: &Path) -> Option<SystemTime> {
     None
 }
 
-/// Says when a file was modified, in seconds since 1970.
+/// Sets the modification time of a file, in seconds since 1970.
 pub(crate) fn set_modified(file: &File, seconds: i64) -> io::Result<()> {
     let time = u64::try_from(seconds).map_or(UNIX_EPOCH, |seconds| UNIX_EPOCH + Duration::from_secs(seconds));
     match file.set_modified(time) {
-        // A directory is opened for reading, and nobody needs its time.
+        // Directories are opened read-only, and their time is not needed.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         set => set,
     }
 }
 
-/// Only Linux has them.
+/// Returns `None`: only Linux has file capabilities.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn capabilities(_: &File) -> io::Result<Option<Box<[u8]>>> {
     Ok(None)
 }
 
-/// Only Linux has them.
+/// Returns false: only Linux has file capabilities.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn set_capabilities(_: &File, _: &[u8]) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether others than the owner may do anything with a file or directory: they have what the directory of the node says.
+/// Whether users other than the owner may access a path. Always false: files inherit the ACL of the data directory.
 pub(crate) fn is_exposed(_: &Path) -> bool {
     false
 }
 
-/// Does what may be refused because others hold a file for a moment.
+/// Runs an operation, and retries it with backoff while another process holds the file.
 fn retry_if_busy(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
-    /// Refused, shared, locked, not empty: as `winerror.h` numbers them.
+    /// Codes of `winerror.h`: access denied, sharing violation, lock violation, directory not empty.
     const BUSY_ERRORS: [i32; 4] = [5, 32, 33, 145];
     let (started, [mut delay, max_delay]) = (Instant::now(), BUSY_BACKOFF);
     loop {
@@ -192,7 +194,7 @@ fn retry_if_busy(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
 
 /// Moves a file or directory, and replaces a file that is there.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    // Nothing replaces a directory.
+    // A rename never replaces a directory, so a retry would not help.
     if to.is_dir() { fs::rename(from, to) } else { retry_if_busy(|| fs::rename(from, to)) }
 }
 
@@ -206,8 +208,8 @@ pub(crate) fn remove_dir_all(path: &Path) -> io::Result<()> {
     retry_if_busy(|| fs::remove_dir_all(path))
 }
 
-/// Makes the entries of a directory survive a power cut. NTFS writes names in the order of its log, so that a refusal is no
-/// error.
+/// Syncs a directory, so that its entries survive a power cut. NTFS journals names in order, so a refused sync is not
+/// an error.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     let opened = OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);
     if let Err(error) = opened.and_then(|directory| directory.sync_all()) {
@@ -216,12 +218,12 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     fs::metadata(path).map(drop)
 }
 
-/// Fails: nobody can tell what is in memory.
+/// Always fails: Windows cannot read from the page cache alone.
 pub(crate) fn read_cached_at(_: &File, _: &mut [u8], _: u64) -> io::Result<()> {
     Err(io::ErrorKind::WouldBlock.into())
 }
 
-/// The room on the disk of `path`.
+/// The free space on the disk of `path`.
 pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     Ok(FreeSpace { bytes: windows::free_bytes(path)?, inodes: None })
 }

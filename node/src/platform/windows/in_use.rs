@@ -1,6 +1,6 @@
-//! Which releases a process still runs from, whoever started it.
+//! Detection of releases from which any process still runs.
 //!
-//! Only programs are found. A release from which a process has anything else open cannot be renamed, and so it stays, too.
+//! Only executables are detected. A release with any other open file cannot be renamed, so it is kept, too.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,8 +9,8 @@ use std::path::Path;
 
 use updraft_platform_windows::programs;
 
-/// Names of the entries of `directory` that a process uses, each with the id of one that does. An error means that nobody
-/// knows.
+/// The names of the entries of `directory` that are in use, each with the id of one such process. After an error, any
+/// entry may be in use.
 pub(crate) fn in_use(directory: &Path, _: &Path) -> io::Result<BTreeMap<String, u32>> {
     Ok(running_entries(directory)?.into_iter().collect())
 }
@@ -25,7 +25,7 @@ pub(super) fn running_entries(directory: &Path) -> io::Result<Vec<(String, u32)>
     let mut entries = Vec::new();
     for entry in fs::read_dir(&directory)? {
         let name = entry?.file_name();
-        // The separator at its end.
+        // Joining an empty name adds a trailing separator.
         let inside = normalise(&directory.join(&name).join(""));
         let running = programs.iter().filter(|(_, program)| program.starts_with(&inside));
         entries.extend(running.filter_map(|(pid, _)| Some((name.to_str()?.to_owned(), *pid))));
@@ -33,7 +33,7 @@ pub(super) fn running_entries(directory: &Path) -> io::Result<Vec<(String, u32)>
     Ok(entries)
 }
 
-/// A path as others may write it, too.
+/// Normalises a path for comparison: lower case, without the verbatim prefix.
 fn normalise(path: &Path) -> String {
     let text = path.to_string_lossy();
     text.strip_prefix(r"\\?\").unwrap_or(&text).to_lowercase()

@@ -1,4 +1,4 @@
-//! What `activate` left running.
+//! Processes that `activate` left running.
 
 use std::path::Path;
 
@@ -8,12 +8,12 @@ use super::in_use::running_entries;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RunningProcess {
     pub pid: u32,
-    /// The tree below `releases/` that its program is in, if it is in one.
+    /// The tree below `releases/` that contains the process's executable, if any.
     pub tree: Option<String>,
 }
 
-/// The processes that run a program of a release in the install directory `root`, without this one. Nobody can ask others
-/// for their variables here.
+/// The other processes that run a program of a release in the install directory `root`. The environment of another
+/// process cannot be read on Windows.
 pub(crate) fn left_running(root: &Path, _: &str) -> Vec<RunningProcess> {
     let entries = running_entries(&root.join("releases")).unwrap_or_default();
     let others = entries.into_iter().filter(|(_, pid)| *pid != std::process::id());

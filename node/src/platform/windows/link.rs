@@ -1,7 +1,7 @@
-//! Links to directories: junctions, which need no privilege. `current` is one, and leads to the release that runs.
+//! Links to directories, as junctions, which need no privilege. `current` is a junction to the active release.
 //!
-//! A rename cannot replace a junction, for it is a directory. So it is changed in place: the file system does that in one
-//! transaction.
+//! A junction is a directory, so a rename cannot replace it. It is retargeted in place, which the file system does in
+//! one transaction.
 //!
 //! Where there are no junctions (FAT, some network drives, Wine), `current` is a file with the path of the release.
 
@@ -17,14 +17,13 @@ use crate::atomic::steps::{DiskStep, emit_step};
 use crate::atomic::{parent_of, persist, with_temp_name, write};
 use crate::bounded;
 
-/// Bytes of a file that names a release.
+/// Maximum size of a `current` file, which holds the path of a release.
 const MAX_FILE_BYTES: u64 = 1024;
 
-/// What the file system says where there are no junctions: no such function, not supported, as `winerror.h` numbers them.
+/// Codes of `winerror.h` for a file system without junctions: invalid function, not supported.
 const NO_JUNCTION_ERRORS: [i32; 2] = [1, 50];
 
-/// Makes `link` lead to `target`, a path from the directory that it is in. At every moment it leads to the old target or the
-/// new one.
+/// Atomically points `link` at `target`, which is relative to the link's directory.
 pub(crate) fn replace(link: &Path, target: &Path) -> io::Result<()> {
     let full = parent_of(link).join(target);
     let result = match fs::symlink_metadata(link) {
@@ -51,12 +50,12 @@ fn is_unsupported(error: &io::Error) -> bool {
 fn create_junction(link: &Path, target: &Path) -> io::Result<()> {
     fs::create_dir(link)?;
     retarget(link, target).inspect_err(|_| {
-        // Empty, and in nobody's way.
+        // If the removal fails, the empty directory does no harm.
         let _ = fs::remove_dir(link);
     })
 }
 
-/// Leads a junction, or an empty directory, to `target`.
+/// Points a junction, or an empty directory, at `target`.
 fn retarget(link: &Path, target: &Path) -> io::Result<()> {
     let link = open(link)?;
     set_junction(&link, &std::path::absolute(target)?)?;
@@ -69,7 +68,7 @@ fn open(link: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).custom_flags(flags).open(link)
 }
 
-/// Makes a link, to a directory if there is one. To a file, only administrators can.
+/// Creates a junction if `target` is a directory, or else a symbolic link, which only administrators may create.
 pub(super) fn create(link: &Path, target: &Path) -> io::Result<()> {
     let full = parent_of(link).join(target);
     if full.is_dir() {
@@ -77,22 +76,23 @@ pub(super) fn create(link: &Path, target: &Path) -> io::Result<()> {
     } else {
         symlink_file(target, link)?
     }
-    // Wine reports a success, and makes none.
+    // Wine reports success without creating a link.
     fs::symlink_metadata(link).map(drop)
 }
 
-/// Removes a link to anything.
+/// Removes a link to a directory or a file.
 pub(crate) fn remove(link: &Path) -> io::Result<()> {
     fs::remove_dir(link).or_else(|_| fs::remove_file(link))
 }
 
-/// Fails where `current` cannot be made: never, for a file will do.
+/// Checks that `current` can be created. Never fails, because a plain file is the fallback.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn probe(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Where `current` leads, from the directory that it is in. Fails where something else is.
+/// The target of `current`, relative to its directory. Fails if `link` is neither a link nor a file that names a
+/// release.
 pub(crate) fn read(link: &Path) -> io::Result<PathBuf> {
     if fs::symlink_metadata(link)?.is_symlink() {
         return target(link).map(PathBuf::from);
@@ -103,15 +103,15 @@ pub(crate) fn read(link: &Path) -> io::Result<PathBuf> {
     if is_ours { Ok(target) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-/// The directory that `current` leads to, by its own path: a program that is started there finds its own files after the next
-/// switch, too.
+/// The real path of the directory that `current` points to. A program that is started there still finds its own files
+/// after the next switch.
 pub(crate) fn follow(link: &Path) -> PathBuf {
     let Ok(target) = read(link) else { return link.to_owned() };
-    // Some programs read a path with both separators in another way.
+    // Some programs misread a path that mixes both separators.
     link.with_file_name("").join(target).components().collect()
 }
 
-/// Where a link leads, from the directory that it is in, with `/` between names.
+/// The target of a link, relative to the link's directory, with `/` as the separator.
 pub(super) fn target(link: &Path) -> io::Result<String> {
     let target = fs::read_link(link)?;
     let text = |path: &Path| path.to_string_lossy().replace('\\', "/");

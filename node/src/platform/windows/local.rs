@@ -1,6 +1,7 @@
 //! The local API: a named pipe that only administrators, the system and the node's user can open.
 //!
-//! Everybody may make a pipe of any name. So the name is random, and is in a file that only those can read who may use it.
+//! Any user may create a pipe of any name (pipe squatting). So the name is random, and is kept in a file that only
+//! authorised users can read.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
@@ -21,12 +22,12 @@ use crate::atomic;
 /// The file with the name of the pipe, in the data directory.
 const FILE_NAME: &str = "control.sock";
 
-/// Who may use the pipe: the system, administrators, and whoever made it.
+/// ACL of the pipe: full access for `SYSTEM`, administrators and its creator.
 const PIPE_SDDL: &str = "D:P(A;;FA;;;SY)(A;;FA;;;BA)(A;;FA;;;OW)";
 
-/// A node that starts makes its pipe within this time.
+/// Time that a starting node may take to create its pipe.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two tries to connect.
+/// Delay between two attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The file that names the pipe of the node in `data_dir`.
@@ -34,13 +35,13 @@ pub(crate) fn socket_path(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE_NAME)
 }
 
-/// Whether a node holds the directory.
+/// Whether a node holds the lock of the data directory.
 pub(crate) fn is_locked(data_dir: &Path) -> bool {
     let Ok(file) = File::open(data_dir.join("lock")) else { return false };
     matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
 }
 
-/// A client's end of a connection. Blocks.
+/// The client's end of a connection, with blocking I/O.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pipe: NamedPipeClient,
@@ -48,13 +49,13 @@ pub(crate) struct Connection {
     idle_timeout: Duration,
 }
 
-/// Connects to the node in `data_dir`. Reading and writing fail if nothing happens for so long.
+/// Connects to the node in `data_dir`. A read or write fails after `idle_timeout` without progress.
 pub(crate) fn connect(data_dir: &Path, idle_timeout: Duration) -> io::Result<Connection> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let started = Instant::now();
     loop {
         let opened = fs::read_to_string(socket_path(data_dir)).and_then(|name| {
-            // The name that a node left which has ended may be somebody else's by now.
+            // The pipe name of a node that has exited may belong to another user by now.
             if !is_locked(data_dir) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
@@ -85,7 +86,7 @@ impl Connection {
 impl io::Read for Connection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.wait(async |pipe| pipe.read(buffer).await) {
-            // So the other end closes it.
+            // A broken pipe is how the other end closes the connection.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(0),
             read => read,
         }
@@ -102,14 +103,14 @@ impl io::Write for Connection {
     }
 }
 
-/// Sends the beginning of a request together with `files`: nothing, because no files travel here. The node opens the paths
-/// in the request.
+/// Sends the start of a request together with `files`. Sends nothing on Windows, where files are not passed: the node
+/// opens the paths in the request.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn send(_: &Connection, _: &[u8], _: &[File]) -> io::Result<usize> {
     Ok(0)
 }
 
-/// Files that were received with a request: none.
+/// The files that were received with a request. Always empty on Windows.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReceivedFiles;
 
@@ -154,16 +155,16 @@ impl AsyncWrite for FileStream {
     }
 }
 
-/// The node's end.
+/// The node's listener on the named pipe.
 #[derive(Debug)]
 pub(crate) struct ControlListener {
     name: String,
-    /// What the next client gets.
+    /// The pipe instance for the next client.
     next: NamedPipeServer,
     file: PathBuf,
 }
 
-/// The end of the pipe for one client. The `first` fails where the pipe exists.
+/// Creates a pipe instance for one client. With `first`, fails if the pipe exists.
 fn instance(name: &str, first: bool) -> io::Result<NamedPipeServer> {
     listen(ServerOptions::new().first_pipe_instance(first), OsStr::new(name), PIPE_SDDL)
 }
@@ -178,14 +179,14 @@ impl ControlListener {
         Ok(Self { name, next, file })
     }
 
-    /// The next client.
+    /// Waits for the next client.
     pub(crate) async fn accept(&mut self) -> io::Result<FileStream> {
         let connected = self.next.connect().await;
         let stream = std::mem::replace(&mut self.next, instance(&self.name, false)?);
         connected.map(|()| FileStream { stream, files: ReceivedFiles })
     }
 
-    /// Writes the file again if somebody removed it. Returns whether that was so.
+    /// Rewrites the file with the pipe's name if it was removed, and returns whether it was.
     pub(crate) fn restore(&mut self) -> io::Result<bool> {
         let is_there = self.file.try_exists().unwrap_or(true);
         if !is_there {

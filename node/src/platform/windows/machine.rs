@@ -22,23 +22,23 @@ pub(crate) fn id() -> Option<String> {
     LOCAL_MACHINE.open(r"SOFTWARE\Microsoft\Cryptography").ok()?.get_string("MachineGuid").ok()
 }
 
-/// Where Windows keeps the data of services.
+/// Environment variable with the directory for the data of services.
 const SERVICE_DATA_VARIABLE: &str = "ProgramData";
-/// Where it keeps what belongs to one user.
+/// Environment variable with the directory for the data of the current user.
 const USER_DATA_VARIABLE: &str = "LOCALAPPDATA";
 
-/// The directory of a node in the one that a variable names.
+/// The node's data directory below the directory that `variable` names.
 fn data_dir_in(variable: &str) -> Option<PathBuf> {
     let base = env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
     base.map(|base| base.join("Updraft"))
 }
 
-/// `%ProgramData%\Updraft` for administrators, else the same below `%LocalAppData%`.
+/// The default data directory: `%ProgramData%\Updraft` for administrators, else `%LocalAppData%\Updraft`.
 pub(crate) fn data_dir() -> Option<PathBuf> {
     data_dir_in(if access::is_root() { SERVICE_DATA_VARIABLE } else { USER_DATA_VARIABLE })
 }
 
-/// What helps somebody who finds no node of his own in `data_dir`, on a machine where the service has one.
+/// A hint for a user who has no node in `data_dir`, on a machine where the service has one.
 pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
     let service = data_dir_in(SERVICE_DATA_VARIABLE).filter(|service| service.exists())?;
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);

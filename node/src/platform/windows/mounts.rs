@@ -1,10 +1,10 @@
-//! What lies on which disk.
+//! Real paths, volumes and mount points.
 
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-/// Where a path really leads, whatever links are on the way.
+/// The real location of a path, with all links resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DiskLocation(PathBuf);
 
@@ -14,7 +14,7 @@ impl DiskLocation {
         resolve(path).map(Self)
     }
 
-    /// Whether one is the other, or lies in it.
+    /// Whether the two locations are equal, or one contains the other.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         self.0.starts_with(&other.0) || other.0.starts_with(&self.0)
     }
@@ -37,23 +37,23 @@ pub(crate) fn point_of(path: &Path) -> io::Result<PathBuf> {
     Ok(path.components().take_while(|part| matches!(part, Component::Prefix(_) | Component::RootDir)).collect())
 }
 
-/// Whether two paths lie on one disk: what is removed at one of them makes room at the other.
+/// Whether two paths are on the same disk, so that removing files at one frees space at the other.
 pub(crate) fn share_disk(one: &Path, other: &Path) -> bool {
     matches!([one, other].map(point_of), [Ok(one), Ok(other)] if one == other)
 }
 
-/// Every place where something is mounted that removing a directory would empty: none. A volume in a directory is behind a
+/// The mount points that removing a directory would empty. None on Windows: a volume in a directory is behind a
 /// junction, which is removed and not followed.
 pub(crate) fn all() -> io::Result<Vec<PathBuf>> {
     Ok(Vec::new())
 }
 
-/// The first of `places` that is `tree` or lies in it.
+/// The first of `mounts` that is `tree` or lies in it.
 pub(crate) fn within<'a>(mounts: &'a [PathBuf], tree: &Path) -> Option<&'a Path> {
     mounts.iter().map(PathBuf::as_path).find(|mount| mount.starts_with(tree))
 }
 
-/// Fails where something is mounted in a tree: see [`all`].
+/// Checks that a tree contains no mount point. Never fails on Windows: see [`all`].
 pub(crate) fn require_none(_: &Path) -> io::Result<()> {
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Which addresses of this machine mean nothing to other machines, and where its router is.
+//! Network interfaces: addresses that other machines cannot reach, and the default gateway.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ipconfig::{Adapter, get_adapters};
 
-/// How Windows describes the adapters that it makes for virtual machines and containers.
+/// Prefix of the description of adapters that Windows creates for virtual machines and containers.
 const VIRTUAL_ADAPTER: &str = "Hyper-V Virtual Ethernet";
 
 fn adapters() -> Vec<Adapter> {
@@ -20,18 +20,18 @@ pub(crate) fn is_internal(ip: IpAddr) -> bool {
     adapters().iter().any(|adapter| adapter.ip_addresses().contains(&ip.to_canonical()) && is_virtual(adapter))
 }
 
-/// Whether an adapter has an address.
+/// Whether any adapter has the address `ip`.
 pub(crate) fn has_address(ip: IpAddr) -> bool {
     adapters().iter().any(|adapter| adapter.ip_addresses().contains(&ip))
 }
 
-/// Windows gives a connection up by itself: after five tries, some 20 s.
+/// Does nothing: Windows drops a dead connection by itself after five retransmissions, about 20 s.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn set_user_timeout(_: &socket2::Socket, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// The router through which packets leave this machine's networks.
+/// The default IPv4 gateway.
 pub(crate) fn router() -> Option<Ipv4Addr> {
     let mut adapters = adapters();
     adapters.sort_by_key(Adapter::ipv4_metric);
@@ -41,7 +41,7 @@ pub(crate) fn router() -> Option<Ipv4Addr> {
     })
 }
 
-/// How somebody gets a port that the system refused to this node, if the port is the reason.
+/// Advice on how to free a port that the node could not bind, if the port caused the error.
 pub(crate) fn port_advice(port: &str, refusal: ErrorKind) -> Option<String> {
     match refusal {
         ErrorKind::AddrInUse => Some(format!(

@@ -1,5 +1,5 @@
-//! Where a node with the rights of an administrator may write and delete: only in directories that no other user can change.
-//! Such a user could have the node run a program of his, or put a junction in the way.
+//! Ownership check for a node with administrator rights, which may write and delete only in directories that no other
+//! user can change. Such a user could make the node run their program, or plant a junction.
 
 use std::fs;
 use std::io;
@@ -16,19 +16,19 @@ use super::access::is_root;
 )]
 pub struct UnsafeDirectory {
     path: PathBuf,
-    /// As access lists name him, or a group.
+    /// The user or group, as its SID or SDDL alias.
     who: String,
 }
 
-/// Whether another user may write at a path, or put something else in its place. Asked only if this process has the rights
-/// of an administrator.
+/// Checks whether another user may write at `path`, or replace it. The check is skipped unless this process has
+/// administrator rights.
 pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>> {
     if !is_root() {
         return Ok(None);
     }
     for ancestor in path.ancestors() {
         let Ok(real) = fs::canonicalize(ancestor) else { continue };
-        // What is not there yet is made with rights of its own.
+        // A directory that does not exist yet is created with an ACL of its own.
         let who = if ancestor == path { untrusted_writer(&real)? } else { untrusted_replacer(&real)? };
         if let Some(who) = who {
             return Ok(Some(UnsafeDirectory { path: ancestor.to_owned(), who }));

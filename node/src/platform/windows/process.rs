@@ -1,4 +1,4 @@
-//! Processes that this one starts, and what ends with what.
+//! Child processes, and how their lifetime is tied to this process.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,39 +9,40 @@ use updraft_platform_windows::{JobObject, terminate, wait_for_exit};
 
 use super::entry_point::reload_event;
 
-/// What `winerror.h` says of a program that others have open, and do not share.
+/// Code of `winerror.h` for a program that another process has open and does not share.
 const ERROR_SHARING_VIOLATION: i32 = 32;
-/// How a process ends that somebody ended by Ctrl-C.
+/// Exit status of a process that was ended by Ctrl-C.
 const STATUS_CONTROL_C_EXIT: u32 = 0xC000_013A;
 
-/// What is running here.
+/// The path of the running executable.
 pub(crate) fn own_executable() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| "updraft".into())
 }
 
-/// Where the program of a command is that runs in `directory`. Windows looks for `./program` in this process's own.
+/// Resolves the program of a command that runs in `directory`. Windows would look for `./program` in this process's
+/// working directory.
 pub(crate) fn resolve_program(directory: &Path, program: &str) -> PathBuf {
     let is_name = Path::new(program).components().count() == 1 && !program.starts_with('.');
     if is_name { program.into() } else { directory.join(program) }
 }
 
-/// A process and all that it starts. They are killed when this is dropped.
+/// A process and its descendants, which are killed when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct ProcessGroup(Option<JobObject>);
 
 impl ProcessGroup {
-    /// Starts a command as the first of a group of its own. It is busy while a virus scanner looks at it.
+    /// Starts a command in a new group. Fails with `ExecutableFileBusy` while a virus scanner holds the program.
     pub(crate) fn start(command: &mut Command) -> io::Result<(Child, Self)> {
         let child = command.spawn().map_err(|error| match error.raw_os_error() {
             Some(ERROR_SHARING_VIOLATION) => io::ErrorKind::ExecutableFileBusy.into(),
             _ => error,
         })?;
-        // One that has ended already has no group.
+        // A process that has exited already gets no job object.
         let group = Self(JobObject::of(&child).ok());
         Ok((child, group))
     }
 
-    /// Nobody can ask a process without a window to stop.
+    /// Kills the processes: Windows has no graceful stop for a process without a window.
     pub(crate) fn terminate(&self) {
         self.kill();
     }
@@ -52,7 +53,7 @@ impl ProcessGroup {
         }
     }
 
-    /// Leaves them running: they are their own affair.
+    /// Detaches the processes, which keep running.
     pub(crate) fn detach(mut self) {
         self.0 = None;
     }
@@ -64,12 +65,12 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Whether somebody else ended a process.
+/// Whether a process was ended from outside, by Ctrl-C.
 pub(crate) fn was_terminated(status: ExitStatus) -> bool {
     status.code().is_some_and(|code| code.cast_unsigned() == STATUS_CONTROL_C_EXIT)
 }
 
-/// How a process ended, as the end of a sentence.
+/// Describes an exit status, as the end of a sentence.
 pub(crate) fn describe_exit(status: ExitStatus) -> String {
     match status.code().unwrap_or_default() {
         code if code < 0 => format!("crashed with status {code:#x}"),
@@ -77,17 +78,17 @@ pub(crate) fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
-/// From now on this process ends when `parent` does, which started it.
+/// Makes this process exit when its `parent` does.
 pub(crate) fn exit_with_parent(parent: u32) -> io::Result<()> {
     std::thread::Builder::new().spawn(move || {
-        // One that is gone already is an error.
+        // The wait fails if the parent has exited already.
         let _ = wait_for_exit(parent);
         std::process::exit(1);
     })?;
     Ok(())
 }
 
-/// Runs another program in the place of this one, which waits for its end. Returns only where that fails.
+/// Emulates `exec`: runs a program, waits for it and exits with its code. Returns only on failure.
 pub(crate) fn exec_program(program: &Path, arguments: &[String]) -> io::Error {
     let run = || -> io::Result<i32> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -104,16 +105,16 @@ pub(crate) fn exec_program(program: &Path, arguments: &[String]) -> io::Error {
     }
 }
 
-/// Asks the node of this service to read its configuration again.
+/// Signals the node of this service to reload its configuration.
 pub(crate) fn request_reload(_: &Child) {
-    // One that does not listen yet reads it anyway.
+    // A node that is not listening yet reads the configuration anyway.
     let _ = reload_event(&std::process::id().to_string()).and_then(|event| event.signal());
 }
 
-/// Ends a process: whatever a node does bears that.
+/// Terminates a process. A node tolerates that at any moment.
 pub(crate) fn request_stop(child: &Child) {
     if let Some(id) = child.id() {
-        // One that has ended needs no end.
+        // A failure means that the process has exited already.
         let _ = terminate(id);
     }
 }

@@ -1,4 +1,4 @@
-//! Services, which the service control manager runs, and this node as one of them.
+//! Windows services: control of other services, and installation of this node as one.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -23,37 +23,37 @@ use super::local::connect;
 use super::owner::find_unsafe_dir;
 use crate::platform::command::CommandOutcome;
 
-/// Where products go that are assigned to this machine. Nothing starts them.
+/// Base directory of the products that are assigned to this machine. No service starts them.
 pub(crate) const APPS: &str = "C:/Apps";
 pub(crate) const APP_DIRECTORY: &str = "C:/Apps/{product}";
 pub(crate) const APP_SERVICE: Option<&str> = None;
 
 /// The name of the node's own service, of its firewall rules, and of its events.
 const NAME: &str = "Updraft";
-/// Where releases of the node itself are installed, beside the program that the service runs.
+/// Directory for releases of the node itself, beside the program that the service runs.
 const UPDATES_DIR: &str = "updates";
-/// On which nodes accept others.
+/// The port on which nodes listen.
 const PORT: u16 = 4880;
-/// Events are texts: this program of Windows has a message for their number that is nothing but the text.
+/// The event message file. Its message for `EVENT_ID` consists of the event's text alone.
 const EVENT_MESSAGE_FILE: &str = r"%SystemRoot%\System32\EventCreate.exe";
 const EVENT_ID: u32 = 1;
-/// Where Windows looks up who has which messages.
+/// Registry key that registers the node as an event source.
 const EVENT_SOURCE_KEY: &str = r"SYSTEM\CurrentControlSet\Services\EventLog\Application\Updraft";
 
-/// Why a service is not stopped, as `winerror.h` numbers it: it does not run.
+/// Code of `winerror.h` for stopping a service that is not running.
 const ERROR_NOT_ACTIVE: i32 = 1062;
-/// It never will be: this process may not do that, others need it, it cannot be stopped. Any other error passes: one that is
-/// still starting hears nothing.
+/// Permanent errors of a stop request: access is denied, other services depend on the service, or it cannot be stopped.
+/// Any other error is transient: a service that is still starting accepts no requests.
 const PERMANENT_ERRORS: [i32; 3] = [5, 1051, 1052];
 
-/// Between two looks at a service.
+/// Interval between two polls of a service's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Until a service that failed is started again.
+/// Delay before Windows restarts a failed service.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
-/// How long the node may take to start again. Whoever installs it waits for that.
+/// Time that the node may take to restart while its service is being installed.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Nobody sets it here.
+/// Environment variable with systemd's notification socket. Never set on Windows.
 pub(crate) const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
 
 fn open(unit: &str, access: ServiceAccess) -> Result<Service, String> {
@@ -62,7 +62,7 @@ fn open(unit: &str, access: ServiceAccess) -> Result<Service, String> {
     service.map_err(|error| format!("the service {unit} cannot be used: {}", error_text(&error)))
 }
 
-/// What the system said.
+/// Formats an error, preferring the message of Windows.
 fn error_text(error: &windows_service::Error) -> String {
     match error {
         windows_service::Error::Winapi(error) => error.to_string(),
@@ -70,7 +70,7 @@ fn error_text(error: &windows_service::Error) -> String {
     }
 }
 
-/// Waits until a service is in a state. One that stops instead has failed.
+/// Waits until a service reaches the `wanted` state. Fails if it stops instead, or at the deadline.
 fn wait_for_state(service: &Service, wanted: ServiceState, deadline: Instant) -> Result<(), String> {
     loop {
         let status = service.query_status().map_err(|error| error_text(&error))?;
@@ -118,7 +118,7 @@ pub(crate) async fn restart(unit: &str, _: &Path, timeout: Duration) -> CommandO
     CommandOutcome { result: ended.result.map_err(|reason| format!("{unit} was not restarted: {reason}")), ..ended }
 }
 
-/// Stops a service and waits until it has ended. One that does not exist runs nowhere.
+/// Stops a service and waits until it has stopped. A service that does not exist counts as stopped.
 pub(crate) async fn stop(unit: &str, _: &Path, timeout: Duration) -> Result<(), String> {
     if check_unit(unit).is_err() {
         return Ok(());
@@ -131,7 +131,7 @@ pub(crate) async fn stop(unit: &str, _: &Path, timeout: Duration) -> Result<(), 
     stopped.await.unwrap_or_else(|panic| Err(panic.to_string()))
 }
 
-/// Why the service control manager did nothing for this node, so that the service is as it was.
+/// The reason why the service control manager refused a request and left the service unchanged, if it did.
 pub(crate) fn refusal(ended: &CommandOutcome) -> Option<String> {
     ended.result.as_ref().err().filter(|_| !ended.was_started).cloned()
 }
@@ -150,17 +150,17 @@ pub(crate) async fn is_active(unit: &str, _: &Path, _: Duration) -> CommandOutco
     CommandOutcome::new(result, String::new())
 }
 
-/// Why there is no service of this name. [`enable`] makes those of the node.
+/// Checks that a service of this name exists. The node's own units pass, because [`enable`] creates them.
 pub(crate) fn check_unit(unit: &str) -> Result<(), String> {
     if role(unit).is_some() { Ok(()) } else { open(unit, ServiceAccess::QUERY_STATUS).map(drop) }
 }
 
-/// Whether this process is that service.
+/// Whether this process runs in the service `unit`.
 pub(crate) fn runs_in(unit: &str) -> bool {
     is_service() && unit.eq_ignore_ascii_case(NAME)
 }
 
-/// The name of a service.
+/// Validates the name of a service, and returns it unchanged.
 pub(crate) fn full_name(text: &str) -> Result<String, String> {
     if text.is_empty() || text.len() > 256 || text.contains(['/', '\\']) {
         return Err(format!("'{text}' is not a valid name of a service; `sc query` lists them"));
@@ -168,7 +168,7 @@ pub(crate) fn full_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// What the node does that this unit runs on Linux.
+/// The node's role in the name of one of its systemd units: `peer` for `updraft-peer.service`.
 fn role(unit: &str) -> Option<&str> {
     unit.strip_prefix("updraft-")?.strip_suffix(".service")
 }
@@ -178,7 +178,7 @@ pub(crate) fn make_data_dir(data_dir: &Path) -> io::Result<()> {
     create_private_dirs(data_dir)
 }
 
-/// Makes this program a service, and starts it now and with the machine. An error says what to do, after a change of
+/// Installs this program as a service, and starts it now and at boot. An error advises what to do after changing
 /// `configuration`.
 pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     let config_path = configuration.display();
@@ -192,7 +192,7 @@ pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     let mut arguments = vec![OsString::from("--data-dir"), data_dir.into()];
     let role = role(unit).unwrap_or("peer");
     if role == "peer" {
-        // So that it can update itself.
+        // A peer runs under the launcher, so that it can update itself.
         let releases = directory.join(UPDATES_DIR).into_os_string();
         arguments.extend([OsString::from("launch"), "--dir".into(), releases, "--".into()]);
     }
@@ -200,13 +200,13 @@ pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     let service = install(&program, arguments).map_err(|error| error_text(&error))?;
     let deadline = Instant::now() + START_TIMEOUT;
     restart_now(&service, deadline).and_then(|()| wait_for_node(&service, data_dir, deadline)).map_err(|reason| {
-        // It would try again and again. Nobody waits for its end.
+        // Windows would restart the service for ever. There is no need to wait until it has stopped.
         let _ = service.stop();
         format!("{reason}; the event log says why (source {NAME}): change {config_path}, then run: sc start {NAME}")
     })
 }
 
-/// Waits until the node of a service that runs can be asked.
+/// Waits until the node of a running service accepts connections.
 fn wait_for_node(service: &Service, data_dir: &Path, deadline: Instant) -> Result<(), String> {
     while connect(data_dir, POLL_INTERVAL).is_err() {
         wait_for_state(service, ServiceState::Running, deadline)?;
@@ -264,17 +264,17 @@ fn register_event_source() -> windows_registry::Result<()> {
     key.set_u32("TypesSupported", 7)
 }
 
-/// Lets other machines connect to the node, but for those in public networks. By its port, because each release of the node
-/// is another program.
+/// Allows inbound connections to the node, except on public networks. The rules name the port, because each release of
+/// the node is another program.
 fn open_firewall() {
     let netsh = |arguments: &str| {
         let mut command = Command::new("netsh");
         command.args(["advfirewall", "firewall"]).args(arguments.split(' '));
-        // Its output through a pipe would be waited for until all that it started have ended, too.
+        // Reading its output through a pipe would block until all its children have exited, too.
         let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
         status.is_ok_and(|status| status.success())
     };
-    // Those that are there already: `netsh` would add the same again.
+    // Existing rules are deleted first, because `netsh` would add duplicates.
     netsh(&format!("delete rule name={NAME}"));
     let rule = format!("add rule name={NAME} dir=in action=allow profile=private,domain");
     if !["TCP", "UDP"].iter().all(|protocol| netsh(&format!("{rule} protocol={protocol} localport={PORT}"))) {
@@ -282,10 +282,10 @@ fn open_firewall() {
     }
 }
 
-/// Nobody waits for that: whoever starts the service asks the node.
+/// Does nothing: the command that starts the service polls the node for readiness.
 pub(crate) fn notify_ready() {}
 
-/// Where this program says what it does: a service has no console, but the event log.
+/// The destination of the log: the event log for a service, which has no console, or else standard error.
 pub(crate) fn log_writer() -> Box<dyn Write + Send> {
     if is_service() { Box::new(EventLogWriter) } else { Box::new(io::stderr()) }
 }
@@ -295,7 +295,7 @@ struct EventLogWriter;
 impl Write for EventLogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        // Lines of the log say how bad they are in capitals, and others begin with it.
+        // Log lines contain their level in capitals; other lines begin with it in lower case.
         let is = |kind: &str| text.contains(kind) || text.starts_with(&kind.to_lowercase());
         if !text.trim().is_empty() {
             report_event(NAME, EVENT_ID, is("ERROR"), is("WARN"), text.trim())?;

@@ -1,4 +1,4 @@
-//! What people and the service control manager tell this process.
+//! Stop and reload requests from the console and the service control manager.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use tokio::signal::windows::{
 
 use super::entry_point::{RELOAD, STOP, reload_event, service_pid};
 
-/// Requests to stop: Ctrl-C, a closed window, the end of Windows, and those to a service.
+/// Stop requests: Ctrl-C, a closed window, system shutdown, and those of the service control manager.
 #[derive(Debug)]
 pub(crate) struct StopSignals {
     interrupt: CtrlC,
@@ -18,12 +18,12 @@ pub(crate) struct StopSignals {
 }
 
 impl StopSignals {
-    /// From now on they arrive here. Must be called inside a runtime.
+    /// Starts listening for stop requests. Must be called inside a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         Ok(Self { interrupt: ctrl_c()?, kill: ctrl_break()?, close: ctrl_close()?, shutdown: ctrl_shutdown()? })
     }
 
-    /// Waits for one of them.
+    /// Waits for the next stop request.
     pub(crate) async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -40,7 +40,7 @@ impl StopSignals {
 pub(crate) struct ReloadSignal;
 
 impl ReloadSignal {
-    /// From now on they arrive here.
+    /// Starts listening for reload requests.
     pub(crate) fn listen() -> io::Result<Self> {
         if let Some(service) = service_pid() {
             let event = reload_event(&service)?;
@@ -53,7 +53,7 @@ impl ReloadSignal {
         Ok(Self)
     }
 
-    /// Waits for one.
+    /// Waits for the next reload request.
     pub(crate) async fn recv(&mut self) {
         RELOAD.notified().await;
     }

@@ -1,15 +1,15 @@
-//! Reading what somebody types without showing it, and colours.
+//! Terminal input without echo, and colour support.
 
 use std::io;
 
 use updraft_platform_windows as windows;
 
-/// Whether terminals understand colours: a console does from now on.
+/// Enables colours on the console, and returns whether it supports them.
 pub(crate) fn has_colors() -> bool {
     windows::enable_ansi().is_ok()
 }
 
-/// Standard input. The console shows nothing of it until this is dropped.
+/// Standard input, with the echo disabled until this value is dropped.
 pub(crate) struct HiddenInput {
     _silent: windows::ConsoleEchoGuard,
 }

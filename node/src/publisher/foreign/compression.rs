@@ -1,4 +1,4 @@
-//! The compressions of a tar stream: told apart by their first bytes, and undone.
+//! Detects the compression of a tar stream by its first bytes, and decompresses it.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -8,17 +8,17 @@ use flate2::bufread::MultiGzDecoder;
 use liblzma::bufread::XzDecoder;
 use liblzma::stream::{CONCATENATED, Stream};
 
-/// Memory that decoding xz may take, in bytes: enough for `xz -9` (65 MiB) with room, and a bound on
-/// what a header can demand of a small machine.
+/// Memory that decoding xz may take, in bytes: more than enough for `xz -9` (65 MiB), and a bound on what a header can
+/// demand of a small machine.
 const XZ_MEMORY_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Largest zstd window as a power of two, in bytes: 128 MiB, what `zstd --ultra -22` and `--long` ask for.
 const ZSTD_WINDOW_LOG: u32 = 27;
 
-/// How a tar stream is compressed.
+/// The compression of a tar stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TarCompression {
-    /// Not at all.
+    /// Uncompressed.
     None,
     /// `.gz`
     Gzip,

@@ -1,7 +1,7 @@
-//! What a file that is published is: an archive to unpack, or one file.
+//! Detects whether a published file is an archive to unpack, or a single file.
 //!
-//! Its content decides how an archive is read, as with `tar -x`. Whether an archive is to be unpacked at all is
-//! what its name says: a `.whl` is a zip and a `.gem` a tar, and both are installed as they are.
+//! The content decides how an archive is read, as with `tar -x`. The name decides whether it is unpacked at all: a
+//! `.whl` is a zip and a `.gem` a tar, and both are installed as they are.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek as _};
@@ -22,25 +22,25 @@ pub(crate) enum ForeignFormat {
     Zip,
 }
 
-/// What a file is.
+/// The detected format of a published file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DetectedFormat {
-    /// None: it is installed as it is.
+    /// The archive format to unpack; `None` if the file is installed as it is.
     pub(crate) archive: Option<ForeignFormat>,
-    /// For a file that would be installed packed, though its user probably wants what is in it: what it is.
+    /// A description of a file that would be installed packed, though its user probably wants its content.
     pub(crate) packed: Option<&'static str>,
 }
 
-/// What the content of a file is.
+/// The format that the content of a file has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SniffedFormat {
     Archive(ForeignFormat),
-    /// Something packed that we cannot unpack.
+    /// A packed format that cannot be unpacked here.
     Packed(&'static str),
     Other,
 }
 
-/// Finds out what the file at `path` is, that its user calls `name`.
+/// Detects the format of the file at `path`, whose original name is `name`.
 pub(crate) fn detect(path: &Path, name: &str) -> Result<DetectedFormat, ArchiveError> {
     let failed = |cause| ArchiveError::io("read", path, cause);
     let mut file = File::open(path).map_err(failed)?;
@@ -66,16 +66,16 @@ pub(crate) fn detect(path: &Path, name: &str) -> Result<DetectedFormat, ArchiveE
     }
 }
 
-/// What a name says about a file.
+/// The format that the name of a file suggests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NameHint {
-    /// It is an archive, to be unpacked.
+    /// An archive, to be unpacked.
     Archive,
-    /// It is a tar archive, in a compression that we do not know.
+    /// A tar archive in an unknown compression.
     UnknownTar,
-    /// It is something else, and perhaps an archive too.
+    /// Another format, which may be an archive too.
     Other,
-    /// Nothing, as `v1.2.0` and `app-1.2`.
+    /// No extension, as in `v1.2.0` and `app-1.2`.
     NoExtension,
 }
 
@@ -108,7 +108,7 @@ impl SniffedFormat {
             _ => {}
         }
         let Some(compression) = TarCompression::of(head) else { return Self::Other };
-        // What cannot be decoded is no archive; the rest of it is nobody's business here.
+        // Content that cannot be decoded is no archive; only the beginning matters here.
         let mut inner = Vec::new();
         if let Ok(decoder) = compression.decoder(BufReader::new(file)) {
             let _ = decoder.take(4096).read_to_end(&mut inner);

@@ -1,4 +1,4 @@
-//! What `tar` and `unzip` accept is unpacked as they do it.
+//! Archives that `tar` and `unzip` accept are unpacked as they do it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -228,7 +228,7 @@ fn a_zip_is_unpacked_with_its_links_modes_and_dates() {
     assert_eq!(tree(ForeignFormat::Zip, &zip), files(&[("bin/tool", b"program"), ("alias", b"-> bin/tool")]));
     let scratch = unpacked(ForeignFormat::Zip, &zip).expect("unpacked");
     let found = fs::metadata(scratch.path().join("tree/bin/tool")).expect("there");
-    // The date is in nobody knows whose time zone.
+    // The date has no time zone.
     assert_eq!((found.permissions().mode() & 0o7777, found.mtime()), (0o755, 1_582_979_410));
     for damaged in [edited(zip.clone(), b"program", b"PROGRAM"), zip[..zip.len() - 30].to_vec()] {
         let refused = unpacked(ForeignFormat::Zip, &damaged).expect_err("refused").to_string();

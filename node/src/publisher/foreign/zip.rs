@@ -65,8 +65,8 @@ fn mode_of<R: Read>(file: &ZipFile<'_, R>) -> u32 {
     file.unix_mode().unwrap_or(0o644) | special
 }
 
-/// The time in UTC that Info-ZIP adds; else the date that every entry has, which is in nobody knows whose time
-/// zone and is taken as UTC: the same everywhere.
+/// The time in UTC that Info-ZIP adds; else the date that every entry has. That has no time zone, and is taken as UTC
+/// so that it is the same everywhere.
 fn time_of<R: Read>(file: &ZipFile<'_, R>) -> Option<i64> {
     let in_utc = file.extra_data_fields().find_map(|field| match field {
         ExtraField::ExtendedTimestamp(times) => times.mod_time().map(|seconds| i64::from(seconds.cast_signed())),

@@ -1,4 +1,4 @@
-//! Carrying keys between directories: written, read back, and only then removed.
+//! Export and import of keys. An exported key is written, read back, and only then removed.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -53,8 +53,8 @@ impl KeyEntry {
 }
 
 impl KeyStore {
-    /// Takes the key of the open file `key` in, under a name that is free, as it is (an encrypted one stays so).
-    /// `file` is its path: the public half of an encrypted key may lie beside it.
+    /// Imports the key in the open file `key` as it is (an encrypted one stays so), under a name that is free. `file`
+    /// is its path: the public half of an encrypted key may lie beside it.
     pub(crate) fn import(&self, key: File, file: &Path, label: &str) -> Result<KeyEntry, KeysError> {
         let malformed = |source| KeysError::Malformed { path: file.to_owned(), source };
         let pem = read_private_from(key, file)?;
@@ -69,8 +69,8 @@ impl KeyStore {
         self.get(label)
     }
 
-    /// Another key is to have this name. The one that has it now gets a free name: names are for people, and no key may be
-    /// lost.
+    /// Frees `label` for the key `pem`. Another key with that label gets a free name: names are for people, and no key
+    /// may be lost.
     pub(crate) fn free_label(&self, label: &str, pem: &str) -> Result<(), KeysError> {
         let path = self.path(label);
         if !path.exists() || read_private(&path).is_ok_and(|found| *found == *pem) {

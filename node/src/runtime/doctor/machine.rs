@@ -1,4 +1,4 @@
-//! What the machine does to a node: limits, units, routers, directories, owners and modes of files, room on the disk.
+//! Checks of the node's environment: limits, units, routers, directories, file owners and modes, free disk space.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,11 +10,11 @@ use crate::installer::InstallDir;
 use crate::notifier;
 use crate::platform::{access, file, service};
 
-/// Free bytes below which the disk is worth a warning, and below which nothing can be published.
+/// Free bytes below which the disk gets a warning, and below which nothing can be published.
 const LOW_DISK_BYTES: u64 = 1 << 30;
 const FULL_DISK_BYTES: u64 = 64 << 20;
 
-/// Limits that an operator may have forgotten, or has written in vain.
+/// Checks for rate limits that stop all transfers, or that never take effect.
 pub(super) fn limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let before = found.all.len();
     let effective = facts.configuration().ok();
@@ -38,7 +38,7 @@ pub(super) fn limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Units that releases are to be started by, and that nobody can start.
+/// Checks that the units that start releases exist.
 pub(super) fn units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
     for activation in subscriptions.into_iter().filter_map(|subscription| subscription.trial.activation) {
@@ -53,7 +53,7 @@ pub(super) fn units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Directories that the node is to install into, and may not write.
+/// Checks that the node may write to its install directories.
 pub(super) fn install_directories(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let directories: Vec<PathBuf> = match &facts.liveness {
         NodeLiveness::Running(status) => status.subscriptions.iter().filter_map(|row| row.directory.clone()).collect(),
@@ -77,13 +77,13 @@ pub(super) fn install_directories(facts: &NodeFacts<'_>, found: &mut FindingList
     }
 }
 
-/// Products that this machine cannot install or update now, as its node says.
+/// Reports the products that the running node cannot install or update now.
 pub(super) fn updates(facts: &NodeFacts<'_>, found: &mut FindingList) {
     for row in facts.status().into_iter().flat_map(|status| &status.subscriptions) {
         let is_blocker = |gate: &&GateView| gate.gate == "machine" && gate.verdict != GateVerdict::Open;
         let (level, reason) = match &row.gates {
             Some(gates) => (Severity::Problem, gates.iter().find(is_blocker).map(|gate| &gate.reason)),
-            // The node does not even begin with it.
+            // The node does not even follow the product.
             None => (Severity::Warning, row.reason.as_ref()),
         };
         if let Some(reason) = reason {
@@ -109,7 +109,7 @@ pub(super) fn modes(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Files that a command of another user left, and that the node may not be able to use.
+/// Checks for files that another user's command left, and that the node may be unable to use.
 pub(super) fn owners(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some((user, count)) = access::foreign_files(facts.data_dir) else {
         return found.ok("one user owns all files of the node");
@@ -124,7 +124,7 @@ pub(super) fn owners(facts: &NodeFacts<'_>, found: &mut FindingList) {
 pub(super) fn disk(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let free = match file::free_space(facts.data_dir) {
         Ok(space) => space.bytes,
-        // There is no such directory, which `repository` says.
+        // The directory does not exist, which the `repository` check reports.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
         Err(error) => return found.warn(format!("the free space cannot be measured: {error}"), ""),
     };
@@ -137,7 +137,7 @@ pub(super) fn disk(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Whether alarms reach people.
+/// Checks that alarms are delivered.
 pub(super) fn notify(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let warnings = facts.status().into_iter().flat_map(|status| &status.warnings);
     for warning in warnings.filter(|warning| warning.starts_with(notifier::ERROR_PREFIX)) {
@@ -154,7 +154,7 @@ pub(super) fn map_port(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// How peers of other networks reach a running node.
+/// Checks whether peers of other networks can reach the running node.
 pub(super) fn reachability(facts: &NodeFacts<'_>, found: &mut FindingList) {
     match facts.status().map(|status| status.reachability.state) {
         None | Some(Reachability::Unknown) => {}

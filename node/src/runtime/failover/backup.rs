@@ -1,4 +1,4 @@
-//! The backup of a seed that its bucket has: all that another seed needs to go on, encrypted.
+//! A seed's encrypted backup in its bucket: everything that a successor needs.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
@@ -23,25 +23,25 @@ use crate::runtime::open::{NodeStorage, OpenError};
 use crate::store::state::StateDb;
 use crate::store::{SignedSet, Store};
 
-/// Where the key is, below the data directory.
+/// Path of the backup key, below the data directory.
 const KEY_FILE: &str = "bucket.key";
 const NODE_KEY: &str = "node.key";
 const KEYS: &str = "keys";
-/// Bytes of a file that is kept in the backup.
+/// Size limit of a file in the backup.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
-/// What was encrypted, so that nothing else passes for it.
+/// Associated data of the encryption, so that no other ciphertext passes for a backup.
 const ASSOCIATED_DATA: &[u8] = b"updraft seed backup 1";
-/// Little is gained by more.
+/// The zstd level. Higher levels gain little.
 const COMPRESSION_LEVEL: i32 = 1;
 
-/// The seed in charge.
+/// The leader that wrote a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderInfo {
-    /// A random number of this start.
+    /// A random number that identifies this run of the seed.
     pub(super) id: u64,
-    /// The name of its machine.
+    /// The name of the leader's machine.
     pub name: String,
-    /// When it wrote this.
+    /// The time at which the backup was written.
     pub at: UtcTime,
 }
 
@@ -49,21 +49,22 @@ pub struct LeaderInfo {
 pub(super) struct SeedBackup {
     pub(super) repository: Digest,
     pub(super) holder: LeaderInfo,
-    /// Texts in the data directory by their paths: keys, and the configuration.
+    /// The keys and the configuration, by their paths in the data directory.
     files: BTreeMap<String, String>,
-    /// All roots, the first one first.
+    /// All roots, oldest first.
     roots: Vec<String>,
-    /// What was signed last. Others may not have seen it yet.
+    /// The set that was signed last. Other nodes may not have seen it yet.
     pub(super) signed: SignedSet,
     /// The path of the archive in the bucket, if there is one.
     pub(super) archive: Option<String>,
-    /// The marks of its rows that are not in the database any more.
+    /// Hashes of the archive's rows that are no longer in the database.
     gone: HashSet<u64>,
-    /// What the database knows of the repository, and the archive does not.
+    /// The database's rows about the repository that the archive lacks.
     rows: Vec<String>,
 }
 
-/// What the database knew of the repository some time ago. It grows with the fleet, so backups have only what is new.
+/// An earlier snapshot of the database's rows about the repository. The rows grow with the fleet, so backups hold only
+/// the changes since.
 #[derive(Debug)]
 pub(super) struct BackupArchive {
     pub(super) path: String,
@@ -71,7 +72,7 @@ pub(super) struct BackupArchive {
 }
 
 impl BackupArchive {
-    /// Reads all rows. Returns them encrypted, too.
+    /// Reads all rows. Returns the archive and its encrypted bytes.
     pub(super) fn of(storage: &NodeStorage, key: &BackupKey) -> Result<(Self, Vec<u8>), FailoverError> {
         let rows = read_rows(storage)?;
         let bytes = key.encrypt(&rows)?;
@@ -84,7 +85,7 @@ fn read_rows(storage: &NodeStorage) -> Result<Vec<String>, FailoverError> {
     storage.state.repository_rows().map_err(|error| FailoverError::Failed(error.to_string()))
 }
 
-/// Tells a row from all others.
+/// A 64-bit hash that identifies a row.
 fn row_hash(row: &str) -> u64 {
     let digest = Digest::of(row.as_bytes());
     digest.as_bytes().iter().take(8).fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
@@ -132,7 +133,7 @@ fn failed(path: &Path, error: &io::Error) -> FailoverError {
 }
 
 impl SeedBackup {
-    /// Reads everything. Waits for the disk.
+    /// Collects the contents of a backup. Blocks on the disk.
     pub(super) fn of(
         storage: &NodeStorage,
         data_dir: &Path,
@@ -163,8 +164,8 @@ impl SeedBackup {
         })
     }
 
-    /// Makes the directory of a seed that goes on from here. What is about the machine stays as it is, such as installed
-    /// software and a configuration. `archived` are the rows of the archive.
+    /// Restores the backup into a data directory. State that belongs to the machine, such as installed software and an
+    /// existing configuration, is left alone. `archived` are the rows of the archive.
     pub(super) fn restore(&self, data_dir: &Path, archived: &[String]) -> Result<(), FailoverError> {
         let store = Store::open(data_dir).map_err(OpenError::from)?;
         let state = StateDb::open(&store.state_path()).map_err(OpenError::from)?;
@@ -191,7 +192,7 @@ impl SeedBackup {
             metadata.put(&format!("{}.root.json", number + 1), root.as_bytes()).map_err(OpenError::from)?;
         }
         store.save_signed(&metadata, &self.signed).map_err(OpenError::from)?;
-        // Last: without these rows, the directory belongs to no repository.
+        // The rows come last: without them, the directory belongs to no repository.
         let archived = archived.iter().filter(|row| !self.gone.contains(&row_hash(row)));
         let rows: Vec<&str> = archived.chain(&self.rows).map(String::as_str).collect();
         state.replace_repository(&rows).map_err(OpenError::from)?;
@@ -199,12 +200,12 @@ impl SeedBackup {
     }
 }
 
-/// The key of backups. The operator keeps a copy of it.
+/// The key that encrypts backups. The operator keeps a copy of it.
 #[derive(Debug, Clone)]
 pub(super) struct BackupKey(LessSafeKey);
 
 impl BackupKey {
-    /// Reads the key. `is_first`: there is no backup yet, so that a new key can be made.
+    /// Reads the key. If `is_first`, there is no backup yet, and a missing key is generated.
     pub(super) fn open(data_dir: &Path, is_first: bool) -> Result<Self, FailoverError> {
         let path = data_dir.join(KEY_FILE);
         let text = match bounded::read_text(&path, MAX_FILE_BYTES) {
@@ -280,7 +281,7 @@ pub(in crate::runtime) fn has_key(data_dir: &Path) -> bool {
     data_dir.join(KEY_FILE).exists()
 }
 
-/// Keeps the key of backups that another seed wrote.
+/// Saves the backup key that came from another seed.
 pub(super) fn save_key(data_dir: &Path, text: &str) -> Result<(), FailoverError> {
     let path = data_dir.join(KEY_FILE);
     let written = file::create_private_dirs(data_dir).and_then(|()| atomic::write(&path, text.as_bytes(), 0o600));

@@ -1,4 +1,4 @@
-//! How a seed comes to be in charge: it was before, or it takes over.
+//! Acquiring the lease: a seed either was the leader already, or takes over.
 
 use std::sync::Arc;
 
@@ -26,20 +26,20 @@ use crate::store::SignedSet;
 use crate::store::state::StateError;
 use crate::tasks::blocking;
 
-/// The facts under which the database has the bucket, the last two starts of this seed, and the seed before it.
+/// Database keys of the bucket's address, this seed's last two run ids, and the previous leader.
 const ADDRESS_KEY: &str = "bucket";
 const RUN_IDS_KEY: &str = "in_charge";
 const PREDECESSOR_KEY: &str = "taken_from";
-/// What is written to see whether the store respects conditions.
+/// The file that is written to test whether the store supports conditional writes.
 const PROBE_PATH: &str = "seed/test";
 
-/// Who may replace the backup of another seed.
+/// The condition under which this seed may take the lease from another one.
 #[derive(Debug, Clone)]
 enum TakeoverMode {
     Never,
-    /// Whoever stands by, if the last backup still has this tag.
+    /// Automatic failover, if the last backup still has this `ETag`.
     Standby(String),
-    /// The operator says so.
+    /// The operator has ordered the takeover.
     Forced,
 }
 
@@ -53,7 +53,7 @@ impl TakeoverMode {
     }
 }
 
-/// The versions of the root and of the timestamp: the higher, the newer a set is.
+/// The versions of a set's root and timestamp. Higher means newer.
 pub(super) fn versions(signed: &SignedSet) -> (u64, u64) {
     let roots = signed.keys().filter_map(|name| name.strip_suffix(".root.json")?.parse().ok());
     let timestamp = signed.get("timestamp.json").and_then(|text| serde_json::from_str::<Value>(text).ok());
@@ -61,7 +61,7 @@ pub(super) fn versions(signed: &SignedSet) -> (u64, u64) {
     (roots.max().unwrap_or(0), version.unwrap_or(0))
 }
 
-/// The set in force in a directory.
+/// Loads the current set of a data directory.
 fn signed_set(storage: &NodeStorage) -> Result<SignedSet, OpenError> {
     let read = |name: &str| storage.read_metadata(name);
     let target = |sha256: &Digest| storage.read_target(sha256);
@@ -74,7 +74,8 @@ fn signed_set(storage: &NodeStorage) -> Result<SignedSet, OpenError> {
     Ok(SignedMetadata { head: Vec::new(), files, trusted: view.trusted.clone() }.full_set())
 }
 
-/// The directory of a node, and the bucket that it shares if it is a seed. `None`: the bucket has to bring everything.
+/// Opens a node's data directory, and finds the bucket that it shares if it is a seed. The directory is `None` if
+/// everything must be restored from the bucket.
 fn open_local(config: &NodeConfig) -> Result<(Option<NodeStorage>, Option<BucketAddress>), OpenError> {
     let storage = match &config.ticket {
         Some(ticket) => NodeStorage::open(&config.data_dir, Some(ticket)),
@@ -87,7 +88,7 @@ fn open_local(config: &NodeConfig) -> Result<(Option<NodeStorage>, Option<Bucket
             storage.state.put_fact(ADDRESS_KEY, &named)?;
             Ok((Some(storage), named))
         }
-        // Without its bucket, it could sign against another seed.
+        // A seed remembers its bucket: without it, it could sign metadata that conflicts with another seed's.
         (Ok(storage), None) => {
             let known = storage.state.fact::<Option<BucketAddress>>(ADDRESS_KEY)?.flatten();
             Ok((Some(storage), known))
@@ -99,7 +100,7 @@ fn open_local(config: &NodeConfig) -> Result<(Option<NodeStorage>, Option<Bucket
     }
 }
 
-/// Opens the directory of a node. A seed that shares a bucket is in charge after that.
+/// Opens a node's data directory. A seed that shares a bucket also acquires the lease.
 pub(in crate::runtime) async fn open(
     config: &NodeConfig,
     stop: &CancellationToken,
@@ -111,7 +112,7 @@ fn no_bucket() -> FailoverError {
     FailoverError::Refused("no bucket is named from which this seed could take over: --take-over s3://NAME".to_owned())
 }
 
-/// Keeps the key of the backup in the bucket. One that does not fit changes nothing: the key that is here may be the only copy.
+/// Imports the key of the bucket's backup. A wrong key changes nothing: the key that is here may be the only copy.
 pub(crate) async fn import_key(config: &NodeConfig, text: &str) -> Result<(), FailoverError> {
     let no_key = || FailoverError::Refused("--bucket-key: this is not the file bucket.key of a seed".to_owned());
     let key = BackupKey::parse(text).ok_or_else(no_key)?;
@@ -125,14 +126,14 @@ pub(crate) async fn import_key(config: &NodeConfig, text: &str) -> Result<(), Fa
     save_key(&config.data_dir, text)
 }
 
-/// Has the seed in this directory take over, or makes the directory. It can be started then.
+/// Makes the seed in this directory the leader, creating the directory if needed. The seed can then be started.
 pub(crate) async fn take_over(config: &NodeConfig) -> Result<(), FailoverError> {
     let (_, lease) = Box::pin(acquire(config, TakeoverMode::Forced, &CancellationToken::new())).await?;
     lease.map(drop).ok_or_else(no_bucket)
 }
 
-/// Waits until the seed in charge was silent for as long as the operator permits, and takes over. Without such a time, this
-/// never ends.
+/// Waits until the leader has sent no heartbeat for `take_over_after`, then takes over. Never returns if that setting
+/// is absent.
 pub(crate) async fn stand_by(config: &NodeConfig, other: &OtherLeader) -> Result<(), FailoverError> {
     let Some(timeout) = config.take_over_after else { return std::future::pending().await };
     let bucket = Bucket::open(&other.address, &config.data_dir)?;
@@ -142,7 +143,7 @@ pub(crate) async fn stand_by(config: &NodeConfig, other: &OtherLeader) -> Result
         match bucket.etag(BACKUP_PATH).await {
             Ok(Some(now)) if now == etag => {}
             Ok(now) => (etag, since) = (now.unwrap_or_default(), Instant::now()),
-            // Nobody knows which of the two is cut off.
+            // Either seed may be the one that is cut off, so the wait starts again.
             Err(error) => {
                 since = Instant::now();
                 let reason = error.to_string();
@@ -205,19 +206,19 @@ async fn acquire(
             };
             return Ok((storage, Some(lease)));
         }
-        // Another seed was faster, or still writes.
+        // Another seed was faster, or is still writing.
         directory = Some(storage);
     }
 }
 
-/// A directory that is up to date.
+/// A data directory that is up to date with the bucket.
 struct LeaseCandidate {
     writer: BackupWriter,
     signed: SignedSet,
     predecessor: Option<LeaderInfo>,
 }
 
-/// The rows of the archive to which a backup belongs. Waits for the bucket.
+/// Reads the rows of the archive to which a backup belongs. Blocks on the bucket.
 fn read_archive(backup: &SeedBackup, key: &BackupKey, bucket: &Bucket) -> Result<Vec<String>, FailoverError> {
     let Some(path) = &backup.archive else { return Ok(Vec::new()) };
     let found = Handle::current().block_on(bucket.read(path, MAX_BACKUP_BYTES))?;
@@ -225,7 +226,7 @@ fn read_archive(backup: &SeedBackup, key: &BackupKey, bucket: &Bucket) -> Result
     key.decrypt(&found.bytes)
 }
 
-/// Brings the directory up to date with the bucket. Waits for the disk.
+/// Brings the directory up to date with the bucket. Blocks on the disk.
 fn prepare(
     config: &NodeConfig,
     directory: Option<NodeStorage>,
@@ -255,7 +256,8 @@ fn prepare(
             match directory {
                 Some(storage) if is_own => {
                     run_ids.push(backup.holder.id);
-                    // It may have been killed before it had saved this. And a restored directory is up to date with it.
+                    // The seed may have been killed before it saved this set. The set also brings a restored directory
+                    // up to date.
                     if versions(&backup.signed) >= versions(&signed_set(&storage)?) {
                         storage.store.save_signed(&storage.metadata, &backup.signed).map_err(OpenError::from)?;
                     }
@@ -267,7 +269,7 @@ fn prepare(
                 }
                 directory => {
                     let archived = read_archive(&backup, &key, bucket)?;
-                    // While it is open, it is locked.
+                    // An open directory is locked.
                     drop(directory);
                     backup.restore(data_dir, &archived)?;
                     let storage = NodeStorage::open_existing(data_dir)?;
@@ -280,7 +282,7 @@ fn prepare(
         (None, None) => return Err(OpenError::NoRepository(data_dir.clone()).into()),
     };
     let id = getrandom::u64().map_err(no_randomness)?;
-    // Both: if this seed is killed now, the bucket has one or the other.
+    // Both ids are kept: if this seed is killed now, the bucket has one or the other.
     run_ids.push(id);
     let record = || -> Result<_, StateError> {
         storage.state.put_fact(ADDRESS_KEY, &Some(address))?;
@@ -289,7 +291,7 @@ fn prepare(
     };
     let predecessor = record().map_err(OpenError::from)?.flatten();
     if let TakeoverMode::Never = mode {
-        // This start tells of it.
+        // This start reports the failover.
         storage.state.put_fact(PREDECESSOR_KEY, &None::<LeaderInfo>).map_err(OpenError::from)?;
     }
     let signed = signed_set(&storage)?;

@@ -1,6 +1,7 @@
-//! A set on its way into the bucket, in the order in which every copy of a repository is written.
+//! Uploads a signed set to the bucket, in the order in which every mirror is written.
 //!
-//! Releases come first. Before the first file of the set itself, the backup gets that set. From then on the set is certain.
+//! Releases come first. The set goes into the backup before its first metadata file is uploaded. From then on it is
+//! committed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -30,11 +31,11 @@ use crate::tasks::blocking;
 
 /// The only file that is ever replaced.
 const TIMESTAMP: &str = "metadata/timestamp.json";
-/// The fact under which the database has what left the lists, and when.
+/// Database key of the files that no metadata lists any more, and since when.
 const UNLISTED_KEY: &str = "bucket_left";
-/// Seconds for which that stays: machines may still download it.
+/// Seconds for which an unlisted file stays, because machines may still be downloading it.
 const RETENTION_S: i64 = 7 * 86_400;
-/// How long a change waits for a store that does not take the timestamp. It counts anyhow, and is shown later.
+/// Timeout for writing the timestamp. The change is committed regardless, and is served later.
 const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are read at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -44,7 +45,7 @@ pub(super) struct BucketUpload<'a> {
     signed: &'a Arc<SignedSet>,
     /// The backup has this set.
     is_committed: AtomicBool,
-    /// What no list names any more.
+    /// Files that no metadata lists any more.
     unlisted: Mutex<BTreeMap<String, UtcTime>>,
 }
 
@@ -53,12 +54,12 @@ impl<'a> BucketUpload<'a> {
         Self { lease, signed, is_committed: is_committed.into(), unlisted: Mutex::default() }
     }
 
-    /// Whether whoever is in charge next goes on from this set.
+    /// Whether any successor continues from this set.
     pub(super) fn is_committed(&self) -> bool {
         self.is_committed.load(Ordering::Relaxed)
     }
 
-    /// Removes what has left the lists long enough ago.
+    /// Removes the files that have been unlisted for long enough.
     pub(super) async fn prune(&self) -> io::Result<()> {
         let (mut unlisted, state) =
             (std::mem::take(&mut *lock(&self.unlisted)), self.lease.writer.storage.state.clone());
@@ -84,7 +85,7 @@ impl<'a> BucketUpload<'a> {
         Ok(())
     }
 
-    /// Shows the set to everybody.
+    /// Makes the set visible to all readers of the bucket.
     async fn replace_timestamp(&self) -> io::Result<()> {
         let bucket = &self.lease.bucket;
         let bytes = Bytes::from(self.signed.get("timestamp.json").cloned().unwrap_or_default());
@@ -93,7 +94,7 @@ impl<'a> BucketUpload<'a> {
             if before.as_ref().is_some_and(|before| before.bytes == bytes[..]) {
                 return Ok(());
             }
-            // After this look, another seed that takes over changes the timestamp, and the condition fails.
+            // A seed that takes over after this check changes the timestamp, so that the conditional write fails.
             let is_leader = {
                 let last = self.lease.last_backup.lock().await;
                 bucket.etag(BACKUP_PATH).await? == last.etag
@@ -116,7 +117,7 @@ impl MirrorSource for BucketUpload<'_> {
     }
 }
 
-/// A file of the repository. Waits for the disk.
+/// Opens a file of the repository. Blocks on the disk.
 fn open_file(storage: &NodeStorage, signed: &SignedSet, path: &str) -> io::Result<Option<ByteStream>> {
     let whole = |bytes: Vec<u8>| stream::iter([Ok(Bytes::from(bytes))]).boxed();
     let text = |name: &str| signed.get(name).map(|text| text.clone().into_bytes());
@@ -176,7 +177,7 @@ impl MirrorTarget for BucketUpload<'_> {
         self.lease.bucket.list(prefix)
     }
 
-    /// Notes that no list names the file any more.
+    /// Only records that the file is no longer listed. `prune` removes it later.
     fn remove<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<()>> {
         lock(&self.unlisted).insert(path.to_owned(), wall_clock());
         Box::pin(std::future::ready(Ok(())))

@@ -1,4 +1,4 @@
-//! Releases that the bucket has, and this seed lists and does not have: it has taken over from another one.
+//! After a failover, downloads from the bucket the releases that this seed lists and does not have.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -16,13 +16,12 @@ use crate::engine::transfer::web_seeds::{encrypted_path, manifest_path_of, path_
 use crate::runtime::event_loop::EventLoop;
 use crate::tasks::blocking;
 
-/// Most time between two tries.
 const MAX_BACKOFF: Duration = Duration::from_secs(10 * 60);
 /// Bytes that are fetched at a time.
 const PART_BYTES: u64 = 4 * 1024 * 1024;
 
 impl LeaderLease {
-    /// Fetches them, one after another. What fails is tried again, less and less often.
+    /// Downloads the missing artifacts one by one. Failures are retried with exponential backoff.
     pub(super) async fn refill(&self, event_loop: &EventLoop) {
         let Ok(Some(view)) = event_loop.query(|runtime| runtime.engine.catalog().cloned()).await else { return };
         let is_encrypted = !view.trusted.admits_guests();

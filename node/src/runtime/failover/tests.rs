@@ -19,7 +19,7 @@ struct SeedPair {
 }
 
 impl SeedPair {
-    /// The first one has a repository.
+    /// Creates a repository on the first machine.
     async fn new() -> Self {
         let pair = Self {
             scratch: tempfile::tempdir().expect("a temporary directory"),
@@ -56,7 +56,7 @@ impl SeedPair {
         until_free(&self.directory(name)).await;
     }
 
-    /// What another machine needs of the first one.
+    /// Copies the backup key from the first machine to the second.
     async fn copy_key(&self) {
         let key = std::fs::read_to_string(self.directory("one").join("bucket.key")).expect("the first start makes it");
         import_key(&self.config("two"), &key).await.expect("it fits");
@@ -195,7 +195,7 @@ async fn what_the_bucket_has_counts_though_this_disk_refuses_it() {
     pair.publish(&one, "1.0.0").await.expect("published");
     let mut repositories = std::fs::read_dir(pair.directory("one").join("metadata")).expect("readable");
     let signed = repositories.next().expect("there is one").expect("readable").path().join("signed");
-    // No file takes the place of a directory.
+    // A file cannot replace a directory.
     std::fs::remove_file(&signed).expect("what was signed last");
     std::fs::create_dir(&signed).expect("writable");
     pair.publish(&one, "1.1.0").await.expect("the bucket has it");

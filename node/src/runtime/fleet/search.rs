@@ -1,5 +1,5 @@
-//! Which machines a request asks for, and in which order. There may be a hundred thousand, so nothing is copied of those that
-//! are not in the answer.
+//! Filters, sorts and pages the fleet. There may be a hundred thousand machines, so only those in the response are
+//! copied.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -29,21 +29,21 @@ pub(super) struct FleetSnapshot<'a> {
     pub(super) now: UtcTime,
 }
 
-/// A product of a machine.
+/// One product on one machine.
 struct ProductEntry<'a> {
     followed: &'a (Product, Channel),
     record: &'a ProductRecord,
     status: MachineStatus<&'a str>,
 }
 
-/// A machine that a request asks for.
+/// A machine that matches a request.
 struct MachineMatch<'a> {
     peer: &'a PeerId,
     node: &'a NodeRecord,
     contact: MachinePresence,
-    /// That of its products which needs somebody most.
+    /// The most urgent state among the machine's products.
     state: Option<MachineState>,
-    /// The oldest version of the products that are asked for.
+    /// The oldest running version among the matching products.
     runs: Option<&'a Version>,
 }
 
@@ -57,23 +57,23 @@ impl MachineMatch<'_> {
             FleetOrder::Version => self.runs.cmp(&other.runs),
             FleetOrder::Seen => seen(self).cmp(&seen(other)),
         };
-        // Those that need somebody come first, then by name.
+        // Machines that need attention come first, then by name.
         let urgency = |found: &Self| found.state.unwrap_or(MachineState::Current);
         first.then_with(|| urgency(self).cmp(&urgency(other))).then_with(names).then_with(|| self.peer.cmp(other.peer))
     }
 }
 
-/// What a request asks for.
+/// The parsed filter of a request.
 struct FleetFilter<'a> {
     request: &'a FleetRequest,
-    /// In small letters.
+    /// The search words, in lower case.
     words: Vec<String>,
     /// The machine, if the request has its whole id.
     peer: Option<PeerId>,
 }
 
 impl<'a> FleetSnapshot<'a> {
-    /// How many machines match, and one page of them, each with those of its products that match.
+    /// Returns the number of matching machines and one page of them, each with its matching products.
     pub(super) fn search(&self, request: &FleetRequest) -> (u64, Vec<FleetNode>) {
         let words = request.search.iter().flat_map(|words| words.split_whitespace()).map(str::to_lowercase).collect();
         let peer = request
@@ -90,7 +90,7 @@ impl<'a> FleetSnapshot<'a> {
             .map(|number| usize::try_from(number).unwrap_or(usize::MAX));
         let end = offset.saturating_add(limit);
         if end < found.len() {
-            // Nobody asks for the order of those that come later.
+            // Machines after this page need not be sorted.
             found.select_nth_unstable_by(end, order);
             found.truncate(end);
         }
@@ -159,7 +159,7 @@ impl<'a> FleetSnapshot<'a> {
 }
 
 impl FleetFilter<'_> {
-    /// Whether a machine is asked for, whatever it runs.
+    /// Whether a machine matches the filter, ignoring its products.
     fn matches_machine(&self, peer: &PeerId, node: &NodeRecord) -> bool {
         let has_label = |wanted: &String| {
             let (key, value) =
@@ -176,7 +176,7 @@ impl FleetFilter<'_> {
             && self.request.ticket.as_ref().is_none_or(|name| node.terms.as_ref().is_some_and(|t| t.ticket == *name))
     }
 
-    /// Whether this product, or a machine without one in this state, has what the request says of products.
+    /// Whether a product matches the filter. A machine without products is matched by its `state`.
     fn matches_product(
         &self,
         node: &NodeRecord,
@@ -198,7 +198,7 @@ impl FleetFilter<'_> {
     }
 }
 
-/// Whether each of the words is somewhere in what a person sees of a machine and this product.
+/// Whether every word occurs in the displayed text of a machine and this product.
 fn contains_words(node: &NodeRecord, entry: Option<&ProductEntry<'_>>, words: &[String]) -> bool {
     let mut text = String::new();
     let mut add = |part: &dyn Display| {

@@ -1,4 +1,4 @@
-//! The numbers of a fleet in the types of the local API.
+//! Converts the fleet counters into the types of the local API.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,14 +9,14 @@ use updraft_protocol::time::UtcTime;
 use crate::control::fleet::{CountRow, FleetChannel, GateName, MachineState, ReasonRow};
 use crate::engine::fleet::counters::{FleetCounters, StatusGroup};
 
-/// Reasons of a channel that are shown. Machines choose their words, so that there can be any number.
+/// Most reasons shown for a channel. Machines supply the text, so there can be any number.
 const MAX_REASONS: usize = 20;
-/// Points of the curve of installs.
+/// Most points in the curve of installs.
 const MAX_POINTS: u64 = 60;
 
 type StatusCounts = BTreeMap<Arc<StatusGroup>, u64>;
 
-/// Sums up each channel that machines follow.
+/// Summarises each channel that machines follow.
 pub(super) fn channels(counters: &FleetCounters) -> Vec<FleetChannel> {
     let followed = counters.channels.iter().filter(|(_, count)| !count.groups.is_empty());
     let summary = followed.map(|(followed, count)| FleetChannel {
@@ -61,7 +61,7 @@ pub(super) fn reasons(kinds: &StatusCounts) -> Vec<ReasonRow> {
     reasons
 }
 
-/// How many had installed by which time, in few points.
+/// The cumulative number of installs over time, reduced to a few points.
 pub(super) fn curve(installed: &BTreeMap<UtcTime, u64>) -> Vec<(UtcTime, u64)> {
     let all: u64 = installed.values().sum();
     let step = all.div_ceil(MAX_POINTS).max(1);

@@ -1,4 +1,4 @@
-//! Asks a program of the machine whether what runs may be replaced now.
+//! The pre-install hook (the setting `ask`): a local program decides whether the running release may be replaced now.
 
 use std::path::Path;
 
@@ -13,11 +13,11 @@ use crate::runtime::open::wall_clock;
 use crate::store::state::StateDb;
 use crate::tasks::blocking;
 
-/// Begins the keys under which it is remembered to which release the program of a directory says no, and since when.
+/// Prefix of the database keys that record which release a directory's hook refuses, and since when.
 const KEY_PREFIX: &str = "not-now:";
 
 impl InstallWorker {
-    /// Asks a program; this thread does not wait for the answer.
+    /// Runs the pre-install hook in the background.
     pub(super) fn run_hook(
         &self,
         transaction: String,
@@ -40,14 +40,16 @@ impl InstallWorker {
         });
     }
 
-    /// A release starts, with a yes or without. The program may say no to the next one for as long as to this one.
+    /// Resets the refusal when a release starts, with or without the hook's approval. The hook may then delay the next
+    /// release for the full time.
     pub(super) fn forget_refusal(&self) {
         refused_since(&self.storage.state, &self.directory, "", 0, wall_clock());
     }
 }
 
-/// Since when the program says no to the release `refused`, which is empty if it said yes. A machine that is switched off
-/// every night must not begin to count each morning, and one that is offered a release every day not each day.
+/// Records and returns the time since which the hook has refused the release `refused`, which is empty after an
+/// approval. The count must not restart each morning on a machine that is off at night, nor each day on one that is
+/// offered a release daily.
 fn refused_since(state: &StateDb, directory: &str, refused: &str, max_delay_s: u32, now: UtcTime) -> UtcTime {
     let key = format!("{KEY_PREFIX}{directory}");
     let before: Option<(String, UtcTime)> = state.fact(&key).ok().flatten();
@@ -67,7 +69,7 @@ fn refused_since(state: &StateDb, directory: &str, refused: &str, max_delay_s: u
     since
 }
 
-/// The time in the last line of what the program said: `2026-12-22T18:00:00Z`, or `2h` from now.
+/// Parses the time in the last line of the hook's output: `2026-12-22T18:00:00Z`, or `2h` from now.
 fn parse_until(output: &str, now: UtcTime) -> Option<UtcTime> {
     let last = output.trim_end().lines().next_back()?.trim();
     let from_now =

@@ -1,4 +1,4 @@
-//! Products that come and go while the node runs, because they are assigned to this machine.
+//! Adds and uninstalls assigned products while the node runs.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::installer;
 use crate::store::state::StateError;
 
 impl InstallWorkers {
-    /// Takes note of what the releases of one more directory share.
+    /// Registers the shared data of one more install directory.
     pub(in crate::runtime) fn share(&mut self, subscription: &SubscriptionConfig) {
         let directory = subscription.directory.clone();
         self.shared.extend(directory.map(|directory| (directory, subscription.shared.clone())));
@@ -17,7 +17,7 @@ impl InstallWorkers {
 }
 
 impl InstallWorker {
-    /// Stops a product, removes it and forgets it. Returns where the files are that stay.
+    /// Stops a product, removes it and forgets it. Returns the paths of the files that remain.
     pub(super) fn remove(&self, activation: Option<&Activation>) -> Result<Vec<String>, String> {
         let (root, state) = (Path::new(&self.directory), &self.storage.state);
         let text = |error: installer::InstallError| error.to_string();

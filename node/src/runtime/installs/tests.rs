@@ -1,4 +1,4 @@
-//! Threads and lines of real directories over a real database, in which tables go missing for a while.
+//! Install workers with real directories and a real database, whose tables go missing for a while.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,13 +45,13 @@ impl Fixture {
         answer
     }
 
-    /// Everything that was asked of `directory` is done.
+    /// Waits until all queued steps of `directory` are done.
     async fn until_idle(&mut self, directory: &str) {
         self.step(directory, InstallJob::Install(check())).await;
         assert!(matches!(self.response().await, InstallResponse::Checked { .. }));
     }
 
-    /// Takes a table away, or gives it back.
+    /// Renames a table, to take it away or give it back.
     fn rename(&self, from: &str, to: &str) {
         let database = Connection::open(self.storage.store.state_path()).expect("it is there");
         database.execute_batch(&format!("ALTER TABLE {from} RENAME TO {to}")).expect("nobody writes now");
@@ -62,7 +62,7 @@ impl Fixture {
         rows.into_iter().map(|row| row.text).collect()
     }
 
-    /// A release in the store that cannot be unpacked, should its turn come.
+    /// A release in the store whose unpacking would fail.
     fn release(&self) -> Release {
         let mut builder = ManifestBuilder::new();
         builder.update(b"no archive");
@@ -155,7 +155,7 @@ async fn no_step_is_taken_before_its_line_and_the_line_is_written_once_it_can_be
     };
     assert!(failure.cause == FailureCause::Environment && failure.reason.contains("journal"), "{failure:?}");
     fixture.rename("elsewhere", "facts");
-    // Whoever asks again needs no new line.
+    // A retry needs no new line.
     fixture.step(&directory, switch()).await;
     let InstallResponse::Switched { result: Err(failure), .. } = fixture.response().await else {
         panic!("there is nothing there")
@@ -254,7 +254,7 @@ async fn one_directory_unpacks_at_a_time_and_holds_up_no_other_ones_health() {
     };
     fixture.step(&busy, InstallJob::Install(stage)).await;
     fixture.until_idle(&ill).await;
-    // Given up, it does not wait for its turn any more.
+    // An abandoned install stops waiting for its permit.
     fixture.installs.abandon(&busy, "one");
     let InstallResponse::Staged { result: Err(failure), .. } = fixture.response().await else { panic!("not given up") };
     assert!(failure.cause == FailureCause::Environment, "{failure:?}");

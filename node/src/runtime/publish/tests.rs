@@ -30,7 +30,7 @@ async fn a_new_product_belongs_to_the_publisher_that_was_first() {
         ids.push(keys.generate(label, None).expect("made").public().id());
         let keys = PublisherKeys::at(&keys.path(label), None).expect("a key file");
         let publisher = PublishSession { event_loop: node.event_loop.clone(), reply: reply.clone(), keys };
-        // Each began when nobody had the product.
+        // Each publisher began before the product existed.
         publisher.add_product(&product).await.expect("it is there");
     }
     let signers = catalog(&node).await.trusted.signers(&RoleName::releases(&product)).expect("a product");

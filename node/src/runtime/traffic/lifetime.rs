@@ -1,5 +1,5 @@
-//! What was moved since this node was set up. The counters of the engine and the network begin anew at each start, and forget
-//! artifacts that are removed. So what was added to them is noted here every few seconds.
+//! Traffic totals since this node was set up. The counters of the engine and the network reset at each start, and
+//! forget removed artifacts. So their increments are added up here every few seconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::runtime::open::wall_clock;
 use crate::runtime::worker::DiskJob;
 use crate::store::state::StateDb;
 
-/// The fact in the state database.
+/// Database key of the totals.
 const KEY: &str = "traffic";
-/// Between two looks at the counters.
+/// Interval between two samples of the counters.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// Between two notes on disk. So much is lost if the node is killed.
+/// Interval between two saves. This much is lost if the node is killed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
-/// Releases that have a row. Of older ones, only the sum is kept.
+/// Most releases with a row of their own. Only the sum is kept of older ones.
 const MAX_RELEASES: usize = 32;
 
 /// Product, version and size of a release.
@@ -30,22 +30,22 @@ type ReleaseInfo = (Product, String, u64);
 #[derive(Debug, Clone, Default)]
 struct TrafficSample {
     all: TrafficView,
-    /// Bytes that left, and machines that began to install it, by artifact or patch.
+    /// Bytes sent and installs begun, by artifact or patch.
     artifacts: BTreeMap<Digest, (u64, u64)>,
 }
 
 #[derive(Debug)]
 pub(in crate::runtime) struct LifetimeTraffic {
     pub(in crate::runtime) view: LifetimeView,
-    /// What is in `view` already.
+    /// The last sample, which `view` already includes.
     seen: TrafficSample,
-    /// When to look and to save next, counted from the start of the node.
+    /// The uptimes at which the next sample and the next save are due.
     next_sample: Duration,
     next_save: Duration,
 }
 
 impl LifetimeTraffic {
-    /// Goes on with what earlier runs have noted.
+    /// Continues from the totals that earlier runs saved.
     pub(in crate::runtime) fn restore(state: &StateDb) -> Self {
         let before = state.fact(KEY).unwrap_or_else(|error| {
             tracing::warn!(%error, "what was moved before is not known any more");
@@ -58,7 +58,8 @@ impl LifetimeTraffic {
         Self { view, seen: TrafficSample::default(), next_sample: Duration::ZERO, next_save: SAVE_INTERVAL }
     }
 
-    /// Adds what the counters show more than last time. `release`: that of an artifact, or to which a patch leads.
+    /// Adds the increase since the last sample. `release` finds the release of an artifact, or the one to which a patch
+    /// leads.
     fn add(&mut self, now: TrafficSample, release: impl Fn(&Digest) -> Option<ReleaseInfo>) {
         let before = std::mem::replace(&mut self.seen, now);
         let (view, now) = (&mut self.view, &self.seen);
@@ -103,7 +104,7 @@ fn row(view: &mut LifetimeView, product: Product, version: String) -> &mut Traff
 }
 
 impl Runtime {
-    /// Notes now and then what was moved.
+    /// Samples or saves the traffic totals, if either is due.
     pub(in crate::runtime) async fn track_traffic(&mut self) {
         let uptime = self.started.elapsed();
         if uptime >= self.lifetime.next_save {
@@ -113,7 +114,7 @@ impl Runtime {
         }
     }
 
-    /// Writes down what was moved, for the next start.
+    /// Saves the traffic totals for the next start.
     pub(in crate::runtime) async fn save_traffic(&mut self) {
         self.sample_traffic();
         self.lifetime.next_save = self.started.elapsed() + SAVE_INTERVAL;
@@ -121,7 +122,7 @@ impl Runtime {
         self.disk_job(DiskJob::Fact(KEY, view)).await;
     }
 
-    /// Adds what was moved since the last look.
+    /// Adds the traffic since the last sample.
     fn sample_traffic(&mut self) {
         self.lifetime.next_sample = self.started.elapsed() + SAMPLE_INTERVAL;
         let http = self.http_backend.throttle();

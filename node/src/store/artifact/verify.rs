@@ -1,11 +1,11 @@
-//! Held pieces are hashed once more: before they are sent if that was not done recently, and all of them if something is
-//! wrong.
+//! Reverification of held pieces: one piece before it is sent, unless it was verified recently, and all pieces after a
+//! fault.
 //!
-//! Disks lose bits, and somebody may write to the store's files. A neighbour that is sent a wrong piece
-//! takes this node for a liar and shuts it out for a week, and so does the next one. So a piece counts as recently verified
-//! for a day after it was hashed, and only while nobody has written to its file since it was complete. All pieces have one
-//! deadline; after a start, it is a day after they were saved. What a day's transfers cost does not show beside that: each
-//! piece is hashed once, however many get it.
+//! Disks corrupt bits, and other processes may write to the store's files. A neighbour that receives a corrupt piece
+//! bans this node for a week, and so does the next one. So a piece counts as recently verified for a day after it was
+//! hashed, and only while its file is unmodified since it was complete. All pieces share one deadline; after a start,
+//! it is a day after they were saved. The cost is small beside a day's transfers: each piece is hashed once, however
+//! many neighbours receive it.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -23,10 +23,10 @@ use super::super::pieces::LeafRange;
 use super::ArtifactHandle;
 use crate::lock::lock;
 
-/// How long nobody doubts the disk.
+/// Time for which a verified piece is trusted without hashing it again.
 const VERIFIED_TTL: Duration = Duration::from_secs(86_400);
 
-/// How a complete data file looks: when it was last written to, and its length. One that looks otherwise was written to.
+/// Modification time and length of a complete data file. A different stamp means that the file was written to.
 type DataFileStamp = (SystemTime, u64);
 
 fn stamp(metadata: &Metadata) -> io::Result<DataFileStamp> {
@@ -38,12 +38,12 @@ fn stamp(metadata: &Metadata) -> io::Result<DataFileStamp> {
 pub(super) struct RecentlyVerified {
     pieces: Bitmap,
     until: Instant,
-    /// How the complete data file looked.
+    /// Stamp of the data file when it was complete.
     stamp: Option<DataFileStamp>,
 }
 
 impl RecentlyVerified {
-    /// Of the artifact in `directory` when it is opened, with the pieces that were saved there.
+    /// Restores the set for the artifact in `directory`, whose saved pieces are `have`.
     pub(super) fn open(directory: &Path, have: &Bitmap) -> Self {
         let (data, now) = (directory.join("data"), Instant::now());
         let written = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
@@ -61,23 +61,23 @@ impl RecentlyVerified {
         Self { pieces, until: now + VERIFIED_TTL, stamp: None }
     }
 
-    /// Nothing more is written to the data file, unless by somebody else.
+    /// Records the stamp of the data file, to which the store will write no more.
     pub(super) fn complete(&mut self, data: &Path) {
         self.stamp = fs::metadata(data).and_then(|metadata| stamp(&metadata)).ok();
     }
 
-    /// Whether these pieces are among them.
+    /// Whether all of `pieces` were verified recently.
     pub(super) fn covers(&self, pieces: &Bitmap) -> bool {
         Instant::now() < self.until && pieces.iter().all(|piece| self.pieces.get(piece))
     }
 
-    /// A piece was hashed and is right.
+    /// Records that a piece was hashed and matches.
     pub(super) fn add(&mut self, piece: u32) {
         self.pieces.set(piece);
     }
 
-    /// The pieces that may be given away as they are. `stamp`: how their file looks; nothing while it is being
-    /// written.
+    /// The pieces that may be sent without hashing. `stamp` is the data file's current stamp, or `None` while it is
+    /// incomplete.
     fn current(&mut self, stamp: Option<DataFileStamp>, now: Instant) -> &Bitmap {
         let changed = self.stamp.is_some() && stamp.is_some() && stamp != self.stamp;
         if changed || now >= self.until {
@@ -89,13 +89,13 @@ impl RecentlyVerified {
 }
 
 impl ArtifactHandle {
-    /// When the data file was last written to; for whoever reads it by its path, and must stop where that changes.
+    /// Modification time of the data file. For callers that read the file by its path and must stop if it changes.
     pub(crate) fn modified(&self) -> Result<SystemTime, StoreError> {
         fs::metadata(&self.data).and_then(|metadata| metadata.modified()).map_err(StoreError::io("look at", &self.data))
     }
 
-    /// Whether the bytes in `range` may be sent, for whoever reads the file by its path. An error where they are not
-    /// held, or turn out to have rotted.
+    /// Checks that the bytes in `range` may be sent, for callers that read the file by its path. Fails if they are not
+    /// held or are corrupt.
     pub(crate) fn check(&self, range: &Range<u64>) -> Result<(), StoreError> {
         let _present = self.ensure_present()?;
         self.ensure_verified(self.held_in(range)?)
@@ -155,14 +155,14 @@ impl ArtifactHandle {
         Ok(is_intact)
     }
 
-    /// Whether the bytes of `piece` in the data file are the signed ones; they are in `buffer` then.
+    /// Reads `piece` into `buffer`, and returns whether it matches the manifest.
     fn read_and_verify(&self, piece: PieceIndex, buffer: &mut Vec<u8>) -> io::Result<bool> {
         buffer.resize(self.manifest.length_of(piece) as usize, 0);
         self.read_at(buffer, self.manifest.offset_of(piece))?;
         Ok(self.manifest.verify_piece(piece, buffer))
     }
 
-    /// Claims rotten pieces no longer, and saves the others.
+    /// Stops claiming the `corrupt` pieces, and saves the others.
     fn discard(&self, corrupt: &[PieceIndex]) -> Result<(), StoreError> {
         let mut saved = lock(&self.saved);
         for piece in corrupt {
@@ -177,7 +177,7 @@ impl ArtifactHandle {
         outcome
     }
 
-    /// The verified pieces; `None` while all are being looked at, when some may not count for a moment.
+    /// The verified pieces; `None` during a scan of all pieces, when the set may be incomplete for a moment.
     pub(crate) fn have_if_idle(&self) -> Option<Bitmap> {
         match self.scanning.try_lock() {
             Err(TryLockError::WouldBlock) => None,
@@ -185,12 +185,12 @@ impl ArtifactHandle {
         }
     }
 
-    /// Hashes every held piece. Returns those that are wrong or cannot be read, which are no longer held.
+    /// Hashes every held piece. Returns the corrupt or unreadable ones, which are no longer held.
     pub(crate) fn verify(&self) -> Result<Vec<u32>, StoreError> {
         let _scanning = lock(&self.scanning);
         let (have, mut buffer, mut corrupt) = (self.have(), Vec::new(), Vec::new());
         for piece in have.iter().filter_map(|index| self.manifest.index(index)) {
-            // For each piece anew, so that a removal does not wait for the whole pass.
+            // Taken again for each piece, so that a removal does not wait for the whole pass.
             let _present = self.ensure_present()?;
             if !self.read_and_verify(piece, &mut buffer).unwrap_or(false) {
                 corrupt.push(piece);
@@ -216,7 +216,7 @@ impl ArtifactHandle {
         Ok(())
     }
 
-    /// Holds `piece` if its bytes are on disk; leaves it alone while somebody writes it.
+    /// Holds `piece` if its bytes are on disk. Skips it if a download has written part of it.
     fn recover_piece(&self, piece: PieceIndex, buffer: &mut Vec<u8>) -> Result<(), StoreError> {
         let in_piece = self.leaves_in(piece);
         let Some(guard) = self.claim(&LeafRange { piece, in_piece, range: 0..in_piece })? else { return Ok(()) };

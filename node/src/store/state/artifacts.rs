@@ -1,5 +1,5 @@
-//! Artifacts that the store keeps although no metadata names them, because an operator fetched them by name (pinned). And the
-//! keys with which web servers have artifacts.
+//! Pinned artifacts, which the store keeps although no metadata names them, because an operator fetched them by name.
+//! Also the keys that encrypt artifacts on web servers.
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
@@ -7,32 +7,31 @@ use updraft_protocol::time::UtcTime;
 
 use super::{StateDb, StateError};
 
-/// The beginnings of the keys of these notes.
+/// Key prefixes of pins and of artifact keys.
 const PINNED: &str = "pinned/";
 const KEYS: &str = "artifact_keys/";
-/// From which a seed makes the keys.
+/// Key of the secret from which a seed derives artifact keys.
 const SECRET: &str = "artifact_secret";
 
 /// The keys of one artifact, each with the neighbour that sent it.
 type SentKeys = Vec<(PeerId, [u8; 32])>;
 
 impl StateDb {
-    /// Notes that an artifact stays until then.
+    /// Pins an artifact until the given time.
     pub(crate) fn put_pin(&self, artifact: &Digest, until: UtcTime) -> Result<(), StateError> {
         self.put_fact(&format!("{PINNED}{artifact}"), &until)
     }
 
-    /// Removes that note.
     pub(crate) fn remove_pin(&self, artifact: &Digest) -> Result<(), StateError> {
         self.remove_fact(&format!("{PINNED}{artifact}"))
     }
 
-    /// Every pinned artifact, and until when it stays.
+    /// Every pinned artifact, with the expiry of its pin.
     pub(crate) fn pins(&self) -> Result<Vec<(Digest, UtcTime)>, StateError> {
         self.facts(PINNED)
     }
 
-    /// Keeps the keys of an artifact.
+    /// Stores the keys of an artifact.
     pub(crate) fn put_artifact_keys(&self, artifact: &Digest, keys: &[(PeerId, [u8; 32])]) -> Result<(), StateError> {
         self.put_fact(&format!("{KEYS}{artifact}"), keys)
     }
@@ -68,7 +67,7 @@ mod tests {
         for artifact in [&one, &two] {
             database.put_pin(artifact, until).expect("pinned");
         }
-        // A note that cannot be read has no effect.
+        // An unreadable pin has no effect.
         database.put_fact("pinned/nonsense", "x").expect("put");
         drop(database);
         let database = StateDb::open(&path).expect("opened again");

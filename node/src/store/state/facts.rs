@@ -1,4 +1,4 @@
-//! Everything of which there is little: values in JSON by their names.
+//! The key-value table `facts`: small amounts of state, as JSON values.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -17,11 +17,15 @@ use crate::engine::io::{MembershipRecord, TurnRecord};
 const MEMBERSHIP: &str = "membership";
 const REPOSITORY: &str = "repository";
 const SUBSCRIPTIONS: &str = "subscriptions";
-/// How the keys of turns begin.
+/// Key prefix of turns.
 const TURN: &str = "turn ";
 
 impl StateDb {
-    /// Sets a single value.
+    /// Stores `value` under `key`.
+    ///
+    /// # Errors
+    ///
+    /// [`StateError::Database`] if the write fails.
     pub fn put_fact<T: Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<(), StateError> {
         self.put_text(key, &to_json(value))
     }
@@ -30,7 +34,7 @@ impl StateDb {
         self.write(|transaction| put(transaction, key, text))
     }
 
-    /// A single value.
+    /// The value stored under `key`.
     pub(crate) fn fact<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, StateError> {
         Ok(self.text(key)?.map(|text| from_json(&text)).transpose()?)
     }
@@ -39,7 +43,7 @@ impl StateDb {
         self.read(|connection| get(connection, key))
     }
 
-    /// Changes a single value, which begins as the default.
+    /// Updates the value under `key`. A missing value starts as the default.
     pub(super) fn update_fact<T: Default + Serialize + DeserializeOwned>(
         &self,
         key: &str,
@@ -52,7 +56,7 @@ impl StateDb {
         self.write(|transaction| remove(transaction, key))
     }
 
-    /// The values whose keys begin with `prefix`, each with the rest of its key. What cannot be read is left out.
+    /// The values whose keys begin with `prefix`, each with the rest of its key. Unreadable ones are skipped.
     pub(super) fn facts<K: FromStr, T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<(K, T)>, StateError> {
         let read = |(key, value): &(String, String)| Some((key.parse().ok()?, from_json(value).ok()?));
         Ok(self.texts(prefix)?.iter().filter_map(read).collect())
@@ -64,17 +68,18 @@ impl StateDb {
         self.rows(query, [prefix], |row| Ok((row.get(0)?, row.get(1)?)))
     }
 
-    /// Notes which repository this node follows, and the ticket that it was joined with; `None` if it was made here.
+    /// Stores which repository this node follows, and the ticket that it joined with; `None` if the repository was
+    /// created here.
     pub(crate) fn put_repository(&self, id: &Digest, ticket: Option<&str>) -> Result<(), StateError> {
         self.put_fact(REPOSITORY, &(id, ticket))
     }
 
-    /// The same. `None` while it follows none.
+    /// The repository and ticket stored by [`Self::put_repository`]. `None` while the node follows none.
     pub(crate) fn repository(&self) -> Result<Option<(Digest, Option<String>)>, StateError> {
         self.fact(REPOSITORY)
     }
 
-    /// Keeps this node's own grant and what was shut out, in place of what was kept before.
+    /// Replaces this node's stored grant and revocations.
     pub(crate) fn put_membership(&self, membership: &MembershipRecord) -> Result<(), StateError> {
         self.put_fact(MEMBERSHIP, membership)
     }
@@ -83,7 +88,7 @@ impl StateDb {
         Ok(self.fact(MEMBERSHIP)?.unwrap_or_default())
     }
 
-    /// Keeps that it is the turn of a machine to install, or is not any more.
+    /// Stores the turn of a machine to install, or removes it with `None`.
     pub(crate) fn put_turn(&self, peer: &PeerId, turn: Option<&TurnRecord>) -> Result<(), StateError> {
         let key = format!("{TURN}{peer}");
         turn.map_or_else(|| self.remove_fact(&key), |turn| self.put_fact(&key, turn))
@@ -93,7 +98,7 @@ impl StateDb {
         Ok(self.facts(TURN)?.into_iter().collect())
     }
 
-    /// Notes what this node installs and mirrors, in place of what it did before.
+    /// Replaces the stored list of products that this node installs and mirrors.
     pub(crate) fn put_subscriptions(&self, specs: &[SubscriptionSpec]) -> Result<(), StateError> {
         let specs: Vec<_> = specs.iter().map(|spec| (&spec.product, &spec.channel, &spec.directory)).collect();
         self.put_fact(SUBSCRIPTIONS, &specs)
@@ -107,14 +112,14 @@ impl StateDb {
     }
 }
 
-// The same within the transaction that `connection` is in. Values are texts of JSON.
+// These functions run within the current transaction of `connection`. Values are JSON text.
 
 fn get(connection: &Connection, key: &str) -> rusqlite::Result<Option<String>> {
     let mut query = connection.prepare_cached("SELECT value FROM facts WHERE key = ?1")?;
     query.query_row([key], |row| row.get(0)).optional()
 }
 
-/// What is there already is not written again: that succeeds on a full disk, too.
+/// Stores a value. An unchanged value is not written again, so that case succeeds on a full disk too.
 pub(super) fn put(connection: &Connection, key: &str, value: &str) -> rusqlite::Result<()> {
     let statement = "INSERT INTO facts (key, value) VALUES (?1, ?2)
                      ON CONFLICT (key) DO UPDATE SET value = excluded.value WHERE value <> excluded.value";

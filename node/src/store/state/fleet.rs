@@ -1,11 +1,11 @@
-//! The devices behind this node, and, at a seed, what it knows of the nodes of its fleet.
+//! The devices behind this node and, at a seed, the records of the nodes of its fleet.
 
 use updraft_protocol::peer::PeerId;
 
 use super::{StateDb, StateError, facts, to_json};
 use crate::engine::io::{DeviceKey, DeviceRecord, NodeRecord};
 
-/// How the keys of nodes and of devices begin.
+/// Key prefixes of nodes and of devices.
 const NODE: &str = "node ";
 const DEVICE: &str = "device ";
 
@@ -22,13 +22,17 @@ impl StateDb {
         self.remove_fact(&device_key(device))
     }
 
-    /// All devices that are remembered. What this version cannot read is left out.
+    /// All stored devices. Records that this version cannot read are skipped.
     pub(crate) fn devices(&self) -> Result<Vec<(DeviceKey, DeviceRecord)>, StateError> {
         let rows = self.facts::<String, DeviceRecord>(DEVICE)?.into_iter();
         Ok(rows.filter_map(|(device, record)| Some((serde_json::from_str(&device).ok()?, record))).collect())
     }
 
-    /// Keeps what is known of nodes, and forgets others.
+    /// Stores the `updated` node records and deletes the `removed` ones.
+    ///
+    /// # Errors
+    ///
+    /// [`StateError::Database`] if the write fails.
     pub fn put_nodes(&self, updated: &[(PeerId, NodeRecord)], removed: &[PeerId]) -> Result<(), StateError> {
         self.write(|transaction| {
             for (peer, node) in updated {
@@ -38,7 +42,7 @@ impl StateDb {
         })
     }
 
-    /// Every node that is known. What this version cannot read is left out.
+    /// All stored nodes. Records that this version cannot read are skipped.
     pub(crate) fn nodes(&self) -> Result<Vec<(PeerId, NodeRecord)>, StateError> {
         self.facts(NODE)
     }

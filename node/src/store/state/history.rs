@@ -1,4 +1,4 @@
-//! What happened, for people: a bounded log of installs, rollbacks, refusals, publications.
+//! The history for operators: a bounded log of installs, rollbacks, refusals and publications.
 
 use rusqlite::{Connection, params};
 use updraft_protocol::names::Product;
@@ -7,12 +7,11 @@ use updraft_protocol::time::UtcTime;
 use super::{StateDb, StateError, from_json, to_json};
 use crate::engine::io::{HistoryRow, NodeEvent};
 
-/// Entries that are kept. Bounds what years of updates, or a peer that is refused every second, do
-/// to the disk.
+/// Maximum number of entries. Bounds the disk use of years of updates, or of a peer that is refused every second.
 pub(crate) const MAX_HISTORY_ROWS: u32 = 10_000;
 
 impl StateDb {
-    /// Appends to the log and drops what is beyond [`MAX_HISTORY_ROWS`].
+    /// Appends to the log, and drops the oldest entries beyond [`MAX_HISTORY_ROWS`].
     pub(crate) fn append_history(&self, event: &NodeEvent, at: UtcTime) -> Result<(), StateError> {
         self.write(|transaction| append(transaction, event, at))
     }

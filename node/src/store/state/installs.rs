@@ -1,7 +1,7 @@
-//! The install journal, what is installed where, and what must not be installed.
+//! The install journal, the releases of each install directory, and holds and quarantines.
 //!
-//! The installer writes a line before each of its steps. After a crash the last line says where the node continues. So
-//! a step and what it changes are one transaction.
+//! The installer writes a journal entry before each of its steps. After a crash, the node continues from the last
+//! entry. So a step and its changes are one transaction.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,17 +16,17 @@ use updraft_protocol::time::UtcTime;
 use super::{StateDb, StateError, facts, history, to_json};
 use crate::engine::io::{AttemptOutcome, EventKind, InstalledRelease, JournalEntry, NodeEvent};
 
-/// How keys begin that end in the path of an install directory.
+/// Key prefixes that the path of an install directory follows.
 const JOURNAL: &str = "journal ";
 const RELEASES: &str = "releases ";
 const ASSIGNED: &str = "assigned ";
-/// Of a product, so that they stay when its directory moves.
+/// Key prefix of holds. They are stored by product, so that they stay when its directory moves.
 const HOLDS: &str = "holds ";
 
-/// Releases of a directory that are remembered. Bounds the row.
+/// Maximum number of kept releases, and of quarantined artifacts, for one directory. Bounds the row.
 const MAX_KEPT: usize = 1_000;
 
-/// What operators hold: a version, or none for every version, and why.
+/// The holds on a product: each a version (`None` for every version) and a reason.
 type HoldList = Vec<(Option<Version>, String)>;
 
 /// The key for a directory; only absolute UTF-8 paths have one.
@@ -43,10 +43,10 @@ fn holds_key(product: &Product) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DirectoryReleases {
     pub installed: Option<InstalledRelease>,
-    /// The release before that.
+    /// The release before the installed one.
     pub previous: Option<InstalledRelease>,
-    /// Those that were installed and proved themselves, latest first: what an operator may go back to. Whether the
-    /// tree is still there, the disk knows.
+    /// Releases that were installed and proved healthy, latest first: the candidates for a rollback by an operator.
+    /// Their trees may no longer be on disk.
     pub kept: Vec<InstalledRelease>,
     /// Artifacts that failed here, each with the reason.
     pub quarantine: BTreeMap<Digest, String>,
@@ -59,14 +59,14 @@ impl DirectoryReleases {
             self.kept.insert(0, installed.clone());
             self.kept.truncate(MAX_KEPT);
             (self.installed, self.previous) = (Some(installed.clone()), previous.clone());
-            // To go back to a release proves nothing about its bytes.
+            // A rollback to a release does not prove that its artifact is good.
             if outcome.kind == EventKind::Installed {
                 self.quarantine.remove(&installed.artifact);
             }
         }
         if let Some((artifact, reason)) = &outcome.quarantine {
             if self.quarantine.len() >= MAX_KEPT {
-                // Any of them: if it is offered again, it fails again.
+                // Evict any one: if it is offered again, it fails again.
                 self.quarantine.pop_first();
             }
             self.quarantine.insert(*artifact, reason.clone());
@@ -75,7 +75,11 @@ impl DirectoryReleases {
 }
 
 impl StateDb {
-    /// Writes a line of the journal, and with the last line of a transaction what it changes: all of it or nothing.
+    /// Writes a journal entry. If the entry ends an install attempt, also applies its outcome, atomically.
+    ///
+    /// # Errors
+    ///
+    /// [`StateError::InvalidPath`] if the directory is not absolute, or [`StateError::Database`] if the write fails.
     pub fn journal(&self, entry: &JournalEntry, now: UtcTime) -> Result<(), StateError> {
         let directory = Path::new(&entry.directory);
         let (journal, releases) = (key(JOURNAL, directory)?, key(RELEASES, directory)?);
@@ -89,15 +93,19 @@ impl StateDb {
         })
     }
 
-    /// The last line about `directory`. None also if it names a state that only later versions know.
+    /// The last journal entry for `directory`. `None` also if it names a state that only later versions know.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `directory` is not an absolute UTF-8 path, or if the read fails.
     pub fn last_entry(&self, directory: &Path) -> Result<Option<JournalEntry>, StateError> {
         let entry: Option<Value> = self.fact(&key(JOURNAL, directory)?)?;
         Ok(entry.and_then(|entry| serde_json::from_value(entry).ok()))
     }
 
-    /// Every directory that the journal has a line about, and its product.
+    /// Every directory that has a journal entry, with its product.
     pub(crate) fn install_directories(&self) -> Result<Vec<(PathBuf, Product)>, StateError> {
-        /// What every version can read of a line.
+        /// The part of a journal entry that every version can read.
         #[derive(Deserialize)]
         struct EntryProduct {
             product: Product,
@@ -107,6 +115,10 @@ impl StateDb {
     }
 
     /// The releases of `directory`; none if nothing was ever installed there.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `directory` is not an absolute UTF-8 path, or if the stored value cannot be read.
     pub fn releases(&self, directory: &Path) -> Result<DirectoryReleases, StateError> {
         Ok(self.fact(&key(RELEASES, directory)?)?.unwrap_or_default())
     }
@@ -125,7 +137,7 @@ impl StateDb {
         self.update_fact(&key(RELEASES, directory)?, |releases: &mut DirectoryReleases| releases.quarantine.clear())
     }
 
-    /// Notes that a product is installed in `directory` because it is assigned to this machine.
+    /// Records that a product is installed in `directory` because it is assigned to this machine.
     pub(crate) fn put_assigned(&self, directory: &Path, product: &Product) -> Result<(), StateError> {
         self.put_fact(&key(ASSIGNED, directory)?, product)
     }
@@ -134,7 +146,7 @@ impl StateDb {
         self.remove_fact(&key(ASSIGNED, directory)?)
     }
 
-    /// The directories of such products.
+    /// The install directories of assigned products, each with its product.
     pub(crate) fn assigned(&self) -> Result<Vec<(PathBuf, Product)>, StateError> {
         self.facts(ASSIGNED)
     }
@@ -160,7 +172,11 @@ impl StateDb {
         })
     }
 
-    /// The holds on `product`: a version, or none for every version, and why.
+    /// The holds on `product`: each a version (`None` for every version) and a reason.
+    ///
+    /// # Errors
+    ///
+    /// [`StateError::Database`] if the stored value cannot be read.
     pub fn holds(&self, product: &Product) -> Result<Vec<(Option<Version>, String)>, StateError> {
         Ok(self.fact(&holds_key(product))?.unwrap_or_default())
     }

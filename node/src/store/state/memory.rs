@@ -1,4 +1,4 @@
-//! What signed metadata taught this node for good: added and raised, never taken back by metadata.
+//! Permanent facts from signed metadata. Later metadata can add to them or raise them, but never revert them.
 //!
 //! `seen_targets.entry` is the SHA-256 of the whole signed entry, not of the artifact alone: a manifest or a channel that
 //! changes is a change too.
@@ -13,12 +13,12 @@ use crate::engine::io::{LearnedFacts, SecurityFloor};
 use crate::engine::metadata::clock::ClockBounds;
 use crate::engine::metadata::memory::MetadataMemory;
 
-/// The fact under which the latest believable time of signing is kept.
+/// Key of the latest plausible signing time.
 const SIGNED_AT: &str = "signed_at";
 const FLOORS: &str = "floors";
 
 impl StateDb {
-    /// Everything that is remembered.
+    /// Loads all permanent facts.
     pub(crate) fn memory(&self) -> Result<MetadataMemory, StateError> {
         let query = "SELECT path, entry FROM seen_targets";
         let targets =
@@ -31,7 +31,7 @@ impl StateDb {
         })
     }
 
-    /// Keeps what a verified set taught, in one transaction. A target that is known stays as it is.
+    /// Stores the facts from a verified set, in one transaction. A known target stays as it is.
     pub(crate) fn learn(&self, learned: &LearnedFacts) -> Result<(), StateError> {
         self.write(|transaction| {
             let mut statement = transaction.prepare_cached(

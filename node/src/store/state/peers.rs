@@ -1,5 +1,5 @@
-//! Peers that this node was connected to: where to dial first after a restart. And those that lied provably: refused and
-//! never dialled until their time is over.
+//! Known peers, which the node dials first after a restart, and bans of misbehaving peers, which it refuses and never
+//! dials until the ban ends.
 
 use updraft_protocol::limits::MAX_PEER_ADDRESSES;
 use updraft_protocol::peer::PeerId;
@@ -8,15 +8,16 @@ use super::{StateDb, StateError};
 use crate::engine::io::PeerBan;
 use crate::engine::peers::bans::MAX_BANS;
 
-/// Peers that are kept. Bounds what a stream of invented peers does to the disk: each one that is new writes all of them.
+/// Maximum number of stored peers. Bounds the disk writes that a stream of fake peers causes: each new one rewrites the
+/// whole list.
 pub(crate) const MAX_KNOWN_PEERS: usize = 128;
 
 const KNOWN_PEERS: &str = "known_peers";
 const BANS: &str = "bans";
 
 impl StateDb {
-    /// Puts a peer and at most 16 of its addresses first, and behind it those that are `connected` now: a stream of
-    /// newcomers must not drive out those that a restart is to find.
+    /// Stores a peer, with at most 16 of its addresses, at the front of the list, followed by the `connected` peers. So
+    /// a stream of new peers cannot evict the ones needed after a restart.
     pub(crate) fn remember_peer(
         &self,
         peer: &PeerId,
@@ -32,12 +33,12 @@ impl StateDb {
         })
     }
 
-    /// The known peers and their addresses, the one connected last first.
+    /// The known peers and their addresses, most recently connected first.
     pub(crate) fn known_peers(&self) -> Result<Vec<(PeerId, Vec<String>)>, StateError> {
         Ok(self.fact(KNOWN_PEERS)?.unwrap_or_default())
     }
 
-    /// Adds a ban or replaces that of the same peer. Those that end first go if there are more than [`MAX_BANS`].
+    /// Adds a ban, or replaces that of the same peer. Beyond [`MAX_BANS`], the bans that end first are dropped.
     pub(crate) fn put_ban(&self, ban: &PeerBan) -> Result<(), StateError> {
         self.update_fact(BANS, |bans: &mut Vec<PeerBan>| {
             bans.retain(|other| other.peer != ban.peer);
@@ -52,7 +53,7 @@ impl StateDb {
         self.update_fact(BANS, |bans: &mut Vec<PeerBan>| bans.retain(|ban| ban.peer != *peer))
     }
 
-    /// All bans, also those that are over: they make the next one longer.
+    /// All bans, including expired ones, which make the next ban longer.
     pub(crate) fn bans(&self) -> Result<Vec<PeerBan>, StateError> {
         Ok(self.fact(BANS)?.unwrap_or_default())
     }

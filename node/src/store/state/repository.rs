@@ -1,5 +1,5 @@
-//! What the database of a seed knows of its repository: rows that another seed takes over. The others are about this machine:
-//! what is installed here, and what was asked for here.
+//! The rows of a seed's database that belong to the repository, which another seed takes over at a failover. The other
+//! rows belong to this machine: its installs and the requests made on it.
 
 use rusqlite::Transaction;
 
@@ -9,7 +9,7 @@ use super::{StateDb, StateError};
 const TABLES: [(&str, &[&str]); 3] =
     [("facts", &["key", "value"]), ("history", &["entry"]), ("seen_targets", &["path", "entry"])];
 
-/// Facts of the repository, by the beginnings of their keys.
+/// Key prefixes of the facts that belong to the repository.
 const FACT_PREFIXES: [&str; 11] = [
     "repository",
     "membership",
@@ -24,7 +24,7 @@ const FACT_PREFIXES: [&str; 11] = [
     "bucket",
 ];
 
-/// The condition for rows of the repository in a table.
+/// The `WHERE` clause that selects the repository's rows of a table.
 fn repository_filter(table: &str) -> String {
     let begins = |prefix: &str| format!("substr(key, 1, {}) = '{prefix}'", prefix.len());
     if table == "facts" { format!("WHERE {}", FACT_PREFIXES.map(begins).join(" OR ")) } else { String::new() }
@@ -42,7 +42,7 @@ impl StateDb {
         Ok(rows)
     }
 
-    /// Puts these rows in place of those of the repository that are here.
+    /// Replaces the stored rows of the repository by `rows`.
     pub(crate) fn replace_repository(&self, rows: &[&str]) -> Result<(), StateError> {
         self.write(|transaction| {
             TABLES.iter().try_for_each(|(table, columns)| replace_rows(transaction, table, columns, rows))

@@ -79,7 +79,7 @@ fn happened(kind: EventKind, name: &str) -> NodeEvent {
     NodeEvent { kind, product, version, peer: None, text: "fine".to_owned() }
 }
 
-/// Some network shares have no memory that processes share. Here a link to nowhere stands in the way of it.
+/// Some network shares do not support shared memory. A dangling link simulates that here.
 #[test]
 fn a_database_opens_where_processes_cannot_share_memory() {
     let directory = tempfile::tempdir().expect("a temporary directory");

@@ -1,4 +1,4 @@
-//! Which failures of the state database pass, and what to do about them.
+//! Transient failures of the state database, and their remedies.
 
 use std::path::Path;
 
@@ -7,8 +7,8 @@ use rusqlite::ErrorCode;
 use super::StateError;
 
 impl StateError {
-    /// What to do about it, up to the name of the database's directory. Nothing if the fault is not in what surrounds the
-    /// database.
+    /// The remedy, as a phrase that the database's directory completes. `None` if the fault is not in the database's
+    /// environment.
     fn remedy(&self) -> Option<&'static str> {
         let Self::Database(error) = self else { return None };
         match error.sqlite_error_code()? {
@@ -22,17 +22,17 @@ impl StateError {
         }
     }
 
-    /// Whether the same row may be taken later.
+    /// Whether the same write may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
         self.remedy().is_some()
     }
 
-    /// What to do about it; the database lies in `directory`.
+    /// Advice for the operator about the database in `directory`.
     pub(crate) fn advice(&self, directory: &Path) -> String {
         format!("{} '{}'", self.remedy().unwrap_or("see what else uses"), directory.display())
     }
 
-    /// What a full disk makes of a statement.
+    /// The error of a statement on a full disk.
     #[cfg(test)]
     pub(crate) fn full_disk() -> Self {
         rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_FULL), None).into()

@@ -1,4 +1,4 @@
-//! Bytes that rotted, and what a crash or another hand left behind.
+//! Corrupt files, and leftovers of a crash or of other programs.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -85,7 +85,7 @@ fn a_piece_that_was_damaged_before_the_last_one_came_is_not_sent_after_a_restart
     assert!(matches!(read(&artifact, all[0]), Err(StoreError::CorruptPiece { piece: 0, .. })));
 }
 
-/// Whether the store found this wrong, and nothing else.
+/// Whether this is the store's only warning.
 fn warns(store: &Store, of: &str) -> bool {
     matches!(store.warnings(), [warning] if warning.contains(of))
 }

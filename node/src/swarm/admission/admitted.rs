@@ -1,6 +1,6 @@
-//! What connected nodes are in the repository.
+//! The membership of connected peers.
 //!
-//! libp2p takes a peer id and a connection from a transport, and nothing else. So what the doorkeeper found out is kept
+//! libp2p takes only a peer id and a connection from a transport. So the result of the admission handshake is kept
 //! here, for as long as the peer has a connection.
 
 use std::collections::HashMap;
@@ -14,7 +14,7 @@ use updraft_protocol::members::Member;
 
 use crate::lock::lock;
 
-/// What a peer proved last, on whichever of its connections. None: it was not let in yet.
+/// The membership that a peer proved last, on any of its connections. `None` until it is admitted.
 type MemberCell = Arc<Mutex<Option<Member>>>;
 
 /// The entries of all peers. Clones share them.
@@ -22,7 +22,7 @@ type MemberCell = Arc<Mutex<Option<Member>>>;
 pub(super) struct AdmittedPeers(Arc<Mutex<HashMap<PeerId, MemberCell>>>);
 
 impl AdmittedPeers {
-    /// The entry of a peer that has a new connection, which keeps it.
+    /// Returns the entry of a newly connected peer, and the connection wrapped so that it keeps the entry alive.
     pub(super) fn connected<M>(&self, peer: PeerId, muxer: M) -> (MemberCell, StreamMuxerBox)
     where
         M: StreamMuxer + Send + Unpin + 'static,
@@ -41,7 +41,7 @@ impl AdmittedPeers {
     }
 }
 
-/// A connection that keeps the entry of its peer.
+/// A connection that keeps the entry of its peer alive.
 struct TrackedMuxer<M> {
     inner: M,
     _entry: MemberCell,

@@ -1,7 +1,7 @@
 //! Reads and writes metadata messages: a big-endian `u32` length and that many bytes.
 //!
-//! libp2p clones the codec for each stream, writes the request with the clone and reads the answer
-//! with the same clone. That is how a clone knows how long the answer may be.
+//! libp2p clones the codec for each stream, writes the request with the clone and reads the response with the same
+//! clone. So a clone knows how long the response may be.
 
 use std::io;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use tokio::sync::Semaphore;
 use updraft_protocol::limits::MAX_META_REQUEST_BYTES;
 use updraft_protocol::meta::{MetaRequest, MetaResponse};
 
-/// KiB of answers that are being received by all streams together.
+/// Budget for the responses that all streams together are receiving.
 const MAX_RECEIVING_KIB: usize = 64 * 1024;
-/// Memory is taken in steps of this size, as bytes arrive: a length is only a promise.
+/// Memory is allocated in steps of this size as bytes arrive, because the announced length is untrusted.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// An answer, as bytes on its way out and decoded on its way in. Answers with the same bytes share them: a file that
-/// hundreds of slow readers ask for is in memory once.
+/// A response: encoded when outgoing, decoded when incoming. Identical responses share their bytes, so a file that
+/// hundreds of slow readers request is in memory once.
 #[derive(Debug)]
 pub(crate) enum ResponsePayload {
     Sent(Arc<Vec<u8>>),
@@ -29,7 +29,7 @@ pub(crate) enum ResponsePayload {
 /// The codec of one stream.
 #[derive(Debug, Clone)]
 pub(crate) struct MetaCodec {
-    /// Most bytes of the answer to what was asked on this stream.
+    /// Maximum size of the response to this stream's request.
     max_response_bytes: u64,
     receiving: Arc<Semaphore>,
 }
@@ -54,7 +54,7 @@ async fn read_bounded(stream: &mut (impl AsyncRead + Unpin), limit: u64, budget:
     }
     let announced = usize::try_from(announced).map_err(invalid)?;
     let mut message = Vec::new();
-    // Who announces much and sends little takes little from the others.
+    // A peer that announces much and sends little takes little of the budget.
     let mut taken = budget.acquire_many(0).await.map_err(invalid)?;
     while message.len() < announced {
         let start = message.len();
@@ -83,7 +83,7 @@ impl request_response::Codec for MetaCodec {
     where
         T: AsyncRead + Unpin + Send,
     {
-        // A request is too small to draw on the budget, which answers may have used up.
+        // A request is too small to draw on the budget, which responses may have used up.
         let own = Semaphore::new(MAX_RECEIVING_KIB);
         let message = read_bounded(stream, MAX_META_REQUEST_BYTES, &own).await?;
         MetaRequest::decode(&message).map_err(invalid)

@@ -42,7 +42,8 @@ pub(super) async fn receive(
                 Ok(message) => message,
                 Err(error) => return error.to_string(),
             };
-            // This node ended the session. A seed still hears how the machine is: it may not come back for a day.
+            // This node has ended the session. A seed still takes the machine's status, as the machine may not come
+            // back for a day.
             if handle.is_over() && !matches!(message, ControlMessage::Status(_)) {
                 continue;
             }
@@ -89,7 +90,7 @@ struct FrameBuffer {
 }
 
 impl FrameBuffer {
-    /// The body of the next frame that is there whole.
+    /// Returns the body of the next complete frame.
     fn next(&mut self) -> Result<Option<&[u8]>, CloseReason> {
         let buffered = &self.bytes[self.start..self.end];
         let Some(header) = buffered.first_chunk() else { return Ok(None) };
@@ -99,7 +100,7 @@ impl FrameBuffer {
         Ok(Some(body))
     }
 
-    /// Where to read to, and whether a frame was begun. Its length was found to be within bounds.
+    /// Returns the space to read into, and whether a frame is partly read. That frame's length was checked already.
     fn spare(&mut self) -> (&mut [u8], bool) {
         self.bytes.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
@@ -113,7 +114,7 @@ impl FrameBuffer {
     }
 }
 
-/// Waits for the next frame for as long as the peer gives signs of life on either stream.
+/// Waits for the next frame for as long as the peer is active on either stream.
 async fn read_first(
     handle: &Arc<SessionHandle>,
     stream: &mut (impl AsyncRead + Unpin),
@@ -131,8 +132,8 @@ async fn read_first(
     }
 }
 
-/// Writes what is queued, and a sign of life where nothing is. Ends when the outbox is closed and
-/// empty, or the peer does not read.
+/// Writes queued frames, or a keep-alive when idle. Ends when the outbox is closed and empty, or the peer does not
+/// read.
 pub(super) async fn send(
     context: &SessionContext,
     handle: &Arc<SessionHandle>,

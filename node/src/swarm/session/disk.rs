@@ -1,10 +1,10 @@
 //! Blocks on their way between the sessions and the store.
 //!
-//! To wake another thread costs more than to hash and write a block. So a session does that itself, as long as the disk
-//! does not hold it up. Other threads do what waits for the disk:
-//! - reads of what the system does not have in memory,
+//! Waking another thread costs more than hashing and writing a block. So a session does that inline, as long as the
+//! disk does not stall it. Blocking threads do the work that waits for the disk:
+//! - reads that miss the page cache,
 //! - syncs,
-//! - writes, while they take long: the system makes a program wait that writes faster than the disk.
+//! - writes, while they are slow: the kernel throttles a program that writes faster than the disk.
 
 use std::iter;
 use std::sync::{Arc, Mutex};
@@ -24,13 +24,13 @@ use crate::lock::lock;
 use crate::swarm::buffers::BlockBuffer;
 use crate::swarm::{BlockIo, BlockWriteResult, ReceivedBlock};
 
-/// More bytes are hashed on another thread, while the session receives.
+/// Largest block that is stored inline. A larger one is hashed on another thread while the session receives.
 const MAX_INLINE_BYTES: u32 = 512 * 1024;
-/// Milliseconds that hashing and copying may take. What takes longer waits for the disk, or for the processor.
+/// Milliseconds that hashing and copying may take. Any longer time was spent waiting for the disk or the processor.
 const WORK_MS: u64 = 4;
-/// Milliseconds for which the disk may hold up all connections.
+/// Milliseconds per second for which the disk may stall all connections.
 const STALL_BUDGET_MS: TokenRate = TokenRate { per_second: 100, burst: 50 };
-/// One write that hangs does not count for more.
+/// Cap on what one hanging write is charged to the stall budget.
 const MAX_STALL_MS: u64 = 1_000;
 
 /// A block that was received whole.
@@ -40,7 +40,7 @@ pub(super) struct BufferedBlock {
     pub(super) artifact: Digest,
     pub(super) block: BlockRange,
     pub(super) buffer: BlockBuffer,
-    /// The session ends after all of these are dropped: when the engine has the block's outcome.
+    /// Delays the end of the session until the engine has the block's outcome.
     #[expect(dead_code, reason = "it is only dropped")]
     pub(super) unreported: TaskTrackerToken,
 }
@@ -56,14 +56,14 @@ impl BufferedBlock {
 pub(in crate::swarm) struct BlockDisk {
     io: Arc<dyn BlockIo>,
     inputs: mpsc::Sender<SwarmInput>,
-    /// Threads that work for the sessions at once.
+    /// Limits the blocking threads that work for the sessions.
     slots: Arc<Semaphore>,
     started: Instant,
     stall_budget: Mutex<TokenBucket>,
 }
 
 impl BlockDisk {
-    /// Uses at most so many threads, and reports stored blocks to `inputs`.
+    /// Creates the disk access, which uses at most `threads` blocking threads and reports stored blocks to `inputs`.
     pub(in crate::swarm) fn new(io: Arc<dyn BlockIo>, threads: usize, inputs: mpsc::Sender<SwarmInput>) -> Arc<Self> {
         Arc::new(Self {
             io,
@@ -118,7 +118,7 @@ impl BlockDisk {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Whether writes do not hold up connections.
+    /// Whether the stall budget permits an inline write.
     fn may_write_inline(&self) -> bool {
         lock(&self.stall_budget).has_tokens(self.now_ms())
     }
@@ -181,7 +181,7 @@ mod tests {
         }
     }
 
-    /// Notes which threads write and save. A write takes `delay`.
+    /// Records which threads write and save. A write takes `delay`.
     #[derive(Default)]
     struct RecordingIo {
         delay: Mutex<Duration>,
@@ -207,7 +207,7 @@ mod tests {
         }
     }
 
-    /// Stores a block; what the engine learns.
+    /// Stores a block, and returns what is reported to the engine.
     async fn store(io: &Arc<RecordingIo>, disk: &Arc<BlockDisk>, reported: &mut mpsc::Receiver<SwarmInput>) -> String {
         lock(&io.wrote).clear();
         disk.store(arrived());

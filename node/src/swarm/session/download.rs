@@ -19,7 +19,7 @@ use crate::engine::io::SwarmInput;
 use crate::lock::lock;
 use crate::swarm::buffers::BufferQuota;
 
-/// Bytes that nobody asked for before the session ends. Bounds what a peer can make us read.
+/// Unsolicited bytes after which the session ends. Bounds what a peer can make us read.
 const MAX_UNSOLICITED_BYTES: u64 = 64 * 1024 * 1024;
 /// Bytes read at once of a block that is dropped.
 const DROP_CHUNK_BYTES: usize = 64 * 1024;
@@ -51,7 +51,7 @@ pub(super) async fn run(
                 if received.is_ok() {
                     let (from, unreported) = (Arc::clone(handle), unreported.token());
                     context.disk.store(BufferedBlock { from, artifact, block: header.block, buffer, unreported });
-                    // Others get their turn between two blocks.
+                    // Let other tasks run between two blocks.
                     yield_now().await;
                 }
                 received

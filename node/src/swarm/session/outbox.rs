@@ -9,10 +9,10 @@ use tokio::sync::Notify;
 use super::QueueFull;
 use crate::lock::lock;
 
-/// Bytes that may wait: the bitmaps of all artifacts that a session may speak of, when each is of
-/// usual size. Bounds what a peer that does not read costs.
+/// Maximum of queued bytes: enough for the bitmaps of all artifacts that a session may announce, when each is of usual
+/// size. Bounds what a peer that does not read costs.
 pub(crate) const MAX_BYTES: usize = 4 * 1024 * 1024;
-/// Frames that may wait.
+/// Maximum number of queued frames.
 const MAX_FRAMES: usize = 8192;
 /// Bytes handed to the stream at once.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -47,12 +47,12 @@ impl ControlOutbox {
         Self { queue: Mutex::default(), changed: Notify::new(), total: Arc::clone(total) }
     }
 
-    /// Bytes that wait.
+    /// Number of queued bytes.
     pub(super) fn bytes(&self) -> usize {
         lock(&self.queue).bytes
     }
 
-    /// Forgets what waits, and takes nothing more.
+    /// Drops all queued frames and closes the queue.
     pub(super) fn discard(&self) {
         let mut queue = lock(&self.queue);
         self.total.fetch_sub(queue.bytes, Ordering::Relaxed);
@@ -75,7 +75,7 @@ impl ControlOutbox {
         Ok(())
     }
 
-    /// Lets [`Self::batch`] end once what waits is taken.
+    /// Closes the queue. [`Self::batch`] ends once the queue is drained.
     pub(super) fn close(&self) {
         lock(&self.queue).closed = true;
         self.changed.notify_one();

@@ -1,7 +1,7 @@
-//! Which blocks a session may bring.
+//! The outstanding block requests of a session.
 //!
-//! A block that was asked for is taken once. One that was cancelled may be under way and arrive all
-//! the same: it is dropped and not held against the peer. Any other is unsolicited.
+//! A requested block is accepted once. A cancelled block may be in flight and still arrive: it is dropped and not held
+//! against the peer. Any other block is unsolicited.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -11,14 +11,14 @@ use updraft_protocol::transfer::BlockRange;
 
 use super::QueueFull;
 
-/// What a block that arrives is.
+/// The classification of an incoming block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BlockArrival {
-    /// Asked for, of this artifact.
+    /// A requested block of this artifact.
     Expected(Digest),
-    /// Of this artifact, and cancelled too late to stop it.
+    /// A block of this artifact that was cancelled too late to stop it.
     Late(Digest),
-    /// Never asked for, or sent twice.
+    /// A block that was never requested, or was sent twice.
     Unsolicited,
 }
 
@@ -26,7 +26,7 @@ pub(super) enum BlockArrival {
 #[derive(Debug, Default)]
 pub(super) struct BlockRequests {
     requests: HashMap<(u32, BlockRange), Digest>,
-    /// Cancelled lately, oldest first.
+    /// Recently cancelled requests, oldest first.
     cancelled: VecDeque<(u32, BlockRange, Digest)>,
 }
 

@@ -1,7 +1,7 @@
 //! The sending half of the data stream: blocks from the store to the network.
 //!
-//! While one block is sent the next is read from the store, and no more than that: what a peer does not take stays on
-//! disk. A long block is read and sent in parts, so that many peers who take nothing hold little memory.
+//! While one block is sent the next is read from the store, and no more than that: data that a peer does not read stays
+//! on disk. A long block is read and sent in parts, so that many peers that do not read hold little memory.
 
 use std::convert::Infallible;
 
@@ -14,10 +14,10 @@ use crate::engine::io::SwarmInput;
 use crate::lock::lock;
 use crate::swarm::buffers::{BlockBuffer, BufferQuota};
 
-/// Bytes of a block that are read at a time. What was read can no longer be withdrawn.
+/// Bytes of a block that are read at a time. A block can no longer be cancelled once its first part is read.
 pub(super) const PART_BYTES: usize = 256 * 1024;
 
-/// What is read of a block at once: all of it, unless it is long.
+/// The part of a block that is read at once: all of it, unless the block is long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct BlockPart {
     upload: QueuedBlock,
@@ -31,7 +31,7 @@ impl BlockPart {
         Self { upload, start: 0, length: upload.block.length }
     }
 
-    /// Keeps at most so many bytes, whole leaves, and returns the others.
+    /// Keeps at most `max_bytes`, in whole leaves, and returns the rest.
     fn split_off(&mut self, max_bytes: usize) -> Option<Self> {
         let max = u32::try_from(max_bytes).unwrap_or(u32::MAX);
         let rest = self.length.checked_sub(max).filter(|rest| *rest > 0)?;
@@ -212,7 +212,7 @@ mod tests {
         (common, told)
     }
 
-    /// Begins to send a peer blocks of a MiB each; the peer's end of the stream.
+    /// Starts sending blocks of one MiB each to a peer. Returns the peer's end of the stream.
     fn send(sessions: &mut JoinSet<CloseReason>, common: &SessionContext, number: u8, blocks: u64) -> DuplexStream {
         let (near, far) = duplex(16 * 1024);
         let handle =
@@ -247,7 +247,7 @@ mod tests {
     async fn peers_that_do_not_read_starve_no_other_peer() {
         let (common, _told) = common(u64::MAX);
         let mut sessions = JoinSet::new();
-        // As many as there are places for; each is owed more than it would be sent at once.
+        // As many peers as there are slots; each is owed more than it would be sent at once.
         let idle: Vec<DuplexStream> = (0..64).map(|number| send(&mut sessions, &common, number, 4)).collect();
         tokio::time::sleep(Duration::from_millis(200)).await;
         let stream = send(&mut sessions, &common, 64, 4);

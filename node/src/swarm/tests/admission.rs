@@ -1,4 +1,4 @@
-//! Who is let in, and what the others are told.
+//! The admission handshake: which nodes are admitted, and what the others learn.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::engine::io::{SwarmEffect, SwarmInput};
 use crate::swarm::admission::next_stream;
 use crate::swarm::{muxer, tls};
 
-/// A connection with a node, on which nothing was said yet.
+/// Connects to a node without starting the handshake.
 async fn connect_raw(address: &str) -> StreamMuxerBox {
     let keypair = identity(666).keypair;
     let over_tcp = tcp::tokio::Transport::new(tcp::Config::new())
@@ -40,7 +40,7 @@ async fn connect_raw(address: &str) -> StreamMuxerBox {
     }
 }
 
-/// Says something on a stream of its own.
+/// Sends bytes on a new stream.
 async fn send(muxer: &mut StreamMuxerBox, bytes: &[u8]) -> SubstreamBox {
     let mut stream = next_stream(muxer, StreamMuxerBox::poll_outbound).await.expect("the connection is up");
     stream.write_all(bytes).await.expect("the connection is up");
@@ -48,7 +48,7 @@ async fn send(muxer: &mut StreamMuxerBox, bytes: &[u8]) -> SubstreamBox {
     stream
 }
 
-/// All that comes on a stream, until it or the connection ends.
+/// Reads a stream until it or the connection ends.
 async fn read_response(mut stream: SubstreamBox) -> Vec<u8> {
     let mut heard = Vec::new();
     let _ = within("the end of a stream", stream.read_to_end(&mut heard)).await;
@@ -60,7 +60,7 @@ fn frame(json: &str) -> Vec<u8> {
     [&length.to_be_bytes(), json.as_bytes()].concat()
 }
 
-/// Why the node that was dialled, or this one, did not let the other in.
+/// The reason why either side refused admission.
 async fn refusal(node: &mut SwarmNode) -> Option<Refusal> {
     node.wait("a failed dial", |input| match input {
         SwarmInput::DialFailed { refusal, .. } => Some(refusal),
@@ -76,7 +76,7 @@ async fn an_unknown_node_gets_a_refusal_and_not_a_byte_more() {
     for address in node.addresses.clone() {
         let mut muxer = connect_raw(&address).await;
         let first = send(&mut muxer, &frame("{}")).await;
-        // It goes on as if it had been let in.
+        // The client goes on as if it had been admitted.
         let second = send(&mut muxer, b"\x13/multistream/1.0.0\n\x0f/ipfs/id/1.0.0\n").await;
         assert_eq!(read_response(first).await, frame(r#"{"refused":"unknown"}"#), "{address}");
         assert!(read_response(second).await.is_empty(), "{address}");
@@ -110,7 +110,7 @@ async fn oversized_and_malformed_credentials_get_no_response() {
     connect(&mut SwarmNode::with_seed(2, TCP).await, &mut node).await;
 }
 
-/// A machine that has a ticket, and was never here.
+/// A machine that has a ticket and is not yet enrolled.
 async fn newcomer(seeds: &[&PeerId]) -> SwarmNode {
     let identity = identity(2);
     let peer = identity.peer_id();
@@ -140,7 +140,7 @@ async fn a_newcomer_with_a_ticket_is_admitted_by_a_seed_and_then_by_others() {
         let found = seed.wait("a newcomer", member).await;
         assert!(found.is_new && found.standing == Standing::Member);
         assert_eq!(found.grant.map(|grant| grant.terms), Some(claims()));
-        // The seed sends a grant, and the engine makes another door.
+        // The seed sends a grant, and the engine sets a new admission policy.
         newcomer.apply(SwarmEffect::SetAdmission(Arc::new(policy(&newcomer.peer, Standing::Member)))).await;
         newcomer.dial(&other.peer, &other.addresses).await;
         assert!(!other.wait("a member", member).await.is_new);

@@ -1,4 +1,4 @@
-//! How fast blocks move, and at what cost: run by hand, in a release build, on a quiet machine.
+//! Benchmark of block throughput and CPU cost: run by hand, in a release build, on a quiet machine.
 //!
 //! `cargo test --release -p updraft --lib -- --ignored --nocapture --test-threads 1 bench`
 
@@ -19,7 +19,7 @@ use crate::swarm::{BlockIo, BlockWriteResult, ReceivedBlock, SwarmHandle, spawn}
 /// Blocks of 1 MiB that are moved.
 const BLOCKS: u64 = 1024;
 
-/// How many of them are asked for at any time.
+/// Number of blocks that are requested at any time.
 const DEPTH: u64 = 32;
 
 /// Reads anything, writes nowhere.

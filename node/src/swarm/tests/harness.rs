@@ -35,7 +35,7 @@ pub(super) const TCP: &str = "/ip4/127.0.0.1/tcp/0";
 pub(super) const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 pub(super) const MIB: u32 = 1024 * 1024;
 pub(super) const ARTIFACT: Digest = Digest::ZERO;
-/// Waits, but not for ever.
+/// Waits for a future, with a timeout.
 pub(super) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("{what} did not happen"))
 }
@@ -108,17 +108,17 @@ pub(super) fn repository() -> Digest {
     Digest::of(b"a repository")
 }
 
-/// The key that lets machines in.
+/// The key that signs grants.
 pub(super) fn members_key() -> SigningKey {
     SigningKey::from_seed([7; 32])
 }
 
-/// What their ticket permits.
+/// The claims of the nodes' ticket.
 pub(super) fn claims() -> Terms {
     Terms::new("everybody".parse().expect("a name"), 0)
 }
 
-/// The door of a node that was let in.
+/// The admission policy of an enrolled node.
 pub(super) fn policy(peer: &PeerId, role: Standing) -> Door {
     let grant = Grant { standing: role, terms: claims(), expires: None };
     let grant = grant.sign(Holder::Machine(peer), &repository(), &members_key());
@@ -267,7 +267,7 @@ pub(super) async fn connect(dialler: &mut SwarmNode, listener: &mut SwarmNode) {
     assert!(matches!(listener.control().await, ControlMessage::Hello(_)));
 }
 
-/// The transports of a node that was let in.
+/// The transports of an enrolled node.
 pub(super) fn transports(identity: &SwarmIdentity) -> Boxed<(libp2p::PeerId, StreamMuxerBox)> {
     let keypair = &identity.keypair;
     let doorkeeper = AdmissionControl::new(keypair.public().to_peer_id(), Arc::new(|_: &[PublicKey]| Vec::new()));
@@ -276,7 +276,7 @@ pub(super) fn transports(identity: &SwarmIdentity) -> Boxed<(libp2p::PeerId, Str
     transports.expect("they can be set up")
 }
 
-/// A session with the node at `address`, whose streams are in the hands of the test. It ends with the task.
+/// Opens a session with the node at `address` and returns its raw streams. The session ends with the task.
 pub(super) async fn raw_session(
     identity: &SwarmIdentity,
     address: &str,

@@ -14,7 +14,7 @@ use super::harness::{ARTIFACT, SwarmNode, TCP, block, identity, raw_session, wit
 use crate::engine::io::{SwarmEffect, SwarmInput};
 use crate::swarm::streams::SessionStreams;
 
-/// A peer that holds its session's streams in its hands.
+/// A peer whose session streams the test controls directly.
 struct HostilePeer {
     peer: PeerId,
     control: Stream,
@@ -103,7 +103,7 @@ async fn a_peer_that_reads_no_blocks_costs_no_more_than_two() {
     })
     .await;
     assert!(sent <= 4, "{sent} blocks fit into buffers on the way");
-    // The engine hands over no more. A session that gets more all the same ends, and its queue does not grow.
+    // The engine never queues more. A session that still gets more ends, and its queue does not grow.
     for number in 0..16 {
         let (peer, block) = (hostile.peer.clone(), block(MAX_QUEUED_REQUESTS as u64 + number));
         node.apply(SwarmEffect::SendBlock { peer, handle: 1, artifact: ARTIFACT, block }).await;

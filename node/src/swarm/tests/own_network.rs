@@ -1,4 +1,4 @@
-//! What needs a network of its own, whose addresses a test can change.
+//! Tests that need their own network namespace, in which they can change addresses.
 
 use std::io::Write as _;
 use std::process::Command;

@@ -341,7 +341,7 @@ async fn effects_are_taken_though_nobody_takes_inputs() {
     }
 }
 
-/// A swarm that speaks with nobody: the multicast sockets of this process, by their port.
+/// The sockets of this process that are bound to the mDNS port.
 fn multicast_sockets() -> std::collections::BTreeSet<String> {
     const PORT: &str = ":14E9"; // 5353
     let mine: std::collections::BTreeSet<String> = std::fs::read_dir("/proc/self/fd")

@@ -1,4 +1,4 @@
-//! Which addresses peers elsewhere are told, and that a crowd of strangers leaves places to others.
+//! Addresses that remote peers are sent, and slots that a flood of unadmitted connections leaves to others.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
@@ -18,12 +18,12 @@ use crate::platform::descriptors::raise_limit;
 /// An address of this machine that is not loopback.
 fn outside() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    // Nothing is sent: the system only looks for the way.
+    // No packet is sent: the kernel only looks up the route.
     socket.connect("198.51.100.1:9").ok()?;
     socket.local_addr().ok().map(|own| own.ip()).filter(|ip| !ip.is_loopback())
 }
 
-/// The addresses that a node says it has, to one that dials it at `address`.
+/// The addresses that a node announces to a peer that dials it at `address`.
 async fn announced_at(address: &str) -> Vec<String> {
     let (mut lanes, _runs) = raw_session(&identity(3), address).await;
     within("what it says of itself", async {
@@ -62,7 +62,7 @@ async fn remote_peers_get_no_address_that_is_another_machine_to_them() {
     assert!(near.iter().any(|address| scope_of(address) <= AddressScope::Link), "{near:?}");
 }
 
-/// A connection on which nothing is ever said.
+/// Opens a connection on which nothing is ever sent.
 fn silent(from: Ipv4Addr, to: SocketAddr) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.bind(&SocketAddr::from((from, 0)).into())?;

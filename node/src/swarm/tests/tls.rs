@@ -1,4 +1,4 @@
-//! TLS against itself, against stock libp2p, and against certificates that lie.
+//! TLS against itself, against stock libp2p, and against forged certificates.
 
 use std::fmt::Display;
 
@@ -24,7 +24,7 @@ fn sockets() -> (MemorySocket, MemorySocket) {
     (one.compat(), other.compat())
 }
 
-/// Who the remote is, once a message went each way: a dialler learns only then that it was refused.
+/// Returns the remote's peer id once a message went each way: a dialler learns only then that it was refused.
 async fn exchange<S, E>(upgrade: impl Future<Output = Result<(PeerId, S), E>>) -> HandshakeResult
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -39,7 +39,7 @@ where
     Ok(peer)
 }
 
-/// What the dialler and the listener think of each other.
+/// Runs a handshake, and returns the results of the dialler and the listener.
 async fn handshake<D, L, S, T>(dialler: D, listener: L) -> (HandshakeResult, HandshakeResult)
 where
     D: OutboundConnectionUpgrade<MemorySocket, Info = &'static str, Output = (PeerId, S)>,
@@ -98,7 +98,7 @@ fn params(extensions: Vec<CustomExtension>) -> CertificateParams {
     params
 }
 
-/// What a node with these keys presents if it is honest.
+/// The certificate that an honest node with these keys presents.
 fn honest(keypair: &Keypair, key: &KeyPair) -> CertificateParams {
     params(vec![extension(&keypair.public(), keypair, key)])
 }
@@ -107,7 +107,7 @@ fn signed(params: CertificateParams, key: &KeyPair) -> CertificateDer<'static> {
     params.self_signed(key).expect("it can be signed").into()
 }
 
-/// Dials ours and is dialled by ours; then the same with a stock node, which must judge alike.
+/// Asserts that our upgrade refuses `hostile` in both directions, and that stock libp2p does too.
 async fn is_refused(what: &str, hostile: TlsUpgrade) {
     let keypair = Keypair::generate_ed25519();
     let verdicts = [
@@ -142,7 +142,7 @@ async fn ours_dials_a_stock_node() {
     assert_eq!((dialler, listener), (Ok(own.public().to_peer_id()), Ok(stock.public().to_peer_id())));
 }
 
-/// The counterpart of all below: what they change is what gets them refused.
+/// The control for the tests below: only what they change gets their certificates refused.
 #[tokio::test]
 async fn an_honest_certificate_written_here_is_accepted() {
     let (keypair, key, own) = (Keypair::generate_ed25519(), certificate_key(), Keypair::generate_ed25519());

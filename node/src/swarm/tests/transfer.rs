@@ -1,4 +1,4 @@
-//! Blocks: asked for, sent, stored, cancelled; what they must not hold up.
+//! Blocks that are requested, sent, stored and cancelled, and the messages that they must not delay.
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::transfer::ControlMessage;
@@ -8,7 +8,7 @@ use super::harness::{ARTIFACT, QUIC, SwarmNode, TCP, block, connect};
 use crate::engine::io::{BlockOutcome, SwarmEffect, SwarmInput};
 use crate::lock::lock;
 
-/// Asks for blocks, sends what is asked for, until all have arrived. At most `depth` are under way.
+/// Requests blocks and serves the requests, until all have arrived. At most `depth` are in flight.
 pub(super) async fn fetch(from: &mut SwarmNode, to: &mut SwarmNode, blocks: u64, depth: u64) {
     let (mut asked, mut arrived) = (0, 0);
     let source = from.peer.clone();
@@ -55,7 +55,7 @@ pub(super) async fn fetch(from: &mut SwarmNode, to: &mut SwarmNode, blocks: u64,
     tokio::join!(receive, send);
 }
 
-/// Introduces two nodes to each other. What the first one sends takes a second for each block.
+/// Connects two nodes over a link on which each block of the first takes a second.
 async fn behind_slow_link(from: &mut SwarmNode, to: &mut SwarmNode) -> TcpRelay {
     let port = from.addresses[0].rsplit('/').next().and_then(|port| port.parse().ok()).expect("a TCP address");
     let link = TcpRelay::start(([127, 0, 0, 1], port).into());
@@ -140,13 +140,13 @@ async fn a_peer_that_floods_with_unsolicited_blocks_loses_its_session() {
 async fn a_cancelled_block_is_dropped_and_not_held_against_the_peer() {
     let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
     connect(&mut to, &mut from).await;
-    // More than would end the session, had nobody asked for it.
+    // Enough to end the session if the blocks were unsolicited.
     for number in 0..70 {
         to.apply(SwarmEffect::Request { peer: from.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(number) })
             .await;
         to.apply(SwarmEffect::Cancel { peer: from.peer.clone(), handle: 7, block: block(number) }).await;
     }
-    // Its end of the session takes them in turn: after the last it has received all, and so has this node.
+    // The sender handles messages in order: after the last one it has received all, and so has this node.
     while from.control().await != (ControlMessage::Cancel { handle: 7, block: block(69) }) {}
     for number in 0..70 {
         from.apply(SwarmEffect::SendBlock {

@@ -1,7 +1,7 @@
-//! What a certificate must be for libp2p, as a client and as a server.
+//! Verifies libp2p certificates, as a client and as a server.
 //!
-//! rustls asks; libp2p-tls's own parser and signature check answer. Nothing of a certificate is
-//! judged here but how many there are.
+//! rustls calls the verifier, which delegates to the parser and signature check of libp2p-tls. Only the number of
+//! certificates is checked here.
 
 use libp2p::tls::certificate;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -24,7 +24,7 @@ impl PeerCertVerifier {
     }
 }
 
-/// What rustls asks of the signatures of both sides.
+/// The signature checks that rustls needs for both sides.
 macro_rules! signature_checks {
     () => {
         fn verify_tls12_signature(

@@ -11,7 +11,7 @@ use crate::admission::AdmissionRequest;
 use crate::swarm::SwarmIdentity;
 
 const KEY: ArtifactKey = ArtifactKey([7; 32]);
-/// Of this repository.
+/// The id of the repository.
 const REPOSITORY: Digest = Digest::ZERO;
 
 pub(super) fn key_request(artifact: Digest) -> Option<PendingAdmission> {
@@ -24,7 +24,7 @@ fn grant() -> Signed {
     Grant::new(Standing::Member, terms, now).sign(Holder::Bearer, &REPOSITORY, &SigningKey::from_seed([2; 32]))
 }
 
-/// Has the artifact encrypted, and answers questions as `admit` does.
+/// Serves the artifact encrypted, and handles admission requests with `admit`.
 async fn serve_encrypted(
     admit: impl Fn(&AdmissionRequest) -> HttpResponse<Body> + Clone + Send + Sync + 'static,
 ) -> (SocketAddr, Arc<AtomicUsize>) {

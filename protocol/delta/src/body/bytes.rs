@@ -1,10 +1,9 @@
-//! Corrects the bytes of a wrong window that are no references.
+//! Corrects the bytes of a wrong window that are outside references.
 //!
-//! For each group of 16 bytes, one bit says whether all are as before. If not, one bit says so for each of them. If a
-//! byte changed, the new one follows. All of it is expected from what surrounds the byte, and from earlier edits of the
-//! same bytes. Example: a function got a larger stack frame, so
-//! `[rsp+0x20]` became `[rsp+0x30]`. All other accesses to the stack grow by 0x10, too: after a few of them, they
-//! cost little.
+//! For each group of 16 bytes, one bit says whether all are unchanged. If not, one bit says so for each of them. If a
+//! byte changed, the new one follows. All of this is predicted from the surrounding bytes, and from earlier edits of
+//! the same bytes. Example: a function got a larger stack frame, so `[rsp+0x20]` became `[rsp+0x30]`. All other
+//! accesses to the stack grow by 0x10, too: after a few of them, they cost little.
 
 use std::array::from_fn;
 
@@ -13,32 +12,35 @@ use crate::coder::PatchCoder;
 use crate::model::{BitMixer, BitModel, ByteModel, hash};
 use crate::region::{REGION_KINDS, RegionKind};
 
-/// What happened to the same 16 old bytes before.
+/// The outcome at an earlier occurrence of the same 16 old bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PriorEdit {
     Unknown = 0,
-    /// The byte in their middle stayed.
+    /// The middle byte did not change.
     Unchanged = 1,
     Changed = 2,
 }
 
 pub(super) struct CorrectionModel {
-    /// Is a group right? By kind, the errors in this window, which group it is, and the last 5 answers.
+    /// Predicts whether a group is right. Context: the kind, the errors in this window, the group's index, and the last
+    /// 5 outcomes.
     group_right: Vec<BitModel>,
     group_history: usize,
-    /// Has a byte changed? By kind, the byte, and the last 4 answers.
+    /// Predicts whether a byte changed. Context: the kind, the byte, and the last 4 outcomes.
     by_byte: Vec<BitModel>,
-    /// By kind, the neighbour, the last 3 answers after it, and what happened earlier.
+    /// Predicts whether a byte changed. Context: the kind, the neighbour, the last 3 outcomes after it, and the prior
+    /// edit.
     by_neighbour: Vec<BitModel>,
     mixers: Vec<BitMixer>,
     /// By hash of an old byte and its neighbours: the last new byte.
     candidates: Vec<u8>,
-    /// Is the new byte that one? By kind, earlier edits, the last change after the same neighbour, and 4 answers.
+    /// Predicts whether the new byte is the candidate. Context: the kind, the prior edit, the last change after the
+    /// same neighbour, and 4 outcomes.
     is_candidate: Vec<BitModel>,
     candidate_history: usize,
     bytes: ByteModel,
     history: usize,
-    /// For each neighbour: its last answers, and the last difference.
+    /// For each neighbour: its last outcomes, and the last difference.
     neighbours: [(u8, u8); 256],
     /// Hashes of 16 old bytes, with the new byte in the lowest 8 bits.
     edits: Vec<u32>,
@@ -47,20 +49,20 @@ pub(super) struct CorrectionModel {
 const EDIT_BITS: u32 = 16;
 const CANDIDATE_BITS: u32 = 15;
 
-/// Bytes that one bit may say to be right.
+/// Number of bytes that one bit can mark as right.
 pub(super) const GROUP_BYTES: usize = 16;
 
-/// What is remembered about the 16 old bytes around a byte.
+/// The slot of the edit table for the 16 old bytes around a byte.
 #[derive(Clone, Copy, Debug)]
 struct EditSlot {
     slot: u16,
-    /// If the highest 24 bits of `entry` are the same, it is about the same bytes.
+    /// Hash of those bytes. `entry` belongs to them if its highest 24 bits match.
     tag: u32,
     entry: u32,
 }
 
 impl EditSlot {
-    /// What happened to the byte in the middle, which is `old` now.
+    /// The earlier outcome for the middle byte, whose old value is `old`.
     fn prior(self, old: u8) -> PriorEdit {
         match self.entry & !0xff == self.tag {
             false => PriorEdit::Unknown,
@@ -88,7 +90,7 @@ impl CorrectionModel {
         }
     }
 
-    /// Looks up all bytes of a group at once. One after the other, the processor would wait for each of them.
+    /// Looks up all bytes of a group at once, so that the cache misses overlap.
     fn edits(&self, window: &WrongWindow<'_>, start: usize) -> [EditSlot; GROUP_BYTES] {
         from_fn(|index| {
             let at = start + index;
@@ -101,11 +103,11 @@ impl CorrectionModel {
     }
 }
 
-/// An old byte, and what its expectations are chosen by.
+/// An old byte with the context that selects its models.
 struct ByteContext {
     at: usize,
     old: u8,
-    /// The byte before. In `AArch64` code: the highest byte of the instruction, and the place in it.
+    /// The preceding byte. In `AArch64` code: the highest byte of the instruction, mixed with the offset in it.
     neighbour: u8,
     edit: EditSlot,
     prior: PriorEdit,
@@ -124,7 +126,7 @@ impl ByteContext {
 }
 
 impl<C: PatchCoder> BodyCoder<'_, '_, C> {
-    /// Codes the group that begins at index `start` of a window. `others`: one bit for each byte that is no reference.
+    /// Codes the group that begins at index `start` of a window. `others` has one bit for each byte outside references.
     pub(super) fn code_group(
         &mut self,
         window: &WrongWindow<'_>,
@@ -135,7 +137,7 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
     ) {
         let group = others & 0xffff << start;
         let model = &mut self.models.bytes;
-        // Something in the window is wrong. If nothing was so far, it is in the last group.
+        // The window has an error. If none was found so far, it must be in the last group.
         if start + GROUP_BYTES < window.length || *errors > 0 {
             let is_right = C::KNOWS_NEW && window.is_right(group, bytes);
             let context = (window.kind as usize * 8 + (*errors).min(7)) * 4 + start / GROUP_BYTES;
@@ -217,12 +219,12 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         new
     }
 
-    /// Codes a byte that is expected from two facts.
+    /// Codes a byte that is not the candidate, predicted from two contexts.
     fn code_other_byte(&mut self, window: &WrongWindow<'_>, site: &ByteContext, bytes: &NewBytes) -> u8 {
         let &ByteContext { at, old, neighbour, .. } = site;
         let two = |low: u8, high: u8| u32::from(low) | u32::from(high) << 8;
         let other = if window.kind == RegionKind::Aarch64 { neighbour } else { window.near.byte(at + 1) };
-        // Perhaps it changes as the byte 4 places earlier did.
+        // The byte may change like the one 4 positions earlier.
         let word_change = bytes[LOOKBACK + at - 4].wrapping_sub(window.near.long_before(at, 4) as u8);
         let contexts = [two(old, other), two(old.wrapping_add(word_change), word_change)];
         self.models.bytes.bytes.code(self.coder, window.new[at], contexts, window.kind as usize)

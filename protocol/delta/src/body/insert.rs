@@ -11,13 +11,13 @@ use crate::model::BitModel;
 use crate::references::{ArmInstruction, FIELD_KINDS, FieldKind, RegisterPages, expects_reference};
 use crate::region::{ImageRegion, RegionKind};
 
-/// Inserted bytes are coded in pieces of at most this size.
+/// Inserted bytes are coded in batches of at most this size.
 const BATCH_BYTES: usize = 4096;
 
 pub(super) struct InsertModel {
-    /// Is it a reference? By the byte before (x86-64), and the last 3 answers.
+    /// Predicts whether an x86-64 field is a reference. Context: the preceding byte and the last 3 outcomes.
     after_byte: Vec<BitModel>,
-    /// By the field (`AArch64`), and the last 3 answers.
+    /// Predicts whether an `AArch64` field is a reference. Context: the field and the last 3 outcomes.
     in_field: Vec<BitModel>,
     history: usize,
 }
@@ -69,7 +69,7 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         Ok(())
     }
 
-    /// `bytes` begins with the last new bytes before the piece.
+    /// Codes inserted x86-64 code. `bytes` begins with the lookback bytes.
     fn insert_x86(&mut self, bytes: &mut [u8], address: u32) {
         let mut at = LOOKBACK;
         while at < bytes.len() {

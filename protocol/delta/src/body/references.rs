@@ -1,7 +1,7 @@
 //! Corrects the references of a wrong window.
 //!
-//! For each reference, bits say which guess is right: the first, the second, or the old value. If none is, the new
-//! target follows in the stream of addresses. Then the translator knows where the old target went.
+//! For each reference, bits say which prediction is right: the first, the second, or the old value. If none is, the new
+//! target follows in the stream of addresses. The translator then learns where the old target moved.
 
 use super::{BodyCoder, LOOKBACK, NewBytes, WrongWindow, set_value, value_of};
 use crate::coder::PatchCoder;
@@ -9,12 +9,13 @@ use crate::model::BitModel;
 use crate::references::FIELD_KINDS;
 
 pub(super) struct ReferenceModel {
-    /// Is the first guess right? By field, the last 4 answers, errors in this window, and whether others follow.
+    /// Predicts whether the first prediction is right. Context: the field, the last 4 outcomes, errors in this window,
+    /// and whether more references follow.
     first: Vec<BitModel>,
     history: usize,
     second: [BitModel; FIELD_KINDS],
     unchanged: [BitModel; FIELD_KINDS],
-    /// Can the new value be written as an address?
+    /// Predicts whether the new value can be written as an address.
     address: [BitModel; FIELD_KINDS],
 }
 
@@ -55,7 +56,7 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         }
     }
 
-    /// Codes the new value of a reference whose guess was wrong.
+    /// Codes the new value of a mispredicted reference.
     fn correct_reference(&mut self, window: &WrongWindow<'_>, index: usize, predicted: u64, new: u64) -> u64 {
         let reference = window.references[index];
         let (field, target, shift) = (reference.field, reference.target, window.shifts[index]);

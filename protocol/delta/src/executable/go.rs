@@ -1,7 +1,8 @@
-//! Go: every program has a table of its functions (`pclntab`), and types that name each other by distance.
+//! Go: every program has a table of its functions (`pclntab`), and types that refer to each other by offset.
 //!
-//! `pclntab` begins with a header, then come names, tables by program counter, and the functions. Where the code and
-//! the types begin is in `moduledata`, which is found by its first two pointers: they name `pclntab` and the names.
+//! `pclntab` begins with a header, followed by names, tables by program counter, and the functions. The start addresses
+//! of the code and the types are in `moduledata`, which is found by its first two pointers: they point to `pclntab` and
+//! to the names.
 
 use super::{LeReader, Section};
 use crate::region::RegionKind;
@@ -10,17 +11,17 @@ use crate::region::RegionKind;
 const MAGIC: u64 = 0xffff_fff1;
 const HEADER_LENGTH: u64 = 0x48;
 
-/// The words of `moduledata` that say where the code is.
+/// Indices of the words of `moduledata` that bound the code.
 const TEXT: u64 = 22;
 const TEXT_END: u64 = 23;
-/// How many addresses come after them and before that of the types. Some versions of Go have lengths between the
-/// addresses. But their order is always the same.
+/// Number of addresses between those words and the address of the types. Some versions of Go have lengths between the
+/// addresses, but the order is always the same.
 const ADDRESSES_BEFORE_TYPES: usize = 13;
-/// Words of `moduledata` that are looked at.
+/// Number of words of `moduledata` that are inspected.
 const WORDS: u64 = 50;
 
-/// Replaces `pclntab` by its parts, and marks what holds types. Does nothing if this is no Go program. False: it is one,
-/// and not all of that was found.
+/// Replaces `pclntab` by its parts, and marks the sections that hold types. Does nothing for other programs than Go.
+/// Returns `false` for a Go program in which not all of these were found.
 pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     let Some(table) = find_table(file, sections) else {
         return !sections.iter().any(|section| section.name.ends_with("gopclntab"));
@@ -81,7 +82,7 @@ pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     has_types
 }
 
-/// Positions at multiples of `step` in the data of a section, with `room` bytes after them.
+/// Positions at multiples of `step` in the data of a section, with at least `length` bytes after them.
 fn positions(section: &Section, step: usize, length: u64) -> impl Iterator<Item = u64> + use<> {
     let start = section.position.unwrap_or_default();
     let end = if section.position.is_some() { start + section.length } else { 0 };

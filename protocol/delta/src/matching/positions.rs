@@ -1,18 +1,18 @@
-//! Finds old places near an expected one that begin with the same 6 bytes.
+//! Finds old positions near an expected one that begin with the same 6 bytes.
 //!
-//! Example: `a fox` stands at 0, 13 and 900. The new content has it where the last copy would continue at 14. The place
+//! Example: `a fox` occurs at 0, 13 and 900. The new content has it where the last copy would continue at 14. Position
 //! 13 is the best, even if a few more bytes are equal at 900.
 
-/// All places by a hash of 6 bytes.
+/// An index of all old positions, by a hash of 6 bytes.
 pub(super) struct PositionIndex {
-    /// Sorted by hash, and then by place.
+    /// Positions, sorted by hash and then by value.
     sorted: Vec<u32>,
-    /// Where each hash begins in `sorted`.
+    /// Start of each hash's positions in `sorted`.
     starts: Vec<u32>,
     hash_bits: u32,
 }
 
-/// Needs 8 bytes.
+/// Hashes the first 6 bytes. `bytes` must have at least 8.
 fn hash(bytes: &[u8], bits: u32) -> usize {
     let long = u64::from_le_bytes(*bytes.first_chunk().expect("8 bytes"));
     ((long << 16).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (64 - bits)) as usize
@@ -35,7 +35,7 @@ impl PositionIndex {
         Self { sorted, starts, hash_bits }
     }
 
-    /// At most `count` places on each side of `expected` that begin as `new` does. A few may begin with other bytes.
+    /// At most `count` positions on each side of `expected` that begin as `new` does. A few may begin with other bytes.
     pub(super) fn near(&self, new: &[u8], expected: usize, count: usize) -> &[u32] {
         let hash = hash(new, self.hash_bits);
         let positions = &self.sorted[self.starts[hash] as usize..self.starts[hash + 1] as usize];

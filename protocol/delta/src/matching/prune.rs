@@ -5,12 +5,12 @@
 
 use crate::copies::{CopyOp, MAX_COPIES};
 
-/// What an inserted byte costs, after compression, in tenths of a bit. Bytes of a short copy often cost less than others:
-/// they repeat what was inserted before.
+/// Cost of an inserted byte after compression, in tenths of a bit. Bytes of a short copy often cost less than others,
+/// because they repeat earlier insertions.
 const BYTE_COST: i64 = 14;
-/// What a wrong byte in a copy costs more than an inserted one.
+/// Extra cost of a wrong byte in a copy, over an inserted one.
 const WRONG_BYTE_COST: i64 = 30;
-/// What a copy costs without its jump.
+/// Cost of a copy without its jump.
 const COPY_COST: i64 = 80;
 
 /// A copy and where it begins in the new content.

@@ -1,7 +1,7 @@
-//! Knows which runs of 13 bytes the old content has. Most runs of new content are not there: then there is no need to
-//! search, which takes ten times as long.
+//! A Bloom filter of the runs of 13 bytes in the old content. Most runs of new content are absent, which saves a search
+//! that takes ten times as long.
 
-/// Shorter matches are not worth a copy.
+/// Length of a run. Shorter matches are not worth a copy.
 pub(super) const RUN_BYTES: usize = 13;
 
 /// One bit for each hash of a run. Different runs may have the same bit.
@@ -25,7 +25,8 @@ impl RunFilter {
         ((hash >> 24) as usize & (self.0.len() - 1), 1 << (hash >> 58))
     }
 
-    /// Whether the old content may have the first run of `new`. If not, it surely has not.
+    /// Whether the old content may contain the first run of `new`. False positives are possible, false negatives are
+    /// not.
     pub(super) fn may_contain(&self, new: &[u8]) -> bool {
         new.get(..RUN_BYTES).is_some_and(|run| {
             let (slot, bit) = self.locate(run);

@@ -1,8 +1,8 @@
 //! Finds approximate copies, as bsdiff does.
 //!
 //! Example: `the red fox runs` became `the tan fox runs`. The equal runs `the ` and ` fox runs` lie at the same
-//! distance from their old places. So this is one copy of 16 bytes, and three of them are corrected. Only a match at
-//! another distance that is clearly longer begins a new copy.
+//! distance from their old positions. So this is one copy of 16 bytes, and three of them are corrected. Only a clearly
+//! longer match at another distance begins a new copy.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use super::runs::RUN_BYTES;
 use super::suffixes::{ExactMatch, SuffixArray, common_prefix};
 use crate::copies::CopyOp;
 
-/// A copy with its place in the new content. What is between copies is inserted.
+/// A copy with its position in the new content. The bytes between copies are inserted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ApproximateMatch {
     pub(super) to: usize,
@@ -21,11 +21,11 @@ pub(super) struct ApproximateMatch {
 /// A new copy must win more bytes than this.
 const MIN_GAIN: usize = RUN_BYTES - 1;
 
-/// Bytes. A copy that is right for so long is the right one.
+/// Length of an exact run after which the current copy continues without a search.
 const LONG_RUN_BYTES: usize = 64;
 
-/// After so many positions in a row without a match, one more is passed over each time, and so on. Content that is new
-/// or compressed would take minutes otherwise. What a match loses at its beginning is found from its end.
+/// After each this many consecutive positions without a match, the scan's stride grows by one. New or compressed
+/// content would take minutes otherwise. Extending a match backwards recovers its skipped beginning.
 const MISSES_PER_SKIP: usize = 1024;
 
 /// Compares one range of the new content.
@@ -70,7 +70,7 @@ fn next_match(
     last: ApproximateMatch,
     search_from: usize,
 ) -> Option<(usize, ExactMatch)> {
-    // Where `at` comes from if the last copy goes on.
+    // The old position of `at` if the last copy continues.
     let continued = |at: usize| last.from + (at - last.to);
     let agrees = |at: usize| old.get(continued(at)) == Some(&new[at]);
     let (mut at, mut counted) = (search_from, search_from);
@@ -117,7 +117,7 @@ fn next_match(
     None
 }
 
-/// How many bytes a copy should go on: as far as more than half of them are right.
+/// The length to which a copy should be extended: as far as more than half of its bytes are right.
 fn extend_forward(old: &[u8], new: &[u8]) -> usize {
     best_length(old.iter().zip(new).map(|(a, b)| a == b))
 }
@@ -151,7 +151,7 @@ fn split(old: &[u8], new: &[u8], first: ApproximateMatch, second: ApproximateMat
     keep
 }
 
-/// Makes the list of copies: what is between them is inserted, and copies that continue each other become one.
+/// Builds the list of copies: the gaps become insertions, and copies that continue each other are merged.
 pub(super) fn join(found: impl Iterator<Item = ApproximateMatch>, new_length: usize) -> Vec<CopyOp> {
     let mut copies: Vec<CopyOp> = vec![CopyOp::default()];
     let mut made = 0;

@@ -1,13 +1,13 @@
 //! Finds the longest run of old bytes that equals given new ones.
 //!
-//! All suffixes of the old bytes are sorted, so that a binary search finds the one that begins like the new bytes.
-//! Many places may be equally good. The best is the one near where the last copy ended: it costs the fewest bits, and
-//! usually is the one that the new bytes were made of.
+//! A suffix array of the old bytes lets a binary search find the suffix that begins like the new bytes. Many positions
+//! may be equally good. The best is near the end of the last copy: it costs the fewest bits, and usually is the true
+//! origin of the new bytes.
 
 use super::positions::PositionIndex;
 use super::runs::RunFilter;
 
-/// Bytes of a file that equal others.
+/// A run of old bytes that equals the new bytes searched for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ExactMatch {
     pub(super) from: usize,
@@ -17,33 +17,33 @@ pub(super) struct ExactMatch {
 /// An index of old bytes.
 pub(super) struct SuffixArray<'a> {
     old: &'a [u8],
-    /// Where each suffix begins, in alphabetical order.
+    /// Start of each suffix, in lexicographic order.
     sorted: Vec<i32>,
-    /// For each beginning of `prefix_bits`: the first suffix that begins so.
+    /// For each prefix of `prefix_bits` bits: the first suffix with that prefix.
     starts: Vec<u32>,
     prefix_bits: u32,
     positions: PositionIndex,
     pub(super) runs: RunFilter,
 }
 
-/// Longer matches are as good as this one.
+/// Match length at which comparison stops.
 const MAX_MATCH_BYTES: usize = 1 << 16;
-/// How many neighbours of the best match are tried, on each side.
+/// Number of suffixes tried on each side of the best match.
 const NEIGHBOURS: usize = 12;
-/// How many places near the expected one are tried, on each side.
+/// Number of positions tried on each side of the expected one.
 const NEAR_POSITIONS: usize = 8;
 
 fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"))
 }
 
-/// The first `bits` of the three bytes at a place.
+/// The first `bits` of the three bytes at `at`.
 fn prefix(bytes: &[u8], at: usize, bits: u32) -> usize {
     let byte = |index: usize| usize::from(bytes.get(index).copied().unwrap_or(0));
     (byte(at) << 16 | byte(at + 1) << 8 | byte(at + 2)) >> (24 - bits)
 }
 
-/// How many bytes are equal at the beginning.
+/// Length of the common prefix of `a` and `b`.
 pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let max = a.len().min(b.len()).min(MAX_MATCH_BYTES);
     let mut at = 0;
@@ -102,7 +102,7 @@ impl<'a> SuffixArray<'a> {
         }
     }
 
-    /// A longest match, and its place among the suffixes.
+    /// A longest match, and its index in the suffix array.
     fn longest(&self, new: &[u8]) -> Option<(ExactMatch, usize)> {
         let key = prefix(new, 0, self.prefix_bits);
         let (mut first, mut end) = (self.starts[key] as usize, self.starts[key + 1] as usize);
@@ -129,7 +129,7 @@ impl<'a> SuffixArray<'a> {
         best
     }
 
-    /// Of the neighbours that match as well, the one nearest to the expected place.
+    /// Among the neighbouring suffixes that match as well, the one nearest to the expected position.
     fn nearest_equal(&self, new: &[u8], mut best: ExactMatch, at: usize, expected: usize) -> ExactMatch {
         let length = best.length;
         let is_equal = |&&from: &&i32| common_prefix(&self.old[from as usize..], new) >= length;
@@ -144,7 +144,7 @@ impl<'a> SuffixArray<'a> {
         best
     }
 
-    /// A match near the expected place, if it is not much shorter: a jump costs bits, too.
+    /// A match near the expected position, if it is not much shorter: a jump costs bits, too.
     fn nearer(&self, new: &[u8], best: ExactMatch, expected: usize) -> ExactMatch {
         let jump_bits = |from: usize| (usize::BITS - from.abs_diff(expected).leading_zeros()) as usize;
         let best_jump = jump_bits(best.from);

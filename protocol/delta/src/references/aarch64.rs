@@ -5,23 +5,23 @@
 //! add  x0, x0, 0x345      ; the place in the page: together 0x12345
 //! ```
 //!
-//! Each of the two is a reference to the whole address. The other one is looked for among 8 neighbours.
+//! Each of the two is a reference to the whole address. Its partner is searched for among 8 neighbouring instructions.
 
 use super::{AddressRef, FieldKind, SearchChunk};
 
-/// How far apart the two instructions of an address may be.
+/// Maximum distance between the two instructions of an address.
 const MAX_PAIR_DISTANCE: usize = 8;
 
 /// An instruction as far as addresses are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ArmInstruction {
-    /// With the whole target in it.
+    /// A branch, which encodes its whole target.
     Branch(FieldKind),
     /// Puts a page into a register.
     Page {
         register: u32,
     },
-    /// Uses a register as a page, and adds the place in the page.
+    /// Adds an offset to the page in a register.
     PageOffset {
         register: u32,
         scale: u8,
@@ -50,7 +50,7 @@ impl ArmInstruction {
         }
     }
 
-    /// The place in the page that the next instructions add to the page in `register`.
+    /// The page offset that the next instructions add to the page in `register`.
     pub(crate) fn offset_after(register: u32, next: impl Iterator<Item = u32>) -> u32 {
         for word in next.take(MAX_PAIR_DISTANCE) {
             match Self::new(word) {

@@ -23,7 +23,7 @@ struct FunctionTable {
 }
 
 impl FunctionTable {
-    /// Where the description of a function is. An entry of the table has 8 bytes, and this is in the second half.
+    /// The position of a function's description. It is in the second half of the function's 8-byte table entry.
     fn description(self, index: u32, old: &mut OldReader) -> u32 {
         let entry = self.position.wrapping_add(index.wrapping_mul(8));
         self.position.wrapping_add(old.word(entry.wrapping_add(4)))
@@ -33,7 +33,7 @@ impl FunctionTable {
         (index + 1 < self.count).then(|| self.description(index + 1, old))
     }
 
-    /// How many tables a description has. Real programs have a few.
+    /// Number of tables in a description. Real programs have a few.
     fn tables(description: u32, old: &mut OldReader) -> u32 {
         old.word(description.wrapping_add(28)).min(64)
     }
@@ -81,7 +81,7 @@ pub(super) fn find(chunk: &SearchChunk<'_>, old: &mut OldReader, found: &mut Vec
     }
 }
 
-/// What a word of a description is.
+/// The kind of field at word `index` of a description.
 fn field(index: u32, word: u32, tables: u32) -> Option<FieldKind> {
     match index {
         0 => Some(FieldKind::Offset(0)),

@@ -5,7 +5,7 @@
 
 use super::{AddressRef, FieldKind, SearchChunk};
 
-/// Below it, numbers are sizes and flags. No program is loaded there.
+/// The lowest value that counts as a pointer. Smaller numbers are sizes and flags, and no program is loaded there.
 const LOWEST_POINTER: u64 = 0x1000;
 
 impl SearchChunk<'_> {

@@ -18,10 +18,10 @@ pub(crate) fn expects_reference(before: u8, byte: u8) -> bool {
     is_call_or_jump || is_conditional_jump || is_data
 }
 
-/// So many places are looked at together.
+/// Number of positions that are tested together.
 const GROUP_BYTES: usize = 32;
 
-/// One bit for each place from `start` on: is a reference expected there?
+/// One bit for each position from `start` on, set if a reference is expected there.
 fn expected(near: NearBytes<'_>, start: usize) -> u32 {
     let mut expected = [0; GROUP_BYTES];
     let bytes = near.before(start, 2, GROUP_BYTES + 1);

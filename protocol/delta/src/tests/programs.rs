@@ -67,7 +67,8 @@ impl Program {
         [first.to_le_bytes(), second.to_le_bytes()].concat().try_into().expect("8 bytes")
     }
 
-    /// What is loaded of it: a header, which is still empty, the code, and the pointers. Also returns where these begin.
+    /// The loaded part of the program: a header, which is still empty, the code, and the pointers. Also returns where
+    /// the pointers begin.
     pub(super) fn content(&self, header: usize) -> (Vec<u8>, usize) {
         let starts = self.starts(header);
         let mut bytes = vec![0; header];

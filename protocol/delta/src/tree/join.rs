@@ -15,7 +15,7 @@ pub(super) struct FileExtent {
 }
 
 impl FileExtent {
-    /// With the zeros after it.
+    /// The length including the padding after the extent.
     pub(super) fn padded(&self) -> u64 {
         self.length.saturating_add(ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT
     }
@@ -24,7 +24,7 @@ impl FileExtent {
 /// Reads parts of files, one after the other.
 pub(super) struct JoinedReader<'a> {
     tree: SourceTree<'a>,
-    /// With the position at which each ends.
+    /// Each extent, with the position at which it ends.
     extents: Vec<(u64, FileExtent)>,
     position: u64,
     /// The last file that was read.
@@ -45,7 +45,7 @@ impl<'a> JoinedReader<'a> {
         self.extents.last().map_or(0, |(end, _)| *end)
     }
 
-    /// All of it in memory. For the creator.
+    /// Reads all extents into memory. For the creator.
     pub(super) fn read_all(mut self) -> io::Result<JoinedFiles> {
         let mut bytes = Vec::with_capacity(self.length() as usize);
         self.read_to_end(&mut bytes)?;

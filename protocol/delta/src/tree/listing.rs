@@ -22,10 +22,10 @@ use super::{EntryKind, TreeEntry};
 use crate::DeltaError;
 use crate::header::{read_varint, write_varint};
 
-/// Where the content of a new file comes from.
+/// The origin of a new file's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileSource {
-    /// It is in an image.
+    /// The content is in an image.
     Changed,
     /// The old file of the same path. After reading, it is `SameAs`.
     SamePath,
@@ -33,7 +33,7 @@ pub(super) enum FileSource {
     SameAs(usize),
 }
 
-/// The columns that are text, and that are numbers, in the order in which they are stored.
+/// The numbers of text columns and of numeric columns, in storage order.
 const TEXT_COLUMNS: usize = 2;
 const NUMBER_COLUMNS: usize = 4;
 
@@ -62,7 +62,7 @@ fn entry(
     Ok(TreeEntry { path, mode, modified: modified as i64, kind })
 }
 
-/// Texts end with a zero, so there is none in them.
+/// Whether a listing can store `entry`. Texts are NUL-terminated, so they must not contain NUL.
 pub(super) fn can_encode(entry: &TreeEntry) -> bool {
     columns(entry).0.iter().all(|text| !text.contains('\0'))
 }

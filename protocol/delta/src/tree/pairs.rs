@@ -26,10 +26,10 @@ fn length(entry: &TreeEntry) -> u64 {
     if let EntryKind::File { length } = entry.kind { length } else { 0 }
 }
 
-/// Finds the old file that a new one is like.
+/// Finds the old file that resembles a new one, by its path.
 struct SimilarFiles<'a> {
     paths: BTreeMap<&'a str, usize>,
-    /// Without digits: version numbers and hashes in names change.
+    /// Paths without digits, because version numbers and hashes in names change.
     letters: BTreeMap<String, usize>,
     names: BTreeMap<&'a str, usize>,
 }
@@ -69,7 +69,7 @@ pub(super) fn images(old: &[TreeEntry], new: &[TreeEntry], changed: &[usize], go
         let pairs = group.iter().filter_map(|extent| Some((extent.start, similar.find(&new[extent.file].path)?)));
         for (start, file) in pairs.chain(gone.iter().map(|&file| (0, file))) {
             let whole = length(&old[file]);
-            // Of a file that is too large, the part around the same place.
+            // If the file is too large, take the part around the same offset.
             let start = if whole > capacity { start.min(whole - capacity) } else { 0 };
             let extent = FileExtent { file, start, length: (whole - start).min(capacity) };
             if extent.length > 0 && extent.padded() <= capacity && chosen.insert(file) {

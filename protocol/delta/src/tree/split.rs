@@ -10,7 +10,7 @@ pub(super) struct SplitWriter<'a> {
     entries: std::slice::Iter<'a, TreeEntry>,
     sources: std::slice::Iter<'a, FileSource>,
     new: &'a mut dyn TreeSink,
-    /// Bytes of the current file that are still missing, and then zeros.
+    /// Remaining bytes of the current file, and of the padding after it.
     file_left: u64,
     zeros_left: u64,
 }

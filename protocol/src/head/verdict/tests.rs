@@ -59,7 +59,7 @@ fn evidence(head: &Head, trusted: &TrustedMetadata) -> Evidence {
     }
 }
 
-/// The same envelope with its JSON changed and written canonically again.
+/// Edits the JSON of an envelope, and encodes it canonically again.
 fn edited(bytes: &[u8], edit: impl FnOnce(&mut serde_json::Value)) -> Vec<u8> {
     let mut value = canonical::parse(bytes).expect("JSON");
     edit(&mut value);
@@ -291,7 +291,7 @@ fn two_published_files_of_one_role_and_version_are_evidence() {
     assert_eq!(found.role, role("snapshot"));
     assert!(found.fits() && found.verify(&trusted).is_ok());
     assert_eq!(Evidence::decode(&found.encode()), Ok(found.clone()));
-    // It ends with the key: nothing else has to be replaced.
+    // Rotating the key voids the evidence: nothing else has to be replaced.
     repository.root = repository.root.clone().with_role(TopRole::Timestamp, 1, &[public(77)]);
     assert!(found.verify(&repository.trusted_root()).is_err());
 }
@@ -314,7 +314,7 @@ fn a_successor_of_another_timestamp_is_evidence() {
 fn a_victim_of_a_split_view_finds_the_fork_at_the_first_honest_head() {
     let mut repository = FixtureRepository::new();
     let mut victim = repository.trusted();
-    // The thief shows the victim a second version of its own; the others see the honest history.
+    // An attacker with the key shows the victim a forged version 2; the others see the honest history.
     let before = repository.trusted();
     let honest = before.timestamp().expect("loaded");
     let mut forked = repository.clone();
@@ -331,7 +331,7 @@ fn a_victim_of_a_split_view_finds_the_fork_at_the_first_honest_head() {
         let found = evidence(&head(&repository), &victim);
         assert_eq!((found.role.clone(), found.verify(&others).is_ok()), (role("timestamp"), true));
     }
-    // And the other way round: what the victim offers shows the fork to those who are ahead.
+    // Conversely, the victim's head reveals the fork to nodes that are ahead.
     let found = evidence(&head(&forked), &others);
     assert_eq!(found.role, role("timestamp"));
 }

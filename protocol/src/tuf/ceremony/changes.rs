@@ -1,5 +1,5 @@
-//! What a draft changes, in words. Nothing that differs may go unmentioned: what has no words of its
-//! own is reported as such, so that nobody signs what he was not shown.
+//! Descriptions of the changes in a draft. Every difference must be reported, if only as unexplained, so that key
+//! holders never sign what they were not shown.
 
 use std::fmt;
 
@@ -17,13 +17,13 @@ use super::super::role::{Root, RootRoles, Targets, TopRole};
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
 pub enum CeremonyChange {
-    /// The role is signed anew, as this version, until then.
+    /// The role gets a new version and expiry.
     Renewed {
         role: RoleName,
         version: u64,
-        /// When the signed version expires; none where there is none.
+        /// Expiry of the current version; `None` for a new role.
         expired_at: Option<UtcTime>,
-        /// When the new one will.
+        /// Expiry of the new version.
         expires_at: UtcTime,
     },
     /// A key may sign the role from now on.
@@ -40,34 +40,34 @@ pub enum CeremonyChange {
     /// The role needs another number of signatures.
     Threshold {
         role: RoleName,
-        /// Signatures before.
+        /// The old threshold.
         from: u64,
-        /// Signatures from now on.
+        /// The new threshold.
         to: u64,
     },
     /// A new role may sign.
     Delegated {
         role: RoleName,
-        /// Which target paths.
+        /// The target paths that the role may sign.
         paths: Vec<String>,
     },
     /// A role may no longer sign: what it signed is removed.
     Undelegated {
         role: RoleName,
     },
-    /// A role may sign other paths, is asked in another order, or ends the search.
+    /// A delegation has other paths, or its `terminating` flag or an unknown field changes.
     DelegationAltered {
         role: RoleName,
-        /// Which target paths from now on.
+        /// The target paths that the role may sign from now on.
         paths: Vec<String>,
     },
-    /// The lowest version that may be installed.
+    /// The security floor, the lowest version that may be installed, changes.
     SecurityFloor {
         product: Product,
         from: Option<String>,
         to: Option<String>,
     },
-    /// Everybody may fetch without a ticket from now on, or nobody any more.
+    /// Guest access, which needs no ticket, is enabled or disabled.
     Guests {
         role: RoleName,
         admitted: bool,
@@ -84,7 +84,7 @@ pub enum CeremonyChange {
         role: RoleName,
         path: String,
     },
-    /// Something else differs, that this version has no words for.
+    /// A difference that this version cannot describe.
     Other {
         role: RoleName,
         what: String,
@@ -139,7 +139,7 @@ impl fmt::Display for EscapedPaths<'_> {
     }
 }
 
-/// A role's keys as one table says.
+/// The key ids of a role, each with its key if the key table has it.
 type ListedKeys<'a> = Vec<(&'a KeyId, Option<&'a PublicKey>)>;
 
 fn diff_keys(

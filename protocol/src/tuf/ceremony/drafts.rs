@@ -69,8 +69,8 @@ impl CeremonyDraft {
     }
 }
 
-/// Drafts what the change would otherwise leave unsigned: roles whose metadata in force does not carry
-/// the signatures that the new root or the new delegations ask for.
+/// Adds drafts for the roles whose current metadata lacks the signatures that the new root or the new delegations
+/// require.
 pub(super) fn add_affected_roles(
     trusted: &TrustedMetadata,
     root: Option<&Root>,
@@ -101,7 +101,7 @@ pub(super) fn add_affected_roles(
     roles.extend(affected);
 }
 
-/// A role whose threshold its usable keys cannot reach would be lost for ever.
+/// Checks that the usable keys of every role can reach its threshold. Otherwise the role could never be signed again.
 pub(super) fn check_not_locked_out(draft: &CeremonyDraft) -> Result<(), CeremonyError> {
     let check = |role: RoleName, signers: &RoleSigners| {
         let usable = signers.keys.iter().filter(|(_, key)| key.is_usable()).count();

@@ -1,5 +1,4 @@
-//! The one encoding of a ceremony file: canonical JSON, in which signed metadata is carried as text, byte
-//! for byte.
+//! The encoding of a ceremony file: canonical JSON, which embeds signed metadata as strings, byte for byte.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use crate::limits::MAX_CEREMONY_BYTES;
 use super::super::part::RoleName;
 use super::{Ceremony, CeremonyError};
 
-/// What the file says that it is.
+/// The value of the file's `type` field.
 const KIND: &str = "updraft-ceremony";
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -24,6 +23,11 @@ struct WireCeremony {
 
 impl Ceremony {
     /// Reads a ceremony file and checks everything that can be checked without its repository.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is too large, malformed or not canonical, or if a root, base, draft or signature in it is
+    /// invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, CeremonyError> {
         if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_CEREMONY_BYTES) {
             return Err(CeremonyError::TooLarge { found: bytes.len() });
@@ -48,7 +52,7 @@ impl Ceremony {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        // Metadata is JSON, and JSON is text: all of it was parsed as such.
+        // The conversion is lossless: all metadata was parsed as JSON, so it is UTF-8.
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let wire = WireCeremony {
             kind: KIND.to_owned(),

@@ -1,4 +1,4 @@
-//! Signatures on the drafts of a ceremony: who gave one, who has to, and what results when all are there.
+//! Signatures on the drafts of a ceremony: collecting them, tracking quorums, and finishing.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,23 @@ use crate::digest::Digest;
 use crate::key::{KeyId, SigningKey};
 use crate::limits::MAX_TARGETS_BYTES;
 
-/// Signatures that one role needs by the word of one delegator.
+/// The signatures that one delegator requires for one role, and those given so far.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Quorum {
     pub role: RoleName,
-    /// Who says which keys may sign it: `root` or `targets`.
+    /// The role that authorises the keys: `root` or `targets`.
     pub by: RoleName,
-    /// Of which version; a root is signed as the old one and the new one ask.
+    /// The version of the authorising role. A root needs a quorum under both its old and its new version (TUF 5.3.4).
     pub by_version: u64,
     pub threshold: u64,
     pub signed: Vec<KeyId>,
-    /// Keys that have not, and may.
+    /// Authorised keys that have not signed yet.
     pub missing: Vec<KeyId>,
     /// Whether enough keys have signed.
     pub reached: bool,
 }
 
-/// What a ceremony made.
+/// The signed metadata of a finished ceremony.
 #[derive(Debug, Clone)]
 pub struct FinishedCeremony {
     /// The next root: its version and its exact bytes.
@@ -40,7 +40,7 @@ pub struct FinishedCeremony {
 }
 
 impl Ceremony {
-    /// Who has signed and who has not.
+    /// The state of every quorum that the drafts need.
     pub fn quorums(&self) -> Vec<Quorum> {
         let mut quorums = Vec::new();
         for draft in &self.drafts {
@@ -70,6 +70,10 @@ impl Ceremony {
 
     /// Signs every draft that `keys` may sign. Signing again changes nothing. Returns which signatures
     /// are new.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a draft has no delegator, or no longer parses with the new signatures.
     pub fn sign(&mut self, keys: &[&SigningKey]) -> Result<Vec<(RoleName, KeyId)>, CeremonyError> {
         let mut added = Vec::new();
         let mut drafts = Vec::new();
@@ -93,7 +97,12 @@ impl Ceremony {
         Ok(added)
     }
 
-    /// Takes the signatures of another copy of the same ceremony.
+    /// Merges the signatures of another copy of the same ceremony.
+    ///
+    /// # Errors
+    ///
+    /// [`CeremonyError::Different`] if `other` has other bases or drafts; [`CeremonyError::CeremonyDraft`] if a merged
+    /// draft does not parse.
     pub fn merge(&mut self, other: &Self) -> Result<(), CeremonyError> {
         let bases = |ceremony: &Self| -> Vec<Digest> { ceremony.bases.values().map(Verified::signed_digest).collect() };
         let same_base = self.chain.root().signed_digest() == other.chain.root().signed_digest();
@@ -115,6 +124,11 @@ impl Ceremony {
     }
 
     /// The signed metadata, verified by the same checks that every node makes.
+    ///
+    /// # Errors
+    ///
+    /// [`CeremonyError::Incomplete`] if a quorum is not reached; [`CeremonyError::Verify`] if the metadata does not
+    /// verify.
     pub fn finish(&self) -> Result<FinishedCeremony, CeremonyError> {
         if let Some(quorum) = self.quorums().into_iter().find(|quorum| !quorum.reached) {
             return Err(CeremonyError::Incomplete(Box::new(quorum)));

@@ -267,7 +267,7 @@ fn a_ceremony_names_its_repository() {
     assert_eq!(draft.outdated(&later), Some(RoleName::root()));
 }
 
-/// Roots travel as they were published, and whoever published them may write signatures in capitals.
+/// Roots are embedded as they were published, and their publisher may have written signatures in capitals.
 #[test]
 fn a_root_keeps_the_spelling_of_its_signatures() {
     let (roots, trusted) = repository();
@@ -293,7 +293,7 @@ proptest! {
         let (mut file, base) = (draft.encode(), draft.base_root().bytes());
         let position = position.index(file.len());
         let original = std::mem::replace(&mut file[position], byte);
-        // What is left to a vandal without keys is to take signatures away, never to change what is signed.
+        // An attacker without keys can only remove signatures, never change what is signed.
         if let Ok(parsed) = Ceremony::parse(&file) {
             let respelled = file[position].eq_ignore_ascii_case(&original) && parsed.base_root().bytes() != base;
             prop_assert!(byte == original || respelled, "a changed byte at {} was taken", position);

@@ -145,8 +145,8 @@ fn a_delegated_role_that_the_snapshot_does_not_list_ends_the_search() {
 
 #[test]
 fn a_role_is_verified_separately_for_each_delegator() {
-    // Both delegate to "shared", each naming other keys. Its file is signed as b asks, so it may speak
-    // about b's paths; about a's it may not.
+    // Both delegate to "shared", with different keys. Its file is signed as b requires, so it is trusted for b's paths,
+    // but not for a's.
     let mut repository = bare();
     repository.delegate("targets", DelegatedRole::new(role("a"), &["a*"]), 20, None);
     repository.delegate("targets", DelegatedRole::new(role("b"), &["b*"]), 21, None);

@@ -16,7 +16,7 @@ mod targets;
 mod timestamp;
 mod vectors;
 
-/// Signs `signed` as it is, whatever it says.
+/// Signs `signed` without validating it.
 fn sign_value(signed: &Value, seed: u8) -> Vec<u8> {
     let message = canonical::encode(signed);
     let signature = data_encoding::HEXLOWER.encode(&key(seed).sign(&message));

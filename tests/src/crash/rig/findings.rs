@@ -1,4 +1,4 @@
-//! What a life left behind, and whether it may be so.
+//! Checks the invariants on the state that a run left.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use super::{CrashFindings, CrashRig};
 use crate::cluster::tree;
 
 impl CrashRig {
-    /// What a running node says is installed must be so at that moment.
+    /// Checks that the version that a running node reports as installed is installed at that moment.
     pub(super) fn check_report(&self, status: &StatusView) {
         let Some(subscription) = status.subscriptions.first() else { return };
         if let Some(version) = installed(status)
@@ -25,14 +25,14 @@ impl CrashRig {
             // Resolved once: the link may be switched while the tree is read.
             let current = fs::canonicalize(self.install_dir().join("current")).expect("`current` leads somewhere");
             let wrong = unsigned(self.expected(version), &tree(&current));
-            // A node that went on to another version meanwhile reports that, or has been killed since. What is left of it
-            // is looked at then.
+            // A node that moved on to another version meanwhile reports that, or has been killed since. In that case
+            // its state is inspected afterwards.
             let still = || self.status().is_some_and(|again| again.subscriptions == status.subscriptions);
             assert!(wrong.is_empty() || !still(), "the node reports {version}, and {wrong:#?}");
         }
     }
 
-    /// Looks at what a crash left.
+    /// Inspects the state that a crash left.
     pub fn inspect(&self, scenario: CrashScenario) -> CrashFindings {
         let mut violations = Vec::new();
         let root = self.install_dir();
@@ -82,7 +82,7 @@ impl CrashRig {
         found
     }
 
-    /// What the database says. Read from a copy, so that the node finds it as the crash left it.
+    /// Reads the state database from a copy, so that the node finds it as the crash left it.
     fn read_state(&self) -> Result<PersistedState, StateError> {
         let copy = tempfile::tempdir().expect("a temporary directory");
         for file in state_files(&self.state()) {
@@ -101,7 +101,7 @@ impl CrashRig {
         })
     }
 
-    /// Holds what the database says against the link, the starts and itself.
+    /// Checks the database against the link, the recorded starts and itself.
     fn check_state(
         &self,
         scenario: CrashScenario,
@@ -152,7 +152,7 @@ impl CrashRig {
     }
 }
 
-/// What a crash left of the state database, as far as it is looked at.
+/// The parts of the state database that are inspected after a crash.
 #[derive(Debug)]
 struct PersistedState {
     line: Option<JournalEntry>,

@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use rand::{Rng, RngExt as _};
 use updraft_tests::crash::CrashStep;
 
-/// What a path leads to after the loss.
+/// A directory entry that survived a power loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum SurvivingEntry {
     Directory,
@@ -45,7 +45,7 @@ pub(super) struct PowerLossDisk {
     seen: BTreeMap<(InodeId, PathBuf), InodeId>,
     /// Entries that are durable.
     durable: BTreeMap<(InodeId, PathBuf), InodeId>,
-    /// Changes that are not, in their order.
+    /// Changes that are not yet durable, in order.
     pending: Vec<PendingChange>,
 }
 
@@ -107,7 +107,7 @@ impl PowerLossDisk {
         }
     }
 
-    /// Takes one recorded step. Steps outside the disk change nothing.
+    /// Applies one recorded step. Steps outside the disk change nothing.
     pub(super) fn apply(&mut self, step: &CrashStep) {
         match step.step.as_str() {
             "make_dir" => {
@@ -219,7 +219,7 @@ impl PowerLossDisk {
         }
     }
 
-    /// What programs see while there is power.
+    /// The tree that programs see while there is power.
     pub(super) fn as_seen(&self) -> BTreeMap<PathBuf, SurvivingEntry> {
         self.list(&self.seen, &mut |content| match content {
             InodeContent::Directory => SurvivingEntry::Directory,
@@ -228,9 +228,9 @@ impl PowerLossDisk {
         })
     }
 
-    /// What is left when the power goes now: of what was not synced, what `rng` keeps.
+    /// The tree that survives a power loss now. `rng` decides which unsynced changes are kept.
     pub(super) fn after_power_loss(&self, rng: &mut impl Rng) -> BTreeMap<PathBuf, SurvivingEntry> {
-        // Now and then all of it is lost, or all of it kept: the ends are worth more looks.
+        // Now and then everything is lost, or everything is kept: the extremes deserve more tests.
         let odds = [0.0, 0.5, 0.9, 0.1, 1.0][rng.random_range(0..5)];
         let mut entries = self.durable.clone();
         for change in &self.pending {
@@ -280,7 +280,7 @@ fn set(entries: &mut BTreeMap<(InodeId, PathBuf), InodeId>, location: (InodeId, 
     };
 }
 
-/// What may be left of bytes that were not synced beyond `synced`.
+/// A possible remainder of a file whose bytes beyond `synced` were not synced (a torn write).
 fn torn(bytes: &[u8], synced: &[u8], rng: &mut impl Rng) -> Vec<u8> {
     let cut = rng.random_range(synced.len()..=bytes.len());
     match rng.random_range(0..4) {

@@ -70,7 +70,7 @@ fn a_head_from_the_far_future_stops_the_fleet_only_while_it_is_the_newest() {
     machine.restart();
     machine.take(forge.sign(at(10)));
     assert_eq!(machine.decision().verdict, Verdict::Install);
-    // As far ahead as is believed: over after a day.
+    // The signing time is as far ahead as is remembered, so the block ends after a day.
     machine.take(forge.sign_as_of(at(20), at(20 + MAX_AHEAD_S)));
     assert!(!gate(&machine, GateName::Clock).0);
     machine.take(forge.sign(at(30)));

@@ -1,4 +1,4 @@
-//! What a ticket says is all that a joiner trusts.
+//! A joining node trusts only its ticket.
 
 use updraft::engine::io::{Effect, MembershipRecord, SwarmEffect, SwarmInput};
 use updraft_protocol::members::Member;

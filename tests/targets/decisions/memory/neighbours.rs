@@ -1,4 +1,4 @@
-//! What neighbours may do, and what ends a session or gets a ban.
+//! Tests of the limits on neighbours, and of the faults that end a session or cause a ban.
 
 use updraft::engine::io::{Effect, EventKind, OperatorCommand, StoreEffect, SwarmEffect, SwarmInput};
 use updraft_protocol::head::Head;
@@ -80,7 +80,7 @@ fn faults_end_a_session_and_ban_nobody() {
 fn a_machine_that_slept_does_not_wait_for_sessions_that_its_neighbours_gave_up() {
     let mut machine = EngineFixture::new(publisher(&[]).0);
     machine.connect(1);
-    // It waited two minutes for its disk, and its sessions went on.
+    // The node waited two minutes for its disk, and its sessions went on.
     machine.now.mono_ms += 120_000;
     for (seconds, ended) in [(122, 0), (3_600, 1)] {
         machine.tick_at(at(seconds));
@@ -151,7 +151,7 @@ fn of_very_many_neighbours_some_get_a_new_head_and_all_are_notified() {
 fn a_neighbour_in_its_handshake_is_notified_of_a_new_head() {
     let (repository, mut forge) = publisher(&[]);
     let mut machine = EngineFixture::new(repository);
-    // It gets a hello with the old version.
+    // The neighbour gets a hello with the old version.
     machine.swarm(connected(1));
     machine.effects.clear();
     machine.take(forge.sign(at(0)));
@@ -161,7 +161,7 @@ fn a_neighbour_in_its_handshake_is_notified_of_a_new_head() {
     assert_eq!(told, 1);
 }
 
-/// The questions for a file that were asked of a neighbour.
+/// The ids of the requests for a file that were sent to a neighbour.
 fn requests_for(file: &MetaFile, machine: &EngineFixture, n: u8) -> Vec<u64> {
     let asked = machine.effects.iter().filter_map(|effect| match effect {
         Effect::Swarm(SwarmEffect::RequestMeta { request_id, peer: of, request })

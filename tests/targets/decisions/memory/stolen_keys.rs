@@ -1,4 +1,4 @@
-//! What a thief of the online keys can sign, and what it can never install.
+//! An attacker with the online keys can sign policies, but never install what the publisher did not permit.
 
 use std::collections::BTreeMap;
 

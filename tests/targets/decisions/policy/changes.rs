@@ -1,4 +1,4 @@
-//! What an operator may change about a channel, and what is refused.
+//! Tests of the channel changes that an operator may make, and of those that are refused.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -212,8 +212,8 @@ fn a_channel_of_a_later_version_stays_as_it_is_until_updraft_is_updated() {
 }
 
 proptest! {
-    /// Whatever is asked for, in whatever order: what comes out can be signed and read again, and offers
-    /// nothing that was not permitted.
+    /// After any changes in any order, the policy can be signed and read again, and offers nothing that was not
+    /// permitted.
     #[test]
     fn every_change_leaves_a_sound_policy(
         steps in prop::collection::vec((0..8_u8, 0..5_u64, any::<bool>(), 1..=100_u8), 1..12),

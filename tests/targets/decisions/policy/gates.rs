@@ -1,4 +1,4 @@
-//! Every gate: what closes it, what is said of it, and who passes it.
+//! Tests of every gate: its condition, its reason text, and its exceptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! What a channel keeps from one release to the next: its stages, where a pause stopped them, and the way back.
+//! Tests of the state that a channel keeps between releases: its stages, their progress at a pause, and the last known
+//! good release.
 
 use std::sync::Arc;
 
@@ -176,7 +177,7 @@ fn a_machine_that_was_off_rolls_back_while_it_waits_for_the_next_release() {
     seed.change(&Change::Yank { version: version("1.1.0"), undo: true }, 80).expect("granted");
     assert_eq!(gets(&seed, "1.1.0", 90), None, "it was good after all");
 
-    // A yank alone brings no machine back.
+    // A yank alone rolls no machine back.
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
     seed.change(&Change::Yank { version: version("1.1.0"), undo: false }, 20).expect("granted");

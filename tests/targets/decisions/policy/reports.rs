@@ -31,7 +31,7 @@ fn peer(n: u8) -> PeerId {
     PeerId::from_bytes(&[&[0x00, 0x24, 0x08, 0x01, 0x12, 0x20][..], &[n; 32]].concat()).expect("in bounds")
 }
 
-/// What a machine says that has tried 1.0.0 of `app`.
+/// The status of a machine that has tried 1.0.0 of `app`.
 fn tried(number: u64, outcome: InstallOutcome) -> NodeStatus {
     let last = InstallReport {
         number,
@@ -58,7 +58,7 @@ fn installed(number: &str) -> InstalledRelease {
     }
 }
 
-/// What a node finds that had 1.0.0, after 0.9.0, and stopped while 1.1.0 was on probation.
+/// The recovered state of a node that had 1.0.0, after 0.9.0, and stopped while 1.1.0 was on probation.
 fn on_probation(attempts: u32) -> Recovered {
     let health = HealthPolicy {
         check: HealthProbe::Unit("app.service".to_owned()),
@@ -92,7 +92,7 @@ fn on_probation(attempts: u32) -> Recovered {
     }
 }
 
-/// How installs ended, as the journal keeps it for the seed, and of which release.
+/// The install outcomes that the journal keeps for the seed, each with its release.
 fn reports(effects: &[Effect]) -> Vec<(InstallOutcome, String, Digest)> {
     let kept = effects.iter().filter_map(|effect| match effect {
         Effect::Journal(line) => line.last.as_ref(),
@@ -103,7 +103,7 @@ fn reports(effects: &[Effect]) -> Vec<(InstallOutcome, String, Digest)> {
     kept
 }
 
-/// What is said to a seed of each product: what runs, and how the last install ended.
+/// The running version and the last outcome of each product, as reported to a seed.
 fn statuses(
     messages: impl IntoIterator<Item = (PeerId, ControlMessage)>,
 ) -> Vec<(PeerId, Option<String>, Option<InstallOutcome>)> {
@@ -142,7 +142,7 @@ impl ReportingMachine {
         Self::recovered(is_seed, Recovered { installed: Some(installed("1.0.0")), ..Recovered::default() }).0
     }
 
-    /// A node that found this in its directory, and what it wants done first.
+    /// A node that recovered this state from its directory, and its first effects.
     fn recovered(is_seed: bool, recovered: Recovered) -> (Self, Vec<Effect>) {
         Self::recovered_at(at(1), is_seed, recovered)
     }
@@ -161,7 +161,7 @@ impl ReportingMachine {
         (Self { engine, repository, now }, first)
     }
 
-    /// What the engine says to `peer` in answer to an input.
+    /// The control messages that the engine sends in response to an input.
     fn swarm(&mut self, input: SwarmInput) -> Vec<(PeerId, ControlMessage)> {
         sent_messages(self.engine.handle(Input::Swarm(input), self.now))
     }
@@ -178,7 +178,7 @@ impl ReportingMachine {
         messages
     }
 
-    /// Hears node `n`.
+    /// Receives the status of node `n`.
     fn receive(&mut self, n: u8, status: NodeStatus) -> Vec<Effect> {
         let message = SwarmInput::Control { peer: peer(n), message: ControlMessage::Status(Box::new(status)) };
         self.engine.handle(Input::Swarm(message), self.now)
@@ -400,7 +400,7 @@ fn a_flood_of_reports_is_dropped() {
     assert_eq!(last_heard(201..=210), Some(202), "one a second");
 }
 
-/// The end of the switch that `effects` ask for.
+/// The response to the switch that `effects` request.
 fn switched(effects: &[Effect]) -> Input {
     let found = effects.iter().find_map(|effect| match effect {
         Effect::Install { directory, effect: InstallEffect::Switch { transaction, .. } } => {

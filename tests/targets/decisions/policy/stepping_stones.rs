@@ -1,4 +1,5 @@
-//! Stepping stones and rollouts: what a node steps over, and when its turn comes.
+//! Tests of stepping stones (intermediate releases that an old node installs first), and of when a rollout reaches a
+//! node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -125,13 +126,13 @@ fn old_releases_retire_but_for_what_channels_need() {
     assert_eq!(versions(retirable(&view, &app(), None, 1, at(5))), ["1.0.0", "1.1.0"], "1.2.0 and 2.0.0 are steps");
     assert_eq!(versions(retirable(&view, &app(), None, 6, at(5))), ["1.0.0"]);
     assert!(retirable(&view, &app(), None, 7, at(5)).is_empty());
-    // What a channel points to stays until the next publication: nodes are still on their way there.
+    // The release that a channel points to stays until the next publication: nodes are still updating to it.
     let next = release("3.0.0", None, &["beta"]);
     assert_eq!(versions(retirable(&view, &app(), Some((&next, &beta)), 1, at(5))), ["1.0.0", "1.1.0", "2.2.0"]);
 }
 
 proptest! {
-    /// Whatever the stepping stones are: going to the newest that may be had arrives wherever any way does.
+    /// For any stepping stones, always taking the newest permitted one reaches the target whenever any path does.
     #[test]
     fn the_newest_stepping_stone_is_never_a_dead_end(
         froms in prop::collection::vec(prop::option::of(0..12_u64), 1..12),
@@ -173,7 +174,7 @@ proptest! {
         }
         prop_assert_eq!(installed == target, reached.contains(&target));
 
-        // Retiring all that may go leaves every way open.
+        // Retiring all retirable releases leaves every upgrade path open.
         let mut fewer = view;
         let gone = retirable(&fewer, &app(), None, 1, at(5));
         fewer.releases.retain(|release| !gone.contains(&release.path));
@@ -189,7 +190,7 @@ proptest! {
         prop_assert_eq!(installed == target, reached.contains(&target));
     }
 
-    /// Once a node's turn has come it stays; and a stage opens for its share of nodes.
+    /// A rollout that has reached a node stays open for it; and a stage opens for its share of nodes.
     #[test]
     fn a_rollout_reaches_nodes_once_and_for_all(node in any::<[u8; 8]>(), percent in 0..=100_u8, later in 0..1_000_i64) {
         let stages = vec![PercentStage { percent, at: at(10) }, PercentStage { percent: 100, at: at(500) }];

@@ -1,4 +1,4 @@
-//! How a publisher finds the seed that its push is for, and what comes with a release.
+//! Tests of how a publisher finds the seed for its push, and of the patches pushed with a release.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ fn a_peer_takes_no_pushes() {
     assert!(reason.contains("online keys"), "{reason}");
 }
 
-/// What a peer says that it holds of an artifact, all or nothing, and whether it wants it.
+/// A peer's announcement that it holds all or nothing of an artifact, and whether it wants it.
 fn announce(artifact: &Manifest, holds: bool) -> ControlMessage {
     let count = artifact.piece_count();
     let have = if holds { Bitmap::full(count) } else { Bitmap::empty(count) };

@@ -1,4 +1,4 @@
-//! A disk without room for what is wanted: copies go that only other nodes need.
+//! Tests of a disk without space for a wanted artifact: copies that only other nodes need are evicted.
 
 use super::*;
 

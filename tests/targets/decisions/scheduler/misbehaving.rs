@@ -1,8 +1,8 @@
-//! Neighbours that send wrong bytes, or nothing.
+//! Neighbours that send corrupt bytes, or nothing.
 
 use super::*;
 
-/// Pieces, at most, that one neighbour spoils at a node before it is found out.
+/// Most pieces that one neighbour corrupts at a node before it is identified.
 const MAX_CORRUPTED: u32 = 12;
 
 #[test]
@@ -20,7 +20,7 @@ fn a_corrupt_seed_is_identified_and_no_other_peer_is_banned() {
     assert!((2..2 + peers).any(|peer| model.bans(peer).contains(&liar)), "nobody noticed");
 }
 
-/// A crowd of eight, numbered as returned, and four more with these manners, of which two hold everything from the
+/// A crowd of eight, numbered as returned, and four more with this behaviour, of which two hold everything from the
 /// start.
 fn with_attackers(behaviour: HostBehaviour, random_seed: u64) -> (SwarmModel, Vec<usize>, Vec<usize>) {
     let (length, rate) = (34 * MIB, 20 * MBIT);
@@ -59,7 +59,7 @@ fn honest_neighbours_of_polluters_lose_little_speed() {
     };
     let all_us = |behaviour| (1..=20).map(|random_seed| took_us(behaviour, random_seed)).sum::<u64>();
     let (spoilt, honest) = (all_us(HostBehaviour::Pollutes), all_us(HostBehaviour::Honest));
-    // What the four could have brought is missing, a third of all uplinks; hardly anything else is.
+    // The uploads of the four are missing, a third of all uplinks; hardly anything else is.
     assert!(spoilt * 4 <= honest * 5, "{spoilt} us with spoilers, {honest} us with as many honest ones");
 }
 

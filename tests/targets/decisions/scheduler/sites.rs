@@ -70,7 +70,7 @@ fn silent_and_slow_hosts_of_another_site_do_not_keep_a_site_from_the_others_ther
         world.neighbours = 16;
         world.seed_sessions = 0;
         let mut model = SwarmModel::new(world, HostProfile::new(FAST));
-        // Who comes first by its name is asked first: that are those who claim everything and send little or nothing.
+        // Peers get requests in the order of their ids, and the first ones claim everything and send little or nothing.
         for number in 0..8 + fast {
             model.complete_peer(HostProfile::new(if number < 8 { upload } else { FAST }));
         }

@@ -1,4 +1,4 @@
-//! What a seed answers to machines that ask for their turn.
+//! Tests of a seed's responses to turn requests.
 
 use semver::Version;
 use updraft::engine::Engine;
@@ -20,7 +20,7 @@ fn peer(n: u8) -> PeerId {
     PeerId::from_bytes(&[n; 8]).expect("in bounds")
 }
 
-/// What a machine of the group says of its last install.
+/// The status report of a machine of the group, with its last install.
 fn status(n: u8, last: Option<InstallReport>) -> ControlMessage {
     ControlMessage::Status(Box::new(NodeStatus {
         name: format!("web-{n}").parse().ok(),
@@ -35,7 +35,7 @@ struct TurnSeed {
     engine: Engine,
     repository: TestRepository,
     now: Now,
-    /// What it wrote last of whose turn it is.
+    /// The turns that the seed saved last.
     saved: SavedState,
 }
 
@@ -75,7 +75,7 @@ impl TurnSeed {
         self.engine.handle(Input::Swarm(input), self.now)
     }
 
-    /// What the seed answers a machine: whether it is its turn, and why not.
+    /// The seed's response to a machine: whether the turn is granted, and why not.
     fn exchange(&mut self, n: u8, message: ControlMessage) -> (bool, String) {
         let effects = self.receive(SwarmInput::Control { peer: peer(n), message });
         let written = effects.iter().rev().find_map(|effect| match effect {
@@ -109,7 +109,7 @@ impl TurnSeed {
         assert_eq!(self.exchange(n, over), (false, String::new()));
     }
 
-    /// A machine reports how its install ended, and gives its turn back.
+    /// Has a machine report how its install ended, and release its turn.
     fn end(&mut self, n: u8, number: u64, outcome: InstallOutcome) {
         let last = InstallReport {
             number,
@@ -124,7 +124,7 @@ impl TurnSeed {
     }
 }
 
-/// What is said to a machine about its turn.
+/// The responses that a machine is sent about its turn.
 fn responses(effects: Vec<Effect>, n: u8) -> Vec<(bool, String)> {
     let about_turns = effects.into_iter().filter_map(|effect| match effect {
         Effect::Swarm(SwarmEffect::Control { peer: to, message: ControlMessage::Turn { granted, reason } })

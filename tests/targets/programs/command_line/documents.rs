@@ -20,7 +20,7 @@ fn pages() -> Vec<(PathBuf, String)> {
     paths.map(|path| (path.clone(), fs::read_to_string(path).expect("UTF-8"))).collect()
 }
 
-/// The parts of a page between the lines that begin and end code: text and code in turns.
+/// Splits a page at its code fences: text and code alternate.
 fn parts(page: &str) -> impl Iterator<Item = &str> {
     page.split("\n```")
 }
@@ -122,7 +122,7 @@ fn every_command_in_an_example_exists() {
     assert!(checked > 50, "{checked} commands: this test looks at too little");
 }
 
-/// People have put them into scripts of their own.
+/// People have put these commands into their own scripts.
 #[test]
 fn every_command_that_an_earlier_version_documented_exists() {
     for recording in recordings() {

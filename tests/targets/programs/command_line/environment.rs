@@ -1,4 +1,4 @@
-//! What happens around a node: its log, its signals, its configuration and the time zone of its machine.
+//! A node's environment: its log, its signals, its configuration and the time zone of its machine.
 
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};

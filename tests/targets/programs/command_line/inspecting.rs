@@ -1,4 +1,4 @@
-//! What inspecting commands answer.
+//! The output of read-only commands.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! What is published, and what is refused.
+//! Publishing releases, and the releases that are refused.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -216,7 +216,7 @@ fn only_the_key_holder_publishes() {
     let tree = tree(scratch.path());
     publish(&peer.data_dir, &tree, "1.0.0", &[]).failed(ERROR, "releases-app cannot be signed here");
     seed.until("the peer", |status| status.connected_peers == 1);
-    // The seed remembers a peer that has said where it listens. That is done before it has the metadata.
+    // The seed remembers a peer that has announced its addresses, which happens before the peer has the metadata.
     peer.until("the head", |status| status.repository.head.is_some());
     peer.terminate();
     publish(&peer.data_dir, &tree, "1.0.0", &[]).failed(ERROR, "releases-app cannot be signed here");

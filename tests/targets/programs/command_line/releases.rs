@@ -1,4 +1,4 @@
-//! Fetching, installing and going back.
+//! Fetching, installing and rolling back.
 
 use std::fs;
 use std::path::Path;

@@ -52,7 +52,7 @@ fn a_restored_copy_signs_nothing_until_the_operator_vouches_for_its_metadata() {
     assert!(copied.success());
     publish(&copy, &tree, "1.0.0", &[]).failed(BLOCKED_BY_POLICY, "restored copy");
     PROGRAM.run(&copy, ["channel", "pause", "app"]).failed(BLOCKED_BY_POLICY, "updraft metadata trust");
-    // It does not wait for peers: there are none.
+    // The seed does not wait for peers: there are none.
     write(&copy.join("updraft.toml"), "adopt_wait_seconds = 0\n");
     let node = NodeProcess::start(PROGRAM, &copy, ["seed", "--http", "off"]);
     let warnings = node.status().warnings;

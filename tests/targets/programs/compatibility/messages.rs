@@ -16,7 +16,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     HEXLOWER.decode(hex.as_bytes()).expect("hexadecimal")
 }
 
-/// What was understood of a message, as bytes.
+/// Decodes a message and encodes it again.
 fn reencoded(kind: &str, message: &[u8]) -> Option<Vec<u8>> {
     match kind {
         "credential" => serde_json::to_vec(&serde_json::from_slice::<Credential>(message).ok()?).ok(),
@@ -41,7 +41,7 @@ fn recorded_messages_are_understood_to_the_last_field() {
     }
 }
 
-/// These are sent too seldom to be recorded, or have fields that could be taken for each other.
+/// These messages are sent too seldom to be recorded, or have fields that could be taken for each other.
 #[test]
 fn messages_mean_what_they_meant_in_0_1_0() {
     let peer = || PeerId::from_bytes(&[0, 2, 7, 7]).expect("a valid length");

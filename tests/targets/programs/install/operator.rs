@@ -1,4 +1,4 @@
-//! What an operator does about an install: holds, going back, ending a probation.
+//! An operator's actions on an install: holds, rollback, ending a probation.
 
 use std::fs;
 

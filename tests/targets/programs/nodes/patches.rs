@@ -49,7 +49,7 @@ async fn an_update_costs_the_bytes_of_its_patch_and_the_node_is_a_source_of_the_
     let [patch] = &published.patches[..] else { panic!("no patch: {published:?}") };
     assert_eq!(patch.from, "1.0.0");
     assert!(patch.size_bytes < 2_000, "{patch:?}");
-    // It is installed, and then the artifact is made.
+    // The release is installed first, and then its artifact is rebuilt.
     let saved = published.size_bytes - patch.size_bytes;
     let is_whole = |status: &StatusView| has_installed(status, "1.1.0") && status.transfer.bytes_reused == saved;
     let updated = until(&cluster.peers[0].node, "1.1.0, whole", is_whole).await;
@@ -63,7 +63,7 @@ async fn an_update_costs_the_bytes_of_its_patch_and_the_node_is_a_source_of_the_
     let metrics = || http::get(&cluster.http().to_string(), "/metrics", &[]).text();
     until_found("the patch in the metrics of its release", async || metrics().contains(&metric).then_some(())).await;
 
-    // A newcomer asks for it when only this peer is left.
+    // A new peer requests the release when only this peer is left.
     let config = config(&cluster.scratch().join("newcomer"), NodeRole::Peer, Some(cluster.ticket.clone()));
     let newcomer = start(config).await.expect("it starts");
     let head = head_version(&status(cluster.seed()).await);

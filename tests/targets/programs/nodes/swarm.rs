@@ -37,7 +37,7 @@ async fn a_published_tree_is_installed_by_every_peer_and_then_updated() {
     let releases = fs::read_dir(cluster.peers[0].install_dir.join("releases")).expect("readable").count();
     assert_eq!(releases, 2, "the running release and the previous one are kept");
 
-    // What has left the seed is known after a restart, too, and by release.
+    // The seed's upload totals survive a restart, and are kept by release.
     let sent = status(cluster.seed()).await.transfer.bytes_out;
     let data_dir = cluster.seed.as_ref().expect("it runs").data_dir.clone();
     cluster.stop_seed().await;

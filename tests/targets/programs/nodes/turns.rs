@@ -1,4 +1,4 @@
-//! Machines that install in turns, once nobody there minds.
+//! A rolling update: machines install one at a time, once their pre-install hooks agree.
 
 use std::fs;
 
@@ -29,7 +29,7 @@ fn waits_for(status: &StatusView, gate: &str, words: &str) -> bool {
 async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
     let mut cluster = Cluster::start(0).await;
     let (checks, free) = (cluster.scratch().join("checks"), cluster.scratch().join("free"));
-    // Each health check leaves the name of its machine, so one file tells whether two were watched at the same time.
+    // Each health check logs the name of its machine, so one file shows whether two were on probation at the same time.
     let configure = |config: &mut NodeConfig| {
         let name = config.data_dir.file_name().expect("a name").display().to_string();
         let health = HealthPolicy {

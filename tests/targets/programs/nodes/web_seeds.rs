@@ -13,7 +13,7 @@ fn holds_it(status: &StatusView) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_no_peer_brings_comes_from_a_web_seed_and_spreads_from_there() {
-    // This seed sends nothing of releases, and tells peers everything else.
+    // This seed uploads no artifacts, but sends peers everything else.
     let silence = |config: &mut NodeConfig| config.settings.limits.always.upload_bytes_per_second = Some(0);
     let mut cluster = Cluster::start_seed(silence).await;
     cluster.admit_guests().await;

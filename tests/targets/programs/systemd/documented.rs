@@ -17,7 +17,7 @@ const AFTER_INSTALL: &str = include_str!("../../../../node/packaging/after-insta
 const SEED: (&str, &str) = ("updraft-seed.service", include_str!("../../../../node/packaging/updraft-seed.service"));
 const PEER: (&str, &str) = ("updraft-peer.service", include_str!("../../../../node/packaging/updraft-peer.service"));
 const APP: (&str, &str) = ("updraft-app@.service", include_str!("../../../../node/packaging/updraft-app@.service"));
-/// Nothing that the test machine shares with others is taken by a node.
+/// Settings with which a node takes no port that the test machine shares with others.
 const OWN_PORTS: &str = "listen = [\"/ip4/127.0.0.1/tcp/0\"]\nhttp = \"off\"\n";
 
 /// The first block of a language below a heading of the manual.
@@ -47,7 +47,7 @@ impl PackageFixture {
         let program = stripped(PROGRAM, scratch.path());
         fs::rename(program, root.join("usr/local/bin/updraft")).expect("one file system");
         script(&root.join("usr/local/bin/sudo"), "exec \"$@\"");
-        // The machine has the programs of this one, and a place for its own.
+        // The machine has the host's programs, and a directory for its own.
         let here = |text: &str| text.replace("/usr/bin/updraft", "/usr/local/bin/updraft");
         let drop_in = format!("{unit}.d/changes.conf");
         let units = [(unit, here(text)), (APP.0, here(APP.1)), (drop_in.as_str(), here(changes))];
@@ -137,7 +137,7 @@ fn one_command_makes_a_peer_run() {
     let link = site.path("etc/systemd/system/multi-user.target.wants").join(site.unit);
     assert!(link.is_symlink(), "it starts with the machine");
 
-    // Who has no rights there is told how to ask.
+    // A user without rights there gets a hint on how to run the command.
     let nobody = "env -i PATH=$PATH HOME=/home/nobody setpriv --reuid 65534 --regid 65534 --clear-groups updraft";
     site.sh(&format!("{nobody} status")).failed(8, "put `sudo` before the command");
     let doctor = site.sh(&format!("{nobody} doctor")).stdout;

@@ -1,4 +1,4 @@
-//! What a ledger remembers, and whom it forgets.
+//! Tests of the records that the node registry keeps and forgets.
 
 use super::*;
 use proptest::prelude::*;
@@ -27,7 +27,7 @@ fn attempt(number: u64, minor: u64, outcome: InstallOutcome) -> InstallReport {
     InstallReport { number, version, artifact, outcome, at: UtcTime::from_unix(0), text: format!("attempt {number}") }
 }
 
-/// A node says how its last install of `app` went.
+/// Reports the last install of `app` for a node.
 fn report(registry: &mut NodeRegistry, number: u32, last: Option<InstallReport>, now: UtcTime) -> Vec<ReportedAttempt> {
     let record = ProductRecord { runs: Some(Version::new(1, 0, 0)), last };
     registry.apply_status(
@@ -112,12 +112,12 @@ fn all_nodes_are_counted_in_rounds_and_changed_ones_at_once() {
     registry.mark_uncounted(&peer(0));
     assert!(registry.forget(&peer(3)));
     let turns: Vec<BTreeSet<PeerId>> = (0..3).map(|_| registry.take_uncounted()).collect();
-    // The first turn was over before.
+    // The first round has already ended.
     assert_eq!(turns.iter().map(BTreeSet::len).collect::<Vec<_>>(), [RECOUNT_BATCH + 2, 1, RECOUNT_BATCH]);
     assert!(turns[0].contains(&peer(0)) && turns[0].contains(&peer(3)));
 }
 
-/// A node that follows a product, and a look at it.
+/// Adds a node that follows a product, and updates the registry.
 fn follows(registry: &mut NodeRegistry, number: u32, now: UtcTime) {
     registry.mark_seen(&peer(number), now);
     report(registry, number, None, now);

@@ -14,7 +14,7 @@ use crate::metadata::evidence::EvidenceStore;
 use crate::metadata::memory::MetadataMemory;
 
 impl Catalog {
-    /// A catalog that knows nothing but the ticket.
+    /// Creates a catalog that knows only the ticket.
     fn empty(repository: Digest, ticket: Option<&Ticket>, memory: MetadataMemory) -> Self {
         let pin = ticket.map_or_else(TicketPin::default, |ticket| TicketPin {
             root_version: ticket.root_version,
@@ -38,8 +38,12 @@ impl Catalog {
         }
     }
 
-    /// A catalog of `repository`, from what `read` (metadata by file name) and `target` (channel
-    /// files by digest) find on disk. Expired metadata loads: it stops installs, not the node.
+    /// Loads the catalog of `repository` from disk. `read` returns metadata by file name, and `target` channel files by
+    /// digest. Expired metadata is loaded too: it blocks installs, but the node still starts.
+    ///
+    /// # Errors
+    ///
+    /// If the stored root chain does not verify, or contradicts the root that the ticket pins.
     pub(crate) fn restore(
         repository: Digest,
         ticket: Option<&Ticket>,
@@ -65,7 +69,7 @@ impl Catalog {
             catalog.joining = Some(trusted);
             return Ok((catalog, change));
         }
-        // Whatever is missing or damaged from here on is fetched again.
+        // From here on, missing or damaged files are no error: they are fetched again.
         load_set(&mut trusted, read);
         if trusted.timestamp().is_none()
             && let Some(mut before) = before
@@ -85,7 +89,11 @@ impl Catalog {
     }
 }
 
-/// The whole signed set on disk, for commands that work on a stopped node's directory.
+/// Loads the signed set from disk, for commands that work on a stopped node's directory.
+///
+/// # Errors
+///
+/// If the stored root chain does not verify, or contradicts the root that the ticket pins.
 pub fn load_view(
     repository: Digest,
     ticket: Option<&Ticket>,
@@ -97,7 +105,7 @@ pub fn load_view(
     Ok(Catalog::restore(repository, ticket, read, target, memory, now)?.0.current)
 }
 
-/// Why a node cannot start from what it has on disk: the stored root chain does not verify.
+/// The stored root chain does not verify, so the node cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the stored root metadata does not belong to repository {repository}: {reason}; remove the metadata directory to fetch it again"

@@ -1,4 +1,4 @@
-//! Sets of roles: what a new set takes over from the one before, and the order in which files are saved.
+//! Sets of roles: reusing roles of the previous set, loading, and the order in which files are saved.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use updraft_protocol::tuf::{ExpiryCheck, RoleName, TrustedMetadata};
 
 use crate::io::SaveItem;
 
-/// Where the paths of channel files begin.
+/// Path prefix of channel files.
 pub(super) const CHANNELS_PREFIX: &str = "channels/";
 
 /// The file name under which a role is kept.
@@ -18,8 +18,8 @@ fn role_file(role: &RoleName, version: u64) -> String {
     format!("{version}.{}.json", role.file_stem())
 }
 
-/// Takes from `held` the roles that `set` lacks and that did not change: a new version of a delegating
-/// role drops everything below it until it is vouched for again.
+/// Copies from `known` the unchanged roles that `set` lacks. A new version of a delegating role drops all roles below
+/// it until they are verified again.
 pub fn reuse_roles(set: &mut TrustedMetadata, known: &TrustedMetadata) {
     add_roles(set, |role, version| {
         let unchanged = known.role(role).filter(|role| role.version == version)?;
@@ -27,12 +27,12 @@ pub fn reuse_roles(set: &mut TrustedMetadata, known: &TrustedMetadata) {
     });
 }
 
-/// Adds what `find` has of the roles that `set` lacks. Each may delegate to others.
+/// Adds each missing role of `set` that `find` returns. An added role may delegate to further ones.
 fn add_roles<'a>(set: &mut TrustedMetadata, find: impl Fn(&RoleName, u64) -> Option<Cow<'a, [u8]>>) {
     loop {
         let mut added = false;
         for request in set.missing_roles() {
-            // Its expiry is judged where it matters: by the freshness gate.
+            // The freshness gate checks expiry later.
             added |= find(&request.role, request.version)
                 .is_some_and(|bytes| set.update_targets(&request.role, &bytes, ExpiryCheck::Deferred).is_ok());
         }
@@ -42,7 +42,7 @@ fn add_roles<'a>(set: &mut TrustedMetadata, find: impl Fn(&RoleName, u64) -> Opt
     }
 }
 
-/// Files in the order in which a crash between any two of them does no harm: the timestamp is last.
+/// Queues a set for saving, in an order that is safe against a crash at any point: the timestamp comes last.
 pub(super) fn save_set(trusted: &TrustedMetadata, files: &BTreeMap<Digest, Arc<Vec<u8>>>, save: &mut Vec<SaveItem>) {
     for sha256 in channel_digests(trusted) {
         if let Some(bytes) = files.get(&sha256) {

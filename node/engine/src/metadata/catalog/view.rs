@@ -24,7 +24,7 @@ pub struct DownloadTarget {
     pub path: String,
     pub sha256: Digest,
     pub length: u64,
-    /// Where its pieces are listed.
+    /// Reference to the manifest that lists the file's pieces.
     pub manifest: ManifestRef,
 }
 
@@ -41,7 +41,7 @@ impl From<&Patch> for DownloadTarget {
     }
 }
 
-/// A whole, consistent set of signed metadata. Shared with readers as it is.
+/// A complete, consistent set of signed metadata, shared with readers without copying.
 #[derive(Debug, Clone)]
 pub struct CatalogView {
     pub trusted: TrustedMetadata,
@@ -53,27 +53,27 @@ pub struct CatalogView {
     pub channels: BTreeMap<(Product, Channel), Arc<ChannelPolicy>>,
     /// Channel files as signed, by target path.
     pub channel_files: BTreeMap<String, Arc<Vec<u8>>>,
-    /// Targets that were refused, and why: for people.
+    /// Refused targets, each as `path: reason`.
     pub refused: Vec<String>,
-    /// Proof against keys of the repository: what their roles say is not acted on.
+    /// Proof that keys of the repository are compromised. The node does not act on metadata of their roles.
     pub contradictions: Vec<EvidenceSummary>,
-    /// Paths of releases that are not what they were when they were seen first: no releases any more.
+    /// Paths of releases that changed after they were first seen. They are left out of `releases`.
     pub altered: BTreeSet<String>,
     /// The lowest version of each product that may be installed: the highest that was ever signed.
     pub floors: BTreeMap<Product, Version>,
-    /// What the clock is judged by.
+    /// Signing times against which the wall clock is checked.
     pub clock: ClockBounds,
-    /// Others have newer metadata, which had expired by this machine's clock at this time.
+    /// Expiry time of newer metadata from other nodes, which was ignored because it had expired by the local clock.
     pub ignored_expiry: Option<UtcTime>,
 }
 
 impl CatalogView {
-    /// The catalog of a whole set, given its channel files by digest.
+    /// Builds the view of a complete set, given its channel files by digest.
     pub fn new(trusted: &TrustedMetadata, files: &BTreeMap<Digest, Arc<Vec<u8>>>) -> Self {
         Self::from_targets(trusted, &trusted.all_targets(), files)
     }
 
-    /// As [`CatalogView::new`], with the targets that were looked up already.
+    /// Like [`CatalogView::new`], with targets that are already resolved.
     pub(super) fn from_targets(
         trusted: &TrustedMetadata,
         targets: &[(&str, &TargetInfo, RoleName)],
@@ -130,8 +130,12 @@ impl CatalogView {
         of_product.map(|((_, channel), policy)| (channel, policy))
     }
 
-    /// The policy of a channel, if there is one. An error if this version cannot read it: whoever took it for a new channel
-    /// would end its pause, and offer again what was yanked.
+    /// The policy of a channel, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// If this version cannot read the policy. A caller that treated the channel as new would end its pause, and offer
+    /// yanked releases again.
     pub(crate) fn policy(&self, product: &Product, channel: &Channel) -> Result<Option<&Arc<ChannelPolicy>>, String> {
         let start = format!("{}: ", channel.path(product));
         match self.refused.iter().find(|refused| refused.starts_with(&start)) {
@@ -157,7 +161,7 @@ impl CatalogView {
         Some(compatible.find(|release| release.id.platform == *platform).unwrap_or(first))
     }
 
-    /// The release whose artifact this is.
+    /// The release that has this artifact.
     pub fn release_of(&self, artifact: &Digest) -> Option<&Arc<Release>> {
         self.releases.iter().find(|release| release.artifact == *artifact)
     }
@@ -196,7 +200,7 @@ impl CatalogView {
         !self.refused.iter().any(|refused| refused.starts_with(CHANNELS_PREFIX))
     }
 
-    /// How old the metadata is that others have, if it is too old to be used.
+    /// Describes the age of the newest metadata from other nodes, if it was ignored as expired.
     pub(crate) fn expiry_note(&self, now: UtcTime) -> Option<String> {
         let age_s = u64::try_from(now.seconds_since(self.ignored_expiry?)).unwrap_or_default();
         let age = duration(age_s.saturating_mul(1_000));
@@ -209,8 +213,8 @@ impl CatalogView {
     }
 }
 
-/// The head that this set makes: policy first, then whatever fits, so that most nodes know a new
-/// release from one message.
+/// Encodes the head of a set. Channel policies are inlined first, then as much else as fits, so that most nodes learn a
+/// new release from one message.
 pub(super) fn encode_head(view: &CatalogView) -> Option<Vec<u8>> {
     if !view.trusted.missing_roles().is_empty() {
         return None;

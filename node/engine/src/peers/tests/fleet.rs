@@ -1,4 +1,4 @@
-//! What becomes of fleets: who finds whom, and how many sessions each node has.
+//! Tests of the overlay that a fleet forms: its connectivity, and the degree of each node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -6,7 +6,7 @@ use self::model::{MAX_SESSIONS, MAX_TRANSIENT, OverlayModel};
 
 mod model;
 
-/// How many hops the farthest peer is from `start`, and how many peers are reached at all.
+/// The hop count to the peer that is farthest from `start`, and the number of reachable peers.
 fn spread(graph: &[BTreeSet<usize>], start: usize) -> (usize, usize) {
     let mut distance = BTreeMap::from([(start, 0)]);
     let mut queue = VecDeque::from([start]);
@@ -22,7 +22,7 @@ fn spread(graph: &[BTreeSet<usize>], start: usize) -> (usize, usize) {
     (distance.values().copied().max().unwrap_or(0), distance.len())
 }
 
-/// What a failed test tells of the fleet.
+/// A summary of the fleet, for failure messages.
 fn shape(fleet: &OverlayModel) -> String {
     let (hops, reached) = spread(&fleet.graph(), 1);
     format!("{reached} are reached without the seed, in {hops} hops; sessions of each: {:?}", fleet.degrees())

@@ -1,17 +1,17 @@
-//! Who is introduced to whom, and what an introduction cannot be made to do.
+//! Tests of hole punching, and of its protection against abuse.
 
 use super::super::hole_punching::HolePunchCounts;
 use super::*;
 
 const SEED: &str = "/ip4/192.0.2.1/tcp/4880";
-/// Where the seed sees two peers behind routers.
+/// Addresses at which the seed observes two peers behind routers.
 const ONE: &str = "/ip4/198.51.100.1/tcp/14880";
 const OTHER: &str = "/ip4/203.0.113.1/tcp/4880";
 
-/// A neighbour that dialled this node and said where it listens.
+/// Adds an inbound neighbour that advertised its listening addresses.
 fn inbound(peers: &mut PeerManager, n: u8, address: &str, advertised: &[&str]) {
     let advertised: Vec<String> = advertised.iter().map(|address| (*address).to_owned()).collect();
-    // It may say so before the session is up.
+    // The addresses may arrive before the session is up.
     peers.identified(&peer(n), &advertised, address);
     peers.connected(&peer(n), address.to_owned(), false, member(), 0);
     peers.on_hello(&peer(n), Hello::default()).expect("its first hello");
@@ -34,7 +34,7 @@ fn meet(peers: &mut PeerManager, from: u8, n: u8, addresses: &[&str], now_ms: u6
     }
 }
 
-/// Who is asked to introduce this node to whom.
+/// The requests for introductions: the rendezvous peer, and the wanted peer.
 fn requests(peers: &mut PeerManager, now_ms: u64) -> Vec<(PeerId, PeerId)> {
     let asked = |effect| match effect {
         SwarmEffect::Control { peer, message: ControlMessage::Introduce { peer: other } } => (peer, other),
@@ -81,7 +81,7 @@ fn peers_behind_one_router_get_their_private_addresses() {
     assert_eq!(advertised.collect::<Vec<_>>(), ["/ip4/10.0.0.2/tcp/4880", "/ip4/10.0.0.3/tcp/4880"]);
 }
 
-/// Where the other peer is told to dial peer `n`.
+/// The addresses of peer `n` that the other peer receives.
 fn addresses_of(effects: Vec<SwarmEffect>, n: u8) -> Vec<String> {
     let addresses = effects.into_iter().find_map(|effect| match effect {
         SwarmEffect::Control { message: ControlMessage::Meet { peer: whom, addresses, .. }, .. } if whom == peer(n) => {
@@ -134,7 +134,7 @@ fn rendezvous_peers_are_tried_one_after_another_and_each_dial_begins_with_anothe
     }
     assert_eq!(dials(&mut peers, 0).len(), 1);
     assert_eq!(requests(&mut peers, 199), [], "it may still answer");
-    // The ticket names two, and one told of the peer. The other one that told of it is beside this node.
+    // The ticket names two neighbours, and a third reported the peer. The other reporter is in this node's network.
     let in_turn = |peers: &mut PeerManager, from_ms: u64| -> Vec<PeerId> {
         (0..6).flat_map(|turn| requests(peers, from_ms + turn * 1_000)).map(|(neighbour, _)| neighbour).collect()
     };
@@ -142,7 +142,7 @@ fn rendezvous_peers_are_tried_one_after_another_and_each_dial_begins_with_anothe
     assert_eq!(peers.punch_counts(), HolePunchCounts { unanswered: 1, ..HolePunchCounts::default() });
     peers.dial_failed(&peer(3), 15_000);
     assert_eq!(dials(&mut peers, 20_000).len(), 1);
-    // Only those of the ticket are believed if the peer is behind the same router.
+    // Only bootstrap peers are trusted if the peer is behind the same router.
     assert_eq!(in_turn(&mut peers, 20_200), [peer(4), peer(1), peer(2)]);
 }
 
@@ -222,7 +222,7 @@ fn an_unsolicited_hole_punch_does_not_count_as_outbound() {
     peers.connected(&peer(2), OTHER.to_owned(), true, member(), 400);
     let session = &peers.sessions()[&peer(2)];
     assert!(session.is_punched && !session.outbound);
-    // One that this node dialled in vain before is its choice.
+    // A peer that this node failed to dial before counts as outbound.
     peers.on_exchanged_peer(&peer(1), &peer(3), &[ONE.to_owned()], false, 0);
     assert_eq!(dials(&mut peers, 0).len(), 1);
     assert_eq!(requests(&mut peers, 200), [(peer(1), peer(3))]);

@@ -1,4 +1,4 @@
-//! Who may meet whom, and what a node does that is not let in.
+//! Tests of the separation of members and guests, and of a node that is refused admission.
 
 use super::*;
 
@@ -42,7 +42,7 @@ fn members_and_guests_do_not_learn_of_each_other() {
     };
     assert!(introduced(&mut seed, 1, 3) && introduced(&mut seed, 2, 4) && introduced(&mut seed, 2, 5));
     assert!(!introduced(&mut seed, 1, 2) && !introduced(&mut seed, 2, 1));
-    // A member is away, and a guest says where it is.
+    // A member is offline, and a guest reports its address.
     seed.disconnected(&peer(1), 0);
     seed.dial_failed(&peer(1), 0);
     for teller in [2, 3] {

@@ -1,4 +1,4 @@
-//! What a node concludes about how others reach it.
+//! Tests of how a node infers its reachability.
 
 use updraft_protocol::transfer::site_hash;
 
@@ -18,12 +18,12 @@ fn joined() -> PeerManager {
     peers
 }
 
-/// What peers are told of the address of this node, after a peer said where it sees it.
+/// The addresses that this node announces after a peer reported its observed address.
 fn seen(peers: &mut PeerManager, by: u8, address: &str) -> Vec<(String, bool)> {
     announced(|effects| peers.on_observed_address(&peer(by), address, effects))
 }
 
-/// The same after an answer of the router.
+/// The addresses that this node announces after the router's response.
 fn forwarded(peers: &mut PeerManager, address: &str) -> Vec<(String, bool)> {
     announced(|effects| peers.set_forwarded(Ok(address.to_owned()), effects))
 }
@@ -122,7 +122,7 @@ fn a_forwarded_port_makes_a_machine_open_if_its_router_has_a_public_address() {
 #[test]
 fn a_malicious_router_cannot_direct_peers_at_a_victim() {
     let (victim, outer) = ("/ip4/203.0.113.66/tcp/443", "/ip4/198.51.100.7/tcp/4880");
-    // A seed: peers believe what it says of itself.
+    // This node is a seed, so peers trust the addresses that it advertises.
     let mut seed = peers();
     assert_eq!(forwarded(&mut seed, victim), []);
     assert_eq!(seed.forwarded(), Some(Ok(victim)), "a first ticket has nothing else");

@@ -1,4 +1,4 @@
-//! One push that a seed works on.
+//! One push that a seed is handling.
 
 use std::sync::Arc;
 
@@ -12,18 +12,18 @@ use super::{IDLE_TIMEOUT_MS, ProgressFn};
 use crate::io::Now;
 use crate::metadata::catalog::DownloadTarget;
 
-/// How far a push is.
+/// The stage that an incoming push has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum IncomingStage {
-    /// The role was asked for.
+    /// The role was requested.
     Checking { request_id: u64 },
-    /// The role is good, and the publisher only asks from which releases to make patches.
+    /// The role is valid, and the publisher only queries the base releases for its patches.
     Querying,
-    /// The role is good; whether there is room is being found out.
+    /// The role is valid, and the runtime checks for free space.
     Admitting,
-    /// The artifact is on its way.
+    /// The artifact is downloading.
     Fetching,
-    /// The set that names it is being signed.
+    /// The metadata that includes the role is being signed.
     Signing,
 }
 
@@ -34,9 +34,9 @@ pub(super) struct PendingPush {
     pub(super) push: PushRequest,
     pub(super) stage: IncomingStage,
     pub(super) began_ms: u64,
-    /// When it was last repeated.
+    /// Time at which the push was last repeated.
     pub(super) pushed_ms: u64,
-    /// When its artifact last grew, and to what.
+    /// Time at which the download last grew, to `bytes`.
     pub(super) progress_ms: u64,
     pub(super) bytes: u64,
     /// Exact bytes of the role, once it is verified.
@@ -46,13 +46,13 @@ pub(super) struct PendingPush {
 }
 
 impl PendingPush {
-    /// Whether it has one of the places for releases that are to be published.
+    /// Whether the push holds one of the slots for verified pushes.
     pub(super) fn is_verified(&self) -> bool {
         !matches!(self.stage, IncomingStage::Checking { .. } | IncomingStage::Querying)
     }
 
     pub(super) fn is_idle(&self, now: Now) -> bool {
-        // Repetitions may queue behind the artifact itself on a slow way.
+        // On a slow link, repetitions may queue behind the artifact itself.
         now.mono_ms.saturating_sub(self.pushed_ms.max(self.progress_ms)) > IDLE_TIMEOUT_MS
     }
 
@@ -60,7 +60,7 @@ impl PendingPush {
         self.release.as_ref().map(|release| &release.artifact)
     }
 
-    /// What the seed must have before it signs.
+    /// The files that the seed must have before it signs.
     pub(super) fn files(&self) -> impl Iterator<Item = DownloadTarget> {
         let release = self.release.iter().map(|release| DownloadTarget::from(&**release));
         release.chain(self.patches.iter().map(|patch| DownloadTarget::from(&**patch)))
@@ -70,7 +70,7 @@ impl PendingPush {
         self.files().any(|download| download.sha256 == *file)
     }
 
-    /// Bytes that are here, and whether these are all.
+    /// The bytes downloaded so far, and whether all files are complete.
     pub(super) fn progress(&self, progress: ProgressFn<'_>) -> (u64, bool) {
         self.files().map(|file| progress(&file.sha256)).fold((0, true), |all, one| (all.0 + one.0, all.1 && one.1))
     }

@@ -1,4 +1,4 @@
-//! What the store made of blocks that arrived.
+//! Handles the store's results for received blocks.
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
@@ -9,7 +9,7 @@ use super::{PieceScheduler, cancel_all, push_have};
 use crate::io::{BlockOutcome, SwarmEffect};
 
 impl PieceScheduler {
-    /// A block arrived and went to the store.
+    /// Handles a received block, given the store's result for it.
     pub fn block_arrived(
         &mut self,
         peer: &PeerId,
@@ -25,14 +25,15 @@ impl PieceScheduler {
             BlockOutcome::Duplicate => transfer.duplicate(peer, block, now_ms),
             BlockOutcome::AlreadyVerified(piece) => {
                 transfer.duplicate(peer, block, now_ms);
-                // It was thought to be lost. Where something of it is still awaited, the news may be on its way.
+                // The piece was thought to be lost. If a block of it is still in flight, its verification may yet be
+                // reported.
                 if !transfer.have.get(piece) && !transfer.is_awaited(piece) {
                     self.piece_verified(artifact, piece, now_ms, &mut outcome);
                 }
             }
             BlockOutcome::Failed(reason) => {
                 transfer.refused(peer, block, 0);
-                // Others that were under way fail for the same reason.
+                // Other blocks in flight fail for the same reason.
                 if transfer.stopped.is_none() {
                     transfer.stopped = Some(reason.clone());
                     cancel_all(transfer, &mut outcome);
@@ -68,7 +69,7 @@ impl PieceScheduler {
         }
     }
 
-    /// A block is in the store. Nobody else needs to send it any more.
+    /// Records a stored block, and cancels other requests for it.
     fn block_stored(
         &mut self,
         peer: &PeerId,
@@ -83,7 +84,7 @@ impl PieceScheduler {
         outcome.effects.extend(redundant.into_iter().map(|other| SwarmEffect::Cancel { peer: other, handle, block }));
         let is_verified = transfer.manifest.piece_at(block.offset).is_some_and(|piece| transfer.have.get(piece.get()));
         if is_verified && let Some(link) = self.links.get_mut(peer) {
-            // The news that the piece is right was faster.
+            // The report that the piece is verified arrived first.
             link.view.bytes_useful += u64::from(block.length);
         }
     }

@@ -1,10 +1,10 @@
-//! How many neighbours hold each piece: all of them, those that supply this node's site, and seeds.
+//! Piece availability: the number of neighbours that hold each piece, in total, at this node's site, and among seeds.
 //!
-//! Nothing is kept of an artifact that no neighbour holds: a node may hold many that nobody asks for.
+//! No memory is allocated for an artifact that no neighbour holds: a node may hold many that no peer requests.
 
 use updraft_protocol::bitmap::Bitmap;
 
-/// Neighbours that hold each piece.
+/// Number of neighbours that hold each piece.
 #[derive(Debug)]
 pub(super) struct PieceAvailability {
     pieces: u32,
@@ -13,17 +13,17 @@ pub(super) struct PieceAvailability {
     seeds: Vec<u32>,
 }
 
-/// What a neighbour counts as.
+/// The counters to which a neighbour's pieces contribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PeerSupply {
-    /// Others can get the pieces from it.
+    /// Other nodes can get the pieces from this neighbour.
     pub(super) is_counted: bool,
-    /// It supplies this node's site.
+    /// The neighbour supplies this node's site.
     pub(super) is_near: bool,
     pub(super) is_seed: bool,
 }
 
-/// One more holds a piece.
+/// Counts one more holder of a piece.
 fn increment(slots: &mut Vec<u32>, piece: u32, pieces: u32) {
     slots.resize(pieces as usize, 0);
     slots[piece as usize] += 1;
@@ -34,7 +34,7 @@ impl PieceAvailability {
         Self { pieces, all: Vec::new(), near: Vec::new(), seeds: Vec::new() }
     }
 
-    /// A neighbour has one more piece.
+    /// Counts one more piece of a neighbour.
     pub(super) fn add_piece(&mut self, piece: u32, supply: PeerSupply) {
         if !supply.is_counted {
             return;
@@ -48,14 +48,14 @@ impl PieceAvailability {
         }
     }
 
-    /// A neighbour that holds these pieces came.
+    /// Counts the pieces of a new neighbour.
     pub(super) fn add(&mut self, have: &Bitmap, supply: PeerSupply) {
         for piece in have.iter() {
             self.add_piece(piece, supply);
         }
     }
 
-    /// A neighbour that held these pieces is gone.
+    /// Subtracts the pieces of a neighbour that left.
     pub(super) fn remove(&mut self, have: &Bitmap, supply: PeerSupply) {
         if !supply.is_counted {
             return;

@@ -1,7 +1,7 @@
-//! Where the bytes of an artifact came from, and what became of them.
+//! Accounting of an artifact's bytes, by source and outcome.
 //!
-//! Each block that arrives is counted once, in one class. Of a piece that is not whole nobody knows yet whether
-//! its bytes are useful; they are `unproven` until the piece is right or wrong, so that no counter ever goes back.
+//! Each block that arrives is counted once, in one class. The bytes of an incomplete piece are `unproven` until the
+//! piece is verified or rejected, so that no other counter ever decreases.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use updraft_protocol::peer::PeerId;
 use super::locality::PeerClass;
 use super::tuning::Tuning;
 
-/// Where bytes came from and what became of them.
+/// Byte counts by source and outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ByteCounts {
     /// Useful bytes from seeds.
@@ -19,20 +19,20 @@ pub struct ByteCounts {
     pub from_peers: u64,
     /// Useful bytes from web seeds.
     pub from_web_seeds: u64,
-    /// Bytes of pieces that are not whole yet.
+    /// Bytes of incomplete pieces.
     pub unproven: u64,
-    /// Bytes that were there already, or no longer asked of who sent them.
+    /// Bytes that were already stored, or whose request was cancelled.
     pub duplicate: u64,
-    /// Bytes of pieces that were wrong.
+    /// Bytes of corrupt pieces.
     pub rejected: u64,
     /// Bytes sent to others.
     pub sent: u64,
-    /// Of those, bytes of pieces that left this node for the first time.
+    /// The part of `sent` that left this node for the first time.
     pub sent_first: u64,
 }
 
 impl ByteCounts {
-    /// Both together.
+    /// The sum of two sets of counts.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -47,18 +47,18 @@ impl ByteCounts {
         }
     }
 
-    /// Bytes of pieces that are right.
+    /// Bytes of verified pieces.
     pub fn useful(&self) -> u64 {
         self.from_seed + self.from_peers + self.from_web_seeds
     }
 
-    /// Bytes of all blocks that arrived and had been asked for.
+    /// Bytes of all requested blocks that arrived.
     pub fn received(&self) -> u64 {
         self.useful() + self.unproven + self.duplicate + self.rejected
     }
 }
 
-/// One block of a piece that is not whole yet.
+/// One stored block of an incomplete piece.
 #[derive(Debug)]
 struct UnprovenBlock {
     from: PeerId,
@@ -66,24 +66,25 @@ struct UnprovenBlock {
     bytes: u64,
 }
 
-/// The account of one artifact.
+/// Byte accounting of one artifact.
 #[derive(Debug, Default)]
 pub(super) struct ByteAccount {
     pub(super) counts: ByteCounts,
-    /// Useful bytes by who sent them.
+    /// Useful bytes by sender.
     pub(super) sources: BTreeMap<PeerId, u64>,
-    /// What is `unproven`, by piece. Each part brought a leaf at least, so there are no more than leaves.
+    /// The `unproven` blocks, by piece. Each covers at least one leaf, so their number is bounded by that of the
+    /// leaves.
     parts: BTreeMap<u32, Vec<UnprovenBlock>>,
 }
 
 impl ByteAccount {
-    /// A block of a piece was stored.
+    /// Counts a stored block of a piece.
     pub(super) fn stored(&mut self, piece: u32, from: &PeerId, class: PeerClass, bytes: u64) {
         self.counts.unproven += bytes;
         self.parts.entry(piece).or_default().push(UnprovenBlock { from: from.clone(), class, bytes });
     }
 
-    /// A piece is right: what was stored of it was useful.
+    /// Counts the stored blocks of a verified piece as useful.
     pub(super) fn verified(&mut self, piece: u32) {
         for UnprovenBlock { from, class, bytes } in self.parts.remove(&piece).unwrap_or_default() {
             self.counts.unproven -= bytes;
@@ -100,12 +101,12 @@ impl ByteAccount {
         }
     }
 
-    /// Who sent what is stored of a piece that is neither right nor wrong yet.
+    /// Sender and length of each stored block of an incomplete piece.
     pub(super) fn parts(&self, piece: u32) -> impl Iterator<Item = (&PeerId, u64)> {
         self.parts.get(&piece).into_iter().flatten().map(|part| (&part.from, part.bytes))
     }
 
-    /// A piece is wrong: all that was stored of it was in vain.
+    /// Counts the stored blocks of a corrupt piece as rejected.
     pub(super) fn rejected(&mut self, piece: u32) {
         let bytes: u64 = self.parts.remove(&piece).unwrap_or_default().iter().map(|part| part.bytes).sum();
         self.counts.unproven -= bytes;

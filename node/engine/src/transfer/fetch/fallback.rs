@@ -1,39 +1,39 @@
-//! When pieces are requested from web seeds: if neighbours send none.
+//! Fallback to web seeds, when neighbours send no pieces.
 //!
-//! A web seed is a plain HTTP server that has the whole artifact. Somebody pays for its traffic, and a fleet that works
-//! does not need it. So it comes last, and sends single pieces:
+//! A web seed is a plain HTTP server that has the whole artifact. Its traffic costs money, and a fleet that works does
+//! not need it. So it comes last, and sends single pieces:
 //! - nothing as long as neighbours send or announce anything,
 //! - then the pieces that no neighbour has. Each node starts with other ones and passes them on, so that about one copy
 //!   leaves the web seed for the whole fleet,
-//! - and what neighbours have only while they send nothing.
+//! - and pieces that neighbours have only while those send nothing.
 //!
-//! It ends when a neighbour that has everything sends a piece.
+//! The fallback ends when a neighbour that has the whole artifact sends a piece.
 
 use super::tuning::Tuning;
 
-/// How long neighbours have sent nothing.
+/// Tracks how long neighbours have sent nothing, to decide on the use of web seeds.
 #[derive(Debug, Default)]
 pub(super) struct WebSeedFallback {
-    /// When a neighbour last sent a block, or announced a piece.
+    /// Time at which a neighbour last sent a block or announced a piece.
     alive_ms: u64,
-    /// When a piece last came from neighbours.
+    /// Time of the last verified piece from neighbours.
     last_piece_ms: u64,
     is_silent: bool,
     is_open: bool,
 }
 
 impl WebSeedFallback {
-    /// Nothing could arrive until now.
+    /// Restarts the timers, because nothing could arrive until now.
     pub(super) fn restart(&mut self, now_ms: u64) {
         *self = Self { alive_ms: now_ms, last_piece_ms: now_ms, ..Self::default() };
     }
 
-    /// A neighbour sent a block, or announced a piece.
+    /// Records that a neighbour sent a block or announced a piece.
     pub(super) fn on_activity(&mut self, now_ms: u64) {
         self.alive_ms = now_ms;
     }
 
-    /// A piece came from neighbours. `from_whole`: one of them has everything.
+    /// Records a verified piece from neighbours. `from_complete`: one of its senders has the whole artifact.
     pub(super) fn on_piece(&mut self, from_complete: bool, now_ms: u64) {
         self.alive_ms = now_ms;
         self.last_piece_ms = now_ms;
@@ -41,7 +41,7 @@ impl WebSeedFallback {
         self.is_open &= !from_complete;
     }
 
-    /// Time passed. `is_alone`: there are no neighbours.
+    /// Advances time. `is_alone`: there are no neighbours.
     pub(super) fn update(&mut self, is_alone: bool, now_ms: u64) {
         let silence_ms = if is_alone { Tuning::BACKOFF_MS } else { Tuning::IDLE_TIMEOUT_MS };
         self.is_silent = now_ms.saturating_sub(self.alive_ms) >= silence_ms
@@ -59,7 +59,7 @@ impl WebSeedFallback {
         self.is_open
     }
 
-    /// Whether a web seed is asked for a piece that this many neighbours have.
+    /// Whether a piece that `holders` neighbours have may be requested from a web seed.
     pub(super) fn allows(&self, holders: u32) -> bool {
         self.is_open && (holders == 0 || self.is_silent)
     }

@@ -1,6 +1,7 @@
-//! Neighbours at the same site first: what a site needs crosses the link to other sites about once.
+//! Site locality: neighbours at the same site come first, so that each piece crosses the link to other sites about
+//! once.
 //!
-//! The engine says which neighbours are near, that is at the site of this node. All others are far. If a node has
+//! The engine decides which neighbours are near, that is at the site of this node. All others are far. If a node has
 //! neighbours of both kinds:
 //! - It requests a piece from far ones only if no near one has it.
 //! - Few nodes of a site download from far ones, in an order that all of them compute alike. They announce what they
@@ -9,7 +10,7 @@
 //! No neighbour can delay a node for long:
 //! - A node that got nothing from near neighbours for a while requests from far ones, too. It waits longer while
 //!   others announce that they download.
-//! - A near neighbour that does not answer no longer counts as near.
+//! - An unresponsive near neighbour no longer counts as near.
 //! - A far neighbour that is much faster than the whole site is used. To know how fast far ones are, a node
 //!   requests a single block now and then, if the end is not near.
 
@@ -25,26 +26,26 @@ use super::site_fetches::SiteFetches;
 use super::transfer::SkipReason;
 use super::tuning::Tuning;
 
-/// What a neighbour is, whatever it holds.
+/// The kind of a neighbour, independent of the pieces that it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct PeerClass {
-    /// It is at the site of this node.
+    /// The neighbour is at the site of this node.
     pub(super) is_near: bool,
-    /// It owns the repository.
+    /// The neighbour owns the repository.
     pub(super) is_seed: bool,
-    /// It is an HTTP server, used when neighbours do not send a piece. It is at no site.
+    /// The source is an HTTP server, used when neighbours do not send a piece. It belongs to no site.
     pub(super) is_web_seed: bool,
 }
 
 impl PeerClass {
-    /// It is a neighbour at another site.
+    /// Whether this is a neighbour at another site.
     pub(super) fn is_far(self) -> bool {
         !self.is_near && !self.is_web_seed
     }
 }
 
-/// The order in which nodes of one site download an artifact from other sites. All nodes compute the same order, and
-/// each artifact has another one.
+/// A node's rank in the order in which the nodes of one site download an artifact from other sites (an FNV-1a hash).
+/// All nodes compute the same order, and each artifact has another one.
 pub(super) fn rank(artifact: &Digest, peer: &PeerId) -> u32 {
     let bytes = artifact.as_bytes().iter().chain(peer.as_bytes());
     let hash: u64 =
@@ -52,11 +53,11 @@ pub(super) fn rank(artifact: &Digest, peer: &PeerId) -> u32 {
     u32::try_from(hash >> 32).expect("half of it")
 }
 
-/// What a node concludes from where its neighbours are.
+/// Decides, for one artifact, when to use far neighbours.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(super) struct SiteLocality {
-    /// What nodes of this site download from other sites.
+    /// Pieces that nodes of this site download from other sites.
     pub(super) site_fetches: SiteFetches,
     piece_length: u64,
     updated_ms: u64,
@@ -66,14 +67,14 @@ pub(super) struct SiteLocality {
     is_fetcher: bool,
     /// Bytes per second of pieces that near neighbours sent.
     near_rate: RateEstimator,
-    /// This node requests what far seeds reveal, even if it does not download for its site.
+    /// This node requests the pieces that far seeds reveal, even if it does not download for its site.
     uses_seeds: bool,
-    /// What near neighbours have, or download, is requested from them only.
+    /// Pieces that near neighbours have or download are requested from them only.
     prefers_near: bool,
-    /// When a piece came from near neighbours alone, and when any piece came.
+    /// Time of the last piece from near neighbours alone, and of the last piece from any source.
     near_ms: u64,
     any_ms: u64,
-    /// Since when there are neighbours of both kinds, and how many pieces near ones sent since.
+    /// Time since which there are neighbours of both kinds, and the pieces that near ones have sent since.
     mixed_ms: u64,
     near_pieces: u64,
     /// Near neighbours are much slower than a far one.
@@ -81,7 +82,7 @@ pub(super) struct SiteLocality {
     probe: RateProbe,
 }
 
-/// A single block that is requested from a far neighbour to measure it, whatever else holds.
+/// Schedule for requesting a single block from a far neighbour to measure its rate, regardless of the other rules.
 #[derive(Debug, Default)]
 struct RateProbe {
     is_due: bool,
@@ -109,11 +110,11 @@ impl SiteLocality {
         }
     }
 
-    /// Decides anew, from what neighbours hold and send now. `have` are the pieces of this node.
+    /// Re-evaluates the decisions from what neighbours hold and send now. `have` are the pieces of this node.
     pub(super) fn update(&mut self, peers: &BTreeMap<PeerId, PeerState>, have: &Bitmap, now_ms: u64) {
         self.updated_ms = now_ms;
         let is_mixed = peers.values().any(|peer| peer.class.is_near) && peers.values().any(|peer| peer.class.is_far());
-        // Not all nodes of a site lose patience at once.
+        // Add jitter, so that the nodes of a site do not all time out at once.
         let timeout_ms = Tuning::STALL_TIMEOUT_MS + u64::from(self.site_fetches.rank()) % Tuning::STALL_TIMEOUT_MS;
         if is_mixed && !self.is_mixed {
             (self.near_ms, self.any_ms, self.mixed_ms) = (now_ms, now_ms, now_ms);
@@ -127,9 +128,9 @@ impl SiteLocality {
         let far = || peers.values().filter(|peer| peer.class.is_far());
         let lag_ms = far().filter_map(|peer| peer.lag_ms(now_ms)).min().unwrap_or(0);
         let link_is_full = lag_ms >= Tuning::STALL_TIMEOUT_MS;
-        // Other nodes there have the pieces, too.
+        // Over a full link, leave the seeds alone if other far nodes have pieces too.
         self.uses_seeds = !link_is_full || far().all(|peer| peer.class.is_seed || peer.have.ones() == 0);
-        // More requests would only fill the link more.
+        // Wait longer on a full link: more requests would only add to its queue.
         let longer_ms = Tuning::IDLE_TIMEOUT_MS.max((Tuning::SLOW_FACTOR * lag_ms).min(Tuning::MAX_TIMEOUT_MS));
         let announced_ms = self.site_fetches.announced_ms();
         let timed_out = |since_ms: u64| {
@@ -161,8 +162,8 @@ impl SiteLocality {
         }
     }
 
-    /// Whether a far neighbour alone sends much more than all near ones did until now. That is no reason to leave
-    /// them shortly before the end, but it is one not to return to them.
+    /// Whether one far neighbour sends much faster than all near ones have so far. Shortly before the end that is no
+    /// reason to leave the near ones, but it is a reason not to return to them.
     fn is_site_slow(&self, peers: &BTreeMap<PeerId, PeerState>, have: &Bitmap, now_ms: u64) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.mixed_ms);
         let received = self.near_pieces.max(1).saturating_mul(self.piece_length).saturating_mul(1_000);
@@ -173,7 +174,7 @@ impl SiteLocality {
             && (received / elapsed_ms).saturating_mul(Tuning::MIN_SPEEDUP) < far_rate
     }
 
-    /// Whether the rest takes long, if near neighbours send it as fast as until now.
+    /// Whether the remaining pieces take long at the rate of near neighbours so far.
     fn is_far_from_end(&self, have: &Bitmap, now_ms: u64) -> bool {
         let left = u64::from(have.count() - have.ones());
         let elapsed_ms = now_ms.saturating_sub(self.mixed_ms);
@@ -182,7 +183,7 @@ impl SiteLocality {
         left * elapsed_ms > Tuning::ISOLATION_TIMEOUT_MS * (self.near_pieces + in_flight).max(1)
     }
 
-    /// A piece is here, from near neighbours alone or not.
+    /// Records a verified piece. `from_near`: only near neighbours sent it.
     pub(super) fn on_piece(&mut self, piece: u32, from_near: bool, now_ms: u64) {
         self.site_fetches.on_piece(piece);
         self.any_ms = now_ms;
@@ -193,22 +194,22 @@ impl SiteLocality {
         }
     }
 
-    /// Whether a neighbour may be asked for any piece at all.
+    /// Whether any piece at all may be requested from a neighbour.
     pub(super) fn may_request_any(&self, class: PeerClass) -> bool {
         self.probe.is_due || !self.is_mixed || class.is_near || self.may_begin(class) || self.site_fetches.has_own()
     }
 
-    /// Whether pieces are started with a far neighbour. What a seed reveals it reveals to this node alone.
+    /// Whether new pieces may be started with a far neighbour. A seed reveals a piece to this node alone.
     fn may_begin(&self, class: PeerClass) -> bool {
         self.is_fetcher || (class.is_seed && self.uses_seeds)
     }
 
-    /// Whether a neighbour is asked for a piece that `near` near neighbours have.
+    /// Checks whether a piece that `near` near neighbours have may be requested from a neighbour.
     pub(super) fn may_request(&self, class: PeerClass, piece: u32, near: u32) -> Result<(), SkipReason> {
         if self.probe.is_due { Ok(()) } else { self.check_rules(class, piece, near) }
     }
 
-    /// The same without the exception for measurements.
+    /// Like [`Self::may_request`], without the exception for probes.
     fn check_rules(&self, class: PeerClass, piece: u32, near: u32) -> Result<(), SkipReason> {
         if !self.is_mixed || class.is_near {
             return Ok(());
@@ -227,14 +228,14 @@ impl SiteLocality {
         }
     }
 
-    /// A piece is started with a neighbour. One that only serves to measure it is not finished there.
+    /// Records that a piece is started with a neighbour. A piece that only serves as a probe is not finished there.
     pub(super) fn on_begin(&mut self, class: PeerClass, piece: u32, near: u32) {
         if self.is_shared_link(class) && self.check_rules(class, piece, near).is_ok() {
             self.site_fetches.begin(piece);
         }
     }
 
-    /// A block of a piece was requested from a neighbour.
+    /// Records that a block of a piece was requested from a neighbour.
     pub(super) fn on_request(&mut self, class: PeerClass, piece: u32, near: u32, now_ms: u64) {
         if self.probe.is_due && class.is_far() && self.check_rules(class, piece, near).is_err() {
             let interval_ms = self.probe.interval_ms * 2;
@@ -242,7 +243,8 @@ impl SiteLocality {
         }
     }
 
-    /// Whether a neighbour is reached over the link that this site shares. It may be thin, so little is in flight.
+    /// Whether a neighbour is reached over the link that this site shares. That link may be slow, so the window is
+    /// small.
     pub(super) fn is_shared_link(&self, class: PeerClass) -> bool {
         self.is_mixed && class.is_far()
     }

@@ -1,4 +1,4 @@
-//! Messages of neighbours: what they have and want, what they request and refuse.
+//! Handles the transfer messages of neighbours: announcements, requests and refusals.
 
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
@@ -12,7 +12,7 @@ use super::{PieceScheduler, announcement, push_intents};
 use crate::io::SwarmEffect;
 
 impl PieceScheduler {
-    /// A transfer message of a neighbour.
+    /// Handles a transfer message from a neighbour.
     pub fn control(&mut self, peer: &PeerId, message: ControlMessage, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         if !self.links.contains_key(peer) {
@@ -48,13 +48,13 @@ impl PieceScheduler {
                 self.on_busy(peer, handle, block, retry_after_ms, now_ms, &mut outcome);
                 self.request_from_all(now_ms, &mut outcome);
             }
-            // It is not about pieces.
+            // Other messages are not about pieces.
             _ => {}
         }
         self.refund_cancelled(outcome)
     }
 
-    /// An artifact was added. Neighbours that announced it before were ignored, and learn now that it is here.
+    /// Announces a newly added artifact to the neighbours whose earlier announcements of it were ignored.
     pub(crate) fn announce(&mut self, artifact: &Digest) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         let Some(transfer) = self.transfers.get(artifact).filter(|transfer| transfer.have.ones() > 0) else {
@@ -97,7 +97,7 @@ impl PieceScheduler {
         let is_suspect = retry_after_ms == 0 || transfer.is_on_parole(peer);
         let min_ms = if is_suspect { Tuning::BACKOFF_MS } else { 0 };
         let backoff_ms = u64::from(retry_after_ms).clamp(min_ms, Tuning::MAX_TIMEOUT_MS);
-        // As above: the shell must not expect what was refused.
+        // As in `on_forget`: the shell must stop expecting the refused block.
         if transfer.refused(peer, block, now_ms + backoff_ms) {
             let (peer, handle) = (peer.clone(), transfer.handle);
             outcome.effects.push(SwarmEffect::Cancel { peer, handle, block });
@@ -134,7 +134,8 @@ impl PieceScheduler {
         self.reveal(&artifact, now_ms, outcome);
     }
 
-    /// If a neighbour seemed to reach only this node in its last download, others do not wait for it in this one.
+    /// Carries over a neighbour's reach from its last download. If it seemed to reach only this node, others do not
+    /// wait for it in this one.
     fn inherit_reach(&mut self, peer: &PeerId, artifact: &Digest) {
         let seedings = self.transfers.values().filter_map(|transfer| transfer.super_seeding.as_ref());
         let last = seedings.filter_map(|super_seeding| super_seeding.reach_of(peer)).max();
@@ -169,7 +170,7 @@ impl PieceScheduler {
         push_intents(transfer, now_ms, outcome);
     }
 
-    /// The artifact of a message. A neighbour announces each number before it uses it.
+    /// The artifact behind a neighbour's handle. Using a handle without announcing it is misbehaviour.
     pub(super) fn artifact_of(&self, peer: &PeerId, handle: u32, outcome: &mut FetchOutcome) -> Option<Digest> {
         let artifact = self.links.get(peer)?.handles.get(&handle).copied();
         if artifact.is_none() {
@@ -179,7 +180,7 @@ impl PieceScheduler {
         artifact
     }
 
-    /// The same if it is here and has all of these pieces.
+    /// The transfer behind a neighbour's handle, if there is one and all of `pieces` exist in it.
     fn checked_transfer(
         &mut self,
         peer: &PeerId,

@@ -1,4 +1,4 @@
-//! What one neighbour has of one artifact, what was requested from it, and how fast it answers.
+//! One neighbour's state in one transfer: its pieces, its open requests, and its speed.
 
 use std::collections::BTreeMap;
 
@@ -15,36 +15,36 @@ use super::tuning::Tuning;
 #[derive(Debug)]
 pub(super) struct PeerState {
     pub(super) class: PeerClass,
-    /// Its place in the order in which the nodes of a site download from other sites.
+    /// The neighbour's rank in the order in which the nodes of a site download from other sites.
     pub(super) rank: u32,
-    /// Verified pieces that it holds, or reveals.
+    /// Verified pieces that the neighbour holds, or reveals.
     pub(super) have: Bitmap,
-    /// It still wants pieces of this artifact.
+    /// The neighbour still wants pieces of this artifact.
     pub(super) wants: bool,
-    /// Its copy counts as spread: others can get the pieces from it.
+    /// The neighbour's pieces count as available: other nodes can get them from it.
     pub(super) is_counted: bool,
     /// Open requests, with the time of each.
     pub(super) outstanding: BTreeMap<BlockRange, u64>,
     outstanding_bytes: u64,
-    /// Where the block ends that was requested last.
+    /// End offset of the block that was requested last.
     pub(super) last_offset: Option<u64>,
     pub(super) rate: RateEstimator,
     /// The shortest time from a request to its block.
     delay_ms: Option<u64>,
-    /// It gets no request before this time.
+    /// The neighbour gets no request before this time.
     pub(super) retry_at_ms: u64,
     last_arrival_ms: u64,
-    /// Since when a block is expected from it. A refused or late block is still expected.
+    /// Time since which a block is expected from the neighbour. A refused or late block is still expected.
     awaited_since_ms: Option<u64>,
-    /// It did not answer for a while, and has sent nothing since.
+    /// The neighbour timed out, and has sent nothing since.
     is_unresponsive: bool,
-    /// Bytes per second of the last block alone: all that is known of a neighbour that gets few requests.
+    /// Bytes per second of the last block alone: the only measurement for a neighbour that gets few requests.
     block_rate: u64,
-    /// Milliseconds from the request for that block to its arrival.
+    /// Milliseconds from the request for the last block to its arrival.
     response_ms: Option<u64>,
-    /// Pieces of this node that were not announced to it yet.
+    /// Pieces of this node that were not yet announced to the neighbour.
     pub(super) unannounced: Vec<u32>,
-    /// When pieces were announced to it last.
+    /// Time of the last announcement to the neighbour.
     pub(super) announced_ms: u64,
 }
 
@@ -72,7 +72,7 @@ impl PeerState {
         }
     }
 
-    /// Bytes in flight that keep this neighbour busy: its rate for as long as an answer takes, and a little longer.
+    /// Bytes in flight that keep this neighbour busy: the bandwidth-delay product, and a short queue.
     fn pipe_bytes(&self) -> u64 {
         self.rate.bytes_per_second() * (self.delay_ms() + Tuning::QUEUE_MS) / 1_000
     }
@@ -83,7 +83,7 @@ impl PeerState {
 
     fn window_bytes(&self, is_shared_link: bool) -> u64 {
         let min = if self.class.is_web_seed {
-            // Large requests: servers are paid by request, too.
+            // Use large requests: servers charge by request, too.
             2 * u64::from(MAX_BLOCK_BYTES)
         } else if is_shared_link || self.rate.bytes_per_second() == 0 {
             Tuning::FIRST_WINDOW_BYTES
@@ -94,18 +94,18 @@ impl PeerState {
         self.pipe_bytes().clamp(min, Tuning::MAX_WINDOW_BYTES)
     }
 
-    /// Whether it can get another request now.
+    /// Whether the neighbour's window allows another request now.
     pub(super) fn has_capacity(&self, is_shared_link: bool, now_ms: u64) -> bool {
         now_ms >= self.retry_at_ms && self.outstanding_bytes < self.window_bytes(is_shared_link)
     }
 
-    /// Whether it ever sent a block.
+    /// Whether the neighbour has ever sent a block.
     pub(super) fn has_responded(&self) -> bool {
         self.bytes_per_second() > 0
     }
 
-    /// Whether any of these neighbours can get another request: they may all be behind one thin link. Silent ones do not
-    /// count, or they would keep a node from the others.
+    /// Whether the joint window of these neighbours allows another request: they may all be behind one slow link.
+    /// Silent ones do not count, or they would block requests to the others.
     pub(super) fn link_has_capacity<'a>(behind_link: impl Iterator<Item = &'a Self>) -> bool {
         let (mut open, mut capacity) = (0, 0);
         for peer in behind_link.filter(|peer| peer.has_responded() || !peer.is_unresponsive) {
@@ -134,7 +134,7 @@ impl PeerState {
         self.outstanding_bytes += u64::from(block.length);
     }
 
-    /// The request for `block` is over, and the neighbour is not to blame. Returns false if there was none.
+    /// Ends the request for `block` through no fault of the neighbour. Returns false if there was none.
     pub(super) fn request_ended(&mut self, block: BlockRange) -> bool {
         let was_open = self.refused(block);
         if self.outstanding.is_empty() {
@@ -143,7 +143,7 @@ impl PeerState {
         was_open
     }
 
-    /// The request for `block` is over, and the neighbour should have sent it.
+    /// Ends the request for `block`, which the neighbour should have sent. Returns false if there was none.
     pub(super) fn refused(&mut self, block: BlockRange) -> bool {
         let was_open = self.outstanding.remove(&block).is_some();
         if was_open {
@@ -152,7 +152,7 @@ impl PeerState {
         was_open
     }
 
-    /// A block came; call this before [`PeerState::request_ended`].
+    /// Records a received block. Call this before [`PeerState::request_ended`].
     pub(super) fn arrived(&mut self, block: BlockRange, now_ms: u64) {
         if let Some(requested_ms) = self.outstanding.get(&block) {
             let response_ms = now_ms.saturating_sub(*requested_ms);
@@ -166,12 +166,12 @@ impl PeerState {
         self.last_arrival_ms = now_ms;
     }
 
-    /// Gives it no request before this time.
+    /// Suspends requests to the neighbour until this time.
     pub(super) fn back_off(&mut self, until_ms: u64) {
         self.retry_at_ms = self.retry_at_ms.max(until_ms);
     }
 
-    /// Bytes per second that it sends, or 0 if it never sent any.
+    /// Bytes per second that the neighbour sends, or 0 if it never sent any.
     pub(super) fn bytes_per_second(&self) -> u64 {
         match self.rate.bytes_per_second() {
             0 => self.block_rate,
@@ -179,34 +179,34 @@ impl PeerState {
         }
     }
 
-    /// Milliseconds that a block takes, as far as the last one and the expected one tell. `None` if none ever came.
+    /// Milliseconds that a block takes, estimated from the last one and the expected one. `None` if none ever arrived.
     pub(super) fn lag_ms(&self, now_ms: u64) -> Option<u64> {
         let awaited_ms = self.awaited_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
         self.response_ms.map(|response_ms| response_ms.max(awaited_ms))
     }
 
-    /// Time passed: a neighbour that let this node wait for so long is unresponsive.
+    /// Marks the neighbour as unresponsive if a block has been expected for `timeout_ms`.
     pub(super) fn check_timeout(&mut self, timeout_ms: u64, now_ms: u64) {
         self.is_unresponsive |=
             self.awaited_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= timeout_ms);
     }
 
-    /// Whether it is likely to answer a request now.
+    /// Whether the neighbour is likely to serve a request now.
     pub(super) fn is_available(&self, now_ms: u64) -> bool {
         now_ms >= self.retry_at_ms && !self.is_unresponsive
     }
 
-    /// Whether this node's site can get what it holds.
+    /// Whether this node's site can get the neighbour's pieces.
     pub(super) fn supplies_site(&self) -> bool {
         self.class.is_near && !self.is_unresponsive
     }
 
-    /// What it counts as if it holds something.
+    /// The availability counters to which the neighbour's pieces contribute.
     pub(super) fn supply(&self) -> PeerSupply {
         PeerSupply { is_counted: self.is_counted, is_near: self.supplies_site(), is_seed: self.class.is_seed }
     }
 
-    /// Changes it in a way that may change what its pieces count as.
+    /// Applies `change`, and updates `availability` if the neighbour's pieces now count differently.
     pub(super) fn change(&mut self, availability: &mut PieceAvailability, change: impl FnOnce(&mut Self)) {
         let before = self.supply();
         change(self);
@@ -216,8 +216,8 @@ impl PeerState {
         }
     }
 
-    /// Milliseconds until all open requests and `more` bytes should be here. If its rate is unknown: as long as its
-    /// last block took, and at least as long again as it has taken so far.
+    /// Milliseconds until all open requests and `more` bytes should have arrived. If the rate is unknown: as long as
+    /// the last block took, and at least as long again as the wait so far.
     pub(super) fn eta_ms(&self, more: u64, now_ms: u64) -> u64 {
         let rate = self.rate.bytes_per_second();
         if rate > 0 {
@@ -228,8 +228,8 @@ impl PeerState {
         self.response_ms.unwrap_or(0).max(awaited_ms)
     }
 
-    /// Blocks that should have arrived long ago, at this neighbour's own rate. A request to a web seed always ends by itself,
-    /// and a proxy may check a whole file before anything comes.
+    /// Blocks that have timed out, given this neighbour's own rate. Web seeds have none: their requests time out by
+    /// themselves, and a proxy may scan a whole file before it sends anything.
     pub(super) fn late_blocks(&self, now_ms: u64) -> Vec<BlockRange> {
         if self.class.is_web_seed || now_ms.saturating_sub(self.last_arrival_ms) < Tuning::BLOCK_TIMEOUT_MS {
             return Vec::new();

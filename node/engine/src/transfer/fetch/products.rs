@@ -1,6 +1,6 @@
-//! Which neighbours get an artifact: the ticket of a machine may be for some products only.
+//! Access to artifacts by product: the ticket of a machine may be for some products only.
 //!
-//! A neighbour that does not get an artifact hears nothing of it here, and gets no answer about it.
+//! A neighbour without access to an artifact gets no announcement and no response about it.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +12,20 @@ use super::transfer::ArtifactTransfer;
 use super::{PieceScheduler, TransferLink};
 
 impl TransferLink {
-    /// Whether this neighbour gets an artifact. One that no metadata names may be of any product.
+    /// Whether this neighbour may receive an artifact. An artifact that no metadata names may be of any product.
     pub(super) fn has_access(&self, transfer: &ArtifactTransfer) -> bool {
         self.products.is_empty() || !self.products.is_disjoint(&transfer.products)
     }
 }
 
 impl PieceScheduler {
-    /// A neighbour gets artifacts of these products only; none means all. Called before [`PieceScheduler::connected`].
+    /// Restricts a neighbour to artifacts of these products; empty means all. Call before
+    /// [`PieceScheduler::connected`].
     pub fn set_products(&mut self, peer: &PeerId, products: &BTreeSet<Product>) {
         self.links.entry(peer.clone()).or_default().products.clone_from(products);
     }
 
-    /// An artifact is of this product, and maybe of others. False if it is not here, or if that was known.
+    /// Adds a product to those of an artifact. Returns false if the artifact is unknown, or already has the product.
     pub(crate) fn add_product(&mut self, artifact: &Digest, product: &Product) -> bool {
         self.transfers.get_mut(artifact).is_some_and(|transfer| transfer.products.insert(product.clone()))
     }

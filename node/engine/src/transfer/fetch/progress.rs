@@ -1,4 +1,4 @@
-//! One piece on its way: which of its leaves were asked for, from whom, and which are stored.
+//! Progress of one piece: its requested and stored leaves, and their senders.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -23,11 +23,12 @@ pub(super) struct PieceProgress {
     offset: u64,
     length: u32,
     leaves: Vec<LeafProgress>,
-    /// Everyone whose bytes are in the piece, as far as news of them came: the suspects if it turns out wrong.
+    /// Neighbours whose blocks were reported as stored. They are the suspects if the piece is corrupt.
     pub(super) contributors: BTreeSet<PeerId>,
-    /// Only this neighbour may be asked: the piece was wrong once, or the neighbour had a part in others that were.
+    /// The only neighbour that gets requests, because the piece was corrupt once or the neighbour contributed to
+    /// corrupt ones.
     pub(super) sole_source: Option<PeerId>,
-    /// When something of it was last requested or stored.
+    /// Time at which a block of the piece was last requested or stored.
     pub(super) active_ms: u64,
 }
 
@@ -67,17 +68,17 @@ impl PieceProgress {
         Some(self.block(start..start + count))
     }
 
-    /// The next block that nobody was asked for, of at most `most` leaves.
+    /// The next unrequested block, of at most `max` leaves.
     pub(super) fn next_missing(&self, max: usize) -> Option<BlockRange> {
         self.run(max.max(1), |leaf| leaf == MISSING)
     }
 
-    /// Whether some leaf was not asked for yet.
+    /// Whether some leaf is not requested yet.
     pub(super) fn has_missing(&self) -> bool {
         self.leaves.contains(&MISSING)
     }
 
-    /// Whether nobody was asked for any of it, or everybody who was is out of it again.
+    /// Whether no block of the piece is requested or stored.
     pub(super) fn is_untouched(&self) -> bool {
         self.contributors.is_empty() && self.leaves.iter().all(|leaf| *leaf == MISSING)
     }
@@ -86,7 +87,7 @@ impl PieceProgress {
         self.leaves.iter().filter(|leaf| **leaf == LeafProgress::Stored).count()
     }
 
-    /// How many neighbours were asked for the most asked leaf of `block`; `None` where all is stored.
+    /// The highest number of open requests for a leaf of `block`; `None` if all its leaves are stored.
     pub(super) fn request_count(&self, block: BlockRange) -> Option<u8> {
         let requests = self.leaves[self.span(block)].iter().filter_map(|leaf| match leaf {
             LeafProgress::Requested(count) => Some(*count),
@@ -95,7 +96,7 @@ impl PieceProgress {
         requests.max()
     }
 
-    /// Whether this neighbour alone may be asked.
+    /// Whether this neighbour is the sole source of the piece.
     pub(super) fn is_reserved_for(&self, peer: &PeerId) -> bool {
         self.sole_source.as_ref() == Some(peer)
     }
@@ -113,7 +114,7 @@ impl PieceProgress {
         self.mark(block, |requests| requests.saturating_add(1));
     }
 
-    /// A request for `block` is over without its bytes.
+    /// Ends a request for `block` that delivered nothing.
     pub(super) fn mark_released(&mut self, block: BlockRange) {
         self.mark(block, |requests| requests.saturating_sub(1));
     }

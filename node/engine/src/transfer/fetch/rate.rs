@@ -1,4 +1,4 @@
-//! How fast bytes come from one neighbour, as a smoothed rate in bytes per second.
+//! Throughput estimation, as an exponentially weighted moving average in bytes per second.
 
 use super::tuning::Tuning;
 
@@ -10,12 +10,12 @@ pub(crate) struct RateEstimator {
     rises_fast: bool,
     pending_bytes: u64,
     since_ms: Option<u64>,
-    /// Nothing was expected for a part of the time since then. So more could have come.
+    /// No bytes were expected for a part of the current sample, so the sample underestimates the rate.
     was_idle: bool,
 }
 
 impl RateEstimator {
-    /// The rate of a link that never carries more than this rate lets it. If it rose slowly, a fast link would stay slow.
+    /// An estimator for a link whose window follows the estimate. It rises fast, or a fast link would stay slow.
     pub(crate) fn for_link() -> Self {
         Self { rises_fast: true, ..Self::default() }
     }
@@ -26,7 +26,7 @@ impl RateEstimator {
         self.pending_bytes += bytes;
     }
 
-    /// Folds gathered bytes into the rate where enough time has passed.
+    /// Folds the pending bytes into the rate, if enough time has passed.
     pub(crate) fn update(&mut self, now_ms: u64) {
         let Some(since) = self.since_ms else {
             self.since_ms = Some(now_ms);
@@ -40,7 +40,8 @@ impl RateEstimator {
         let old = self.bytes_per_second;
         let min_ms = if self.rises_fast && sample > old { Tuning::RATE_HALF_LIFE_MS } else { 0 };
         let weight = elapsed_ms.clamp(min_ms, Tuning::RATE_HALF_LIFE_MS);
-        // After such a pause it sends at least this much. If that counted as its rate, it would get single requests for ever.
+        // A sample with an idle time is only a lower bound. If it set the rate, the neighbour would get single requests
+        // for ever.
         let is_unreliable = std::mem::take(&mut self.was_idle) && !(1..sample).contains(&old);
         self.bytes_per_second = if is_unreliable {
             old
@@ -55,7 +56,7 @@ impl RateEstimator {
         self.since_ms = Some(now_ms);
     }
 
-    /// Nothing was expected for `idle_ms` until now. That says nothing about the neighbour.
+    /// Leaves the last `idle_ms` out of the sample, because no bytes were expected then.
     pub(crate) fn resume(&mut self, idle_ms: u64, now_ms: u64) {
         self.was_idle = self.since_ms.is_some();
         self.since_ms = Some(self.since_ms.map_or(now_ms, |since_ms| (since_ms + idle_ms).min(now_ms)));

@@ -1,4 +1,4 @@
-//! Rate limits: what may be sent or requested now.
+//! Enforces the rate limits on sending and requesting blocks.
 
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
@@ -7,12 +7,12 @@ use super::{FetchOutcome, PieceScheduler};
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{RateCaps, SwarmEffect};
 
-/// The limits, and what was transferred lately.
+/// The rate limits, with a token bucket for each direction.
 #[derive(Debug, Default)]
 pub(super) struct RateLimiter {
     pub(super) caps: RateCaps,
     upload: Option<TokenBucket>,
-    /// Something waited because of the upload limit.
+    /// The upload limit delayed a block.
     throttled: bool,
     download: Option<TokenBucket>,
 }
@@ -37,12 +37,12 @@ impl RateLimiter {
         is_allowed
     }
 
-    /// Whether the limit delayed something since the last call.
+    /// Whether the upload limit delayed a block since the last call.
     pub(super) fn take_throttled(&mut self) -> bool {
         std::mem::take(&mut self.throttled)
     }
 
-    /// These bytes were sent by another way.
+    /// Counts bytes that were sent outside the scheduler.
     pub(super) fn count_upload(&mut self, bytes: u64, now_ms: u64) {
         if let Some(bucket) = bucket(&mut self.upload, self.caps.upload_bytes_per_second, now_ms) {
             bucket.charge(bytes, now_ms);
@@ -61,7 +61,7 @@ impl RateLimiter {
         }
     }
 
-    /// Requested blocks do not arrive: others may be requested instead.
+    /// Refunds requested blocks that will not arrive, so that others may be requested instead.
     fn refund(&mut self, blocks: &[BlockRange]) {
         if let Some(bucket) = &mut self.download {
             bucket.refund(blocks.iter().map(|block| u64::from(block.length)).sum());
@@ -75,24 +75,25 @@ impl PieceScheduler {
         self.limiter.caps = RateCaps { upload_bytes_per_second, download_bytes_per_second };
     }
 
-    /// These bytes were sent by another way, and count against the limit.
+    /// Counts bytes that were sent outside the scheduler against the upload limit.
     pub(crate) fn count_upload(&mut self, bytes: u64, now_ms: u64) {
         self.limiter.count_upload(bytes, now_ms);
     }
 
-    /// Whether the upload limit delayed something since the last call.
+    /// Whether the upload limit delayed a block since the last call.
     pub(crate) fn take_throttled(&mut self) -> bool {
         self.limiter.take_throttled()
     }
 
-    /// Whether a neighbour is exempt from the limits.
+    /// Sets whether a neighbour is exempt from the limits.
     pub(crate) fn set_exempt(&mut self, peer: &PeerId, exempt: bool) {
         if let Some(link) = self.links.get_mut(peer) {
             link.lan_exempt = exempt;
         }
     }
 
-    /// Cancelled blocks may be requested from others. If one arrives all the same, it is counted then.
+    /// Refunds the blocks that `outcome` cancels to the download limit. If one arrives all the same, it is counted
+    /// then.
     pub(super) fn refund_cancelled(&mut self, outcome: FetchOutcome) -> FetchOutcome {
         for effect in &outcome.effects {
             if let SwarmEffect::Cancel { peer, block, .. } = effect {
@@ -102,7 +103,7 @@ impl PieceScheduler {
         outcome
     }
 
-    /// The same if no neighbour has to be told.
+    /// Refunds blocks whose requests ended without a cancel message.
     pub(super) fn refund(&mut self, peer: &PeerId, blocks: &[BlockRange]) {
         if self.links.get(peer).is_some_and(|link| !link.lan_exempt) {
             self.limiter.refund(blocks);
@@ -125,7 +126,7 @@ mod tests {
         limiter.caps.upload_bytes_per_second = Some(cap);
         limiter.count_upload(2 * cap, 0);
         assert!(!limiter.take_throttled());
-        // A fifth of a second's was there.
+        // The bucket held the bytes of a fifth of a second.
         assert!(!limiter.try_send(1, 1_799) && limiter.try_send(cap, 1_800));
         assert!(limiter.take_throttled() && !limiter.take_throttled());
     }

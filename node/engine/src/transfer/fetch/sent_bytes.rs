@@ -1,4 +1,4 @@
-//! What was sent of one artifact, and what of it was sent twice.
+//! Counts the sent bytes of one artifact, separating the first copy from repeats.
 
 use updraft_protocol::manifest::{Manifest, PieceIndex};
 
@@ -21,7 +21,7 @@ impl SentBytes {
         self.total += u64::from(bytes);
     }
 
-    /// What was sent of each piece does not matter any more.
+    /// Frees the counts for each piece, and keeps the totals.
     pub(super) fn forget_pieces(&mut self) {
         self.once = Vec::new();
     }

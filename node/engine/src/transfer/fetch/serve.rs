@@ -1,4 +1,4 @@
-//! What neighbours get from this node: answers to their requests, and pieces that it reveals.
+//! Serves neighbours: responds to their requests, and reveals pieces.
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
@@ -11,7 +11,7 @@ use super::{PieceScheduler, push_have};
 use crate::io::SwarmEffect;
 
 impl PieceScheduler {
-    /// A block was handed to the network.
+    /// Records that the network has accepted a block.
     pub fn block_sent(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         if let Some(transfer) = self.transfers.get_mut(&artifact) {
@@ -27,7 +27,7 @@ impl PieceScheduler {
         outcome
     }
 
-    /// A block that should be sent could not be read.
+    /// Refuses a request because the block could not be read.
     pub fn block_unreadable(
         &mut self,
         peer: &PeerId,
@@ -46,7 +46,7 @@ impl PieceScheduler {
         outcome
     }
 
-    /// Hands queued blocks to the network while there is room.
+    /// Passes queued blocks to the network while the send window allows.
     pub(super) fn serve(&mut self, now_ms: u64, outcome: &mut FetchOutcome) {
         let Self { uploads, links, limiter, .. } = self;
         let mut may_send = |peer: &PeerId, bytes: u64| {
@@ -58,7 +58,8 @@ impl PieceScheduler {
         }
     }
 
-    /// Reveals pieces of an artifact to neighbours. Those to which uploads are paused look elsewhere.
+    /// Reveals pieces of an artifact to neighbours. Neighbours to which uploads are paused get none, and use other
+    /// sources.
     pub(super) fn reveal(&mut self, artifact: &Digest, now_ms: u64, outcome: &mut FetchOutcome) {
         let uplink = self.uplink(now_ms);
         let (is_paused, links) = (self.limiter.caps.upload_bytes_per_second == Some(0), &self.links);
@@ -84,7 +85,7 @@ impl PieceScheduler {
         }
     }
 
-    /// A neighbour cancelled its request for a block.
+    /// Handles a neighbour's cancellation of its request for a block.
     pub(super) fn on_cancel(
         &mut self,
         peer: &PeerId,
@@ -100,7 +101,7 @@ impl PieceScheduler {
         }
     }
 
-    /// A neighbour requests a block. It gets the block, or learns when to ask again.
+    /// Handles a request for a block: queues the block, or responds with the time after which to retry.
     pub(super) fn on_request(
         &mut self,
         peer: &PeerId,
@@ -118,7 +119,7 @@ impl PieceScheduler {
             let end = transfer.manifest.offset_of(piece) + u64::from(transfer.manifest.length_of(piece));
             (block.end() <= end && transfer.have.get(piece.get())).then_some(piece)
         });
-        // The answer names our own handle; an artifact that was never announced has none to name.
+        // The response names this node's handle, and an unknown artifact has none.
         let Some(transfer) = transfer else { return };
         let mut retry_after_ms = 0;
         if let Some(piece) = piece {

@@ -1,11 +1,11 @@
-//! What the nodes of a site download from other sites, as they announce it to each other.
+//! Fetch intents: the nodes of a site announce to each other which pieces they download from other sites.
 //!
-//! A node that starts a piece at another site tells its near neighbours, repeats that while the piece is on its way,
-//! and they pass it on. So the whole site leaves the piece to that node, although each node knows only a few others.
-//! Nodes also learn how many of those that download come before them in the order of the site.
+//! A node that starts a piece at another site notifies its near neighbours, repeats that while the piece is in flight,
+//! and they relay it. So the whole site leaves the piece to that node, although each node knows only a few others.
+//! Nodes also learn how many of the downloading nodes come before them in the order of the site.
 //!
-//! None of this is verified. An announcement that is not repeated expires. A node that waited in vain forgets all
-//! announcements, and ignores them for a while after it happened a few times.
+//! None of this is verified. An announcement that is not repeated expires. A node that times out forgets all
+//! announcements, and ignores them for a while after a few timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,37 +13,37 @@ use updraft_protocol::peer::PeerId;
 
 use super::tuning::Tuning;
 
-/// A node counts among those that download for this long after its last announcement.
+/// Time after its last announcement for which a node counts as downloading.
 const FETCHER_TTL_MS: u64 = 2 * Tuning::RETRY_MS;
-/// What arrives sooner after the first announcement is the same one, by another way.
+/// An announcement that arrives again within this time is a duplicate that took another path.
 const DEDUP_PERIOD_MS: u64 = Tuning::RETRY_MS * 3 / 4;
 
-/// A piece that near neighbours are to hear of.
+/// A fetch intent that is to be sent to near neighbours.
 #[derive(Debug)]
 struct QueuedIntent {
-    /// Rank of the node that downloads it.
+    /// Rank of the node that downloads the piece.
     rank: u32,
     piece: u32,
-    /// The neighbour that announced it, if this node does not download it itself.
+    /// The neighbour that announced the piece; `None` if this node downloads it.
     from: Option<PeerId>,
 }
 
 /// Pieces on their way to this site.
 #[derive(Debug)]
 pub(super) struct SiteFetches {
-    /// This node's place in the order in which its site downloads.
+    /// This node's rank in the order in which its site downloads.
     rank: u32,
     /// Pieces that this node started at other sites.
     own: BTreeSet<u32>,
     repeated_ms: u64,
-    /// Repetitions of others that were passed on since then.
+    /// Repeated intents of other nodes that were received since `repeated_ms`. Only so many are relayed.
     repeats: usize,
     /// Pieces that others download, with the time of the announcement.
     by_others: BTreeMap<u32, u64>,
     /// Ranks of the first few nodes that download and come before this one, with the time of the announcement.
     ahead: BTreeMap<u32, u64>,
     unsent: Vec<QueuedIntent>,
-    /// When others announced something.
+    /// Time of the last announcement by another node.
     announced_ms: u64,
     timed_out_ms: u64,
     timeouts: usize,
@@ -69,18 +69,18 @@ impl SiteFetches {
         self.rank
     }
 
-    /// When others of the site last announced something.
+    /// Time of the last announcement by another node of the site.
     pub(super) fn announced_ms(&self) -> u64 {
         self.announced_ms
     }
 
-    /// This node starts a piece at another site.
+    /// Records that this node starts a piece at another site.
     pub(super) fn begin(&mut self, piece: u32) {
         self.own.insert(piece);
         self.unsent.push(QueuedIntent { rank: self.rank, piece, from: None });
     }
 
-    /// Whether this node downloads something.
+    /// Whether this node downloads any piece from another site.
     pub(super) fn has_own(&self) -> bool {
         !self.own.is_empty()
     }
@@ -90,12 +90,12 @@ impl SiteFetches {
         self.own.contains(&piece)
     }
 
-    /// Whether it is time to repeat what is on its way.
+    /// Whether this node's intents are due to be repeated.
     pub(super) fn is_repeat_due(&self, now_ms: u64) -> bool {
         now_ms >= self.repeated_ms + Tuning::RETRY_MS
     }
 
-    /// These pieces are on their way to this node from other sites.
+    /// Repeats this node's intents for `pieces`, which are still in flight from other sites.
     pub(super) fn repeat(&mut self, pieces: &BTreeSet<u32>, now_ms: u64) {
         self.repeated_ms = now_ms;
         self.repeats = 0;
@@ -103,7 +103,7 @@ impl SiteFetches {
         self.unsent.extend(self.own.intersection(pieces).map(|piece| QueuedIntent { rank, piece: *piece, from: None }));
     }
 
-    /// A near neighbour announces that the node of this rank downloads a piece, which this node lacks.
+    /// Handles a near neighbour's intent: the node of this rank downloads a piece that this node lacks.
     pub(super) fn on_intent(&mut self, peer: &PeerId, rank: u32, piece: u32, now_ms: u64) {
         if self.timeouts >= Tuning::MAX_STRIKES && now_ms < self.timed_out_ms + Tuning::MAX_TIMEOUT_MS {
             return;
@@ -131,7 +131,7 @@ impl SiteFetches {
         self.by_others.remove(&piece);
     }
 
-    /// Whether another node of the site downloads a piece, by an announcement that is not older than this.
+    /// Whether another node of the site announced, at `since_ms` or later, that it downloads a piece.
     pub(super) fn is_claimed(&self, piece: u32, since_ms: u64) -> bool {
         self.by_others.get(&piece).is_some_and(|announced_ms| *announced_ms >= since_ms)
     }
@@ -141,13 +141,13 @@ impl SiteFetches {
         self.by_others.len() as u64
     }
 
-    /// How many nodes download that come before this one, at most [`Tuning::MAX_FETCHERS`].
+    /// Number of downloading nodes that rank before this one, at most [`Tuning::MAX_FETCHERS`].
     pub(super) fn fetchers_ahead(&mut self, now_ms: u64) -> usize {
         self.ahead.retain(|_, announced_ms| now_ms < *announced_ms + FETCHER_TTL_MS);
         self.ahead.len()
     }
 
-    /// This node waited for what others announced, and nothing came.
+    /// Records that the pieces that others announced did not arrive in time.
     pub(super) fn on_timeout(&mut self, now_ms: u64) {
         if !self.by_others.is_empty() && now_ms >= self.timed_out_ms + FETCHER_TTL_MS {
             self.by_others.clear();
@@ -157,13 +157,13 @@ impl SiteFetches {
         }
     }
 
-    /// Whether near neighbours know everything.
+    /// Whether all intents were sent.
     pub(super) fn is_sent(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// What a near neighbour is to hear now, by the rank of the node that downloads: not what it announced itself, nor
-    /// what it holds.
+    /// The intents to send to a near neighbour now, by the rank of the downloading node. Leaves out pieces that the
+    /// neighbour announced itself or holds.
     pub(super) fn intents_for(&self, peer: &PeerId, holds: impl Fn(u32) -> bool) -> Vec<(u32, Vec<u32>)> {
         let of_one = |intents: &[QueuedIntent]| {
             let is_news = |intent: &&QueuedIntent| intent.from.as_ref() != Some(peer) && !holds(intent.piece);
@@ -173,7 +173,7 @@ impl SiteFetches {
         self.unsent.chunk_by(|one, other| one.rank == other.rank).filter_map(of_one).collect()
     }
 
-    /// All near neighbours were told.
+    /// Clears the queue after all near neighbours were notified.
     pub(super) fn mark_sent(&mut self) {
         self.unsent.clear();
     }

@@ -1,19 +1,19 @@
-//! Super-seeding: every piece leaves a seed once before any leaves it twice.
+//! Super-seeding (BEP 16): every piece leaves a seed once before any leaves it twice.
 //!
 //! A seed does not announce that it has everything. It *reveals* a few pieces to each neighbour, and each piece to one of them.
 //! Peers announce their pieces to the seed, so it sees how they spread. When every piece is out, the peers exchange
 //! them. The seed sends a piece again only
 //! - if the peers would need long without it,
-//! - for a neighbour that gets nothing from anybody else,
-//! - if a piece was wrong, because others had sent a part of it,
+//! - for a neighbour that gets nothing from other peers,
+//! - if a piece was corrupt, because others had sent a part of it,
 //! - or if no connected peer has the piece.
 //!
-//! An egress budget limits all of that but the last case, and but for neighbours that got nothing from others for half
-//! a minute. Other seeds that have a piece may be as careful: until a peer has it, each of them sends it once. While a
-//! seed is still downloading the artifact itself, it serves like a peer, until its budget is used up.
+//! An egress budget limits all but the last case. Neighbours that got nothing from others for half a minute are exempt
+//! too. Other seeds that have a piece may be super-seeding as well: until a peer has it, each of them sends it once.
+//! While a seed is still downloading the artifact itself, it serves like a peer, until its budget is used up.
 //!
-//! None of this relies on polite neighbours. One that requests without announcing that it wants the artifact counts as
-//! one that does, and what it gets twice is a repeat, whatever it announces.
+//! None of this relies on cooperative neighbours. A neighbour that requests without announcing interest in the artifact
+//! counts as interested, and bytes that it gets twice are a repeat, whatever it announces.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,40 +36,40 @@ mod grants;
 mod pace;
 mod recipient;
 
-/// The reveals of one artifact.
+/// Super-seeding state of one artifact.
 #[derive(Debug)]
 pub(super) struct SuperSeeding {
-    /// Not everything was here yet, and the budget is not used up: neighbours are told of all pieces.
+    /// The artifact is incomplete and the budget is not used up, so all pieces are announced to neighbours.
     serves_all: bool,
     recipients: BTreeMap<PeerId, SeedRecipient>,
-    /// How many of them want pieces.
+    /// Number of recipients that want pieces.
     wanting: u64,
-    /// Neighbours to which each piece is revealed or on its way.
+    /// For each piece, the number of neighbours to which it is revealed or in flight.
     open_by_piece: Vec<u16>,
-    /// Revealed pieces of which something is still to be sent.
+    /// Number of revealed pieces that are not completely sent.
     open: u64,
     pace: SwarmPace,
     /// There was nothing to reveal, and nothing has changed since the last tick.
     is_exhausted: bool,
-    /// Bytes of repeats that are to be sent still.
+    /// Bytes of granted repeats that are still to be sent.
     due_repeats: u64,
     sequence: u64,
     first_copy: FirstCopy,
 }
 
-/// What the node knows of its uplink, and the time.
+/// The rate and budget of this node's uplink, and the current time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct UplinkState {
     pub(super) rate_bytes_per_second: u64,
-    /// Hundredths of a copy that may be sent.
+    /// Egress budget, in percent of the artifact's length.
     pub(super) budget_percent: Option<u32>,
     pub(super) now_ms: u64,
 }
 
-/// What is known around a piece.
+/// The state of a transfer that super-seeding decisions read.
 pub(super) struct SeedingContext<'a> {
     pub(super) manifest: &'a Manifest,
-    /// Pieces that are here.
+    /// Pieces that this node has.
     pub(super) have: &'a Bitmap,
     /// Neighbours that have each piece.
     pub(super) availability: &'a PieceAvailability,
@@ -78,7 +78,7 @@ pub(super) struct SeedingContext<'a> {
 }
 
 impl SuperSeeding {
-    /// Reveals of an artifact of which these pieces are here.
+    /// Starts super-seeding an artifact of which this node has these pieces.
     pub(super) fn new(have: &Bitmap) -> Self {
         Self {
             serves_all: !have.is_full(),
@@ -94,7 +94,7 @@ impl SuperSeeding {
         }
     }
 
-    /// What `peer` is told that this node has, of the pieces that are here.
+    /// The pieces of `have` that are announced to `peer`.
     pub(super) fn visible_to(&self, peer: &PeerId, have: &Bitmap) -> Bitmap {
         if self.serves_all {
             return have.clone();
@@ -107,12 +107,12 @@ impl SuperSeeding {
         visible
     }
 
-    /// Whether neighbours are told of every piece.
+    /// Whether every piece is announced to neighbours.
     pub(super) fn serves_all(&self) -> bool {
         self.serves_all
     }
 
-    /// From now on pieces are revealed to neighbours. They know of these pieces.
+    /// Switches to revealing pieces one by one. Neighbours already know of the pieces in `have`.
     fn start_revealing(&mut self, have: &Bitmap) {
         self.serves_all = false;
         for recipient in self.recipients.values_mut() {
@@ -120,7 +120,7 @@ impl SuperSeeding {
         }
     }
 
-    /// Everything is here now.
+    /// Records that this node now has the whole artifact.
     pub(super) fn completed(&mut self, have: &Bitmap) {
         if self.serves_all {
             self.start_revealing(have);
@@ -128,7 +128,7 @@ impl SuperSeeding {
         }
     }
 
-    /// A neighbour wants the artifact (again).
+    /// Records that a neighbour wants the artifact (again).
     pub(super) fn wanted_by(&mut self, peer: &PeerId, now_ms: u64) {
         let pieces = u32::try_from(self.open_by_piece.len()).unwrap_or(u32::MAX);
         let recipient = self.recipients.entry(peer.clone()).or_insert_with(|| SeedRecipient::new(pieces));
@@ -139,20 +139,21 @@ impl SuperSeeding {
         }
     }
 
-    /// When a neighbour last announced a piece, and whether it seems to reach only this node. `None` if that is unknown.
+    /// The time of a neighbour's last announcement, and whether it seems to reach only this node. `None` if that is
+    /// unknown.
     pub(super) fn reach_of(&self, peer: &PeerId) -> Option<(u64, bool)> {
         let recipient = self.recipients.get(peer).filter(|recipient| recipient.reach != PeerReach::Unknown)?;
         Some((recipient.last_have_ms, recipient.reach == PeerReach::Isolated))
     }
 
-    /// A neighbour reaches only this node, as far as is known.
+    /// Records that a neighbour seems to reach only this node.
     pub(super) fn mark_isolated(&mut self, peer: &PeerId) {
         if let Some(recipient) = self.recipients.get_mut(peer) {
             recipient.reach = PeerReach::Isolated;
         }
     }
 
-    /// A neighbour wants nothing any more, perhaps because it has everything.
+    /// Records that a neighbour no longer wants pieces, perhaps because it has all.
     pub(super) fn unwanted_by(&mut self, peer: &PeerId, has_all: bool) {
         let Some(recipient) = self.recipients.get_mut(peer) else { return };
         if has_all {
@@ -172,7 +173,7 @@ impl SuperSeeding {
         }
     }
 
-    /// A neighbour is gone.
+    /// Removes a neighbour that left.
     pub(super) fn forget(&mut self, peer: &PeerId) {
         self.unwanted_by(peer, false);
         self.recipients.remove(peer);
@@ -182,20 +183,20 @@ impl SuperSeeding {
         }
     }
 
-    /// A block that a neighbour was to get is not due any more.
+    /// Removes a granted block of a neighbour. Returns the kind of its grant.
     pub(super) fn take_grant(&mut self, peer: &PeerId, block: BlockRange) -> Option<SendKind> {
         let due = self.recipients.get_mut(peer)?.due.remove(&block)?;
         self.due_repeats -= due.repeated(block);
         Some(due)
     }
 
-    /// A piece is no longer on its way to somebody.
+    /// Records that a piece is revealed or in flight to one neighbour fewer.
     fn close(&mut self, piece: u32) {
         self.is_exhausted = false;
         self.open_by_piece[piece as usize] -= 1;
     }
 
-    /// A neighbour announced a piece.
+    /// Records that a neighbour announced a piece.
     pub(super) fn on_have(&mut self, peer: &PeerId, manifest: &Manifest, piece: u32, now_ms: u64) {
         let Some(recipient) = self.recipients.get_mut(peer).filter(|recipient| recipient.wants) else { return };
         self.first_copy.on_have();
@@ -216,7 +217,7 @@ impl SuperSeeding {
         }
     }
 
-    /// A block was sent to a neighbour.
+    /// Records that a block was sent to a neighbour.
     pub(super) fn sent(
         &mut self,
         peer: &PeerId,
@@ -225,7 +226,8 @@ impl SuperSeeding {
         block: BlockRange,
         now_ms: u64,
     ) {
-        // Not every copy begins with a revealed piece: a neighbour may request pieces without announcing that it wants them.
+        // Not every copy begins with a revealed piece: a neighbour may request pieces without announcing that it wants
+        // them.
         self.first_copy.begin(now_ms);
         let due = self.take_grant(peer, block);
         let Some(recipient) = self.recipients.get_mut(peer) else { return };
@@ -249,7 +251,7 @@ impl SuperSeeding {
                 self.open -= 1;
                 requested_ms
             }
-            // It requested a piece that was not revealed, and that nobody else has.
+            // The neighbour requested a piece that was not revealed, and that no other neighbour has.
             None if is_complete && due == Some(SendKind::First) && !recipient.unconfirmed.contains_key(&piece) => {
                 self.open_by_piece[piece as usize] += 1;
                 now_ms
@@ -264,12 +266,12 @@ impl SuperSeeding {
         self.first_copy.has_ended()
     }
 
-    /// Every piece was sent, or a peer has it.
+    /// Records that the first copy is out: every piece was sent, or a peer has it.
     pub(super) fn mark_out(&mut self, now_ms: u64) {
         self.first_copy.mark_out(now_ms);
     }
 
-    /// The next reveals: to whom, and of what. `have_of` says what a neighbour has.
+    /// Chooses the next reveals, as pairs of neighbour and piece. `have_of` returns a neighbour's pieces.
     pub(super) fn reveals<'a>(
         &mut self,
         context: &SeedingContext<'_>,
@@ -317,25 +319,26 @@ impl SuperSeeding {
         made
     }
 
-    /// Pieces revealed at most.
+    /// Most pieces that may be revealed at once.
     fn max_open(context: &SeedingContext<'_>) -> u64 {
         let piece_length = u64::from(context.manifest.piece_length());
         let bytes = context.uplink.rate_bytes_per_second * Tuning::REVEAL_MS / 1_000;
         (bytes.max(2 * Tuning::FIRST_WINDOW_BYTES) / piece_length).max(4)
     }
 
-    /// The same to one neighbour, by what it has got so far. It doubles with each round trip: the first neighbour that
-    /// asks would otherwise get most of a small artifact, and all others would wait for it.
+    /// Most pieces revealed at once to one neighbour, by what it has received so far. The limit doubles with each round
+    /// trip (slow start). Otherwise the first neighbour would get most of a small artifact, and all others would wait
+    /// for it.
     fn allowance(recipient: &SeedRecipient, context: &SeedingContext<'_>) -> u64 {
         Tuning::FIRST_PIECES + recipient.sent.total() / u64::from(context.manifest.piece_length())
     }
 
-    /// The same to each neighbour, if all of them want pieces.
+    /// Most pieces revealed at once to each neighbour, if all interested ones get an equal share.
     fn fair_share(&self, context: &SeedingContext<'_>) -> u64 {
         (Self::max_open(context) / self.wanting.max(1)).max(2)
     }
 
-    /// A piece is revealed to a neighbour from now on.
+    /// Marks a piece as revealed to a neighbour.
     fn reveal(&mut self, peer: &PeerId, piece: u32, now_ms: u64) {
         let Some(recipient) = self.recipients.get_mut(peer) else { return };
         self.sequence += 1;
@@ -347,7 +350,8 @@ impl SuperSeeding {
         self.first_copy.begin(now_ms);
     }
 
-    /// A piece to reveal to a neighbour that has these: one that nobody has, or the rarest if it may be a repeat.
+    /// Chooses a piece to reveal to a neighbour that holds `have`: one that no peer has, or the rarest if a repeat is
+    /// allowed.
     fn choose(
         &mut self,
         peer: &PeerId,
@@ -366,9 +370,9 @@ impl SuperSeeding {
                 continue;
             }
             let copies = context.availability.all(piece) + u32::from(self.open_by_piece[piece as usize]);
-            // What was sent before may still arrive.
+            // Prefer unsent pieces: a piece that was sent before may still arrive.
             let rank = (if is_unique { 0 } else { copies }, context.sent_bytes.has_begun(piece));
-            // What was sent to a neighbour that does not announce it is for others.
+            // A piece that was sent to this neighbour and never announced is left for others.
             let had = || context.manifest.index(piece).is_none_or(|index| recipient.had(context.manifest, index));
             let is_better = best.is_none_or(|(copies, has_begun, _)| rank < (copies, has_begun));
             if is_better && !recipient.open.contains_key(&piece) && !had() {
@@ -392,8 +396,8 @@ impl SuperSeeding {
         Some(piece)
     }
 
-    /// Time passed: pieces are free for others that were revealed and not taken up, take long, or were not confirmed.
-    /// Neighbours still want `missing` pieces.
+    /// Advances time. Frees revealed pieces for other neighbours if they were not requested, take too long, or were not
+    /// confirmed. Neighbours still want `missing` pieces.
     pub(super) fn tick(&mut self, missing: u64, now_ms: u64) {
         self.is_exhausted = false;
         self.first_copy.update(missing, now_ms);
@@ -403,7 +407,7 @@ impl SuperSeeding {
         pace.update(shown.map(|recipient| &recipient.response));
         let is_over = |since_ms: u64, timeout_ms: u64| now_ms.saturating_sub(since_ms) >= timeout_ms;
         let stale_ms = pace.timeout_ms(Tuning::BLOCK_TIMEOUT_MS);
-        // A thin link may have half a minute of data in its queues, which arrives piece by piece.
+        // A slow link may have half a minute of data in its queues, which arrives piece by piece.
         let lost_ms = pace.timeout_ms(Tuning::ISOLATION_TIMEOUT_MS);
         let next_ms = if pace.is_known() { stale_ms } else { lost_ms };
         let mut free = Vec::new();
@@ -432,7 +436,7 @@ impl SuperSeeding {
         }
     }
 
-    /// Whether nothing is revealed.
+    /// Whether no neighbour wants pieces.
     pub(super) fn is_idle(&self) -> bool {
         self.wanting == 0
     }

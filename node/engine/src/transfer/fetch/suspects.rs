@@ -1,14 +1,14 @@
-//! Wrong pieces, and the neighbours that had a part in them, until each piece is right.
+//! Corrupt pieces and the neighbours that contributed to them, until each piece is verified.
 //!
-//! The store finds out who lied: it compares what was sent with what is right, as soon as it has that. These rules see
-//! to it that it has that soon, and that few pieces are spoilt meanwhile:
-//! - A wrong piece is requested before others are started, and from one neighbour alone. Those that had no part in it
-//!   come first. One that does not send it soon loses it to the next. After a few of those, the ones that had a part
-//!   come before new ones: anybody can promise.
-//! - A neighbour that had a part in several wrong pieces gets requests for whole pieces only. If it lies again, that is
-//!   proven at once. An honest one that had bad luck loses next to nothing.
+//! The store identifies the misbehaving peer: it compares the received blocks with the verified piece, as soon as it
+//! has that. These rules make sure that it has that soon, and that few pieces are corrupted meanwhile:
+//! - A corrupt piece is requested before others are started, and from one neighbour alone. Neighbours that did not
+//!   contribute to it come first. One that does not send it soon loses it to the next. After a few such failures, the
+//!   contributors come before new neighbours, because any peer can claim to have the piece.
+//! - A neighbour that contributed to several corrupt pieces is *on parole*: it gets requests for whole pieces only. If
+//!   it sends corrupt data again, that is proven at once. An honest one that had bad luck loses next to nothing.
 //!
-//! Nobody is blamed here, and a piece is always requested if somebody has it.
+//! This module bans no peer, and a piece is always requested if some neighbour has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,38 +16,38 @@ use updraft_protocol::peer::PeerId;
 
 use super::tuning::Tuning;
 
-/// One wrong piece.
+/// One corrupt piece.
 #[derive(Debug, Default)]
 struct CorruptPiece {
-    /// Neighbours that had a part in it.
+    /// Neighbours that contributed to the piece.
     senders: BTreeSet<PeerId>,
-    /// Neighbours that should have sent all of it and did not.
+    /// Neighbours that were the sole source of the piece and did not send it.
     timed_out: BTreeSet<PeerId>,
-    /// How often it was requested again, and did not arrive or was wrong.
+    /// Number of retries that timed out or were corrupt again.
     failures: usize,
 }
 
-/// How reliable a neighbour is for a piece that was wrong, the best first.
+/// Reliability of a neighbour as the source of a piece that was corrupt, the best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SourceReliability {
     Uninvolved,
     Involved,
-    /// It had no part in it, like others that did not send it.
+    /// The neighbour did not contribute to the piece, but several retries have already failed.
     Unproven,
-    /// It should have sent the piece and did not.
+    /// The neighbour should have sent the piece and did not.
     TimedOut,
 }
 
-/// All wrong pieces of one artifact that are not right yet.
+/// All corrupt pieces of one artifact that are not verified yet.
 #[derive(Debug, Default)]
 pub(super) struct SuspectTracker {
     pieces: BTreeMap<u32, CorruptPiece>,
-    /// In how many of them each neighbour had a part.
+    /// Number of those pieces to which each neighbour contributed.
     strikes: BTreeMap<PeerId, usize>,
 }
 
 impl SuspectTracker {
-    /// A piece is wrong, and these had a part in it.
+    /// Records a corrupt piece and its contributors.
     pub(super) fn rejected(&mut self, piece: u32, senders: impl IntoIterator<Item = PeerId>) {
         let is_again = self.pieces.contains_key(&piece);
         let corrupt = self.pieces.entry(piece).or_default();
@@ -59,7 +59,7 @@ impl SuspectTracker {
         }
     }
 
-    /// A piece is right: nobody is suspected because of it any more.
+    /// Clears the suspicion that a piece caused, because it is now verified.
     pub(super) fn verified(&mut self, piece: u32) {
         for sender in self.pieces.remove(&piece).map(|corrupt| corrupt.senders).unwrap_or_default() {
             if let Some(strikes) = self.strikes.get_mut(&sender) {
@@ -71,11 +71,11 @@ impl SuspectTracker {
         }
     }
 
-    /// A neighbour that should send a piece alone does not.
+    /// Records that the sole source of a piece did not send it.
     pub(super) fn request_timed_out(&mut self, piece: u32, peer: &PeerId) {
         if let Some(corrupt) = self.pieces.get_mut(&piece) {
             if corrupt.timed_out.len() >= Tuning::MAX_REMEMBERED {
-                // Everybody has another chance.
+                // Give every neighbour another chance.
                 corrupt.timed_out.clear();
             }
             corrupt.timed_out.insert(peer.clone());
@@ -83,12 +83,12 @@ impl SuspectTracker {
         }
     }
 
-    /// Whether a piece was wrong.
+    /// Whether a piece was corrupt.
     pub(super) fn contains(&self, piece: u32) -> bool {
         self.pieces.contains_key(&piece)
     }
 
-    /// The wrong pieces.
+    /// The corrupt pieces.
     pub(super) fn pieces(&self) -> impl Iterator<Item = u32> {
         self.pieces.keys().copied()
     }
@@ -98,7 +98,7 @@ impl SuspectTracker {
         self.strikes.get(peer).is_some_and(|strikes| *strikes >= Tuning::MAX_STRIKES)
     }
 
-    /// How reliable a neighbour is for a piece.
+    /// Reliability of a neighbour as the source of a piece.
     pub(super) fn reliability(&self, piece: u32, peer: &PeerId) -> SourceReliability {
         match self.pieces.get(&piece) {
             Some(corrupt) if corrupt.timed_out.contains(peer) => SourceReliability::TimedOut,

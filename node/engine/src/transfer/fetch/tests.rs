@@ -1,4 +1,4 @@
-//! Tests of the fetcher as a whole: what it asks its neighbours for, and takes back.
+//! Tests of the scheduler as a whole: its requests and cancellations.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,7 @@ mod pushed;
 mod spreading;
 mod web_seeds;
 
-/// A node that began to want something at 0 asks for it by now.
+/// Time by which a download that started at 0 has sent its first requests.
 const STARTED_MS: u64 = 100;
 
 fn neighbour() -> PeerId {
@@ -26,7 +26,7 @@ fn me() -> PeerId {
     PeerId::from_bytes(Digest::of(b"me").as_bytes()).expect("32 bytes")
 }
 
-/// Bytes of a coarse piece: what two neighbours are asked for at first.
+/// Bytes of a coarse piece: the first windows of two neighbours together.
 const PIECE: u32 = 128 * 1024;
 
 /// A manifest with this many pieces of `PIECE` bytes. Its hashes are made up.
@@ -64,7 +64,7 @@ fn cancellations(outcome: &FetchOutcome) -> BTreeSet<BlockRange> {
     cancelled.collect()
 }
 
-/// A fetcher that has asked one neighbour, which holds everything, for some blocks.
+/// A scheduler that has requested some blocks from one neighbour, which holds everything.
 fn requesting() -> (PieceScheduler, BTreeSet<BlockRange>) {
     requesting_bytes(4 << 20)
 }
@@ -134,7 +134,7 @@ fn a_suspect_that_does_not_deliver_does_not_hold_the_piece_for_ever() {
         let have = Bitmap::full(count).as_bytes().to_vec();
         let _ = fetch.control(peer, ControlMessage::Announce { handle: 5, artifact, wants: false, have }, STARTED_MS);
     }
-    // Each brings a half of the piece, and it is wrong: now one of them alone is asked for it.
+    // Each sends half of the piece, and it is corrupt: now it is requested from one of them alone.
     let leaf = |index: u64| BlockRange::new(index * 16_384, 16_384).expect("a leaf");
     let _ = fetch.block_arrived(&peers[0], artifact, leaf(0), BlockOutcome::Stored { attempt: 0 }, STARTED_MS);
     let asked_of = |outcome: FetchOutcome| -> BTreeSet<PeerId> {
@@ -153,7 +153,7 @@ fn a_suspect_that_does_not_deliver_does_not_hold_the_piece_for_ever() {
     assert_eq!(sources, BTreeSet::from(peers));
 }
 
-/// Bytes that leave by `outcome` and by what follows from it over a network that takes everything.
+/// Bytes sent because of `outcome` and its consequences, over a network that accepts everything.
 fn bytes_sent(fetch: &mut PieceScheduler, outcome: FetchOutcome, now_ms: u64) -> u64 {
     let mut effects = VecDeque::from(outcome.effects);
     let mut bytes = 0;
@@ -166,7 +166,7 @@ fn bytes_sent(fetch: &mut PieceScheduler, outcome: FetchOutcome, now_ms: u64) ->
     bytes
 }
 
-/// A fetcher that holds 4 MiB, of which a neighbour has asked for everything at once; what left.
+/// A scheduler that holds 4 MiB, all of which a neighbour has requested at once; and the bytes sent.
 fn serving_all(upload_bytes_per_second: Option<u64>, exempt: bool) -> (PieceScheduler, u64) {
     let mut builder = ManifestBuilder::new();
     builder.update(&vec![7; 4 << 20]);
@@ -286,7 +286,7 @@ fn a_new_artifact_is_announced_to_neighbours_that_announced_it_before() {
         matches!(&told[..], [SwarmEffect::Control { message: ControlMessage::Announce { have, .. }, .. }] if *have == full),
         "{told:?}"
     );
-    // It says again what it wants, and is served.
+    // The neighbour announces its interest again, and is served.
     let _ = fetch.control(&neighbour(), announce, 0);
     let block = BlockRange::new(0, 16 * 1024).expect("a leaf");
     let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);

@@ -1,7 +1,7 @@
-//! One artifact on its way: who has which pieces, what was requested from whom, and what came of it.
+//! The transfer of one artifact: the neighbours' pieces, the open requests, and their results.
 //!
-//! Every block is requested once. `pick` decides which one is next, and who is asked for it. `blocks` keeps track of
-//! requests and what became of them, `announce` of what neighbours know about this node.
+//! Every block is requested once. `pick` chooses the next block for a neighbour. `blocks` tracks requests and their
+//! results, and `announce` what neighbours know about this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,32 +36,33 @@ mod stuck;
 #[derive(Debug)]
 pub(super) struct ArtifactTransfer {
     pub(super) artifact: Digest,
-    /// None while no metadata names the artifact.
+    /// The artifact's products; empty while no metadata names it.
     pub(super) products: BTreeSet<Product>,
     pub(super) manifest: Arc<Manifest>,
-    /// Our number for the artifact in every session.
+    /// This node's handle for the artifact, in every session.
     pub(super) handle: u32,
     pub(super) have: Bitmap,
     pub(super) wanted: bool,
     /// Complete neighbours get no request before this time.
     start_ms: u64,
     pub(super) peers: BTreeMap<PeerId, PeerState>,
-    /// Who pushed the artifact here. They have all of it, and leave soon: their copies do not count as spread.
+    /// Peers that pushed the artifact to this node. They have all of it but leave soon, so their pieces do not count as
+    /// available.
     publishers: BTreeSet<PeerId>,
     pub(super) bytes: ByteAccount,
     sent_bytes: SentBytes,
-    /// Why the transfer stopped, if the disk refused a block.
+    /// The reason why the transfer stopped, if the store could not write a block.
     pub(super) stopped: Option<String>,
-    /// How this node spends its uplink on the artifact, if it is a seed.
+    /// Super-seeding state, if this node is a seed.
     pub(super) super_seeding: Option<SuperSeeding>,
     availability: PieceAvailability,
     locality: SiteLocality,
     fallback: WebSeedFallback,
     progress: BTreeMap<u32, PieceProgress>,
-    /// Pieces that are here or started.
+    /// Pieces that are verified or started.
     taken: Bitmap,
     suspects: SuspectTracker,
-    /// How often each piece was wrong. Reports on blocks of an earlier attempt are about bytes that are gone.
+    /// Number of times that each piece was corrupt. Reports on blocks of an earlier attempt are stale.
     rejections: BTreeMap<u32, u32>,
 }
 
@@ -93,12 +94,12 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Still downloading.
+    /// Whether the artifact is being downloaded.
     pub(super) fn is_active(&self) -> bool {
         self.wanted && !self.have.is_full() && self.stopped.is_none()
     }
 
-    /// Requests begin now, or very soon.
+    /// Starts the download, after a short jitter.
     pub(super) fn want(&mut self, now_ms: u64, rng: &mut SmallRng) {
         self.wanted = true;
         self.fallback.restart(now_ms);
@@ -115,7 +116,7 @@ impl ArtifactTransfer {
         if self.have.get(last) { bytes - excess } else { bytes }
     }
 
-    /// These pieces are not here any more. Returns whether any of them was.
+    /// Marks pieces as lost. Returns whether this node had any of them.
     pub(super) fn lose(&mut self, lost: &[u32]) -> bool {
         let before = self.have.ones();
         for piece in lost {
@@ -126,7 +127,7 @@ impl ArtifactTransfer {
         self.have.ones() < before
     }
 
-    /// A neighbour announced what it has. This replaces what it announced before.
+    /// Handles a neighbour's announcement of its pieces, which replaces its earlier ones.
     pub(super) fn on_announce(&mut self, peer: &PeerId, class: PeerClass, have: Bitmap, wants: bool, now_ms: u64) {
         let is_full = have.is_full();
         if let Some(state) = self.peers.get_mut(peer) {
@@ -149,7 +150,7 @@ impl ArtifactTransfer {
         self.locality.update(&self.peers, &self.have, now_ms);
     }
 
-    /// A neighbour has one more piece.
+    /// Handles a neighbour's announcement of one more piece.
     pub(super) fn on_have(&mut self, peer: &PeerId, piece: u32, now_ms: u64) {
         let Some(state) = self.peers.get_mut(peer) else { return };
         if !state.have.set(piece) {
@@ -168,7 +169,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// A neighbour announces that a node of its site, of this rank, downloads a piece from another site.
+    /// Handles a neighbour's fetch intent: the node of this rank at its site downloads a piece from another site.
     pub(super) fn on_fetch_intent(&mut self, peer: &PeerId, rank: u32, piece: u32, now_ms: u64) {
         let is_near = self.peers.get(peer).is_some_and(|state| state.class.is_near);
         if is_near && self.is_active() && !self.taken.get(piece) {
@@ -176,7 +177,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// An HTTP server has the artifact. It does not spread it, so its copy makes no piece more common.
+    /// Adds a web seed as a source. It does not take part in the swarm, so its pieces do not count as available.
     pub(super) fn add_web_seed(&mut self, seed: &PeerId) {
         let class = PeerClass { is_web_seed: true, ..PeerClass::default() };
         let mut state = PeerState::new(class, 0, Bitmap::full(self.manifest.piece_count()), false);
@@ -184,8 +185,8 @@ impl ArtifactTransfer {
         self.peers.entry(seed.clone()).or_insert(state);
     }
 
-    /// A neighbour pushed the artifact here. If its copy counted, no piece would be rare enough to be revealed, and all
-    /// would wait for a machine that most of them cannot reach.
+    /// Records that a neighbour pushed the artifact to this node. If its pieces counted as available, none would be
+    /// rare enough to be revealed, and all peers would wait for a machine that most of them cannot reach.
     pub(super) fn pushed_by(&mut self, peer: &PeerId) {
         if self.publishers.len() < Tuning::MAX_REMEMBERED
             && self.publishers.insert(peer.clone())
@@ -195,14 +196,14 @@ impl ArtifactTransfer {
         }
     }
 
-    /// A neighbour is at the site of this node, or is not.
+    /// Sets whether a neighbour is at the site of this node.
     pub(super) fn set_near(&mut self, peer: &PeerId, is_near: bool) {
         if let Some(state) = self.peers.get_mut(peer) {
             state.change(&mut self.availability, |state| state.class.is_near = is_near);
         }
     }
 
-    /// A neighbour is gone, or has nothing of this any more. Returns what was requested from it.
+    /// Removes a neighbour that left, or no longer has the artifact. Returns its open requests.
     pub(super) fn forget(&mut self, peer: &PeerId) -> Vec<BlockRange> {
         if let Some(super_seeding) = &mut self.super_seeding {
             super_seeding.forget(peer);
@@ -217,24 +218,24 @@ impl ArtifactTransfer {
             progress.sole_source = None;
         }
         if self.peers.is_empty() {
-            // A seed holds many artifacts that nobody asks for. Empty tables would keep their memory.
+            // A seed holds many artifacts that no peer requests. Empty tables would keep their memory.
             self.peers = BTreeMap::new();
             self.availability = PieceAvailability::new(self.manifest.piece_count());
         }
         open
     }
 
-    /// The artifact is wanted, and neighbours send nothing.
+    /// Whether the artifact is wanted and neighbours send nothing.
     pub(super) fn is_silent(&self) -> bool {
         self.is_active() && self.fallback.is_silent()
     }
 
-    /// Nothing could come until now, and no neighbour is to blame.
+    /// Restarts the silence timers: nothing could arrive until now, through no fault of the neighbours.
     pub(super) fn reset_silence(&mut self, now_ms: u64) {
         self.fallback.restart(now_ms);
     }
 
-    /// Downloads are paused, except from some neighbours. They do not wait for the others.
+    /// Pauses downloads, except from exempt neighbours. Requests to those do not wait for the others.
     pub(super) fn pause(&mut self, is_exempt: impl Fn(&PeerId) -> bool, now_ms: u64) {
         self.reset_silence(now_ms);
         for (_, state) in self.peers.iter_mut().filter(|(peer, _)| !is_exempt(peer)) {
@@ -242,7 +243,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Time passed. `is_alone`: this node has no neighbours.
+    /// Advances time. `is_alone`: this node has no neighbours.
     pub(super) fn tick(&mut self, is_alone: bool, now_ms: u64) {
         for state in self.peers.values_mut() {
             if !state.outstanding.is_empty() {
@@ -264,7 +265,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// This node is a seed, and reveals the artifact piece by piece to neighbours that do not know yet what is here.
+    /// Starts super-seeding: the artifact is revealed piece by piece to neighbours that do not know its pieces yet.
     pub(super) fn super_seed(&mut self) {
         match &mut self.super_seeding {
             None => self.super_seeding = Some(SuperSeeding::new(&self.have)),
@@ -272,7 +273,8 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Pieces to reveal now, and to whom. `is_served` says whether a neighbour would get them.
+    /// The next reveals, as pairs of neighbour and piece. `is_served` returns whether uploads to a neighbour are
+    /// possible.
     pub(super) fn reveals(
         &mut self,
         uplink: UplinkState,
@@ -293,7 +295,7 @@ impl ArtifactTransfer {
         super_seeding.as_mut().is_none_or(|super_seeding| super_seeding.grants(peer, piece, block, &context))
     }
 
-    /// A block that `peer` requested is not sent.
+    /// Records that a block that `peer` requested will not be sent.
     pub(super) fn upload_cancelled(&mut self, peer: &PeerId, block: BlockRange) {
         if let Some(super_seeding) = &mut self.super_seeding {
             super_seeding.take_grant(peer, block);
@@ -325,12 +327,12 @@ impl ArtifactTransfer {
         is_pending && self.manifest.indices().all(is_out)
     }
 
-    /// Whether pieces are revealed to somebody.
+    /// Whether pieces are being revealed to any neighbour.
     pub(super) fn is_revealing(&self) -> bool {
         self.super_seeding.as_ref().is_some_and(|super_seeding| !super_seeding.is_idle())
     }
 
-    /// Neighbours that have something of the artifact, without web seeds.
+    /// Number of neighbours that have a piece of the artifact, without web seeds.
     pub(super) fn holders(&self) -> usize {
         self.peers.values().filter(|state| state.have.ones() > 0 && !state.class.is_web_seed).count()
     }

@@ -1,8 +1,8 @@
-//! Which request is served next.
+//! Fair queueing of uploads: decides which request is served next.
 //!
-//! Few blocks are handed to the network at a time, so that their order is decided as late as possible. Neighbours take
-//! turns by bytes. All guests together share one turn, because anybody can be many guests. A neighbour that does not
-//! receive does not delay others.
+//! Few blocks are passed to the network at a time, so that their order is decided as late as possible. Neighbours get
+//! equal shares of bytes, by virtual time. All guests together get one share, because guest identities are free. A
+//! neighbour that does not receive does not delay others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,7 +14,7 @@ use updraft_protocol::transfer::BlockRange;
 use super::rate::RateEstimator;
 use super::tuning::Tuning;
 
-/// A requested block, with the neighbour's number for the artifact.
+/// A requested block, with the neighbour's handle for the artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BlockUpload {
     pub(super) handle: u32,
@@ -25,10 +25,10 @@ pub(super) struct BlockUpload {
 #[derive(Debug, Default)]
 struct UploadQueue {
     waiting: VecDeque<BlockUpload>,
-    /// Handed to the network and not reported yet, with the time.
+    /// Blocks that were passed to the network and are not reported as sent yet, with the time.
     sending: BTreeMap<BlockUpload, u64>,
     sending_bytes: u64,
-    /// When its turn comes, by the bytes that it had.
+    /// Virtual time at which the queue is served next. It advances with the bytes sent.
     start_tag: u64,
 }
 
@@ -43,11 +43,11 @@ impl UploadQueue {
 pub(super) struct UploadScheduler {
     queues: BTreeMap<PeerId, UploadQueue>,
     guests: BTreeSet<PeerId>,
-    /// When the turn of a new guest comes, by the bytes that others had before it.
+    /// Earliest start tag for a new guest, from the bytes that guests got before it.
     guest_tag: u64,
-    /// Neighbours for whom something waits, by turn.
+    /// Neighbours with waiting blocks, by start tag.
     ready: BTreeSet<(u64, PeerId)>,
-    /// The latest turn that came.
+    /// Virtual time: the latest start tag that was served.
     clock: u64,
     sending: usize,
     rate: RateEstimator,
@@ -72,7 +72,7 @@ impl UploadScheduler {
         self.guests.insert(peer.clone());
     }
 
-    /// How many share the turn of a neighbour for whom something waits.
+    /// Number of ready neighbours that divide this neighbour's share among them.
     fn sharers(&self, peer: &PeerId) -> u64 {
         let guests = || self.ready.iter().filter(|(_, other)| self.guests.contains(other)).count();
         if self.guests.contains(peer) { guests() as u64 } else { 1 }
@@ -81,7 +81,7 @@ impl UploadScheduler {
     /// Queues a block, once. Returns false if the queue is full.
     pub(super) fn push(&mut self, peer: &PeerId, upload: BlockUpload) -> bool {
         let queue = self.queues.entry(peer.clone()).or_default();
-        // Whatever number it calls the artifact by now.
+        // Ignore the handle: the neighbour may have changed it.
         let is_same = |other: &BlockUpload| other.artifact == upload.artifact && other.block == upload.block;
         if queue.sending.keys().any(is_same) {
             return true;
@@ -95,7 +95,8 @@ impl UploadScheduler {
         }
         queue.waiting.push_back(upload);
         if queue.waiting.len() == 1 {
-            // An idle neighbour gets the next turn, not all that it missed, and not before it has paid for what it had.
+            // An idle neighbour is served next but gets no credit for its idle time, and first pays for the bytes that
+            // it got.
             queue.start_tag = queue.start_tag.max(self.clock + 1);
             if self.guests.contains(peer) {
                 queue.start_tag = queue.start_tag.max(self.guest_tag);
@@ -105,7 +106,7 @@ impl UploadScheduler {
         true
     }
 
-    /// A neighbour no longer wants a block. Returns the number that it went to the network under, if it did.
+    /// Cancels a block. Returns the handle under which it was passed to the network, if it was.
     pub(super) fn cancel(&mut self, peer: &PeerId, artifact: &Digest, block: BlockRange) -> Option<u32> {
         let queue = self.queues.get_mut(peer)?;
         let is_same = |upload: &BlockUpload| upload.artifact == *artifact && upload.block == block;
@@ -121,14 +122,14 @@ impl UploadScheduler {
         Some(upload.handle)
     }
 
-    /// Blocks of an artifact that a neighbour is to get still.
+    /// Blocks of an artifact that are still to be sent to a neighbour.
     pub(super) fn blocks_of(&self, peer: &PeerId, artifact: &Digest) -> Vec<BlockRange> {
         let uploads =
             self.queues.get(peer).into_iter().flat_map(|queue| queue.waiting.iter().chain(queue.sending.keys()));
         uploads.filter(|upload| upload.artifact == *artifact).map(|upload| upload.block).collect()
     }
 
-    /// The network is done with a block: false where it was not sending it.
+    /// Removes a block that the network is done with. Returns false if it was not being sent.
     fn remove_sending(&mut self, peer: &PeerId, upload: &BlockUpload) -> bool {
         let Some(queue) = self.queues.get_mut(peer) else { return false };
         let was = queue.sending.remove(upload).is_some();
@@ -139,7 +140,7 @@ impl UploadScheduler {
         was
     }
 
-    /// The network took a block, or could not have it.
+    /// Records that the network accepted a block (`sent`), or that it could not be read.
     pub(super) fn finish(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, sent: bool, now_ms: u64) {
         let of = |upload: &&BlockUpload| upload.artifact == artifact && upload.block == block;
         let upload = self.queues.get(peer).and_then(|queue| queue.sending.keys().find(of)).copied();
@@ -151,7 +152,7 @@ impl UploadScheduler {
         }
     }
 
-    /// A neighbour is gone.
+    /// Removes a neighbour that left.
     pub(super) fn forget(&mut self, peer: &PeerId) {
         self.guests.remove(peer);
         if let Some(queue) = self.queues.remove(peer) {
@@ -160,7 +161,7 @@ impl UploadScheduler {
         }
     }
 
-    /// An artifact is gone: nothing of it is sent any more.
+    /// Drops the waiting blocks of a removed artifact.
     pub(super) fn forget_artifact(&mut self, artifact: &Digest) {
         for (peer, queue) in &mut self.queues {
             queue.waiting.retain(|upload| upload.artifact != *artifact);
@@ -170,17 +171,17 @@ impl UploadScheduler {
         }
     }
 
-    /// Whether blocks wait for a neighbour or are on their way to it.
+    /// Whether blocks for a neighbour are waiting or being sent.
     pub(super) fn has_any(&self, peer: &PeerId) -> bool {
         self.queues.get(peer).is_some_and(|queue| queue.len() > 0)
     }
 
-    /// Whether no blocks wait or are on their way.
+    /// Whether no blocks are waiting or being sent.
     pub(super) fn is_idle(&self) -> bool {
         self.ready.is_empty() && self.sending == 0
     }
 
-    /// Bytes per second that leave.
+    /// Upload rate in bytes per second.
     pub(super) fn rate_bytes_per_second(&self) -> u64 {
         self.rate.bytes_per_second()
     }
@@ -189,7 +190,7 @@ impl UploadScheduler {
         self.rate.update(now_ms);
     }
 
-    /// Bytes on their way to the network, apart from what is stuck.
+    /// Bytes that are being sent, without blocks that are stuck.
     fn sending_bytes(&self, now_ms: u64) -> u64 {
         if self.sending == 0 {
             return 0;
@@ -202,8 +203,8 @@ impl UploadScheduler {
         self.queues.values().map(fresh).sum()
     }
 
-    /// Takes the next block to hand to the network, where there is room. `may_leave` is asked whether the
-    /// limits let so many bytes go to that neighbour now.
+    /// Takes the next block for the network, if the send window allows. `may_send` returns whether the rate limits
+    /// allow that many bytes to that neighbour now.
     pub(super) fn next(
         &mut self,
         now_ms: u64,

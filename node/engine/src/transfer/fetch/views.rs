@@ -1,4 +1,4 @@
-//! What the fetcher tells the engine: effects, events, and where transfers and sessions stand.
+//! The scheduler's output to the engine: effects, events, and the status of transfers and sessions.
 
 use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
@@ -8,24 +8,22 @@ use super::PieceScheduler;
 use super::byte_counts::ByteCounts;
 use crate::io::SwarmEffect;
 
-/// What a call decided: effects for the network and events for the engine.
+/// Result of a call to the scheduler: effects for the network and events for the engine.
 #[derive(Debug, Default)]
 #[must_use]
 pub struct FetchOutcome {
-    /// For the network.
     pub effects: Vec<SwarmEffect>,
-    /// For the engine.
     pub events: Vec<FetchEvent>,
 }
 
-/// What the fetcher found out that others care about.
+/// An event that the scheduler emits to the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FetchEvent {
     /// Every piece of a wanted artifact is verified.
     Complete(Digest),
     /// A neighbour broke the protocol.
     Misbehaved { peer: PeerId, what: &'static str },
-    /// The disk refused a block; fetching stopped.
+    /// The store could not write a block, so fetching stopped.
     Stopped { artifact: Digest, reason: String },
 }
 
@@ -35,7 +33,7 @@ pub struct TransferView {
     /// Verified bytes.
     pub bytes_done: u64,
     pub bytes_total: u64,
-    /// Bytes by source and fate.
+    /// Bytes by source and outcome.
     pub counts: ByteCounts,
     /// Bytes per second, now.
     pub rate_bytes_per_second: u64,
@@ -43,32 +41,32 @@ pub struct TransferView {
     pub holders: usize,
     /// Still fetching.
     pub active: bool,
-    /// It is fetched, and nobody who holds some of it has brought anything for a while.
+    /// The artifact is being fetched, and no holder has sent anything for a while.
     pub is_silent: bool,
-    /// Why fetching stopped, where it did.
+    /// The reason why fetching stopped, if it did.
     pub stopped: Option<String>,
 }
 
-/// One session's figures. Bytes are those of blocks.
+/// Statistics of one session. Byte counts cover blocks only.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LinkView {
     pub rate_in_bytes_per_second: u64,
     pub rate_out_bytes_per_second: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// Of pieces that were right.
+    /// Bytes of verified pieces.
     pub bytes_useful: u64,
-    /// This node had them already, or had requested them from another peer by then.
+    /// Bytes that this node already had, or had requested from another peer by then.
     pub bytes_duplicate: u64,
-    /// Of pieces that were wrong. Another peer may have sent the wrong block.
+    /// Bytes of corrupt pieces. Another peer may have sent the corrupt block.
     pub bytes_rejected: u64,
-    /// This node did not request them. They are not in `bytes_in`.
+    /// Bytes that this node did not request. They are not in `bytes_in`.
     pub bytes_unsolicited: u64,
     /// The artifacts that the peer has, completely or in part.
     pub artifacts: Vec<PeerArtifact>,
 }
 
-/// What a peer has of an artifact.
+/// A peer's progress with an artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerArtifact {
     pub artifact: Digest,
@@ -91,17 +89,17 @@ impl PieceScheduler {
         })
     }
 
-    /// All artifacts, and where they stand.
+    /// The status of every transfer.
     pub fn views(&self) -> Vec<TransferView> {
         self.transfers.keys().filter_map(|artifact| self.view(artifact)).collect()
     }
 
-    /// Bytes of all transfers together, those of artifacts that are gone included.
+    /// Byte counts of all transfers together, including removed artifacts.
     pub fn totals(&self) -> ByteCounts {
         self.transfers.values().fold(self.removed, |sum, transfer| sum.plus(transfer.bytes.counts))
     }
 
-    /// One session's figures.
+    /// Statistics of one session.
     pub(crate) fn link_view(&self, peer: &PeerId) -> LinkView {
         let Some(link) = self.links.get(peer) else { return LinkView::default() };
         LinkView {

@@ -1,4 +1,4 @@
-//! Web seeds as the scheduler sees them: neighbours that hold everything, say nothing, and are asked last.
+//! Web seeds in the scheduler: neighbours that hold everything, send no messages, and are used last.
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
@@ -8,7 +8,7 @@ use super::{FetchOutcome, PieceScheduler, TransferLink};
 use crate::io::SwarmEffect;
 
 impl PieceScheduler {
-    /// From now on an HTTP server can be asked for what neighbours do not bring.
+    /// Adds an HTTP server as a source for pieces that neighbours do not send.
     pub(crate) fn add_web_seed(&mut self, seed: &PeerId) {
         let mut link = TransferLink::default();
         link.class.is_web_seed = true;
@@ -18,7 +18,7 @@ impl PieceScheduler {
         }
     }
 
-    /// A web seed is not asked any more. What it was asked for is withdrawn: no session ends that would do so.
+    /// Removes a web seed and cancels its requests, since there is no session whose end would do so.
     pub(crate) fn remove_web_seed(&mut self, seed: &PeerId, now_ms: u64) -> FetchOutcome {
         let mut cancels = Vec::new();
         for transfer in self.transfers.values_mut() {
@@ -32,7 +32,7 @@ impl PieceScheduler {
         outcome
     }
 
-    /// A web seed did not deliver a block; it is asked for nothing of that artifact before the time given.
+    /// Handles a block that a web seed did not deliver. It gets no request for that artifact before `retry_at_ms`.
     pub(crate) fn web_seed_failed(
         &mut self,
         seed: &PeerId,

@@ -1,4 +1,4 @@
-//! The answer at any time, and that it holds exactly until it says.
+//! Tests of the effective limit at any time, and that it lasts exactly until its stated end.
 
 use super::*;
 use crate::io::ZoneOffsets;
@@ -63,7 +63,7 @@ fn office_hours_say_when_they_end_and_when_they_begin_again() {
         upload(&limits, "2026-06-05T16:00:00Z"),
         expected(None, "no window is open", Some("2026-06-08T06:00:00Z"))
     );
-    // What limits uploads only says nothing of downloads.
+    // A limit on uploads does not affect downloads.
     assert_eq!(limits.effective_at(time("2026-06-05T12:00:00Z")).download.why, "no limit is set");
 }
 
@@ -173,7 +173,7 @@ fn any_start() -> impl Strategy<Value = i64> {
 }
 
 proptest! {
-    /// A clock that walks by the minute sees another answer exactly when it was told to.
+    /// A clock that advances by the minute sees the limit change exactly at its stated end.
     #[test]
     fn a_limit_lasts_until_its_stated_end_and_not_a_second_longer(limits in any_limits(), start in any_start()) {
         for direction in [TrafficDirection::Up, TrafficDirection::Down] {

@@ -23,7 +23,7 @@ fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Re
         .expect("a request")
 }
 
-/// What a browser sends that has shown a code.
+/// The session key of a browser that has logged in.
 fn key(dashboard: &DashboardState) -> String {
     let code = dashboard.auth.codes().borrow().clone();
     dashboard.auth.exchange(&code).expect("the code is right")

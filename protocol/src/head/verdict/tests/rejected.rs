@@ -66,8 +66,8 @@ fn p256_repository(ids: &[&str]) -> FixtureRepository {
     repository
 }
 
-/// A head of it, with the timestamp signed under `id`: in the form that a head may have, and in the
-/// other that anybody can make of it.
+/// Two heads of that repository, with the timestamp signed under `id`: one with the low-s signature that a head must
+/// have, and one with the high-s signature that anybody can derive from it.
 fn p256_heads(repository: &FixtureRepository, id: &str) -> (Head, Head) {
     let id = id.parse().expect("a key id");
     let good = head(repository);
@@ -83,7 +83,7 @@ fn the_other_form_of_an_ecdsa_signature_is_no_second_encoding_of_a_head() {
     let mut trusted = repository.trusted_root();
     assert_eq!(rejected(&high, &trusted), RejectReason::NotCanonical { role: role("timestamp") });
     accepted(&low, &trusted);
-    // TUF itself takes it (the seed's HSM may make either), and what a node offers of it is the low form.
+    // TUF itself accepts the high-s form (the seed's HSM may produce either), and a node forwards the low-s form.
     let _ = trusted.update_timestamp(&high.timestamp, ExpiryCheck::Enforce(now())).expect("a good timestamp");
     let _ = trusted.update_snapshot(&high.snapshot, ExpiryCheck::Enforce(now())).expect("a good snapshot");
     assert_eq!(Head::from_trusted(&trusted, []).map(|head| head.timestamp), Some(low.timestamp));

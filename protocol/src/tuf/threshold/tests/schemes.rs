@@ -1,4 +1,4 @@
-//! Keys and signatures of other schemes than ed25519, counted.
+//! Thresholds with keys and signatures of schemes other than ed25519.
 
 use super::*;
 use crate::tuf::fixture::p256;

@@ -1,6 +1,6 @@
 use super::*;
 
-/// The file that is changed on its way.
+/// The file that is tampered with in transit.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum TamperedFile {
     Root,
@@ -50,8 +50,8 @@ proptest! {
             TamperedFile::Targets => trusted.update_targets(&role("targets"), &bytes, enforce()).map(drop),
         };
         if outcome.is_ok() {
-            // Outside the signed part a change can be harmless (the case of a hexadecimal digit), but
-            // a file that is pinned by its hash bears none at all.
+            // Outside the signed part a change can be harmless (the case of a hexadecimal digit), but a file that is
+            // pinned by its hash tolerates none.
             prop_assert_eq!(signed_digest(&bytes), signed_digest(original));
             prop_assert!(matches!(changed, TamperedFile::Root | TamperedFile::Timestamp) || bytes == *original);
         }

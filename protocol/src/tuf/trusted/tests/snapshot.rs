@@ -135,7 +135,7 @@ fn a_new_snapshot_drops_the_roles_that_changed_and_keeps_the_others() {
     assert!(trusted.is_complete());
 }
 
-/// What a timestamp or snapshot that states these hash algorithms says about a file.
+/// A timestamp or snapshot entry for a file, with hashes of these algorithms.
 fn meta_with(version: u64, bytes: &[u8], algorithms: &[&str]) -> FileMeta {
     let hash = |algorithm: &str| match algorithm {
         "sha512" => data_encoding::HEXLOWER.encode(&<sha2::Sha512 as sha2::Digest>::digest(bytes)),

@@ -113,7 +113,7 @@ fn a_role_is_dropped_with_the_delegation_to_it() {
     let mut repository = FixtureRepository::new();
     repository.delegate("releases-editor", DelegatedRole::new(role("nightly"), &["releases/editor/*/*/*"]), 20, None);
     let mut trusted = repository.trusted();
-    // The delegator's key to it changes; its own file and everything below it stay as they are.
+    // The delegator authorises another key; the role's own file and everything below it are unchanged.
     let delegations = repository.targets("targets").delegations.take().expect("delegations");
     let delegation = DelegatedRole::new(role("releases-editor"), &["releases/editor/*/*/*"]);
     repository.targets("targets").delegations = Some(delegations.with_role(delegation, 1, &[public(21)]));
@@ -199,7 +199,7 @@ fn unknown_fields_of_every_level_survive_a_new_signature() {
     let read = trusted.role(&role("targets")).expect("the role");
     assert_eq!(sign_role(&**read, &[&key(TARGETS)]), targets);
 
-    // The same where the only field of Updraft's is one that this version does not know.
+    // Again, with an `updraft` object that holds only a field that this version does not know.
     let newer = resign(&targets, TARGETS, |signed| signed["updraft"] = json!({"future": 1}));
     let (mut trusted, _) = unpinned_targets(&repository, 1);
     assert_eq!(trusted.update_targets(&role("targets"), &newer, enforce()), Ok(MetadataChange::New));

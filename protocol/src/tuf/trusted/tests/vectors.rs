@@ -1,4 +1,5 @@
-//! Files on which this verifier and another one differ, and how this one judges them (`docs/decisions/0016-differential-oracle.md`).
+//! Files on which this verifier and another one differ, and the results expected of this one
+//! (`docs/decisions/0016-differential-oracle.md`).
 
 use std::fs;
 
@@ -13,7 +14,7 @@ fn bytes(value: &Value) -> Option<Vec<u8>> {
     }
 }
 
-/// What a server has in one round: a file is the answer to a request for any version of its role.
+/// The files that a server has in one round. Each is the response to a request for any version of its role.
 struct ServedFiles<'a>(&'a Value);
 
 const NOT_SERVED: &str = "not served";
@@ -23,7 +24,7 @@ impl ServedFiles<'_> {
         bytes(&self.0["files"][role.as_str()]).ok_or_else(|| NOT_SERVED.to_owned())
     }
 
-    /// An update as TUF 5.3 to 5.6 order it.
+    /// Updates the metadata in the order of TUF 5.3 to 5.6.
     fn refresh(&self, trusted: &mut TrustedMetadata, expiry: ExpiryCheck) -> Result<(), String> {
         let told = |error: TufError| error.to_string();
         while let Some(root) = bytes(&self.0["roots"][trusted.root().version.wrapping_add(1).to_string()]) {
@@ -54,7 +55,7 @@ impl ServedFiles<'_> {
     }
 }
 
-/// What is said of the file or path on which the two differ.
+/// This verifier's verdict on the file or path on which the two differ.
 fn verdict(vector: &Value) -> Value {
     let refused = |reason: String| json!({"verdict": "refused", "reason": reason});
     let mut trusted = match TrustedMetadata::from_trusted_root(&bytes(&vector["case"]["root"]).expect("a root")) {

@@ -1,4 +1,4 @@
-//! The numbers of a fleet: they are changed with each report, and are the same as if everybody was counted anew.
+//! Tests that the incrementally updated fleet counters equal a full recount.
 
 use std::fmt::Debug;
 
@@ -8,7 +8,7 @@ use updraft_protocol::node_status::ClosedGate;
 use super::halt::{halting_seed, watch};
 use super::*;
 
-/// All numbers that a seed knows.
+/// All counters of a seed.
 fn counters(seed: &mut ReportingMachine) -> impl PartialEq + Debug + use<> {
     seed.engine.count_machines(seed.now);
     let tally = seed.engine.tally(&(app(), Channel::stable()));
@@ -18,7 +18,7 @@ fn counters(seed: &mut ReportingMachine) -> impl PartialEq + Debug + use<> {
     (census.states.clone(), channels.collect::<Vec<_>>(), tally)
 }
 
-/// Has node `n` say or do something.
+/// Has node `n` report or do something.
 fn act(seed: &mut ReportingMachine, n: u8, action: u8, number: u64) {
     let outcomes =
         [InstallOutcome::Began, InstallOutcome::Installed, InstallOutcome::Failed, InstallOutcome::RolledBack];

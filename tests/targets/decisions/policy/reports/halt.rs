@@ -33,7 +33,7 @@ pub(super) fn watch(seed: &mut ReportingMachine, seconds: u64) -> Option<String>
     None
 }
 
-/// Three nodes with a vote that began to install, as the seed has them in its ledger.
+/// Adds three nodes with a vote that began to install to the seed's registry.
 fn three_that_began(seed: &mut ReportingMachine) {
     for n in 2..5 {
         seed.connect(n);

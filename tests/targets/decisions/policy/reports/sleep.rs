@@ -10,7 +10,7 @@ fn a_machine_that_sleeps_most_of_the_day_reports_once_a_day_all_the_same() {
         node.connect(n);
     }
     node.connect_as(1, Member::seed());
-    // The seed sees it for two days, without any news.
+    // The seed sees the machine for two days, without any change.
     node.now = Now { wall: node.now.wall.plus_days(2), mono_ms: node.now.mono_ms + 2 * 86_400_000 };
     let message = ControlMessage::Goodbye { reason: String::new() };
     node.swarm(SwarmInput::Control { peer: peer(1), message });

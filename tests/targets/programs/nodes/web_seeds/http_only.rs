@@ -1,5 +1,5 @@
-//! A machine that can only make HTTP requests, through a proxy, to a server whose certificate is of a private CA. It is let
-//! in over HTTP, and what the proxy passes on of releases is encrypted.
+//! A machine that can only make HTTP requests, through a proxy, to a server with a certificate from a private CA. The
+//! machine enrols over HTTP, and the artifacts that pass the proxy are encrypted.
 
 use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -25,7 +25,7 @@ fn serve(handle: impl Fn(TcpStream) -> std::io::Result<()> + Send + Sync + 'stat
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let handle = Arc::clone(&handle);
-            // Whoever asked may be gone.
+            // The client may be gone.
             std::thread::spawn(move || handle(stream));
         }
     });
@@ -43,7 +43,7 @@ fn request(stream: impl Read) -> std::io::Result<(Vec<String>, String)> {
     Ok((lines, body))
 }
 
-/// The HTTP face at `real` behind TLS, as a reverse proxy would offer it. Writes the certificate of its CA to `ca_file`.
+/// Puts the HTTP server at `real` behind TLS, as a reverse proxy would. Writes the certificate of its CA to `ca_file`.
 fn over_tls(real: String, ca_file: &Path) -> SocketAddr {
     let ca_key = KeyPair::generate().expect("randomness");
     let mut ca = CertificateParams::new(Vec::new()).expect("no names");
@@ -86,7 +86,7 @@ fn over_tls(real: String, ca_file: &Path) -> SocketAddr {
     })
 }
 
-/// A forward proxy that connects to `server` whoever asks for [`NAME`], and to nobody else.
+/// A forward proxy that connects requests for [`NAME`] to `server`, and refuses all others.
 fn forward_proxy(server: SocketAddr) -> SocketAddr {
     serve(move |mut client| {
         let (lines, _) = request(&client)?;
@@ -121,7 +121,7 @@ fn a_machine_behind_an_http_proxy_joins_and_installs_a_release_and_the_next() {
     };
     publish("1.0.0");
     let proxy = forward_proxy(over_tls(seed.http(), &path("ca.pem")));
-    // Nobody answers at the only address of the ticket.
+    // No node listens at the only address of the ticket.
     let (nowhere, url) = ("/ip4/127.0.0.1/tcp/1", format!("https://{NAME}/"));
     let ticket = seed.json(["ticket", "--address", nowhere, "--web-seed", &url]);
     let ticket = ticket["ticket"].as_str().expect("the contract says so").to_owned();
@@ -138,7 +138,7 @@ fn a_machine_behind_an_http_proxy_joins_and_installs_a_release_and_the_next() {
     assert_eq!((first.connected_peers, first.transfer.bytes_from_peers, first.transfer.bytes_from_seed), (0, 0, 0));
     assert!(first.web_seeds.iter().any(|row| row.url == url && row.error.is_none()), "{first:#?}");
     publish("1.1.0");
-    // It would look by itself within minutes.
+    // The node would poll by itself within minutes.
     peer.run(["install", "app"]);
     has("1.1.0");
     let installed = std::fs::read_to_string(path("app").join("current/version")).expect("it is installed");

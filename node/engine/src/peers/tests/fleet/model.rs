@@ -1,7 +1,7 @@
-//! Fleets of `Peers` in virtual time: only who knows whom, and who is connected to whom.
+//! Simulates fleets of `PeerManager`s in virtual time: only discovery and sessions.
 //!
-//! A dial takes three round trips, a seed's processor one millisecond for each handshake, and a node
-//! that has all the sessions it may have refuses new ones. Peers behind routers cannot be dialled, only introduced.
+//! A dial takes three round trips, a seed's processor one millisecond for each handshake, and a node at its session
+//! limit refuses new ones. Peers behind routers can be reached only by hole punching.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -19,7 +19,7 @@ use crate::peers::{PeerManager, SessionUse};
 /// One-way delay of every link.
 const LATENCY_MS: u64 = 20;
 const TICK_MS: u64 = 100;
-/// Sessions that a node may have, and those that it lets in on top while there is a crowd.
+/// Session limit of a node, and the transient connections that it admits on top under overload.
 pub(super) const MAX_SESSIONS: usize = 64;
 pub(super) const MAX_TRANSIENT: usize = 128;
 /// Processor time of one handshake.
@@ -58,7 +58,7 @@ pub(super) struct OverlayNode {
     pub(super) online: bool,
     pub(super) links: BTreeSet<usize>,
     busy_until_us: u64,
-    /// The most sessions that it had at once.
+    /// Peak number of sessions.
     pub(super) peak_links: usize,
 }
 
@@ -69,13 +69,13 @@ pub(super) struct OverlayModel {
     events: BTreeMap<u64, (usize, OverlayEvent)>,
     count: u64,
     now_us: u64,
-    /// When each dial of node 0 arrived there, and whose it was.
+    /// Arrival time and origin of each dial to node 0.
     pub(super) seed_dials: Vec<(u64, usize)>,
-    /// No dial gets from a number below to one above, or back.
+    /// Partition: no dial crosses between the nodes below this number and the others.
     pub(super) split_at: Option<usize>,
     /// All but the seed are behind routers.
     pub(super) has_routers: bool,
-    /// When a node was told to meet another one.
+    /// Time at which a node was introduced to another one.
     meetings: BTreeMap<(usize, usize), u64>,
     rng: SmallRng,
 }
@@ -222,7 +222,7 @@ impl OverlayModel {
         self.connect(index, from, false);
     }
 
-    /// Two nodes have a connection that `from` dialled; or both, if they were introduced.
+    /// Connects two nodes. `from` dialled, or both did in a hole punch.
     fn connect(&mut self, index: usize, from: usize, both_dialled: bool) {
         let node = &self.nodes[index];
         let start_us = node.busy_until_us.max(self.now_us);

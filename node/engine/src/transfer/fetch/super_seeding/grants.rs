@@ -1,4 +1,4 @@
-//! Whether a seed sends a piece, to a neighbour that requests it or as the next one that it reveals.
+//! Decides whether a seed may send a piece, on request or as its next reveal.
 
 use updraft_protocol::manifest::PieceIndex;
 use updraft_protocol::peer::PeerId;
@@ -20,7 +20,8 @@ impl SuperSeeding {
         u128::from(spent) * u128::from(WIRE_PERCENT) < u128::from(context.manifest.length()) * u128::from(percent)
     }
 
-    /// Whether nobody has a piece, or gets it from here. Seeds that have it do not count until it left here, too.
+    /// Whether no neighbour has a piece or is getting it from this node. Other seeds count only once this node has sent
+    /// it too.
     pub(super) fn is_unique(&self, piece: u32, context: &SeedingContext<'_>) -> bool {
         let is_out = |index| context.sent_bytes.of(index) >= u64::from(context.manifest.length_of(index));
         let has_left = context.manifest.index(piece).is_some_and(is_out);
@@ -28,13 +29,13 @@ impl SuperSeeding {
         holders == 0 && self.open_by_piece[piece as usize] == 0
     }
 
-    /// Whether a neighbour got nothing for so long that it seems to reach nobody else.
+    /// Whether a neighbour got nothing for so long that it seems to reach no other peer.
     pub(super) fn is_starving(&self, recipient: &SeedRecipient, now_ms: u64) -> bool {
         now_ms.saturating_sub(recipient.last_have_ms) >= self.pace.timeout_ms(Tuning::STALL_TIMEOUT_MS)
     }
 
-    /// Neighbours that seem to reach only this node. If somebody gets nothing, that may be all that got something here
-    /// and nothing from others.
+    /// Neighbours that seem to reach only this node. If `waiting` is starving, that includes all that got bytes from
+    /// this node and nothing from others.
     pub(super) fn dead_ends(&self, waiting: &SeedRecipient, now_ms: u64) -> Vec<(&PeerId, &SeedRecipient)> {
         let starves = self.is_starving(waiting, now_ms);
         let is_dead_end = |recipient: &SeedRecipient| match recipient.reach {
@@ -45,7 +46,7 @@ impl SuperSeeding {
         self.recipients.iter().filter(|(_, recipient)| is_dead_end(recipient)).collect()
     }
 
-    /// Whether nobody has a piece but such neighbours: the others cannot get it from them.
+    /// Whether only `dead_ends` have a piece, so that the other neighbours cannot get it from them.
     pub(super) fn is_stranded(
         &self,
         piece: u32,
@@ -57,7 +58,7 @@ impl SuperSeeding {
         self.open_by_piece[piece as usize] == 0 && holders >= context.availability.peers(piece) as usize
     }
 
-    /// Whether a neighbour may have a piece that others have.
+    /// Whether a neighbour may get a piece that other peers already have.
     pub(super) fn may_repeat(&self, recipient: &SeedRecipient, context: &SeedingContext<'_>) -> bool {
         let now_ms = context.uplink.now_ms;
         if self.within_budget(context) {
@@ -90,13 +91,13 @@ impl SuperSeeding {
         let piece = index.get();
         let had = recipient.had(context.manifest, index);
         let is_open = recipient.open.contains_key(&piece);
-        // A revealed piece that was not taken up in time is revealed to another neighbour, which may have the piece by now. A piece
-        // that was wrong is requested again.
+        // A revealed piece that was not requested in time is revealed to another neighbour, which may have the piece by
+        // now. A corrupt piece is requested again.
         let was_revealed = || {
             recipient.visible.get(piece) && self.within_budget(context) && !recipient.had_two_copies(context.manifest)
         };
         let due = if serves_all {
-            // Nothing is revealed: all of it counts.
+            // Without reveals, every block counts against the budget.
             SendKind::Repeat
         } else if !had && (is_open || self.is_unique(piece, context)) {
             SendKind::First
@@ -106,7 +107,7 @@ impl SuperSeeding {
             return false;
         };
         if due == SendKind::First && !is_open && (recipient.open.len() as u64) < self.fair_share(context) {
-            // Others that request it now get it from this neighbour.
+            // Others that request the piece now must get it from this neighbour.
             self.reveal(peer, piece, now_ms);
         }
         self.due_repeats += due.repeated(block);

@@ -1,15 +1,15 @@
-//! How long neighbours take for a piece that a seed sends them. All waiting times of a seed follow from that.
+//! Measures how long neighbours take for a piece from a seed. All timeouts of super-seeding follow from that.
 //!
 //! Slow neighbours must not keep the uplink from fast ones.
 
 use crate::transfer::fetch::tuning::Tuning;
 
-/// How long neighbours take, all together.
+/// Time that neighbours take for a piece, over all of them.
 #[derive(Debug, Default)]
 pub(super) struct SwarmPace {
-    /// From revealing a piece to its last byte, for the quickest neighbour of late.
+    /// Time from revealing a piece to its last byte, for the fastest recent neighbour.
     fastest_ms: Option<u64>,
-    /// From a request to the announcement of the piece, for most neighbours.
+    /// Typical time from a request to the announcement of the piece: the lower quartile of the neighbours.
     usual_ms: Option<u64>,
 }
 
@@ -18,12 +18,12 @@ pub(super) struct SwarmPace {
 pub(super) struct ResponseTime(Option<u64>);
 
 impl ResponseTime {
-    /// Whether it announced any.
+    /// Whether the neighbour has announced any piece.
     pub(super) fn is_known(&self) -> bool {
         self.0.is_some()
     }
 
-    /// It announced a piece so long after its request.
+    /// Adds a measurement: the neighbour announced a piece `ms` after its request.
     pub(super) fn add(&mut self, ms: u64) {
         self.0 = Some(self.0.map_or(ms, |mean_ms| moving_mean(mean_ms, ms)));
     }
@@ -35,14 +35,14 @@ fn moving_mean(mean_ms: u64, ms: u64) -> u64 {
 }
 
 impl SwarmPace {
-    /// A piece was sent so long after it was revealed.
+    /// Records that a piece was completely sent `took_ms` after it was revealed.
     pub(super) fn delivered(&mut self, took_ms: u64) {
         self.fastest_ms =
             Some(self.fastest_ms.map_or(took_ms, |fastest_ms| took_ms.min(moving_mean(fastest_ms, took_ms))));
     }
 
-    /// Looks at all neighbours that got anything. What a quarter of them takes at most is usual: one that pretends to
-    /// be slow changes it little.
+    /// Updates the typical time from all neighbours that got anything. It is their lower quartile, so a neighbour that
+    /// pretends to be slow changes it little.
     pub(super) fn update<'a>(&mut self, responses: impl Iterator<Item = &'a ResponseTime>) {
         let mut times: Vec<u64> = responses.map(|response| response.0.unwrap_or(u64::MAX)).collect();
         times.sort_unstable();
@@ -50,18 +50,18 @@ impl SwarmPace {
         self.usual_ms = usual_ms.filter(|ms| *ms != u64::MAX).or(self.usual_ms);
     }
 
-    /// Whether it is known how long neighbours take.
+    /// Whether the typical time is known.
     pub(super) fn is_known(&self) -> bool {
         self.usual_ms.is_some()
     }
 
-    /// Whether a neighbour is slow that takes so long for a piece, or took so long until now.
+    /// Whether a neighbour that takes `took_ms` for a piece, or has taken that long so far, counts as slow.
     pub(super) fn is_slow(&self, took_ms: u64) -> bool {
         took_ms > Tuning::REVEAL_MS
             && self.fastest_ms.is_some_and(|fastest_ms| took_ms > Tuning::SLOW_FACTOR * fastest_ms)
     }
 
-    /// How long to wait for something: `least_ms`, or longer if neighbours usually take long.
+    /// A timeout of `min_ms`, or longer if neighbours usually take long.
     pub(super) fn timeout_ms(&self, min_ms: u64) -> u64 {
         min_ms.max((Tuning::LATE_FACTOR * self.usual_ms.unwrap_or(0)).min(Tuning::MAX_TIMEOUT_MS))
     }

@@ -1,4 +1,4 @@
-//! What was revealed to one neighbour, what was sent to it, and what it is to get still.
+//! Super-seeding state of one neighbour: revealed pieces, sent bytes, and granted blocks.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use updraft_protocol::transfer::BlockRange;
 use super::super::sent_bytes::SentBytes;
 use super::pace::ResponseTime;
 
-/// A piece that is revealed to a neighbour, and of which something is still to be sent.
+/// A piece that is revealed to a neighbour and not completely sent.
 #[derive(Debug, Clone, Copy)]
 #[expect(clippy::struct_field_names, reason = "times end with their unit")]
 pub(super) struct RevealedPiece {
     pub(super) made_ms: u64,
-    /// When the neighbour first requested something of it.
+    /// Time of the neighbour's first request for the piece.
     pub(super) requested_ms: Option<u64>,
-    /// When something of it was last sent, or when it was revealed.
+    /// Time of the last block sent, or of the reveal.
     pub(super) since_ms: u64,
 }
 
@@ -27,10 +27,10 @@ pub(super) struct UnconfirmedPiece {
     pub(super) sent_ms: u64,
 }
 
-/// Why a block is sent.
+/// The kind of a granted block: part of the first copy, or a repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::transfer::fetch) enum SendKind {
-    /// It is revealed, or nobody else has it.
+    /// The piece is revealed, or no other neighbour has it.
     First,
     Repeat,
 }
@@ -42,7 +42,7 @@ impl SendKind {
     }
 }
 
-/// Whether others can get from a neighbour what it has.
+/// Whether other peers can get a neighbour's pieces from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PeerReach {
     Unknown,
@@ -53,29 +53,29 @@ pub(super) enum PeerReach {
     Isolated,
 }
 
-/// One neighbour, as long as it is connected.
+/// Super-seeding state of one connected neighbour.
 #[derive(Debug)]
 pub(super) struct SeedRecipient {
-    /// It wants pieces. Most of the rest matters only then.
+    /// The neighbour wants pieces. Most other fields matter only then.
     pub(super) wants: bool,
-    /// Pieces that it was told of.
+    /// Pieces that were announced to the neighbour.
     pub(super) visible: Bitmap,
     pub(super) open: BTreeMap<u32, RevealedPiece>,
-    /// It takes far longer for a piece than others.
+    /// The neighbour takes far longer for a piece than others.
     pub(super) is_slow: bool,
     pub(super) unconfirmed: BTreeMap<u32, UnconfirmedPiece>,
-    /// When it last announced one of these.
+    /// Time at which the neighbour last announced an unconfirmed piece.
     pub(super) confirmed_ms: u64,
     pub(super) response: ResponseTime,
-    /// When it last announced a piece, or began to want.
+    /// Time at which the neighbour last announced a piece, or began to want pieces.
     pub(super) last_have_ms: u64,
-    /// When it last announced a piece that it did not get here, or began to want.
+    /// Time at which the neighbour last announced a piece from another peer, or began to want pieces.
     pub(super) reached_ms: u64,
     pub(super) reach: PeerReach,
     pub(super) sent: SentBytes,
-    /// It announced once that it has everything. All that it requests is a repeat.
+    /// The neighbour once announced the whole artifact, so all its requests are repeats.
     pub(super) had_all: bool,
-    /// Blocks that it is to get still.
+    /// Granted blocks that are still to be sent.
     pub(super) due: BTreeMap<BlockRange, SendKind>,
     pub(super) position: u64,
 }
@@ -101,19 +101,19 @@ impl SeedRecipient {
         }
     }
 
-    /// It begins to want pieces.
+    /// Resets the state when the neighbour begins to want pieces.
     pub(super) fn begin(&mut self, position: u64, now_ms: u64) {
         (self.wants, self.is_slow, self.position) = (true, false, position);
         (self.confirmed_ms, self.last_have_ms, self.reached_ms) = (now_ms, now_ms, now_ms);
         self.response = ResponseTime::default();
     }
 
-    /// Whether as many bytes of a piece as it has were sent to this neighbour, or are about to be.
+    /// Whether the bytes sent or granted to this neighbour add up to the whole piece.
     pub(super) fn had(&self, manifest: &Manifest, index: PieceIndex) -> bool {
         self.had_all || self.bytes_of(manifest, index) >= u64::from(manifest.length_of(index))
     }
 
-    /// Bytes of a piece that were sent to it, or are about to be.
+    /// Bytes of a piece that were sent or granted to the neighbour.
     pub(super) fn bytes_of(&self, manifest: &Manifest, index: PieceIndex) -> u64 {
         let length = u64::from(manifest.length_of(index));
         let start = manifest.offset_of(index);
@@ -122,13 +122,13 @@ impl SeedRecipient {
         self.sent.of(index) + due.map(|(block, _)| u64::from(block.length)).sum::<u64>()
     }
 
-    /// Whether it had so much that neither a revealed piece nor being cut off is a reason for more: one copy may be lost or
-    /// wrong, but hardly two.
+    /// Whether the neighbour got two copies' worth of bytes. Then neither a reveal nor isolation is a reason for more:
+    /// one copy may be lost or corrupt, but hardly two.
     pub(super) fn had_two_copies(&self, manifest: &Manifest) -> bool {
         self.bytes() >= 2 * manifest.length()
     }
 
-    /// All bytes that were sent to it, or are about to be.
+    /// All bytes that were sent or granted to the neighbour.
     pub(super) fn bytes(&self) -> u64 {
         self.sent.total() + self.due.keys().map(|block| u64::from(block.length)).sum::<u64>()
     }

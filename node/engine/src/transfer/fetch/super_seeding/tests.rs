@@ -16,7 +16,7 @@ const PIECE: u64 = 16 * 1024;
 /// Milliseconds between two ticks.
 const TICK_MS: u64 = 25;
 
-/// A seed, and what surrounds it.
+/// A super-seeding seed and its context.
 struct SeedFixture {
     manifest: Manifest,
     super_seeding: SuperSeeding,
@@ -32,7 +32,7 @@ fn peer(name: &str) -> PeerId {
     PeerId::from_bytes(Digest::of(name.as_bytes()).as_bytes()).expect("32 bytes")
 }
 
-/// Its digests take a while.
+/// The manifest, shared because its digests take long to compute.
 static MANIFEST: LazyLock<Manifest> = LazyLock::new(|| {
     let mut builder = ManifestBuilder::new();
     builder.update(&vec![7; usize::try_from(u64::from(PIECES) * PIECE).expect("2 MiB")]);
@@ -61,7 +61,7 @@ impl SeedFixture {
         self.super_seeding.wanted_by(peer, self.now_ms);
     }
 
-    /// A neighbour asks for a piece, and gets it where it is served.
+    /// Requests a piece for a neighbour, and sends it if the request is granted.
     fn request(&mut self, peer: &PeerId, piece: u32) -> bool {
         let Self { manifest, availability, sent_bytes, budget_percent, now_ms, .. } = self;
         let uplink = UplinkState { rate_bytes_per_second: 1 << 20, budget_percent: *budget_percent, now_ms: *now_ms };
@@ -76,7 +76,7 @@ impl SeedFixture {
         served
     }
 
-    /// Pieces that are revealed now, and to whom.
+    /// The next reveals, as pairs of neighbour and piece.
     fn reveals(&mut self) -> Vec<(PeerId, u32)> {
         let Self { manifest, availability, sent_bytes, budget_percent, now_ms, super_seeding, holders, rng } = self;
         let uplink = UplinkState { rate_bytes_per_second: 1 << 20, budget_percent: *budget_percent, now_ms: *now_ms };
@@ -84,7 +84,7 @@ impl SeedFixture {
         super_seeding.reveals(&around, |peer| holders.get(peer), rng)
     }
 
-    /// Time has passed.
+    /// Advances time by one tick.
     fn tick(&mut self) {
         if (0..PIECES).all(|piece| self.availability.all(piece) > 0 || self.sent_bytes.has_begun(piece)) {
             self.super_seeding.mark_out(self.now_ms);
@@ -105,7 +105,7 @@ impl SeedFixture {
 fn a_copy_sent_before_any_reveal_counts_as_the_first_copy() {
     let mut seed = SeedFixture::new(None);
     let [first, second] = ["first", "second"].map(peer);
-    // The first never said that it wants the artifact.
+    // The first neighbour never announced that it wants the artifact.
     for piece in 0..PIECES {
         seed.now_ms += 1;
         assert!(seed.request(&first, piece));
@@ -124,7 +124,7 @@ fn a_copy_sent_before_any_reveal_counts_as_the_first_copy() {
     assert!(seed.request(&second, 0), "the first copy took 128 ms, and is out for a second");
 }
 
-/// Pieces that a neighbour gets that asks for each of them again and again, for a minute.
+/// Number of pieces that a neighbour gets if it keeps requesting all of them for a minute.
 fn drawn(seed: &mut SeedFixture, greedy: &PeerId) -> u32 {
     let mut drawn = 0;
     for _ in 0..600 {
@@ -139,7 +139,7 @@ fn drawn(seed: &mut SeedFixture, greedy: &PeerId) -> u32 {
 #[test]
 fn a_greedy_neighbour_draws_no_more_than_the_budget_and_the_allowance_for_isolation() {
     let greedy = peer("greedy");
-    // It says that it wants nothing; that it wants all; that it has all.
+    // The neighbour announces that it wants nothing; that it wants all; that it has all.
     for announced in [None, Some(0), Some(PIECES)] {
         let mut seed = SeedFixture::new(Some(120));
         if let Some(pieces) = announced {
@@ -183,7 +183,7 @@ fn the_only_neighbour_that_lost_a_piece_gets_it_again_budget_or_not() {
         assert!((0..PIECES).all(|piece| seed.request(&only, piece)));
         seed.now_ms += Tuning::ISOLATION_TIMEOUT_MS;
         assert!(seed.request(&only, 7), "{budget_percent:?}");
-        // It had everything, and lost all of it.
+        // The neighbour had everything, and lost all of it.
         seed.super_seeding.unwanted_by(&only, true);
         seed.wants(&only);
         seed.now_ms += Tuning::ISOLATION_TIMEOUT_MS;
@@ -216,7 +216,7 @@ fn a_piece_stranded_at_an_isolated_neighbour_is_revealed_again_despite_the_budge
         let reveals = seed.reveals();
         assert_eq!(reveals.is_empty(), reaches_others);
         assert!(reveals.iter().all(|(peer, piece)| peer != &lone && *piece < 40), "{reveals:?}");
-        // It does not wait as long for each of them.
+        // The timeout does not start anew for each piece.
         for (peer, piece) in &reveals {
             assert!(seed.request(peer, *piece));
             seed.announce(peer, *piece);
@@ -284,7 +284,7 @@ fn pieces_revealed_to_slow_neighbours_soon_go_to_others() {
     }
     assert!(seed.super_seeding.recipients.iter().all(|(peer, recipient)| recipient.is_slow != (*peer == fast)));
     assert!(!twice.is_empty() && seed.holders[&fast].is_full(), "{:?}", seed.holders[&fast]);
-    // All of it is in the books still, and out of them in the end.
+    // All pieces are still tracked, and released in the end.
     for piece in 0..PIECES {
         for peer in &slow {
             seed.announce(peer, piece);

@@ -1,8 +1,8 @@
-//! A piece that turns out wrong: what becomes of requests for it.
+//! Tests of the requests for a piece that turns out corrupt.
 
 use super::*;
 
-/// A fetcher that lacks one piece of four blocks, and two neighbours that were each asked for two.
+/// A scheduler that lacks one piece of four blocks, and has requested two from each of two neighbours.
 struct CorruptFixture {
     fetch: PieceScheduler,
     artifact: Digest,
@@ -50,8 +50,8 @@ impl CorruptFixture {
         self.fetch.block_arrived(&self.peers[peer], self.artifact, block, outcome, STARTED_MS + 1)
     }
 
-    /// The last block of the first neighbour makes the piece whole, and wrong. News of it comes before that of
-    /// the last one of the second.
+    /// The first neighbour's last block completes the piece, which is corrupt. That report arrives before the one for
+    /// the second neighbour's last block.
     fn rejected(&mut self) -> FetchOutcome {
         let [first, second] = self.asked.clone();
         for block in first.iter().skip(1) {
@@ -64,7 +64,7 @@ impl CorruptFixture {
         self.arrives(0, last, BlockOutcome::PieceRejected(0))
     }
 
-    /// The piece again, as the first neighbour is asked for it. All of it is stored but the last block.
+    /// Fetches the piece again from the first neighbour, and stores all but the last block.
     fn again(&mut self, mut open: BTreeSet<BlockRange>) -> (BTreeSet<BlockRange>, BlockRange) {
         let mut all = open.clone();
         loop {

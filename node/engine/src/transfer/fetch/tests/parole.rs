@@ -1,18 +1,19 @@
-//! Neighbours that had a part in wrong pieces: what they are still asked for.
+//! Tests of the requests to neighbours that contributed to corrupt pieces.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// A fetcher and neighbours that hold everything. What arrives is taken in turn, whole pieces are judged by the test.
+/// A scheduler and neighbours that hold everything. Blocks arrive in order, and the test decides which pieces are
+/// corrupt.
 struct ParoleFixture {
     fetch: PieceScheduler,
     artifact: Digest,
     manifest: Arc<Manifest>,
     open: VecDeque<(PeerId, BlockRange)>,
-    /// Who brought how much of each piece that is not whole.
+    /// Bytes of each incomplete piece, by sender.
     parts: BTreeMap<u32, BTreeMap<PeerId, u32>>,
-    /// How often each piece was wrong.
+    /// Number of times that each piece was corrupt.
     corrupt: BTreeMap<u32, u32>,
     complete: bool,
     now_ms: u64,
@@ -27,7 +28,7 @@ impl ParoleFixture {
         Self::with(pieces, neighbours, Bitmap::empty(pieces.into()))
     }
 
-    /// Some pieces are here.
+    /// Creates the fixture with the pieces `have` already stored.
     fn with(pieces: u8, neighbours: u8, have: Bitmap) -> Self {
         let (artifact, manifest) = coarse(pieces);
         let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(3));
@@ -65,7 +66,8 @@ impl ParoleFixture {
         self.manifest.piece_at(block.offset).expect("inside").get()
     }
 
-    /// The next block arrives. Returns the piece that it makes whole and who brought it; `is_right` says what becomes of it.
+    /// Delivers the next block. Returns the piece that it completes and its senders; `is_valid` decides whether that
+    /// verifies.
     fn arrives(&mut self, is_valid: bool) -> Option<(u32, BTreeSet<PeerId>)> {
         let (from, block) = self.open.pop_front().expect("something is asked for");
         let piece = self.piece(block);
@@ -87,7 +89,7 @@ impl ParoleFixture {
         senders.map(|senders| (piece, senders))
     }
 
-    /// Takes what arrives until a piece is whole.
+    /// Delivers blocks until a piece is complete.
     fn next_piece(&mut self, is_valid: bool) -> (u32, BTreeSet<PeerId>) {
         loop {
             if let Some(whole) = self.arrives(is_valid) {
@@ -103,7 +105,7 @@ fn contributors_to_corrupt_pieces_get_whole_pieces_until_those_are_verified() {
     let both = BTreeSet::from([peer(1), peer(2)]);
     let (first, senders) = bed.next_piece(false);
     assert_eq!(senders, both);
-    // The piece is asked of one of them alone; others are still mixed.
+    // The piece is requested from one of them alone; other pieces are still mixed.
     let mut wrong = vec![first];
     while wrong.len() < 2 {
         let (piece, senders) = bed.next_piece(false);
@@ -111,7 +113,7 @@ fn contributors_to_corrupt_pieces_get_whole_pieces_until_those_are_verified() {
             wrong.push(piece);
         }
     }
-    // What was begun before may be of both. What is begun from now on is of one.
+    // Pieces that were started before may come from both. New pieces come from one.
     let begun: BTreeSet<u32> =
         bed.parts.keys().copied().chain(bed.open.iter().map(|(_, block)| bed.piece(*block))).collect();
     let mut alone = 0;
@@ -148,7 +150,7 @@ fn a_corrupt_piece_is_requested_from_an_uninvolved_neighbour() {
 #[test]
 fn neighbours_that_are_all_on_parole_still_deliver_everything() {
     let mut bed = ParoleFixture::new(16, 3);
-    // Everything is wrong once.
+    // Every piece is corrupt once.
     let mut spoilt = BTreeSet::new();
     for _ in 0..1_000 {
         if bed.complete {
@@ -193,7 +195,7 @@ fn new_neighbours_that_claim_everything_do_not_block_a_corrupt_piece_for_long() 
     let mut bed = ParoleFixture::with(4, 2, have);
     let honest = BTreeSet::from([peer(1), peer(2)]);
     assert_eq!(bed.next_piece(false), (0, honest.clone()));
-    // The first stranger is there before anybody who has the piece.
+    // The first new neighbour connects before any that has the piece.
     for n in 1..=2 {
         let _ = bed.fetch.disconnected(&peer(n), bed.now_ms);
     }
@@ -233,7 +235,7 @@ fn a_neighbour_that_retracts_its_claim_does_not_block_a_corrupt_piece() {
         ControlMessage::Announce { handle: 5, artifact: bed.artifact, wants: false, have: have.as_bytes().to_vec() };
     let outcome = bed.fetch.control(&peer(3), announce, bed.now_ms);
     bed.apply(outcome);
-    // It brings what it was asked for, which is a part of the piece, and is never asked for the rest.
+    // The neighbour sends the requested part of the piece, and never gets a request for the rest.
     while !bed.open.is_empty() {
         assert_eq!(bed.arrives(true), None);
     }

@@ -1,9 +1,8 @@
-//! What a seed says that it holds: of a release that was pushed to it while it ran, and of one that is
-//! damaged.
+//! Tests of a seed's announcements, for a release that was pushed to it while it ran and for a damaged one.
 
 use super::*;
 
-/// What a fetcher told `peer` that it holds.
+/// The pieces that a scheduler announced to `peer`.
 fn announced_to(outcome: &FetchOutcome, peer: &PeerId, count: u32) -> Bitmap {
     let mut told = Bitmap::empty(count);
     for effect in &outcome.effects {
@@ -22,7 +21,7 @@ fn announced_to(outcome: &FetchOutcome, peer: &PeerId, count: u32) -> Bitmap {
     told
 }
 
-/// What a neighbour that wants the artifact hears.
+/// Connects a neighbour that wants the artifact, and returns the scheduler's output.
 fn newcomer(fetch: &mut PieceScheduler, artifact: Digest, count: u32, now_ms: u64) -> FetchOutcome {
     let _ = fetch.connected(&neighbour(), false);
     let have = Bitmap::empty(count).as_bytes().to_vec();
@@ -33,7 +32,7 @@ fn publisher() -> PeerId {
     PeerId::from_bytes(Digest::of(b"publisher").as_bytes()).expect("32 bytes")
 }
 
-/// A node to which a release was pushed whole, by one that is still there.
+/// A node to which a release was pushed completely, by a publisher that is still connected.
 fn pushed_to(is_seed: bool) -> (PieceScheduler, Digest, u32) {
     let (artifact, manifest) = coarse(64);
     let count = manifest.piece_count();
@@ -86,7 +85,7 @@ fn a_peer_announces_all_of_a_release_at_once() {
 fn a_publisher_that_stays_does_not_hold_up_what_it_pushed() {
     let (mut fetch, artifact, count) = pushed_to(true);
     fetch.pushed_by(&artifact, &publisher());
-    // It says again what it has, and comes again.
+    // The publisher announces its pieces again, and reconnects.
     let full = Bitmap::full(count).as_bytes().to_vec();
     let announce = ControlMessage::Announce { handle: 1, artifact, wants: false, have: full };
     let _ = fetch.control(&publisher(), announce.clone(), STARTED_MS + 1);
@@ -111,7 +110,7 @@ fn a_seed_does_not_reveal_a_piece_that_is_damaged() {
     let outcome = newcomer(&mut fetch, artifact, count, 1_000);
     let mut announced = announced_to(&outcome, &neighbour(), count);
     for now_ms in (1_020..5_000).step_by(20) {
-        // It gets what is revealed to it.
+        // The neighbour gets the pieces that are revealed to it.
         let pieces = announced.iter().collect();
         let reveals =
             [fetch.control(&neighbour(), ControlMessage::Have { handle: 5, pieces }, now_ms), fetch.tick(now_ms)];
@@ -122,7 +121,7 @@ fn a_seed_does_not_reveal_a_piece_that_is_damaged() {
         }
     }
     assert_eq!(announced, have);
-    // Who asks all the same hears that it is not there, and nothing is sent.
+    // A request for the damaged piece is refused, and nothing is sent.
     let damaged = manifest.index(3).expect("it exists");
     let block = BlockRange::new(manifest.offset_of(damaged), 16_384).expect("a leaf");
     let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 5_000);

@@ -1,4 +1,4 @@
-//! What neighbours hear of pieces: of those that came, and of others that hold what is not served now.
+//! Tests of the messages about pieces: announcements of new ones, and refusals of those that other peers hold.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn peer(name: &str) -> PeerId {
     PeerId::from_bytes(Digest::of(name.as_bytes()).as_bytes()).expect("32 bytes")
 }
 
-/// Pieces that a neighbour is told of, by message.
+/// Pieces that are announced to a neighbour, by message.
 fn announced_to(outcome: &FetchOutcome, to: &PeerId) -> Vec<Vec<u32>> {
     let told = outcome.effects.iter().filter_map(|effect| match effect {
         SwarmEffect::Control { peer, message: ControlMessage::Have { pieces, .. } } if peer == to => {
@@ -90,7 +90,7 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
             let announce = ControlMessage::Announce { handle, artifact, wants: true, have };
             effects.extend(fetch.control(peer, announce, start_ms).effects);
         }
-        // All take what is revealed to them. The first and the second one pass it on to each other.
+        // All request the pieces that are revealed to them. The first and the second one exchange theirs.
         let (mut passed_on, mut now_ms) = (BTreeSet::new(), start_ms);
         while passed_on.len() < count as usize {
             let Some(effect) = effects.pop_front() else {
@@ -141,7 +141,7 @@ fn a_stale_block_report_does_not_block_a_piece_for_ever() {
     let have = Bitmap::full(count).as_bytes().to_vec();
     let announce = ControlMessage::Announce { handle: 5, artifact, wants: false, have };
     let mut asked = requests(&fetch.control(&neighbour(), announce, STARTED_MS));
-    // The store has none of what the first of these says: it was of an attempt that was wrong.
+    // The first of these reports is stale: its block belonged to a corrupt attempt, and the store has dropped it.
     let mut now_ms = STARTED_MS;
     while let Some(block) = asked.pop_first() {
         now_ms += 1;

@@ -1,4 +1,4 @@
-//! HTTP servers are asked last, and piece by piece.
+//! Tests that web seeds are used last, and piece by piece.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn web_seed() -> PeerId {
     PeerId::from_bytes(b"web seed").expect("in bounds")
 }
 
-/// A fetcher that knows a web seed, wants 8 pieces at 0, and has a neighbour that holds these.
+/// A scheduler that knows a web seed, wants 8 pieces at time 0, and has a neighbour that holds `held`.
 fn wanting(held: &[u32]) -> (PieceScheduler, Digest) {
     let (artifact, manifest) = coarse(8);
     let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
@@ -23,7 +23,7 @@ fn wanting(held: &[u32]) -> (PieceScheduler, Digest) {
     (fetch, artifact)
 }
 
-/// The pieces that the web seed is asked for.
+/// The pieces that are requested from the web seed.
 fn requested(outcome: &FetchOutcome) -> BTreeSet<u64> {
     let of = outcome.effects.iter().filter_map(|effect| match effect {
         SwarmEffect::Request { peer, block, .. } if *peer == web_seed() => Some(block.offset / u64::from(PIECE)),
@@ -32,7 +32,7 @@ fn requested(outcome: &FetchOutcome) -> BTreeSet<u64> {
     of.collect()
 }
 
-/// Passes the time until the web seed is asked for something.
+/// Advances time until the web seed gets a request.
 fn until_requested(fetch: &mut PieceScheduler, from_ms: u64) -> (u64, BTreeSet<u64>) {
     for now_ms in (from_ms..from_ms + 600_000).step_by(100) {
         let pieces = requested(&fetch.tick(now_ms));

@@ -1,4 +1,4 @@
-//! What neighbours are told about this node's pieces.
+//! Announcements of this node's pieces to neighbours.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::ArtifactTransfer;
 use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
-    /// What `peer` is told that this node has. A neighbour that may send what is missing here learns everything.
+    /// The pieces that are announced to `peer`. A neighbour that may send pieces that this node lacks learns of all.
     pub(in crate::transfer::fetch) fn visible_to(&self, peer: &PeerId, is_seed: bool) -> Bitmap {
         let reveals = || is_seed || self.peers.get(peer).is_some_and(|state| !state.wants);
         let is_source = self.is_active() && reveals();
@@ -20,8 +20,8 @@ impl ArtifactTransfer {
         }
     }
 
-    /// A piece is here. Neighbours that lack it learn that, unless it will be revealed to them, and so do all that
-    /// have the artifact: a seed watches how its pieces spread.
+    /// Queues the announcement of a verified piece. It goes to neighbours that lack the piece, unless it will be
+    /// revealed to them, and to those that may be super-seeding: a seed watches how its pieces spread.
     pub(in crate::transfer::fetch) fn announce_piece(&mut self, piece: u32) {
         let reveals = self.super_seeding.as_ref().is_some_and(|super_seeding| !super_seeding.serves_all());
         for state in self.peers.values_mut() {
@@ -33,7 +33,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Pieces that one neighbour does not know of yet.
+    /// Takes the pieces that were not yet announced to one neighbour.
     pub(in crate::transfer::fetch) fn take_announcement_for(&mut self, peer: &PeerId, now_ms: u64) -> Vec<u32> {
         let Some(state) = self.peers.get_mut(peer).filter(|state| !state.unannounced.is_empty()) else {
             return Vec::new();
@@ -42,7 +42,7 @@ impl ArtifactTransfer {
         std::mem::take(&mut state.unannounced)
     }
 
-    /// What neighbours are to learn now.
+    /// Takes the announcements that are due, by neighbour.
     pub(in crate::transfer::fetch) fn take_announcements(&mut self, now_ms: u64) -> Vec<(PeerId, Vec<u32>)> {
         let at_once = self.have.is_full();
         let elapsed_ms = now_ms.saturating_sub(self.start_ms);
@@ -58,8 +58,7 @@ impl ArtifactTransfer {
         due
     }
 
-    /// Pieces on their way to this site of which near neighbours are to learn now, with the rank of the node that
-    /// downloads them.
+    /// Takes the fetch intents that are due: the near neighbour, the rank of the downloading node, and the pieces.
     pub(in crate::transfer::fetch) fn take_fetch_intents(&mut self, now_ms: u64) -> Vec<(PeerId, u32, Vec<u32>)> {
         let site_fetches = &mut self.locality.site_fetches;
         if site_fetches.is_repeat_due(now_ms) {

@@ -1,4 +1,4 @@
-//! What became of requests: blocks that arrived, and those that do not come.
+//! Results of requests: blocks that arrive, are refused, or time out.
 
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
@@ -9,7 +9,7 @@ use crate::transfer::fetch::peer_state::PeerState;
 use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
-    /// A block arrived and was stored. Returns the neighbours whose request for it is now pointless.
+    /// Records a stored block. Returns the other neighbours whose request for it is now redundant.
     pub(in crate::transfer::fetch) fn stored(
         &mut self,
         peer: &PeerId,
@@ -21,7 +21,7 @@ impl ArtifactTransfer {
         if let Some(piece) = self.manifest.piece_at(block.offset) {
             self.bytes.stored(piece.get(), peer, class, u64::from(block.length));
             if self.have.get(piece.get()) {
-                // The report that the piece is right was faster.
+                // The report that the piece is verified arrived first.
                 self.bytes.verified(piece.get());
             }
             if let Some(progress) = self.progress.get_mut(&piece.get()) {
@@ -37,19 +37,19 @@ impl ArtifactTransfer {
         redundant
     }
 
-    /// Whether a block that was stored in this attempt at its piece is gone: the piece turned out wrong since.
-    /// Reports come in another order than the store wrote the blocks.
+    /// Whether the report of a block from this `attempt` is stale, because its piece has been rejected since. Reports
+    /// may arrive in another order than the store wrote the blocks.
     pub(in crate::transfer::fetch) fn is_stale(&self, block: BlockRange, attempt: u32) -> bool {
         let piece = self.manifest.piece_at(block.offset);
         piece.and_then(|piece| self.rejections.get(&piece.get())).is_some_and(|times| attempt < *times)
     }
 
-    /// A report of a block that is gone. Its request ended with the piece; there may be another by now.
+    /// Counts the block of a stale report as rejected. Its request ended with the piece; there may be a new one by now.
     pub(in crate::transfer::fetch) fn count_stale(&mut self, block: BlockRange) {
         self.bytes.counts.rejected += u64::from(block.length);
     }
 
-    /// A block arrived that was there already.
+    /// Records a received block that was already stored.
     pub(in crate::transfer::fetch) fn duplicate(&mut self, peer: &PeerId, block: BlockRange, now_ms: u64) {
         self.arrived(peer, block, now_ms);
         self.bytes.counts.duplicate += u64::from(block.length);
@@ -65,7 +65,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// A piece is complete and right.
+    /// Records a verified piece.
     pub(in crate::transfer::fetch) fn verified(&mut self, piece: u32, now_ms: u64) {
         let progress = self.progress.remove(&piece);
         let senders = progress.iter().flat_map(|progress| &progress.contributors);
@@ -82,7 +82,7 @@ impl ArtifactTransfer {
         self.suspects.verified(piece);
     }
 
-    /// A piece is complete and wrong: it is requested again. Returns what to cancel.
+    /// Records a corrupt piece, which will be requested again. Returns the requests to cancel.
     pub(in crate::transfer::fetch) fn rejected(&mut self, piece: u32) -> Vec<(PeerId, BlockRange)> {
         let progress = self.progress.remove(&piece);
         if !self.have.get(piece) {
@@ -90,7 +90,7 @@ impl ArtifactTransfer {
         }
         self.bytes.rejected(piece);
         *self.rejections.entry(piece).or_default() += 1;
-        // A neighbour with an open request may have sent the block: the report is not here yet.
+        // A neighbour with an open request may have sent its block, with the report still pending.
         let open = self.open_in(piece);
         for (peer, block) in &open {
             if let Some(state) = self.peers.get_mut(peer) {
@@ -102,7 +102,7 @@ impl ArtifactTransfer {
         open
     }
 
-    /// Whether any block of a piece was requested and has not come.
+    /// Whether any block of a piece has an open request.
     pub(in crate::transfer::fetch) fn is_awaited(&self, piece: u32) -> bool {
         !self.open_in(piece).is_empty()
     }
@@ -117,7 +117,7 @@ impl ArtifactTransfer {
         self.peers.iter().flat_map(|(peer, state)| state.outstanding.keys().map(move |block| (peer.clone(), *block)))
     }
 
-    /// The request for `block` is over without its bytes. Returns false if there was none.
+    /// Ends a request that delivered nothing, and backs off from the neighbour. Returns false if there was no request.
     pub(in crate::transfer::fetch) fn refused(&mut self, peer: &PeerId, block: BlockRange, retry_at_ms: u64) -> bool {
         let Some(state) = self.peers.get_mut(peer) else { return false };
         state.back_off(retry_at_ms);
@@ -128,12 +128,12 @@ impl ArtifactTransfer {
         was_open
     }
 
-    /// Whether a neighbour had a part in several wrong pieces.
+    /// Whether a neighbour contributed to several corrupt pieces.
     pub(in crate::transfer::fetch) fn is_on_parole(&self, peer: &PeerId) -> bool {
         self.suspects.is_on_parole(peer)
     }
 
-    /// A block is free to be requested from somebody else.
+    /// Frees a block to be requested from another neighbour.
     pub(super) fn release(&mut self, peer: &PeerId, block: BlockRange) {
         if let Some(piece) = self.manifest.piece_at(block.offset)
             && let Some(progress) = self.progress.get_mut(&piece.get())
@@ -147,7 +147,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Takes late blocks from their neighbours, which rest for a while. Returns what to cancel.
+    /// Ends timed-out requests, and backs off from their neighbours. Returns the requests to cancel.
     pub(in crate::transfer::fetch) fn take_late(&mut self, now_ms: u64) -> Vec<(PeerId, BlockRange)> {
         if !self.is_active() {
             return Vec::new();
@@ -162,7 +162,7 @@ impl ArtifactTransfer {
         late
     }
 
-    /// Ends all requests. Returns what to cancel.
+    /// Ends all requests, and returns them for cancelling.
     pub(in crate::transfer::fetch) fn stop(&mut self) -> Vec<(PeerId, BlockRange)> {
         let open: Vec<(PeerId, BlockRange)> = self.open().collect();
         for (peer, block) in &open {

@@ -1,12 +1,11 @@
-//! Which block is requested from a neighbour next.
+//! The piece picker: chooses the next block to request from a neighbour.
 //!
-//! [`ArtifactTransfer::may_request`] says whether a neighbour is asked for a piece, and if not, why. Of the pieces that it
-//! may be asked for
+//! [`ArtifactTransfer::may_request`] decides whether a piece may be requested from a neighbour. Of the allowed pieces
 //! - one that was started comes first, so that it is complete soon and can be passed on,
-//! - then one that was wrong before: it shows soon who lied,
-//! - then the rarest, chosen at random among equals.
+//! - then one that was corrupt before, to identify the misbehaving peer soon,
+//! - then the rarest, chosen at random among equals (rarest first).
 //!
-//! If nothing is left for a fast neighbour, it takes over what was requested from a slow one.
+//! If nothing is left for a fast neighbour, it takes over requests from a slow one (endgame).
 
 use std::cmp::Reverse;
 
@@ -20,38 +19,38 @@ use crate::transfer::fetch::peer_state::PeerState;
 use crate::transfer::fetch::progress::PieceProgress;
 use crate::transfer::fetch::tuning::Tuning;
 
-/// Why a neighbour is not asked for a piece.
+/// Reason why a piece is not requested from a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::transfer::fetch) enum SkipReason {
-    /// It does not have the piece.
+    /// The neighbour does not have the piece.
     NotHeld,
-    /// It is a web seed, and neighbours may still send the piece.
+    /// The source is a web seed, and neighbours may still send the piece.
     WebSeedIsLast,
-    /// It is at another site, and a neighbour at this site has the piece.
+    /// The neighbour is at another site, and one at this site has the piece.
     HeldAtSite,
-    /// It is at another site, and another node of this site is downloading the piece.
+    /// The neighbour is at another site, and another node of this site is downloading the piece.
     FetchedForSite,
-    /// It is at another site, and other nodes of this site download from there.
+    /// The neighbour is at another site, and other nodes of this site download from there.
     NotFetcher,
-    /// The piece was wrong before, or its sender sent wrong ones: another neighbour sends all of it.
+    /// Another neighbour is the sole source, because the piece was corrupt before or that neighbour is on parole.
     Reserved,
-    /// The piece was wrong before, and a more reliable neighbour can send it.
+    /// The piece was corrupt before, and a more reliable neighbour can send it.
     LessReliable,
-    /// The neighbour had a part in wrong pieces. It gets whole pieces only, and this one was started.
+    /// The neighbour is on parole, so it gets whole pieces only, and this one was started.
     WholePiecesOnly,
 }
 
-/// What is requested from a neighbour next.
+/// The next request to a neighbour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::transfer::fetch) struct BlockPick {
     pub(in crate::transfer::fetch) block: BlockRange,
-    /// Whose request for the block is cancelled.
+    /// The neighbour whose request for the block is cancelled.
     pub(in crate::transfer::fetch) instead_of: Option<PeerId>,
 }
 
 impl ArtifactTransfer {
-    /// The next block to request from `peer`, marked as requested. `None` if there is none for it, or it has enough
-    /// to do.
+    /// The next block to request from `peer`, marked as requested. `None` if there is none for it, or its window is
+    /// full.
     pub(in crate::transfer::fetch) fn next_request(
         &mut self,
         peer: &PeerId,
@@ -98,7 +97,7 @@ impl ArtifactTransfer {
         Some(BlockPick { block, instead_of })
     }
 
-    /// Whether a neighbour can get another request now, whatever it is for.
+    /// Whether a neighbour can get another request now, for any piece.
     fn has_capacity(&self, peer: &PeerId, now_ms: u64) -> bool {
         let Some(state) = self.peers.get(peer).filter(|state| state.have.ones() > 0) else { return false };
         let start_is_delayed = state.have.is_full() && now_ms < self.start_ms;
@@ -110,12 +109,12 @@ impl ArtifactTransfer {
             && (!is_shared_link || PeerState::link_has_capacity(others_behind_link))
     }
 
-    /// Whether a neighbour may be asked for any piece at all. Saves a search through all pieces.
+    /// Whether any piece at all may be requested from a neighbour. Saves a search through all pieces.
     fn may_request_any(&self, state: &PeerState) -> bool {
         if state.class.is_web_seed { self.fallback.is_open() } else { self.locality.may_request_any(state.class) }
     }
 
-    /// Whether a neighbour is asked for a piece, and if not, why.
+    /// Checks whether a piece may be requested from a neighbour.
     pub(in crate::transfer::fetch) fn may_request(
         &self,
         peer: &PeerId,
@@ -136,7 +135,7 @@ impl ArtifactTransfer {
         Ok(())
     }
 
-    /// The part of the answer that does not depend on wrong pieces.
+    /// The checks of [`Self::may_request`] that do not depend on corrupt pieces.
     fn check_source(&self, state: &PeerState, piece: u32) -> Result<(), SkipReason> {
         if !state.have.get(piece) {
             Err(SkipReason::NotHeld)
@@ -149,7 +148,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Whether no neighbour that can answer now is more reliable for a piece that was wrong.
+    /// Whether no available neighbour is more reliable for a piece that was corrupt.
     fn is_best_for(&self, peer: &PeerId, piece: u32, now_ms: u64) -> bool {
         let reliability = self.suspects.reliability(piece, peer);
         let is_better = |other: &PeerId| self.suspects.reliability(piece, other) < reliability;
@@ -161,7 +160,7 @@ impl ArtifactTransfer {
         self.suspects.pieces().find(|piece| !self.taken.get(*piece) && self.may_request(peer, *piece, now_ms).is_ok())
     }
 
-    /// A part of a started piece, for a neighbour that gets whole pieces only, if no other neighbour can send it.
+    /// A block of a started piece for a neighbour on parole, if no other neighbour can send it.
     fn pick_abandoned(&self, peer: &PeerId, leaves: usize, now_ms: u64) -> Option<BlockRange> {
         let state = self.peers.get(peer)?;
         let others_can = |piece: u32| {
@@ -215,19 +214,19 @@ impl ArtifactTransfer {
         block
     }
 
-    /// A block that was requested from another neighbour and that `peer` can send much sooner. The other loses the
-    /// last request in its queue. Its only request may be answered already: if all pieces were started, such a block is
+    /// A block that was requested from another neighbour and that `peer` can send much sooner. The other loses the last
+    /// request in its queue. Its only request may be served already: if all pieces were started, such a block is
     /// requested twice.
     fn take_over(&self, peer: &PeerId, now_ms: u64) -> Option<(BlockRange, Option<PeerId>)> {
         let mine = self.peers.get(peer)?;
         if !mine.has_responded() && !mine.outstanding.is_empty() {
-            // One block shows how fast it is.
+            // Wait for one block, which shows the neighbour's rate.
             return None;
         }
         // Others at this site may download the rest.
         let left = u64::from(self.taken.count() - self.taken.ones());
         let is_end = left <= self.locality.site_fetches.claimed_count();
-        // One that never answered may be silent, too.
+        // A neighbour that never responded may be silent, too.
         let margin_ms = if is_end && mine.has_responded() { Tuning::ENDGAME_GAIN_MS } else { Tuning::BLOCK_TIMEOUT_MS };
         let may_repeat = left == 0;
         let min_open = if is_end && (!may_repeat || self.duplicates() < Tuning::MAX_DUPLICATES) { 1 } else { 2 };
@@ -248,12 +247,12 @@ impl ArtifactTransfer {
         })
     }
 
-    /// From how many neighbours a block is requested. `None` if it is here.
+    /// Number of neighbours from which a block is requested. `None` if it is stored.
     fn request_count(&self, block: BlockRange) -> Option<u8> {
         self.progress.get(&self.manifest.piece_at(block.offset)?.get())?.request_count(block)
     }
 
-    /// Blocks that are requested from two neighbours.
+    /// Number of blocks that are requested from two neighbours.
     fn duplicates(&self) -> usize {
         let open = self.peers.values().flat_map(|state| state.outstanding.keys());
         open.filter(|block| self.request_count(**block) == Some(2)).count() / 2

@@ -1,4 +1,4 @@
-//! Pieces that would never be complete without a second look.
+//! Recovery of pieces that would otherwise never complete.
 //!
 //! Some wait for nothing: every block was requested, and no request is open. That is normal for a moment, until the
 //! store reports the last block. It lasts for ever if the disk failed and the store lost blocks that it had
@@ -8,8 +8,8 @@ use super::ArtifactTransfer;
 use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
-    /// Lets others send what one neighbour alone should send and does not, and starts pieces again that wait for
-    /// nothing: the store drops what it has of them already.
+    /// Takes pieces away from a sole source that does not send them, and restarts pieces that wait for nothing. The
+    /// store drops the blocks of them that it already has.
     pub(super) fn free_stuck(&mut self, now_ms: u64) {
         if !self.is_active() {
             return;
@@ -18,7 +18,8 @@ impl ArtifactTransfer {
             self.progress.iter_mut().filter(|(_, progress)| now_ms >= progress.active_ms + Tuning::IDLE_TIMEOUT_MS);
         let mut idle = Vec::new();
         for (piece, progress) in silent {
-            // A slow neighbour may go on: if several sent the piece, and it was wrong again, nobody could tell who lied.
+            // Only a silent sole source loses the piece, not a slow one: if several sent it and it was corrupt again,
+            // the misbehaving peer could not be identified.
             if let Some(sole) = progress.sole_source.take() {
                 self.suspects.request_timed_out(*piece, &sole);
             }

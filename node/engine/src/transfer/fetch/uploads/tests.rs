@@ -1,4 +1,4 @@
-//! Tests of who is served next.
+//! Tests of the order of uploads.
 
 use updraft_protocol::digest::Digest;
 
@@ -16,14 +16,14 @@ fn upload(at: u64, leaves: u32) -> BlockUpload {
     BlockUpload { handle: 1, artifact, block }
 }
 
-/// So many blocks, each of so many leaves.
+/// Requests `blocks` blocks of `leaves` leaves each.
 fn request(uploads: &mut UploadScheduler, peer: &PeerId, blocks: u64, leaves: u32) {
     for number in 0..blocks {
         assert!(uploads.push(peer, upload(number * u64::from(leaves), leaves)));
     }
 }
 
-/// One block of a leaf.
+/// Requests one block of one leaf.
 fn request_at(uploads: &mut UploadScheduler, peer: &PeerId, number: u64) {
     assert!(uploads.push(peer, upload(number, 1)));
 }
@@ -67,7 +67,7 @@ fn a_latecomer_waits_for_one_round_and_not_for_all_earlier_requests() {
     let served: Vec<PeerId> = (100..116).filter_map(|now_ms| serve(&mut uploads, now_ms)).map(|(p, _)| p).collect();
     let of_late = served.iter().filter(|peer| **peer == late).count();
     assert_eq!(of_late, 8, "they take turns");
-    // The turns that it missed it does not make up for.
+    // The latecomer gets no credit for the rounds that it missed.
     assert!(served.contains(&early));
 }
 
@@ -120,7 +120,7 @@ fn a_queue_is_bounded_and_the_same_block_is_in_it_once() {
     request(&mut uploads, &greedy, most, 1);
     assert!(uploads.push(&greedy, upload(0, 1)));
     assert!(!uploads.push(&greedy, upload(most, 1)));
-    // What is on its way counts as well.
+    // Blocks that are being sent count as well.
     let _ = uploads.next(0, |_, _| true).expect("there is room");
     assert!(!uploads.push(&greedy, upload(most, 1)));
     assert!(uploads.push(&peer("other"), upload(most, 1)));

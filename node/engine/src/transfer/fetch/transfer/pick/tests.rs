@@ -1,4 +1,4 @@
-//! Tests of which block is asked of whom next.
+//! Tests of the piece picker.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -11,7 +11,7 @@ use updraft_protocol::manifest::{Manifest, ManifestBuilder};
 use super::*;
 use crate::transfer::fetch::locality::PeerClass;
 
-/// When the transfer under test asks whomever it likes.
+/// Time at which the start jitter of the transfer under test is over.
 const STARTED_MS: u64 = 1_000;
 
 fn peer(name: &str) -> PeerId {
@@ -25,7 +25,7 @@ static LEAVES: LazyLock<Arc<Manifest>> = LazyLock::new(|| {
     Arc::new(builder.finish().expect("not empty"))
 });
 
-/// A transfer of which nothing is here.
+/// A transfer without any pieces.
 fn transfer() -> ArtifactTransfer {
     let manifest = Arc::clone(&LEAVES);
     let artifact = *manifest.artifact();
@@ -39,7 +39,7 @@ fn rng(seed: u64) -> SmallRng {
     SmallRng::seed_from_u64(seed)
 }
 
-/// A neighbour that holds everything but these pieces comes.
+/// Adds a neighbour that holds everything but these pieces.
 fn add_peer(transfer: &mut ArtifactTransfer, name: &str, lacks: &[u32]) -> PeerId {
     let mut have = Bitmap::full(transfer.manifest.piece_count());
     for piece in lacks {
@@ -49,7 +49,7 @@ fn add_peer(transfer: &mut ArtifactTransfer, name: &str, lacks: &[u32]) -> PeerI
     peer(name)
 }
 
-/// It sends 1 MB/s, as far as anybody knows.
+/// Gives a neighbour a measured rate of 1 MB/s.
 fn make_fast(transfer: &mut ArtifactTransfer, peer: &PeerId) {
     let holder = transfer.peers.get_mut(peer).expect("it is there");
     for step in 0..50 {
@@ -57,7 +57,7 @@ fn make_fast(transfer: &mut ArtifactTransfer, peer: &PeerId) {
     }
 }
 
-/// Asks a neighbour for as much as it may be asked for.
+/// Requests as many blocks from a neighbour as allowed.
 fn request_all(transfer: &mut ArtifactTransfer, peer: &PeerId, now_ms: u64) -> Vec<BlockPick> {
     let mut rng = rng(1);
     std::iter::from_fn(|| transfer.next_request(peer, now_ms, &mut rng)).collect()
@@ -99,7 +99,7 @@ fn ties_are_broken_at_random_and_evenly() {
     assert!(first.iter().all(|count| (60..140).contains(count)), "{first:?}");
 }
 
-/// A transfer of 256 blocks of which all but these, the first, are here; each was asked of one neighbour that is slow.
+/// A transfer of 256 blocks that lacks only the first `slow` ones. Each is requested from one slow neighbour.
 fn nearly_done(slow: u32) -> (ArtifactTransfer, Vec<PeerId>) {
     let mut transfer = transfer();
     for piece in slow..256 {
@@ -124,13 +124,13 @@ fn an_endgame_requests_few_blocks_twice_and_cancels_the_slower_request() {
     let twice = request_all(&mut transfer, &fast, now_ms);
     assert_eq!(twice.len(), Tuning::MAX_DUPLICATES);
     assert!(twice.iter().all(|pick| pick.instead_of.is_none()), "both are asked: it may be under way");
-    // The first comes: the slow one need not send it, and one more may be asked for.
+    // The first block arrives: the slow neighbour need not send it, and one more may be requested.
     let block = twice[0].block;
     let loser = slow[piece_of(&transfer, &twice[0]) as usize].clone();
     assert_eq!(transfer.stored(&fast, block, PeerClass::default(), now_ms + 10), vec![loser.clone()]);
     assert!(transfer.peers[&loser].outstanding.is_empty());
     assert_eq!(request_all(&mut transfer, &fast, now_ms + 10).len(), 1);
-    // No third is asked for what two were asked for.
+    // A block that was requested from two neighbours is not requested from a third.
     let third = add_peer(&mut transfer, "third", &[]);
     make_fast(&mut transfer, &third);
     assert!(request_all(&mut transfer, &third, now_ms + 20).is_empty());
