@@ -117,7 +117,7 @@ impl PendingAdmission {
 
 impl fmt::Debug for PendingAdmission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Asked").field("artifact", &self.artifact).finish_non_exhaustive()
+        f.debug_struct("PendingAdmission").field("artifact", &self.artifact).finish_non_exhaustive()
     }
 }
 

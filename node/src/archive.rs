@@ -104,7 +104,7 @@ pub enum ArchiveError {
     #[error("`{}` is cut short: it ends inside the archive; build or copy it again", .0.display())]
     Truncated(PathBuf),
     /// The archive violates its format.
-    #[error("`{}` is not a sound archive: {detail}", path.display())]
+    #[error("`{}` is not a valid archive: {detail}", path.display())]
     Corrupt {
         /// The artifact.
         path: PathBuf,

@@ -311,7 +311,7 @@ fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
         .map(|subscription| {
             format!(
                 "--subscribe and --mirror replace every [[subscriptions]] of {CONFIG_NAME}: what it says about starting, \
-                 checking or serving {} is not in force; leave the flags out to have it",
+                 checking or serving {} has no effect; leave the flags out to have it",
                 subscription.product
             )
         })

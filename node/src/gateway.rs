@@ -1,17 +1,17 @@
 //! The HTTP server: `GET /update` for apps, and the repository for any TUF client.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
 //! | `/update` | 200 and an offer, 204, 400 or 404: see [`update`] |
 //! | `/metadata/FILE` | signed metadata: `timestamp.json`, `3.root.json`, `7.releases-editor.json` |
 //! | `/targets/PATH` | targets under their consistent-snapshot names, `.../<sha256>.name` |
-//! | `/sealed/PATH` | the same for web servers: artifacts are encrypted |
-//! | `/members/QUESTION` | lets a machine in: see [`crate::admission`] |
+//! | `/sealed/PATH` | targets for web servers: artifacts are encrypted |
+//! | `/members/REQUEST` | enrols a machine: see [`crate::admission`] |
 //! | `/releases/PATH` | the artifacts of releases under their plain names |
-//! | `/feeds/KIND/...` | the same answer as `/update`, in the words of other update clients: see [`feeds`] |
+//! | `/feeds/KIND/...` | the offer of `/update`, in the formats of other update clients: see [`feeds`] |
 //! | `/PRODUCT/controller/v1/...` | hawkBit's device API: see [`feeds::hawkbit`] |
 //! | `/sites/PRODUCT[:CHANNEL]/PATH` | the files of an installed release, if its subscription has `serve` |
-//! | `/v2/PRODUCT/...` | the same as a registry, if the release is an OCI image layout: see [`registry`] |
+//! | `/v2/PRODUCT/...` | an OCI registry, if the installed release is an OCI image layout: see [`registry`] |
 //! | `/healthz` | 200, or 503 with reasons |
 //! | `/metrics` | `OpenMetrics` text, unless it has an address of its own |
 //! | `/token/TOKEN/...` | any of these, with a token: see `access` |

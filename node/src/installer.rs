@@ -3,10 +3,10 @@
 //! Layout of a subscription's directory:
 //!
 //! ```text
-//! <dir>/releases/<version>-<hash8>/   one complete, verified tree a kept release
+//! <dir>/releases/<version>-<hash8>/   one complete, verified tree per retained release
 //! <dir>/current -> releases/<version>-<hash8>
 //! <dir>/staging/<transaction>/        an unpacking in progress, on the same file system
-//! <dir>/kept/<version>-<hash8>/       what people wrote into a release that went
+//! <dir>/kept/<version>-<hash8>/       files that were written into a removed release
 //! ```
 //!
 //! Every step may be repeated, and each leaves `current` resolving to a complete tree whatever
@@ -273,7 +273,7 @@ impl InstallDir {
         // Shares what the program has written so far, so that the next release finds it.
         match self.current().map_or(Ok(()), |current| self.share(&current)) {
             Err(error @ InstallError::NotShared(_)) if is_rollback => {
-                tracing::warn!(%error, "the release that comes back lacks what the other one has saved");
+                tracing::warn!(%error, "the rollback target lacks what the abandoned release has saved");
             }
             shared => shared?,
         }

@@ -187,7 +187,7 @@ async fn previous(to: &dyn MirrorTarget, new: &MetadataSet) -> io::Result<Option
         && repository_id(&root).ok() != new.trusted.repository()
     {
         return Err(io::Error::other(
-            "there is a copy of another repository, or a damaged one; remove it, or choose another place",
+            "there is a copy of another repository, or a damaged one; remove it, or choose another location",
         ));
     }
     match MetadataSet::read(|path, max_bytes| async move { to.get(&path, max_bytes).await }).await {

@@ -18,7 +18,7 @@ pub(crate) fn boxed_oneshot<T: Send + 'static>()
     let (sender, receiver) = oneshot::channel::<Box<dyn Any + Send>>();
     // The receiver may be gone.
     let send = move |value: T| drop(sender.send(Box::new(value)));
-    (send, receiver.map(|value| value.ok().map(|value| *value.downcast::<T>().expect("`tell` takes nothing else"))))
+    (send, receiver.map(|value| value.ok().map(|value| *value.downcast::<T>().expect("`send` takes nothing else"))))
 }
 
 /// Starts slow or blocking work on the blocking pool.

@@ -149,7 +149,7 @@ impl Manifest {
         manifest.check()?;
         // A node stores the manifest, not its bytes, and encodes it again to serve it.
         if manifest.encode() != bytes {
-            return Err(ManifestError::Invalid("it is not in its one encoding"));
+            return Err(ManifestError::Invalid("it is not in its canonical encoding"));
         }
         Ok(manifest)
     }

@@ -194,8 +194,7 @@ pub fn percentile_of(artifact: &Digest, node_id: &[u8]) -> u16 {
     hasher.update(artifact.as_bytes());
     hasher.update(node_id);
     // 2^64 is so much larger than the number of percentiles that the modulo bias is negligible.
-    u16::try_from(hasher.finish().prefix_u64() % u64::from(PERCENTILE_STEPS))
-        .expect("less than BUCKETS, which is a u16")
+    u16::try_from(hasher.finish().prefix_u64() % u64::from(PERCENTILE_STEPS)).expect("less than a u16 constant")
 }
 
 impl Default for Rollout {
@@ -338,9 +337,9 @@ impl ChannelPolicy {
         if self.plan.as_ref().is_some_and(|plan| !plan.is_relative()) {
             return Err(PolicyError::Plan);
         }
-        check_count("groups that take turns", self.turns.len(), MAX_ROLLOUT_STAGES)?;
+        check_count("rolling update groups", self.turns.len(), MAX_ROLLOUT_STAGES)?;
         check_count("labels that the product is assigned to", self.assigned_to.len(), MAX_ROLLOUT_STAGES)?;
-        check_count("products that it takes the place of", self.instead_of.len(), MAX_ROLLOUT_STAGES)?;
+        check_count("products that it replaces", self.instead_of.len(), MAX_ROLLOUT_STAGES)?;
         if self.turns.iter().any(|turns| turns.at_once == 0) {
             return Err(PolicyError::Malformed("at_once must be at least 1".to_owned()));
         }

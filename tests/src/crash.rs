@@ -31,11 +31,11 @@ pub const KILL_AT: &str = "CRASH_KILL_AT";
 /// If set, SIGKILL when the first directory is made in [`WATCH`], which is how unpacking begins.
 pub const KILL_ON_TOUCH: &str = "CRASH_KILL_ON_TOUCH";
 /// Inject [`FAULT`] once so many steps were taken.
-pub const FAULT_AT: &str = "CRASH_TROUBLE_AT";
+pub const FAULT_AT: &str = "CRASH_FAULT_AT";
 /// Names the kind of fault: see [`fault::DiskFault`].
-pub const FAULT: &str = "CRASH_TROUBLE";
+pub const FAULT: &str = "CRASH_FAULT";
 /// Names the directory that gets the fault.
-pub const FAULT_IN: &str = "CRASH_TROUBLE_IN";
+pub const FAULT_IN: &str = "CRASH_FAULT_IN";
 /// Names the trees as they were signed, but for the end of each name: `-VERSION`.
 pub const SIGNED: &str = "CRASH_SIGNED";
 /// Names the file to which every step is added, one JSON object a line.

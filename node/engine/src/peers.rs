@@ -276,7 +276,7 @@ impl PeerManager {
     pub(crate) fn on_hello(&mut self, peer: &PeerId, hello: Hello) -> Result<(), String> {
         let Some(session) = self.sessions.get_mut(peer) else { return Err("there is no session".to_owned()) };
         if session.hello.is_some() {
-            return Err("it said hello twice".to_owned());
+            return Err("it sent hello twice".to_owned());
         }
         session.hello = Some(hello);
         Ok(())

@@ -233,10 +233,10 @@ pub enum EntryProblem {
     #[error("is a hard link to `{0}`, which is not an earlier regular file of this archive")]
     BadHardLink(String),
     /// The entry is a duplicate, is out of order, or has no parent directory.
-    #[error("is not in its place: a directory comes before what is in it, sorted by name, and nothing comes twice")]
+    #[error("is out of order: a directory comes before what is in it, sorted by name, and nothing comes twice")]
     OutOfOrder,
     /// The entry's header differs from the one that Updraft writes for it.
-    #[error("is not written as Updraft writes it; `updraft publish` packs archives of other programs anew")]
+    #[error("is not written as Updraft writes it; `updraft publish` repacks archives of other programs")]
     NonCanonical,
     #[error("is a directory in one place of the archive and something else in another")]
     KindConflict,
@@ -331,7 +331,7 @@ mod tests {
         };
         let (last, before) = paths.split_last().expect("entries");
         for path in before {
-            admit(path).expect("in its place");
+            admit(path).expect("in order");
         }
         admit(last).err().map(|error| error.problem)
     }

@@ -131,7 +131,7 @@ impl HashThread {
 
     fn send_block(&mut self, next: Vec<u8>) {
         let full = std::mem::replace(&mut self.filling, next);
-        self.blocks.send(full).expect("the thread takes blocks for as long as there is somebody to send them");
+        self.blocks.send(full).expect("the thread receives blocks until the sender is dropped");
     }
 
     fn finish(mut self) -> Digest {

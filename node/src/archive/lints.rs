@@ -108,7 +108,7 @@ impl TreeLints {
     pub(crate) fn missing_executable(&self) -> Option<String> {
         (!self.has_executable && self.non_executable.count > 0).then(|| {
             format!(
-                "no file has execute permission, and {} would not start. Permissions get lost on the way through CI artifacts, Windows and FAT: set them again with `chmod +x`, or hand the files on in a tar archive",
+                "no file has execute permission, and {} would not start. Permissions get lost on the way through CI artifacts, Windows and FAT: set them again with `chmod +x`, or transfer the files in a tar archive",
                 self.non_executable
             )
         })
@@ -150,7 +150,7 @@ impl TreeLints {
         }
         if self.external_links.count > 0 {
             warnings.push(format!(
-                "{} leads out of the release: what it leads to must be on each machine, at the same place",
+                "{} leads out of the release: its target must exist on each machine, at the same path",
                 self.external_links
             ));
         }

@@ -120,7 +120,7 @@ impl TreeSink for PatchedTree<'_> {
         if let Some(index) = same_as {
             let old = &self.entries[index];
             if old.kind != (EntryKind::File { length: size }) {
-                return Err(io::Error::other("the patch takes a file for another"));
+                return Err(io::Error::other("the patch reuses an old file of another size"));
             }
             self.old.copy(&old.path, &mut file)?;
         }

@@ -224,7 +224,7 @@ impl<W: Write> TarWriter<W> {
         if text.len() < capacity {
             return Ok(text);
         }
-        debug_assert!(text.len() <= MAX_PATH_BYTES, "the guard admitted it");
+        debug_assert!(text.len() <= MAX_PATH_BYTES, "the path was validated");
         self.write_extension(long, LONG_NAME, &[text, &[0]].concat())?;
         Ok(&text[..capacity - 1])
     }

@@ -298,7 +298,7 @@ fn write(ceremony: &Ceremony, file: &Path, output: &mut Output) -> Result<(), Co
         Err(error) => {
             output.note(error);
             output.note(format_args!(
-                "nothing is in force yet; pass {file} to the holders of those keys: {command} sign {file}"
+                "nothing is applied yet; pass {file} to the holders of those keys: {command} sign {file}"
             ));
         }
     }
@@ -324,7 +324,7 @@ fn apply(ceremony: &Ceremony, global: &GlobalArgs, output: &mut Output) -> Resul
 
 fn render_applied(view: &ApplyView, _painter: Painter) -> String {
     let roles: Vec<String> = view.roles.iter().map(|role| format!("{} {}", role.role, role.version)).collect();
-    format!("in force: {} (head {})\n", roles.join(", "), view.timestamp_version)
+    format!("applied: {} (head {})\n", roles.join(", "), view.timestamp_version)
 }
 
 /// Drafts a ceremony for a change. With `sign_now`, signs it with the local keys and applies it if that meets the

@@ -316,31 +316,31 @@ fn render_details(row: &ChannelRow, painter: Painter) -> String {
     }
     lines.extend(policy.plan.as_ref().map(|plan| format!("plan for every release: {plan}")));
     if policy.is_urgent {
-        lines.push("goes back to this release, also outside of maintenance windows".to_owned());
+        lines.push("rolls back to this release, even outside maintenance windows".to_owned());
     }
-    lines.extend(policy.previous.as_ref().map(|version| format!("the last good release before: {version}")));
-    lines.extend(policy.since.map(|since| format!("points there since {since}")));
+    lines.extend(policy.previous.as_ref().map(|version| format!("last known good release: {version}")));
+    lines.extend(policy.since.map(|since| format!("offers this release since {since}")));
     if policy.version.is_some() {
         let limits = policy.halt.iter().chain([&FAILED_EVERYWHERE]).map(halt_text).collect::<Vec<_>>();
-        lines.push(format!("pauses automatically {}", limits.join(", or ")));
+        lines.push(format!("halts automatically {}", limits.join(", or ")));
     }
     let counts = outcomes.as_ref().filter(|counts| counts.votes_failed != counts.failed);
     lines.extend(counts.map(|InstallTally { votes, votes_failed, .. }| {
         format!(
-            "{votes_failed} of {votes} machines count as failed for the automatic pause. A machine that stopped reporting counts as failed; newcomers, and what was reported before the last `resume`, do not count"
+            "{votes_failed} of {votes} machines count as failed for the automatic halt. A machine that stopped reporting counts as failed; newcomers, and what was reported before the last `resume`, do not count"
         )
     }));
-    lines.extend(policy.allow_downgrade_to.as_ref().map(|version| format!("machines may go back to {version}")));
+    lines.extend(policy.allow_downgrade_to.as_ref().map(|version| format!("machines may downgrade to {version}")));
     if !policy.yanked.is_empty() {
         lines.push(format!("yanked: {}", comma_list(&policy.yanked)));
     }
     lines.extend(floor.as_ref().map(|floor| format!("security floor: {floor}")));
     lines.extend(policy.turns.iter().map(|group| {
-        format!("of the machines with {}={}, {} may install at once", group.key, group.value, group.at_once)
+        format!("rolling update of {}={}: {} may install at once", group.key, group.value, group.at_once)
     }));
     if !policy.assigned_to.is_empty() {
         lines.push(format!("assigned to {}", comma_list(&policy.assigned_to)));
-        lines.extend(policy.instead_of.iter().map(|old| format!("takes the place of {old} there")));
+        lines.extend(policy.instead_of.iter().map(|old| format!("replaces {old} there")));
     }
     lines.extend(policy.max_head_age_s.map(|age_s| format!("oldest head to install by: {}", duration_text(age_s))));
     if lines.is_empty() {
@@ -387,7 +387,7 @@ mod tests {
             floor: None,
             outcomes: Some(InstallTally { failed: 0, votes: 8, votes_failed: 4, ..InstallTally::default() }),
         };
-        let explained = "4 of 8 machines count as failed for the automatic pause. A machine that stopped";
+        let explained = "4 of 8 machines count as failed for the automatic halt. A machine that stopped";
         let text = render_details(&row, Painter::new(false));
         assert!(text.contains(explained), "{text}");
         assert!(text.contains("100 % 1h after `resume`"), "the clock of the stages stands: {text}");

@@ -56,7 +56,7 @@ pub(crate) fn run(command: ConfigCommand, global: &GlobalArgs, output: &mut Outp
             let view = json!({ "schema": 1, "file": file, "valid": true, "warnings": warnings });
             output.print(&view, |_, _| match file {
                 Some(file) => format!("{} is valid\n", file.display()),
-                None => format!("there is no {}; the defaults hold\n", config.data_dir.join(CONFIG_NAME).display()),
+                None => format!("there is no {}; the defaults apply\n", config.data_dir.join(CONFIG_NAME).display()),
             })?;
             output.warn_all(&effective.warnings);
         }

@@ -135,7 +135,7 @@ impl From<ClientError> for CommandError {
             ClientError::TimedOut { .. } => Self::new(ExitCode::NodeUnreachable, message)
                 .with_hint("it may hang: see its log, and restart it where it does not recover"),
             ClientError::Interrupted { .. } => Self::new(ExitCode::NodeUnreachable, message)
-                .with_hint("it stopped or crashed: see its log, start it again, then look with `updraft status`"),
+                .with_hint("it stopped or crashed: see its log, start it again, then check with `updraft status`"),
             ClientError::Denied { .. } => Self::error(message).with_hint(access::ELEVATION_ADVICE),
             ClientError::InvalidResponse { .. } => Self::error(message)
                 .with_hint("use the updraft that the node runs; restart the node where it was just updated"),
@@ -194,7 +194,7 @@ impl From<StartError> for CommandError {
 impl From<io::Error> for CommandError {
     fn from(error: io::Error) -> Self {
         let code = if error.kind() == io::ErrorKind::BrokenPipe { ExitCode::Ok } else { ExitCode::Error };
-        Self::new(code, format!("cannot write the answer: {error}"))
+        Self::new(code, format!("cannot write the output: {error}"))
     }
 }
 

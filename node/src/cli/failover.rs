@@ -57,7 +57,7 @@ impl FailoverArgs {
         }
         if self.take_over.is_some() {
             take_over(config).await.map_err(StartError::from)?;
-            output.note("this seed has taken over: the other one signs nothing any more, if it runs");
+            output.note("failover: this seed has taken over, and the old leader no longer signs");
         }
         Ok(())
     }

@@ -50,11 +50,11 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
     if let Some(command) = &args.command {
         let (node, request, done) = match command {
             FleetCommand::Forget { node } => {
-                let done = "is no longer listed; to keep a machine out, use `updraft revoke`";
+                let done = "is no longer listed; to deny it access, use `updraft revoke`";
                 (node, ApiRequest::ForgetNode { node: node.clone() }, done)
             }
             FleetCommand::EndTurn { node } => {
-                (node, ApiRequest::EndTurn { node: node.clone() }, "gave up its turn: the others of its group go on")
+                (node, ApiRequest::EndTurn { node: node.clone() }, "lost its turn: the rolling update continues")
             }
         };
         let view: FleetView = api::call(&data_dir, &request, output)?;
@@ -66,11 +66,11 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
     if view.role == NodeRole::Peer {
         output.note("this node is a peer and knows only itself; the seed knows the fleet");
     } else if view.nodes_known == 0 {
-        output.note("no machine has joined yet; `updraft ticket` prints what machines join with");
+        output.note("no machine has joined yet; `updraft ticket` prints a ticket to enrol machines");
     } else if view.nodes_matching == 0 && args.request.outdated {
         output.note("no machine found that lacks the release of its channel");
     } else if view.nodes_matching == 0 {
-        output.note("no machine is like that");
+        output.note("no machine matches");
     }
     Ok(ExitCode::Ok)
 }

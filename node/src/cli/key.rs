@@ -260,7 +260,7 @@ fn export(args: &ExportArgs, global: &GlobalArgs, output: &mut Output) -> Result
     let entry = keys.get(&args.name)?;
     if keys.contains(&absolute(&args.output)?) {
         return Err(CommandError::usage("the file would be in the directory of keys itself")
-            .with_hint("name a place on another medium or machine"));
+            .with_hint("name a path on another medium or machine"));
     }
     entry.export(&args.output)?;
     let path = args.output.display();

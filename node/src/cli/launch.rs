@@ -268,11 +268,11 @@ impl Launcher<'_> {
         } else {
             (target.as_str(), self.directory.switch(&target))
         };
-        output.note(format_args!("{current} failed {} times; going back to {name}", self.record.failed));
+        output.note(format_args!("{current} failed {} times; rolling back to {name}", self.record.failed));
         match switched {
             Ok(()) => self.record.observe_current(&target),
             // Space may become free again, so the failing release keeps being started.
-            Err(error) => output.note(format_args!("cannot go back to {name}: {error}")),
+            Err(error) => output.note(format_args!("cannot roll back to {name}: {error}")),
         }
     }
 

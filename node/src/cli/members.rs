@@ -68,7 +68,7 @@ pub(crate) fn guests(
         let text = if view.admitted {
             "everybody can join now; `updraft ticket --guest` prints a ticket that is no secret\n"
         } else {
-            "only members get in now\n"
+            "only members are admitted now\n"
         };
         text.to_owned()
     })?;
@@ -105,11 +105,11 @@ fn print_revocation(view: &RevokeView, keeps_machines: bool, output: &mut Output
             for machine in &view.machines {
                 let name = machine.name.as_ref().map(|name| format!("{name} ")).unwrap_or_default();
                 let id = machine.peer_id.short();
-                output.note(format_args!("{name}({id}) is shut out: it keeps what it has, and gets nothing new"));
+                output.note(format_args!("{name}({id}) is revoked: it keeps what it has, and gets nothing new"));
             }
         }
         count => {
-            output.note(format_args!("{count} machines are shut out: they keep what they have, and get nothing new"));
+            output.note(format_args!("{count} machines are revoked: they keep what they have, and get nothing new"));
         }
     }
     for ClosedTicket { name, new_ticket } in &view.tickets {

@@ -136,7 +136,7 @@ async fn open_target(
         let ticket = directory.get(TICKET_FILE, MAX_TICKET_BYTES).await;
         // Air-gapped machines could not decrypt releases.
         if !args.plain && matches!(ticket, Ok(Some(text)) if text.starts_with(b"updraft1:")) {
-            let text = format!("{} has a copy for machines without a network", to.display());
+            let text = format!("{} has a copy for air-gapped machines", to.display());
             return Err(
                 CommandError::usage(text).with_hint("add --plain; for a web server, remove the file `ticket` first")
             );
@@ -155,7 +155,7 @@ async fn open_target(
     let bucket = Bucket::open(&address, &node.0).map_err(|error| CommandError::usage(error.to_string()))?;
     if !bucket.list("seed").await.map_err(command_error)?.is_empty() {
         let text = format!("a seed publishes into {address} by itself");
-        return Err(CommandError::usage(text).with_hint("choose another place for the copy: s3://NAME/PLACE"));
+        return Err(CommandError::usage(text).with_hint("choose another key prefix for the copy: s3://NAME/PREFIX"));
     }
     Ok(Box::new(bucket))
 }

@@ -150,7 +150,7 @@ impl Output {
     /// Writes a value to stdout as one line of JSON. A path that is not UTF-8 is the one value that JSON cannot carry.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), CommandError> {
         let text = serde_json::to_string(value).map_err(|error| {
-            CommandError::error(format!("it is done, but the answer cannot be written as JSON: {error}"))
+            CommandError::error(format!("it is done, but the result cannot be written as JSON: {error}"))
                 .with_hint("use file names in UTF-8, or leave out --json")
         })?;
         self.line(text)
@@ -208,7 +208,7 @@ impl Output {
             return Ok(true);
         }
         if !self.prompts {
-            return Err(CommandError::usage(format!("this needs a yes: {prompt}"))
+            return Err(CommandError::usage(format!("confirmation is required: {prompt}"))
                 .with_hint("there is no terminal to ask on; add --yes"));
         }
         let _ = write!(self.stderr, "{} [y/N] ", printable(prompt));

@@ -112,7 +112,7 @@ pub(crate) fn prompt_new(label: &str, option: &str, output: &Output) -> Result<P
             .with_hint(format!("there is no terminal to ask on; use {option}")));
     }
     let first = prompt(&format!("passphrase for the key {label}")).map_err(CommandError::usage)?;
-    let again = prompt("the same again").map_err(CommandError::usage)?;
+    let again = prompt("repeat the passphrase").map_err(CommandError::usage)?;
     if first == again { Ok(first) } else { Err(CommandError::usage("the two passphrases differ; nothing was done")) }
 }
 

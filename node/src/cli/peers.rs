@@ -30,7 +30,7 @@ pub(crate) fn run(args: PeersArgs, global: &GlobalArgs, output: &mut Output) -> 
     if let Some(PeersCommand::Unban { peer }) = args.command {
         let request = ApiRequest::Unban { peer: peer.clone() };
         let view: PeersView = api::call(&global.data_dir()?, &request, output)?;
-        output.print(&view, |_, _| format!("{} may come back\n", printable(&peer)))?;
+        output.print(&view, |_, _| format!("{} is no longer banned\n", printable(&peer)))?;
         return Ok(ExitCode::Ok);
     }
     let view: PeersView = api::call(&global.data_dir()?, &ApiRequest::Peers {}, output)?;
@@ -92,7 +92,7 @@ fn render(view: &PeersView, painter: Painter) -> String {
 
 fn address(peer: &PeerRow) -> String {
     let direction = match (peer.introduced, peer.outbound) {
-        (true, _) => "introduced at",
+        (true, _) => "hole-punched to",
         (false, true) => "to",
         (false, false) => "from",
     };

@@ -91,7 +91,7 @@ pub(super) async fn launch_or_stand_by(
         // A service must be restarted with `updraft setup`.
         let command = if service::runs_in("updraft-seed.service") { "sudo updraft setup seed" } else { "updraft seed" };
         output.note(format_args!(
-            "{leader}; this one signs nothing, and stands by. To have it take over: {command} --take-over '{}'",
+            "{leader}; this seed is on standby and signs nothing. To fail over to it: {command} --take-over '{}'",
             leader.address
         ));
         service::notify_ready();
@@ -99,7 +99,7 @@ pub(super) async fn launch_or_stand_by(
             promoted = stand_by(config, &leader) => promoted.map_err(StartError::from)?,
             () = signals.recv() => return Ok(None),
         }
-        output.note(format_args!("the seed {} was silent for too long: this one takes over", leader.leader.name));
+        output.note(format_args!("failover: the leader {} timed out, so this seed takes over", leader.leader.name));
     }
 }
 
@@ -201,7 +201,7 @@ async fn run_once(
             }
             () = node.identity_renewed() => return Ok(None),
             () = node.lease_lost() => {
-                output.note("another seed has taken over: this one signs nothing any more");
+                output.note("failover: another seed has taken over, so this one no longer signs");
                 return Ok(None);
             }
         }

@@ -138,7 +138,7 @@ fn reachable(view: &ReachabilityView, painter: Painter) -> Option<String> {
             let at = view.outer_address.as_ref().map(|address| format!(" at {}", printable(address)));
             let (connected, failed) = (view.introductions_connected, view.introductions_failed);
             let at = at.unwrap_or_default();
-            Some(format!("through introductions{at}: {connected} connected, {failed} failed"))
+            Some(format!("by hole punching{at}: {connected} connected, {failed} failed"))
         }
         Reachability::Closed => {
             let text = "not for peers behind other routers; to help them, open the port of this node at the router";
@@ -160,7 +160,7 @@ fn web_seed(seed: &WebSeedView, painter: Painter) -> String {
         let _ = write!(text, "; {}", painter.paint(Style::Warn, &printable(error)));
     }
     if let Some(until) = seed.rests_until {
-        let _ = write!(text, "; may be asked again at {until}");
+        let _ = write!(text, "; backing off until {until}");
     }
     text
 }
@@ -303,7 +303,7 @@ fn state_reason(row: &SubscriptionView) -> String {
     if let Some(reason) = &row.reason {
         return reason.clone();
     }
-    let when_current = if row.directory.is_none() { "held whole" } else { "up to date" };
+    let when_current = if row.directory.is_none() { "fully mirrored" } else { "up to date" };
     match (&row.installed, &row.offered) {
         (_, None) => "the channel offers nothing for this platform".to_owned(),
         (Some(installed), Some(offered)) if installed == offered => when_current.to_owned(),
@@ -354,13 +354,13 @@ repository  0123-4567-89ab-cdef (abababab, root 1)
 access      for members only
 head        version 7, signed 1 min ago, fresh until 2026-12-06T14:30:00Z
 peers       3 connected
-reachable   through introductions at /ip4/198.51.100.7/tcp/4880: 5 connected, 1 failed
+reachable   by hole punching at /ip4/198.51.100.7/tcp/4880: 5 connected, 1 failed
 forwarded   no port: the router 192.168.1.1 does not answer
 listening   /ip4/127.0.0.1/tcp/4880
 transfer    50 B in, 6 B out, 100 B out over HTTP, 1 B duplicate, 2 B unsolicited, 19 B overhead
 limits      upload 1.0 MiB/s (window 08:00-18:00 mon-fri, until 2026-11-22T15:31:00Z); download unlimited; local peers are exempt; at most 1.20 copies of each artifact leave
 disk        1.4 KiB: 200 B of artifacts, 800 B of releases, 100 B kept, 0 B unfinished, 400 B else
-web seed    https://cdn.example.com/, 0 B received; it does not have the artifact (404); may be asked again at 2026-11-22T14:31:15Z
+web seed    https://cdn.example.com/, 0 B received; it does not have the artifact (404); backing off until 2026-11-22T14:31:15Z
 
 PRODUCT  CHANNEL  INSTALLED  OFFERED  STATE                     DONE  WHY
 editor   stable   1.0.0      1.1.0    fetching  25 % of 200 B, 5 B/s  -
@@ -417,7 +417,7 @@ editor:stable 1.1.0
         row.installed.clone_from(&row.offered);
         assert_eq!(state_reason(&row), "up to date");
         row.directory = None;
-        assert_eq!(state_reason(&row), "held whole");
+        assert_eq!(state_reason(&row), "fully mirrored");
         row.offered = None;
         assert_eq!(state_reason(&row), "the channel offers nothing for this platform");
     }

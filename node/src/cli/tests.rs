@@ -211,7 +211,7 @@ fn a_new_ticket_goes_to_stdout_and_revoked_machines_to_stderr() {
     let (_, _, out, err) = against_node("revoke kiosk-4", lines(&view));
     assert_eq!(out, "updraft1:def\n");
     let id = view.machines[0].peer_id.short();
-    assert!(err.starts_with(&format!("kiosk-4 ({id}) is shut out")) && !err.contains("warning"), "{err}");
+    assert!(err.starts_with(&format!("kiosk-4 ({id}) is revoked")) && !err.contains("warning"), "{err}");
 
     let offline = RevokeView { tickets: Vec::new(), warnings: vec!["nobody knows".to_owned()], ..view };
     let (_, _, out, err) = against_node("revoke kiosk-4", lines(&offline));
@@ -441,7 +441,7 @@ fn a_peers_flags_become_its_configuration() {
 fn a_configuration_file_that_is_wrong_or_cannot_be_read_ends_with_2() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join(crate::config::CONFIG_NAME);
-    assert!(without_node("config check", dir.path()).1.contains("the defaults hold"));
+    assert!(without_node("config check", dir.path()).1.contains("the defaults apply"));
     std::fs::write(&file, "lisen = []\n").expect("writes");
     let error = without_node("config check", dir.path()).0.expect_err("invalid");
     assert_eq!(error.exit_code(), ExitCode::Usage);

@@ -145,7 +145,7 @@ impl HealthTable {
             (None, Some(url), None) => HealthProbe::Http(url.0),
             (None, None, Some(unit)) if unit.0 == SELF => HealthProbe::Node,
             (None, None, Some(unit)) => HealthProbe::Unit(unit.0),
-            _ => return Err("health asks one thing: give it either command, http or unit".to_owned()),
+            _ => return Err("health has one check: give it either command, http or unit".to_owned()),
         };
         let health = HealthPolicy {
             check,
@@ -200,7 +200,7 @@ pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings
     let health = health.map(HealthTable::validate).transpose()?;
     let checks_self = health.as_ref().is_some_and(|health| health.check == HealthProbe::Node);
     if checks_self && starter != Some(StartMethod::Node) {
-        return Err("health = { unit = \"self\" } asks whether this node runs, which proves nothing about another \
+        return Err("health = { unit = \"self\" } checks whether this node runs, which proves nothing about another \
                     program; it goes with restart = \"self\""
             .to_owned());
     }

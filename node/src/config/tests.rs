@@ -119,7 +119,7 @@ fn subscriptions_on_the_command_line_that_drop_a_health_check_of_the_file_are_wa
     };
     let warned = with_file(file, flags()).expect("valid");
     assert_eq!(warned.warnings.len(), 1, "{:?}", warned.warnings);
-    assert!(warned.warnings[0].contains("serving editor is not in force"), "{:?}", warned.warnings);
+    assert!(warned.warnings[0].contains("serving editor has no effect"), "{:?}", warned.warnings);
     assert!(with_file(file, ConfigLayer::default()).expect("valid").warnings.is_empty());
     assert!(without_file(flags()).warnings.is_empty());
 }

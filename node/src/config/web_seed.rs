@@ -25,7 +25,7 @@ impl FromStr for WebSeedUrl {
         let check_length = |url: Url| {
             Some(Self(url))
                 .filter(|url| url.to_string().len() <= MAX_ADDRESS_BYTES)
-                .ok_or_else(|| bad(&format!("it is too long: a ticket has room for {MAX_ADDRESS_BYTES} bytes")))
+                .ok_or_else(|| bad(&format!("it is too long: a ticket holds at most {MAX_ADDRESS_BYTES} bytes")))
         };
         if Path::new(text).is_absolute() {
             return check_length(Url::from_directory_path(text).map_err(|()| bad("it cannot be a path"))?);

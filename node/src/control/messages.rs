@@ -211,7 +211,7 @@ pub enum ResponseLine<R> {
 /// Encodes a response as one line of JSON. Only a path that is not UTF-8 can make this fail.
 pub(super) fn to_json(response: &impl Serialize) -> Result<Vec<u8>, ErrorBody> {
     let mut line = serde_json::to_vec(response).map_err(|error| {
-        ErrorBody::new(ErrorCode::Error, format!("the answer cannot be written as JSON: {error}"))
+        ErrorBody::new(ErrorCode::Error, format!("the response cannot be written as JSON: {error}"))
             .with_hint("use file names in UTF-8")
     })?;
     line.push(b'\n');

@@ -90,9 +90,9 @@ impl ApiServer {
                 _ = check.tick() => {
                     match self.0.restore() {
                         Ok(false) => {}
-                        Ok(true) => tracing::warn!("somebody removed the control socket; it was made again"),
+                        Ok(true) => tracing::warn!("the control socket was removed; it has been recreated"),
                         Err(error) => {
-                            tracing::warn!(%error, "somebody removed the control socket, and it cannot be made again");
+                            tracing::warn!(%error, "the control socket was removed, and cannot be recreated");
                             check.reset_after(REBIND_BACKOFF);
                         }
                     }
@@ -159,7 +159,7 @@ impl ApiConnection {
         tokio::select! {
             () = self.shutdown.cancelled() => stopping(),
             () = self.slot.evicted() => ErrorBody::new(ErrorCode::Error, format!(
-                "the node serves {MAX_CLIENTS} commands at once, and a newer one needed the place of this one",
+                "the node serves {MAX_CLIENTS} commands at once, and a newer one has evicted this one",
             )).with_hint("end commands that only wait, such as `updraft events -f`"),
         }
     }

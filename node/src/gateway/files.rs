@@ -360,7 +360,7 @@ impl BodyMeta {
 
 fn finish(status: StatusCode, builder: ResponseBuilder, body: Body) -> Response {
     builder.status(status).body(body).unwrap_or_else(|error| {
-        tracing::error!(%error, "an HTTP answer cannot be put together");
+        tracing::error!(%error, "an HTTP response cannot be built");
         error_response(StatusCode::INTERNAL_SERVER_ERROR, "the node failed to answer; see its log")
     })
 }

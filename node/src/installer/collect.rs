@@ -155,7 +155,7 @@ impl InstallDir {
             if !tree_ops::clear(&tree, &mut Vec::new(), &self.written_paths(name, &tree)?)? {
                 let kept =
                     self.move_to_kept(name.as_bytes(), |kept, new| parent.rename(moved.as_bytes(), kept, new))?;
-                tracing::warn!(path = %kept.display(), "a release went; what was written into it is kept there");
+                tracing::warn!(path = %kept.display(), "a release was removed; what was written into it is kept there");
             }
             Ok(())
         };

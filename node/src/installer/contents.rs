@@ -102,7 +102,7 @@ impl InstallDir {
     pub(crate) fn inspect(&self, name: &str, every_file: bool) -> TreeInspection {
         let started = Instant::now();
         let found = self.inspect_tree(name, every_file).unwrap_or_else(|error| {
-            tracing::debug!(%error, name, "an installed release cannot be looked at");
+            tracing::debug!(%error, name, "an installed release cannot be inspected");
             TreeInspection::default()
         });
         let duration_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);

@@ -44,7 +44,7 @@ impl InstallDir {
         let written = serde_json::to_vec(record).map_err(io::Error::from);
         if let Err(error) = written.and_then(|bytes| atomic::write_unsynced(&self.record_path(name), &bytes, 0o644)) {
             // Then the next release is unpacked from its artifact.
-            tracing::debug!(%error, name, "the entries of a release cannot be written down");
+            tracing::debug!(%error, name, "the entries of a release cannot be recorded");
         }
     }
 

@@ -381,7 +381,7 @@ impl Bucket {
     }
 
     fn bad_response(&self, error: &dyn std::fmt::Display) -> BucketError {
-        BucketError::NoResponse(format!("{} answers with something else than a store does: {error}", self.address))
+        BucketError::NoResponse(format!("{} does not respond like an S3 store: {error}", self.address))
     }
 }
 

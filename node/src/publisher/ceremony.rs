@@ -55,14 +55,14 @@ pub(crate) enum ChangeError {
     #[error(transparent)]
     Draft(#[from] DraftError),
     #[error(
-        "a floor of {floor} would shut out every release of {product}, and nodes never forget it; publish that version first"
+        "a floor of {floor} would exclude every release of {product}, and nodes never forget it; publish that version first"
     )]
     Floor { product: Product, floor: Version },
     #[error("this ceremony file belongs to another repository")]
     OtherRepository,
     #[error("{0} was changed since this ceremony file was made, so that it no longer fits; draft it again")]
     Outdated(RoleName),
-    #[error("everything in this ceremony file is in force already")]
+    #[error("everything in this ceremony file is in effect already")]
     AlreadyApplied,
 }
 

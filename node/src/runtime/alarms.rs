@@ -53,7 +53,7 @@ impl CallHandler {
         let making = self.event_loop.query(|runtime| {
             let config = &runtime.config;
             if config.notify.is_empty() {
-                let body = failure("this node sends alarms to nobody");
+                let body = failure("this node has no target for alarms");
                 return Err(body.with_hint("add a [[notify]] to its updraft.toml, and restart it"));
             }
             let text = "this is a test: alarms of this node arrive here".to_owned();

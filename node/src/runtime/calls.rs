@@ -235,7 +235,7 @@ impl CallHandler {
     async fn hold(&self, product: Product, version: Option<Version>, reason: Option<String>) -> CallResult {
         if reason.as_ref().is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
             let body = ErrorBody::new(ErrorCode::Usage, format!("the reason is longer than {MAX_REASON_BYTES} bytes"));
-            return Err(body.with_hint("say it shorter"));
+            return Err(body.with_hint("give a shorter reason"));
         }
         let command = match reason {
             Some(reason) => OperatorCommand::Hold { product: product.clone(), version, reason },
@@ -492,6 +492,6 @@ impl Runtime {
                 }));
             }
         };
-        Err(ErrorBody::new(code, text).with_hint("updraft events shows what its commands said"))
+        Err(ErrorBody::new(code, text).with_hint("updraft events shows the output of its commands"))
     }
 }

@@ -101,7 +101,7 @@ pub(super) fn sign(
         timestamp_version: signed.version().unwrap_or(0),
     };
     let roles: Vec<String> = response.roles.iter().map(|role| format!("{} {}", role.role, role.version)).collect();
-    let text = format!("in force from now on: {}", roles.join(", "));
+    let text = format!("in effect from now on: {}", roles.join(", "));
     let event = NodeEvent { kind: EventKind::KeysChanged, product: None, version: None, peer: None, text };
     Ok(SignedChange { signed, event: Some(event), response })
 }

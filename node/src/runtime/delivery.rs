@@ -105,7 +105,7 @@ impl Runtime {
     /// Starts a check of each artifact that the HTTP server found changed.
     pub(super) async fn check_suspects(&mut self) {
         for artifact in self.http_backend.take_suspects() {
-            let reason = "it changed or rotted".to_owned();
+            let reason = "it was changed or corrupted on disk".to_owned();
             self.input(Input::ArtifactSuspect { artifact, reason }).await;
         }
     }

@@ -225,7 +225,7 @@ fn control_socket(facts: &NodeFacts<'_>, found: &mut FindingList) {
         NodeLiveness::Running(_) => found.ok("the node runs and answers"),
         NodeLiveness::Stopped => found.ok("the node does not run"),
         NodeLiveness::Unreachable(reason) => found.problem(
-            format!("the node runs and cannot be asked: {reason}"),
+            format!("the node runs and does not respond: {reason}"),
             "run this as the node's user; where it hangs, restart it",
         ),
     }
@@ -317,7 +317,7 @@ pub(super) fn expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, f
 pub(super) fn offline_keys(keys: &KeyStore, trusted: &TrustedMetadata, found: &mut FindingList) {
     match keys.local_offline_keys(trusted) {
         Err(error) => {
-            found.problem(format!("the keys cannot be listed: {error}"), "see to the directory's owner and mode");
+            found.problem(format!("the keys cannot be listed: {error}"), "check the directory's owner and mode");
         }
         Ok(here) if here.is_empty() => found.ok("no offline key is on this machine"),
         Ok(here) => {

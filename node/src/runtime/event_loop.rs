@@ -118,7 +118,7 @@ impl EventLoop {
             // The next poll follows, with or without a notification.
             let _ = timeout(TICK, self.fetched.notified()).await;
         }
-        Err(ErrorBody::new(ErrorCode::Error, "nobody waits for it any more"))
+        Err(ErrorBody::new(ErrorCode::Error, "the client has disconnected"))
     }
 }
 
@@ -128,7 +128,7 @@ async fn long_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'sta
     let thread = std::thread::spawn(move || send(work()));
     match done.await {
         Some(done) => done,
-        None => std::panic::resume_unwind(thread.join().expect_err("it panicked before it could tell")),
+        None => std::panic::resume_unwind(thread.join().expect_err("it panicked before it could send")),
     }
 }
 

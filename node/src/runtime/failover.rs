@@ -108,7 +108,7 @@ pub struct OtherLeader {
 impl fmt::Display for OtherLeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let LeaderInfo { name, at, .. } = &self.leader;
-        write!(f, "the seed {name} is in charge: it wrote to {} at {at}", self.address)
+        write!(f, "the seed {name} is the leader: it wrote to {} at {at}", self.address)
     }
 }
 
@@ -377,14 +377,14 @@ impl CallHandler {
         let Ok(on_disk) = self.event_loop.run(|runtime| Box::pin(runtime.barrier())).await else { return Ok(()) };
         // If no result arrives, the node is stopping and writes a last backup.
         if let Ok(Err(reason)) = on_disk.await {
-            let body = failure(format!("it is in force and not saved yet: {reason}"));
+            let body = failure(format!("it is in effect and not saved yet: {reason}"));
             return Err(body.with_hint("if the node stops before that, it may be lost: repeat the command"));
         }
         let Some(lease) = &self.event_loop.lease else { return Ok(()) };
         let progress = mirror::MirrorProgress::default();
         let renewing = lease.report_progress(Some(&self.reply), &progress, lease.renew());
         renewing.await.map_err(|error| {
-            failure(format!("it is in force here, and the bucket does not have it: {error}"))
+            failure(format!("it is in effect here, and the bucket does not have it: {error}"))
                 .with_hint("if another seed takes over before the bucket has it, repeat the command there")
         })
     }

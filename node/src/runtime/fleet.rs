@@ -34,7 +34,7 @@ fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody>
         Some(_) => Err(ErrorBody::new(ErrorCode::Error, format!("{} machines are called {name}", found.len() + 1))
             .with_hint("use the last 8 characters of the id, which `updraft fleet` shows")),
         None => Err(ErrorBody::new(ErrorCode::NothingToDo, format!("no machine '{name}' is known here")).with_hint(
-            "`updraft fleet` at the seed lists machines with names and ids, and `updraft history` says who was shut out",
+            "`updraft fleet` at the seed lists machines with names and ids, and `updraft history` says which were revoked",
         )),
     }
 }
@@ -88,7 +88,7 @@ impl Runtime {
         if self.engine.ready_peers().contains(&peer) {
             let text = format!("{name} is connected, and would be listed again");
             return Err(ErrorBody::new(ErrorCode::Error, text)
-                .with_hint(format!("stop the node there first; or shut it out: updraft revoke {}", peer.short())));
+                .with_hint(format!("stop the node there first; or revoke it: updraft revoke {}", peer.short())));
         }
         Ok(peer)
     }

@@ -233,6 +233,6 @@ fn reason(stays: Option<&RetainReason>) -> String {
         Some(RetainReason::Mounted(path)) => {
             format!("holds what is mounted at {}; it goes once that is unmounted", path.display())
         }
-        Some(RetainReason::Unknown(reason)) => format!("may be in use, which cannot be told: {reason}"),
+        Some(RetainReason::Unknown(reason)) => format!("may be in use, which cannot be determined: {reason}"),
     }
 }

@@ -159,7 +159,7 @@ impl Runtime {
         let limits = [("download", &limits.download), ("upload", &limits.upload)];
         let limits: Vec<_> =
             limits.into_iter().filter_map(|(direction, limit)| Some((direction, limit.bytes_per_second?))).collect();
-        let help = "The rate limit in force; absent if there is none";
+        let help = "The rate limit in effect; absent if there is none";
         metrics.gauges("limit_bytes_per_second", help, by("direction", &limits));
     }
 
@@ -243,7 +243,7 @@ impl Runtime {
             (labels, row.nodes)
         };
         let here = rows.filter(|(_, row)| row.state != MachineState::Gone).map(series).collect();
-        metrics.gauges("fleet_nodes", "Machines by what they run and how they stand", here);
+        metrics.gauges("fleet_nodes", "Machines by version and state", here);
         let gone = fleet.states.get(&MachineState::Gone).copied().unwrap_or(0);
         metrics.gauge("fleet_gone", "Machines that do not connect any more", gone);
         let Some(view) = self.engine.catalog() else { return };

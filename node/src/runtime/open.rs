@@ -364,7 +364,7 @@ mod tests {
         fs::remove_file(&database).expect("it is there");
         let bucket_key = scratch.path().join("bucket.key");
         fs::write(&bucket_key, "").expect("writable");
-        assert!(matches!(open(), Err(OpenError::NoRepository(_))), "another seed may be in charge");
+        assert!(matches!(open(), Err(OpenError::NoRepository(_))), "another seed may be the leader");
         fs::remove_file(bucket_key).expect("it is there");
         fs::remove_dir_all(scratch.path().join("keys")).expect("they are there");
         assert!(matches!(open(), Err(OpenError::NoRepository(_))));

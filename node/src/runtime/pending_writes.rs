@@ -172,7 +172,7 @@ mod tests {
         pending.write(&storage, disk.row(1));
         pending.write(&storage, disk.row(2));
         let reason = pending.reason().expect("it says so");
-        assert!(reason.contains("make room on the disk of"), "{reason}");
+        assert!(reason.contains("free some space on the disk of"), "{reason}");
         disk.room.store(true, Ordering::Relaxed);
         pending.write(&storage, disk.row(3));
         assert_eq!(disk.written(), [1, 2, 3]);

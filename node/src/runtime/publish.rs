@@ -1,7 +1,7 @@
 //! Publishing a release: pack it, sign with the publisher's key, submit to the seed.
 //!
 //! ```text
-//! pack ─▶ make patches ─▶ sign the product's role ─▶ hand it over ─▶ published
+//! pack ─▶ make patches ─▶ sign the product's role ─▶ submit it ────▶ published
 //!                                     ▲                   │
 //!                                     └───────────────────┘ another version came first
 //! ```

@@ -1,7 +1,7 @@
 //! The one path on which the signed metadata of the repository changes.
 //!
 //! ```text
-//! wait until this seed may sign ─▶ sign ─▶ write to disk ─▶ put into force and notify peers ─▶ history ─▶ answer
+//! wait until this seed may sign ─▶ sign ─▶ write to disk ─▶ commit and notify peers ─▶ history ─▶ response
 //! ```
 //!
 //! Changes are made one at a time, each on top of the previous one: two sets of the same version are what a stolen key
@@ -69,7 +69,7 @@ pub(super) enum SignError {
     NotAccepted,
     #[error("the node is stopping")]
     Stopping,
-    #[error("whoever asked for it has left")]
+    #[error("the client has disconnected")]
     Cancelled,
 }
 
@@ -96,7 +96,7 @@ impl From<SignError> for ErrorBody {
             SignError::Failover(FailoverError::NotLeader(_)) => {
                 "run this at that seed; the log of this one says how to have it take over"
             }
-            SignError::Failover(_) => "nothing was changed; run the same command again when that is mended",
+            SignError::Failover(_) => "nothing was changed; run the same command again when that is fixed",
             SignError::NotSaved(_) => "peers were not notified; free some space, restart the seed and try again",
             SignError::NotAccepted => "updraft events shows why",
             SignError::Stopping => "nothing was changed; try again when it runs",

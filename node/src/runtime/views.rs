@@ -77,7 +77,7 @@ pub(super) fn fetching(engine: &Engine, artifact: &Digest) -> RequestProgress {
 /// Describes a seed's refusal to admit this node, with advice.
 pub(super) fn refused(refusal: Refusal) -> String {
     let advice = match refusal {
-        Refusal::Revoked => "; to let it in again, delete `node.key` in its data directory, and join with a new ticket",
+        Refusal::Revoked => "; to enrol it again, delete `node.key` in its data directory, and join with a new ticket",
         Refusal::Unknown => "; join with a new ticket: `updraft ticket` at the seed prints one",
         _ => "",
     };

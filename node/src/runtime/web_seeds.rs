@@ -91,7 +91,7 @@ impl Runtime {
         if let Some(wanted) = self.wanted(&seed, handle, artifact, block) {
             self.web_seeds.request(&seed, wanted);
         } else {
-            let reason = "no release in force names what is fetched".to_owned();
+            let reason = "no current release names what is fetched".to_owned();
             self.backlog.push_back(Input::WebSeedFailed { seed, artifact, block, reason });
         }
     }

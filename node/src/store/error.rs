@@ -49,7 +49,7 @@ pub enum StoreError {
     #[error("piece {piece} of artifact {artifact} is not held")]
     NotHeld { artifact: Digest, piece: u32 },
     /// A verified piece no longer matches its hash: the disk corrupted it, or another process wrote to the file.
-    #[error("piece {piece} of '{}' is not what was stored there; look at the disk", .path.display())]
+    #[error("piece {piece} of '{}' is corrupt; check the disk", .path.display())]
     CorruptPiece {
         /// The data file.
         path: PathBuf,

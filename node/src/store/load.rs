@@ -92,7 +92,7 @@ impl LoadedArtifacts {
         let bytes = fs::symlink_metadata(directory.join("data")).map_or(0, |data| data.len());
         self.damaged.push((*artifact, bytes));
         self.warnings.push(format!(
-            "'{}' is damaged: {reason}. If it is needed, the node downloads its piece list again; otherwise it deletes it.",
+            "'{}' is damaged: {reason}. If it is needed, the node downloads its manifest again; otherwise it deletes it.",
             directory.display()
         ));
     }

@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(pieces.claim(&leaves(piece, 0..1)), ClaimResult::Granted(vec![0..1]));
         assert_eq!(pieces.have.ones(), 0);
         let result = write(&mut pieces, &manifest, piece, 0..1, &[Digest::ZERO]);
-        assert_eq!(result, PieceOutcome::Stored { attempt: 1 }, "news of it is told from news of what is gone");
+        assert_eq!(result, PieceOutcome::Stored { attempt: 1 }, "the new attempt is distinct from the rejected one");
     }
 
     #[test]

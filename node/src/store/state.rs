@@ -106,7 +106,7 @@ impl StateDb {
             return Err(StateError::NewerVersion { path: path.to_owned() });
         }
         if let Err(error) = reserve_wal(path) {
-            tracing::debug!(%error, "the log of the state database has no place of its own");
+            tracing::debug!(%error, "cannot reserve space for the write-ahead log of the state database");
         }
         Ok(Self { connection: Arc::new(Mutex::new(connection)) })
     }
@@ -127,7 +127,7 @@ impl StateDb {
         }
         tracing::warn!(
             path = %path.display(),
-            "the state database was damaged and begins anew: holds, history and what failed here are forgotten"
+            "the state database was damaged and is recreated: holds, history and quarantines are lost"
         );
         Self::open(path)
     }

@@ -145,13 +145,13 @@ impl AdmissionControl {
     async fn policy(&self) -> Arc<Door> {
         let mut policies = self.policy.subscribe();
         let policy = policies.wait_for(Option::is_some).await.map(|policy| Option::clone(&policy));
-        policy.ok().flatten().expect("the sender is here, and there is a door")
+        policy.ok().flatten().expect("the sender is here, and there is a policy")
     }
 
     fn verify(&self, policy: &Door, peer: &PeerId, credential: &Credential) -> Result<Member, Refusal> {
         let peer = translate::peer_to_protocol(peer);
         let verdict = policy.judge(&peer, credential, SystemTime::now().into(), &*self.private_keys);
-        verdict.inspect_err(|refusal| tracing::debug!(%peer, ?refusal, "a node is not let in"))
+        verdict.inspect_err(|refusal| tracing::debug!(%peer, ?refusal, "a node is refused admission"))
     }
 }
 

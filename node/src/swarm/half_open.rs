@@ -108,6 +108,6 @@ impl<O: Send + 'static> Transport for HalfOpenLimit<O> {
 async fn set_up<O>(slot: ConnectionSlot, upgrade: impl Future<Output = io::Result<O>>) -> io::Result<O> {
     tokio::select! {
         result = upgrade => result,
-        () = slot.evicted() => Err(io::Error::other("a newer connection needed its place while it was being set up")),
+        () = slot.evicted() => Err(io::Error::other("a newer connection evicted it during the handshake")),
     }
 }

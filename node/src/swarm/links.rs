@@ -76,7 +76,7 @@ impl PeerLinks {
         if is_dialled_from(&endpoint, PortUse::Reuse) {
             let others = self.links.iter_mut().filter(|link| is_dialled_from(&link.endpoint, PortUse::New));
             for link in others.filter(|link| link.phase != LinkPhase::Closing) {
-                link.phase = LinkPhase::Failed("one from the listening port takes its place".to_owned());
+                link.phase = LinkPhase::Failed("a connection from the listening port replaces it".to_owned());
             }
         }
         let wait = if self.chooser && self.has_session() { SURPLUS_GRACE } else { OPEN_TIMEOUT };

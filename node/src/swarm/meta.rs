@@ -84,7 +84,7 @@ impl MetaRequestTable {
             return;
         };
         let message = self.share(response.encode()).unwrap_or_else(|| {
-            let reason = "busy with other answers, ask again later".to_owned();
+            let reason = "busy with other responses, retry later".to_owned();
             Arc::new(MetaResponse::Refused { reason }.encode())
         });
         // The peer may have gone.

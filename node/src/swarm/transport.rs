@@ -63,7 +63,7 @@ fn enable_keep_alive(socket: &tokio::net::TcpStream) {
     let keep_alive = TcpKeepalive::new().with_time(PROBE_DELAY).with_interval(PROBE_INTERVAL).with_retries(MAX_PROBES);
     let enabled = socket.set_tcp_keepalive(&keep_alive).and_then(|()| network::set_user_timeout(&socket, ACK_TIMEOUT));
     if let Err(error) = enabled {
-        tracing::debug!(%error, "the system does not watch a connection; a peer that vanishes is noticed later");
+        tracing::debug!(%error, "TCP keep-alive cannot be set; a peer that vanishes is noticed later");
     }
 }
 

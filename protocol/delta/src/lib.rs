@@ -10,10 +10,10 @@
 //! | module | does |
 //! |---|---|
 //! | `executable` | finds code and tables in ELF, PE and Mach-O files |
-//! | `references` | finds what names an address |
+//! | `references` | finds the fields that hold an address |
 //! | `matching` | finds which old bytes new ones were made of |
 //! | `address_map` | knows where each old address went |
-//! | `translate` | writes references anew |
+//! | `translate` | rewrites references |
 //! | `body` | corrects what is still wrong, and inserts new bytes |
 //! | `model`, `coder`, `streams` | store all of it in few bits |
 //!

@@ -72,7 +72,7 @@ pub enum RejectReason {
     /// that the sender claims to share.
     #[error("the head's {role} is not exactly signed by its role's keys")]
     Signatures { role: RoleName },
-    #[error("the head does not hold together: {0}")]
+    #[error("the head is inconsistent: {0}")]
     Metadata(TufError),
     #[error("the inline file '{}' is not what the signed metadata says", path.escape_debug())]
     InlineTarget { path: String },

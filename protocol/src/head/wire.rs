@@ -15,7 +15,7 @@ pub enum HeadError {
     #[error("the head is malformed: {0}")]
     Malformed(String),
     /// The head decodes, but its encoding is not canonical.
-    #[error("the head is not written in its one encoding")]
+    #[error("the head is not in its canonical encoding")]
     NotCanonical,
 }
 

@@ -9,9 +9,7 @@ use crate::text::quote;
 
 /// Error for a text that is not a label and a positive number of machines.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "'{0}' is not a group that installs in turns; write KEY=VALUE:N, such as group=web:1 for one machine at a time"
-)]
+#[error("'{0}' is not a rolling update group; write KEY=VALUE:N, such as group=web:1 for one machine at a time")]
 pub struct InvalidRollingGroup(String);
 
 impl RollingGroup {

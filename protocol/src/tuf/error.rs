@@ -28,7 +28,7 @@ pub enum TufError {
     Version { role: RoleName, expected: u64, found: u64 },
     /// Metadata older than the trusted version: a rollback attack (TUF 5.4.3, 5.5.5).
     #[error(
-        "{role} metadata would go back from version {trusted} to {found}; a replay, or a repository restored from a backup"
+        "{role} metadata would roll back from version {trusted} to {found}; a replay, or a repository restored from a backup"
     )]
     Rollback {
         /// The role whose version would decrease.

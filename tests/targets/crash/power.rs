@@ -204,7 +204,10 @@ fn a_power_cut_loses_nothing_that_was_reported() {
         // The model agrees with the disk, or it proves nothing.
         let (told, found) = (describe(&disk.as_seen(), Path::new("")), describe(&load(&mount), Path::new("")));
         let unrecorded = differences(&found, &told);
-        assert!(unrecorded.is_empty(), "a step of {scenario:?} was not told, or was told wrongly: {unrecorded:#?}");
+        assert!(
+            unrecorded.is_empty(),
+            "a step of {scenario:?} was not recorded, or was recorded wrongly: {unrecorded:#?}"
+        );
         for _ in 0..NODES_AFTER_LOSS / CrashScenario::PLAIN.len() {
             let at = rng.random_range(0..steps.len());
             let mut disk = PowerLossDisk::holding(&mount, &before);

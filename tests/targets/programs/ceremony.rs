@@ -110,7 +110,7 @@ fn three_holders_take_over_the_root_and_two_of_them_renew_it() {
     assert!(changes.iter().any(|change| change["change"] == "key_removed" && change["key_id"] == *old), "{shown}");
     let apply = ["root", "apply", plain(&file), plain(&copy)];
     PROGRAM.run(&data_dir, apply).succeeded();
-    PROGRAM.run(&data_dir, apply).failed(NOTHING_TO_DO, "in force already");
+    PROGRAM.run(&data_dir, apply).failed(NOTHING_TO_DO, "in effect already");
     assert_eq!(key_ids(&data_dir, "root").len(), 3);
 
     // From now on the seed cannot make a root, and any two holders can.
@@ -240,7 +240,7 @@ fn a_product_is_added_by_those_who_hold_the_targets_key() {
     publish(&data_dir, &tree, "app", "1.0.0").succeeded();
     let mistyped = scratch.path().join("floor.json");
     let arguments = ["targets", "draft", "--security-floor", "app=10.0.0", "--output", plain(&mistyped)];
-    PROGRAM.run(&data_dir, arguments).failed(ERROR, "would shut out every release");
+    PROGRAM.run(&data_dir, arguments).failed(ERROR, "would exclude every release");
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn a_publishers_key_is_replaced_and_what_it_signed_stays() {
     let file = scratch.path().join("publisher.json");
     let rotate = ["key", "rotate", "releases-app", "--new", plain(&public), "--yes", "--output", plain(&file)];
     let ended = PROGRAM.run(&data_dir, rotate).succeeded();
-    assert!(ended.stderr.contains("nothing is in force yet"), "{ended:?}");
+    assert!(ended.stderr.contains("nothing is applied yet"), "{ended:?}");
     publisher.sign("targets", &file).succeeded();
     PROGRAM.run(&data_dir, ["targets", "apply", plain(&file)]).succeeded();
     publish(&data_dir, &tree, "app", "1.0.1").failed(ERROR, "releases-app cannot be signed here");

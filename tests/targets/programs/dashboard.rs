@@ -64,7 +64,7 @@ fn each_question_has_its_answer(browser: &mut Browser) {
     browser.wait_for_text("<img src=x onerror=alert(1)>");
     assert_eq!(browser.value("document.querySelectorAll('main img').length"), 0);
     for (key, parts) in [
-        ("2", ["Yes. app 1.1.0 is on its way", "The seed pauses the rollout at 20 %"]),
+        ("2", ["Yes. app 1.1.0 is on its way", "The seed halts the rollout at 20 %"]),
         ("3", ["Held by an operator", "inventory week"]),
         ("4", ["One download for each install would have cost", "All that left the seed"]),
         ("5", ["100 machines could not install the new release of app stable", "See what helps"]),
@@ -158,8 +158,8 @@ fn changes_a_rollout(browser: &mut Browser) {
     shows_a_refusal(browser);
     for (button, question, text, result) in [
         ("Pause", "Pause: app stable?", "too slow", "too slow"),
-        ("Resume", "The stages go on where they stopped", "", "Yes. app 1.1.0 is on its way"),
-        ("Back to 1.0.0", "All machines go back to 1.0.0 now", "", "All go back to this release"),
+        ("Resume", "The stages continue where they were paused", "", "Yes. app 1.1.0 is on its way"),
+        ("Roll back to 1.0.0", "All machines roll back to 1.0.0 now", "", "All machines roll back to this release"),
     ] {
         let buttons = "[...document.querySelectorAll('[data-change]')]";
         let found = format!("{buttons}.filter((button) => button.textContent === '{button}').slice(0, 1)");

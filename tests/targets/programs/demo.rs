@@ -26,9 +26,9 @@ const IN_PICTURE: [&str; 14] = [
     "to come",
     "Allowed: ",
     "Next: ",
-    "The seed pauses the rollout at 20 %",
+    "The seed halts the rollout at 20 %",
     "Pause",
-    "Back to 1.3.0",
+    "Roll back to 1.3.0",
 ];
 
 #[test]

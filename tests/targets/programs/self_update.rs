@@ -219,7 +219,7 @@ fn programs_that_do_not_start_are_rolled_back_and_reported_and_the_next_one_is_i
         assert!(words.contains("put back while the node did not run: the node "), "{words}");
     }
     let log = site.launcher().stderr();
-    assert_eq!(log.matches("failed 2 times; going back to 1.0.0").count(), 2, "{log}");
+    assert_eq!(log.matches("failed 2 times; rolling back to 1.0.0").count(), 2, "{log}");
     assert!(log.contains("exit status: 3"), "{log}");
 
     site.publish("1.4.0", ReleaseBinary::Program, GOOD);

@@ -179,7 +179,7 @@ impl Engine {
         });
         let version = self.catalog.timestamp_version();
         if version > 0 {
-            self.emit(EventKind::CatalogUpdated, peer, format!("catalog of head {version} in force"));
+            self.emit(EventKind::CatalogUpdated, peer, format!("catalog of head {version} in effect"));
         }
         self.gossip_head(peer);
         self.find_products();

@@ -103,7 +103,7 @@ impl Engine {
             return PushResponse::refused("guests cannot publish; join with a ticket (`updraft ticket` at the seed)");
         }
         let Some(view) = self.catalog.view().filter(|view| view.trusted.is_complete()).cloned() else {
-            return PushResponse::busy("the seed's own set is not complete yet", NOT_READY_RETRY_MS);
+            return PushResponse::busy("the seed's own metadata is not complete yet", NOT_READY_RETRY_MS);
         };
         // A restored seed learns from its peers what was published after the backup. Until then, a refusal may be
         // wrong.

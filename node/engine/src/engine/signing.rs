@@ -213,7 +213,7 @@ impl Engine {
             Some(SyncOutcome::Current) if is_copy => {
                 (EventKind::HeadAdopted, "the peers hold nothing newer".to_owned())
             }
-            Some(SyncOutcome::Adopted) => (EventKind::HeadAdopted, "took over the newest head of the peers".to_owned()),
+            Some(SyncOutcome::Adopted) => (EventKind::HeadAdopted, "adopted the newest head of the peers".to_owned()),
             Some(SyncOutcome::Withheld(claimed)) => {
                 let (head, root) = (claimed.timestamp, claimed.root);
                 let text = format!("peers claim head {head} (root {root}), and none of them delivered it");

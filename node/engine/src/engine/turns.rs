@@ -112,7 +112,7 @@ impl Engine {
             OwnTurn::Granted => Ok(()),
             _ if is_late() => Err("this machine installs in turn with others, and no seed is connected".to_owned()),
             OwnTurn::NotGranted(reason) if !reason.is_empty() => Err(reason.clone()),
-            _ => Err("the seed is asked whether it is the turn of this machine".to_owned()),
+            _ => Err("this machine has requested its turn from the seed".to_owned()),
         }
     }
 
@@ -226,7 +226,7 @@ impl Engine {
         let rate = self.fleet.rates.get_mut(peer);
         let before = self.turns.granted.get(peer).map(|turn| turn.since);
         let result = if rate.is_some_and(|rate| !rate.take(1, now.mono_ms)) {
-            Err("this machine says too much to the seed".to_owned())
+            Err("this machine sends too many messages to the seed".to_owned())
         } else if has_begun || before.is_some() {
             Ok(())
         } else {

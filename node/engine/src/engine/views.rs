@@ -167,9 +167,9 @@ impl Engine {
                 Some("the ticket of this machine is not for this product; ask for another one".to_owned())
             }
             DownloadStage::NeedManifest => {
-                Some(format!("asking {peers} {} for the piece list", if peers == 1 { "peer" } else { "peers" }))
+                Some(format!("asking {peers} {} for the manifest", if peers == 1 { "peer" } else { "peers" }))
             }
-            DownloadStage::Opening => Some("making room in the store".to_owned()),
+            DownloadStage::Opening => Some("allocating space in the store".to_owned()),
             DownloadStage::Refused { reason, retry_at_ms: _ } => Some(format!("it cannot be stored: {reason}")),
             DownloadStage::Fetching => {
                 let view = self.fetch.view(artifact)?;
@@ -180,7 +180,7 @@ impl Engine {
                     return Some(format!("none of {peers} connected peers has a piece of it yet"));
                 }
                 let silence =
-                    || format!("{} of {peers} connected peers hold some of it, and bring nothing", view.holders);
+                    || format!("{} of {peers} connected peers hold some of it, and send nothing", view.holders);
                 let is_silent = view.is_silent && view.rate_bytes_per_second == 0;
                 self.download_pause().or_else(|| is_silent.then(silence))
             }

@@ -170,7 +170,7 @@ impl Engine {
             seed.retry_at_ms = now.mono_ms + backoff_ms;
             let is_new = seed.error.replace(reason.to_owned()).is_none_or(|before| before != reason);
             if is_new {
-                let text = format!("{}: {reason}; it is asked again in {} s", seed.url, backoff_ms / 1_000);
+                let text = format!("{}: {reason}; retrying in {} s", seed.url, backoff_ms / 1_000);
                 self.emit(EventKind::WebSeedFailed, None, text);
             }
         }
@@ -197,7 +197,7 @@ impl Engine {
                 if is_needed || self.catalog.needed_files().contains(file) {
                     let reason: &str = match other {
                         MetaResponse::Refused { reason } => reason,
-                        _ => "it does not have what was asked for",
+                        _ => "it does not have the requested file",
                     };
                     self.back_off_web_seed(id, reason, now);
                 }
@@ -244,7 +244,7 @@ impl Engine {
         if !std::mem::replace(&mut seed.is_banned, true) {
             let reason = format!("it sent piece {piece}, or a part of it, which is not what was signed");
             let text = format!(
-                "{}: {reason}; remove the release there, and copy it again; this node asks again in an hour, or after `updraft install`",
+                "{}: {reason}; remove the release there, and copy it again; this node retries in an hour, or after `updraft install`",
                 seed.url
             );
             (seed.error, seed.retry_at_ms) = (Some(reason), now.mono_ms + BAN_PERIOD_MS);

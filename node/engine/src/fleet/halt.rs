@@ -182,7 +182,7 @@ pub fn evaluate(policy: &ChannelPolicy, tally: &InstallTally) -> Option<String> 
         silent => format!("; {silent} of these began to install it and never reported the end"),
     };
     let why = if halt == FAILED_EVERYWHERE {
-        "that always stops a rollout".to_owned()
+        "that always halts a rollout".to_owned()
     } else {
         format!("the limit is {} %", halt.failures_percent)
     };

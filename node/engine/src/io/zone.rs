@@ -18,7 +18,7 @@ pub struct ZoneOffsets {
 
 /// An offset that no wall clock has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no place is {0} seconds from UTC")]
+#[error("no time zone is {0} seconds from UTC")]
 pub struct InvalidOffset(i32);
 
 impl ZoneOffsets {

@@ -389,7 +389,7 @@ impl Catalog {
             }
             MetaFile::Evidence { sha256 } => {
                 if Digest::of(bytes) != *sha256 {
-                    return Err("the evidence is not the piece that was asked for".to_owned().into());
+                    return Err("the evidence is not the one that was requested".to_owned().into());
                 }
                 let evidence = Evidence::decode(bytes).map_err(|error| error.to_string())?;
                 self.add_evidence(&evidence, &mut change);

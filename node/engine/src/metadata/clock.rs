@@ -118,7 +118,7 @@ impl ClockState {
                 format!("the clock says {now}, but metadata signed at {signed_at} was verified; set the clock")
             }
             Self::Contradicted { signed_at } => format!(
-                "the clock says {now}, but the head in force was signed at {signed_at}: either this clock is behind, or the seed's was ahead"
+                "the clock says {now}, but the current head was signed at {signed_at}: either this clock is behind, or the seed's was ahead"
             ),
         }
     }

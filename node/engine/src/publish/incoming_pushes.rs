@@ -3,7 +3,7 @@
 //! ```text
 //! received ─▶ Checking ─▶ Admitting ─▶ Fetching ─▶ Signing ─▶ published
 //!                 ├────────────┴───────────┴──────────┴─▶ refused, or given up
-//!                 └─▶ Answering: the publisher asked only from which releases to make patches
+//!                 └─▶ Querying: the publisher only requests the base releases for its patches
 //! ```
 //!
 //! Until the signature of the publisher is verified, any peer could have sent the push. So each peer may have only one

@@ -140,7 +140,7 @@ impl WantedArtifacts {
             .map
             .values()
             .find(|entry| entry.download.manifest.sha256 == *sha256)
-            .ok_or("nobody wants this manifest")?;
+            .ok_or("this manifest was not requested")?;
         let manifest = Manifest::decode(bytes, sha256).map_err(|error| error.to_string())?;
         if *manifest.artifact() != entry.download.sha256 || manifest.length() != entry.download.length {
             return Err("the manifest is of another artifact than was signed".to_owned());

@@ -14,10 +14,10 @@ fn no_entry_climbs_out() {
 #[test]
 fn nothing_is_written_through_a_link() {
     let refused = tar_refusal(|tar| tar.entry(b'2', b"out", 0o777, b"..").file(b"out/evil", b"x"));
-    assert!(refused.starts_with("entry `out/evil` is not in its place"), "{refused}");
+    assert!(refused.starts_with("entry `out/evil` is out of order"), "{refused}");
     for again in [b'0', b'2', b'5'] {
         let refused = tar_refusal(|tar| tar.entry(b'2', b"out", 0o777, b"../evil").entry(again, b"out", 0o755, b"x"));
-        assert!(refused.starts_with("entry `out` is not in its place"), "{refused}");
+        assert!(refused.starts_with("entry `out` is out of order"), "{refused}");
     }
 }
 
@@ -68,7 +68,7 @@ fn an_artifact_that_was_cut_is_refused_wherever_that_was() {
     let whole = compress(&stream);
     for cut in 1..whole.len() {
         let refused = refusal(ArtifactFormat::TarZst, &whole[..cut]);
-        assert!(refused.contains("cut short") || refused.contains("not a sound archive"), "{cut}: {refused}");
+        assert!(refused.contains("cut short") || refused.contains("not a valid archive"), "{cut}: {refused}");
     }
     for cut in (0..stream.len()).step_by(512) {
         assert!(refusal(ArtifactFormat::TarZst, &compress(&stream[..cut])).contains("cut short"), "{cut}");

@@ -16,10 +16,10 @@ use crate::control::messages::ApiRequest;
 use crate::control::views::{InstallState, StatusView};
 
 const STEPS: [&str; 5] = [
-    "Machines send a release to each other",
-    "An update is a patch, not a download",
+    "Machines share a release peer to peer",
+    "A delta update downloads only a patch",
     "A bad release rolls itself back",
-    "A machine is shut out",
+    "A machine is revoked",
     "The seed is killed, and machines still update each other",
 ];
 
@@ -156,7 +156,7 @@ impl DemoScript<'_> {
 
     /// The canary tries a release that does not start. The other machines never get it.
     async fn bad_release(&mut self) -> Result<(), CommandError> {
-        self.print("machine-1 gets the next release first. One failure is enough to stop the rollout.")?;
+        self.print("machine-1 is the canary: it gets the next release first. One failure halts the rollout.")?;
         self.command("channel set hello --halt-min-reports 1").await?;
         self.publish("1.2.0", BAD_SETTINGS, " --rollout ring=first@now,100@+1h").await?;
         let published = Instant::now();
@@ -172,7 +172,7 @@ impl DemoScript<'_> {
         let channels = ApiRequest::Channels { product: None, channel: None };
         let reason = |view: ChannelsView| view.channels.into_iter().next()?.policy.pause_reason;
         let reason = self.fleet.poll(SEED, &channels, reason).await?;
-        self.print(format_args!("The seed stops the rollout before others get it: {reason}."))
+        self.print(format_args!("The seed halts the rollout before others get it: {reason}."))
     }
 
     async fn dead_seed(&mut self) -> Result<(), CommandError> {
@@ -193,7 +193,7 @@ impl DemoScript<'_> {
         self.await_release("1.3.0", late).await?;
         let installed = |status: StatusView| status.subscriptions.into_iter().next()?.installed;
         let version = self.fleet.poll(MACHINES[3], &STATUS, installed).await?;
-        self.print(format_args!("machine-4, which was shut out, still runs {version}."))
+        self.print(format_args!("machine-4, which was revoked, still runs {version}."))
     }
 
     /// Starts a three-minute rollout, and leaves the fleet running for the user to explore.

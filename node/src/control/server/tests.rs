@@ -254,7 +254,7 @@ async fn a_new_client_evicts_the_one_that_received_nothing_for_longest() {
     let (oldest, _call) = kept.remove(0);
     let error =
         spawn_blocking(move || oldest.finish::<IgnoredAny>()).await.expect("no panic").expect_err("it had to go");
-    assert!(matches!(error, ClientError::Refused(body) if body.message.contains("needed the place")));
+    assert!(matches!(error, ClientError::Refused(body) if body.message.contains("has evicted")));
     assert!(kept.iter().all(|(_, call)| !call.reply.is_closed()), "one was enough");
 }
 

@@ -117,6 +117,6 @@ fn set_status(state: ServiceState, code: u8) {
         process_id: None,
     };
     if let Some(Err(error)) = SERVICE.get().map(|service| service.set_service_status(status)) {
-        tracing::warn!(%error, "the service control manager cannot be told how this service is");
+        tracing::warn!(%error, "cannot report the status to the service control manager");
     }
 }

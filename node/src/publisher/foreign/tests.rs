@@ -232,7 +232,7 @@ fn a_zip_is_unpacked_with_its_links_modes_and_dates() {
     assert_eq!((found.permissions().mode() & 0o7777, found.mtime()), (0o755, 1_582_979_410));
     for damaged in [edited(zip.clone(), b"program", b"PROGRAM"), zip[..zip.len() - 30].to_vec()] {
         let refused = unpacked(ForeignFormat::Zip, &damaged).expect_err("refused").to_string();
-        assert!(refused.contains("not a sound archive") || refused.contains("cannot be used"), "{refused}");
+        assert!(refused.contains("not a valid archive") || refused.contains("cannot be used"), "{refused}");
     }
 }
 

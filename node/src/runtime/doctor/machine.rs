@@ -47,7 +47,7 @@ pub(super) fn units(facts: &NodeFacts<'_>, found: &mut FindingList) {
             Ok(()) => found.ok(format!("{unit} is there")),
             Err(reason) => found.problem(
                 reason,
-                "no release is started before that is seen to: make the unit, or correct `restart` in updraft.toml",
+                "no release is started before that is fixed: create the unit, or correct `restart` in updraft.toml",
             ),
         }
     }
@@ -160,7 +160,7 @@ pub(super) fn reachability(facts: &NodeFacts<'_>, found: &mut FindingList) {
         None | Some(Reachability::Unknown) => {}
         Some(Reachability::Open) => found.ok("peers of other networks reach this node"),
         Some(Reachability::Introduced) => {
-            found.ok("this node is behind a router; neighbours introduce it to others");
+            found.ok("this node is behind a router; other peers reach it by hole punching");
         }
         Some(Reachability::Closed) => found.warn(
             "peers behind other routers cannot reach this node: its router probably uses another port for each of them",

@@ -148,7 +148,7 @@ pub(crate) async fn stand_by(config: &NodeConfig, other: &OtherLeader) -> Result
                 since = Instant::now();
                 let reason = error.to_string();
                 if reason != last_error {
-                    tracing::warn!("this seed cannot see whether the other one is there: {reason}");
+                    tracing::warn!("this standby cannot check the leader's heartbeat: {reason}");
                     last_error = reason;
                 }
             }
@@ -247,7 +247,7 @@ fn prepare(
             let other = directory.as_ref().map(|storage| storage.repository).filter(|own| *own != backup.repository);
             if let Some(own) = other {
                 return Err(FailoverError::Refused(format!(
-                    "{address} has the repository {}, and this seed has {own}; give each a place of its own: s3://NAME/PLACE",
+                    "{address} has the repository {}, and this seed has {own}; give each a key prefix of its own: s3://NAME/PREFIX",
                     backup.repository
                 )));
             }

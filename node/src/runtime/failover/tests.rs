@@ -47,7 +47,7 @@ impl SeedPair {
     }
 
     async fn start(&self, name: &str) -> RunningNode {
-        start(self.config(name)).await.expect("it is in charge")
+        start(self.config(name)).await.expect("it is the leader")
     }
 
     async fn stop(&self, name: &str, node: RunningNode) {
@@ -114,12 +114,12 @@ async fn a_seed_that_takes_over_knows_everything_and_the_other_one_stays_quiet()
     let error = start_offline(pair.config("two")).await.expect_err("it lacks the key");
     assert!(error.to_string().contains("--bucket-key"), "{error}");
     pair.copy_key().await;
-    let error = start_offline(pair.config("two")).await.expect_err("another seed is in charge");
+    let error = start_offline(pair.config("two")).await.expect_err("another seed is the leader");
     assert_eq!(other_leader(error).address.to_string(), pair.store.bucket());
 
     take_over(&pair.config("two")).await.expect("the operator says so");
     let refused = pair.publish(&one, "1.1.0").await.expect_err("it has lost");
-    assert!(refused.message.contains("is in charge"), "{refused:?}");
+    assert!(refused.message.contains("is the leader"), "{refused:?}");
     one.lease_lost().await;
     pair.stop("one", one).await;
     let two = pair.start("two").await;
@@ -166,7 +166,7 @@ async fn closing_a_ticket_at_a_deposed_leader_reports_an_error() {
     pair.copy_key().await;
     take_over(&pair.config("two")).await.expect("the operator says so");
     let refused = one.request::<Value>(ApiRequest::Revoke(request)).await.expect_err("only this seed knows it");
-    assert!(refused.message.contains("is in charge"), "{refused:?}");
+    assert!(refused.message.contains("is the leader"), "{refused:?}");
     one.lease_lost().await;
     pair.stop("one", one).await;
 }
@@ -175,14 +175,14 @@ async fn closing_a_ticket_at_a_deposed_leader_reports_an_error() {
 async fn a_standby_takes_over_from_a_silent_leader_and_not_from_a_live_one() {
     let pair = SeedPair::new().await;
     let patient = |name| NodeConfig { take_over_after: Some(Duration::from_secs(8)), ..pair.config(name) };
-    let one = start(patient("one")).await.expect("it is in charge");
+    let one = start(patient("one")).await.expect("it is the leader");
     pair.copy_key().await;
-    let leader = other_leader(start(patient("two")).await.expect_err("another seed is in charge"));
+    let leader = other_leader(start(patient("two")).await.expect_err("another seed is the leader"));
     let config = patient("two");
     timeout(Duration::from_secs(10), stand_by(&config, &leader)).await.expect_err("it writes backups");
     pair.stop("one", one).await;
     stand_by(&config, &leader).await.expect("taken over");
-    let two = start(config).await.expect("it is in charge now");
+    let two = start(config).await.expect("it is the leader now");
     let status: Value = two.request(ApiRequest::Status { explain: false }).await.expect("answered");
     assert_eq!(status["signing"]["state"], "ready", "{status}");
     pair.stop("two", two).await;

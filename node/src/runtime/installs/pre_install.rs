@@ -64,7 +64,7 @@ fn refused_since(state: &StateDb, directory: &str, refused: &str, max_delay_s: u
         _ => now,
     };
     if let Err(error) = state.put_fact(&key, &(refused, since)) {
-        tracing::warn!(%error, "it is not remembered since when the program of `ask` says no");
+        tracing::warn!(%error, "the time since which the pre-install hook refuses could not be saved");
     }
     since
 }

@@ -48,7 +48,7 @@ impl LifetimeTraffic {
     /// Continues from the totals that earlier runs saved.
     pub(in crate::runtime) fn restore(state: &StateDb) -> Self {
         let before = state.fact(KEY).unwrap_or_else(|error| {
-            tracing::warn!(%error, "what was moved before is not known any more");
+            tracing::warn!(%error, "the traffic totals of earlier runs cannot be read");
             None
         });
         Self::new(before.unwrap_or_else(|| LifetimeView::new(wall_clock())))

@@ -91,7 +91,7 @@ impl RecentlyVerified {
 impl ArtifactHandle {
     /// Modification time of the data file. For callers that read the file by its path and must stop if it changes.
     pub(crate) fn modified(&self) -> Result<SystemTime, StoreError> {
-        fs::metadata(&self.data).and_then(|metadata| metadata.modified()).map_err(StoreError::io("look at", &self.data))
+        fs::metadata(&self.data).and_then(|metadata| metadata.modified()).map_err(StoreError::io("inspect", &self.data))
     }
 
     /// Checks that the bytes in `range` may be sent, for callers that read the file by its path. Fails if they are not

@@ -12,12 +12,14 @@ impl StateError {
     fn remedy(&self) -> Option<&'static str> {
         let Self::Database(error) = self else { return None };
         match error.sqlite_error_code()? {
-            ErrorCode::DiskFull => Some("make room on the disk of"),
-            ErrorCode::SystemIoFailure => Some("see that there is room, and no fault, on the disk of"),
+            ErrorCode::DiskFull => Some("free some space on the disk of"),
+            ErrorCode::SystemIoFailure => Some("free some space, or check for faults, on the disk of"),
             ErrorCode::ReadOnly | ErrorCode::PermissionDenied | ErrorCode::CannotOpen => {
-                Some("see that the node may write in")
+                Some("check that the node may write in")
             }
-            ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked | ErrorCode::OutOfMemory => Some("see what else uses"),
+            ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked | ErrorCode::OutOfMemory => {
+                Some("check what else uses")
+            }
             _ => None,
         }
     }
@@ -29,7 +31,7 @@ impl StateError {
 
     /// Advice for the operator about the database in `directory`.
     pub(crate) fn advice(&self, directory: &Path) -> String {
-        format!("{} '{}'", self.remedy().unwrap_or("see what else uses"), directory.display())
+        format!("{} '{}'", self.remedy().unwrap_or("check what else uses"), directory.display())
     }
 
     /// The error of a statement on a full disk.

@@ -63,7 +63,7 @@ impl ControlOutbox {
     pub(super) fn push(&self, frame: Vec<u8>) -> Result<(), QueueFull> {
         let mut queue = lock(&self.queue);
         if queue.closed {
-            return Ok(()); // The session is over; nobody misses the frame.
+            return Ok(()); // The session is over; the frame is not needed.
         }
         if queue.frames.len() >= MAX_FRAMES || queue.bytes + frame.len() > MAX_BYTES {
             return Err(QueueFull);

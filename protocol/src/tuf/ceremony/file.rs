@@ -47,7 +47,7 @@ impl Ceremony {
         if ceremony.encode() == bytes {
             Ok(ceremony)
         } else {
-            Err(malformed("it is not written in its one encoding".to_owned()))
+            Err(malformed("it is not in its canonical encoding".to_owned()))
         }
     }
 
