@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Clean machines for `tests/packages` and `tests/pages`: containers with a systemd of their own, in a network of their own.
 # They need root, debootstrap and systemd-nspawn.
 #

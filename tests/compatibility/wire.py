@@ -7,7 +7,6 @@ import ssl
 import threading
 from collections import defaultdict
 from contextlib import suppress
-from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -157,13 +156,13 @@ def messages(said):
     """The messages of a connection, each with its kind."""
     for name, both in streams(said):
         if name == "credential":
-            yield from zip(("credential", "answer"), (next(frames(data)) for data in both))
+            yield from zip(("credential", "answer"), (next(frames(data)) for data in both), strict=True)
         elif name == "/updraft/transfer/1/control":
             yield from (("control", frame) for data in both for frame in frames(data) if frame)
         elif name == "/updraft/transfer/1/data":
             yield from (("block", data[:16]) for data in both if data)
         elif name == "/updraft/meta/1":
-            yield from ((kind, next(frames(data))) for kind, data in zip(("question", "reply"), both) if data)
+            yield from ((kind, next(frames(data))) for kind, data in zip(("question", "reply"), both, strict=True) if data)
         elif name.startswith("/meshsub/"):
             rpcs = [rpc for data in both for rpc in parts(data)]
             yield from (("head", data) for rpc in rpcs for sent in field(rpc, 2) for data in field(sent, 2))
