@@ -5,8 +5,8 @@ groups:
       - alert: UpdraftChannelPaused
         expr: updraft_channel_paused == 1
         annotations:
-          summary: "{{ $labels.product }}:{{ $labels.channel }} is paused"
-          description: "`updraft fleet` at the seed says why. `updraft channel resume` continues."
+          summary: "{{ $labels.product }}:{{ $labels.channel }} is paused or halted"
+          description: "`updraft fleet` at the seed says why. `updraft channel resume` resumes the rollout."
       - alert: UpdraftInstallsFail
         expr: sum by (product, channel) (updraft_fleet_nodes{state="failed"}) > 0
         for: 5m
@@ -17,7 +17,7 @@ groups:
         expr: sum by (product, channel) (updraft_fleet_nodes{gate="machine"}) > 0
         for: 15m
         annotations:
-          summary: "{{ $value }} machines have no room or no permission for {{ $labels.product }}"
+          summary: "{{ $value }} machines lack free space or permissions for {{ $labels.product }}"
           description: "`updraft fleet --gate machine` at the seed lists them, with the reasons."
       - alert: UpdraftSeedDown
         expr: absent(updraft_fleet_gone)
@@ -29,7 +29,7 @@ groups:
         expr: updraft_fleet_gone > 0
         for: 5m
         annotations:
-          summary: "{{ $value }} machines do not connect any more"
+          summary: "{{ $value }} machines no longer connect"
           description: "`updraft fleet --state gone` at the seed lists them. `updraft fleet forget` removes one."
       - alert: UpdraftRoleExpires
         expr: updraft_role_expires_in_seconds{role!~"timestamp|snapshot|channels|members"} < 30 * 86400
@@ -43,13 +43,13 @@ groups:
         expr: updraft_head_expires_in_seconds < 4 * 86400
         for: 15m
         annotations:
-          summary: "{{ $labels.instance }} installs nothing new in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }} will stop installing: its metadata expires in {{ $value | humanizeDuration }}"
           description: "The seed does not sign, or the machine cannot reach a peer."
       - alert: UpdraftNoNews
         expr: updraft_head_age_seconds > 86400
         for: 15m
         annotations:
-          summary: "{{ $labels.instance }} has had no news from the seed for a day"
+          summary: "{{ $labels.instance }} has had no new metadata from the seed for a day"
       - alert: UpdraftClockWrong
         expr: updraft_clock_trusted == 0
         for: 5m

@@ -1,4 +1,4 @@
-// Talks to `updraft dashboard`, which passes requests on to the node.
+// HTTP client for `updraft dashboard`, which forwards requests to the node.
 
 // A failure that the page shows.
 class Problem extends Error {
@@ -8,7 +8,7 @@ class Problem extends Error {
   }
 }
 
-// Browsers keep this to one port. They would send a cookie to all ports of a host.
+// Name of the access key in local storage, which is scoped to one port. Browsers would send a cookie to all ports of a host.
 const KEY = 'updraft-key';
 const TIMEOUT_MS = 20_000;
 
@@ -20,10 +20,10 @@ async function send(path, options) {
     response = await fetch(path, { headers, signal: AbortSignal.timeout?.(TIMEOUT_MS), ...options });
   } catch ({ name }) {
     throw new Problem(name === 'TimeoutError'
-      ? `No answer came for ${TIMEOUT_MS / 1000} s. The node is busy, or the connection to its machine is gone.`
-      : 'The program updraft dashboard does not answer. Start it again.');
+      ? `The request timed out after ${TIMEOUT_MS / 1000} s. The node is busy, or the connection to its machine is lost.`
+      : 'The program updraft dashboard does not respond. Start it again.');
   }
-  const answer = await response.json().catch(() => ({ error: `The answer cannot be read (${response.status}).` }));
+  const answer = await response.json().catch(() => ({ error: `The response cannot be read (${response.status}).` }));
   if (!response.ok) throw new Problem(answer.error, response.status === 401);
   return answer;
 }
@@ -36,7 +36,7 @@ export function post(path, body) {
   return send(path, { method: 'POST', body: JSON.stringify(body) });
 }
 
-// Exchanges the code in the address, if there is one. An address that was opened before still works in the same browser.
+// Exchanges the one-time code in the URL, if any, for a key. A URL that was opened before still works in the same browser.
 export async function login() {
   const code = new URLSearchParams(location.hash.slice(1)).get('code');
   if (!code) return;

@@ -1,4 +1,4 @@
-// The page: five questions, each with its answer. What it shows follows from its address and the node's last answers.
+// The page: five questions, each with its answer. Its content follows from the URL and the node's last responses.
 
 import { get, login, post } from './api.js';
 import { prose } from './command.js';
@@ -16,11 +16,11 @@ import * as why from './view-why.js';
 const VIEWS = { runs, rollout, why, bytes, soon };
 
 const REFRESH_MS = 2_000;
-// The doctor reads files.
+// Interval between runs of `doctor`. It is long because `doctor` reads files.
 const EXAMINE_MS = 60_000;
 const TYPING_MS = 150;
 
-// What the node answered last. `null`: nothing yet.
+// The node's last responses, or `null` before the first.
 let overview = null;
 let examined = { at: -Infinity };
 let warnings;
@@ -37,7 +37,7 @@ async function examine() {
   return examined;
 }
 
-// Asks for what the view needs, shows it, and comes back later.
+// Requests the data of the view, renders it, and schedules the next refresh.
 async function refresh() {
   clearTimeout(timer);
   newest += 1;
@@ -48,7 +48,7 @@ async function refresh() {
       get(`/v1/fleet${link(query)}`), get('/v1/status?explain=true'), get('/v1/channels'), get('/v1/releases'), get('/v1/history?limit=8'), examine()]);
     if (turn !== newest) return;
     overview = { fleet, status, channels, releases, history, findings, may_change, as_of: fleet.as_of };
-    // What the node warns of, the doctor knows, too, and what to do.
+    // When the node's warnings change, run `doctor` again: it has the advice for them.
     const news = JSON.stringify([status.second_seed, status.warnings]);
     if (news !== warnings) examined.at = -Infinity;
     warnings = news;
@@ -65,7 +65,7 @@ async function refresh() {
 
 function complain(problem) {
   if (problem.isUnknown) {
-    // What was known is not kept up to date any more.
+    // Without a key, the data can no longer be refreshed.
     overview = null;
     for (const id of ['problem', 'urgent', 'questions', 'facts']) show(document.getElementById(id));
     show(document.getElementById('view'),
@@ -76,7 +76,7 @@ function complain(problem) {
         h('p', { class: 'muted' }, 'Each address works once. This browser then stays signed in until the command ends.')));
     return;
   }
-  const since = overview ? ` The page shows what was known ${when(overview.as_of, new Date())}.` : '';
+  const since = overview ? ` The page shows data as of ${when(overview.as_of, new Date())}.` : '';
   document.body.classList.add('stale');
   show(document.getElementById('problem'), h('p', { class: 'banner' }, icon('warning'), h('span', {}, prose(`${problem.message.replace(/\.$/, '')}.${since}`))));
 }
@@ -95,7 +95,7 @@ function render() {
       h('span', { class: 'question' }, view.QUESTION),
       h('span', { class: 'short' }, view.SHORT),
       h('span', { class: 'reply' }, text))));
-  // A phone has no room for the answers to all questions.
+  // A phone's screen is too small for the answers to all questions.
   const urgent = answers.find(({ tone }) => tone === 'bad');
   show(document.getElementById('urgent'), urgent && urgent.name !== ask
     && h('a', { class: 'banner', href: link({ ask: urgent.name }) }, icon('warning'), h('span', {}, `${urgent.view.QUESTION} ${urgent.text}`)));
@@ -109,20 +109,20 @@ function render() {
   show(document.getElementById('view'), h('h1', {}, view.QUESTION), view.render(overview, parameters()));
 }
 
-// Goes to another address of this page.
+// Navigates to another URL of this page.
 function go(address, { replace = false } = {}) {
   history[replace ? 'replaceState' : 'pushState'](null, '', address);
   arrive();
 }
 
-// Shows what the address says. What was asked for another view, or another machine, is not shown here.
+// Renders the view that the URL names. Drops the machines that were loaded for another view or machine.
 function arrive() {
   const { ask, name } = parameters();
   if (place !== `${ask} ${name}`) {
     place = `${ask} ${name}`;
     if (overview) {
       overview.fleet.nodes = null;
-      // So that a screen reader reads the answer.
+      // Move the focus, so that a screen reader reads the answer.
       document.getElementById('answer').focus({ preventScroll: true });
     }
     window.scrollTo(0, 0);
@@ -144,7 +144,7 @@ async function copy(button) {
   try {
     await navigator.clipboard.writeText(button.dataset.copy);
   } catch {
-    // The browser does not permit it. The reader can copy what is selected.
+    // The browser denies clipboard access. Select the text, so that the user can copy it.
     getSelection().selectAllChildren(button.previousElementSibling);
     return;
   }
@@ -152,11 +152,11 @@ async function copy(button) {
   setTimeout(() => button.classList.remove('copied'), 1500);
 }
 
-// What a change of a channel is called, and what it does. PREVIOUS is replaced.
+// Name and description of each change of a channel. PREVIOUS is replaced.
 const CHANGES = {
   pause: ['Pause', 'No machine installs from this channel until somebody resumes it. Machines that have the release keep it.'],
-  resume: ['Resume', 'The stages go on where they stopped. If this release has failed, more machines get it now.'],
-  back: ['Go back', 'All machines go back to PREVIOUS now, also outside of maintenance windows.'],
+  resume: ['Resume', 'The stages continue where they were paused. If this release has failed, more machines get it now.'],
+  back: ['Roll back', 'All machines roll back to PREVIOUS now, even outside maintenance windows.'],
 };
 
 function change({ product, channel, previous, change }) {
@@ -171,7 +171,7 @@ function change({ product, channel, previous, change }) {
   reason.value = '';
   show(refusal);
   yes.disabled = false;
-  // The dialog stays until the node has done it, or said why not.
+  // The dialog stays open until the node has applied the change, and shows a refusal.
   form.onsubmit = async (event) => {
     if (event.submitter !== yes) return;
     event.preventDefault();
@@ -219,7 +219,7 @@ window.addEventListener('popstate', arrive);
 window.addEventListener('hashchange', () => location.hash.startsWith('#code=') && location.reload());
 document.addEventListener('visibilitychange', () => {
   if (document.hidden) return;
-  // What it shows may be of yesterday.
+  // The data of a tab that was hidden may be stale.
   document.body.classList.add('stale');
   refresh();
 });

@@ -4,7 +4,7 @@ import { h } from './dom.js';
 import { when } from './format.js';
 
 const HEIGHT = 170;
-// What a label of the time axis needs, in percent of the width.
+// Width of a label of the time axis, in percent of the chart's width.
 const ROOM = 22;
 
 // `stages`: `{ percent, at }`. `installs`: times, each with the number of machines that had installed by then.
@@ -25,7 +25,7 @@ export function rolloutChart({ start, stages, installs, machines, now }) {
   };
   const allowed = steps(stages.map(({ percent, at }) => [at, percent / 100]), 100);
   const done = steps(installs.map(([time, number]) => [time, number / machines]), x(now));
-  // A label that has no room is left out.
+  // A label that does not fit is left out.
   let end = -ROOM;
   const label = (stage) => {
     const place = x(stage.at);

@@ -1,4 +1,4 @@
-// Commands: this page shows them to copy, and the command line acts. Some texts of nodes have commands in them.
+// Commands that the user can copy to a terminal. Some messages of nodes contain commands, too.
 
 import { h } from './dom.js';
 import { readable } from './format.js';
@@ -8,9 +8,9 @@ export function command(text, line) {
     h('code', {}, line), h('button', { type: 'button', 'data-copy': line, 'aria-label': `Copy the command ${line}` }, 'Copy'));
 }
 
-// What ends a pause. After failures, the same release would only fail again.
+// The command that resumes a channel. After failures, the same release would only fail again.
 export function resume({ product, channel }, hasFailed) {
-  const text = hasFailed ? 'Publish a fixed release first. Then run at the seed:' : 'To go on, run at the seed:';
+  const text = hasFailed ? 'Publish a fixed release first. Then run at the seed:' : 'To resume, run at the seed:';
   return command(text, `updraft channel resume ${product}:${channel}`);
 }
 
@@ -21,7 +21,7 @@ export function hint(text) {
   return command(found[1] ? `${found[1]}:` : null, found[2]);
 }
 
-// A sentence of a node as people read it: times, and commands, which are between backquotes.
+// Formats a message of a node: its times, and its commands, which are between backquotes.
 export function prose(text, now) {
   const parts = (now ? readable(text, now) : text).split('`');
   return parts.map((part, at) => (at % 2 === 1 && at < parts.length - 1 ? h('code', {}, part) : part));

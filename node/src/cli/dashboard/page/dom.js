@@ -2,7 +2,7 @@
 
 const SVG = new Set(['svg', 'use', 'g', 'path', 'rect', 'line', 'text', 'circle']);
 
-// An element. Text stays text: nothing here reads HTML.
+// Creates an element. Text is never parsed as HTML.
 export function h(tag, attributes, ...children) {
   const element = SVG.has(tag)
     ? document.createElementNS('http://www.w3.org/2000/svg', tag)
@@ -44,7 +44,7 @@ function match(parent, wanted) {
 
 function change(there, node) {
   for (const { name } of [...there.attributes]) {
-    // Only the reader opens and closes details.
+    // Only the user opens and closes a `details` element.
     if (!node.hasAttribute(name) && name !== 'open') there.removeAttribute(name);
   }
   for (const { name, value } of node.attributes) {

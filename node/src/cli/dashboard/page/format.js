@@ -51,7 +51,7 @@ export function when(time, now) {
   return Math.abs(days) < 7 ? `${WEEKDAY.format(at)} ${CLOCK.format(at)}` : DATE.format(at);
 }
 
-// A sentence of the node, with times as people read them.
+// Replaces the timestamps in a message of the node with readable times.
 export function readable(text, now) {
   return text.replace(/\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/g, (time) => when(time, now));
 }

@@ -1,4 +1,4 @@
-// The machines: how many are alike, and the table with search and filters.
+// The machines: their counts, and the table with search and filters.
 
 import { prose } from './command.js';
 import { h, icon } from './dom.js';
@@ -6,7 +6,7 @@ import { count, duration, plural, secondsBetween, when } from './format.js';
 import { changed, link } from './url.js';
 import { STATES, explain } from './words.js';
 
-// Machines of one page of the table.
+// Number of machines on one page of the table.
 const PAGE = 50;
 
 // Parameters of this page that are those of `GET /v1/fleet`, too.
@@ -79,7 +79,7 @@ function reason(node, product, now) {
 
 const URGENCY = Object.keys(STATES);
 
-// A machine is one row, whatever it has. The reason is that of the product which needs somebody most.
+// A machine is one row, however many products it has. The reason is that of the product in the most urgent state.
 function row(node, now) {
   const [worst = { state: node.state }] = [...node.products].sort((a, b) => URGENCY.indexOf(a.state) - URGENCY.indexOf(b.state));
   const isOne = node.products.length < 2;
@@ -102,7 +102,7 @@ function heading([text, sort], parameters) {
 }
 
 function rows({ nodes, as_of }, parameters) {
-  if (nodes.length === 0) return h('p', { class: 'empty' }, 'No machine is like this.');
+  if (nodes.length === 0) return h('p', { class: 'empty' }, 'No machine matches.');
   return h('table', { role: 'table' },
     h('thead', { role: 'rowgroup' }, h('tr', { role: 'row' }, COLUMNS.map((column) => heading(column, parameters)))),
     h('tbody', { role: 'rowgroup' }, nodes.map((node) => row(node, as_of))));
@@ -118,7 +118,7 @@ function pages({ nodes, nodes_matching }, parameters) {
     first + PAGE < nodes_matching && h('a', { href: changed({ page: page + 1 }), rel: 'next' }, 'Next'));
 }
 
-// The table. `top`: what is above its rows.
+// The table. `top` is shown above its rows.
 export function table({ fleet }, parameters, top = search(parameters)) {
   return h('section', { class: 'machines', 'aria-label': 'Machines' },
     top,

@@ -1,4 +1,4 @@
-// Where the bytes came from, and what they cost: what left the seed, compared with one download for each machine.
+// The traffic view: the sources of the bytes, and the seed's upload compared with one download for each machine.
 
 import { h } from './dom.js';
 import { bytes, count, percent, when } from './format.js';
@@ -7,7 +7,7 @@ import { isPeer } from './machines.js';
 export const QUESTION = 'Where did the bytes come from, and what did they cost?';
 export const SHORT = 'Bytes';
 
-// The newest release first. The last row has all that has none of its own, so that the rows add up.
+// The newest release first. The last row sums up everything else, so that the rows add up.
 function releases({ releases, others }) {
   const rows = releases.map((row) => ({ ...row, name: [h('b', {}, row.product), ` ${row.version}`] })).reverse();
   return others.bytes_sent + others.installs > 0 ? [...rows, { ...others, name: 'Older releases, other files' }] : rows;
@@ -27,7 +27,7 @@ function sources(lifetime) {
   return [
     ['from other machines', lifetime.bytes_from_peers],
     ['from the seed', lifetime.bytes_from_seed],
-    ['from HTTP servers', lifetime.bytes_from_web_seeds],
+    ['from web seeds', lifetime.bytes_from_web_seeds],
     ['on the disk already', lifetime.bytes_reused],
   ];
 }

@@ -1,4 +1,4 @@
-// Is the rollout healthy: each channel, those that need a look first.
+// The rollout view: the health of each channel, the worst first.
 
 import { rolloutChart } from './chart.js';
 import { h, icon } from './dom.js';
@@ -10,22 +10,22 @@ import { link } from './url.js';
 export const QUESTION = 'Is the rollout healthy?';
 export const SHORT = 'Rollout';
 
-// Percent of failures from which on a channel without an automatic pause needs a look.
+// Failure rate, in percent, at which a channel without an automatic halt gets a warning.
 const MANY = 10;
 
-// How a channel does: `bad`, `warn`, `busy` or `good`, and why.
+// The health of a channel: `bad`, `warn`, `busy` or `good`, and why.
 function verdict(row, states, now) {
   const { paused, pause_reason, paused_at, outcomes, halt, rollout_percent, version, is_urgent } = row;
   if (!version) return { tone: 'good', title: 'No release yet' };
   if (paused) return { tone: 'bad', title: paused_at ? `Paused since ${when(paused_at, now)}` : 'Paused', text: pause_reason ?? 'No machine installs from this channel.' };
   const { votes = 0, votes_failed = 0 } = outcomes ?? {};
-  // Votes begin anew when somebody resumes the channel. Machines on which the release failed remain.
+  // Votes are reset when an operator resumes the channel. Machines on which the release failed remain.
   const { failed = 0, current = 0 } = states;
   const share = Math.max(votes > 0 ? votes_failed / votes : 0, failed > 0 ? failed / (failed + current) : 0);
   if (share > 0 && 100 * share >= (halt ? halt.failures_percent / 2 : MANY)) return { tone: 'warn', title: 'Many failures' };
   const title = failed > 0 ? 'Few failures' : 'Healthy';
-  const isOnTheWayBack = is_urgent && Object.keys(states).some((state) => state !== 'current');
-  return { tone: rollout_percent < 100 || isOnTheWayBack ? 'busy' : 'good', title: is_urgent ? 'All go back to this release' : title };
+  const isRollingBack = is_urgent && Object.keys(states).some((state) => state !== 'current');
+  return { tone: rollout_percent < 100 || isRollingBack ? 'busy' : 'good', title: is_urgent ? 'All machines roll back to this release' : title };
 }
 
 const ORDER = ['bad', 'warn', 'busy', 'good'];
@@ -61,8 +61,8 @@ function failures({ outcomes, halt }) {
   if (!outcomes) return null;
   const { votes, votes_failed } = outcomes;
   const enough = halt?.min_reports > 1 ? `, once ${count(halt.min_reports)} machines have reported` : '';
-  const limit = `The seed pauses the rollout ${halt ? `at ${halt.failures_percent} %${enough}, or ` : ''}if it fails on all of at least 3 machines.`;
-  const share = votes > 0 ? `It failed on ${count(votes_failed)} of ${plural(votes, 'machine')} that the seed goes by. ` : '';
+  const limit = `The seed halts the rollout ${halt ? `at ${halt.failures_percent} %${enough}, or ` : ''}if it fails on all of at least 3 machines.`;
+  const share = votes > 0 ? `Failed on ${count(votes_failed)} of ${count(votes)} machines that count for the automatic halt. ` : '';
   return h('p', {}, share, limit);
 }
 
@@ -79,13 +79,13 @@ function nextStage({ rollout: { stages: shares = [], labels = [] }, paused }, no
   return next && !paused && h('p', {}, 'Next: ', h('b', {}, next.who), ` ${when(next.at, now)}.`);
 }
 
-// The stages as they come if a pause ends now: it stops their clock.
+// The stages as they would be if the channel resumed now. A pause stops their clock.
 export function stagesIn({ rollout: { stages = [] }, paused_at }, now) {
   const later = (at) => new Date(Date.parse(at) + Date.parse(now) - Date.parse(paused_at)).toISOString();
   return stages.map((stage) => (Date.parse(stage.at) > Date.parse(paused_at) ? { ...stage, at: later(stage.at) } : stage));
 }
 
-// Who may install now, such as "10 %, machines with ring=lab".
+// The machines that may install now, such as "10 %, machines with ring=lab".
 function allowed({ rollout_percent, rollout: { labels = [] }, paused_at }, now) {
   const begun = labels.filter(({ at }) => Date.parse(at) <= Date.parse(paused_at ?? now));
   return [`${rollout_percent} %`, ...begun.map(withLabel)].join(', ');
@@ -96,19 +96,19 @@ function button(row, change, name, text) {
   return h('button', { type: 'button', class: change !== 'resume' && 'danger', 'data-change': JSON.stringify({ product, channel, previous, change }) }, icon(name), text);
 }
 
-// What can be done about a channel here, if that is allowed.
+// Buttons that change a channel, if changes are allowed.
 function changes(row, mayChange) {
   const { paused, previous } = row;
   return mayChange && h('p', { class: 'changes' },
     paused ? button(row, 'resume', 'current', 'Resume') : button(row, 'pause', 'blocked', 'Pause'),
-    previous && button(row, 'back', 'failed', `Back to ${previous}`));
+    previous && button(row, 'back', 'failed', `Roll back to ${previous}`));
 }
 
-// What can be done about it at the seed.
+// Commands that change a channel at the seed.
 export function commands({ product, channel, paused, previous }, hasFailed) {
   return [
-    paused ? resume({ product, channel }, hasFailed) : command('To stop it, run at the seed:', `updraft channel pause ${product}:${channel}`),
-    previous && command(`To go back to ${previous} everywhere:`, `updraft channel back ${product}:${channel}`),
+    paused ? resume({ product, channel }, hasFailed) : command('To pause the rollout, run at the seed:', `updraft channel pause ${product}:${channel}`),
+    previous && command(`To roll back to ${previous} everywhere:`, `updraft channel rollback ${product}:${channel}`),
   ];
 }
 
@@ -171,7 +171,7 @@ export function render(overview) {
     h('p', { class: 'lead' }, summary(all, isPeer(overview))),
     h('ul', { class: 'rollouts' }, all.map((channel) => card(channel, overview))),
     overview.history.length > 0 && h('section', {},
-      h('h2', {}, 'What happened'),
+      h('h2', {}, 'History'),
       h('ul', { class: 'history' }, overview.history.slice(0, 8).map((entry) =>
         h('li', {}, h('time', { datetime: entry.at }, when(entry.at, overview.as_of)), h('span', {}, prose(entry.text, overview.as_of)))))),
   ];
@@ -182,7 +182,7 @@ function summary(all, isPeer) {
   const name = `${worst.row.product} ${worst.row.version}`;
   return {
     bad: `No. ${name} is paused.`,
-    warn: isPeer ? `No. ${name} failed on this machine.` : `Look at ${name}: it failed on too many machines.`,
+    warn: isPeer ? `No. ${name} failed on this machine.` : `Check ${name}: it failed on too many machines.`,
     busy: isPeer
       ? `Yes. ${worst.row.rollout_percent} % of the machines may install ${name}.`
       : `Yes. ${name} is on its way: ${percent(worst.states.current ?? 0, worst.machines)} of the machines have it.`,

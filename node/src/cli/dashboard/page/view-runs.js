@@ -1,4 +1,4 @@
-// Who runs what: the versions of each channel, then the machines.
+// The inventory view: the versions of each channel, then the machines.
 
 import { h } from './dom.js';
 import { count, percent, plural } from './format.js';
@@ -9,7 +9,7 @@ export const QUESTION = 'Who runs what?';
 export const SHORT = 'Runs';
 export const machines = query;
 
-// Machines that are not gone, and those of them that have every release.
+// Machines that are not gone, and those of them that are up to date.
 function totals({ fleet }) {
   const { gone = 0, current = 0 } = fleet.states;
   return { all: Object.values(fleet.states).reduce((sum, number) => sum + number, -gone), current };
@@ -57,12 +57,12 @@ export function render(overview, parameters) {
     return [h('p', { class: 'lead' }, 'This machine follows ', h('b', {}, plural(channels.length, 'channel')), '.'), table(overview, parameters, null)];
   }
   if (overview.fleet.nodes_known === 0) {
-    return h('p', { class: 'lead' }, 'No machine has joined yet. ', h('code', {}, 'updraft ticket'), ' at the seed prints the ticket with which machines join.');
+    return h('p', { class: 'lead' }, 'No machine has joined yet. ', h('code', {}, 'updraft ticket'), ' at the seed prints a ticket to enrol machines.');
   }
   const { all, current } = totals(overview);
   return [
     h('p', { class: 'lead' }, all === 0
-      ? 'No machine that connects runs a release.'
+      ? 'No active machine runs a release.'
       : [h('b', {}, `${count(current)} of ${count(all)}`), ' machines run the newest release of their channel.']),
     h('ul', { class: isFiltered(parameters) ? 'cards filtered' : 'cards' }, channels.map((channel) => card(channel, parameters))),
     table(overview, parameters),

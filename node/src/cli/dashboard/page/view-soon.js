@@ -1,4 +1,4 @@
-// What to do soon: what the doctor found, and what the fleet needs.
+// The to-do view: the findings of `doctor`, and the fleet's problems.
 
 import { hint, prose } from './command.js';
 import { h, icon } from './dom.js';
@@ -31,7 +31,7 @@ function tasks(overview) {
   for (const { product, channel, counts } of fleet.channels) {
     const number = (state) => counts.reduce((sum, row) => sum + (row.state === state && row.gate !== 'pause' ? row.nodes : 0), 0);
     machines(number('failed'), `could not install the new release of ${product} ${channel}`, { product, channel, state: 'failed' });
-    machines(number('blocked'), `cannot update ${product} ${channel} before a person acts`, { product, channel, state: 'blocked' });
+    machines(number('blocked'), `cannot update ${product} ${channel} until an operator acts`, { product, channel, state: 'blocked' });
   }
   machines(fleet.states.gone ?? 0, 'did not connect for a long time', { state: 'gone' });
   for (const { level, text, hint: todo } of findings.filter(({ level }) => level !== 'ok')) {

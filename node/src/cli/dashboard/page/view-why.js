@@ -1,4 +1,4 @@
-// Why a machine does not update, and when it will: one machine, or all that share a reason.
+// The troubleshooting view: why and until when one machine waits, or all machines that share a reason.
 
 import { command, prose } from './command.js';
 import { h, icon } from './dom.js';
@@ -10,7 +10,7 @@ import { PERSON, explain } from './words.js';
 export const QUESTION = 'Why is this machine not updating, and when will it?';
 export const SHORT = 'Why';
 
-// Whoever searches for a machine that is up to date finds it, too.
+// The query for this view. A search also finds machines that are up to date.
 export function machines(parameters) {
   return parameters.name ? { name: parameters.name, limit: 1 } : { ...query(parameters), outdated: !parameters.search };
 }
@@ -44,17 +44,17 @@ function group(reason, { product, channel }, now) {
         h('span', { class: 'muted' }, ` ${product} ${channel}`)),
       reason.reason && h('p', { class: 'said' }, prose(reason.reason, now)),
       line ? command(todo, line) : h('p', { class: 'muted' }, todo)),
-    h('p', { class: 'time' }, time ? ['Updates ', h('b', {}, time)] : { offline: 'When they connect', failed: 'At the next try', waiting: 'By itself' }[reason.state] ?? (PERSON.includes(reason.state) && 'Not by itself')));
+    h('p', { class: 'time' }, time ? ['Updates ', h('b', {}, time)] : { offline: 'When they connect', failed: 'At the next retry', waiting: 'Automatically' }[reason.state] ?? (PERSON.includes(reason.state) && 'Needs an operator')));
 }
 
-// What one machine says about one product.
+// The report of one machine about one product.
 function story(node, product, { channels, status, as_of: now }) {
   const { state, reason, opens_at, runs, last } = product;
   const isThis = (row) => row.product === product.product && row.channel === product.channel;
   const { title, todo, command: line } = explain({ ...product, id: node.peer_id });
   const answer = opens_at
     ? ['It updates ', h('b', {}, when(opens_at, now)), `, in ${duration(secondsBetween(now, opens_at))}.`]
-    : { current: 'It is up to date.', failed: 'At the next try, if the problem is solved by then.', installing: 'It is updating now.', waiting: 'As soon as nobody is in its way.', offline: 'When it connects again.', gone: 'Nobody knows: it does not connect.' }[state] ?? 'Not before somebody acts.';
+    : { current: 'It is up to date.', failed: 'At the next retry, if the problem is solved by then.', installing: 'It is updating now.', waiting: 'Automatically, as soon as nothing blocks it.', offline: 'When it connects again.', gone: 'Unknown: the machine does not connect.' }[state] ?? 'Not until an operator acts.';
   // Only the machine itself knows all its gates, and only a seed notes when an install ended.
   const isHere = node.peer_id === status.peer_id;
   const conditions = isHere && status.subscriptions.find(isThis)?.gates;
@@ -72,7 +72,7 @@ function story(node, product, { channels, status, as_of: now }) {
 }
 
 function gates(gates, now) {
-  const text = { open: 'met', waiting: 'opens by itself', closed: 'closed' };
+  const text = { open: 'met', waiting: 'opens automatically', closed: 'closed' };
   return h('details', { open: true }, h('summary', {}, 'Every condition for an install'),
     h('ul', { class: 'gates' }, gates.map(({ gate, verdict, reason, opens_at }) => h('li', { class: verdict },
       icon({ open: 'current', waiting: 'waiting', closed: 'blocked' }[verdict]), h('b', {}, gate), h('span', {}, prose(reason, now)),

@@ -1,52 +1,52 @@
-// What states and gates are called, and who can do what about them.
+// Display names of states and gates, and the advice for each.
 
-// The order is that of urgency.
+// Names of the states, the most urgent first.
 export const STATES = {
   failed: 'Failed',
   blocked: 'Blocked',
   gone: 'Gone',
   behind: 'Behind',
   offline: 'Offline',
-  waiting: 'Waits',
+  waiting: 'Waiting',
   installing: 'Installing',
   current: 'Up to date',
 };
 
-// States that somebody should look at.
+// States that need an operator.
 export const PERSON = ['failed', 'blocked', 'behind'];
 
-// Why a machine does not update: in a few words, then what helps. PRODUCT and CHANNEL are replaced.
+// For each closed gate: a short reason, advice, and optionally a command. PRODUCT and CHANNEL are replaced.
 export const GATES = {
   channel: ['The channel has no release', 'Check the name of the channel, or publish a release.'],
   platform: ['There is no build for its platform', 'Publish one with --platform.'],
-  version: ['It runs a newer release than the channel has', 'Publish a higher version, or let machines go back.'],
+  version: ['It runs a newer release than the channel has', 'Publish a higher version, or allow a downgrade.'],
   min_from: ['An intermediate release is missing', 'Publish a release that this version can install.'],
   floor: ['The release is below the security floor', 'Publish a higher version.'],
-  yank: ['The release was withdrawn', 'Publish a higher version.'],
-  pause: ['The channel is paused', 'If the release is bad, publish a better one first. To go on, run at the seed:', 'updraft channel resume PRODUCT:CHANNEL'],
-  quarantine: ['The release failed', 'It is tried again later. To try it now, run on the machine:', 'updraft install PRODUCT'],
-  hold: ['Held by an operator', 'End the hold on the machine:', 'updraft unhold PRODUCT'],
-  machine: ['Something on the machine is in the way', 'See the reason: free some space, correct the owner of the files, or let the node restart the service.'],
+  yank: ['The release was yanked', 'Publish a higher version.'],
+  pause: ['The channel is paused', 'If the release is bad, publish a better one first. To resume, run at the seed:', 'updraft channel resume PRODUCT:CHANNEL'],
+  quarantine: ['The release failed', 'The install is retried later. To retry now, run on the machine:', 'updraft install PRODUCT'],
+  hold: ['Held by an operator', 'Remove the hold on the machine:', 'updraft unhold PRODUCT'],
+  machine: ['A problem on the machine blocks the install', 'See the reason: free some space, correct the owner of the files, or let the node restart the service.'],
   clock: ['The clock is wrong', 'Set the clock of the machine.'],
   rollout: ['The rollout has not reached it yet', 'If no stage reaches it, set the next ones at the seed. To update now, run on the machine:', 'updraft install PRODUCT --now'],
-  window: ['Outside of its maintenance window', 'Nothing to do. To update earlier, run on the machine:', 'updraft install PRODUCT --now'],
+  window: ['Outside its maintenance window', 'Nothing to do. To update earlier, run on the machine:', 'updraft install PRODUCT --now'],
   freshness: ['The signed metadata is too old', 'Check that the seed runs and that the machine reaches a peer.'],
   equivocation: ['Two signed files contradict each other', 'A key may be stolen. Replace the timestamp key.'],
-  consent: ['Somebody there must not be disturbed', 'Nothing to do. To update earlier, run on the machine:', 'updraft install PRODUCT --now'],
-  turn: ['Other machines of its group install first', 'Nothing to do, unless the reason names a machine that does not come back.'],
+  consent: ['The pre-install hook defers the install', 'Nothing to do. To update earlier, run on the machine:', 'updraft install PRODUCT --now'],
+  turn: ['Waiting for its turn in a rolling update', 'Nothing to do, unless the reason names a machine that does not come back.'],
 };
 
 const UNKNOWN = {
-  failed: ['The release failed', 'It is tried again later. To try it now, run on the machine:', 'updraft install PRODUCT'],
-  behind: ['No reason was reported', 'Ask the machine itself:', 'updraft status --explain'],
+  failed: ['The release failed', 'The install is retried later. To retry now, run on the machine:', 'updraft install PRODUCT'],
+  behind: ['No reason was reported', 'Run on the machine:', 'updraft status --explain'],
   installing: ['Installing now', 'Nothing to do.'],
-  blocked: ['A condition is not met', 'Ask the machine itself:', 'updraft status --explain'],
+  blocked: ['A condition is not met', 'Run on the machine:', 'updraft status --explain'],
   offline: ['Not connected', 'It updates when it connects again.'],
   gone: ['Not connected for a long time', 'Start the machine. If it is gone for good, remove it from the list:', 'updraft fleet forget NAME'],
   current: ['Up to date', 'Nothing to do.'],
 };
 
-// `{ title, todo, command }` of a machine, or of a group of machines. Machines choose their names, so that a name must not
+// `{ title, todo, command }` of a machine, or of a group of machines. Machines choose their own names, so a name must not
 // get into a command.
 export function explain({ state, gate, product, channel, id }) {
   const [title, todo, command] = GATES[gate] ?? UNKNOWN[state] ?? [gate ?? 'Unknown', ''];
