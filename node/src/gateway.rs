@@ -6,7 +6,7 @@
 //! | `/metadata/FILE` | signed metadata: `timestamp.json`, `3.root.json`, `7.releases-editor.json` |
 //! | `/targets/PATH` | targets under their consistent-snapshot names, `.../<sha256>.name` |
 //! | `/sealed/PATH` | targets for web servers: artifacts are encrypted |
-//! | `/members/REQUEST` | enrols a machine: see [`crate::admission`] |
+//! | `/members/REQUEST` | enrols a machine: see [`crate::common::admission`] |
 //! | `/releases/PATH` | the artifacts of releases under their plain names |
 //! | `/feeds/KIND/...` | the offer of `/update`, in the formats of other update clients: see [`feeds`] |
 //! | `/PRODUCT/controller/v1/...` | hawkBit's device API: see [`feeds::hawkbit`] |
@@ -66,10 +66,10 @@ use updraft_protocol::members::{ArtifactKey, Refusal, Signed, Terms};
 use updraft_protocol::names::Product;
 use updraft_protocol::time::UtcTime;
 
-use crate::admission::AdmissionResponse;
-use crate::connections::{ConnectionSlot, ConnectionTable, StallGuard};
+use crate::common::admission::AdmissionResponse;
+use crate::common::connections::{ConnectionSlot, ConnectionTable, StallGuard};
+use crate::common::tasks::{blocking, spawn};
 use crate::engine::io::DeviceKey;
-use crate::tasks::{blocking, spawn};
 pub(crate) use base_url::has_local_host;
 pub(crate) use feeds::hawkbit::DeviceFeedback;
 pub(crate) use throttle::UploadThrottle;
@@ -149,7 +149,7 @@ pub(crate) trait ServedRepository: Send + Sync + 'static {
     /// The claims of a token; `None` if it is not valid, or not any more.
     fn token_claims(&self, token: &Signed) -> Option<Terms>;
 
-    /// Handles an [admission request](crate::admission::Question) from a machine at this address. Reads private keys
+    /// Handles an [admission request](crate::common::admission::Question) from a machine at this address. Reads private keys
     /// through [`run_blocking`].
     fn admit<'a>(&'a self, request: &'a str, address: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>>;
 

@@ -33,7 +33,7 @@ use std::path::{Component, Path, PathBuf};
 use updraft_protocol::units::bytes;
 
 use crate::archive::{ArchiveError, PatchError};
-use crate::atomic;
+use crate::common::atomic;
 use crate::engine::install::Shared;
 use crate::engine::io::{FailureCause, StepFailure};
 use crate::platform::dir::Dir;

@@ -4,29 +4,22 @@
 //!
 //! Public is only what the program and the tests of whole nodes use, so that the compiler finds unused code.
 
-mod admission;
 mod archive;
-mod atomic;
-mod bounded;
-mod cipher;
 mod cli;
+mod common;
 mod config;
-mod connections;
 pub mod control;
+mod doctor;
 mod gateway;
-mod http_client;
 mod installer;
-mod lock;
 mod mirror;
 mod notifier;
 mod platform;
 mod port_mapping;
-mod publish_request;
 mod publisher;
 mod runtime;
 mod store;
 mod swarm;
-mod tasks;
 mod telemetry;
 mod web_seeds;
 
@@ -35,8 +28,8 @@ pub use updraft_engine as engine;
 pub use archive::{
     ArchiveError, ArtifactFiles, EntryError, EntryProblem, MIN_LEVEL, PackOptions, inspect, make_patch, pack, unpack,
 };
-pub use atomic::steps;
 pub use cli::{description, main};
+pub use common::atomic::steps;
 pub use config::address::{check_dialable, check_listen, parse_socket_or_off};
 pub use config::{ConfigError, EffectiveConfig, NodeConfig, NodeRole, SubscriptionConfig, this_platform};
 pub use gateway::files::decode_path;
@@ -46,6 +39,6 @@ pub use platform::descriptors;
 pub use publisher::draft::{KeySource, MetadataDraft, releases_delegation};
 pub use publisher::keys::KeysError;
 pub use publisher::{SignedMetadata, pushed};
-pub use runtime::open::{NodeStorage, wall_clock};
+pub use runtime::startup::open::{NodeStorage, wall_clock};
 pub use runtime::{RunningNode, start};
 pub use store::state::{StateDb, StateError};

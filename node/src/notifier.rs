@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use url::Url;
 
+use crate::common::http_client::{LazyClient, describe_error};
+use crate::common::lock::lock;
+use crate::common::tasks::spawn;
 use crate::config::notify::NotifyTarget;
-use crate::http_client::{LazyClient, describe_error};
-use crate::lock::lock;
 use crate::platform::command::{CommandSpec, run};
-use crate::tasks::spawn;
 
 /// Most alarms queued for one target. Further alarms are dropped while the queue is full.
 const QUEUE_CAPACITY: usize = 64;

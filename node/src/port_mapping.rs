@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
 
+use crate::common::tasks::spawn;
 use crate::engine::io::Input;
 use crate::platform::network;
-use crate::tasks::spawn;
 
 mod upnp;
 

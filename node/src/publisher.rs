@@ -23,11 +23,11 @@ use self::draft::{DraftError, MetadataDraft};
 use self::keys::{KeyStore, KeysError};
 use self::publisher_keys::PublisherKeys;
 use crate::archive::{self, ArchiveError, ArchiveProgress, ArtifactInfo, PackOptions};
+use crate::common::publish_request::PublishRequest;
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::push_rule::{self, RuleError};
 use crate::platform::access;
 use crate::platform::file::{WRITE_CHUNK_BYTES, open_nonblocking};
-use crate::publish_request::PublishRequest;
 use crate::store::{Store, StoreError};
 
 mod artifact;

@@ -18,18 +18,22 @@ use tokio_util::sync::CancellationToken;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
+use self::api::calls;
+use self::api::http_backend::HttpBackend;
 use self::event_loop::{EventLoop, LoopStep};
-use self::events::EventLog;
-use self::http_backend::HttpBackend;
-use self::installs::{InstallJob, InstallWorkers};
-use self::journal::PersistResult;
-use self::open::{NodeStorage, wall_clock};
-use self::pending_writes::WriteError;
-use self::programs::ProgramMonitor;
-pub use self::running::RunningNode;
-pub use self::start::start;
-pub(crate) use self::start::{StartError, start_offline};
-use self::worker::DiskJob;
+use self::install::directories::{InstallJob, InstallWorkers};
+use self::install::journal::PersistResult;
+use self::install::programs::ProgramMonitor;
+use self::monitoring::alarms;
+use self::monitoring::events::EventLog;
+use self::startup::open::{NodeStorage, wall_clock};
+pub use self::startup::running::RunningNode;
+pub use self::startup::start::start;
+pub(crate) use self::startup::start::{StartError, start_offline};
+use self::storage::pending_writes::WriteError;
+use self::storage::usage;
+use self::storage::worker::DiskJob;
+use self::transfer::traffic;
 use crate::config::NodeConfig;
 use crate::control::messages::ErrorBody;
 use crate::control::views::SubscriptionView;
@@ -44,50 +48,16 @@ use crate::notifier::Notifier;
 use crate::swarm::{SwarmCounters, SwarmHandle, SwarmSender};
 use crate::web_seeds::WebSeedClients;
 
-mod admission;
-mod alarms;
-mod artifact_keys;
-mod assigned;
-mod blocks;
-mod calls;
-pub(crate) mod ceremony;
-mod channel;
-mod delivery;
-mod disk;
-pub(crate) mod doctor;
+mod access;
+pub(crate) mod api;
 mod event_loop;
-mod events;
 pub(crate) mod failover;
-mod fleet;
-mod gc;
-mod http_backend;
-mod identity;
-pub(crate) mod inspect;
-mod installs;
-mod journal;
-mod members;
-mod metrics;
-pub(crate) mod open;
-mod patches;
-mod pauses;
-mod pending_writes;
-mod programs;
-pub(crate) mod publish;
-mod reads;
-mod received_pushes;
-mod restore;
-mod retire;
-mod running;
-mod signing;
-mod start;
-mod submit;
-mod ticket;
-mod traffic;
-mod trust;
-mod verify;
-mod views;
-mod web_seeds;
-mod worker;
+mod install;
+mod monitoring;
+pub(crate) mod publishing;
+pub(crate) mod startup;
+mod storage;
+mod transfer;
 
 /// Software and version, as sent to peers.
 pub(crate) const AGENT: &str = concat!("updraft/", env!("CARGO_PKG_VERSION"));
@@ -128,7 +98,7 @@ struct Runtime {
     /// The number of installs and rollbacks that operators have requested.
     request_count: u64,
     expiry: alarms::NextExpiryCheck,
-    disk: disk::DiskUsage,
+    disk: usage::DiskUsage,
     lifetime: traffic::LifetimeTraffic,
     events: EventLog,
     http_backend: Arc<HttpBackend>,

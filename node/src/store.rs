@@ -50,8 +50,8 @@ use self::lock::DirectoryLock;
 pub(crate) use self::metadata::MetadataDir;
 pub(crate) use self::signed::{SignedSet, is_copy};
 use self::targets::TargetStore;
-use crate::atomic;
-use crate::lock::lock;
+use crate::common::atomic;
+use crate::common::lock::lock;
 use crate::platform::file::{create_private_dirs, free_space};
 
 /// Resources that artifacts share with the store and keep alive if they outlive it, above all the lock.

@@ -72,8 +72,8 @@ pub(crate) use self::counters::SwarmCounters;
 use self::own_address::OwnAddresses;
 use self::sessions::SessionTable;
 pub(crate) use self::sessions::SwarmSender;
+use crate::common::tasks;
 use crate::engine::io::{BlockOutcome, SwarmInput};
-use crate::tasks;
 
 /// Capacity of the channel that carries effects to the driver.
 const MAX_QUEUED_EFFECTS: usize = 256;

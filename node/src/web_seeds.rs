@@ -24,12 +24,12 @@ use url::Url;
 use self::files::CachedHead;
 pub(crate) use self::files::WebFileRequest;
 use self::keys::VerifiedKeys;
-use crate::admission::PendingAdmission;
-use crate::cipher;
+use crate::common::admission::PendingAdmission;
+use crate::common::cipher;
+use crate::common::http_client::{self, LazyClient, describe_error};
+use crate::common::lock::lock;
+use crate::common::tasks::{blocking, spawn};
 use crate::engine::io::{Input, SwarmInput};
-use crate::http_client::{self, LazyClient, describe_error};
-use crate::lock::lock;
-use crate::tasks::{blocking, spawn};
 
 mod directory;
 mod files;

@@ -1,6 +1,7 @@
 //! The engine of one node: takes an input, passes it to the parts that it concerns, and collects their effects.
 //!
-//! The sibling modules make the decisions. This module connects them.
+//! The sibling modules each decide one thing and know nothing of the others. The features that need several of them
+//! are here, by subject: [`network`], [`trust`], [`downloads`], [`rollout`], [`members`] and [`pushes`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,17 +15,18 @@ use updraft_protocol::names::Platform;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::ticket::Ticket;
 
-use self::assigned::AssignmentState;
-use self::blockers::BlockerTracker;
-use self::duplicate_identity::DuplicateSeed;
-use self::fleet::FleetTracker;
+use self::downloads::limits;
+use self::downloads::retention::RetentionState;
+use self::downloads::web_seeds::WebSeedTable;
 use self::members::Members;
-use self::node_status::StatusReporter;
+use self::network::duplicate_identity::DuplicateSeed;
 use self::pushes::PushState;
-use self::retention::RetentionState;
-use self::signing::ReportedConditions;
-use self::turns::TurnState;
-use self::web_seeds::WebSeedTable;
+use self::rollout::assigned::AssignmentState;
+use self::rollout::blockers::BlockerTracker;
+use self::rollout::fleet::FleetTracker;
+use self::rollout::node_status::StatusReporter;
+use self::rollout::turns::TurnState;
+use self::trust::signing::ReportedConditions;
 use crate::fleet::devices::DeviceRegistry;
 use crate::install::maintenance::OwnWindows;
 use crate::install::{Recovered, Subscription, SubscriptionSpec};
@@ -42,33 +44,21 @@ use crate::transfer::fetch::PieceScheduler;
 use crate::transfer::patches::PatchPlanner;
 use crate::transfer::wanted::WantedArtifacts;
 
-mod artifacts;
-mod assigned;
-mod bans;
-mod blockers;
-mod devices;
-mod duplicate_identity;
-mod fleet;
-mod limits;
+mod downloads;
 mod members;
-mod metadata;
-mod node_status;
+mod network;
 mod operator;
-mod patches;
 mod pushes;
 mod reconcile;
-mod retention;
-mod sessions;
-mod signing;
-mod turns;
+mod rollout;
+mod trust;
 mod views;
-mod web_seeds;
 
+pub use self::downloads::retention::InventoryEntry;
+pub use self::downloads::web_seeds::WebSeedView;
 pub use self::pushes::PushReadiness;
-pub use self::retention::InventoryEntry;
-pub use self::signing::SigningReadiness;
+pub use self::trust::signing::SigningReadiness;
 pub use self::views::{PeerView, UpdateClient};
-pub use self::web_seeds::WebSeedView;
 
 /// Faults after which a session ends. A fault may be an honest mistake.
 const MAX_FAULTS: u32 = 8;

@@ -19,7 +19,7 @@ use super::record::EntryList;
 use super::source::{BLOCK_BYTES, decode_error, read_some};
 use super::walk::EntrySink;
 use super::windows::WindowsValidator;
-use crate::atomic::steps::{DiskStep, emit_step};
+use crate::common::atomic::steps::{DiskStep, emit_step};
 use crate::platform::dir::{ALLOWS_ALL_NAMES, Dir, to_path};
 use crate::platform::durable::sync_tree;
 use crate::platform::file::{self, FileKind, FileStat, set_mode};

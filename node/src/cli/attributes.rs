@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use updraft_protocol::limits::MAX_ATTRIBUTES_BYTES;
 
 use super::CommandError;
-use crate::bounded;
+use crate::common::bounded;
 use crate::platform::access;
 
 /// The signature that Tauri's updater checks.

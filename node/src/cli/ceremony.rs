@@ -14,7 +14,7 @@ use updraft_protocol::tuf::{Ceremony, CeremonyChange, CeremonyError, Quorum, Rol
 use super::output::{Painter, Style, printable, shell_quote};
 use super::passphrase::PassphraseFlags;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
-use crate::atomic;
+use crate::common::atomic;
 use crate::control::messages::ApiRequest;
 use crate::control::results::{AppliedRole, ApplyView};
 use crate::control::views::Schema;
@@ -22,9 +22,9 @@ use crate::platform::access;
 use crate::platform::file::set_mode;
 use crate::publisher::ceremony::{self, ChangeError, TrustChange};
 use crate::publisher::keys::{self, KeyStore, KeysError};
-use crate::runtime::ceremony as runtime;
-use crate::runtime::inspect;
-use crate::runtime::open::wall_clock;
+use crate::runtime::publishing::ceremony as runtime;
+use crate::runtime::startup::inspect;
+use crate::runtime::startup::open::wall_clock;
 
 mod draft;
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
 use crate::config::{self, CONFIG_NAME, ConfigLayer, EffectiveConfig, NodeRole, SettingSource, SettingView};
 use crate::control::views::Schema;
-use crate::runtime::inspect;
+use crate::runtime::startup::inspect;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {

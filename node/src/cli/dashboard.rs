@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::run_node::{block_on, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
+use crate::common::tasks::spawn;
 use crate::control::client::ApiClient;
 use crate::control::views::Schema;
 use crate::gateway;
-use crate::tasks::spawn;
 
 mod auth;
 mod page;

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::output::{Painter, Style, printable};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::runtime::doctor::{DoctorView, Severity, examine};
+use crate::doctor::{DoctorView, Severity, examine};
 
 /// Runs all checks. The exit code is an error if any finds a problem.
 pub(crate) fn run(global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {

@@ -9,7 +9,7 @@ use crate::control::client::ClientError;
 use crate::control::messages::{ErrorBody, ErrorCode};
 use crate::platform::{access, machine, network};
 use crate::runtime::StartError;
-use crate::runtime::open::OpenError;
+use crate::runtime::startup::open::OpenError;
 use crate::swarm::SwarmError;
 
 /// The program's exit codes: a contract with scripts.

@@ -6,7 +6,7 @@ use clap::Args;
 use zeroize::Zeroizing;
 
 use super::{CommandError, Output};
-use crate::bounded;
+use crate::common::bounded;
 use crate::config::bucket::{BucketAddress, BucketOrOff};
 use crate::config::{ConfigLayer, NodeConfig};
 use crate::runtime::StartError;

@@ -8,7 +8,7 @@ use updraft_protocol::units::bytes;
 
 use super::release_spec::ReleaseSpec;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
-use crate::atomic::{persist, with_temp_name};
+use crate::common::atomic::{persist, with_temp_name};
 use crate::control::client::{ApiClient, decode};
 use crate::control::messages::ApiRequest;
 use crate::control::results::FetchView;

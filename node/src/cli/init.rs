@@ -12,8 +12,8 @@ use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::control::messages::ApiRequest;
 use crate::control::views::Schema;
 use crate::platform::access;
-use crate::runtime::inspect;
-use crate::runtime::open::NodeStorage;
+use crate::runtime::startup::inspect;
+use crate::runtime::startup::open::NodeStorage;
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {

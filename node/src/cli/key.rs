@@ -14,7 +14,7 @@ use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, passphrase};
 use crate::control::views::Schema;
 use crate::platform::access;
 use crate::publisher::keys::{KeyEntry, KeysError, is_online, short_id};
-use crate::runtime::inspect;
+use crate::runtime::startup::inspect;
 
 mod rotate;
 

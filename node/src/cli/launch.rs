@@ -24,7 +24,8 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::run_node::{block_on, cannot_listen, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
-use crate::atomic;
+use crate::common::atomic;
+use crate::common::tasks::blocking;
 use crate::config::LAUNCHED_FROM;
 use crate::control::client::{ApiClient, ClientError, ResponseStream};
 use crate::control::messages::{ApiRequest, ErrorCode};
@@ -32,7 +33,6 @@ use crate::installer::InstallDir;
 use crate::installer::launch_record::{LaunchRecord, RECORD_NAME};
 use crate::platform::process::{self, own_executable};
 use crate::platform::{link, service, signals};
-use crate::tasks::blocking;
 
 /// Maximum delay between two starts.
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(60);

@@ -19,6 +19,7 @@ use updraft_protocol::units::bytes;
 use super::progress::ProgressDisplay;
 use super::run_node::block_on;
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::common::tasks::blocking;
 use crate::config::bucket::BucketAddress;
 use crate::control::client::{ApiClient, ClientError};
 use crate::control::members::TicketRequest;
@@ -28,7 +29,6 @@ use crate::control::views::Schema;
 use crate::mirror::bucket::Bucket;
 use crate::mirror::directory::MirrorDirectory;
 use crate::mirror::{self, ByteStream, MirrorFilter, MirrorReport, MirrorSource, MirrorTarget};
-use crate::tasks::blocking;
 
 /// Name of the ticket file in a copy for air-gapped machines.
 pub(super) const TICKET_FILE: &str = "ticket";

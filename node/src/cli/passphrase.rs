@@ -11,7 +11,7 @@ use updraft_protocol::key_file::{MAX_PASSPHRASE_BYTES, Passphrase};
 use zeroize::Zeroizing;
 
 use super::{CommandError, Output};
-use crate::lock::lock;
+use crate::common::lock::lock;
 use crate::platform::terminal::HiddenInput;
 use crate::publisher::keys::PassphraseProvider;
 

@@ -12,7 +12,7 @@ use super::release_spec::FetchSpec;
 use super::reload::ConfigReloader;
 use super::run_node::{block_on, launch, listen_for_stop, run_until_stopped};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
-use crate::bounded;
+use crate::common::bounded;
 use crate::config::text::TicketText;
 use crate::config::web_seed::WebSeedUrl;
 use crate::config::{self, ConfigLayer, NodeRole, SubscriptionConfig};

@@ -23,7 +23,8 @@ use crate::platform::access;
 use crate::publisher;
 use crate::publisher::keys::KeyStore;
 use crate::publisher::publisher_keys::PublisherKeys;
-use crate::runtime::{inspect, publish as runtime};
+use crate::runtime::publishing::publish as runtime;
+use crate::runtime::startup::inspect;
 
 #[derive(Debug, Args)]
 pub(super) struct SeedFlags {

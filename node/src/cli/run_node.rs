@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use super::release_spec::FetchSpec;
 use super::reload::ConfigReloader;
 use super::{CommandError, ExitCode, Output};
-use crate::atomic;
+use crate::common::atomic;
 use crate::config::NodeConfig;
 use crate::control::messages::{ApiRequest, ErrorCode};
 use crate::control::results::FetchView;

@@ -15,7 +15,7 @@ use super::output::shell_quote;
 use super::peer::FollowArgs;
 use super::run_node::block_on;
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::atomic;
+use crate::common::atomic;
 use crate::config::{
     self, AssignedTemplate, CONFIG_NAME, ConfigLayer, EffectiveConfig, NodeConfig, NodeRole, SettingSource,
     SettingView, SubscriptionConfig, default_data_dir,
@@ -23,8 +23,8 @@ use crate::config::{
 use crate::control::views::Schema;
 use crate::platform::owner::find_unsafe_dir;
 use crate::platform::{access, service};
-use crate::runtime::inspect;
-use crate::runtime::open::OpenError;
+use crate::runtime::startup::inspect;
+use crate::runtime::startup::open::OpenError;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SetupCommand {

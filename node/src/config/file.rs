@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use super::{ConfigError, ConfigLayer};
-use crate::bounded;
+use crate::common::bounded;
 
 /// Maximum size of the configuration file. Bounds the cost of a wrong path, such as a disk image or a device.
 const MAX_FILE_BYTES: u64 = 256 * 1024;

@@ -22,7 +22,7 @@ use super::results::{
     TicketView, TokenView, VerifyView,
 };
 use super::views::{HistoryView, PeersView, ReleasesView, StatusView};
-pub use crate::publish_request::PublishRequest;
+pub use crate::common::publish_request::PublishRequest;
 
 /// The requests of the API. The route and the fields of each are described in `docs/api.md`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 
 use super::MAX_QUEUED_EVENTS;
 use super::messages::{ApiResponse, ErrorBody, ErrorCode, EventView, RequestProgress, ResponseLine};
+use crate::common::lock::lock;
 use crate::engine::io::eviction;
-use crate::lock::lock;
 
 #[derive(Debug, Default)]
 struct ReplyQueue {

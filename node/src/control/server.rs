@@ -28,10 +28,10 @@ use super::messages::{self, ApiRequest, ErrorBody, ErrorCode, ResponseLine, to_j
 use super::reply::{self, ReplyReceiver};
 use super::routes::{self, NDJSON};
 use super::{ApiCall, MAX_CLIENTS, MAX_REQUEST_BYTES};
-use crate::connections::{ConnectionSlot, ConnectionTable, StallGuard};
+use crate::common::connections::{ConnectionSlot, ConnectionTable, StallGuard};
+use crate::common::tasks::spawn;
 use crate::platform::access;
 use crate::platform::local::{self, ControlListener, FileStream, ReceivedFiles};
-use crate::tasks::spawn;
 
 /// Time for a client to send the headers, and again for the body. Bounds how long an idle connection keeps its slot.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

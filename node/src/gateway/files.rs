@@ -22,8 +22,8 @@ use updraft_protocol::time::UtcTime;
 use super::multipart::{BodySegment, BodySegments, MultipartBody};
 use super::range::{self, RangeSelection};
 use super::{CHUNK_BYTES, ClientAddr, SharedRepository, TargetFile, conditional, error_response, run_blocking};
-use crate::cipher;
-use crate::lock::lock;
+use crate::common::cipher;
+use crate::common::lock::lock;
 use crate::platform::file::FileExt as _;
 
 /// `Cache-Control` for a name that contains a hash or a version: cached for a year and never revalidated.

@@ -1,4 +1,4 @@
-//! `GET /members/REQUEST`: enrols machines that can only make HTTP requests. See [`crate::admission`].
+//! `GET /members/REQUEST`: enrols machines that can only make HTTP requests. See [`crate::common::admission`].
 
 use axum::Extension;
 use axum::extract::{Path, State};

@@ -22,7 +22,7 @@ use updraft_protocol::digest::Digest;
 use super::files::{self, decode_path, send};
 use super::update::query_pairs;
 use super::{ClientAddr, ServedRepository, SharedRepository, TargetFile, json, run_blocking};
-use crate::lock::lock;
+use crate::common::lock::lock;
 use crate::platform::file::FileExt as _;
 
 /// Bytes of `index.json` and of a manifest: what registries accept.

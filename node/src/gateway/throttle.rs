@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::counter::Counter;
 use updraft_protocol::digest::Digest;
 
+use crate::common::lock::lock;
 use crate::engine::io::addresses::is_local;
 use crate::engine::io::token_bucket::{TokenBucket, TokenRate};
 use crate::engine::transfer::limits::HttpLimit;
-use crate::lock::lock;
 
 /// The smallest chunk: at 16 KiB/s a single client receives one every second.
 const MIN_CHUNK_BYTES: usize = 16 * 1024;

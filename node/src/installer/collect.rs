@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::contents::make_dirs;
 use super::kept::KEPT_RELEASES;
 use super::{InstallDir, InstallError, tree_ops};
-use crate::atomic;
+use crate::common::atomic;
 use crate::platform::dir::Dir;
 use crate::platform::file::{FileStat, bytes_below};
 use crate::platform::in_use::in_use;

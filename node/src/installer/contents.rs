@@ -12,7 +12,7 @@ use super::listing::{TreeDiff, TreeListing};
 use super::{InstallDir, InstallError, tree_ops};
 use crate::archive::FileDigests;
 use crate::archive::entry::printable;
-use crate::atomic;
+use crate::common::atomic;
 use crate::engine::install::Shared;
 use crate::engine::io::{TreeDamage, TreeInspection};
 use crate::platform::dir::{self, Dir};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::http_client::{DIRECT_CLIENT, describe_error};
+use crate::common::http_client::{DIRECT_CLIENT, describe_error};
 use crate::platform::command::CommandOutcome;
 
 /// Gets `url` within `timeout`.

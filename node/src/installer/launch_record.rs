@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{atomic, bounded};
+use crate::common::{atomic, bounded};
 
 pub(crate) const RECORD_NAME: &str = "launch.json";
 /// Bytes of the record that are read. Bounds what a damaged file costs.

@@ -10,7 +10,7 @@ use updraft_protocol::release::Release;
 use super::listing::{ListedStamp, TreeListing, changed_error};
 use super::{InstallDir, InstallError};
 use crate::archive::{self, ArchiveError, BaseTree, EntryList, PatchError};
-use crate::atomic;
+use crate::common::atomic;
 use crate::engine::install::release_dir;
 use crate::engine::io::PatchStep;
 use crate::platform::dir::Dir;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::{InstallDir, InstallError};
-use crate::atomic;
+use crate::common::atomic;
 use crate::platform::link;
 
 /// The directories with files that no release brought.

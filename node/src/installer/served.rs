@@ -18,7 +18,7 @@ use updraft_protocol::time::UtcTime;
 use super::InstallDir;
 use super::listing::{ListedStamp, ListingLookup, TreeListing};
 use crate::archive::digest;
-use crate::lock::lock;
+use crate::common::lock::lock;
 use crate::platform::dir::Dir;
 use crate::platform::file::FileStat;
 

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use super::listing::TreeListing;
 use super::{InstallDir, InstallError, kept, tree_ops};
-use crate::atomic;
+use crate::common::atomic;
 use crate::engine::install::{Shared, SharedPath};
 use crate::platform::access;
 use crate::platform::dir::Dir;

@@ -6,7 +6,7 @@ use updraft_protocol::release::Release;
 
 use super::{InstallDir, InstallError};
 use crate::archive::{self, FileDigests, UnpackedTree};
-use crate::atomic;
+use crate::common::atomic;
 use crate::platform::file;
 use crate::platform::in_use::in_use;
 

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use url::Url;
 
 use super::target::{ByteStream, MirrorTarget};
+use crate::common::http_client::{LazyClient, describe_error, is_temporary, read_body};
 use crate::config::bucket::BucketAddress;
-use crate::http_client::{LazyClient, describe_error, is_temporary, read_body};
 
 mod credentials;
 #[cfg(test)]

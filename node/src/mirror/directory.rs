@@ -10,8 +10,8 @@ use tokio_util::io::ReaderStream;
 use updraft_protocol::digest::{Digest, Hasher};
 
 use super::{ByteStream, MirrorSource, MirrorTarget};
-use crate::atomic::{make_dirs, parent_of, persist, remove_leftovers, with_temp_name};
-use crate::bounded;
+use crate::common::atomic::{make_dirs, parent_of, persist, remove_leftovers, with_temp_name};
+use crate::common::bounded;
 use crate::platform::access;
 use crate::platform::dir::Dir;
 use crate::platform::file::{FileStat, create_new, set_mode};

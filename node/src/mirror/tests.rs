@@ -9,8 +9,8 @@ use updraft_tests::repository::{TestRepository, release};
 
 use super::directory::MirrorDirectory;
 use super::*;
+use crate::common::lock::lock;
 use crate::engine::transfer::web_seeds::path_of_file;
-use crate::lock::lock;
 
 type Files = BTreeMap<String, Vec<u8>>;
 

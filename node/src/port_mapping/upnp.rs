@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use updraft_protocol::text::quote;
 use url::Url;
 
-use crate::http_client::{DIRECT_CLIENT, describe_error, read_body};
+use crate::common::http_client::{DIRECT_CLIENT, describe_error, read_body};
 
 /// The SSDP multicast address.
 const SSDP_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 255, 250), 1900);

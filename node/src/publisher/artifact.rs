@@ -15,9 +15,9 @@ use updraft_protocol::release::ArtifactFormat;
 use super::foreign::{self, DetectedFormat};
 use super::{PublishError, pack};
 use crate::archive::{self, ArchiveError, ArchiveProgress, ArtifactInfo, TreeLints};
-use crate::atomic;
+use crate::common::atomic;
+use crate::common::publish_request::PublishRequest;
 use crate::engine::metadata::catalog::CatalogView;
-use crate::publish_request::PublishRequest;
 use crate::store::Store;
 
 /// The `sha1` and `sha512` of a file.

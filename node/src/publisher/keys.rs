@@ -17,7 +17,7 @@ use updraft_protocol::tuf::{RoleName, RoleSigners, TrustedMetadata};
 use zeroize::Zeroizing;
 
 use super::draft::KeySource;
-use crate::atomic;
+use crate::common::atomic;
 use crate::platform::{access, file};
 
 mod transfer;

@@ -10,7 +10,7 @@ use updraft_protocol::tuf::{RoleName, RoleSigners};
 
 use super::draft::KeySource as _;
 use super::keys::{KeyStore, KeysError};
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// A cache of the private keys of the role `members`. Clones share it.
 #[derive(Debug, Clone)]

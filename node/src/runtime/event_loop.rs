@@ -11,13 +11,13 @@ use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::time::timeout;
 
 use super::failover::LeaderLease;
-use super::open::NodeStorage;
+use super::startup::open::NodeStorage;
 use super::{Runtime, TICK};
+use crate::common::tasks::boxed_oneshot;
 use crate::control::messages::{ErrorBody, ErrorCode, RequestProgress};
 use crate::control::reply::ReplySender;
 use crate::engine::io::Input;
 use crate::publisher::keys::PassphraseProvider;
-use crate::tasks::boxed_oneshot;
 
 /// A closure that a task sends to run on the event loop.
 pub(super) type LoopStep = Box<dyn for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<'a, ()> + Send>;
@@ -122,7 +122,7 @@ impl EventLoop {
     }
 }
 
-/// As [`blocking`](crate::tasks::blocking), for work that takes minutes. A node that stops does not wait for its end.
+/// As [`blocking`](crate::common::tasks::blocking), for work that takes minutes. A node that stops does not wait for its end.
 async fn long_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (send, done) = boxed_oneshot::<T>();
     let thread = std::thread::spawn(move || send(work()));

@@ -28,9 +28,9 @@ use super::error::StoreError;
 use super::files;
 use super::have::HaveFile;
 use super::pieces::{ClaimResult, LeafRange, PieceOutcome, PieceTracker};
-use crate::atomic;
+use crate::common::atomic;
+use crate::common::lock::lock;
 use crate::engine::io::BlockOutcome;
-use crate::lock::lock;
 use crate::platform::file::{self, FileExt as _};
 
 mod verify;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use super::error::StoreError;
-use crate::bounded;
-use crate::lock::lock;
+use crate::common::bounded;
+use crate::common::lock::lock;
 use crate::platform::file::{self, FileExt as _, WRITE_CHUNK_BYTES};
 
 /// Maximum number of files kept open for reading. Bounds descriptors on a mirror with thousands of artifacts. A node

@@ -14,7 +14,7 @@ use updraft_protocol::manifest::Manifest;
 use super::error::StoreError;
 use super::have::{HaveFile, MAX_HAVE_BYTES};
 use super::{ArtifactHandle, StoreResources, files};
-use crate::atomic;
+use crate::common::atomic;
 use crate::platform::access;
 
 /// The artifacts found on disk.

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::error::StoreError;
-use crate::bounded;
+use crate::common::bounded;
 use crate::platform::file::open_private;
 
 /// Bytes of the lock file that are read for a process id.

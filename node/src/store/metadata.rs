@@ -9,7 +9,7 @@ use updraft_protocol::names::is_windows_reserved;
 
 use super::error::StoreError;
 use super::files;
-use crate::atomic;
+use crate::common::atomic;
 use crate::platform::file::create_private_dirs;
 
 /// Maximum length of a metadata file name: the limit of file systems.

@@ -14,7 +14,7 @@ use std::path::Path;
 use updraft_protocol::digest::Digest;
 
 use super::{MetadataDir, Store, StoreError};
-use crate::atomic;
+use crate::common::atomic;
 
 const SIGNED: &str = "signed";
 

@@ -30,9 +30,9 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::installs::DirectoryReleases;
 
 use super::schema;
-use crate::atomic::parent_of;
-use crate::atomic::steps::{self, DiskStep};
-use crate::lock::lock;
+use crate::common::atomic::parent_of;
+use crate::common::atomic::steps::{self, DiskStep};
+use crate::common::lock::lock;
 use crate::platform::file::{free_space, open_private, reserve};
 
 /// Time that a statement waits for another process (`updraft doctor`, a backup) to release its lock.

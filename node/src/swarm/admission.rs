@@ -26,7 +26,7 @@ use updraft_protocol::members::{Answer, Credential, Door, MAX_CREDENTIAL_BYTES, 
 use self::admitted::AdmittedPeers;
 use super::addresses::split_peer;
 use super::{KeyLookup, translate};
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// A failure to connect. Its source is a refusal if a node was reached and either side refused admission.
 #[derive(Debug, thiserror::Error)]

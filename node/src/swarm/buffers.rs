@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use updraft_protocol::limits::{LEAF_BYTES, MAX_BLOCK_BYTES};
 
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// Total size of all block buffers of a node: 64 MiB.
 pub(super) const BUDGET_BYTES: usize = 64 * 1024 * 1024;

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use futures::{AsyncRead, AsyncWrite};
 use updraft_protocol::peer::PeerId;
 
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// Protocol overhead in one direction: bytes on the wire that belong to no block.
 ///

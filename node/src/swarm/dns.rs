@@ -19,7 +19,7 @@ use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
 
 use super::admission::{ConnectError, refusal};
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 type PeerConnection = (PeerId, StreamMuxerBox);
 type BoxedTransport = Boxed<PeerConnection>;

@@ -17,7 +17,7 @@ use libp2p::core::transport::{Boxed, DialOpts, ListenerId, Transport, TransportE
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::addresses::ip;
-use crate::connections::{ConnectionSlot, ConnectionTable};
+use crate::common::connections::{ConnectionSlot, ConnectionTable};
 use crate::engine::io::token_bucket::{TokenBucket, TokenRate};
 
 /// Maximum number of half-open inbound connections of each transport. Each holds some kilobytes for up to 15 seconds.

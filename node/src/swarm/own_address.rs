@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use futures::AsyncRead;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// The machine's addresses that have connections.
 #[derive(Debug, Clone, Default)]

@@ -45,8 +45,8 @@ use self::requests::BlockRequests;
 use super::addresses::address_of;
 use super::buffers::{BlockDirection, BufferPool, BufferQuota};
 use super::counters::SwarmCounters;
+use crate::common::lock::lock;
 use crate::engine::io::SwarmInput;
-use crate::lock::lock;
 
 /// Bytes of blocks that one session receives and stores at once.
 const MAX_IN_BYTES: usize = 4 * MAX_BLOCK_BYTES as usize;

@@ -15,8 +15,8 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use super::session::{QueuedBytes, SessionHandle};
+use crate::common::lock::lock;
 use crate::engine::io::SwarmEffect;
-use crate::lock::lock;
 
 /// Maximum of queued control bytes in all sessions together.
 const MAX_QUEUED_BYTES: usize = 32 * 1024 * 1024;

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use futures::{AsyncRead, AsyncWrite, ready};
 
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// Maximum of buffered bytes, which is also what TLS takes at once. Bounds the memory of a connection.
 pub(super) const MAX_BYTES: usize = 64 * 1024;

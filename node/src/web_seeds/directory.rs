@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use tokio::time::timeout;
 
 use super::{BLOCK_TIMEOUT, WebBlockRequest, WebSeedClient};
-use crate::bounded;
+use crate::common::bounded;
+use crate::common::tasks::blocking;
 use crate::platform::access;
 use crate::platform::file::{FileExt as _, open_nonblocking};
-use crate::tasks::blocking;
 
 const NO_COPY: &str = "no copy of the repository is there; `updraft mirror DIR --plain` makes one";
 const NO_RELEASE: &str =

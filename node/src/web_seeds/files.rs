@@ -16,10 +16,10 @@ use updraft_protocol::meta::MetaResponse;
 use updraft_protocol::peer::PeerId;
 
 use super::{FILE_TIMEOUT, WebSeedClient, WebSeedClients};
+use crate::common::http_client::{self, read_body};
+use crate::common::lock::lock;
+use crate::common::tasks::spawn;
 use crate::engine::io::{Input, SwarmInput};
-use crate::http_client::{self, read_body};
-use crate::lock::lock;
-use crate::tasks::spawn;
 
 /// A metadata file to fetch from a web seed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

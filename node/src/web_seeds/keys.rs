@@ -17,10 +17,10 @@ use updraft_protocol::transfer::BlockRange;
 use url::Url;
 
 use super::{BLOCK_TIMEOUT, WebBlockRequest, WebSeedClient, read_block};
-use crate::admission::{AdmissionResponse, MAX_RESPONSE_BYTES};
+use crate::common::admission::{AdmissionResponse, MAX_RESPONSE_BYTES};
+use crate::common::http_client::{self, LazyClient, read_body};
+use crate::common::tasks::blocking;
 use crate::engine::io::Input;
-use crate::http_client::{self, LazyClient, read_body};
-use crate::tasks::blocking;
 
 /// Verified keys that are cached for one server. The cache is cleared when it is full: each key costs one piece to
 /// verify again.

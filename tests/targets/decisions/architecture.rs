@@ -84,7 +84,7 @@ fn mentions(module: &str, what: &str) -> Vec<String> {
 fn shells_do_not_know_each_other() {
     for shell in SHELLS {
         assert!(!code(shell).is_empty(), "{shell} has moved: this test looks at nothing");
-        for other in SHELLS.iter().chain(&["runtime", "cli"]).filter(|other| **other != shell) {
+        for other in SHELLS.iter().chain(&["runtime", "doctor", "cli"]).filter(|other| **other != shell) {
             if ALLOWED.contains(&(shell, other)) {
                 continue;
             }
@@ -130,7 +130,8 @@ fn imports_of_the_engine_are_recognised() {
 
 #[test]
 fn libp2p_appears_only_in_the_network_shell() {
-    let modules = SHELLS.iter().chain(&["runtime", "cli", "config", "atomic"]).filter(|module| **module != "swarm");
+    let modules =
+        SHELLS.iter().chain(&["runtime", "doctor", "cli", "config", "common"]).filter(|module| **module != "swarm");
     for module in modules {
         assert_eq!(mentions(module, "libp2p::"), Vec::<String>::new(), "{module} names libp2p");
     }
@@ -171,7 +172,7 @@ fn only_the_platform_names_an_operating_system() {
 
 #[test]
 fn only_the_command_line_knows_the_command_line() {
-    for module in ["runtime", "config", "atomic"] {
+    for module in ["runtime", "doctor", "config", "common"] {
         assert_eq!(mentions(module, "crate::cli"), Vec::<String>::new(), "{module} knows the command line");
     }
 }

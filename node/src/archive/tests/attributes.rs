@@ -77,8 +77,8 @@ fn a_packed_directory_comes_out_as_it_was() {
     assert_eq!(bench.inspect(ArtifactFormat::TarZst).expect("publishable"), packed);
     bench.unpack(ArtifactFormat::TarZst, &expected(&packed)).expect("unpacked");
     assert_eq!(stats(&bench.staging()), published);
-    crate::atomic::remove_tree(source.path()).expect("removed, read-only directories too");
-    crate::atomic::remove_tree(&bench.staging()).expect("removed, read-only directories too");
+    crate::common::atomic::remove_tree(source.path()).expect("removed, read-only directories too");
+    crate::common::atomic::remove_tree(&bench.staging()).expect("removed, read-only directories too");
 }
 
 #[test]

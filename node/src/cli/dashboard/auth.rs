@@ -11,8 +11,8 @@ use data_encoding::HEXLOWER;
 use tokio::sync::watch;
 use updraft_protocol::digest::Digest;
 
+use crate::common::lock::lock;
 use crate::gateway::has_local_host;
-use crate::lock::lock;
 
 /// Maximum number of logged-in browsers. A new login evicts the oldest.
 const MAX_SESSIONS: usize = 16;

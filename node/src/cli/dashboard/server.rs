@@ -17,13 +17,13 @@ use tokio::sync::Mutex;
 use super::super::CommandError;
 use super::auth::{AuthFailure, DashboardAuth};
 use super::page::FILES;
+use crate::common::tasks::blocking;
 use crate::control::client::{ApiClient, ClientError};
 use crate::control::messages::ApiRequest as NodeRequest;
 use crate::control::routes::decode;
+use crate::doctor::{self, DoctorFinding};
 use crate::engine::publish::policy::Change;
 use crate::gateway::{error_response, json};
-use crate::runtime::doctor::{self, DoctorFinding};
-use crate::tasks::blocking;
 
 /// Maximum size of a request body, which holds a code or the reason for a pause.
 const MAX_BODY_BYTES: usize = 4_096;

@@ -13,10 +13,10 @@ use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use super::super::CommandError;
+use crate::common::tasks::blocking;
 use crate::control::client::ApiClient;
 use crate::control::messages::ApiRequest;
 use crate::platform::process::ProcessGroup;
-use crate::tasks::blocking;
 
 /// Name of the seed, at which all commands run.
 pub(super) const SEED: &str = "seed";

@@ -7,7 +7,7 @@ use super::super::ceremony::{self, ChangeFlags, public_key};
 use super::super::{CommandError, GlobalArgs, Output};
 use crate::publisher::ceremony::{ChangeError, revocation, rotation};
 use crate::publisher::keys::{KeyStore, KeysError};
-use crate::runtime::inspect;
+use crate::runtime::startup::inspect;
 
 #[derive(Debug, Args)]
 pub(crate) struct RotateArgs {

@@ -1,7 +1,7 @@
 //! Access control in a repository that is for members only.
 
 use super::*;
-use crate::cipher;
+use crate::common::cipher;
 
 /// A token for one product, or for all, as the fake repository reads it.
 pub(super) fn token(name: &str, product: &str) -> String {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use super::super::contents::tests::{Bed, FILES};
 use super::*;
 use crate::archive::FileDigests;
-use crate::atomic::steps::{self, DiskStep};
+use crate::common::atomic::steps::{self, DiskStep};
 use crate::platform::access::tests::{FewInodes, has_users, other_users_directory};
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rusty_s3::Credentials;
 
-use crate::bounded;
+use crate::common::bounded;
 
 /// Path of the credentials file, below the data directory or the user's home.
 const FILE: &str = ".aws/credentials";

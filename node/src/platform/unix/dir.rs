@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::beneath;
 use super::file::{FileKind, FileStat, ignore_unsupported, modified_at, sync_entries};
 use super::system;
-use crate::atomic::steps::{DiskStep, emit_step};
+use crate::common::atomic::steps::{DiskStep, emit_step};
 
 /// Whether a name may have every character but `/`.
 pub(crate) const ALLOWS_ALL_NAMES: bool = true;

@@ -19,7 +19,7 @@ use rustix::fs::fstatfs;
 use super::dir::Dir;
 use super::file::{FileKind, sync_entries};
 use super::system::sync_disk;
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// `f_type` of ext2/3/4, XFS, Btrfs, F2FS, bcachefs, tmpfs and overlayfs.
 const SYNCFS_FILE_SYSTEMS: [u64; 7] =

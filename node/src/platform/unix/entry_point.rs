@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::process::{SHELL_SIGNAL_BASE, own_executable};
-use crate::tasks::spawn;
+use crate::common::tasks::spawn;
 
 /// The signals that people and container runtimes send.
 const FORWARDED_SIGNALS: [Signal; 7] =

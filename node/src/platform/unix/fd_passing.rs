@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::UnixStream;
 
 use super::system::{RECEIVE, SEND};
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// Files that one request carries at most: a release and the key that signs it.
 const MAX_FILES: usize = 2;

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::file::symlink;
-use crate::atomic::steps::{DiskStep, emit_step};
-use crate::atomic::{parent_of, persist, with_temp_name};
+use crate::common::atomic::steps::{DiskStep, emit_step};
+use crate::common::atomic::{parent_of, persist, with_temp_name};
 
 /// Makes `link` lead to `target`, whatever it led to. At every moment it leads to the old target or the new one.
 pub(crate) fn replace(link: &Path, target: &Path) -> io::Result<()> {

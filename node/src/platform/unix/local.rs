@@ -15,7 +15,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use super::access::{check_write, is_disk_full};
 pub(crate) use super::fd_passing::{FileStream, ReceivedFiles, send};
 use super::system;
-use crate::atomic::{parent_of, with_temp_name};
+use crate::common::atomic::{parent_of, with_temp_name};
 
 /// A client's end of a connection. Blocks.
 pub(crate) use std::os::unix::net::UnixStream as Connection;

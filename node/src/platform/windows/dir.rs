@@ -17,7 +17,7 @@ use updraft_protocol::names::windows_name_error;
 
 use super::file::{self, FileKind, FileStat, sync_directory};
 use super::link;
-use crate::atomic::steps::{DiskStep, emit_step};
+use crate::common::atomic::steps::{DiskStep, emit_step};
 
 /// Whether a file name may contain every character but `/`.
 pub(crate) const ALLOWS_ALL_NAMES: bool = false;

@@ -13,9 +13,9 @@ use std::time::SystemTime;
 
 use updraft_platform_windows::{FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, set_junction};
 
-use crate::atomic::steps::{DiskStep, emit_step};
-use crate::atomic::{parent_of, persist, with_temp_name, write};
-use crate::bounded;
+use crate::common::atomic::steps::{DiskStep, emit_step};
+use crate::common::atomic::{parent_of, persist, with_temp_name, write};
+use crate::common::bounded;
 
 /// Maximum size of a `current` file, which holds the path of a release.
 const MAX_FILE_BYTES: u64 = 1024;

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use updraft_platform_windows::listen;
 
-use crate::atomic;
+use crate::common::atomic;
 
 /// The file with the name of the pipe, in the data directory.
 const FILE_NAME: &str = "control.sock";

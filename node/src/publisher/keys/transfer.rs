@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use updraft_protocol::key_file::{self, KeyFileKind};
 
 use super::{KeyEntry, KeyStore, KeysError, decode_private, read_private, read_private_from, read_public};
-use crate::atomic;
+use crate::common::atomic;
 use crate::platform::file::create_new;
 
 /// The public half's file beside a private key's file.

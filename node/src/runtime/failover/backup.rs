@@ -14,12 +14,12 @@ use updraft_protocol::time::UtcTime;
 use zeroize::{Zeroize as _, Zeroizing};
 
 use super::{ARCHIVES_DIR, FailoverError};
-use crate::atomic;
-use crate::bounded;
+use crate::common::atomic;
+use crate::common::bounded;
 use crate::config::CONFIG_NAME;
 use crate::platform::{access, file};
 use crate::publisher::keys::KeyStore;
-use crate::runtime::open::{NodeStorage, OpenError};
+use crate::runtime::startup::open::{NodeStorage, OpenError};
 use crate::store::state::StateDb;
 use crate::store::{SignedSet, Store};
 

@@ -15,16 +15,16 @@ use super::{
     BACKUP_PATH, BackupWriter, FailoverError, HEARTBEAT_INTERVAL, LastBackup, LeaderLease, MAX_BACKUP_BYTES,
     OtherLeader,
 };
+use crate::common::tasks::blocking;
 use crate::config::bucket::BucketAddress;
 use crate::config::{NodeConfig, NodeRole};
 use crate::engine::metadata::catalog::load_view;
 use crate::engine::metadata::memory::MetadataMemory;
 use crate::mirror::bucket::{Bucket, BucketObject};
 use crate::publisher::SignedMetadata;
-use crate::runtime::open::{NodeStorage, OpenError, wall_clock};
+use crate::runtime::startup::open::{NodeStorage, OpenError, wall_clock};
 use crate::store::SignedSet;
 use crate::store::state::StateError;
-use crate::tasks::blocking;
 
 /// Database keys of the bucket's address, this seed's last two run ids, and the previous leader.
 const ADDRESS_KEY: &str = "bucket";

@@ -21,13 +21,13 @@ use updraft_protocol::members::ArtifactKey;
 use updraft_protocol::time::UtcTime;
 
 use super::{BACKUP_PATH, LeaderLease};
-use crate::cipher;
+use crate::common::cipher;
+use crate::common::lock::lock;
+use crate::common::tasks::blocking;
 use crate::engine::transfer::web_seeds::MANIFEST_SUFFIX;
-use crate::lock::lock;
 use crate::mirror::{ByteStream, MirrorSource, MirrorTarget};
-use crate::runtime::open::{NodeStorage, wall_clock};
+use crate::runtime::startup::open::{NodeStorage, wall_clock};
 use crate::store::SignedSet;
-use crate::tasks::blocking;
 
 /// The only file that is ever replaced.
 const TIMESTAMP: &str = "metadata/timestamp.json";

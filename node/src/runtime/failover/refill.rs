@@ -9,12 +9,12 @@ use updraft_protocol::digest::Hasher;
 use updraft_protocol::manifest::Manifest;
 
 use super::{FailoverError, LeaderLease, RETRY_INTERVAL};
-use crate::cipher;
+use crate::common::cipher;
+use crate::common::tasks::blocking;
 use crate::engine::io::Input;
 use crate::engine::metadata::catalog::DownloadTarget;
 use crate::engine::transfer::web_seeds::{encrypted_path, manifest_path_of, path_of};
 use crate::runtime::event_loop::EventLoop;
-use crate::tasks::blocking;
 
 const MAX_BACKOFF: Duration = Duration::from_secs(10 * 60);
 /// Bytes that are fetched at a time.

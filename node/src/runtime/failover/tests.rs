@@ -10,7 +10,8 @@ use crate::config::{NodeConfig, NodeRole};
 use crate::control::members::RevokeRequest;
 use crate::control::messages::{ApiRequest, ErrorBody, PublishRequest};
 use crate::engine::io::NodeRecord;
-use crate::runtime::{RunningNode, StartError, start, start_offline};
+use crate::runtime::start;
+use crate::runtime::{RunningNode, StartError, start_offline};
 
 /// Two machines, and a bucket for the seeds on them.
 struct SeedPair {

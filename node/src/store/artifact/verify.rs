@@ -21,7 +21,7 @@ use updraft_protocol::manifest::{PieceIndex, leaf_digests};
 use super::super::error::StoreError;
 use super::super::pieces::LeafRange;
 use super::ArtifactHandle;
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// Time for which a verified piece is trusted without hashing it again.
 const VERIFIED_TTL: Duration = Duration::from_secs(86_400);

@@ -12,7 +12,7 @@ use libp2p::PeerId;
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent};
 use updraft_protocol::members::Member;
 
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// The membership that a peer proved last, on any of its connections. `None` until it is admitted.
 type MemberCell = Arc<Mutex<Option<Member>>>;

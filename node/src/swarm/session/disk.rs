@@ -18,9 +18,9 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::transfer::BlockRange;
 
 use super::{CloseReason, SessionHandle};
+use crate::common::lock::lock;
 use crate::engine::io::SwarmInput;
 use crate::engine::io::token_bucket::{TokenBucket, TokenRate};
-use crate::lock::lock;
 use crate::swarm::buffers::BlockBuffer;
 use crate::swarm::{BlockIo, BlockWriteResult, ReceivedBlock};
 

@@ -15,8 +15,8 @@ use updraft_protocol::transfer::{BlockHeader, BlockRange};
 use super::disk::BufferedBlock;
 use super::requests::BlockArrival;
 use super::{BLOCK_TIMEOUT, CloseReason, SessionContext, SessionHandle};
+use crate::common::lock::lock;
 use crate::engine::io::SwarmInput;
-use crate::lock::lock;
 use crate::swarm::buffers::BufferQuota;
 
 /// Unsolicited bytes after which the session ends. Bounds what a peer can make us read.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 
 use super::QueueFull;
-use crate::lock::lock;
+use crate::common::lock::lock;
 
 /// Maximum of queued bytes: enough for the bitmaps of all artifacts that a session may announce, when each is of usual
 /// size. Bounds what a peer that does not read costs.

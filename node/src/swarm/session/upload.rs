@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout_at};
 use updraft_protocol::transfer::{BlockHeader, BlockRange};
 
 use super::{BLOCK_TIMEOUT, CloseReason, QueuedBlock, SessionContext, SessionHandle};
+use crate::common::lock::lock;
 use crate::engine::io::SwarmInput;
-use crate::lock::lock;
 use crate::swarm::buffers::{BlockBuffer, BufferQuota};
 
 /// Bytes of a block that are read at a time. A block can no longer be cancelled once its first part is read.

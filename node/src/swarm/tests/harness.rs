@@ -22,8 +22,8 @@ use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 use updraft_tests::process::DEADLINE;
 
+use crate::common::lock::lock;
 use crate::engine::io::{BlockOutcome, SwarmEffect, SwarmInput};
-use crate::lock::lock;
 use crate::swarm::admission::AdmissionControl;
 use crate::swarm::own_address::OwnAddresses;
 use crate::swarm::{

@@ -5,8 +5,8 @@ use updraft_protocol::transfer::ControlMessage;
 use updraft_tests::relay::TcpRelay;
 
 use super::harness::{ARTIFACT, QUIC, SwarmNode, TCP, block, connect};
+use crate::common::lock::lock;
 use crate::engine::io::{BlockOutcome, SwarmEffect, SwarmInput};
-use crate::lock::lock;
 
 /// Requests blocks and serves the requests, until all have arrived. At most `depth` are in flight.
 pub(super) async fn fetch(from: &mut SwarmNode, to: &mut SwarmNode, blocks: u64, depth: u64) {

@@ -7,7 +7,7 @@ use updraft_protocol::members::{Credential, Grant, Holder, Signed, Standing, Ter
 use updraft_protocol::time::UtcTime;
 
 use super::*;
-use crate::admission::AdmissionRequest;
+use crate::common::admission::AdmissionRequest;
 use crate::swarm::SwarmIdentity;
 
 const KEY: ArtifactKey = ArtifactKey([7; 32]);

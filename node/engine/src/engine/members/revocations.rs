@@ -11,7 +11,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use crate::engine::Engine;
-use crate::engine::fleet::truncated_list;
+use crate::engine::rollout::fleet::truncated_list;
 use crate::io::{EventKind, NodeRecord, Now, SwarmEffect};
 use crate::peers::PeerSession;
 

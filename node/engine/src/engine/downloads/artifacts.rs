@@ -1,0 +1,129 @@
+//! Artifacts in the store: opened, checked and completed.
+
+use std::sync::Arc;
+
+use updraft_protocol::bitmap::Bitmap;
+use updraft_protocol::digest::Digest;
+use updraft_protocol::manifest::Manifest;
+
+use crate::engine::Engine;
+use crate::io::{Effect, EventKind, Now, StoreEffect};
+use crate::transfer::wanted::DownloadStage;
+
+/// Minimum interval between two full hash checks of an artifact with an unreadable block.
+const RECHECK_INTERVAL_MS: u64 = 60_000;
+
+impl Engine {
+    /// Adds a complete artifact that was packed here. The node serves it, and retains it for a while even if no
+    /// metadata names it.
+    pub(crate) fn add_artifact(&mut self, manifest: &Arc<Manifest>, now: Now) {
+        self.keep_fresh(manifest.artifact(), now);
+        let have = Bitmap::full(manifest.piece_count());
+        if !self.track(manifest, have.clone()) && self.untrack_oldest() {
+            self.track(manifest, have);
+        }
+    }
+
+    /// Tracks a stored artifact, complete or partial, so that it can be served and the rest downloaded. Returns false
+    /// if the node tracks too many.
+    pub(crate) fn track(&mut self, manifest: &Arc<Manifest>, have: Bitmap) -> bool {
+        self.wanted.add_manifest(manifest);
+        let artifact = *manifest.artifact();
+        let is_tracked = self.fetch.add(artifact, manifest.clone(), have);
+        self.find_products_of(&artifact);
+        self.effects.extend(self.fetch.announce(&artifact).effects.into_iter().map(Effect::Swarm));
+        is_tracked
+    }
+
+    /// Requests that the store open or create an artifact, unless that is already under way.
+    pub(crate) fn open(&mut self, manifest: &Arc<Manifest>) {
+        if self.wanted.open(manifest) {
+            self.push(StoreEffect::Open { manifest: manifest.clone() });
+        }
+    }
+
+    /// Checks which pieces of an artifact are left after a read error. Hashing all of them is rate-limited.
+    pub(crate) fn check_artifact(&mut self, artifact: Digest, reason: &str, now: Now) {
+        self.checks.retain(|_, again_ms| now.mono_ms < *again_ms);
+        let hash = !self.checks.contains_key(&artifact);
+        if hash {
+            self.checks.insert(artifact, now.mono_ms + RECHECK_INTERVAL_MS);
+            let text = format!("a stored block cannot be read: {reason}; the artifact {} is checked", artifact.short());
+            self.emit(EventKind::Alarm, None, text);
+        }
+        let have = self.fetch.have(&artifact).cloned().unwrap_or_else(|| Bitmap::empty(0));
+        self.push(StoreEffect::Check { artifact, have, hash });
+    }
+
+    /// Handles the result of an artifact check, in which the store may have lost pieces.
+    pub(crate) fn artifact_checked(&mut self, artifact: &Digest, lost: &[u32], now: Now) {
+        let was_complete = self.fetch.is_complete(artifact);
+        let Some(outcome) = self.fetch.lose(artifact, lost) else { return };
+        self.apply_outcome(outcome, now);
+        if was_complete {
+            self.mark_damaged(artifact);
+        }
+        self.wanted.set_stage(artifact, DownloadStage::NeedManifest);
+        self.reconcile(now);
+    }
+
+    pub(crate) fn artifact_opened(&mut self, manifest: &Arc<Manifest>, result: Result<Bitmap, String>, now: Now) {
+        let artifact = *manifest.artifact();
+        self.wanted.opened(&artifact);
+        match result {
+            Ok(have) => {
+                let is_complete = have.is_full();
+                if !self.track(manifest, have) {
+                    let reason = "this node holds too many artifacts; remove some and restart it";
+                    return self.artifact_refused(&artifact, reason, now);
+                }
+                if self.wanted.get(&artifact).is_some() {
+                    self.wanted.set_stage(&artifact, DownloadStage::Fetching);
+                    let outcome = self.fetch.want(artifact, now.mono_ms);
+                    self.apply_outcome(outcome, now);
+                } else if self.config.is_seed && !is_complete {
+                    // A seed had each listed artifact in full when it was published.
+                    self.mark_damaged(&artifact);
+                }
+            }
+            // Eviction has freed space since the attempt.
+            Err(_) if std::mem::take(&mut self.retention.has_evicted) && self.wanted.get(&artifact).is_some() => {
+                self.open(manifest);
+            }
+            Err(reason) => self.artifact_refused(&artifact, &reason, now),
+        }
+    }
+
+    /// Handles an artifact that cannot be stored now.
+    pub(crate) fn artifact_refused(&mut self, artifact: &Digest, reason: &str, now: Now) {
+        self.emit(EventKind::FetchStopped, None, format!("{}: {reason}", artifact.short()));
+        self.patch_failed(artifact, reason);
+        self.pushed_artifact_failed(artifact, reason, now);
+        self.wanted.refused(artifact, reason.to_owned(), now.mono_ms);
+    }
+
+    pub(crate) fn artifact_complete(&mut self, artifact: &Digest, now: Now) {
+        self.wanted.set_stage(artifact, DownloadStage::Complete);
+        self.mark_repaired(artifact);
+        if self.requested.remove(artifact) {
+            self.pin(artifact, now);
+        }
+        if let Some(release) = self.catalog.view().and_then(|view| view.release_of(artifact)).cloned() {
+            let how = self.patches.applied(artifact).map(|step| format!(", made with a {step}")).unwrap_or_default();
+            let text = format!("{} is complete and verified{how}", release.id);
+            self.emit_for(&release, EventKind::FetchComplete, text);
+        }
+        self.notify_complete(&[*artifact]);
+        self.pushed_artifact_complete(artifact, now);
+        self.reconcile(now);
+    }
+
+    /// Resumes the subscriptions that wait for these artifacts.
+    pub(crate) fn notify_complete(&mut self, artifacts: &[Digest]) {
+        self.each_subscription(|subscription| {
+            for artifact in artifacts {
+                subscription.artifact_complete(artifact);
+            }
+        });
+    }
+}

@@ -1,0 +1,66 @@
+//! Duplicate identities: two running machines with the same peer id or the same signing keys.
+//!
+//! Clones of a disk image share a peer id, and would replace each other's sessions for ever, so one of them gets a new
+//! identity. Two seeds with the same keys would contradict each other, and all installs would stop. They keep their
+//! keys, and alert their operators. If they also share a peer id, they never connect to each other, and only members
+//! that see both can notify them. A member's claim may be false, so there is no alarm until the other seed connects or
+//! signs something.
+
+use updraft_protocol::outcome::truncate_message;
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::transfer::ControlMessage;
+
+use crate::engine::Engine;
+use crate::io::{Effect, EventKind, Now, SwarmEffect};
+
+/// Time without a sign of a duplicate seed after which it counts as stopped.
+const DUPLICATE_TTL_MS: u64 = 600_000;
+
+/// Another seed with the keys of this one.
+#[derive(Debug)]
+pub(crate) struct DuplicateSeed {
+    location: String,
+    /// The duplicate has connected to this seed. Otherwise only a member has reported it.
+    is_confirmed: bool,
+    seen_ms: u64,
+}
+
+impl Engine {
+    /// A warning with advice, if another seed runs with the keys of this one.
+    pub fn duplicate_seed(&self, now: Now) -> Option<String> {
+        let is_connected = || self.peers.sessions().keys().any(|peer| self.peers.is_seed(peer));
+        let DuplicateSeed { location, seen_ms, .. } = self.duplicate_seed.as_ref()?;
+        let is_recent = now.mono_ms.saturating_sub(*seen_ms) < DUPLICATE_TTL_MS;
+        (is_recent || is_connected()).then(|| {
+            format!("another seed runs with the keys of this one: {location}; stop one of them before both sign, or all installs stop")
+        })
+    }
+
+    pub(crate) fn record_duplicate_seed(&mut self, location: String, is_confirmed: bool, now: Now) {
+        let was_confirmed =
+            self.duplicate_seed(now).is_some() && self.duplicate_seed.as_ref().is_some_and(|known| known.is_confirmed);
+        if was_confirmed && !is_confirmed {
+            return;
+        }
+        self.duplicate_seed = Some(DuplicateSeed { location, is_confirmed, seen_ms: now.mono_ms });
+        if let Some(text) = self.duplicate_seed(now).filter(|_| is_confirmed && !was_confirmed) {
+            let alarm = self.event(EventKind::Alarm, None, text);
+            self.push(Effect::DuplicateSeed { alarm, head: None });
+        }
+    }
+
+    /// Handles a peer whose id is also used by `other`. Returns whether the session ends.
+    pub(crate) fn on_duplicate_identity(&mut self, peer: &PeerId, other: &str) -> bool {
+        let is_clone = self.config.is_seed;
+        if is_clone || self.peers.is_seed(peer) {
+            let message = ControlMessage::IdentityInUse { by: truncate_message(other) };
+            self.push(SwarmEffect::Control { peer: peer.clone(), message });
+        }
+        if is_clone {
+            let text = "two running machines have this identity, as after copying a disk or a data directory; one of them was told to make itself a new one";
+            self.emit(EventKind::IdentityShared, Some(peer), text.to_owned());
+            self.push(SwarmEffect::Disconnect { peer: peer.clone() });
+        }
+        is_clone
+    }
+}

@@ -1,0 +1,294 @@
+//! The machines of a repository, as this node knows them: a seed knows all of them, and a peer knows only itself.
+//!
+//! A seed stores and counts the machines' reports, and alerts its operator to missing machines and failing releases. It
+//! halts a channel if too many installs fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use semver::Version;
+use updraft_protocol::digest::Digest;
+use updraft_protocol::members::Standing;
+use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::node_status::NodeStatus;
+use updraft_protocol::outcome::{InstallOutcome, InstallReport};
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::release::Release;
+use updraft_protocol::time::UtcTime;
+use updraft_protocol::units::duration_text;
+
+use super::node_status::CHECK_IN_INTERVAL_S;
+use crate::engine::Engine;
+use crate::engine::trust::signing::SigningReadiness;
+use crate::fleet::counters::FleetCounters;
+use crate::fleet::halt::{self, InstallTally};
+use crate::fleet::listener_uptime::ListenerUptime;
+use crate::fleet::machine_status::MachinePresence;
+use crate::fleet::registry::{NodeRegistry, ReportedAttempt};
+use crate::io::token_bucket::{TokenBucket, TokenRate};
+use crate::io::{CommandRefusal, Effect, EventKind, NodeEvent, NodeRecord, Now, StoreEffect};
+
+/// Rate limit on one machine's status reports and turn requests.
+const REPORT_RATE: TokenRate = TokenRate { per_second: 1, burst: 96 };
+/// Interval between two scans of the fleet.
+const SCAN_INTERVAL_MS: u64 = 2_000;
+/// Node records that are written in one batch.
+const WRITE_BATCH_NODES: usize = 512;
+/// Initial backoff before a failed halt is retried. It doubles each time, so that a locked key does not fill the log.
+const HALT_BACKOFF_MS: u64 = 60_000;
+const MAX_HALT_BACKOFF_MS: u64 = 6 * 3_600_000;
+/// Time that machines have to reconnect after the seed was suspended.
+const RECONNECT_GRACE_S: i64 = 3_600;
+/// Machines that an alarm names.
+const MAX_NAMED_MACHINES: usize = 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct FleetTracker {
+    pub(crate) registry: NodeRegistry,
+    counters: FleetCounters,
+    uptime: ListenerUptime,
+    /// The rate limiter of each connected machine.
+    pub(crate) rates: BTreeMap<PeerId, TokenBucket>,
+    scan_at_ms: u64,
+    /// Halts that were requested and are not in effect yet, each with the time of its retry and the next backoff.
+    pending_halts: BTreeMap<(Product, Channel), (u64, u64)>,
+    /// Published releases that failed on a machine since the start. Each has raised one alarm.
+    failed: BTreeSet<(Product, Version)>,
+    /// Number of machines that have begun to install each artifact since the start.
+    begun: BTreeMap<Digest, u64>,
+}
+
+/// Lists the first few machine names, for an alarm.
+pub(crate) fn truncated_list(names: impl ExactSizeIterator<Item = String>) -> String {
+    let more = if names.len() > MAX_NAMED_MACHINES { ", ..." } else { "" };
+    format!("{}{more}", names.take(MAX_NAMED_MACHINES).collect::<Vec<_>>().join(", "))
+}
+
+impl Engine {
+    /// The seed's records of the nodes of its fleet. Empty on other nodes.
+    pub fn fleet(&self) -> &BTreeMap<PeerId, NodeRecord> {
+        self.fleet.registry.nodes()
+    }
+
+    /// The fleet counters, as of the last [`Engine::count_machines`].
+    pub fn fleet_counters(&self) -> &FleetCounters {
+        &self.fleet.counters
+    }
+
+    /// The reported install results of the release that a channel points to.
+    pub fn tally(&self, followed: &(Product, Channel)) -> InstallTally {
+        self.fleet.counters.tally(followed)
+    }
+
+    /// Number of machines that have begun to install each artifact since the start. Each of them had to download it.
+    pub fn installs_begun(&self) -> &BTreeMap<Digest, u64> {
+        &self.fleet.begun
+    }
+
+    /// Whether a machine is connected to this node, away or gone.
+    pub fn presence(&self, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> MachinePresence {
+        if *peer == self.config.me || self.peers.is_ready(peer) {
+            MachinePresence::Connected
+        } else if now.seconds_since(node.last_seen) >= self.config.settings.gone_after_s {
+            MachinePresence::Gone
+        } else {
+            MachinePresence::Away
+        }
+    }
+
+    /// The display name of a machine: its reported name, or else its peer id.
+    pub(crate) fn machine_name(&self, peer: &PeerId) -> String {
+        let name = self.fleet().get(peer).and_then(|node| node.status.name.as_ref());
+        name.map_or_else(|| peer.to_string(), ToString::to_string)
+    }
+
+    /// Removes a node from the fleet. It is added again when it connects again.
+    pub(crate) fn forget_node(&mut self, peer: &PeerId) -> Result<(), CommandRefusal> {
+        if self.fleet.registry.forget(peer) {
+            self.release_turn(peer);
+            return Ok(());
+        }
+        Err(CommandRefusal::NothingToDo(format!("no node {peer} is known here")))
+    }
+
+    // ---- reports from machines --------------------------------------------------------------
+
+    /// Registers a connected machine and accepts its reports from now on. Guests are ignored.
+    pub(crate) fn machine_connected(&mut self, peer: &PeerId, now: Now) {
+        if !self.config.is_seed || self.is_guest(peer) {
+            return;
+        }
+        let Some(session) = self.peers.sessions().get(peer) else { return };
+        self.fleet.rates.insert(peer.clone(), TokenBucket::full(REPORT_RATE, now.mono_ms));
+        let registry = &mut self.fleet.registry;
+        // A transient connection, such as that of a build machine, does not add a node to the fleet. Only its ticket is
+        // recorded.
+        if session.hello.as_ref().is_some_and(|hello| !hello.visitor) {
+            registry.mark_seen(peer, now.wall);
+        }
+        if let Some(grant) = session.member.grant.as_ref().filter(|grant| grant.standing == Standing::Member) {
+            registry.note_ticket(peer, &grant.terms);
+        }
+        registry.mark_uncounted(peer);
+    }
+
+    pub(crate) fn machine_disconnected(&mut self, peer: &PeerId) {
+        if self.fleet.rates.remove(peer).is_some() {
+            self.fleet.registry.mark_uncounted(peer);
+        }
+    }
+
+    /// Handles a neighbour's status report. A report beyond its rate limit is dropped, and products that its ticket
+    /// does not cover are ignored.
+    pub(crate) fn on_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
+        if self.fleet.rates.get_mut(peer).is_some_and(|rate| rate.take(1, now.mono_ms)) {
+            if let Some(grant) = self.peers.member(peer).and_then(|member| member.grant.as_ref()) {
+                status.products.retain(|(product, _), _| grant.terms.covers(product));
+            }
+            self.record_status(peer, status, now);
+        }
+    }
+
+    /// Records the status of a machine, which may be this one.
+    pub(crate) fn record_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
+        for ReportedAttempt { product, attempt, is_new_artifact } in
+            self.fleet.registry.apply_status(peer, status, now.wall)
+        {
+            let is_attempted = |release: &Arc<Release>| {
+                release.artifact == attempt.artifact
+                    && release.id.product == product
+                    && release.id.version == attempt.version
+            };
+            // A report may name a release that does not exist.
+            if !self.catalog.view().is_some_and(|view| view.releases.iter().any(is_attempted)) {
+                continue;
+            }
+            if is_new_artifact {
+                *self.fleet.begun.entry(attempt.artifact).or_default() += 1;
+            }
+            if attempt.outcome == InstallOutcome::Failed {
+                self.emit_first_failure(peer, product, attempt);
+            }
+        }
+        self.invalidate_results(peer);
+    }
+
+    /// Raises one alarm for each failing release, however many machines report it.
+    fn emit_first_failure(
+        &mut self,
+        peer: &PeerId,
+        product: Product,
+        InstallReport { version, text, .. }: InstallReport,
+    ) {
+        if !self.fleet.failed.insert((product.clone(), version.clone())) {
+            return;
+        }
+        let detail = if text.is_empty() { String::new() } else { format!("; it said: {text}") };
+        let text = format!(
+            "{product} {version} failed on {}, the first machine to report this; `updraft fleet --state failed` lists all{detail}",
+            self.machine_name(peer)
+        );
+        let (product, version, peer) = (Some(product), Some(version), Some(peer.clone()));
+        self.push(Effect::Event(NodeEvent { kind: EventKind::ReleaseFailed, product, version, peer, text }));
+    }
+
+    // ---- periodic work ----------------------------------------------------------------------
+
+    pub(crate) fn scan_fleet(&mut self, now: Now) {
+        if now.mono_ms < self.fleet.scan_at_ms {
+            return;
+        }
+        self.fleet.scan_at_ms = now.mono_ms + SCAN_INTERVAL_MS;
+        self.send_status(now);
+        if self.config.is_seed {
+            let mut connected = self.peers.ready();
+            self.fleet.uptime.update(!connected.is_empty(), now);
+            connected.push(self.config.me.clone());
+            self.fleet.registry.update(&connected, now.wall);
+        }
+        self.count_machines(now);
+        self.emit_blockers();
+        if self.config.is_seed {
+            self.check_missing(now);
+            let changes = self.fleet.registry.take_changes(WRITE_BATCH_NODES);
+            self.save_nodes(changes);
+            self.halt_failing(now);
+        }
+    }
+
+    /// Updates the fleet counters with all reports received so far.
+    pub fn count_machines(&mut self, now: Now) {
+        let view = self.catalog.view().cloned();
+        let is_new = view.is_some_and(|view| self.fleet.counters.set_view(&view));
+        let own = (!self.config.is_seed).then(|| self.own_record(now));
+        let mut uncounted = self.fleet.registry.take_uncounted();
+        if own.is_some() {
+            uncounted.insert(self.config.me.clone());
+        } else if is_new {
+            uncounted.extend(self.fleet().keys().cloned());
+        }
+        let listening_since = self.fleet.uptime.since();
+        for peer in uncounted {
+            let node = own.as_ref().or_else(|| self.fleet.registry.nodes().get(&peer));
+            let node = node.map(|node| (node, self.presence(&peer, node, now.wall)));
+            self.blockers.update(&peer, node.map(|(node, _)| node), now);
+            self.fleet.counters.count(&peer, node, listening_since, now.wall);
+        }
+    }
+
+    /// Raises an alarm for machines that no longer connect. After a start or a suspend, the seed first waits until each
+    /// machine has had time to connect.
+    fn check_missing(&mut self, now: Now) {
+        let gone_after_s = self.config.settings.gone_after_s;
+        let awake_ms = now.mono_ms.saturating_sub(self.jumped_ms);
+        let is_before = |passed_ms: u64, max_s: i64| passed_ms < gone_after_s.min(max_s).unsigned_abs() * 1_000;
+        if is_before(now.mono_ms, CHECK_IN_INTERVAL_S.1) || is_before(awake_ms, RECONNECT_GRACE_S) {
+            return;
+        }
+        let missing = self.fleet.registry.take_missing(gone_after_s, now.wall);
+        if missing.is_empty() {
+            return;
+        }
+        let text = format!(
+            "{} did not connect for {}: {}; `updraft fleet --state gone` lists them",
+            if missing.len() == 1 { "1 machine".to_owned() } else { format!("{} machines", missing.len()) },
+            duration_text(gone_after_s.unsigned_abs()),
+            truncated_list(missing.iter().map(|peer| self.machine_name(peer)))
+        );
+        self.emit(EventKind::MachinesGone, None, text);
+    }
+
+    /// Saves all unsaved fleet state, at shutdown.
+    pub(crate) fn save_fleet(&mut self) {
+        let changes = self.fleet.registry.take_all();
+        self.save_nodes(changes);
+    }
+
+    fn save_nodes(&mut self, (kept, forgotten): (Vec<(PeerId, NodeRecord)>, Vec<PeerId>)) {
+        if !kept.is_empty() || !forgotten.is_empty() {
+            self.push(StoreEffect::SaveNodes { kept, forgotten });
+        }
+    }
+
+    fn halt_failing(&mut self, now: Now) {
+        let Some(view) = self.catalog.view().cloned() else { return };
+        if self.signing(now) != SigningReadiness::Ready {
+            return;
+        }
+        for (key, policy) in &view.channels {
+            let tally = self.tally(key);
+            let (Some(reason), Some(version)) = (halt::evaluate(policy, &tally), &policy.version) else {
+                self.fleet.pending_halts.remove(key);
+                continue;
+            };
+            let (at_ms, backoff_ms) = self.fleet.pending_halts.get(key).copied().unwrap_or((0, HALT_BACKOFF_MS));
+            if now.mono_ms < at_ms {
+                continue;
+            }
+            let next = (now.mono_ms + backoff_ms, (2 * backoff_ms).min(MAX_HALT_BACKOFF_MS));
+            self.fleet.pending_halts.insert(key.clone(), next);
+            let ((product, channel), version) = (key.clone(), version.clone());
+            self.push(Effect::Halt { product, channel, version, reason });
+        }
+    }
+}

@@ -1,0 +1,429 @@
+//! Rolling updates: of the machines with a label that a channel names, only a limited number install at once, across
+//! all products. A turn is one machine's permission to install.
+//!
+//! A machine requests its turn from a seed once its release is unpacked. It releases the turn when it has nothing left
+//! to install, after reporting the result. The seed writes a turn to disk before it grants it. A machine that vanishes
+//! keeps its turn. Otherwise a release that cuts machines off the network would reach all of them.
+//!
+//! A machine has one request in flight at a time. If the session ends before the response, the machine sends its
+//! current state in the next one. So both sides converge despite lost messages and restarts.
+
+use std::collections::BTreeMap;
+
+use rand::RngExt as _;
+use semver::Version;
+use updraft_protocol::members::Standing;
+use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::node_status::{Label, Labels};
+use updraft_protocol::outcome::{InstallOutcome, truncate_message};
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, RollingGroup as Group};
+use updraft_protocol::transfer::ControlMessage;
+use updraft_protocol::units::duration_text;
+
+use crate::engine::Engine;
+use crate::fleet::halt::is_forgiven;
+use crate::io::{CommandRefusal, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, TurnRecord};
+use crate::metadata::catalog::CatalogView;
+
+/// Range of the delay before a machine that was denied its turn requests it again.
+const RETRY_DELAY_MS: (u64, u64) = (2_000, 4_000);
+/// Further delay before the machine dials its seed to send that request. A seed cannot have the whole group as
+/// neighbours.
+const SEEK_DELAY_MS: u64 = 30_000;
+/// Time after which a disconnected machine that holds a turn raises an alarm.
+const MISSING_TIMEOUT_S: u32 = 900;
+/// Time for which the install results of a release in a group are cached.
+const RESULTS_TTL_MS: u64 = 2_000;
+
+/// The state of this machine's own turn.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+enum OwnTurn {
+    /// The machine has sent nothing since the start. It may hold a turn from an earlier run.
+    #[default]
+    Initial,
+    /// The session with the seed ended during a request or a turn.
+    Unknown,
+    /// The machine has no turn. The reason is empty if it needs none.
+    NotGranted(String),
+    Granted,
+}
+
+/// The state of rolling updates: this machine's own turn and, on a seed, all granted turns.
+#[derive(Debug, Default)]
+pub(crate) struct TurnState {
+    /// Some channel defines a group.
+    has_groups: bool,
+    own: OwnTurn,
+    /// A request to the seed awaits its response.
+    is_pending: bool,
+    retry_at_ms: u64,
+    /// On a seed: the machines that may install now.
+    pub(crate) granted: BTreeMap<PeerId, TurnRecord>,
+    /// Sequence number of the last change to `granted`.
+    sequence: u64,
+    /// Machines that get their response once the change with this sequence number is on disk.
+    awaiting_save: BTreeMap<u64, PeerId>,
+    /// Cached results: the expiry, then the numbers of failed and of ended installs. Counting them scans the whole
+    /// fleet, and a waiting group sends requests all the time.
+    results: BTreeMap<GroupRelease, (u64, [u64; 2])>,
+}
+
+/// A group's label (key and value), and a release of a channel.
+type GroupRelease = (Label, Label, Product, Channel, Version);
+
+impl TurnState {
+    /// Whether this seed has granted a turn to a machine.
+    pub(crate) fn has(&self, peer: &PeerId) -> bool {
+        self.granted.contains_key(peer)
+    }
+}
+
+/// The outcome of a release on a machine since the channel began to offer it, unless a resume has forgiven it.
+fn outcome(
+    node: &NodeRecord,
+    followed: &(Product, Channel),
+    version: &Version,
+    policy: &ChannelPolicy,
+) -> Option<InstallOutcome> {
+    let last = node.product(followed)?.last.as_ref()?;
+    let counts = last.version == *version && Some(last.at) >= policy.since && !is_forgiven(policy, last);
+    counts.then_some(last.outcome)
+}
+
+/// The groups of a machine with these labels.
+fn groups<'a>(view: &'a CatalogView, labels: &'a Labels) -> impl Iterator<Item = &'a Group> {
+    view.channels.values().flat_map(|policy| &policy.turns).filter(move |group| group.covers(labels))
+}
+
+impl Engine {
+    // ---- a machine --------------------------------------------------------------------------
+
+    /// Notes whether any channel defines a group, and returns whether this machine is in one. Guests are in none.
+    pub(crate) fn update_groups(&mut self, view: &CatalogView) -> bool {
+        self.turns.has_groups = view.channels.values().any(|policy| !policy.turns.is_empty());
+        self.standing() != Standing::Guest && groups(view, &self.config.settings.labels).next().is_some()
+    }
+
+    /// Succeeds if this machine has its turn. The error says why not.
+    pub(crate) fn own_turn(&self, now: Now) -> Result<(), String> {
+        let is_late = || now.mono_ms >= self.turns.retry_at_ms + SEEK_DELAY_MS && self.turn_seed().is_none();
+        match &self.turns.own {
+            OwnTurn::Granted => Ok(()),
+            _ if is_late() => Err("this machine installs in turn with others, and no seed is connected".to_owned()),
+            OwnTurn::NotGranted(reason) if !reason.is_empty() => Err(reason.clone()),
+            _ => Err("this machine has requested its turn from the seed".to_owned()),
+        }
+    }
+
+    /// The seed that grants turns to this machine.
+    fn turn_seed(&self) -> Option<PeerId> {
+        if self.config.is_seed { Some(self.config.me.clone()) } else { self.seeds().into_iter().next() }
+    }
+
+    /// The request or release of a turn that this machine should send now.
+    fn turn_message(&self, now: Now) -> Option<ControlMessage> {
+        let needs = self.subscriptions.iter().filter_map(|subscription| {
+            let (version, has_begun) = subscription.needs_turn()?;
+            Some((has_begun, &subscription.spec, version))
+        });
+        match (needs.max_by_key(|(has_begun, ..)| *has_begun), &self.turns.own) {
+            (Some(_), OwnTurn::Granted) | (None, OwnTurn::NotGranted(_)) => None,
+            (Some(_), OwnTurn::NotGranted(_)) if now.mono_ms < self.turns.retry_at_ms => None,
+            (Some((has_begun, spec, version)), _) => {
+                let (product, channel) = (spec.product.clone(), spec.channel.clone());
+                Some(ControlMessage::AskTurn { product, channel, version: version.clone(), has_begun })
+            }
+            (None, OwnTurn::Initial) if !self.turns.has_groups => None,
+            (None, _) => Some(ControlMessage::Turn { granted: false, reason: String::new() }),
+        }
+    }
+
+    /// Requests or releases this machine's turn as needed. Called after every input.
+    pub(crate) fn reconcile_turn(&mut self, now: Now) {
+        if self.turns.is_pending {
+            return;
+        }
+        let Some(message) = self.turn_message(now) else { return };
+        if self.turns.own == OwnTurn::Granted {
+            // The turn has ended, although the seed has not been notified yet.
+            self.turns.own = OwnTurn::Unknown;
+        }
+        let Some(seed) = self.turn_seed() else { return };
+        self.turns.is_pending = true;
+        if self.config.is_seed {
+            self.on_turn(&seed, message, now);
+        } else {
+            self.push(SwarmEffect::Control { peer: seed, message });
+        }
+    }
+
+    /// Whether this machine's turn requires a connection to a seed now.
+    pub(crate) fn turn_needs_seed(&self, now: Now) -> bool {
+        let needs_one = || self.subscriptions.iter().any(|subscription| subscription.needs_turn().is_some());
+        match self.turns.own {
+            _ if self.config.is_seed => false,
+            OwnTurn::Initial => needs_one(),
+            // The seed considers a machine lost if it stays disconnected for long.
+            OwnTurn::Unknown | OwnTurn::Granted => true,
+            OwnTurn::NotGranted(_) => now.mono_ms >= self.turns.retry_at_ms + SEEK_DELAY_MS && needs_one(),
+        }
+    }
+
+    fn on_turn_response(&mut self, granted: bool, reason: String, now: Now) {
+        if !std::mem::take(&mut self.turns.is_pending) {
+            return;
+        }
+        if granted {
+            self.turns.own = OwnTurn::Granted;
+            return self.reconcile(now);
+        }
+        if !reason.is_empty() {
+            self.turns.retry_at_ms = now.mono_ms + self.rng.random_range(RETRY_DELAY_MS.0..=RETRY_DELAY_MS.1);
+        }
+        self.turns.own = OwnTurn::NotGranted(reason);
+    }
+
+    /// Handles the end of a session. Its pending requests get no response, and the seed may lose its state.
+    pub(crate) fn turn_disconnected(&mut self, peer: &PeerId) {
+        self.turns.awaiting_save.retain(|_, waiting| waiting != peer);
+        if !self.config.is_seed && self.peers.is_seed(peer) {
+            let was_pending = std::mem::take(&mut self.turns.is_pending);
+            if was_pending || self.turns.own == OwnTurn::Granted {
+                self.turns.own = OwnTurn::Unknown;
+            }
+        }
+    }
+
+    // ---- the seed ---------------------------------------------------------------------------
+
+    /// Handles a machine's request or release of a turn, or the seed's response.
+    pub(crate) fn on_turn(&mut self, peer: &PeerId, message: ControlMessage, now: Now) {
+        match message {
+            ControlMessage::Turn { granted, reason } if !self.config.is_seed && self.peers.is_seed(peer) => {
+                self.on_turn_response(granted, reason, now);
+            }
+            _ if !self.config.is_seed || self.is_guest(peer) => {}
+            ControlMessage::AskTurn { product, channel, version, has_begun } => {
+                self.on_turn_request(peer, &(product, channel), version, has_begun, now);
+            }
+            // The machine releases its turn.
+            _ => {
+                self.release_turn(peer);
+                self.send_turn(peer, false, String::new(), now);
+            }
+        }
+    }
+
+    fn on_turn_request(
+        &mut self,
+        peer: &PeerId,
+        followed: &(Product, Channel),
+        version: Version,
+        has_begun: bool,
+        now: Now,
+    ) {
+        let rate = self.fleet.rates.get_mut(peer);
+        let before = self.turns.granted.get(peer).map(|turn| turn.since);
+        let result = if rate.is_some_and(|rate| !rate.take(1, now.mono_ms)) {
+            Err("this machine sends too many messages to the seed".to_owned())
+        } else if has_begun || before.is_some() {
+            Ok(())
+        } else {
+            self.evaluate_turn(peer, followed, &version, now)
+        };
+        if let Err(reason) = result {
+            return self.send_turn(peer, false, truncate_message(&reason), now);
+        }
+        let (since, labels) = (before.unwrap_or(now.wall), self.labels_of(peer).cloned().unwrap_or_default());
+        let turn = TurnRecord { product: followed.0.clone(), version, labels, since, is_missed: false };
+        self.turns.granted.insert(peer.clone(), turn);
+        self.save_turn(peer);
+        self.turns.awaiting_save.insert(self.turns.sequence, peer.clone());
+    }
+
+    /// Saves a change to a machine's turn.
+    fn save_turn(&mut self, peer: &PeerId) {
+        self.turns.sequence += 1;
+        let (turn, number) = (self.turns.granted.get(peer).cloned(), self.turns.sequence);
+        self.push(StoreEffect::SaveTurn { peer: peer.clone(), turn, number });
+    }
+
+    /// Sends the response that waited for the change with this sequence number to reach the disk.
+    pub(crate) fn turn_saved(&mut self, number: u64, now: Now) {
+        let Some(peer) = self.turns.awaiting_save.remove(&number) else { return };
+        let granted = self.turns.has(&peer);
+        let reason = if granted { "" } else { "an operator ended the turn of this machine" };
+        self.send_turn(&peer, granted, reason.to_owned(), now);
+    }
+
+    fn send_turn(&mut self, peer: &PeerId, granted: bool, reason: String, now: Now) {
+        if *peer == self.config.me {
+            self.on_turn_response(granted, reason, now);
+        } else {
+            self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Turn { granted, reason } });
+        }
+    }
+
+    /// Succeeds if a machine may have a turn now. The error says why not.
+    fn evaluate_turn(
+        &mut self,
+        peer: &PeerId,
+        followed: &(Product, Channel),
+        version: &Version,
+        now: Now,
+    ) -> Result<(), String> {
+        if !self.startup_sync.is_done() {
+            return Err("the seed has just started".to_owned());
+        }
+        let known = self.catalog.view().cloned().zip(self.labels_of(peer).cloned());
+        let Some((view, labels)) = known.filter(|(view, labels)| groups(view, labels).next().is_some()) else {
+            return Err("the seed does not know the group of this machine yet".to_owned());
+        };
+        let policy = view.channels.get(followed);
+        // A new machine may begin with the last good release.
+        if policy.is_some_and(|policy| policy.paused && policy.previous.as_ref() != Some(version)) {
+            return Err(format!("{}:{} is paused", followed.0, followed.1));
+        }
+        // The release may not have been the cause, so a machine on which it failed may retry.
+        let has_failed = policy.is_some_and(|policy| {
+            let outcome = self.fleet().get(peer).and_then(|node| outcome(node, followed, version, policy));
+            outcome.is_some_and(InstallOutcome::is_failure)
+        });
+        for group in groups(&view, &labels) {
+            self.check_capacity(group)?;
+            if let Some(policy) = policy.filter(|_| !has_failed) {
+                self.check_failures(group, followed, version, policy, now)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn labels_of(&self, peer: &PeerId) -> Option<&Labels> {
+        if *peer == self.config.me {
+            return Some(&self.config.settings.labels);
+        }
+        self.fleet().get(peer).map(|node| &node.status.labels)
+    }
+
+    /// Succeeds if a group is below its max unavailable, so that one more machine may install.
+    fn check_capacity(&self, group: &Group) -> Result<(), String> {
+        let is_in_group = |(peer, turn): &(&PeerId, &TurnRecord)| {
+            group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels))
+        };
+        let granted: Vec<(&PeerId, &TurnRecord)> = self.turns.granted.iter().filter(is_in_group).collect();
+        if (granted.len() as u64) < u64::from(group.at_once) {
+            return Ok(());
+        }
+        let is_connected = |peer: &PeerId| *peer == self.config.me || self.peers.is_ready(peer);
+        // Prefer to name a disconnected machine, because it needs an operator.
+        let Some((peer, turn)) = granted.iter().min_by_key(|(peer, _)| is_connected(peer)) else { return Ok(()) };
+        let more = if granted.len() > 1 { format!(" and {} more", granted.len() - 1) } else { String::new() };
+        let away = if is_connected(peer) {
+            String::new()
+        } else {
+            format!("; it is not connected: `updraft fleet end-turn {}` at the seed lets others go on", peer.short())
+        };
+        Err(format!(
+            "machines with {}={} install {} at a time, and it is the turn of {} ({} {}, since {}){more}{away}",
+            group.key,
+            group.value,
+            group.at_once,
+            self.machine_name(peer),
+            turn.product,
+            turn.version,
+            turn.since
+        ))
+    }
+
+    /// Applies the channel's failure threshold to a group. Its machines install one after another, so no minimum number
+    /// of reports applies.
+    fn check_failures(
+        &mut self,
+        group: &Group,
+        followed: &(Product, Channel),
+        version: &Version,
+        policy: &ChannelPolicy,
+        now: Now,
+    ) -> Result<(), String> {
+        let Some(halt) = policy.halt.map(|halt| HaltThreshold { min_reports: 1, ..halt }) else { return Ok(()) };
+        let (product, channel) = followed;
+        let key = (group.key.clone(), group.value.clone(), product.clone(), channel.clone(), version.clone());
+        self.turns.results.retain(|_, (until_ms, _)| now.mono_ms < *until_ms);
+        let known = self.turns.results.get(&key).map(|(_, counts)| *counts);
+        let [failed, ended] = known.unwrap_or_else(|| {
+            let nodes = self.fleet().values().filter(|node| group.covers(&node.status.labels));
+            let outcomes = nodes.filter_map(|node| outcome(node, followed, version, policy));
+            outcomes.fold([0, 0], |[failed, ended], outcome| {
+                let has_failed = outcome.is_failure();
+                [failed + u64::from(has_failed), ended + u64::from(has_failed || outcome == InstallOutcome::Installed)]
+            })
+        });
+        if known.is_none() {
+            self.turns.results.insert(key, (now.mono_ms + RESULTS_TTL_MS, [failed, ended]));
+        }
+        if !halt.is_reached(failed, ended) {
+            return Ok(());
+        }
+        Err(format!(
+            "{product} {version} failed on {failed} of {ended} machines with {}={}; the next one waits until it works there, or the channel offers another release; if only the machine is at fault, pause and resume the channel",
+            group.key, group.value
+        ))
+    }
+
+    /// Invalidates the cached results of a machine's groups after it has reported.
+    pub(crate) fn invalidate_results(&mut self, peer: &PeerId) {
+        if let Some(node) = self.fleet.registry.nodes().get(peer) {
+            self.turns.results.retain(|(key, value, ..), _| node.status.labels.get(key) != Some(value));
+        }
+    }
+
+    /// Ends the turns of machines that were removed from the fleet, and raises an alarm for those that stay
+    /// disconnected.
+    pub(crate) fn check_turns(&mut self, now: Now) {
+        if !self.config.is_seed || self.turns.granted.is_empty() {
+            return;
+        }
+        // After a start or a suspend, each machine first has time to connect.
+        if now.mono_ms.saturating_sub(self.jumped_ms) < u64::from(MISSING_TIMEOUT_S) * 1_000 {
+            return;
+        }
+        let is_gone = |node: &NodeRecord| now.wall.seconds_since(node.last_seen) >= i64::from(MISSING_TIMEOUT_S);
+        for (peer, turn) in self.turns.granted.clone() {
+            match self.fleet().get(&peer) {
+                None if peer != self.config.me => _ = self.release_turn(&peer),
+                Some(node) if is_gone(node) && !turn.is_missed => {
+                    let text = format!(
+                        "it is the turn of {} to install {} {}, and it has not been connected for {}: the others of its group wait; if it does not come back, `updraft fleet end-turn {}` lets them go on",
+                        self.machine_name(&peer),
+                        turn.product,
+                        turn.version,
+                        duration_text(MISSING_TIMEOUT_S.into()),
+                        peer.short()
+                    );
+                    self.emit(EventKind::MachinesGone, Some(&peer), text);
+                    self.turns.granted.insert(peer.clone(), TurnRecord { is_missed: true, ..turn });
+                    self.save_turn(&peer);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Releases the turn of a machine that no longer needs it or has left the fleet. Returns false if it had none.
+    pub(crate) fn release_turn(&mut self, peer: &PeerId) -> bool {
+        let had_one = self.turns.granted.remove(peer).is_some();
+        if had_one {
+            self.save_turn(peer);
+        }
+        had_one
+    }
+
+    /// Ends a machine's turn on an operator's command, so that others can proceed.
+    pub(crate) fn end_turn(&mut self, peer: &PeerId) -> Result<(), CommandRefusal> {
+        if self.release_turn(peer) {
+            return Ok(());
+        }
+        Err(CommandRefusal::NothingToDo(format!("it is not the turn of {}", self.machine_name(peer))))
+    }
+}

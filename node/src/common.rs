@@ -1,0 +1,11 @@
+//! Helpers and formats that several shells use. Nothing here imports a shell, the runtime or the command line.
+
+pub(crate) mod admission;
+pub(crate) mod atomic;
+pub(crate) mod bounded;
+pub(crate) mod cipher;
+pub(crate) mod connections;
+pub(crate) mod http_client;
+pub(crate) mod lock;
+pub(crate) mod publish_request;
+pub(crate) mod tasks;

@@ -1,0 +1,72 @@
+//! Admits machines that can only make HTTP requests, under the same admission policy as all others.
+
+use std::net::IpAddr;
+
+use updraft_protocol::digest::Digest;
+use updraft_protocol::key::PublicKey;
+use updraft_protocol::members::{ArtifactKey, Member, Refusal, Signed, Standing};
+use updraft_protocol::peer::PeerId;
+
+use crate::common::admission::{AdmissionRequest, AdmissionResponse};
+use crate::engine::io::{Effect, Input};
+use crate::gateway::run_blocking;
+use crate::runtime::Runtime;
+use crate::runtime::api::http_backend::HttpBackend;
+use crate::runtime::startup::open::wall_clock;
+
+impl HttpBackend {
+    /// Responds to an admission request, or returns the reason for refusing the machine.
+    pub(crate) async fn admit(&self, request: &str, address: IpAddr) -> Result<AdmissionResponse, Refusal> {
+        let request = AdmissionRequest::decode(request, &self.storage.repository).ok_or(Refusal::Unknown)?;
+        let policy = self.admission().ok_or(Refusal::NotYet)?;
+        let is_seed = policy.register.is_some();
+        let members_keys = self.storage.members_keys.clone();
+        let evaluating = run_blocking(move || {
+            let private_keys = |role: &[PublicKey]| members_keys.signing_keys(role).unwrap_or_default();
+            let verdict = policy.judge(&request.peer, &request.credential, wall_clock(), &private_keys);
+            verdict.map(|member| (request, member))
+        });
+        let (request, member) = evaluating.await?;
+        let key = self.key_for(&member, &request.artifact);
+        let must_register = is_seed && member.standing == Standing::Member;
+        let grant = if must_register { self.register(&request.peer, address, member).await? } else { None };
+        Ok(request.respond(grant, key))
+    }
+
+    /// The key of an artifact, if the member may have its product.
+    fn key_for(&self, member: &Member, artifact: &Digest) -> Option<ArtifactKey> {
+        let view = self.view()?;
+        let is_covered = |product| member.grant.as_ref().is_none_or(|grant| grant.terms.covers(product));
+        let is_entitled = member.standing != Standing::Guest && view.products_of(artifact).any(is_covered);
+        self.storage.artifact_keys.get(artifact).filter(|_| is_entitled)
+    }
+
+    /// Registers a member at this seed. Returns its new grant, if one is due.
+    async fn register(&self, peer: &PeerId, address: IpAddr, member: Member) -> Result<Option<Signed>, Refusal> {
+        let (peer, is_new) = (peer.clone(), member.is_new);
+        let joining =
+            self.event_loop.run(move |runtime| Box::pin(runtime.handle_join(peer, address.to_string(), member)));
+        match joining.await {
+            Err(_) => Err(Refusal::NotYet),
+            // Another machine used the ticket first, or the ticket was closed.
+            Ok(None) if is_new => Err(Refusal::TicketUsed),
+            Ok(grant) => Ok(grant),
+        }
+    }
+}
+
+impl Runtime {
+    async fn handle_join(&mut self, peer: PeerId, address: String, member: Member) -> Option<Signed> {
+        let now = self.now();
+        let (mut due, mut others) = (None, Vec::new());
+        for effect in self.engine.handle(Input::Joined { peer: peer.clone(), address, member }, now) {
+            match effect {
+                // The machine has no session in which the grant could be sent.
+                Effect::Grant { peer: to, grant } if to == peer => due = Some(grant),
+                other => others.push(other),
+            }
+        }
+        self.apply_effects(others).await;
+        self.sign_grant(&peer, &due?)
+    }
+}

@@ -1,0 +1,163 @@
+//! What a key of the role `members` signs at this node: tickets, tokens, grants, and what is shut out.
+
+use updraft_protocol::digest::Digest;
+use updraft_protocol::key::SigningKey;
+use updraft_protocol::members::{Grant, Holder, Pass, Revocation, ShutOut, Signed, Standing, Terms};
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::time::UtcTime;
+use updraft_protocol::transfer::ControlMessage;
+
+use crate::config::NodeRole;
+use crate::control::messages::{ErrorBody, ErrorCode};
+use crate::engine::io::{EventKind, Input, NodeEvent, SwarmEffect};
+use crate::engine::metadata::catalog::CatalogView;
+use crate::publisher;
+use crate::publisher::keys::KeyStore;
+use crate::runtime::Runtime;
+use crate::runtime::api::calls::{failure, unverified};
+use crate::runtime::publishing::publish::publish_error;
+use crate::runtime::publishing::signing::SignedChange;
+use crate::runtime::startup::open::wall_clock;
+
+/// Signs a grant, unless it is so long that no node would read it.
+fn sign(grant: &Grant, holder: Holder<'_>, repository: &Digest, key: &SigningKey) -> Result<Signed, ErrorBody> {
+    grant.sign(holder, repository, key).as_str().parse().map_err(|_| {
+        failure("these are too many products for one ticket or token")
+            .with_hint("name fewer; without --only it is for all products")
+    })
+}
+
+/// Signs the set in which everybody may fetch without a ticket, or only members.
+pub(crate) fn admit_guests(
+    admits: bool,
+    view: &CatalogView,
+    keys: &KeyStore,
+    now: UtcTime,
+) -> Result<SignedChange<()>, ErrorBody> {
+    let (unchanged, text) = if admits {
+        ("guests are admitted already", "guests are admitted from now on")
+    } else {
+        ("guests are not admitted", "guests are not admitted any more")
+    };
+    if view.trusted.admits_guests() == admits {
+        return Err(ErrorBody::new(ErrorCode::NothingToDo, unchanged));
+    }
+    let signed = publisher::admit_guests(admits, view, keys, now).map_err(|cause| publish_error(&cause))?;
+    let event =
+        NodeEvent { kind: EventKind::GuestsChanged, product: None, version: None, peer: None, text: text.to_owned() };
+    Ok(SignedChange { signed, event: Some(event), response: () })
+}
+
+impl Runtime {
+    /// The key that signs here.
+    fn members_key(&self) -> Result<SigningKey, ErrorBody> {
+        let view = self.engine.catalog().ok_or_else(unverified)?;
+        let found = self.storage.members_keys.signing_keys(&view.trusted.members_keys()).map_err(failure)?;
+        Ok(found.into_iter().next().expect("there is one, or an error"))
+    }
+
+    /// What a ticket with these terms has to let machines in. The same terms make the same ticket.
+    pub(crate) fn pass(&self, terms: &Terms) -> Result<Pass, ErrorBody> {
+        self.own_catalog()?;
+        let key = self.members_key()?;
+        let example = Grant::new(Standing::Member, terms.clone(), wall_clock());
+        sign(&example, Holder::Machine(&self.peer_id), &self.storage.repository, &key)?;
+        Ok(Pass::new(terms, &self.storage.repository, &key))
+    }
+
+    /// A token for a program that asks a node over HTTP. Without an end in its terms, it is valid until it is revoked.
+    pub(crate) fn token(&self, terms: &Terms) -> Result<Signed, ErrorBody> {
+        self.own_catalog()?;
+        let grant = Grant { standing: Standing::Member, terms: terms.clone(), expires: terms.until };
+        sign(&grant, Holder::Bearer, &self.storage.repository, &self.members_key()?)
+    }
+
+    /// Shuts machines and tickets out, everywhere. It is signed with `key`, or with one that is on this machine.
+    pub(crate) async fn revoke(&mut self, entries: Vec<ShutOut>, key: Option<SigningKey>) -> Result<(), ErrorBody> {
+        let role = self.engine.catalog().ok_or_else(unverified)?.trusted.members_keys();
+        let key = match key {
+            Some(key) if role.iter().any(|known| known.is_same_key(&key.public())) => key,
+            Some(_) => {
+                let body = failure("this key may not shut anybody out");
+                return Err(body.with_hint("it takes a key of the role members, such as keys/members.pem of the seed"));
+            }
+            None => {
+                self.members_key().map_err(|body| body.with_hint("run this at the seed, or name a key: --key FILE"))?
+            }
+        };
+        let at = wall_clock();
+        let signed =
+            entries.into_iter().map(|shut_out| Revocation { shut_out, at }.sign(&self.storage.repository, &key));
+        let signed = signed.collect();
+        self.input(Input::Revoked(signed)).await;
+        Ok(())
+    }
+
+    /// Other keys may decide now who belongs to the repository. Nodes that know only these must believe what was shut
+    /// out before, too, and so must this seed after a restart.
+    pub(crate) fn sign_revocations_again(&mut self, before: Option<&CatalogView>) {
+        let role = |view: &CatalogView| view.trusted.members_keys();
+        let (Some(old), Some(new)) = (before.map(role), self.served_catalog.as_deref().map(role)) else { return };
+        if old == new || self.config.role != NodeRole::Seed {
+            return;
+        }
+        let Ok(key) = self.members_key() else { return };
+        let repository = &self.storage.repository;
+        let entries = self.engine.void_revocations().filter_map(|signed| Revocation::open(signed, repository, &old));
+        // A thief of the old key may have shut out this seed.
+        let entries = entries.filter(|entry| entry.shut_out != ShutOut::Machine(self.peer_id.clone()));
+        let again: Vec<Signed> = entries.map(|entry| entry.sign(repository, &key)).collect();
+        self.backlog.push_back(Input::Revoked(again));
+    }
+
+    /// Signs that a machine belongs to the repository. If that is not possible, `status` says why, too.
+    pub(crate) fn sign_grant(&self, peer: &PeerId, grant: &Grant) -> Option<Signed> {
+        let key = self.members_key();
+        let key = key.inspect_err(|body| tracing::warn!(%peer, "no grant could be signed: {}", body.message));
+        Some(grant.sign(Holder::Machine(peer), &self.storage.repository, &key.ok()?))
+    }
+
+    /// The same, and tells the machine.
+    pub(crate) async fn grant(&mut self, peer: PeerId, grant: &Grant) {
+        let Some(signed) = self.sign_grant(&peer, grant) else { return };
+        if peer == self.peer_id {
+            self.backlog.push_back(Input::Granted(signed));
+        } else {
+            self.swarm_effect(SwarmEffect::Control { peer, message: ControlMessage::Grant(signed) }).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::runtime::startup::inspect;
+    use crate::runtime::startup::open::NodeStorage;
+
+    #[test]
+    fn guests_are_admitted_by_a_signed_word_once() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let opened = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
+        let view = inspect::repository(scratch.path()).expect("just made").view;
+        let admit = |admits, view: &CatalogView| admit_guests(admits, view, &opened.keys, wall_clock());
+        assert_eq!(admit(false, &view).expect_err("it is so").code, ErrorCode::NothingToDo);
+        let signed = admit(true, &view).expect("signed").signed;
+        let view = CatalogView::new(&signed.trusted, &BTreeMap::new());
+        assert_eq!(admit(true, &view).expect_err("it is so").code, ErrorCode::NothingToDo);
+    }
+
+    #[test]
+    fn a_ticket_for_more_products_than_fit_is_refused() {
+        let (key, repository) = (SigningKey::from_seed([1; 32]), Digest::of(b"repository"));
+        let signed = |count: u32| {
+            let mut terms = Terms::new("acme".parse().expect("a name"), 0);
+            terms.products = (0..count).map(|number| format!("product-{number}").parse().expect("a name")).collect();
+            let grant = Grant { standing: Standing::Member, terms, expires: None };
+            sign(&grant, Holder::Bearer, &repository, &key).map_err(|body| body.message)
+        };
+        assert!(signed(100).is_ok());
+        assert!(signed(1_000).expect_err("too long").contains("too many products"));
+    }
+}

@@ -1,0 +1,7 @@
+//! The node's responses to the local API and to the HTTP server.
+
+pub(super) mod calls;
+pub(super) mod fleet;
+pub(super) mod http_backend;
+pub(crate) mod trust;
+pub(crate) mod views;

@@ -1,0 +1,502 @@
+//! Handlers for requests of the local API.
+//!
+//! Each request has its own task. The task waits for disks, people and other machines, and reaches the engine through
+//! the event loop. The engine does not know who sent a request.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+
+use semver::Version;
+use tokio::sync::{mpsc, oneshot};
+use updraft_protocol::names::{Platform, Product};
+use updraft_protocol::release::Release;
+
+use super::{trust, views};
+use crate::common::tasks::{blocking, spawn};
+use crate::config::NodeRole;
+use crate::control::ApiCall;
+use crate::control::messages::{
+    ApiRequest, ApiResponse, ErrorBody, ErrorCode, MAX_REASON_BYTES, ProgressPhase, RequestProgress,
+};
+use crate::control::reply::ReplySender;
+use crate::control::results::{GuestsView, HoldRow, HoldView, InstallView};
+use crate::control::views::{HistoryView, Schema, StatusView};
+use crate::engine::install::{Subscription, WishEnd};
+use crate::engine::io::{CommandRefusal, Effect, InstallState, OperatorCommand};
+use crate::gateway::ServedRepository as _;
+use crate::runtime::Runtime;
+use crate::runtime::access::members;
+use crate::runtime::event_loop::{EventLoop, PollResult};
+use crate::runtime::install::directories::InstallJob;
+use crate::runtime::install::journal;
+use crate::runtime::install::journal::PersistResult;
+use crate::runtime::publishing::ceremony;
+use crate::runtime::transfer::delivery::OutputFile;
+use crate::runtime::transfer::traffic;
+use crate::store::state::StateError;
+
+/// The outcome of a request.
+pub(crate) type CallResult = Result<ApiResponse, ErrorBody>;
+
+/// The context of one request: the event loop, and the channel to the waiting client.
+#[derive(Debug, Clone)]
+pub(crate) struct CallHandler {
+    pub(crate) event_loop: EventLoop,
+    pub(crate) reply: Arc<ReplySender>,
+}
+
+/// An install or a rollback that a client waits for.
+#[derive(Debug, Clone)]
+struct PendingInstall {
+    product: Product,
+    /// The version that was installed before.
+    from: Option<String>,
+    /// The number of the operator's request.
+    number: u64,
+    is_rollback: bool,
+}
+
+/// Converts the engine's refusal of an operator's request into an error.
+pub(crate) fn refused(refusal: &CommandRefusal) -> ErrorBody {
+    let code = match refusal {
+        CommandRefusal::NothingToDo(_) => ErrorCode::NothingToDo,
+        CommandRefusal::ClockIsWrong(_) => ErrorCode::BlockedByPolicy,
+        CommandRefusal::Other(_) => ErrorCode::Error,
+    };
+    ErrorBody::new(code, refusal.to_string())
+}
+
+/// An error of no special kind.
+pub(crate) fn failure(message: impl std::fmt::Display) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Error, message.to_string())
+}
+
+/// The error for a node that has not verified its repository yet.
+pub(crate) fn unverified() -> ErrorBody {
+    failure("this node has not verified its repository yet").with_hint("`updraft status` shows what it waits for")
+}
+
+/// Serves requests until the node stops.
+pub(crate) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<ApiCall>) {
+    while let Some(ApiCall { request, files, reply }) = calls.recv().await {
+        let handler = CallHandler { event_loop: event_loop.clone(), reply: Arc::new(reply) };
+        spawn(async move {
+            if let ApiRequest::Events { follow, since } = request {
+                let reply = handler.reply;
+                // A stopping node drops the reply channel, which the client notices.
+                let _ = handler.event_loop.query(move |runtime| runtime.events.replay(reply, follow, since)).await;
+                return;
+            }
+            let result = handler.dispatch(request, files).await;
+            handler.reply.finish(result);
+        });
+    }
+}
+
+impl CallHandler {
+    async fn dispatch(&self, request: ApiRequest, files: Vec<File>) -> CallResult {
+        let mut files = files.into_iter();
+        match request {
+            ApiRequest::Status { explain } => self.status(explain).await,
+            ApiRequest::Peers {} => self.query(|runtime| Ok(runtime.peers())).await,
+            ApiRequest::Releases { product } => {
+                let releases = move |runtime: &mut Runtime| {
+                    Ok(ApiResponse::Releases(views::releases(&runtime.engine, product.as_ref(), runtime.now())))
+                };
+                self.query(releases).await
+            }
+            ApiRequest::Channels { product, channel } => {
+                self.query(move |runtime| runtime.channels(product.as_ref(), channel.as_ref())).await
+            }
+            ApiRequest::Fleet(request) => {
+                self.query(move |runtime| Ok(ApiResponse::Fleet(runtime.search_fleet(&request)))).await
+            }
+            ApiRequest::History { product, limit } => {
+                let state = self.event_loop.storage.state.clone();
+                let entries = blocking(move || state.history(limit, product.as_ref())).await.map_err(failure)?;
+                Ok(ApiResponse::History(HistoryView { schema: Schema, entries }))
+            }
+            // See `serve`.
+            ApiRequest::Events { .. } => Ok(ApiResponse::Done {}),
+            ApiRequest::Fetch { product, version, platform, output } => {
+                let output = output.map(|path| OutputFile { path, file: files.next().map(Arc::new) });
+                self.fetch(product, version, platform, output).await
+            }
+            ApiRequest::Install { product, version, now } => {
+                let installing = self.event_loop.run(move |runtime| Box::pin(runtime.install(product, version, now)));
+                self.wait_for_install(installing.await??).await
+            }
+            ApiRequest::Rollback { product, to, hold } => self.roll_back(product, to, hold).await,
+            ApiRequest::Hold { product, version, reason } => self.hold(product, version, Some(reason)).await,
+            ApiRequest::Unhold { product, version } => self.hold(product, version, None).await,
+            ApiRequest::Verify { product } => self.verify(product).await,
+            ApiRequest::Gc { dry_run } => self.collect_garbage(dry_run).await,
+            ApiRequest::TestAlarm {} => self.test_alarm().await,
+            ApiRequest::Unban { peer } => {
+                self.run_command(move |runtime| runtime.find_banned(&peer).map(OperatorCommand::Unban)).await?;
+                self.query(|runtime| Ok(runtime.peers())).await
+            }
+            ApiRequest::TrustClock {} => {
+                self.event_loop.run(|runtime| Box::pin(runtime.trust_clock())).await??;
+                self.status(false).await
+            }
+            ApiRequest::TrustMetadata {} => {
+                self.run_command(|runtime| {
+                    runtime.own_catalog().map(|_| OperatorCommand::TrustMetadata).map_err(Into::into)
+                })
+                .await?;
+                self.status(false).await
+            }
+            ApiRequest::ForgetNode { node } => {
+                self.run_command(move |runtime| runtime.machine_to_forget(&node).map(OperatorCommand::ForgetNode))
+                    .await?;
+                self.query(|runtime| Ok(ApiResponse::Fleet(runtime.fleet()))).await
+            }
+            ApiRequest::EndTurn { node } => {
+                self.run_command(move |runtime| runtime.find_machine(&node).map(OperatorCommand::EndTurn)).await?;
+                self.query(|runtime| Ok(ApiResponse::Fleet(runtime.fleet()))).await
+            }
+            ApiRequest::Ticket(request) => self.query(move |runtime| runtime.issue_ticket(&request)).await,
+            ApiRequest::Token(request) => self.query(move |runtime| runtime.issue_token(request)).await,
+            ApiRequest::Revoke(request) => self.revoke(request, files.next()).await,
+            ApiRequest::Guests { admitted } => {
+                let sign = move |view: &_, keys: &_, now| members::admit_guests(admitted, view, keys, now);
+                self.event_loop.sign(Some(&self.reply), sign).await?;
+                Ok(ApiResponse::Guests(GuestsView { schema: Schema, admitted }))
+            }
+            ApiRequest::Apply { path } => {
+                let sign = move |view: &_, keys: &_, now| ceremony::sign(&path, view, keys, now);
+                self.event_loop.sign(Some(&self.reply), sign).await.map(ApiResponse::Apply)
+            }
+            ApiRequest::ChangeChannel(request) => self.change_channel(*request).await,
+            ApiRequest::Publish(request) => self.publish(*request, files.next(), files.next()).await,
+            ApiRequest::Retire(request) => self.retire(request, files.next()).await,
+        }
+    }
+
+    /// Runs a query on the event loop.
+    pub(crate) async fn query(&self, query: impl FnOnce(&mut Runtime) -> CallResult + Send + 'static) -> CallResult {
+        self.event_loop.query(query).await?
+    }
+
+    /// Builds a command from the runtime's state and passes it to the engine.
+    async fn run_command(
+        &self,
+        command: impl FnOnce(&Runtime) -> Result<OperatorCommand, ErrorBody> + Send + 'static,
+    ) -> Result<(), ErrorBody> {
+        let handling = self.event_loop.run(move |runtime| {
+            Box::pin(async move {
+                let command = command(runtime)?;
+                runtime.handle_command(command).await
+            })
+        });
+        handling.await?
+    }
+
+    /// Returns the status. At a seed, it includes warnings about the keys on disk.
+    async fn status(&self, explain: bool) -> CallResult {
+        let querying = self
+            .event_loop
+            .query(move |runtime| (Box::new(runtime.status(explain)), runtime.own_catalog().ok().cloned()));
+        let (mut status, catalog) = querying.await?;
+        if let Some(view) = catalog {
+            let keys = self.event_loop.storage.keys.clone();
+            status.warnings.extend(blocking(move || ceremony::key_warnings(&keys, &view.trusted)).await);
+        }
+        Ok(ApiResponse::Status(status))
+    }
+
+    /// Waits until an install or a rollback has ended.
+    async fn wait_for_install(&self, pending: PendingInstall) -> CallResult {
+        self.event_loop.poll_until_done(&self.reply, move |runtime| runtime.poll_install(&pending)).await
+    }
+
+    async fn roll_back(&self, product: Product, to: Option<Version>, hold: bool) -> CallResult {
+        let wanted = product.clone();
+        let directories = self.event_loop.query(move |runtime| runtime.directories_of(&wanted)).await?;
+        let storage = self.event_loop.storage.clone();
+        let kept = blocking(move || {
+            let kept =
+                |directory: String| journal::kept(&storage.state, Path::new(&directory)).map(|kept| (directory, kept));
+            directories.into_iter().map(kept).collect::<Result<BTreeMap<_, _>, StateError>>()
+        });
+        let kept = kept.await.map_err(failure)?;
+        let beginning = self.event_loop.run(move |runtime| {
+            Box::pin(async move {
+                let pending = runtime.begin_request(&product, true);
+                runtime
+                    .handle_command(OperatorCommand::RollBack { product, to, hold, kept, request_id: pending.number })
+                    .await?;
+                Ok::<_, ErrorBody>(pending)
+            })
+        });
+        self.wait_for_install(beginning.await??).await
+    }
+
+    /// Sets a hold on one version or on all if `reason` is given, and lifts it otherwise.
+    async fn hold(&self, product: Product, version: Option<Version>, reason: Option<String>) -> CallResult {
+        if reason.as_ref().is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
+            let body = ErrorBody::new(ErrorCode::Usage, format!("the reason is longer than {MAX_REASON_BYTES} bytes"));
+            return Err(body.with_hint("give a shorter reason"));
+        }
+        let command = match reason {
+            Some(reason) => OperatorCommand::Hold { product: product.clone(), version, reason },
+            None => OperatorCommand::Unhold { product: product.clone(), version },
+        };
+        let holding = self.event_loop.run(move |runtime| Box::pin(runtime.hold(product, command)));
+        let (view, writes) = holding.await??;
+        // The operator may switch the machine off right after the response.
+        for write in writes {
+            let written = write.await.map_err(|_| failure("the disk worker has ended; the node must be restarted"))?;
+            written.map_err(|reason| {
+                failure(format!("the hold is active but not saved yet: {reason}")).with_hint(
+                    "free some disk space in the data directory: it is saved then. If the node stops before that, it is lost: repeat the command",
+                )
+            })?;
+        }
+        Ok(ApiResponse::Hold(view))
+    }
+}
+
+impl Runtime {
+    pub(crate) fn status(&self, explain: bool) -> StatusView {
+        let now = self.now();
+        StatusView {
+            schema: Schema,
+            role: self.config.role,
+            standing: self.engine.standing(),
+            refused: self.engine.refused(),
+            second_seed: self.engine.duplicate_seed(now),
+            peer_id: self.peer_id.to_string(),
+            name: self.config.settings.name.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime_ms: now.mono_ms,
+            listen: self.listening.borrow().clone(),
+            http: self.http.map(|address| address.to_string()),
+            connected_peers: self.engine.connected_peers() as u64,
+            reachability: views::reachability(&self.engine),
+            repository: views::repository(&self.engine, now),
+            subscriptions: self
+                .engine
+                .subscriptions()
+                .iter()
+                .map(|subscription| {
+                    let mut view = views::subscription(&self.engine, subscription, explain);
+                    self.programs.report(subscription, &mut view);
+                    view
+                })
+                .chain(self.faulty.iter().cloned())
+                .chain(self.unsettled())
+                .collect(),
+            transfer: traffic::totals(&self.engine, &self.counters, self.http_backend.throttle()),
+            lifetime: self.lifetime.view.clone(),
+            warnings: self.warnings(),
+            clock: Some(trust::clock(&self.engine, now)),
+            signing: self.signing_view(),
+            limits: traffic::limits(&self.engine),
+            disk: self.disk.view,
+            artifacts: traffic::artifacts(&self.engine, self.http_backend.throttle()),
+            web_seeds: self.engine.web_seeds(now),
+        }
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings: Vec<String> = self.storage.store.warnings().to_vec();
+        warnings.extend(self.engine.refused().map(views::refused));
+        warnings.extend(trust::warnings(&self.engine, self.now()));
+        warnings.extend(self.write_error.get().or_else(|| self.installs.write_error()));
+        warnings.extend(self.installs.gc_errors());
+        warnings.extend(self.notifier.errors());
+        warnings.extend(self.event_loop.lease.as_ref().and_then(|lease| lease.last_error()));
+        warnings.extend(self.engine.subscriptions().iter().filter_map(Subscription::left_behind));
+        if self.config.role == NodeRole::Seed {
+            warnings.extend(self.pause_warnings());
+        }
+        warnings
+    }
+
+    /// Finds the release of `version`, or the one that `platform` would be offered. Without a platform, prefers the
+    /// build for this node and falls back to any.
+    pub(crate) fn find_release(
+        &self,
+        product: &Product,
+        version: Option<&Version>,
+        platform: Option<&Platform>,
+    ) -> Result<Arc<Release>, ErrorBody> {
+        let view = self.engine.catalog().ok_or_else(unverified)?;
+        let pointed = |channel: &str| {
+            let channel = channel.parse().ok()?;
+            view.channels.get(&(product.clone(), channel))?.version.clone()
+        };
+        let followed = self.engine.subscriptions().iter().find(|s| s.spec.product == *product);
+        let version = match version {
+            Some(version) => Some(version.clone()),
+            None => followed.and_then(|s| pointed(s.spec.channel.as_str())).or_else(|| pointed("stable")),
+        };
+        let found = version.as_ref().and_then(|version| {
+            let is_any = |release: &&Arc<Release>| release.id.product == *product && release.id.version == *version;
+            view.release(product, version, platform.unwrap_or_else(|| self.engine.platform()))
+                .or_else(|| view.releases.iter().find(is_any).filter(|_| platform.is_none()))
+        });
+        found.cloned().ok_or_else(|| {
+            let wanted = version.map_or_else(|| product.to_string(), |version| format!("{product} {version}"));
+            let platform = platform.map(|platform| format!(" for {platform}")).unwrap_or_default();
+            failure(format!("no release of {wanted}{platform} is known here"))
+                .with_hint(format!("updraft releases {product} lists what is"))
+        })
+    }
+
+    fn install_of(&self, product: &Product) -> Option<&Subscription> {
+        self.engine.subscriptions().iter().find(|s| s.spec.product == *product && s.spec.directory.is_some())
+    }
+
+    /// Assigns a number to an operator's install or rollback request.
+    fn begin_request(&mut self, product: &Product, is_rollback: bool) -> PendingInstall {
+        self.request_count += 1;
+        let found = self.install_of(product);
+        let left = found.and_then(|found| found.on_trial().filter(|_| is_rollback).or(found.installed.as_ref()));
+        let from = left.map(|left| left.version.to_string());
+        PendingInstall { product: product.clone(), from, number: self.request_count, is_rollback }
+    }
+
+    async fn install(
+        &mut self,
+        product: Product,
+        version: Option<Version>,
+        skip_rollout: bool,
+    ) -> Result<PendingInstall, ErrorBody> {
+        let pending = self.begin_request(&product, false);
+        let effects = self.command_effects(OperatorCommand::Install {
+            product: product.clone(),
+            version,
+            skip_rollout,
+            request_id: pending.number,
+        })?;
+        for directory in self.directories_of(&product) {
+            self.install_step(&directory, InstallJob::LiftQuarantine).await;
+        }
+        self.apply_effects(effects).await;
+        Ok(pending)
+    }
+
+    fn directories_of(&self, product: &Product) -> Vec<String> {
+        let of_product = self.engine.subscriptions().iter().filter(|s| s.spec.product == *product);
+        of_product.filter_map(|s| s.spec.directory.clone()).collect()
+    }
+
+    /// Handles a hold command and queues each write. The receivers resolve when the writes are done.
+    async fn hold(
+        &mut self,
+        product: Product,
+        command: OperatorCommand,
+    ) -> Result<(HoldView, Vec<oneshot::Receiver<PersistResult>>), ErrorBody> {
+        let mut writes = Vec::new();
+        for effect in self.command_effects(command)? {
+            match effect {
+                Effect::Hold(hold) => writes.push(self.write_hold(hold).await),
+                other => self.apply_effects(vec![other]).await,
+            }
+        }
+        Ok((self.hold_view(product), writes))
+    }
+
+    fn hold_view(&self, product: Product) -> HoldView {
+        let installs = self.engine.subscriptions().iter().filter(|s| s.spec.product == product);
+        let held =
+            installs.filter_map(|s| Some((s.spec.directory.as_ref()?, &s.holds))).flat_map(|(directory, holds)| {
+                let everything = holds.everything.iter().map(|reason| (None, reason));
+                let versions = holds.versions.iter().map(|(version, reason)| (Some(version.to_string()), reason));
+                let row = move |(version, reason): (_, &String)| HoldRow {
+                    directory: directory.into(),
+                    version,
+                    reason: reason.clone(),
+                };
+                everything.chain(versions).map(row)
+            });
+        let held = held.collect();
+        HoldView { schema: Schema, product, held }
+    }
+
+    /// Polls an install or a rollback for its progress or outcome.
+    fn poll_install(&self, pending: &PendingInstall) -> PollResult<ApiResponse> {
+        let PendingInstall { product, from, number, is_rollback } = pending;
+        let subscriptions = self.engine.subscriptions().iter().filter(|s| s.spec.product == *product);
+        let requested = subscriptions.filter_map(|subscription| {
+            let request = subscription.wish.as_ref().filter(|request| request.number >= *number)?;
+            Some((request.end.as_ref(), subscription))
+        });
+        if let Some((_, waiting)) = requested.clone().find(|(end, _)| end.is_none()) {
+            return ControlFlow::Continue(self.progress_of(waiting));
+        }
+        ControlFlow::Break(match requested.max_by_key(|(end, _)| *end) {
+            Some((Some(end), subscription)) => self.install_result(subscription, end, from.as_deref(), *is_rollback),
+            _ => Err(failure(format!("this node does not install {product}"))),
+        })
+    }
+
+    fn progress_of(&self, subscription: &Subscription) -> RequestProgress {
+        let local = |phase| {
+            let text = if subscription.is_to_be_inspected() {
+                // The reason is still that of the last install.
+                Some("the installed files are checked first".to_owned())
+            } else {
+                views::reason(&self.engine, subscription)
+            };
+            RequestProgress { text, ..RequestProgress::local(phase, 0, None) }
+        };
+        match (subscription.state, subscription.wanted()) {
+            (InstallState::Fetching, Some(release)) => views::fetching(&self.engine, &release.artifact),
+            (InstallState::Verified, Some(release)) => {
+                RequestProgress { phase: ProgressPhase::Staging, ..views::fetching(&self.engine, &release.artifact) }
+            }
+            (InstallState::Idle | InstallState::Committed, _) => local(ProgressPhase::Waiting),
+            // This can take long if the directory cannot be written, so the client is shown the reason.
+            _ => local(ProgressPhase::Switching),
+        }
+    }
+
+    fn install_result(
+        &self,
+        subscription: &Subscription,
+        end: &WishEnd,
+        from: Option<&str>,
+        is_rollback: bool,
+    ) -> Result<ApiResponse, ErrorBody> {
+        let product = &subscription.spec.product;
+        let installed = subscription.installed.as_ref().map(|installed| installed.version.to_string());
+        let (code, text) = match end {
+            WishEnd::UpToDate => {
+                let at = installed.map_or_else(String::new, |version| format!(" ({version})"));
+                let body = ErrorBody::new(ErrorCode::NothingToDo, format!("{product} is up to date{at}"));
+                let polls_web_seeds =
+                    self.engine.connected_peers() == 0 && !self.engine.web_seeds(self.now()).is_empty();
+                return Err(match self.engine.refused() {
+                    // A refused node may be up to date only as far as it knows.
+                    Some(refusal) => body.with_hint(views::refused(refusal)),
+                    None if polls_web_seeds => body.with_hint("web seeds are asked now; what is newer follows"),
+                    None => body,
+                });
+            }
+            WishEnd::Blocked => {
+                let reason = views::reason(&self.engine, subscription).unwrap_or_default();
+                let body = ErrorBody::new(ErrorCode::BlockedByPolicy, reason);
+                return Err(body.with_hint("updraft status --explain shows every gate"));
+            }
+            WishEnd::RolledBack(text) if !is_rollback => (ErrorCode::RolledBack, text.clone()),
+            WishEnd::Failed(text) => (ErrorCode::Error, text.clone()),
+            WishEnd::Installed | WishEnd::RolledBack(_) => {
+                return Ok(ApiResponse::Install(InstallView {
+                    schema: Schema,
+                    product: product.clone(),
+                    directory: subscription.spec.directory.as_ref().map(Into::into).unwrap_or_default(),
+                    from: from.map(str::to_owned),
+                    to: installed.unwrap_or_default(),
+                }));
+            }
+        };
+        Err(ErrorBody::new(code, text).with_hint("updraft events shows the output of its commands"))
+    }
+}

@@ -1,0 +1,99 @@
+//! The machines that this node knows, and their status. Every view of the fleet comes from here: `updraft fleet`, the
+//! dashboard, metrics and scripts.
+
+use std::collections::BTreeMap;
+
+use updraft_protocol::node_status::Label;
+use updraft_protocol::peer::PeerId;
+
+use self::search::FleetSnapshot;
+use super::trust;
+use crate::config::NodeRole;
+use crate::control::fleet::{FleetRequest, FleetView};
+use crate::control::messages::{ErrorBody, ErrorCode};
+use crate::control::views::Schema;
+use crate::runtime::Runtime;
+use crate::runtime::publishing::halts::paused;
+
+mod revoke;
+mod search;
+mod summary;
+
+/// Whether `wanted` is the machine's name or id.
+fn matches_name(peer: &PeerId, name: Option<&Label>, wanted: &str) -> bool {
+    name.is_some_and(|name| name.as_str() == wanted) || trust::matches_id(peer, wanted)
+}
+
+/// Picks the one machine that a name means from the candidates `found`. An id takes precedence over a name: a machine
+/// chooses its own name, and could hide another machine by using its id as a name.
+fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody> {
+    if found.iter().any(|peer| trust::matches_id(peer, name)) {
+        found.retain(|peer| trust::matches_id(peer, name));
+    }
+    match found.pop() {
+        Some(peer) if found.is_empty() => Ok(peer),
+        Some(_) => Err(ErrorBody::new(ErrorCode::Error, format!("{} machines are called {name}", found.len() + 1))
+            .with_hint("use the last 8 characters of the id, which `updraft fleet` shows")),
+        None => Err(ErrorBody::new(ErrorCode::NothingToDo, format!("no machine '{name}' is known here")).with_hint(
+            "`updraft fleet` at the seed lists machines with names and ids, and `updraft history` says which were revoked",
+        )),
+    }
+}
+
+impl Runtime {
+    /// The summary that every fleet response contains, without any machines.
+    pub(crate) fn fleet(&mut self) -> FleetView {
+        let now = self.now();
+        self.engine.count_machines(now);
+        let counters = self.engine.fleet_counters();
+        FleetView {
+            schema: Schema,
+            as_of: now.wall,
+            role: self.config.role,
+            nodes_known: if self.config.role == NodeRole::Seed { self.engine.fleet().len() as u64 } else { 1 },
+            nodes_matching: 0,
+            states: counters.states.clone(),
+            channels: summary::channels(counters),
+            paused: paused(&self.engine),
+            nodes: Vec::new(),
+        }
+    }
+
+    /// The fleet summary with the machines that match a request.
+    pub(crate) fn search_fleet(&mut self, request: &FleetRequest) -> FleetView {
+        let (summary, now) = (self.fleet(), self.now());
+        let mut own = BTreeMap::new();
+        if self.config.role != NodeRole::Seed {
+            own.insert(self.peer_id.clone(), self.engine.own_record(now));
+        }
+        let none = BTreeMap::new();
+        let fleet = FleetSnapshot {
+            known: if own.is_empty() { self.engine.fleet() } else { &own },
+            channels: self.engine.catalog().map_or(&none, |view| &view.channels),
+            contact: &|peer, node| self.engine.presence(peer, node, now.wall),
+            now: now.wall,
+        };
+        let (nodes_matching, nodes) = fleet.search(request);
+        FleetView { nodes_matching, nodes, ..summary }
+    }
+
+    pub(crate) fn find_machine(&self, name: &str) -> Result<PeerId, ErrorBody> {
+        let known = self.engine.fleet().iter();
+        let matching = known.filter(|(peer, node)| matches_name(peer, node.status.name.as_ref(), name));
+        unique_match(matching.map(|(peer, _)| peer.clone()).collect(), name)
+    }
+
+    /// Finds a machine by name. Fails if it is still connected.
+    pub(crate) fn machine_to_forget(&self, name: &str) -> Result<PeerId, ErrorBody> {
+        let peer = self.find_machine(name)?;
+        if self.engine.ready_peers().contains(&peer) {
+            let text = format!("{name} is connected, and would be listed again");
+            return Err(ErrorBody::new(ErrorCode::Error, text)
+                .with_hint(format!("stop the node there first; or revoke it: updraft revoke {}", peer.short())));
+        }
+        Ok(peer)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,347 @@
+//! Who is shut out if an operator names machines, or a ticket.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::PathBuf;
+
+use updraft_protocol::key::SigningKey;
+use updraft_protocol::members::{Revoked, ShutOut, Standing, Terms};
+use updraft_protocol::node_status::Label;
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::tuf::{RoleName, TrustedMetadata};
+
+use super::{matches_name, unique_match};
+use crate::common::tasks::blocking;
+use crate::config::NodeRole;
+use crate::control::members::RevokeRequest;
+use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode};
+use crate::control::results::{ClosedTicket, RevokeView, RevokedMachine};
+use crate::control::views::Schema;
+use crate::engine::peers::peer_of;
+use crate::publisher::draft::KeySource as _;
+use crate::publisher::keys::KeysError;
+use crate::publisher::publisher_keys::PublisherKeys;
+use crate::runtime::Runtime;
+use crate::runtime::api::calls::{CallHandler, CallResult, failure, unverified};
+use crate::runtime::startup::open::wall_clock;
+
+const KEY_HINT: &str = "name a private key of the role `members`; `updraft key list` shows its keys";
+
+/// A machine that this node knows.
+#[derive(Debug, Default)]
+struct Known {
+    name: Option<Label>,
+    /// Of the ticket with which it has joined.
+    terms: Option<Terms>,
+    is_seed: bool,
+}
+
+/// What a request comes to.
+#[derive(Debug, Default)]
+struct Plan {
+    /// What must be signed for it. What holds already is not signed again.
+    entries: Vec<ShutOut>,
+    machines: BTreeSet<PeerId>,
+    /// Tickets that let nobody in any more, with the terms of the one that takes their place.
+    tickets: BTreeMap<Label, Option<Terms>>,
+    warnings: Vec<String>,
+}
+
+/// The machine that a person means. Its whole id names it also if nobody knows it here.
+fn find(name: &str, known: &BTreeMap<PeerId, Known>) -> Result<PeerId, ErrorBody> {
+    let whole = name.parse::<PeerId>().ok().filter(|peer| peer.ed25519().is_some());
+    let called = known.iter().filter(|(peer, machine)| matches_name(peer, machine.name.as_ref(), name));
+    let peer = whole.map_or_else(|| unique_match(called.map(|(peer, _)| peer.clone()).collect(), name), Ok)?;
+    if known.get(&peer).is_some_and(|machine| machine.is_seed) {
+        let body = failure(format!("{name} is a seed, and owns the repository: it cannot be shut out"));
+        return Err(body.with_hint("if it was stolen, replace its keys: docs/how-to/rotate-a-key.md"));
+    }
+    Ok(peer)
+}
+
+impl Plan {
+    fn new(request: &RevokeRequest, known: &BTreeMap<PeerId, Known>, revoked: &Revoked) -> Result<Self, ErrorBody> {
+        let mut plan = Self::default();
+        for name in &request.machines {
+            let peer = find(name, known)?;
+            let terms = known.get(&peer).and_then(|machine| machine.terms.as_ref());
+            if !revoked.has_machine(&peer) {
+                plan.entries.push(ShutOut::Machine(peer.clone()));
+                if terms.is_none() && !request.keep_ticket {
+                    plan.warnings.push(format!("nobody knows here with which ticket {name} has joined, so that it is still open; close it at the seed: `updraft revoke --ticket NAME --keep-machines`"));
+                }
+            }
+            if let Some(terms) = terms.filter(|_| !request.keep_ticket) {
+                let (name, number) = (terms.ticket.clone(), terms.number);
+                // Others of the name of a ticket for one machine may still be waiting for theirs.
+                let closed = terms.once.map_or(ShutOut::Ticket { name, number, with_machines: false }, ShutOut::Once);
+                if !revoked.closes(terms) && !plan.entries.contains(&closed) {
+                    plan.entries.push(closed);
+                }
+                if terms.once.is_none() {
+                    plan.replace(&terms.ticket, Some(terms), known, revoked);
+                }
+            }
+            plan.machines.insert(peer);
+        }
+        if let Some(name) = &request.ticket {
+            let number = revoked.closed(name.as_str()).next;
+            let with_machines = !request.keep_machines;
+            plan.entries.push(ShutOut::Ticket { name: name.clone(), number, with_machines });
+            let machines = known.iter().filter(|(_, machine)| !machine.is_seed);
+            let joined = machines.filter_map(|(peer, machine)| Some((peer, machine.terms.as_ref()?)));
+            let joined = joined.filter(|(_, terms)| terms.ticket == *name);
+            if with_machines {
+                plan.machines.extend(joined.map(|(peer, _)| peer.clone()));
+                plan.tickets.insert(name.clone(), None);
+            } else {
+                plan.replace(name, None, known, revoked);
+            }
+        }
+        Ok(plan)
+    }
+
+    /// The next ticket of a name is like the newest one with which a machine has joined: a seed keeps no list of tickets.
+    /// `own`: that of the machine that is shut out.
+    fn replace(&mut self, name: &Label, own: Option<&Terms>, known: &BTreeMap<PeerId, Known>, revoked: &Revoked) {
+        let used = known.values().filter(|machine| !machine.is_seed).filter_map(|machine| machine.terms.as_ref());
+        let used = used.chain(own).filter(|terms| terms.ticket == *name && terms.once.is_none());
+        let newest = used.clone().max_by_key(|terms| terms.number);
+        let differs = |newest: &Terms| used.clone().any(|other| other.number == newest.number && other != newest);
+        let is_unsure = newest.is_some_and(|newest| revoked.closes(newest) || differs(newest));
+        if self.tickets.insert(name.clone(), newest.cloned()).is_none() && is_unsure {
+            self.warnings.push(format!(
+                "the new ticket '{name}' permits what an earlier one of that name did; if you have made one with other limits since, use `updraft ticket` instead"
+            ));
+        }
+    }
+}
+
+/// The key of these that may sign who belongs to the repository.
+fn members_key(keys: &PublisherKeys, trusted: &TrustedMetadata) -> Result<SigningKey, ErrorBody> {
+    let role = RoleName::members();
+    let signers = trusted.signers(&role).ok_or_else(unverified)?;
+    let found = keys.signers(&role, &signers).map_err(|cause| match cause {
+        KeysError::Missing { .. } => failure(format!("no key in {} may shut anybody out", keys.path().display())),
+        cause => failure(cause),
+    });
+    Ok(found?.pop().expect("there is one, or an error"))
+}
+
+impl CallHandler {
+    /// Shuts out whom a request names. `file` is that of the key in it, if the client opened it.
+    pub(crate) async fn revoke(&self, request: RevokeRequest, file: Option<File>) -> CallResult {
+        if request.machines.is_empty() && request.ticket.is_none() {
+            return Err(ErrorBody::new(ErrorCode::Usage, "the request names neither a machine nor a ticket"));
+        }
+        let key = match request.key.clone() {
+            Some(path) => Some(self.named_members_key(path, file).await.map_err(|body| body.with_hint(KEY_HINT))?),
+            None => None,
+        };
+        let shutting_out =
+            self.event_loop.run(move |runtime| Box::pin(async move { runtime.shut_out(&request, key).await }));
+        let answer = shutting_out.await??;
+        self.wait_until_durable().await?;
+        Ok(answer)
+    }
+
+    async fn named_members_key(&self, path: PathBuf, file: Option<File>) -> Result<SigningKey, ErrorBody> {
+        let view = self.event_loop.query(|runtime| runtime.engine.catalog().cloned()).await?.ok_or_else(unverified)?;
+        let keys = self.publisher_keys(path, file).await?;
+        blocking(move || members_key(&keys, &view.trusted)).await
+    }
+}
+
+impl Runtime {
+    async fn shut_out(&mut self, request: &RevokeRequest, key: Option<SigningKey>) -> CallResult {
+        let known = self.known_machines();
+        let Plan { entries, machines, tickets, mut warnings } = Plan::new(request, &known, self.engine.revoked())?;
+        if machines.contains(&self.peer_id) {
+            let body = failure("this machine would shut itself out");
+            return Err(body.with_hint("if it was stolen, run this at another machine"));
+        }
+        if !entries.is_empty() {
+            self.revoke(entries, key).await?;
+        }
+        if self.engine.ready_peers().is_subset(&machines) {
+            let text = "no other machine knows this yet; they learn of it when this node runs and reaches one of them";
+            warnings.push(text.to_owned());
+        }
+        let closed = |(name, terms): (Label, Option<Terms>)| {
+            let new_ticket = terms.and_then(|terms| self.next_ticket(terms));
+            ClosedTicket { name, new_ticket }
+        };
+        let tickets = tickets.into_iter().map(closed).collect();
+        let machine = |peer_id: PeerId| {
+            let name = known.get(&peer_id).and_then(|machine| machine.name.clone());
+            RevokedMachine { peer_id, name }
+        };
+        let machines = machines.into_iter().map(machine).collect();
+        Ok(ApiResponse::Revoke(RevokeView { schema: Schema, machines, tickets, warnings }))
+    }
+
+    /// A peer knows who is connected, and only a seed knows names.
+    fn known_machines(&self) -> BTreeMap<PeerId, Known> {
+        let own = Some(self.peer_id.clone()).filter(|_| self.config.role == NodeRole::Seed);
+        let of_ticket = self.storage.ticket.iter().flat_map(|ticket| &ticket.addresses);
+        let seeds = of_ticket.filter_map(|address| peer_of(address)).chain(own);
+        let seeds = seeds.map(|peer| (peer, Known { is_seed: true, ..Known::default() }));
+        let gone = self.engine.revoked().machines().iter().map(|peer| (peer.clone(), Known::default()));
+        let sessions = self.engine.peer_views().into_iter().map(|view| {
+            let member = view.session.member;
+            let is_seed = member.standing == Standing::Seed;
+            (view.peer, Known { name: None, terms: member.grant.map(|grant| grant.terms), is_seed })
+        });
+        let mut known = BTreeMap::<PeerId, Known>::new();
+        known.extend(gone.chain(seeds).chain(sessions));
+        for (peer, node) in self.engine.fleet() {
+            let machine = known.entry(peer.clone()).or_default();
+            machine.name.clone_from(&node.status.name);
+            // One that was forgotten and came back is known by its grant alone.
+            machine.terms = node.terms.clone().or(machine.terms.take());
+        }
+        known
+    }
+
+    /// The ticket with these terms that is open now. There is none for one machine alone, or without an address.
+    fn next_ticket(&self, terms: Terms) -> Option<String> {
+        if self.config.role == NodeRole::Peer || terms.once.is_some() || terms.is_over(wall_clock()) {
+            return None;
+        }
+        let number = self.engine.revoked().closed(terms.ticket.as_str()).next;
+        let pass = self.pass(&Terms { number, ..terms }).ok()?;
+        let ticket = self.ticket(&[], &[], Some(pass))?;
+        (!ticket.addresses.is_empty()).then(|| ticket.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+    use updraft_protocol::digest::Digest;
+    use updraft_protocol::members::Revocation;
+
+    use super::*;
+    use crate::config::NodeConfig;
+    use crate::control::messages::ApiRequest;
+    use crate::runtime::start_offline;
+    use crate::runtime::startup::open::NodeStorage;
+
+    fn peer(number: u8) -> PeerId {
+        PeerId::from_bytes(&[number; 8]).expect("in bounds")
+    }
+
+    /// Nobody knows it. Its id names its key.
+    fn stranger() -> PeerId {
+        PeerId::from_bytes(&[&[0, 36, 8, 1, 18, 32][..], &[9; 32]].concat()).expect("in bounds")
+    }
+
+    fn label(text: &str) -> Label {
+        text.parse().expect("a name")
+    }
+
+    fn terms(ticket: &str, number: u32) -> Terms {
+        Terms::new(label(ticket), number)
+    }
+
+    /// A seed, two machines of one ticket, and one of another.
+    fn known() -> BTreeMap<PeerId, Known> {
+        let machine =
+            |number: u8, terms| Known { name: Some(label(&format!("pc-{number}"))), terms, is_seed: number == 0 };
+        let terms = [None, Some(terms("acme", 0)), Some(terms("acme", 1)), Some(terms("default", 0))];
+        (0..).zip(terms).map(|(number, terms)| (peer(number), machine(number, terms))).collect()
+    }
+
+    fn plan(request: &RevokeRequest, revoked: &mut Revoked) -> Result<Plan, ErrorBody> {
+        let plan = Plan::new(request, &known(), revoked)?;
+        for shut_out in plan.entries.clone() {
+            let entry = Revocation { shut_out, at: wall_clock() };
+            revoked.add(entry.sign(&Digest::ZERO, &SigningKey::from_seed([1; 32])), entry);
+        }
+        Ok(plan)
+    }
+
+    #[test]
+    fn a_machine_is_shut_out_with_its_ticket_and_again_without_a_new_signature() {
+        let mut revoked = Revoked::default();
+        let request = RevokeRequest { machines: vec!["pc-3".to_owned()], ..RevokeRequest::default() };
+        let first = plan(&request, &mut revoked).expect("known");
+        let ticket = ShutOut::Ticket { name: label("default"), number: 0, with_machines: false };
+        assert_eq!(first.entries, [ShutOut::Machine(peer(3)), ticket]);
+        assert_eq!(first.tickets, BTreeMap::from([(label("default"), Some(terms("default", 0)))]));
+        let again = plan(&request, &mut revoked).expect("known");
+        assert_eq!((again.entries.len(), again.machines, again.tickets), (0, first.machines, first.tickets));
+
+        let kept = RevokeRequest { machines: vec!["pc-1".to_owned()], keep_ticket: true, ..RevokeRequest::default() };
+        let kept = plan(&kept, &mut revoked).expect("known");
+        assert_eq!((kept.entries, kept.tickets.len()), (vec![ShutOut::Machine(peer(1))], 0));
+    }
+
+    #[test]
+    fn a_machine_with_an_old_ticket_does_not_bring_the_rights_of_that_back() {
+        let paid = Terms { products: ["app".parse().expect("a name")].into(), ..terms("acme", 1) };
+        let mut known = known();
+        known.get_mut(&peer(2)).expect("known").terms = Some(paid.clone());
+        known.get_mut(&peer(3)).expect("known").terms = Some(Terms { once: Some(7), ..terms("acme", 2) });
+        let request = RevokeRequest { machines: vec!["pc-1".to_owned()], ..RevokeRequest::default() };
+        let plan = Plan::new(&request, &known, &Revoked::default()).expect("known");
+        assert_eq!((&plan.tickets[&label("acme")], plan.warnings.len()), (&Some(paid), 0));
+    }
+
+    #[test]
+    fn a_ticket_for_one_machine_takes_no_other_along() {
+        let terms = Terms { once: Some(7), ..terms("default", 0) };
+        let machine = Known { name: Some(label("till-7")), terms: Some(terms), is_seed: false };
+        let known = BTreeMap::from([(peer(1), machine)]);
+        let request = RevokeRequest { machines: vec!["till-7".to_owned()], ..RevokeRequest::default() };
+        let plan = Plan::new(&request, &known, &Revoked::default()).expect("known");
+        assert_eq!((plan.entries, plan.tickets.len()), (vec![ShutOut::Machine(peer(1)), ShutOut::Once(7)], 0));
+    }
+
+    #[test]
+    fn a_ticket_is_closed_with_or_without_the_machines_that_have_joined_with_it() {
+        let mut revoked = Revoked::default();
+        let open = RevokeRequest { ticket: Some(label("acme")), keep_machines: true, ..RevokeRequest::default() };
+        let posted = plan(&open, &mut revoked).expect("a ticket");
+        assert!(posted.machines.is_empty() && !revoked.has_machine(&peer(1)));
+        assert_eq!(posted.tickets[&label("acme")], Some(terms("acme", 1)), "the new one is like the last one");
+        let left = plan(&RevokeRequest { keep_machines: false, ..open }, &mut revoked).expect("a ticket");
+        assert_eq!(left.machines, BTreeSet::from([peer(1), peer(2)]));
+        assert_eq!(left.tickets[&label("acme")], None);
+        assert_eq!(revoked.closed("acme").ended, 2);
+    }
+
+    #[test]
+    fn who_cannot_be_meant_is_not_shut_out() {
+        let asked = |name: &str| {
+            let request = RevokeRequest { machines: vec![name.to_owned()], ..RevokeRequest::default() };
+            plan(&request, &mut Revoked::default()).map(|plan| plan.entries)
+        };
+        assert!(asked("pc-0").expect_err("the seed").message.contains("is a seed"));
+        assert_eq!(asked("pc-9").expect_err("nobody").code, ErrorCode::NothingToDo);
+        let stranger = stranger();
+        assert_eq!(asked(&stranger.to_string()), Ok(vec![ShutOut::Machine(stranger)]), "by its whole id");
+    }
+
+    #[tokio::test]
+    async fn whoever_is_shut_out_while_the_disk_is_full_is_so_for_good_once_that_is_saved() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        drop(NodeStorage::create(scratch.path(), &[]).expect("a new repository"));
+        let node =
+            start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
+        let state = node.event_loop.storage.state.clone();
+        let refuse = |refuses: bool| state.lock_connection().pragma_update(None, "query_only", refuses).expect("set");
+        let revoke = || {
+            let machines = vec![stranger().to_string()];
+            node.request::<Value>(ApiRequest::Revoke(RevokeRequest { machines, ..RevokeRequest::default() }))
+        };
+        refuse(true);
+        let error = revoke().await.expect_err("the disk takes nothing");
+        assert!(error.message.contains("not saved yet"), "{error:?}");
+        refuse(false);
+        revoke().await.expect("it is saved now");
+        assert_eq!(state.membership().expect("readable").revoked.len(), 1);
+        node.stop();
+        node.stopped().await;
+    }
+}

@@ -1,0 +1,441 @@
+//! The HTTP server's data source: files, and a snapshot of the node that the event loop keeps current.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::net::IpAddr;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
+
+use futures::future::BoxFuture;
+use prometheus_client::registry::Registry;
+use updraft_protocol::digest::Digest;
+use updraft_protocol::members::{Door, Refusal, Signed, Terms};
+use updraft_protocol::names::{Channel, Platform, Product};
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::release::{ManifestRef, Release, ReleaseNotes};
+use updraft_protocol::tuf::{Freshness, RoleName, TargetResolution};
+
+use crate::common::admission::AdmissionResponse;
+use crate::common::lock::lock;
+use crate::config::{NodeConfig, NodeRole, SubscriptionConfig};
+use crate::engine::fleet::devices::{has_capacity, needs_refresh};
+use crate::engine::io::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
+use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::transfer::web_seeds::MANIFEST_SUFFIX;
+use crate::engine::{Engine, UpdateClient};
+use crate::gateway::feeds::hawkbit;
+use crate::gateway::{
+    DeviceFeedback, HealthReport, ServedRepository, TargetFile, UpdateOffer, UpdateQuery, UpdateResponse,
+    UploadThrottle,
+};
+use crate::installer::served::{ReleasedFile, ServedDir};
+use crate::runtime::event_loop::{EventLoop, NodeStopping};
+use crate::runtime::startup::open::{NodeStorage, wall_clock};
+use crate::store::ArtifactHandle;
+
+/// The state that changes while the node runs.
+#[derive(Debug, Default)]
+pub(crate) struct HttpSnapshot {
+    pub(crate) view: Option<Arc<CatalogView>>,
+    /// The admission policy.
+    pub(crate) admission: Option<Arc<Door>>,
+    pub(crate) devices: BTreeMap<DeviceKey, DeviceRecord>,
+    pub(crate) metrics: Arc<Registry>,
+}
+
+/// The node as the HTTP server sees it.
+#[derive(Debug)]
+pub(crate) struct HttpBackend {
+    pub(crate) storage: NodeStorage,
+    pub(crate) event_loop: EventLoop,
+    targets: PathBuf,
+    public_url: Option<String>,
+    platform: Platform,
+    /// The id that sets the rollout percentile of anonymous callers: this node's own. A seed has none.
+    rollout_id: Option<Vec<u8>>,
+    /// The install directories that are served, by `PLACEHOLDER:CHANNEL`, and the first of each product by its name.
+    sites: BTreeMap<String, Arc<ServedDir>>,
+    snapshot: Mutex<HttpSnapshot>,
+    /// Artifacts to check, because they were changed through a hard link or corrupted. Bounded by the number of stored
+    /// artifacts.
+    suspects: Mutex<BTreeSet<Digest>>,
+    throttle: UploadThrottle,
+}
+
+fn sites(subscriptions: &[SubscriptionConfig]) -> BTreeMap<String, Arc<ServedDir>> {
+    let mut sites = BTreeMap::new();
+    for entry in subscriptions.iter().filter(|subscription| subscription.serve) {
+        let Some(directory) = entry.directory.as_deref().map(|path| Arc::new(ServedDir::new(path))) else { continue };
+        sites.entry(entry.product.to_string()).or_insert_with(|| Arc::clone(&directory));
+        sites.insert(format!("{}:{}", entry.product, entry.channel), directory);
+    }
+    sites
+}
+
+impl HttpBackend {
+    pub(crate) fn new(event_loop: EventLoop, config: &NodeConfig, me: &PeerId) -> Self {
+        Self {
+            storage: event_loop.storage.clone(),
+            event_loop,
+            targets: config.data_dir.join("targets"),
+            public_url: config.public_url.as_ref().map(|url| url.to_string().trim_end_matches('/').to_owned()),
+            rollout_id: (config.role == NodeRole::Peer).then(|| me.as_bytes().to_vec()),
+            sites: sites(&config.subscriptions),
+            snapshot: Mutex::default(),
+            suspects: Mutex::default(),
+            throttle: UploadThrottle::default(),
+            platform: config.platform.clone(),
+        }
+    }
+
+    pub(crate) fn set(&self, change: impl FnOnce(&mut HttpSnapshot)) {
+        change(&mut lock(&self.snapshot));
+    }
+
+    /// Takes the artifacts that must be checked. Each is returned once.
+    pub(crate) fn take_suspects(&self) -> BTreeSet<Digest> {
+        std::mem::take(&mut lock(&self.suspects))
+    }
+
+    /// The modification time of a stored artifact; `None` if its bytes have changed since they were verified.
+    fn modified(&self, artifact: &ArtifactHandle) -> Option<SystemTime> {
+        match artifact.modified() {
+            Ok(modified) => Some(modified),
+            Err(error) => {
+                tracing::warn!(%error, "a target is not served");
+                self.mark_suspect(*artifact.manifest().artifact());
+                None
+            }
+        }
+    }
+
+    /// Opens an artifact that is complete in the store.
+    fn stored(&self, sha256: &Digest, length: u64) -> Option<TargetFile> {
+        let artifact = self.storage.store.get(sha256).filter(|artifact| artifact.is_complete())?;
+        let modified = Some(self.modified(&artifact)?);
+        Some(TargetFile {
+            file: open(artifact.path())?,
+            length,
+            sha256: *sha256,
+            modified,
+            last_modified: None,
+            key: None,
+        })
+    }
+
+    /// Whether all of a release can be sent now.
+    fn is_complete(&self, release: &Release) -> bool {
+        self.storage.store.get(&release.artifact).is_some_and(|artifact| artifact.is_complete())
+    }
+
+    /// The newest stable release of every product for each platform.
+    fn newest(&self, view: &CatalogView) -> Vec<UpdateOffer> {
+        let (channel, now) = (Channel::stable(), wall_clock());
+        let newest = view.products().into_iter().flat_map(|product| {
+            let releases = view.releases_of(product).iter();
+            let platforms: BTreeSet<_> = releases.map(|release| &release.id.platform).collect();
+            let offers = platforms.into_iter().filter_map(|platform| {
+                let caller = UpdateClient {
+                    product,
+                    channel: &channel,
+                    platform,
+                    version: None,
+                    id: self.rollout_id.as_deref(),
+                };
+                let release = Engine::offer(view, &caller, now).ok()??;
+                (release.id.platform == *platform && self.is_complete(&release)).then(|| offer(&release))
+            });
+            offers.collect::<Vec<_>>()
+        });
+        newest.collect()
+    }
+
+    /// Reports a device's input to the event loop, and waits until it is on disk. Returns `false` if the node is
+    /// stopping or the disk is full.
+    async fn record_device(&self, input: DeviceInput) -> bool {
+        match self.event_loop.run(move |runtime| Box::pin(runtime.device_input(input))).await {
+            Ok(kept) => matches!(kept.await, Ok(Ok(()))),
+            Err(NodeStopping) => false,
+        }
+    }
+
+    /// Queues an artifact for a check.
+    fn mark_suspect(&self, artifact: Digest) {
+        lock(&self.suspects).insert(artifact);
+    }
+
+    /// Opens the manifest of an artifact, which nodes without peers need. It is not a TUF target: its hash is in the
+    /// description of the release.
+    fn manifest(&self, view: &CatalogView, directory: &str, hash: &str, name: &str) -> Option<TargetFile> {
+        let path = format!("{directory}/{}", name.strip_suffix(MANIFEST_SUFFIX)?);
+        let download = view.downloads().find(|download| download.path == path)?;
+        let ManifestRef { sha256, length } = download.manifest;
+        let artifact = self.storage.store.get(&download.sha256).filter(|_| sha256.to_string() == hash)?;
+        let file = open(&artifact.path().with_file_name("manifest"))?;
+        Some(TargetFile { file, length, sha256, modified: None, last_modified: None, key: None })
+    }
+
+    pub(crate) fn view(&self) -> Option<Arc<CatalogView>> {
+        lock(&self.snapshot).view.clone()
+    }
+
+    /// The admission policy; `None` until the engine has set one.
+    pub(crate) fn admission(&self) -> Option<Arc<Door>> {
+        lock(&self.snapshot).admission.clone()
+    }
+}
+
+/// The releases of a product that run on one of these platforms.
+fn builds<'a>(view: &'a CatalogView, product: &Product, platforms: &[Platform]) -> Vec<&'a Arc<Release>> {
+    let serves = |release: &&Arc<Release>| platforms.iter().any(|platform| release.id.platform.runs_on(platform));
+    view.releases_of(product).iter().filter(serves).collect()
+}
+
+/// The URL of a release's artifact, relative to this server.
+fn url(release: &Release) -> String {
+    format!("/{}", release.path)
+}
+
+/// Parses the version and the role from a name such as `7.targets.json`.
+fn versioned(file: &str) -> Option<(u64, RoleName)> {
+    let (version, role) = file.strip_suffix(".json")?.split_once('.')?;
+    Some((version.parse().ok()?, role.parse().ok()?))
+}
+
+fn open(path: &Path) -> Option<File> {
+    File::open(path)
+        .inspect_err(|error| tracing::error!(%error, path = %path.display(), "a target cannot be read"))
+        .ok()
+}
+
+fn offer(release: &Release) -> UpdateOffer {
+    UpdateOffer {
+        product: release.id.product.clone(),
+        version: release.id.version.to_string(),
+        platform: release.id.platform.clone(),
+        url: url(release),
+        sha256: release.artifact,
+        length: release.length,
+        notes: match &release.notes {
+            ReleaseNotes::Text(text) => Some(text.clone()),
+            ReleaseNotes::File { .. } | ReleaseNotes::None => None,
+        },
+        target: release.path.clone(),
+        format: release.format,
+        attributes: release.attributes.clone(),
+    }
+}
+
+impl ServedRepository for HttpBackend {
+    fn metadata(&self, file: &str) -> Option<Vec<u8>> {
+        let view = self.view()?;
+        if file == "timestamp.json" {
+            return view.trusted.timestamp().map(|timestamp| timestamp.bytes().to_vec());
+        }
+        let (version, role) = versioned(file)?;
+        let current = if role == RoleName::snapshot() {
+            view.trusted.snapshot().filter(|s| s.version == version).map(|s| s.bytes().to_vec())
+        } else {
+            view.trusted.role(&role).filter(|role| role.version == version).map(|role| role.bytes().to_vec())
+        };
+        // The disk has the roots, and versions that were replaced a moment ago.
+        current.or_else(|| self.storage.read_metadata(&format!("{version}.{}.json", role.file_stem())))
+    }
+
+    fn target(&self, path: &str, is_encrypted: bool) -> Option<TargetFile> {
+        let view = self.view()?;
+        let (directory, file) = path.rsplit_once('/')?;
+        let (hash, name) = file.split_once('.')?;
+        // An altered release is not served, whoever signed it.
+        if view.altered.contains(&format!("{directory}/{name}")) {
+            return None;
+        }
+        let TargetResolution::Found { target, .. } = view.trusted.resolve(&format!("{directory}/{name}")) else {
+            return self.manifest(&view, directory, hash, name);
+        };
+        // TUF 6.2.1: where N hashes of a file are stated, it has N names.
+        if !target.hashes.iter().any(|(_, stated)| stated == hash) {
+            return None;
+        }
+        let sha256 = target.sha256()?;
+        if let Some(stored) = self.stored(&sha256, target.length) {
+            let key = if is_encrypted { Some(self.storage.artifact_keys.get(&sha256)?) } else { None };
+            return Some(TargetFile { key, ..stored });
+        }
+        let path = Some(self.targets.join(sha256.to_string())).filter(|path| path.is_file())?;
+        let (file, length) = (open(&path)?, target.length);
+        Some(TargetFile { file, length, sha256, modified: None, last_modified: None, key: None })
+    }
+
+    fn release(&self, path: &str) -> Option<TargetFile> {
+        let view = self.view()?;
+        let release = view.releases.iter().find(|release| release.path == path)?;
+        self.stored(&release.artifact, release.length)
+    }
+
+    fn artifact_url(&self, product: &Product, name: &str) -> Option<String> {
+        let view = self.view()?;
+        let mut newest_first = view.releases_of(product).iter().rev();
+        let found = newest_first.find(|release| release.file_name.as_str() == name && self.is_complete(release));
+        found.map(|release| url(release))
+    }
+
+    fn site_file(&self, product: &str, path: &str) -> Option<TargetFile> {
+        let ReleasedFile { file, length, sha256, modified, last_modified: dated } =
+            self.sites.get(product)?.open(path)?;
+        Some(TargetFile { file, length, sha256, modified: Some(modified), last_modified: Some(dated), key: None })
+    }
+
+    fn update(&self, query: &UpdateQuery) -> UpdateResponse {
+        let view = self.view();
+        match query {
+            UpdateQuery::Newest => UpdateResponse::Newest(view.map(|view| self.newest(&view)).unwrap_or_default()),
+            UpdateQuery::Newer { product, version, channel, platforms, caller } => {
+                let Some(view) = view else { return UpdateResponse::UnknownProduct };
+                if !view.channels.contains_key(&(product.clone(), channel.clone())) {
+                    let is_known = view.has_product(product);
+                    return if is_known { UpdateResponse::UnknownChannel } else { UpdateResponse::UnknownProduct };
+                }
+                let id = caller.as_ref().map(String::as_bytes).or(self.rollout_id.as_deref());
+                let now = wall_clock();
+                let (mut offered, mut out_of_date) = (Vec::new(), None);
+                for platform in platforms {
+                    let caller = UpdateClient { product, channel, platform, version: version.as_ref(), id };
+                    match Engine::offer(&view, &caller, now) {
+                        Ok(release) => {
+                            offered.extend(release.filter(|new| version.is_some() || new.min_from.is_none()));
+                        }
+                        Err(reason) => out_of_date = Some(format!("this node may be out of date: {reason}")),
+                    }
+                }
+                // The build for all platforms comes last.
+                let here = |release: &&Arc<Release>| self.is_complete(release);
+                let own = offered.iter().filter(here).find(|release| platforms.contains(&release.id.platform));
+                if let Some(release) = own.or_else(|| offered.iter().find(here)) {
+                    return UpdateResponse::Offer(offer(release));
+                }
+                let builds = builds(&view, product, platforms);
+                match (out_of_date, offered.first()) {
+                    (Some(reason), _) => UpdateResponse::OutOfDate(reason),
+                    (None, None) if builds.is_empty() => UpdateResponse::NoBuild,
+                    (None, None) => UpdateResponse::NoUpdate,
+                    (None, Some(_)) if !builds.iter().any(|release| self.is_complete(release)) => {
+                        UpdateResponse::NotHere
+                    }
+                    (None, Some(newer)) => {
+                        UpdateResponse::OutOfDate(format!("this node does not have all of {} yet", newer.id.version))
+                    }
+                }
+            }
+        }
+    }
+
+    fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse> {
+        Box::pin(async move {
+            let now = wall_clock();
+            let record = {
+                let snapshot = lock(&self.snapshot);
+                match snapshot.devices.get(device) {
+                    // The outcome of the device's install could not be recorded.
+                    None if !has_capacity(&snapshot.devices, now) => {
+                        tracing::warn!(device = device.name, "gets no update: this node has too many devices");
+                        return UpdateResponse::NoUpdate;
+                    }
+                    record => record.cloned().unwrap_or_default(),
+                }
+            };
+            if !record.ended.is_empty() && needs_refresh(&record, now) {
+                self.record_device(DeviceInput::Polled(device.clone())).await;
+            }
+            let response = self.update(&UpdateQuery::Newer {
+                product: device.product.clone(),
+                version: record.runs.clone(),
+                channel: device.channel.clone(),
+                platforms: vec![self.platform.clone()],
+                caller: None,
+            });
+            let has_ended = |version: &str| record.ended.iter().any(|ended| ended.to_string() == version);
+            match response {
+                UpdateResponse::Offer(offer) if has_ended(&offer.version) => UpdateResponse::NoUpdate,
+                response => response,
+            }
+        })
+    }
+
+    fn report(&self, feedback: DeviceFeedback) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let DeviceFeedback { device, action, outcome, text } = feedback;
+            let Some(view) = self.view() else { return false };
+            // Otherwise one token could fill the table of devices.
+            let has_channel = view.channels.contains_key(&(device.product.clone(), device.channel.clone()));
+            let mut releases = view.releases_of(&device.product).iter().filter(|_| has_channel);
+            let found = releases.find(|one| hawkbit::action_id(&one.id.version.to_string(), &one.artifact) == action);
+            // A release that was retired meanwhile is not offered again.
+            let Some(release) = found else { return true };
+            let (version, artifact) = (release.id.version.clone(), release.artifact);
+            self.record_device(DeviceInput::Reported(DeviceReport { device, version, artifact, outcome, text })).await
+        })
+    }
+
+    fn admits_guests(&self) -> bool {
+        self.admission().is_some_and(|policy| policy.admits_guests)
+    }
+
+    fn token_claims(&self, token: &Signed) -> Option<Terms> {
+        self.admission()?.terms(token, wall_clock())
+    }
+
+    fn admit<'a>(&'a self, request: &'a str, address: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>> {
+        Box::pin(self.admit(request, address))
+    }
+
+    fn health(&self) -> HealthReport {
+        let mut problems = Vec::new();
+        match self.view().map(|view| view.trusted.freshness(wall_clock())) {
+            Some(Freshness::Fresh { .. }) => {}
+            Some(Freshness::Expired { role, since }) => problems.push(format!("{role} metadata expired at {since}")),
+            Some(Freshness::Incomplete { missing }) => problems.push(format!("{missing} metadata is missing")),
+            None => problems.push("no repository metadata was verified yet".to_owned()),
+        }
+        HealthReport { problems }
+    }
+
+    fn verify_range(&self, target: &Digest, range: Range<u64>) -> io::Result<()> {
+        if let Some(artifact) = self.storage.store.get(target) {
+            artifact.check(&range).map_err(|error| {
+                self.mark_suspect(*target);
+                io::Error::other(error)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn public_url(&self) -> Option<&str> {
+        self.public_url.as_deref()
+    }
+
+    fn throttle(&self) -> &UploadThrottle {
+        &self.throttle
+    }
+
+    fn metrics(&self) -> Arc<Registry> {
+        lock(&self.snapshot).metrics.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_served_channel_has_an_address_and_the_first_also_has_that_of_the_product() {
+        let served =
+            |text| SubscriptionConfig { serve: true, ..SubscriptionConfig::parse_install(text).expect("valid") };
+        let sites = sites(&[served("editor:beta=/srv/beta"), served("editor=/srv/stable")]);
+        assert_eq!(sites.keys().collect::<Vec<_>>(), ["editor", "editor:beta", "editor:stable"]);
+        assert!(Arc::ptr_eq(&sites["editor"], &sites["editor:beta"]));
+    }
+}

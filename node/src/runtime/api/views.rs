@@ -1,0 +1,289 @@
+//! The engine's state in the types of the local API.
+
+use updraft_protocol::digest::Digest;
+use updraft_protocol::head::EvidenceSummary;
+use updraft_protocol::members::Refusal;
+use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::release::ReleaseNotes;
+use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::ticket::fingerprint;
+use updraft_protocol::tuf::Freshness;
+
+use super::trust;
+use crate::control::messages::{ProgressPhase, RequestProgress};
+use crate::control::views::{
+    EquivocationView, GateVerdict, GateView, HeadView, PeerRow, PeersView, ReachabilityView, ReleaseRow, ReleasesView,
+    RepositoryView, Schema, SubscriptionView, TransferProgress,
+};
+use crate::engine::Engine;
+use crate::engine::install::Subscription;
+use crate::engine::install::gates::{Gate, OpenedBy, Verdict};
+use crate::engine::io::{InstallState, Now};
+use crate::engine::metadata::evidence::alarm;
+use crate::engine::transfer::fetch::TransferView;
+use crate::swarm::SwarmCounters;
+
+fn gate(gate: &Gate) -> GateView {
+    GateView {
+        gate: gate.name.to_string(),
+        verdict: match gate.name.opened_by(gate.opens_at) {
+            _ if gate.open => GateVerdict::Open,
+            OpenedBy::Time => GateVerdict::Waiting,
+            OpenedBy::Machine | OpenedBy::Seed => GateVerdict::Closed,
+        },
+        reason: gate.reason.clone(),
+        opens_at: gate.opens_at,
+    }
+}
+
+fn progress(view: &TransferView) -> TransferProgress {
+    TransferProgress {
+        bytes_done: view.bytes_done,
+        bytes_total: view.bytes_total,
+        bytes_from_seed: view.counts.from_seed,
+        bytes_from_peers: view.counts.from_peers,
+        bytes_from_web_seeds: view.counts.from_web_seeds,
+        bytes_reused: view.bytes_done.saturating_sub(view.counts.useful()),
+        rate_bytes_per_second: view.rate_bytes_per_second,
+    }
+}
+
+/// The current or past transfer for an artifact: of the artifact itself, or of a patch to it.
+fn transfer(engine: &Engine, artifact: &Digest) -> Option<TransferView> {
+    let step = engine.patch_under_way(artifact).or_else(|| engine.patched_by(artifact));
+    engine.fetch().view(step.map_or(artifact, |step| &step.patch.sha256))
+}
+
+/// Progress of an artifact for a client that waits for it.
+pub(crate) fn fetching(engine: &Engine, artifact: &Digest) -> RequestProgress {
+    let waiting = engine.waiting_for(artifact);
+    let Some(view) = transfer(engine, artifact) else {
+        return RequestProgress { text: waiting, ..RequestProgress::local(ProgressPhase::Waiting, 0, None) };
+    };
+    let shown = progress(&view);
+    RequestProgress {
+        phase: if waiting.is_some() { ProgressPhase::Waiting } else { ProgressPhase::Fetching },
+        text: waiting,
+        bytes_done: shown.bytes_done,
+        bytes_total: Some(shown.bytes_total),
+        bytes_from_seed: shown.bytes_from_seed,
+        bytes_from_peers: shown.bytes_from_peers,
+        bytes_from_web_seeds: shown.bytes_from_web_seeds,
+        bytes_reused: shown.bytes_reused,
+        rate_bytes_per_second: shown.rate_bytes_per_second,
+    }
+}
+
+/// Describes a seed's refusal to admit this node, with advice.
+pub(crate) fn refused(refusal: Refusal) -> String {
+    let advice = match refusal {
+        Refusal::Revoked => "; to enrol it again, delete `node.key` in its data directory, and join with a new ticket",
+        Refusal::Unknown => "; join with a new ticket: `updraft ticket` at the seed prints one",
+        _ => "",
+    };
+    format!("the seed does not let this node in: {refusal}{advice}")
+}
+
+/// Explains a subscription's state in a sentence.
+pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<String> {
+    let waits = matches!(subscription.state, InstallState::Idle | InstallState::Committed);
+    if let Some(refusal) = engine.refused().filter(|_| waits) {
+        return Some(refused(refusal));
+    }
+    if engine.catalog().is_none() {
+        let peers = engine.connected_peers();
+        return Some(match engine.dial_error() {
+            Some(unreached) => format!("no peer is connected: {unreached}"),
+            None if peers == 0 => "no peer is connected yet".to_owned(),
+            None => "fetching the repository's metadata".to_owned(),
+        });
+    }
+    if let Some(release) = subscription.wanted()
+        && subscription.state == InstallState::Fetching
+        && let waiting = engine.waiting_for(&release.artifact)
+        && let Some(reason) = waiting.or_else(|| engine.patch_under_way(&release.artifact).map(ToString::to_string))
+    {
+        return Some(reason);
+    }
+    let decision = subscription.decision.as_ref();
+    let blocked = decision.filter(|decision| matches!(decision.verdict, Verdict::Blocked | Verdict::Nothing));
+    if let Some(gate) = blocked.and_then(|decision| decision.blocked_by()).filter(|_| waits) {
+        return Some(match (gate.opens_at, gate.name.opened_by(gate.opens_at)) {
+            (Some(time), OpenedBy::Time) => format!("{}; opens at {time}", gate.reason),
+            (Some(time), _) => format!("{}; the next try is at {time}", gate.reason),
+            (None, _) => gate.reason.clone(),
+        });
+    }
+    let installed = subscription.installed.as_ref().filter(|_| subscription.state == InstallState::Committed);
+    let how = installed.and_then(|installed| engine.describe_fetch(&installed.artifact));
+    let how = how.map(|how| format!("; {how}")).unwrap_or_default();
+    Some(format!("{}{how}", subscription.reason)).filter(|reason| !reason.is_empty())
+}
+
+pub(crate) fn subscription(engine: &Engine, subscription: &Subscription, explain: bool) -> SubscriptionView {
+    let spec = &subscription.spec;
+    let decision = subscription.decision.as_ref();
+    let offered = decision.and_then(|decision| decision.offered.as_ref());
+    let wanted = subscription.wanted().or(offered);
+    let transfer = wanted.and_then(|release| self::transfer(engine, &release.artifact));
+    let installed = match &spec.directory {
+        Some(_) => subscription.installed.as_ref().map(|installed| installed.version.to_string()),
+        None => offered
+            .filter(|release| engine.has_artifact(&release.artifact))
+            .map(|release| release.id.version.to_string()),
+    };
+    SubscriptionView {
+        product: spec.product.clone(),
+        channel: spec.channel.clone(),
+        platform: spec.platform(engine.platform()).clone(),
+        directory: spec.directory.as_ref().map(Into::into),
+        installed,
+        offered: offered.map(|release| release.id.version.to_string()),
+        state: subscription.standing(),
+        reason: reason(engine, subscription),
+        progress: transfer.as_ref().map(progress),
+        gates: decision.filter(|_| explain).map(|decision| decision.gates.iter().map(gate).collect()),
+    }
+}
+
+pub(crate) fn repository(engine: &Engine, now: Now) -> RepositoryView {
+    let view = engine.catalog();
+    let id = engine.repository();
+    let fingerprint =
+        view.map(|view| view.trusted.root()).map(|root| fingerprint(&id, root.version, &root.signed_digest()));
+    let head = view.and_then(|view| {
+        let timestamp = view.trusted.timestamp()?;
+        let signed_at = timestamp.signed_at?;
+        Some(HeadView {
+            timestamp_version: timestamp.version,
+            signed_at,
+            expires_at: timestamp.expires,
+            fresh: matches!(view.trusted.freshness(now.wall), Freshness::Fresh { .. })
+                && engine.clock(now).is_trusted(),
+            age_ms: u64::try_from(now.wall.seconds_since(signed_at)).unwrap_or(0).saturating_mul(1_000),
+        })
+    });
+    let equivocations = view.map(|view| view.contradictions.iter().map(equivocation).collect()).unwrap_or_default();
+    RepositoryView {
+        id,
+        fingerprint: fingerprint.unwrap_or_default(),
+        root_version: engine.root_version(),
+        admits_guests: engine.admits_guests(),
+        head,
+        equivocations,
+    }
+}
+
+fn equivocation(found: &EvidenceSummary) -> EquivocationView {
+    EquivocationView {
+        role: found.role.to_string(),
+        versions: found.versions.into(),
+        sha256: found.digests.into(),
+        text: alarm(found),
+    }
+}
+
+/// The reachability of this node from other peers.
+pub(crate) fn reachability(engine: &Engine) -> ReachabilityView {
+    let (state, outer_address) = engine.reachability();
+    let introductions = engine.hole_punches();
+    let forwarded = engine.port_mapping();
+    ReachabilityView {
+        state,
+        outer_address: outer_address.map(ToOwned::to_owned),
+        forwarded_address: forwarded.and_then(Result::ok).map(ToOwned::to_owned),
+        forwarding_error: forwarded.and_then(Result::err).map(ToOwned::to_owned),
+        introductions_connected: introductions.connected,
+        introductions_failed: introductions.failed,
+    }
+}
+
+pub(crate) fn peers(engine: &Engine, counters: &SwarmCounters, now: Now) -> PeersView {
+    let rows = engine.peer_views().into_iter().map(|view| {
+        let mut addresses = vec![view.session.address.clone()];
+        addresses.extend(view.addresses.into_iter().filter(|address| *address != view.session.address));
+        let hello = view.session.hello.as_ref();
+        let [control_in, control_out] = counters.control_of(&view.peer);
+        PeerRow {
+            peer_id: view.peer,
+            addresses,
+            outbound: view.session.outbound,
+            introduced: view.session.is_punched,
+            standing: view.session.member.standing,
+            agent: hello.map(|hello| hello.agent.clone()).unwrap_or_default(),
+            connected_ms: now.mono_ms.saturating_sub(view.session.since_ms),
+            link: view.link,
+            bytes_control_in: control_in,
+            bytes_control_out: control_out,
+            lan_exempt: view.lan_exempt,
+            score: -i64::from(view.session.faults),
+        }
+    });
+    PeersView { schema: Schema, peers: rows.collect(), banned: trust::banned(engine) }
+}
+
+pub(crate) fn releases(engine: &Engine, product: Option<&Product>, now: Now) -> ReleasesView {
+    let Some(view) = engine.catalog() else { return ReleasesView { schema: Schema, releases: Vec::new() } };
+    let mut rows: Vec<ReleaseRow> = view
+        .releases
+        .iter()
+        .filter(|release| product.is_none_or(|product| release.id.product == *product))
+        .map(|release| {
+            let pointing: Vec<(&Channel, &ChannelPolicy)> = view
+                .channels
+                .iter()
+                .filter(|((of, _), policy)| {
+                    *of == release.id.product && policy.version.as_ref() == Some(&release.id.version)
+                })
+                .map(|((_, channel), policy)| (channel, &**policy))
+                .collect();
+            let transfer = engine.fetch().view(&release.artifact);
+            ReleaseRow {
+                product: release.id.product.clone(),
+                version: release.id.version.to_string(),
+                platform: release.id.platform.clone(),
+                channels: pointing.iter().map(|(channel, _)| (*channel).clone()).collect(),
+                size_bytes: release.length,
+                content_bytes: release.content.length,
+                format: release.format.to_string(),
+                sha256: release.artifact,
+                rollout_percent: pointing
+                    .iter()
+                    .map(|(_, policy)| policy.rollout.percent_at(policy.rollout_time(now.wall)))
+                    .max()
+                    .unwrap_or(0),
+                rollout_labels: pointing
+                    .iter()
+                    .flat_map(|(_, policy)| policy.rollout.labels_at(policy.rollout_time(now.wall)))
+                    .cloned()
+                    .collect(),
+                critical: release.critical,
+                bytes_local: transfer.as_ref().map_or(0, |transfer| transfer.bytes_done),
+                bytes_sent: transfer.as_ref().map_or(0, |transfer| transfer.counts.sent),
+                notes: match &release.notes {
+                    ReleaseNotes::Text(text) => Some(text.clone()),
+                    ReleaseNotes::File { .. } | ReleaseNotes::None => None,
+                },
+            }
+        })
+        .collect();
+    // By product, newest first.
+    rows.reverse();
+    rows.sort_by(|a, b| a.product.cmp(&b.product));
+    ReleasesView { schema: Schema, releases: rows }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_node_gets_advice() {
+        for refusal in
+            [Refusal::Revoked, Refusal::Expired, Refusal::TicketClosed, Refusal::TicketUsed, Refusal::Unknown]
+        {
+            let text = refused(refusal);
+            assert!(["new ticket", "a new one"].iter().any(|advice| text.contains(advice)), "{text}");
+        }
+    }
+}

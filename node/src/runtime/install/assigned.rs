@@ -1,0 +1,100 @@
+//! Products that are assigned to this machine: their install directories, and their state from earlier runs.
+
+use std::path::PathBuf;
+
+use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::rollout::Assignee;
+
+use crate::config::{NodeConfig, SubscriptionConfig};
+use crate::control::views::SubscriptionView;
+use crate::engine::install::{Builds, Recovered, SubscriptionSpec};
+use crate::engine::publish::policy::Change;
+use crate::runtime::Runtime;
+use crate::runtime::startup::open::{NodeStorage, warn_on_error};
+use crate::runtime::startup::restore::{KnownDirectories, faulty, recover, spec_of};
+use crate::store::state::{StateDb, StateError};
+
+/// The subscription of an assigned product, and the state of its install.
+type AssignedInstall = (SubscriptionConfig, Recovered);
+
+/// Resolves an assignment to a subscription and recovers its state. An error says why this machine does not install the
+/// product.
+fn resolve(
+    config: &NodeConfig,
+    state: &StateDb,
+    product: &Product,
+    channel: &Channel,
+) -> Result<AssignedInstall, String> {
+    let subscription = config.assigned_subscription(product, channel)?;
+    let (directory, activation) = (subscription.directory.clone().unwrap_or_default(), subscription.trial.clone());
+    let recovered = KnownDirectories::of(state)
+        .and_then(|directories| recover(state, &directories, &directory, product, activation));
+    let recovered = recovered.map_err(|error| error.to_string())??;
+    Ok((subscription, Recovered { is_assigned: true, ..recovered }))
+}
+
+/// Loads the products that were assigned to this machine in the node's last run. `own` are the directories that its own
+/// settings name.
+pub(crate) fn known(config: &NodeConfig, state: &StateDb, own: &[PathBuf]) -> Result<Vec<AssignedInstall>, StateError> {
+    let mut known = Vec::new();
+    for (directory, product) in state.assigned()? {
+        if own.contains(&directory) {
+            warn_on_error(state.forget_assigned(&directory));
+            continue;
+        }
+        // The engine determines the product's real channel.
+        match resolve(config, state, &product, &Channel::stable()) {
+            Ok(found) if found.0.directory.as_ref() == Some(&directory) => known.push(found),
+            Ok(_) => {
+                tracing::warn!(%product, directory = %directory.display(), "what was installed here stays as it is");
+            }
+            Err(reason) => tracing::warn!(%product, reason, "what is assigned stays as it is"),
+        }
+    }
+    Ok(known)
+}
+
+impl Runtime {
+    /// Resolves a product that is assigned to this machine, and makes the engine follow it.
+    pub(crate) fn follow(&self, product: Product, channel: Channel) {
+        let (config, assigned) = (self.config.clone(), product.clone());
+        let read = move |storage: &NodeStorage| -> Result<AssignedInstall, String> {
+            let found = resolve(&config, &storage.state, &assigned, &channel)?;
+            let saved =
+                found.0.directory.iter().try_for_each(|directory| storage.state.put_assigned(directory, &assigned));
+            saved.map_err(|error| error.to_string())?;
+            Ok(found)
+        };
+        self.read_then(read, move |runtime, found: Result<AssignedInstall, String>| {
+            Box::pin(async move {
+                let found = found.map(|(subscription, recovered)| {
+                    runtime.installs.share(&subscription);
+                    (spec_of(&subscription), recovered)
+                });
+                let now = runtime.now();
+                let effects = runtime.engine.on_subscribed(&product, found, now);
+                runtime.apply_effects(effects).await;
+            })
+        });
+    }
+
+    /// Assigned products that this machine refuses or cannot uninstall, as `status` shows them.
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = SubscriptionView> {
+        self.engine.assignment_errors().map(move |(product, channel, reason)| {
+            let (product, channel) = (product.clone(), channel.clone());
+            let spec = SubscriptionSpec { product, channel, directory: None, builds: Builds::Own };
+            faulty(&spec, reason.to_owned(), &self.config)
+        })
+    }
+
+    /// Warns of labels that no machine has: they may be misspelt.
+    pub(crate) fn unknown_labels(&self, change: &Change) -> Vec<String> {
+        let Change::Assign { to, .. } = change else { return Vec::new() };
+        let is_unknown = |assignee: &&Assignee| {
+            let mut machines = self.engine.fleet().values();
+            **assignee != Assignee::All && !machines.any(|node| assignee.includes(&node.status.labels))
+        };
+        let unknown = to.iter().filter(is_unknown);
+        unknown.map(|label| format!("no machine that this seed knows has the label {label}")).collect()
+    }
+}

@@ -1,0 +1,519 @@
+//! Install directories. Each has its own thread, which runs its steps in order. So health checks and activation of one
+//! product never wait for the unpacking of another.
+//!
+//! The order makes the journal a write-ahead log: a step's line is on disk before the step begins. A line that cannot
+//! be written is kept and retried, and no step runs until it is written.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+use updraft_protocol::release::Release;
+
+use super::journal::{self, PersistResult};
+use super::programs;
+use crate::archive::ArchiveError;
+use crate::common::lock::lock;
+use crate::common::tasks::{blocking, spawn, spawn_blocking};
+use crate::config::SubscriptionConfig;
+use crate::engine::install::Shared;
+use crate::engine::io::{
+    Activation, FailureCause, HealthProbe, HoldChange, HookContext, Input, InstallEffect, InstallResponse,
+    JournalEntry, PatchStep, StartMethod, StepFailure, TreeInspection,
+};
+use crate::installer::{self, InstallDir, InstallError};
+use crate::platform::command::CommandOutcome;
+use crate::platform::mounts;
+use crate::runtime::startup::open::{NodeStorage, wall_clock};
+use crate::runtime::storage::gc::{self, GcJob};
+use crate::runtime::storage::pending_writes::{PendingWrites, WriteError};
+use crate::store::ArtifactHandle;
+
+mod pre_install;
+
+/// Most steps queued for one directory. When the queue is full, the sender waits.
+const QUEUE_CAPACITY: usize = 256;
+/// Most directories that unpack at the same time.
+const MAX_UNPACKING: usize = 1;
+/// Prefix of the database keys that record the mount point of each install directory.
+const MOUNT_KEY_PREFIX: &str = "mounted:";
+/// Interval at which a directory that waits to unpack checks whether the release is still wanted.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A job for the thread of one install directory.
+#[derive(Debug)]
+pub(crate) enum InstallJob {
+    /// Write a line of the journal.
+    Journal(Box<JournalEntry>),
+    /// Apply an effect of the engine.
+    Install(InstallEffect),
+    /// Wait for a hold that the disk worker is writing: no later step begins before it is on disk. A node that is
+    /// killed during a rollback must not roll forward again.
+    AwaitHold(HoldChange, oneshot::Receiver<PersistResult>),
+    /// An operator wants releases that failed here to be retried.
+    LiftQuarantine,
+    /// List the directory's contents and collect its garbage.
+    Collect(GcJob),
+    /// An operator wants every file in the named tree verified.
+    Verify(String, oneshot::Sender<TreeInspection>),
+}
+
+/// The worker threads, one for each install directory that has had a job.
+#[derive(Debug)]
+pub(crate) struct InstallWorkers {
+    storage: NodeStorage,
+    done: mpsc::Sender<Input>,
+    keep_releases: u32,
+    /// The data that the releases of each directory share.
+    shared: BTreeMap<PathBuf, Shared>,
+    stop: CancellationToken,
+    /// Cancelled when the node must exit for another version of itself.
+    replaced: CancellationToken,
+    unpacking: Arc<Semaphore>,
+    workers: BTreeMap<String, WorkerHandle>,
+}
+
+#[derive(Debug)]
+struct WorkerHandle {
+    steps: mpsc::Sender<InstallJob>,
+    /// The error that keeps journal lines off the disk.
+    write_error: WriteError,
+    /// The transaction that was abandoned last.
+    abandoned: Arc<Mutex<Option<String>>>,
+    /// The error of the last garbage collection.
+    gc_error: Arc<Mutex<Option<String>>>,
+}
+
+impl InstallWorkers {
+    /// Starts with no threads. The workers send their results to `done`.
+    pub(crate) fn new(
+        storage: &NodeStorage,
+        done: &mpsc::Sender<Input>,
+        keep_releases: u32,
+        subscriptions: &[SubscriptionConfig],
+        stop: &CancellationToken,
+        replaced: &CancellationToken,
+    ) -> Self {
+        let shared = subscriptions.iter().filter_map(|s| Some((s.directory.clone()?, s.shared.clone())));
+        Self {
+            storage: storage.clone(),
+            done: done.clone(),
+            keep_releases,
+            shared: shared.collect(),
+            stop: stop.clone(),
+            replaced: replaced.clone(),
+            unpacking: Arc::new(Semaphore::new(MAX_UNPACKING)),
+            workers: BTreeMap::new(),
+        }
+    }
+
+    /// The job queue of `directory`. Starts its thread on first use.
+    pub(crate) fn queue(&mut self, directory: &str) -> mpsc::Sender<InstallJob> {
+        if let Some(handle) = self.workers.get(directory) {
+            return handle.steps.clone();
+        }
+        let (steps, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let (write_error, abandoned) = (WriteError::default(), Arc::<Mutex<Option<String>>>::default());
+        let gc_error = Arc::<Mutex<Option<String>>>::default();
+        let shared = self.shared.get(Path::new(directory)).cloned().unwrap_or_default();
+        let worker = InstallWorker {
+            storage: self.storage.clone(),
+            directory: directory.to_owned(),
+            install_dir: InstallDir::new(Path::new(directory)).with_shared(shared),
+            pending: PendingWrites::strict(write_error.clone()),
+            abandoned: abandoned.clone(),
+            gc_error: gc_error.clone(),
+            done: self.done.clone(),
+            keep_releases: self.keep_releases,
+            stop: self.stop.clone(),
+            replaced: self.replaced.clone(),
+            unpacking: self.unpacking.clone(),
+            tasks: Handle::current(),
+        };
+        spawn_blocking(move || worker.run(queue));
+        self.workers
+            .insert(directory.to_owned(), WorkerHandle { steps: steps.clone(), write_error, abandoned, gc_error });
+        steps
+    }
+
+    /// Abandons a transaction, so that its running work ends early.
+    pub(crate) fn abandon(&self, directory: &str, transaction: &str) {
+        if let Some(handle) = self.workers.get(directory) {
+            *lock(&handle.abandoned) = Some(transaction.to_owned());
+        }
+    }
+
+    /// The error that keeps journal lines off the disk, as a sentence.
+    pub(crate) fn write_error(&self) -> Option<String> {
+        self.workers.values().find_map(|handle| handle.write_error.get())
+    }
+
+    /// A sentence for each directory whose garbage could not be removed.
+    pub(crate) fn gc_errors(&self) -> impl Iterator<Item = String> {
+        let describe = |(directory, handle): (&String, &WorkerHandle)| {
+            Some(format!("{directory}: {}", lock(&handle.gc_error).as_ref()?))
+        };
+        self.workers.iter().filter_map(describe)
+    }
+}
+
+struct InstallWorker {
+    storage: NodeStorage,
+    directory: String,
+    install_dir: InstallDir,
+    /// Lines and holds that are not on disk yet: no step is taken before they are.
+    pending: PendingWrites,
+    abandoned: Arc<Mutex<Option<String>>>,
+    gc_error: Arc<Mutex<Option<String>>>,
+    done: mpsc::Sender<Input>,
+    keep_releases: u32,
+    stop: CancellationToken,
+    replaced: CancellationToken,
+    unpacking: Arc<Semaphore>,
+    /// The async runtime that awaits operators' commands: they are slow, and this thread has other work.
+    tasks: Handle,
+}
+
+impl InstallWorker {
+    fn run(self, mut queue: mpsc::Receiver<InstallJob>) {
+        while let Some(step) = self.pending.next(&self.storage, &self.tasks, &mut queue) {
+            self.handle(step);
+        }
+        // A last attempt before the node stops. Any error has been logged already.
+        self.pending.flush(&self.storage);
+    }
+
+    fn handle(&self, step: InstallJob) {
+        match step {
+            InstallJob::Journal(entry) => {
+                self.pending.write(&self.storage, move |storage| storage.state.journal(&entry, wall_clock()));
+            }
+            InstallJob::AwaitHold(hold, written) => {
+                // A hold whose write failed is written here, and so is every later one, to keep their order.
+                if !matches!(written.blocking_recv(), Ok(Ok(()))) || !self.pending.is_empty() {
+                    self.pending.write(&self.storage, move |storage| journal::write_hold(storage, &hold));
+                }
+            }
+            InstallJob::Install(effect) => self.install(effect),
+            InstallJob::LiftQuarantine => {
+                let directory = PathBuf::from(&self.directory);
+                self.pending.write(&self.storage, move |storage| storage.state.lift_quarantine(&directory));
+            }
+            InstallJob::Verify(release_dir, reply) => {
+                let found = self.install_dir.inspect(&release_dir, true);
+                // The client may have disconnected.
+                let _ = reply.send(found.clone());
+                self.respond(InstallResponse::Inspected { release_dir, found });
+            }
+            InstallJob::Collect(job) => gc::run_job(job, &self.install_dir, self.keep_releases, &self.gc_error),
+        }
+    }
+
+    fn send(&self, input: Input) {
+        // The channel is closed only while the node stops. The journal knows where to continue.
+        let _ = self.done.blocking_send(input);
+    }
+
+    fn respond(&self, response: InstallResponse) {
+        self.send(Input::Install { directory: self.directory.clone(), response });
+    }
+
+    fn install(&self, effect: InstallEffect) {
+        if !self.pending.is_empty() {
+            self.pending.flush(&self.storage);
+        }
+        match self.pending.reason().or_else(|| self.missing_disk()) {
+            Some(reason) => self.refuse(effect, reason),
+            None => self.apply(effect),
+        }
+    }
+
+    /// An error text if the directory's file system is not mounted yet. The mount would hide anything written before
+    /// it.
+    fn missing_disk(&self) -> Option<String> {
+        let key = format!("{MOUNT_KEY_PREFIX}{}", self.directory);
+        let now = mounts::point_of(Path::new(&self.directory)).ok()?.display().to_string();
+        let before: Option<String> = self.storage.state.fact(&key).ok()?;
+        match before {
+            Some(before) if before == now => None,
+            Some(before) if !self.install_dir.exists() && Path::new(&before).starts_with(&now) => Some(format!(
+                "nothing is mounted at {before}, where the file system of {0} was: mount it, or create {0}/releases to start anew",
+                self.directory
+            )),
+            None if !self.install_dir.exists() => None,
+            _ => {
+                // If this write fails, the next start of the node does not wait for the disk.
+                let _ = self.storage.state.put_fact(&key, &now);
+                None
+            }
+        }
+    }
+
+    /// Fails an effect that needs its journal line written first, and reports the reason to the engine.
+    fn refuse(&self, effect: InstallEffect, reason: String) {
+        let result = Err(StepFailure { reason, cause: FailureCause::Environment });
+        match effect {
+            InstallEffect::Stage { transaction, .. } => {
+                self.respond(InstallResponse::Staged { transaction, result: result.map(|()| None) });
+            }
+            InstallEffect::Switch { transaction, .. } => {
+                self.respond(InstallResponse::Switched { transaction, result })
+            }
+            InstallEffect::Activate { transaction, .. } => {
+                self.respond(InstallResponse::Activated { transaction, result, output: String::new() });
+            }
+            // Damage could not be repaired now, and the files may only be unmounted.
+            InstallEffect::Inspect { release_dir } => {
+                self.respond(InstallResponse::Inspected { release_dir, found: TreeInspection::default() });
+            }
+            // These effects are harmless, and do not depend on the journal.
+            InstallEffect::RunHook { .. } | InstallEffect::Check { .. } | InstallEffect::Discard { .. } => {
+                self.apply(effect);
+            }
+            InstallEffect::Remove { .. } => {
+                let result = result.map(|()| Vec::new()).map_err(|failure| failure.reason);
+                self.respond(InstallResponse::Removed { result });
+            }
+            // The journal on disk may still refer to the files that would be removed.
+            InstallEffect::Collect { .. } => {}
+        }
+    }
+
+    fn apply(&self, effect: InstallEffect) {
+        match effect {
+            InstallEffect::Stage { transaction, release, patch, release_dir, allow_setuid } => {
+                let dir = self.install_dir.clone().with_setuid(allow_setuid);
+                let result = match patch {
+                    Some(step) => self.stage_patched(&dir, &transaction, &step, &release_dir),
+                    None => self.stage(&dir, &transaction, &release, &release_dir),
+                };
+                self.respond(InstallResponse::Staged { transaction, result });
+            }
+            InstallEffect::RunHook { transaction, release_dir, hook: ask, context: subject } => {
+                self.run_hook(transaction, release_dir, ask, subject);
+            }
+            InstallEffect::Switch { transaction, release_dir, is_new } => {
+                let dir = &self.install_dir;
+                let result = if is_new {
+                    dir.require_unchanged(&release_dir).and_then(|()| dir.switch(&release_dir))
+                } else {
+                    dir.roll_back(&release_dir)
+                };
+                let result = result.map_err(InstallError::into_failure);
+                if is_new && result.is_ok() {
+                    self.forget_refusal();
+                }
+                self.respond(InstallResponse::Switched { transaction, result });
+            }
+            InstallEffect::Activate { transaction, activation, context: subject, is_first } => {
+                self.activate(transaction, activation, subject, is_first);
+            }
+            InstallEffect::Check { transaction, number, check, timeout_ms, context: subject, is_first } => {
+                self.check(transaction, number, check, timeout_ms, subject, is_first);
+            }
+            InstallEffect::Inspect { release_dir } => {
+                let found = self.install_dir.inspect(&release_dir, false);
+                self.respond(InstallResponse::Inspected { release_dir, found });
+            }
+            InstallEffect::Discard { transaction } => self.discard(&transaction),
+            InstallEffect::Remove { activation } => {
+                let result = self.remove(activation.as_ref());
+                self.respond(InstallResponse::Removed { result });
+            }
+            InstallEffect::Collect { keep } => {
+                let error =
+                    self.install_dir.collect_garbage(&keep, self.keep_releases).err().map(|error| error.to_string());
+                if let Some(error) = &error {
+                    tracing::warn!(error, "not everything could be removed that nothing needs");
+                }
+                *lock(&self.gc_error) = error;
+            }
+        }
+    }
+
+    fn discard(&self, transaction: &str) {
+        if let Err(error) = self.install_dir.discard(transaction) {
+            tracing::warn!(%error, "a staging directory could not be removed");
+        }
+    }
+
+    /// Activates a release in the background.
+    fn activate(&self, transaction: String, activation: Activation, subject: HookContext, is_first: bool) {
+        if activation.starter == StartMethod::Node {
+            self.replaced.cancel();
+        }
+        let (storage, dir, root) = (self.storage.clone(), self.install_dir.clone(), PathBuf::from(&self.directory));
+        self.spawn(async move {
+            let (result, output) = installer::activate(&root, &activation, &subject).await;
+            if is_first && result.is_ok() {
+                accept_changes(dir).await;
+            }
+            if let (Ok(()), StartMethod::Command(command)) = (&result, activation.starter) {
+                blocking(move || programs::remember(&storage, &root, &command)).await;
+            }
+            InstallResponse::Activated { transaction, result, output }
+        });
+    }
+
+    /// Runs a health check in the background.
+    fn check(
+        &self,
+        transaction: String,
+        number: u32,
+        check: HealthProbe,
+        timeout_ms: u64,
+        subject: HookContext,
+        is_first: bool,
+    ) {
+        let (dir, root) = (self.install_dir.clone(), PathBuf::from(&self.directory));
+        self.spawn(async move {
+            let CommandOutcome { result, output, .. } =
+                installer::check_health(&root, &check, timeout_ms, &subject).await;
+            if is_first && result.is_ok() {
+                accept_changes(dir).await;
+            }
+            InstallResponse::Checked { transaction, number, result, output }
+        });
+    }
+
+    /// Runs an operator's command and sends its result to the engine. A stopping node does not wait for it: the journal
+    /// records that it began.
+    fn spawn(&self, command: impl Future<Output = InstallResponse> + Send + 'static) {
+        let (done, stop, directory) = (self.done.clone(), self.stop.clone(), self.directory.clone());
+        spawn(async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                // The channel is closed only while the node stops.
+                response = command => drop(done.send(Input::Install { directory, response }).await),
+            }
+        });
+    }
+
+    fn stage(
+        &self,
+        dir: &InstallDir,
+        transaction: &str,
+        release: &Release,
+        release_dir: &str,
+    ) -> Result<Option<String>, StepFailure> {
+        let artifact = self.storage.store.get(&release.artifact).ok_or_else(|| StepFailure {
+            reason: "the artifact is not in the store any more".to_owned(),
+            cause: FailureCause::Environment,
+        })?;
+        let is_cancelled = || self.stop.is_cancelled() || lock(&self.abandoned).as_deref() == Some(transaction);
+        let Some(_unpacking) = self.unpack_permit(&is_cancelled) else {
+            return Err(StepFailure { reason: "it was given up".to_owned(), cause: FailureCause::Environment });
+        };
+        let written = artifact.modified().ok();
+        let staged = dir.stage(transaction, release, artifact.path(), release_dir, &mut || !is_cancelled());
+        let error = match staged {
+            Ok(note) => return Ok(note),
+            Err(error) => error,
+        };
+        self.report_no_space(&error);
+        // An unreadable file is as bad as a corrupt one.
+        let is_unreadable =
+            matches!(&error, InstallError::Archive(ArchiveError::Io { path, .. }) if path == artifact.path());
+        let failure = error.into_failure();
+        let is_doubtful = failure.cause == FailureCause::Release || is_unreadable;
+        Err(if is_doubtful { self.diagnose_damage(&artifact, written, failure) } else { failure })
+    }
+
+    /// Stages a release from a patch. After any failure except a full disk, the release is installed from its artifact
+    /// instead.
+    fn stage_patched(
+        &self,
+        dir: &InstallDir,
+        transaction: &str,
+        step: &PatchStep,
+        release_dir: &str,
+    ) -> Result<Option<String>, StepFailure> {
+        let failure = |reason: String| {
+            tracing::info!(reason, release_dir, "the release is installed from its artifact");
+            StepFailure { reason, cause: FailureCause::Environment }
+        };
+        let is_cancelled = || self.stop.is_cancelled() || lock(&self.abandoned).as_deref() == Some(transaction);
+        let patch = self.storage.store.get(&step.patch.sha256);
+        let patch = patch.ok_or_else(|| failure("the patch is not in the store any more".to_owned()))?;
+        let _unpacking = self.unpack_permit(&is_cancelled).ok_or_else(|| failure("it was given up".to_owned()))?;
+        let staged = dir.stage_patched(transaction, step, patch.path(), release_dir, &mut || !is_cancelled());
+        staged.map_err(|error| {
+            self.report_no_space(&error);
+            if error.missing_bytes().is_some() { error.into_failure() } else { failure(error.to_string()) }
+        })
+    }
+
+    /// Reports a lack of space to the engine if the store shares the disk. The engine then removes artifacts that only
+    /// other nodes need.
+    fn report_no_space(&self, error: &InstallError) {
+        if let Some(bytes) = error.missing_bytes()
+            && mounts::share_disk(&self.storage.store.artifacts_path(), Path::new(&self.directory))
+        {
+            self.send(Input::NoSpace { bytes });
+        }
+    }
+
+    /// Waits until no other directory unpacks: two at once take twice the memory, and no less time. Returns `None` if
+    /// the install is cancelled.
+    fn unpack_permit(&self, is_cancelled: &impl Fn() -> bool) -> Option<OwnedSemaphorePermit> {
+        while !is_cancelled() {
+            if let Ok(permit) = self.unpacking.clone().try_acquire_owned() {
+                return Some(permit);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        None
+    }
+
+    fn report_pieces(&self, artifact: &ArtifactHandle) {
+        self.send(Input::ArtifactChecked {
+            artifact: *artifact.manifest().artifact(),
+            lost: artifact.have().iter_missing().collect(),
+        });
+    }
+
+    /// Hashes the pieces again to decide whether the release or the disk is at fault. `written` is the file's
+    /// modification time when it was read.
+    fn diagnose_damage(
+        &self,
+        artifact: &ArtifactHandle,
+        written: Option<SystemTime>,
+        failure: StepFailure,
+    ) -> StepFailure {
+        let corrupt = match artifact.verify() {
+            Ok(corrupt) if !corrupt.is_empty() => corrupt,
+            // Another check came first, and the damaged pieces are being fetched again.
+            Ok(_) if !artifact.is_complete() || artifact.modified().ok() != written => {
+                self.report_pieces(artifact);
+                return StepFailure { cause: FailureCause::Environment, ..failure };
+            }
+            Ok(_) => return failure,
+            Err(error) => {
+                // The check may have dropped pieces before it failed.
+                self.report_pieces(artifact);
+                return StepFailure { reason: error.to_string(), cause: FailureCause::Environment };
+            }
+        };
+        self.report_pieces(artifact);
+        let reason = format!(
+            "{} pieces of the artifact were damaged on disk and are fetched again: check the disk",
+            corrupt.len()
+        );
+        StepFailure { reason, cause: FailureCause::Environment }
+    }
+}
+
+/// Accepts the changes that a starter, or a program on probation, has made to its new release: they are no damage. This
+/// happens before the install is reported. Later changes count as somebody else's, even if the release is started
+/// again.
+async fn accept_changes(dir: InstallDir) {
+    blocking(move || dir.accept_changes()).await;
+}
+
+mod removal;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,38 @@
+//! Adds and uninstalls assigned products while the node runs.
+
+use std::path::Path;
+
+use super::{InstallWorker, InstallWorkers};
+use crate::config::SubscriptionConfig;
+use crate::engine::io::{Activation, StartMethod};
+use crate::installer;
+use crate::store::state::StateError;
+
+impl InstallWorkers {
+    /// Registers the shared data of one more install directory.
+    pub(crate) fn share(&mut self, subscription: &SubscriptionConfig) {
+        let directory = subscription.directory.clone();
+        self.shared.extend(directory.map(|directory| (directory, subscription.shared.clone())));
+    }
+}
+
+impl InstallWorker {
+    /// Stops a product, removes it and forgets it. Returns the paths of the files that remain.
+    pub(super) fn remove(&self, activation: Option<&Activation>) -> Result<Vec<String>, String> {
+        let (root, state) = (Path::new(&self.directory), &self.storage.state);
+        let text = |error: installer::InstallError| error.to_string();
+        let forgotten = |forgotten: Result<(), StateError>| forgotten.map_err(|error| error.to_string());
+        if let Some(activation) = activation.filter(|_| self.install_dir.current().is_some()) {
+            if activation.starter == StartMethod::Node && installer::is_started(root, activation) {
+                self.install_dir.remove_current().map_err(text)?;
+                forgotten(state.forget_install(root))?;
+                self.replaced.cancel();
+                return Err("this node makes way for the program that installed it, which removes the rest".to_owned());
+            }
+            self.tasks.block_on(installer::stop(root, activation))?;
+        }
+        let left = self.install_dir.uninstall().map_err(text)?;
+        forgotten(state.forget_install(root).and_then(|()| state.forget_assigned(root)))?;
+        Ok(left.into_iter().map(|path| path.display().to_string()).collect())
+    }
+}

@@ -1,0 +1,10 @@
+//! Changes of the signed metadata: releases, channels and keys. Each ends in [`signing`].
+
+pub(crate) mod ceremony;
+pub(super) mod channel;
+pub(super) mod halts;
+pub(crate) mod publish;
+pub(super) mod received_pushes;
+pub(super) mod retire;
+pub(super) mod signing;
+pub(super) mod submit;

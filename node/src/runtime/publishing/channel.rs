@@ -1,0 +1,140 @@
+//! The policies of channels: shown at every node, changed at a seed.
+
+use semver::Version;
+use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::time::UtcTime;
+
+use super::signing::SignedChange;
+use crate::common::tasks::blocking;
+use crate::config::NodeRole;
+use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
+use crate::control::messages::{ApiResponse, ErrorBody};
+use crate::control::views::Schema;
+use crate::engine::fleet::halt::InstallTally;
+use crate::engine::io::{EventKind, NodeEvent};
+use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::publish::policy::{self, Change, Changed};
+use crate::publisher;
+use crate::publisher::keys::KeyStore;
+use crate::runtime::Runtime;
+use crate::runtime::api::calls::{CallHandler, CallResult, failure, refused, unverified};
+use crate::runtime::startup::open::wall_clock;
+
+fn row(
+    (product, channel): (&Product, &Channel),
+    policy: ChannelPolicy,
+    floor: Option<Version>,
+    outcomes: Option<InstallTally>,
+    now: UtcTime,
+) -> ChannelRow {
+    let rollout_percent = policy.rollout.percent_at(policy.rollout_time(now));
+    ChannelRow { product: product.clone(), channel: channel.clone(), policy, rollout_percent, floor, outcomes }
+}
+
+/// Computes the channel's next policy, without signing it.
+fn plan(request: &ChannelRequest, view: &CatalogView, keys: &KeyStore, now: UtcTime) -> Result<Changed, ErrorBody> {
+    let (product, channel) = (&request.product, &request.channel);
+    let changed = policy::apply(view, product, channel, &request.change, now).map_err(|cause| refused(&cause))?;
+    match &changed.floor {
+        Some(floor) if !publisher::policy::can_raise_floors(view, keys, now) => {
+            let text = format!("the security floor of {product} is signed by the targets key, which is not here");
+            Err(failure(text).with_hint(format!(
+                "nothing was signed; make a file for its holders: `updraft targets draft --security-floor {product}={floor} --output FILE`"
+            )))
+        }
+        _ => Ok(changed),
+    }
+}
+
+fn changed_view(
+    request: &ChannelRequest,
+    changed: Changed,
+    view: &CatalogView,
+    timestamp_version: Option<u64>,
+) -> ChannelChangeView {
+    let floor = changed.floor.or_else(|| view.floors.get(&request.product).cloned());
+    ChannelChangeView {
+        schema: Schema,
+        channel: row((&request.product, &request.channel), changed.policy, floor, None, wall_clock()),
+        changes: changed.changes,
+        warnings: changed.warnings,
+        dry_run: timestamp_version.is_none(),
+        timestamp_version,
+    }
+}
+
+/// Signs the set in which the channel has its next policy.
+pub(crate) fn sign(
+    request: &ChannelRequest,
+    view: &CatalogView,
+    keys: &KeyStore,
+    now: UtcTime,
+) -> Result<SignedChange<ChannelChangeView>, ErrorBody> {
+    let (product, channel) = (&request.product, &request.channel);
+    let changed = plan(request, view, keys, now)?;
+    let signed = publisher::policy::sign(&changed, product, channel, view, keys, now).map_err(failure)?;
+    let is_halt = matches!(request.change, Change::Halt { .. });
+    let event = NodeEvent {
+        kind: if is_halt { EventKind::ChannelHalted } else { EventKind::ChannelChanged },
+        product: Some(product.clone()),
+        version: changed.policy.version.clone(),
+        peer: None,
+        text: format!("{product}:{channel}: {}", changed.changes.join("; ")),
+    };
+    let response = changed_view(request, changed, view, signed.version());
+    Ok(SignedChange { signed, event: Some(event), response })
+}
+
+impl CallHandler {
+    /// Changes the policy of a channel, or only reports the effect in a dry run.
+    pub(crate) async fn change_channel(&self, request: ChannelRequest) -> CallResult {
+        let change = request.change.clone();
+        let querying = self.event_loop.query(move |runtime| {
+            let warnings = runtime.unknown_labels(&change).into_iter().chain(runtime.offline_warning());
+            Ok::<_, ErrorBody>((runtime.own_catalog()?.clone(), warnings.collect::<Vec<_>>()))
+        });
+        let (view, warnings) = querying.await??;
+        let mut changed = if request.dry_run {
+            let keys = self.event_loop.storage.keys.clone();
+            let planning = blocking(move || {
+                plan(&request, &view, &keys, wall_clock()).map(|changed| changed_view(&request, changed, &view, None))
+            });
+            planning.await?
+        } else {
+            self.event_loop.sign(Some(&self.reply), move |view, keys, now| sign(&request, view, keys, now)).await?
+        };
+        changed.warnings.extend(warnings);
+        Ok(ApiResponse::ChannelChange(Box::new(changed)))
+    }
+}
+
+impl Runtime {
+    /// Lists all channels, or those of the given product and name.
+    pub(crate) fn channels(
+        &mut self,
+        product: Option<&Product>,
+        channel: Option<&Channel>,
+    ) -> Result<ApiResponse, ErrorBody> {
+        let now = self.now();
+        self.engine.count_machines(now);
+        let view = self.engine.catalog().ok_or_else(unverified)?;
+        let is_wanted = |(of, name): &(Product, Channel)| {
+            product.is_none_or(|product| of == product) && channel.is_none_or(|channel| name == channel)
+        };
+        // Only a seed receives reports.
+        let outcomes = |key: &_| (self.config.role == NodeRole::Seed).then(|| self.engine.tally(key));
+        let wanted = view.channels.iter().filter(|(key, _)| is_wanted(key));
+        let channels = wanted.map(|(key, policy)| {
+            let floor = view.floors.get(&key.0).cloned();
+            row((&key.0, &key.1), ChannelPolicy::clone(policy), floor, outcomes(key), now.wall)
+        });
+        let channels: Vec<ChannelRow> = channels.collect();
+        if let Some(product) = product.filter(|_| channels.is_empty()) {
+            let name = channel.map(|channel| format!(":{channel}")).unwrap_or_default();
+            let body = failure(format!("no channel {product}{name} is known here"));
+            return Err(body.with_hint("`updraft channel show` lists every channel"));
+        }
+        Ok(ApiResponse::Channels(ChannelsView { schema: Schema, channels }))
+    }
+}

@@ -1,0 +1,475 @@
+//! Publishing a release: pack it, sign with the publisher's key, submit to the seed.
+//!
+//! ```text
+//! pack ─▶ make patches ─▶ sign the product's role ─▶ submit it ────▶ published
+//!                                     ▲                   │
+//!                                     └───────────────────┘ another version came first
+//! ```
+//!
+//! The steps are the same at the seed and on any other machine. Only the submission differs (`submit.rs`): it is local
+//! at the seed, and goes over the network elsewhere.
+//!
+//! A packed artifact stays in the store for a while, so that a repeated command can reuse it. A release counts as
+//! published only once the verified set lists it.
+
+use std::fs::File;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use updraft_protocol::digest::Digest;
+use updraft_protocol::manifest::Manifest;
+use updraft_protocol::names::{Platform, Product};
+use updraft_protocol::release::Release;
+use updraft_protocol::time::UtcTime;
+use updraft_protocol::tuf::RoleName;
+
+use super::signing::SignedChange;
+use super::submit::{SubmitOutcome, push_error};
+use super::{ceremony, retire};
+use crate::archive;
+use crate::common::publish_request::PublishRequest;
+use crate::common::tasks::blocking;
+use crate::config::NodeRole;
+use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase, RequestProgress, RetireRequest};
+use crate::control::reply::ReplySender;
+use crate::control::results::{PatchRow, PublishView};
+use crate::control::views::Schema;
+use crate::engine::io::{Input, OperatorCommand, PushedRole};
+use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::publish::patch_bases::patch_bases;
+use crate::engine::publish::policy::rollout_text;
+use crate::engine::publish::push_rule::RuleError;
+use crate::engine::publish::retire::retirable;
+use crate::publisher::keys::KeyStore;
+use crate::publisher::publisher_keys::PublisherKeys;
+use crate::publisher::pushed::{self, NewRelease};
+use crate::publisher::{self, PreparedPatch, PreparedRelease, PublishError};
+use crate::runtime::Runtime;
+use crate::runtime::api::calls::{CallHandler, CallResult, failure};
+use crate::runtime::api::views::fetching as fetching_progress;
+use crate::runtime::event_loop::EventLoop;
+use crate::runtime::install::journal::PersistResult;
+use crate::runtime::startup::open::wall_clock;
+
+#[cfg(test)]
+mod tests;
+
+/// Timeout for fetching the base releases of patches. Without them, there are no patches.
+const BASES_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(crate) fn publish_error(cause: &PublishError) -> ErrorBody {
+    if let PublishError::Rule(rule) = cause { rule_error(rule) } else { failure(cause) }
+}
+
+/// Converts a broken publishing rule into an error with advice.
+pub(crate) fn rule_error(rule: &RuleError) -> ErrorBody {
+    let body = failure(rule);
+    match rule {
+        RuleError::Exists { .. } => body.with_hint(
+            "releases are never replaced; choose a higher version. With SOURCE_DATE_EPOCH, a build that is repeated has the same bytes",
+        ),
+        RuleError::MovesBack { .. } => body.with_hint("choose a higher version, or another --channel"),
+        RuleError::NotDelegated(_) => body.with_hint("`updraft key list` shows a role for each product"),
+        _ => body,
+    }
+}
+
+/// Refuses a release that cannot be published, whatever its contents. Called before the slow work. `keys` are the
+/// publisher's, and `node_keys` those in the data directory.
+pub(crate) fn check(
+    request: &PublishRequest,
+    view: &CatalogView,
+    keys: &PublisherKeys,
+    node_keys: &KeyStore,
+) -> Result<(), ErrorBody> {
+    publisher::validate_request(request, view).map_err(|cause| publish_error(&cause))?;
+    let role = RoleName::releases(&request.product);
+    match view.trusted.signers(&role) {
+        _ if request.dry_run => Ok(()),
+        Some(signers) => keys.require(&role, &signers).map_err(|cause| push_error(&cause.into(), keys)),
+        None => publisher::check_new_product(&request.product, view, node_keys).map_err(|cause| publish_error(&cause)),
+    }
+}
+
+/// Packs the directory of a publication into `archive`. Returns a warning if files were left out.
+pub(crate) fn pack(
+    request: &PublishRequest,
+    archive: &mut File,
+    progress: &mut dyn FnMut(RequestProgress),
+) -> Result<Option<String>, ErrorBody> {
+    let packed = publisher::pack(&request.path, request, archive, &mut |done| progress(packing(done)));
+    Ok(packed.map_err(|cause| publish_error(&cause))?.lints.skipped_warning())
+}
+
+fn packing(done: &archive::ArchiveProgress) -> RequestProgress {
+    RequestProgress::local(ProgressPhase::Packing, done.bytes_done, Some(done.bytes_total))
+}
+
+/// One publisher's request, with the keys that sign its releases.
+pub(crate) struct PublishSession {
+    pub(in crate::runtime) event_loop: EventLoop,
+    pub(crate) reply: Arc<ReplySender>,
+    pub(crate) keys: PublisherKeys,
+}
+
+impl CallHandler {
+    /// Loads the keys in a directory, or the one in a file. `file` is that file, if the client opened it.
+    pub(crate) async fn publisher_keys(&self, path: PathBuf, file: Option<File>) -> Result<PublisherKeys, ErrorBody> {
+        let keys = blocking(move || PublisherKeys::at(&path, file)).await.map_err(|cause| {
+            failure(cause).with_hint("name a private key file in PEM form, or a directory of such files")
+        })?;
+        Ok(if let Some(unlock) = self.event_loop.unlock.get() { keys.with_passphrases(unlock.clone()) } else { keys })
+    }
+
+    async fn publisher(&self, key: Option<PathBuf>, file: Option<File>) -> Result<PublishSession, ErrorBody> {
+        let path = key.unwrap_or_else(|| self.event_loop.storage.keys.directory().to_owned());
+        let keys = self.publisher_keys(path, file).await?;
+        Ok(PublishSession { event_loop: self.event_loop.clone(), reply: self.reply.clone(), keys })
+    }
+
+    /// Publishes a release. The files are those that the request names, if the client opened them.
+    pub(crate) async fn publish(
+        &self,
+        request: PublishRequest,
+        release: Option<File>,
+        key: Option<File>,
+    ) -> CallResult {
+        let publisher = self.publisher(request.key.clone(), key).await?;
+        Box::pin(publisher.publish(request, release)).await
+    }
+
+    /// Removes old releases from a product's list, and signs the list with a later expiry.
+    pub(crate) async fn retire(&self, request: RetireRequest, key: Option<File>) -> CallResult {
+        let publisher = self.publisher(request.key.clone(), key).await?;
+        Box::pin(publisher.retire(request)).await
+    }
+}
+
+impl Runtime {
+    /// Protects an artifact that was packed here: it may have been in the store before, and due for removal. The
+    /// receiver resolves once pending removals have ended.
+    async fn keep_packed(&mut self, artifact: Digest) -> oneshot::Receiver<PersistResult> {
+        self.input(Input::ArtifactPacked(artifact)).await;
+        self.barrier().await
+    }
+
+    /// Serves a packed artifact. It is removed after a while unless a release names it by then.
+    async fn serve_packed(&mut self, manifest: &Arc<Manifest>) -> Result<(), ErrorBody> {
+        if !self.storage.store.get(manifest.artifact()).is_some_and(|held| held.is_complete()) {
+            let body = failure("what was packed is not in the store any more");
+            return Err(body.with_hint("nothing was published; run the same command again"));
+        }
+        self.input(Input::ArtifactAdded(manifest.clone())).await;
+        if self.engine.fetch().view(manifest.artifact()).is_none() {
+            return Err(failure("this node holds too many artifacts to serve another")
+                .with_hint("retire old releases at the seed, or publish from another --data-dir"));
+        }
+        Ok(())
+    }
+
+    /// Fetches the base releases that are not in the store. Returns their artifacts.
+    async fn fetch_bases(&mut self, bases: Vec<Arc<Release>>) -> Vec<Digest> {
+        let mut fetched = Vec::new();
+        for base in bases {
+            if !self.engine.has_artifact(&base.artifact) {
+                fetched.push(base.artifact);
+                self.input(Input::Operator(OperatorCommand::Fetch(base))).await;
+            }
+        }
+        fetched
+    }
+
+    /// Cleans up after a publication: a peer that does not follow the product drops `files`. Returns the rollout
+    /// schedule, and warnings for the publisher.
+    async fn finish_publish(&mut self, request: &PublishRequest, files: Vec<Digest>) -> (Option<String>, Vec<String>) {
+        let is_followed = self.engine.subscriptions().iter().any(|s| s.spec.product == request.product);
+        if self.config.role == NodeRole::Peer && !is_followed {
+            for file in files {
+                self.input(Input::Operator(OperatorCommand::DropPushed(file))).await;
+            }
+        }
+        let view = self.engine.catalog();
+        let rollout = view.and_then(|view| stages(request, view, self.now().wall));
+        let paused = view.and_then(|view| paused(request, view));
+        (rollout, paused.into_iter().chain(self.offline_warning()).collect())
+    }
+}
+
+/// A release to be signed.
+type ReleaseToSign = (Arc<PreparedRelease>, Arc<PublishRequest>);
+
+impl PublishSession {
+    async fn publish(self, request: PublishRequest, release: Option<File>) -> CallResult {
+        let request = Arc::new(request);
+        let view = self.ready(request.dry_run).await?;
+        let prepared = self.pack(&request, release, view.clone()).await?;
+        if request.dry_run || prepared.is_published {
+            let mut response = publish_view(&request, &prepared, None);
+            if prepared.is_published {
+                response.warnings.push("it was published before, the very same; nothing was done".to_owned());
+            }
+            return Ok(ApiResponse::Publish(response));
+        }
+        self.serve(&prepared.manifest).await?;
+        let prepared = Arc::new(prepared);
+        if view.trusted.signers(&RoleName::releases(&request.product)).is_none() {
+            self.add_product(&request.product).await?;
+        }
+        let (bases, mut files) = self.bases(&request, &prepared).await?;
+        let prepared = Arc::new(self.make_patches(&request, &prepared, bases).await?);
+        for made in &prepared.patches {
+            self.serve(&made.manifest).await?;
+        }
+        let (timestamp_version, retired) = self
+            .sign_and_submit(&request.product, Some((prepared.clone(), request.clone())), |view| {
+                let new = Some((&prepared.release, &request.channel));
+                Ok(retirable(view, &request.product, new, request.keep, wall_clock()))
+            })
+            .await?;
+        let mut response = publish_view(&request, &prepared, Some(timestamp_version));
+        if !retired.is_empty() {
+            response.warnings.push(format!(
+                "retired {}: no channel needs it, and newer versions are listed (--keep N keeps more)",
+                retire::versions(&retired).join(", ")
+            ));
+        }
+        files.extend((!prepared.was_stored).then_some(prepared.release.artifact));
+        files.extend(prepared.patches.iter().map(|made| made.patch.sha256));
+        let ending =
+            self.event_loop.run(move |runtime| Box::pin(async move { runtime.finish_publish(&request, files).await }));
+        let (rollout, warnings) = ending.await.unwrap_or_default();
+        response.rollout = rollout;
+        response.warnings.extend(warnings);
+        if self.event_loop.is_seed()
+            && let Ok(view) = self.ready(true).await
+        {
+            let storage = self.event_loop.storage.clone();
+            response.warnings.extend(blocking(move || ceremony::expiry_warnings(&storage.keys, &view.trusted)).await);
+        }
+        Ok(ApiResponse::Publish(response))
+    }
+
+    async fn retire(self, request: RetireRequest) -> CallResult {
+        let product = &request.product;
+        if request.dry_run {
+            let view = self.ready(true).await?;
+            return Ok(ApiResponse::Retire(retire::retired(product, &retire::paths(&request, &view)?, &view, None)));
+        }
+        let done = self.sign_and_submit(product, None, |view| retire::paths(&request, view)).await?;
+        let view = self.ready(false).await?;
+        Ok(ApiResponse::Retire(retire::retired(product, &done.1, &view, Some(done.0))))
+    }
+
+    /// Delegates a new product to this publisher. Needs the targets key.
+    async fn add_product(&self, product: &Product) -> Result<(), ErrorBody> {
+        let (product, publisher) = (product.clone(), self.keys.clone());
+        let adding = self.event_loop.sign(Some(&self.reply), move |view, keys, now| {
+            if view.trusted.signers(&RoleName::releases(&product)).is_some() {
+                return Err(ErrorBody::new(ErrorCode::NothingToDo, format!("{product} is a product already")));
+            }
+            let signed = publisher::add_product(&product, &publisher, view, keys, now);
+            Ok::<_, ErrorBody>(SignedChange {
+                signed: signed.map_err(|cause| publish_error(&cause))?,
+                event: None,
+                response: (),
+            })
+        });
+        match adding.await {
+            // Another publication was faster. The next step shows whether these keys may sign for the product.
+            Err(body) if body.code == ErrorCode::NothingToDo => Ok(()),
+            added => added,
+        }
+    }
+
+    async fn pack(
+        &self,
+        request: &Arc<PublishRequest>,
+        release: Option<File>,
+        view: Arc<CatalogView>,
+    ) -> Result<PreparedRelease, ErrorBody> {
+        let (request, keys) = (request.clone(), self.keys.clone());
+        let (storage, reply) = (self.event_loop.storage.clone(), self.reply.clone());
+        let packing = self.event_loop.long_blocking(move || {
+            check(&request, &view, &keys, &storage.keys)?;
+            let mut report = |done: &archive::ArchiveProgress| reply.progress(packing(done));
+            publisher::prepare(&request, release.as_ref(), &view, &storage.store, &mut report)
+                .map_err(|cause| publish_error(&cause))
+        });
+        packing.await?
+    }
+
+    async fn serve(&self, manifest: &Arc<Manifest>) -> Result<(), ErrorBody> {
+        let (manifest, artifact) = (manifest.clone(), *manifest.artifact());
+        let keeping = self.event_loop.run(move |runtime| Box::pin(runtime.keep_packed(artifact)));
+        // If no result arrives, the disk worker has ended, and the node with it.
+        let _ = keeping.await?.await;
+        self.event_loop.run(move |runtime| Box::pin(async move { runtime.serve_packed(&manifest).await })).await?
+    }
+
+    /// The earlier releases from which patches are made, and the artifacts that were fetched for this.
+    async fn bases(
+        &self,
+        request: &Arc<PublishRequest>,
+        prepared: &Arc<PreparedRelease>,
+    ) -> Result<(Vec<Arc<Release>>, Vec<Digest>), ErrorBody> {
+        if request.no_patches || !prepared.may_have_patches() {
+            return Ok((Vec::new(), Vec::new()));
+        }
+        let view = self.ready(false).await?;
+        if is_listed(&prepared.release, &view) {
+            return Ok((Vec::new(), Vec::new()));
+        }
+        let (wanted, known) = (request.clone(), view.clone());
+        let choosing = self.event_loop.query(move |runtime| {
+            patch_bases(&wanted.id(), wanted.min_from.as_ref(), &wanted.patch_from, &known, runtime.engine.fleet())
+        });
+        let mut bases = choosing.await?;
+        if self.event_loop.is_seed() || bases.is_empty() {
+            return Ok((bases, Vec::new()));
+        }
+        if request.patch_from.is_empty() {
+            // Only the seed knows what the fleet runs.
+            let new = Some((prepared.clone(), request.clone()));
+            let mut query = self.sign_role(&request.product, new, Vec::new(), view.clone()).await?;
+            query.push.asks_bases = true;
+            if let SubmitOutcome::Bases(artifacts) = self.submit(query).await? {
+                bases = artifacts.iter().filter_map(|artifact| view.release_of(artifact)).cloned().collect();
+            }
+        }
+        let wanted = bases.clone();
+        let fetching = self.event_loop.run(move |runtime| Box::pin(runtime.fetch_bases(wanted)));
+        let fetched = fetching.await?;
+        let (since, missing) = (Instant::now(), fetched.clone());
+        let poll = move |runtime: &mut Runtime| match missing.iter().find(|base| !runtime.engine.has_artifact(base)) {
+            Some(base) if since.elapsed() < BASES_TIMEOUT => {
+                ControlFlow::Continue(fetching_progress(&runtime.engine, base))
+            }
+            _ => ControlFlow::Break(Ok(())),
+        };
+        self.event_loop.poll_until_done(&self.reply, poll).await?;
+        Ok((bases, fetched))
+    }
+
+    async fn make_patches(
+        &self,
+        request: &Arc<PublishRequest>,
+        prepared: &PreparedRelease,
+        bases: Vec<Arc<Release>>,
+    ) -> Result<PreparedRelease, ErrorBody> {
+        let (request, mut prepared) = (request.clone(), prepared.clone());
+        let (store, reply) = (self.event_loop.storage.store.clone(), self.reply.clone());
+        let making = self.event_loop.long_blocking(move || {
+            prepared.make_patches(&bases, &request.patch_from, &store, &mut |from| {
+                let text = Some(format!("from {from}"));
+                reply.progress(RequestProgress { text, ..RequestProgress::local(ProgressPhase::Patching, 0, None) });
+            });
+            prepared
+        });
+        Ok(making.await?)
+    }
+
+    /// Signs the next version of a product's role, and repeats until the seed accepts it. `retired` selects the
+    /// releases that leave the list. Returns the timestamp version and their paths.
+    async fn sign_and_submit(
+        &self,
+        product: &Product,
+        new: Option<ReleaseToSign>,
+        retired: impl Fn(&CatalogView) -> Result<Vec<String>, ErrorBody>,
+    ) -> Result<(u64, Vec<String>), ErrorBody> {
+        // Every retry means that another publication succeeded. So the loop ends, however many publishers there are.
+        loop {
+            let view = self.ready(false).await?;
+            if new.as_ref().is_some_and(|(prepared, _)| is_listed(&prepared.release, &view)) {
+                return Ok((view.timestamp_version(), Vec::new()));
+            }
+            let retired = retired(&view)?;
+            let role = self.sign_role(product, new.clone(), retired.clone(), view).await?;
+            if let SubmitOutcome::Published(timestamp_version) = self.submit(role).await? {
+                return Ok((timestamp_version, retired));
+            }
+            tracing::info!(%product, "another publication came first; signing again on top of it");
+        }
+    }
+
+    async fn sign_role(
+        &self,
+        product: &Product,
+        new: Option<ReleaseToSign>,
+        retired: Vec<String>,
+        view: Arc<CatalogView>,
+    ) -> Result<PushedRole, ErrorBody> {
+        self.reply.progress(RequestProgress::local(ProgressPhase::Signing, 0, None));
+        let (product, keys) = (product.clone(), self.keys.clone());
+        let signing = blocking(move || {
+            let new = new.as_ref().map(|(prepared, request)| NewRelease {
+                release: &prepared.release,
+                patches: &prepared.patches,
+                channel: &request.channel,
+                rollout: request.rollout.as_ref(),
+            });
+            pushed::sign(&product, new, &retired, &view, &keys, wall_clock()).map_err(|cause| push_error(&cause, &keys))
+        });
+        signing.await
+    }
+}
+
+/// Whether this very release is published. The seed may have completed the push of a publisher that was killed.
+fn is_listed(release: &Release, view: &CatalogView) -> bool {
+    view.releases.iter().any(|listed| listed.path == release.path && listed.artifact == release.artifact)
+}
+
+fn patch_rows(prepared: &PreparedRelease) -> Vec<PatchRow> {
+    let row = |made: &PreparedPatch| PatchRow { from: made.from.to_string(), size_bytes: made.patch.length };
+    prepared.patches.iter().map(row).collect()
+}
+
+/// Builds the response to a publish request.
+fn publish_view(request: &PublishRequest, prepared: &PreparedRelease, timestamp_version: Option<u64>) -> PublishView {
+    let release = &prepared.release;
+    let mut warnings = prepared.warnings.clone();
+    if release.id.platform == Platform::any() && release.content.entries > 1 {
+        warnings.push(
+            "it is offered to every platform; say --platform linux-x86_64 (for example) if it is not for all"
+                .to_owned(),
+        );
+    }
+    PublishView {
+        schema: Schema,
+        product: release.id.product.clone(),
+        version: release.id.version.to_string(),
+        platform: release.id.platform.clone(),
+        channel: request.channel.clone(),
+        rollout: None,
+        target: release.path.clone(),
+        format: release.format.to_string(),
+        sha256: release.artifact,
+        size_bytes: release.length,
+        content_bytes: release.content.length,
+        entries: release.content.entries,
+        pieces: prepared.manifest.piece_count(),
+        dry_run: request.dry_run,
+        timestamp_version,
+        patches: patch_rows(prepared),
+        warnings,
+    }
+}
+
+/// Describes the staged rollout of the published release; `None` if all machines may install it now.
+fn stages(request: &PublishRequest, view: &CatalogView, now: UtcTime) -> Option<String> {
+    let policy = view.channels.get(&(request.product.clone(), request.channel.clone()))?;
+    let is_offered = policy.version.as_ref() == Some(&request.version) && !policy.paused;
+    (is_offered && !policy.rollout.is_full_at(now)).then(|| rollout_text(&policy.rollout, now))
+}
+
+/// A warning if the release's channel is paused, so that no machine installs it.
+fn paused(request: &PublishRequest, view: &CatalogView) -> Option<String> {
+    let (product, channel) = (&request.product, &request.channel);
+    let policy = view.channels.get(&(product.clone(), channel.clone())).filter(|policy| policy.paused)?;
+    let why = policy.pause_reason.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+    Some(format!(
+        "channel '{channel}' is paused{why}: no machine installs it before `updraft channel resume {product}:{channel}`"
+    ))
+}

@@ -1,0 +1,131 @@
+//! Releases that publishers push to this seed: disk space and signing.
+
+use updraft_protocol::digest::Digest;
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::push::PushRequest;
+use updraft_protocol::time::UtcTime;
+use updraft_protocol::units::bytes;
+
+use super::publish::rule_error;
+use super::retire;
+use super::signing::{SignError, SignedChange};
+use crate::common::tasks::spawn;
+use crate::control::messages::ErrorBody;
+use crate::engine::io::{EventKind, Input, NodeEvent, PushEffect, PushInput, SignOutcome};
+use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::publish::push_rule::{RuleError, product_of};
+use crate::publisher::keys::{KeyStore, is_online};
+use crate::publisher::pushed::{self, PushError};
+use crate::runtime::Runtime;
+use crate::runtime::api::calls::failure;
+use crate::runtime::startup::open::NodeStorage;
+use crate::runtime::storage::worker::DiskJob;
+
+/// Free space that a pushed artifact must leave: a seed that cannot write cannot sign.
+pub(crate) const LEAVE_FREE_BYTES: u64 = 256 * 1024 * 1024;
+
+/// Checks that this seed can sign and has enough free space for a push.
+pub(crate) fn admit(
+    storage: &NodeStorage,
+    artifact: Option<&Digest>,
+    length: u64,
+    view: &CatalogView,
+) -> Result<(), String> {
+    for role in view.trusted.signed_roles().into_iter().filter(is_online) {
+        if let Some(signers) = view.trusted.signers(&role)
+            && !storage.keys.can_sign(&signers)
+        {
+            return Err(format!("the seed does not have the {role} key and cannot sign; see `updraft doctor` there"));
+        }
+    }
+    // An artifact that is here, whole or in part, has its space already.
+    if length > 0 && artifact.is_none_or(|artifact| storage.store.get(artifact).is_none()) {
+        let free = storage.store.available_bytes().map_err(|error| error.to_string())?;
+        if length.saturating_add(LEAVE_FREE_BYTES) > free {
+            return Err(format!(
+                "the seed has {} of free disk space; the artifact needs {}, and {} must stay free",
+                bytes(free),
+                bytes(length),
+                bytes(LEAVE_FREE_BYTES)
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The reason why a submitted role is not accepted.
+#[derive(Debug)]
+pub(crate) enum SubmitError {
+    /// Another version of the role was published first.
+    Overtaken,
+    Failed(ErrorBody),
+}
+
+impl From<SignError> for SubmitError {
+    fn from(error: SignError) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl Runtime {
+    pub(crate) async fn push_effect(&mut self, effect: PushEffect) {
+        match effect {
+            PushEffect::Admit { number, artifact, length } => {
+                let Some(view) = self.engine.catalog().cloned() else { return };
+                self.disk_job(DiskJob::AdmitPush { number, artifact, length, view }).await;
+            }
+            PushEffect::Sign { number, peer, push, file } => self.sign_push(number, peer, push, file),
+        }
+    }
+
+    fn sign_push(&self, number: u64, peer: PeerId, push: PushRequest, file: Vec<u8>) {
+        let event_loop = self.event_loop.clone();
+        spawn(async move {
+            let signing =
+                event_loop.sign(None, move |view, keys, now| sign(Some(&peer), &push, &file, view, keys, now));
+            let outcome = match signing.await {
+                Ok(_) => SignOutcome::Done,
+                Err(SubmitError::Overtaken) => SignOutcome::Overtaken,
+                Err(SubmitError::Failed(body)) => {
+                    SignOutcome::Failed(format!("the seed could not sign it: {}", body.message))
+                }
+            };
+            // A stopping node forgets its pushes.
+            let _ = event_loop.input(Input::Push(PushInput::Signed { number, outcome })).await;
+        });
+    }
+}
+
+/// Signs the next set with a role exactly as its publisher signed it, here or at `peer`. The response is the set's
+/// timestamp version.
+pub(crate) fn sign(
+    peer: Option<&PeerId>,
+    push: &PushRequest,
+    file: &[u8],
+    view: &CatalogView,
+    keys: &KeyStore,
+    now: UtcTime,
+) -> Result<SignedChange<u64>, SubmitError> {
+    let (signed, verified) = pushed::accept(push, file, view, keys, now).map_err(|cause| match &cause {
+        PushError::Rule(RuleError::NotNext { .. }) => SubmitError::Overtaken,
+        PushError::Rule(rule) => SubmitError::Failed(rule_error(rule)),
+        _ => SubmitError::Failed(failure(cause)),
+    })?;
+    let product = product_of(&push.role);
+    let (kind, version, text) = match (&verified.release, &push.release) {
+        (Some(release), Some(pushed)) => {
+            let text = format!("published {} on {}", release.id, pushed.channel);
+            (EventKind::Published, Some(release.id.version.clone()), text)
+        }
+        _ if verified.retired.is_empty() => (EventKind::Published, None, format!("{} was renewed", push.role)),
+        _ => {
+            let versions = retire::versions(&verified.retired).join(", ");
+            let name = product.as_ref().map_or("", |product| product.as_str());
+            (EventKind::ReleasesRetired, None, format!("retired {name} {versions}"))
+        }
+    };
+    let text = peer.map_or(text.clone(), |peer| format!("{text}, signed and pushed by {peer}"));
+    let event = NodeEvent { kind, product, version, peer: peer.cloned(), text };
+    let response = signed.version().unwrap_or(0);
+    Ok(SignedChange { signed, event: Some(event), response })
+}

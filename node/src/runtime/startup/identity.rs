@@ -1,0 +1,186 @@
+//! The node's key, made at first run.
+//!
+//! A peer's key is bound to the machine, so that clones of one disk image become nodes of their own. A seed keeps its key
+//! wherever its directory goes: its peers look for that key at the addresses in their tickets.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use data_encoding::HEXLOWER;
+use updraft_protocol::digest::Hasher;
+use updraft_protocol::key::SigningKey;
+
+use crate::common::atomic;
+use crate::common::tasks::spawn_blocking;
+use crate::platform::{access, machine};
+use crate::runtime::Runtime;
+use crate::swarm::SwarmIdentity;
+
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// The key file cannot be read or written.
+    #[error("{}: {}", path.display(), access::explain(path, source))]
+    Io { path: PathBuf, source: io::Error },
+    #[error("the system's random source failed: {0}")]
+    Random(getrandom::Error),
+}
+
+/// A node's identity, and the reason if it is new.
+#[derive(Debug)]
+pub(crate) struct LoadedIdentity {
+    pub identity: SwarmIdentity,
+    /// The identity's key, for signing requests to web servers.
+    pub signer: SigningKey,
+    /// The reason, if a new key replaced an earlier one.
+    pub replaced: Option<&'static str>,
+}
+
+const IS_COPY: &str = "this directory was copied from another machine";
+const IS_DAMAGED: &str = "node.key was damaged";
+const IS_MISSING: &str = "node.key was missing";
+
+/// The hashed machine id that is stored beside the key, or `-` if there is none.
+fn machine_hash() -> String {
+    let Some(id) = machine::id() else { return "-".to_owned() };
+    let mut hasher = Hasher::new();
+    hasher.update(b"updraft node key\n");
+    hasher.update(id.trim().as_bytes());
+    hasher.finish().to_string()
+}
+
+/// Loads the key of the node in `data_dir`, or generates one. `is_known` says that the node had a key in an earlier
+/// run.
+pub(crate) fn load(data_dir: &Path, is_seed: bool, is_known: bool) -> Result<LoadedIdentity, IdentityError> {
+    let path = data_dir.join("node.key");
+    let machine = machine_hash();
+    let text = match fs::read(&path) {
+        Ok(text) => String::from_utf8_lossy(&text).into_owned(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return create(&path, &machine, is_known.then_some(IS_MISSING));
+        }
+        Err(source) => return Err(IdentityError::Io { path, source }),
+    };
+    match parse(&text) {
+        None => create(&path, &machine, Some(IS_DAMAGED)),
+        Some((_, made_on)) if !is_seed && made_on != "-" && machine != "-" && made_on != machine => {
+            create(&path, &machine, Some(IS_COPY))
+        }
+        Some((seed, _)) => Ok(LoadedIdentity::new(seed, None)),
+    }
+}
+
+/// Parses the key file into the key and the hash of the machine on which it was made.
+fn parse(text: &str) -> Option<([u8; 32], &str)> {
+    let (seed, made_on) = text.trim().split_once(' ')?;
+    Some((HEXLOWER.decode(seed.as_bytes()).ok()?.try_into().ok()?, made_on))
+}
+
+/// Replaces a node's key after another running machine was found to have the same one.
+pub(crate) fn renew(data_dir: &Path) -> Result<LoadedIdentity, IdentityError> {
+    let (text, made) = generate(&machine_hash(), Some(IS_COPY))?;
+    save(&data_dir.join("node.key"), &text).map(|()| made)
+}
+
+impl LoadedIdentity {
+    fn new(seed: [u8; 32], replaced: Option<&'static str>) -> Self {
+        Self { identity: SwarmIdentity::from_ed25519_seed(seed), signer: SigningKey::from_seed(seed), replaced }
+    }
+}
+
+/// Generates a key. Returns the text of its file, and the identity.
+fn generate(machine: &str, replaced: Option<&'static str>) -> Result<(String, LoadedIdentity), IdentityError> {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).map_err(IdentityError::Random)?;
+    Ok((format!("{} {machine}\n", HEXLOWER.encode(&seed)), LoadedIdentity::new(seed, replaced)))
+}
+
+fn save(path: &Path, text: &str) -> Result<(), IdentityError> {
+    atomic::write(path, text.as_bytes(), 0o600).map_err(|source| IdentityError::Io { path: path.to_owned(), source })
+}
+
+/// Generates and saves the key of a starting node. A full disk does not prevent the start.
+fn create(path: &Path, machine: &str, replaced: Option<&'static str>) -> Result<LoadedIdentity, IdentityError> {
+    let (text, made) = generate(machine, replaced)?;
+    match save(path, &text) {
+        Err(IdentityError::Io { source, .. }) if access::is_disk_full(&source) => {
+            tracing::warn!(
+                error = access::explain(path, &source),
+                "the node has a new identity until its next start, which makes another one"
+            );
+        }
+        kept => kept?,
+    }
+    Ok(made)
+}
+
+impl Runtime {
+    /// Generates a new key. The node must be restarted to use it.
+    pub(crate) fn renew_identity(&self) {
+        if self.renewed.is_cancelled() {
+            return;
+        }
+        let (data_dir, old, renewed) = (self.config.data_dir.clone(), self.peer_id.clone(), self.renewed.clone());
+        spawn_blocking(move || match renew(&data_dir) {
+            Ok(new) => {
+                let new = new.identity.peer_id();
+                tracing::warn!(%old, %new, "another running machine has this node's identity, as after copying a disk or a data directory: this node starts again with a new one");
+                renewed.cancel();
+            }
+            Err(error) => {
+                tracing::error!(%error, "another running machine has this node's identity, and no new one can be made");
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use updraft_protocol::digest::Digest;
+
+    use super::*;
+    use crate::platform::access::tests::FewInodes;
+
+    #[test]
+    fn a_copy_on_another_machine_gets_its_own_key_and_a_restored_seed_keeps_its_own() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let first = load(scratch.path(), false, false).expect("made");
+        let again = load(scratch.path(), false, true).expect("read");
+        assert_eq!(first.identity.peer_id(), again.identity.peer_id());
+        assert_eq!((first.replaced, again.replaced), (None, None));
+        if machine::id().is_none() {
+            return;
+        }
+        let path = scratch.path().join("node.key");
+        let text = fs::read_to_string(&path).expect("readable");
+        let (seed, _) = text.split_once(' ').expect("two fields");
+        fs::write(&path, format!("{seed} {}\n", Digest::of(b"another machine"))).expect("writable");
+        let restored_seed = load(scratch.path(), true, true).expect("read");
+        assert_eq!(restored_seed.identity.peer_id(), first.identity.peer_id());
+        let clone = load(scratch.path(), false, true).expect("made anew");
+        assert_eq!(clone.replaced, Some(IS_COPY));
+        assert_ne!(clone.identity.peer_id(), first.identity.peer_id());
+    }
+
+    #[test]
+    fn a_key_that_is_damaged_or_gone_is_made_again() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let path = scratch.path().join("node.key");
+        for damaged in [&b""[..], &[0; 130], b"ab -", b"\xff\xff -\n"] {
+            fs::write(&path, damaged).expect("writable");
+            assert_eq!(load(scratch.path(), true, true).expect("made anew").replaced, Some(IS_DAMAGED));
+            assert_eq!(load(scratch.path(), true, true).expect("read").replaced, None);
+        }
+        fs::remove_file(&path).expect("it is there");
+        assert_eq!(load(scratch.path(), true, true).expect("made anew").replaced, Some(IS_MISSING));
+    }
+
+    #[test]
+    fn a_node_whose_key_is_damaged_starts_on_a_full_disk() {
+        let Some(disk) = FewInodes::mount(16) else { return };
+        fs::write(disk.path().join("node.key"), "").expect("writable");
+        disk.use_up();
+        assert_eq!(load(disk.path(), false, true).expect("made anew").replaced, Some(IS_DAMAGED));
+        renew(disk.path()).expect_err("the next start would have the same identity");
+    }
+}

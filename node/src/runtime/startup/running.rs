@@ -1,0 +1,116 @@
+//! The handle to a node that runs in this process.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use updraft_protocol::peer::PeerId;
+
+use crate::config::NodeConfig;
+use crate::control::messages::{ApiRequest, ErrorBody, ErrorCode, RequestProgress, ResponseLine};
+use crate::control::{ApiCall, reply};
+use crate::publisher::keys::PassphraseProvider;
+use crate::runtime::api::calls;
+use crate::runtime::event_loop::EventLoop;
+
+/// A node that runs in this process.
+#[derive(Debug)]
+pub struct RunningNode {
+    pub peer_id: PeerId,
+    /// The address of the node's HTTP server, if it has one.
+    pub http: Option<SocketAddr>,
+    /// The addresses that the node listens on, as they become known.
+    pub listening: watch::Receiver<Vec<String>>,
+    pub(crate) calls: mpsc::Sender<ApiCall>,
+    pub(in crate::runtime) event_loop: EventLoop,
+    pub(crate) stop: CancellationToken,
+    pub(crate) replaced: CancellationToken,
+    pub(crate) renewed: CancellationToken,
+    pub(crate) deposed: CancellationToken,
+    pub(crate) task: JoinHandle<()>,
+}
+
+impl RunningNode {
+    /// Sends a request as a client of the local API does, and waits for the response.
+    ///
+    /// # Errors
+    ///
+    /// Returns the node's error for the request. Also fails if the node has stopped, or the response is not an `R`.
+    pub async fn request<R: DeserializeOwned>(&self, request: ApiRequest) -> Result<R, ErrorBody> {
+        serde_json::from_value(self.request_with(request, Vec::new(), |_| {}).await?).map_err(calls::failure)
+    }
+
+    /// Like [`Self::request`], with open files for the paths in the request, and with progress reports.
+    pub(crate) async fn request_with(
+        &self,
+        request: ApiRequest,
+        files: Vec<File>,
+        mut report: impl FnMut(&RequestProgress),
+    ) -> Result<Value, ErrorBody> {
+        let stopped = || ErrorBody::new(ErrorCode::NodeUnreachable, "the node has stopped");
+        let (reply, mut lines) = reply::channel();
+        self.calls.send(ApiCall { request, files, reply }).await.map_err(|_| stopped())?;
+        loop {
+            match lines.next().await.ok_or_else(stopped)? {
+                ResponseLine::Result(response) => {
+                    let text = serde_json::to_vec(&response).unwrap_or_default();
+                    return serde_json::from_slice(&text).map_err(calls::failure);
+                }
+                ResponseLine::Error(error) => return Err(error),
+                ResponseLine::Progress(progress) => report(&progress),
+                ResponseLine::Event(_) | ResponseLine::Dropped(_) | ResponseLine::Heartbeat {} => {}
+            }
+        }
+    }
+
+    /// Sets the source of passphrases for publishers' keys. Only the first call counts.
+    pub(crate) fn unlock_keys(&self, unlock: Arc<dyn PassphraseProvider>) {
+        let _ = self.event_loop.unlock.set(unlock);
+    }
+
+    /// Applies new limits, budgets and maintenance windows. All other settings need a restart.
+    pub(crate) async fn configure(&self, config: NodeConfig) {
+        // A stopping node needs no configuration.
+        let _ = self.event_loop.run(|runtime| Box::pin(runtime.configure(config))).await;
+    }
+
+    /// Waits until the node has installed another version of itself, which must be started instead.
+    pub(crate) async fn replaced(&self) {
+        self.replaced.cancelled().await;
+    }
+
+    /// Asks the node to stop.
+    pub fn stop(&self) {
+        self.stop.cancel();
+    }
+
+    /// Waits until the node has generated a new identity. It must then be restarted.
+    pub(crate) async fn identity_renewed(&self) {
+        self.renewed.cancelled().await;
+    }
+
+    /// Waits until another seed has taken over. This one must be stopped, and can be restarted as a standby.
+    pub(crate) async fn lease_lost(&self) {
+        self.deposed.cancelled().await;
+    }
+
+    /// Waits until the node has stopped.
+    pub async fn stopped(self) {
+        if let Err(error) = self.task.await {
+            tracing::error!(%error, "the node failed");
+        }
+    }
+
+    /// Waits until at least one address accepts connections.
+    pub async fn listening(&mut self) -> Vec<String> {
+        match self.listening.wait_for(|addresses| !addresses.is_empty()).await {
+            Ok(addresses) => addresses.clone(),
+            Err(_) => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! The disk worker: one thread that writes files and the state database in order, off the event loop. Slow work runs
+//! elsewhere: hashing in the blocking pool, installs in `installs`.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use updraft_protocol::bitmap::Bitmap;
+use updraft_protocol::digest::Digest;
+use updraft_protocol::manifest::Manifest;
+use updraft_protocol::members::ArtifactKey;
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::time::UtcTime;
+
+use super::pending_writes::{PendingWrites, WriteError};
+use crate::common::tasks::{spawn, spawn_blocking};
+use crate::engine::io::{HoldChange, Input, NodeEvent, NodeRecord, PushInput, SaveItem, StepFailure, StoreEffect};
+use crate::engine::metadata::catalog::CatalogView;
+use crate::runtime::failover::LeaderLease;
+use crate::runtime::install::journal::{self, PersistResult};
+use crate::runtime::publishing::received_pushes::{self, LEAVE_FREE_BYTES};
+use crate::runtime::startup::open::{NodeStorage, warn_on_error};
+use crate::runtime::transfer::patches;
+use crate::store::state::{StateDb, StateError};
+use crate::store::{ArtifactHandle, SignedSet, StoreError};
+
+/// Most queued jobs. When the queue is full, the sender waits.
+const QUEUE_CAPACITY: usize = 256;
+
+/// Versions of metadata files that are kept behind the newest, for clients in the middle of a refresh.
+const KEPT_VERSIONS: u64 = 16;
+
+/// Small files that are kept though nothing names them any more, the newest: for clients in the middle of
+/// a refresh, and for files that arrived before the set that names them.
+const KEPT_SMALL_FILES: usize = 32;
+
+/// Seconds for which a machine counts as newly joined.
+const NEW_MACHINE_S: i64 = 60;
+
+/// A job for the disk worker.
+#[derive(Debug)]
+pub(crate) enum DiskJob {
+    Store(StoreEffect),
+    /// An operator vouches for the clock.
+    ForgetSignedAt,
+    History {
+        event: NodeEvent,
+        at: UtcTime,
+    },
+    Checkpoint,
+    /// Save a single named value for the next start.
+    Fact(&'static str, Value),
+    /// Signals that all earlier jobs are done, or why writes are still pending.
+    Barrier(oneshot::Sender<PersistResult>),
+    /// A hold is set or lifted; the result goes to all who wait for it.
+    Hold(HoldChange, Vec<oneshot::Sender<PersistResult>>),
+    /// Check that this seed has the free space and the keys for a push.
+    AdmitPush {
+        number: u64,
+        artifact: Option<Digest>,
+        length: u64,
+        view: Arc<CatalogView>,
+    },
+    /// Save a set that was signed here.
+    Signed(Arc<SignedSet>, oneshot::Sender<PersistResult>),
+    /// Record the key of an artifact, which a neighbour sent.
+    ArtifactKey {
+        from: PeerId,
+        artifact: Digest,
+        key: ArtifactKey,
+    },
+}
+
+/// Starts the worker thread. It sends its results to `done`; `write_error` says why writes are pending.
+pub(crate) fn start(
+    storage: &NodeStorage,
+    lease: Option<Arc<LeaderLease>>,
+    done: &mpsc::Sender<Input>,
+    write_error: WriteError,
+) -> mpsc::Sender<DiskJob> {
+    let (jobs, mut queue) = mpsc::channel(QUEUE_CAPACITY);
+    let pending = PendingWrites::lenient(write_error);
+    let worker = DiskWorker { storage: storage.clone(), lease, pending, done: done.clone() };
+    let tasks = Handle::current();
+    spawn_blocking(move || {
+        while let Some(job) = worker.pending.next(&worker.storage, &tasks, &mut queue) {
+            worker.handle(job);
+        }
+        worker.pending.flush(&worker.storage);
+    });
+    jobs
+}
+
+struct DiskWorker {
+    storage: NodeStorage,
+    lease: Option<Arc<LeaderLease>>,
+    /// Rows that could not be written yet.
+    pending: PendingWrites,
+    done: mpsc::Sender<Input>,
+}
+
+impl DiskWorker {
+    /// Writes a row, now or as soon as the disk takes it.
+    fn write(&self, row: impl Fn(&StateDb) -> Result<(), StateError> + Send + 'static) {
+        self.pending.write(&self.storage, move |storage| row(&storage.state));
+    }
+
+    fn handle(&self, job: DiskJob) {
+        match job {
+            DiskJob::Store(effect) => self.store(effect),
+            DiskJob::ForgetSignedAt => self.write(StateDb::forget_signed_at),
+            DiskJob::History { event, at } => self.write(move |state| state.append_history(&event, at)),
+            DiskJob::Checkpoint => self.checkpoint(),
+            DiskJob::Fact(key, value) => self.write(move |state| state.put_fact(key, &value)),
+            DiskJob::Barrier(reached) => {
+                self.pending.flush(&self.storage);
+                // The receiver may be gone.
+                let _ = reached.send(self.pending.reason().map_or(Ok(()), Err));
+            }
+            DiskJob::Hold(hold, waiting) => {
+                let written = journal::write_hold(&self.storage, &hold).map_err(|error| error.to_string());
+                for waiter in waiting {
+                    // The client may have disconnected.
+                    let _ = waiter.send(written.clone());
+                }
+            }
+            DiskJob::AdmitPush { number, artifact, length, view } => {
+                let result = received_pushes::admit(&self.storage, artifact.as_ref(), length, &view);
+                self.send(Input::Push(PushInput::Admitted { number, result }));
+            }
+            DiskJob::Signed(set, sender) => {
+                let kept = self.storage.store.save_signed(&self.storage.metadata, &set);
+                // The node may be stopping.
+                let _ = sender.send(kept.map_err(|error| error.to_string()));
+                self.prune(set.keys());
+            }
+            DiskJob::ArtifactKey { from, artifact, key } => {
+                // Other peers send the key again once this node announces the artifact.
+                if self.storage.store.get(&artifact).is_some() {
+                    self.storage.artifact_keys.record(&from, &artifact, key);
+                }
+            }
+        }
+    }
+
+    fn store(&self, effect: StoreEffect) {
+        match effect {
+            StoreEffect::Save(saves) => self.save(&saves),
+            StoreEffect::Open { manifest } => self.open(manifest),
+            StoreEffect::Check { artifact, have, hash } => {
+                let (artifact, done) = (self.storage.store.get(&artifact), self.done.clone());
+                let Some(artifact) = artifact else { return };
+                drop(spawn_blocking(move || check(&artifact, have, hash, &done)));
+            }
+            StoreEffect::Patch { step, tree } => {
+                let (store, done) = (self.storage.store.clone(), self.done.clone());
+                let is_seed = self.storage.ticket.is_none();
+                let leave_free = if is_seed { LEAVE_FREE_BYTES } else { 0 };
+                drop(spawn_blocking(move || {
+                    let result = patches::rebuild(&step, tree.as_ref(), &store, leave_free, &|| done.is_closed());
+                    let result = result.map(Arc::new).map_err(StepFailure::from);
+                    // The channel is closed only while the node stops.
+                    let _ = done.blocking_send(Input::Patched { artifact: step.to.artifact, result });
+                }));
+            }
+            StoreEffect::SavePeer { peer, addresses, connected } => {
+                warn_on_error(self.storage.state.remember_peer(&peer, &addresses, &connected));
+            }
+            StoreEffect::SaveBan(ban) => self.write(move |state| state.put_ban(&ban)),
+            StoreEffect::ForgetBan { peer } => self.write(move |state| state.remove_ban(&peer)),
+            StoreEffect::Remove { artifacts } => self.remove_artifacts(&artifacts),
+            StoreEffect::Pin { artifact, until } => self.write(move |state| state.put_pin(&artifact, until)),
+            StoreEffect::Unpin { artifact } => self.write(move |state| state.remove_pin(&artifact)),
+            StoreEffect::PruneSmallFiles { named } => {
+                match self.storage.store.targets().prune(&named, KEPT_SMALL_FILES) {
+                    Ok(0) => {}
+                    Ok(removed) => tracing::debug!(removed, "old small files were removed"),
+                    Err(error) => tracing::warn!(%error, "old small files could not be removed"),
+                }
+            }
+            StoreEffect::SaveMembership(membership) => self.write(move |state| state.put_membership(&membership)),
+            StoreEffect::SaveTurn { peer, turn, number } => {
+                let (done, lease) = (self.done.clone(), self.lease.clone());
+                self.write(move |state| {
+                    state.put_turn(&peer, turn.as_ref())?;
+                    if let Some(lease) = lease.clone() {
+                        spawn(lease.send_after_backup(Input::TurnSaved(number), done.clone()));
+                    } else {
+                        // The channel is closed only while the node stops.
+                        let _ = done.blocking_send(Input::TurnSaved(number));
+                    }
+                    Ok(())
+                });
+            }
+            StoreEffect::SaveDevice(device, record) => {
+                self.write(move |state| state.put_device(&device, &record));
+            }
+            StoreEffect::ForgetDevice(device) => self.write(move |state| state.remove_device(&device)),
+            StoreEffect::SaveNodes { kept, forgotten } => {
+                let is_new = |node: &NodeRecord| node.last_seen.seconds_since(node.first_seen) < NEW_MACHINE_S;
+                let have_joined = kept.iter().any(|(_, node)| is_new(node));
+                self.write(move |state| state.put_nodes(&kept, &forgotten));
+                if let Some(lease) = self.lease.as_ref().filter(|_| have_joined) {
+                    lease.machine_has_joined();
+                }
+            }
+        }
+    }
+
+    fn open(&self, manifest: Arc<Manifest>) {
+        let result = self.storage.store.begin(&manifest);
+        if let Some(bytes) = result.as_ref().err().and_then(StoreError::missing_bytes) {
+            self.send(Input::NoSpace { bytes });
+        }
+        let done = self.done.clone();
+        let report = move |result: Result<Arc<ArtifactHandle>, StoreError>| {
+            let result = result.map(|artifact| artifact.have()).map_err(|error| error.to_string());
+            let _ = done.blocking_send(Input::ArtifactOpened { manifest, result });
+        };
+        match result {
+            // Hashing is as slow as the disk, so it must not block other jobs.
+            Ok(artifact) if artifact.is_recoverable() => drop(spawn_blocking(move || {
+                report(artifact.recover().map(|()| artifact));
+            })),
+            result => report(result),
+        }
+    }
+
+    fn send(&self, input: Input) {
+        // The channel is closed only while the node stops. The journal knows where to continue.
+        let _ = self.done.blocking_send(input);
+    }
+
+    fn save(&self, saves: &[SaveItem]) {
+        if let Err(error) = self.storage.save(saves) {
+            tracing::error!(%error, "metadata could not be saved; it is fetched again after a restart");
+            return;
+        }
+        let names = || {
+            saves.iter().filter_map(|save| if let SaveItem::Metadata { name, .. } = save { Some(name) } else { None })
+        };
+        if names().any(|name| name == "timestamp.json") {
+            self.prune(names());
+        }
+    }
+
+    /// Removes old versions of these files. Roots stay: newcomers walk the whole chain.
+    fn prune<'a>(&self, names: impl Iterator<Item = &'a String>) {
+        let Ok(found) = self.storage.metadata.list() else { return };
+        for name in names {
+            let Some((newest, stem)) = versioned(name).filter(|(_, stem)| *stem != "root.json") else { continue };
+            for old in &found {
+                let outdated = versioned(old)
+                    .is_some_and(|(version, other)| other == stem && version.saturating_add(KEPT_VERSIONS) < newest);
+                if outdated && let Err(error) = self.storage.metadata.remove(old) {
+                    tracing::warn!(%error, old, "an old metadata file could not be removed");
+                }
+            }
+        }
+    }
+
+    /// Removes artifacts. One that cannot be removed now is found unused again at the next start.
+    fn remove_artifacts(&self, artifacts: &[Digest]) {
+        for artifact in artifacts {
+            match self.storage.store.remove(artifact) {
+                Ok(true) => {
+                    self.storage.artifact_keys.forget(artifact);
+                    tracing::info!(%artifact, "removed an artifact that nothing needs any more");
+                }
+                Ok(false) => {}
+                Err(error) => tracing::warn!(%error, %artifact, "an artifact could not be removed"),
+            }
+        }
+    }
+
+    fn checkpoint(&self) {
+        for artifact in self.storage.store.list().iter().filter(|artifact| !artifact.is_complete()) {
+            if let Err(error) = artifact.checkpoint() {
+                tracing::warn!(%error, "progress of a download could not be saved");
+            }
+        }
+    }
+}
+
+/// Reports which pieces of an artifact are lost. Hashing them all takes a while, so the pieces that are known to be lost
+/// are reported before it.
+fn check(artifact: &ArtifactHandle, mut have: Bitmap, hash: bool, done: &mpsc::Sender<Input>) {
+    let mut report = || {
+        // Another check is under way and reports.
+        let Some(here) = artifact.have_if_idle() else { return };
+        let lost: Vec<u32> = have.iter().filter(|piece| !here.get(*piece)).collect();
+        for piece in &lost {
+            have.clear(*piece);
+        }
+        if !lost.is_empty() {
+            // The channel is closed only while the node stops.
+            let _ = done.blocking_send(Input::ArtifactChecked { artifact: *artifact.manifest().artifact(), lost });
+        }
+    };
+    report();
+    if !hash {
+        return;
+    }
+    if let Err(error) = artifact.verify() {
+        tracing::error!(%error, "an artifact could not be checked");
+    }
+    report();
+}
+
+fn versioned(name: &str) -> Option<(u64, &str)> {
+    let (version, stem) = name.split_once('.')?;
+    Some((version.parse().ok()?, stem))
+}
+
+/// The manifest and the pieces of every stored artifact. The pieces are `None` if the store has lost track of them.
+pub(crate) fn stored_artifacts(storage: &NodeStorage) -> Vec<(Arc<Manifest>, Option<Bitmap>)> {
+    let have = |artifact: &ArtifactHandle| (!artifact.is_recoverable()).then(|| artifact.have());
+    storage.store.list().iter().map(|artifact| (Arc::new(artifact.manifest().clone()), have(artifact))).collect()
+}
