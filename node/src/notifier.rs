@@ -151,7 +151,7 @@ mod tests {
 
     use axum::http::StatusCode;
     use axum::routing::post;
-    use updraft_tests::cluster::until_found;
+    use updraft_test_support::until_found;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! Publishing: takes an artifact as built or packs one, cuts it into pieces, and signs the metadata.
 //!
 //! A publication has three steps, so that nothing is ever half published. [`prepare`] does the long work and leaves a
-//! verified artifact in the store and no trace in the metadata. [`pushed::sign`] signs the product's role with the
-//! publisher's key, and [`pushed::accept`] makes the next metadata set with it, in memory.
+//! verified artifact in the store and no trace in the metadata. `pushed::sign` signs the product's role with the
+//! publisher's key, and `pushed::accept` makes the next metadata set with it, in memory.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read as _, Seek as _, Write as _};
@@ -19,31 +19,27 @@ use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TopRole, TufError, repository_id};
 
 use self::artifact::BuiltArtifact;
-use self::draft::{DraftError, MetadataDraft};
 use self::keys::{KeyStore, KeysError};
 use self::publisher_keys::PublisherKeys;
 use crate::archive::{self, ArchiveError, ArchiveProgress, ArtifactInfo, PackOptions};
 use crate::common::publish_request::PublishRequest;
 use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::publish::draft::{self, DraftError, MetadataDraft};
 use crate::engine::publish::push_rule::{self, RuleError};
+use crate::engine::publish::pushed::PreparedPatch;
+use crate::engine::publish::signed::SignedMetadata;
 use crate::platform::access;
 use crate::platform::file::{WRITE_CHUNK_BYTES, open_nonblocking};
 use crate::store::{Store, StoreError};
 
 mod artifact;
 pub(crate) mod ceremony;
-pub(crate) mod draft;
 mod foreign;
 pub(crate) mod keys;
 pub(crate) mod members_keys;
 mod patches;
 pub(crate) mod policy;
 pub(crate) mod publisher_keys;
-pub mod pushed;
-mod signed;
-
-pub(crate) use self::patches::PreparedPatch;
-pub use self::signed::SignedMetadata;
 
 /// A failure to publish.
 #[derive(Debug, thiserror::Error)]
@@ -142,7 +138,7 @@ pub(crate) fn create(keys: &KeyStore, products: &[Product], now: UtcTime) -> Res
     };
     let root = draft::first_root(&public, keys, now)?;
     let id = repository_id(&root).map_err(PublishError::Verify)?;
-    let mut draft = MetadataDraft::first(&root, &id, &make, now)?;
+    let mut draft = MetadataDraft::first(&root, &id, &|role| Ok(make(role)?), now)?;
     for product in products {
         let key = keys.get_or_generate(&RoleName::releases(product).file_stem())?;
         draft.add_product(product, &key.public());
@@ -414,9 +410,19 @@ pub(crate) fn renew(view: &CatalogView, keys: &KeyStore, now: UtcTime) -> Result
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use updraft_protocol::names::{Channel, Platform, ReleaseId};
+    use updraft_protocol::rollout::ChannelPolicy;
 
     use super::*;
+    use crate::engine::publish::pushed::{accept, sign};
+
+    const DAY_S: i64 = 86_400;
+
+    fn at(seconds: i64) -> UtcTime {
+        UtcTime::from_unix(1_800_000_000 + seconds)
+    }
 
     #[test]
     fn a_product_that_is_not_there_yet_is_named() {
@@ -448,5 +454,57 @@ mod tests {
             view.releases.push(Arc::new(release));
             assert_eq!(validate_request(&request(3, Some(2)), &view).is_ok(), may_follow, "after 1.{minor}.0");
         }
+    }
+
+    #[test]
+    fn a_push_that_is_repeated_on_the_same_day_has_the_same_bytes() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (keys, product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
+        let made = create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
+        let view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
+        let signed = |at| sign(&product, None, &[], &view, &keys, at).expect("signed");
+        let first = signed(at(100));
+        assert_eq!(signed(at(200)).file, first.file);
+        assert_ne!(signed(at(100 + DAY_S)).file, first.file, "it expires later");
+    }
+
+    #[test]
+    fn publishing_renews_what_expires_or_has_expired() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let keys = KeyStore::new(directory.path());
+        let products: [Product; 2] = ["app", "other"].map(|name| name.parse().expect("a name"));
+        let made = create(&keys, &products, at(0)).expect("made");
+        let view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
+        for (days, renewed) in [(200, 1), (300, 2), (400, 2)] {
+            let now = at(days * DAY_S);
+            let pushed = sign(&products[0], None, &[], &view, &keys, now).expect("signed");
+            let trusted = accept(&pushed.push, &pushed.file, &view, &keys, now).expect("taken").0.trusted;
+            let version = |role: &str| trusted.role(&role.parse().expect("a role name")).map_or(0, |role| role.version);
+            let versions = ["targets", "releases-other", "releases-app"].map(version);
+            assert_eq!((trusted.root().version, versions), (renewed, [renewed, renewed, 2]), "after {days} days");
+        }
+    }
+
+    #[test]
+    fn a_build_that_comes_late_does_not_bring_back_what_was_yanked() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (keys, product): (_, Product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
+        let made = create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
+        let mut view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
+        let policy = ChannelPolicy {
+            version: Some(Version::new(1, 1, 0)),
+            yanked: BTreeSet::from([Version::new(1, 2, 0)]),
+            ..ChannelPolicy::default()
+        };
+        view.channels.insert((product.clone(), Channel::stable()), Arc::new(policy));
+        let id = |minor| {
+            let (product, version) = (product.clone(), Version::new(1, minor, 0));
+            ReleaseId { product, version, platform: Platform::any() }
+        };
+        let may_come = |minor| push_rule::check_version(&view, &id(minor), &Channel::stable()).is_ok();
+        assert_eq!([0, 1, 2, 3].map(may_come), [false, true, false, true]);
+        // A repeated publication is refused if the channel does not offer the release.
+        let is_offered = |minor| push_rule::check_offered(&view, &id(minor), &Channel::stable()).is_ok();
+        assert_eq!([0, 1, 2, 3].map(is_offered), [true, true, false, false]);
     }
 }

@@ -1,7 +1,7 @@
 //! Real nodes in one process: a seed and peers on loopback, each with its own temporary directory.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,11 +15,9 @@ use updraft::control::messages::{ApiRequest, ErrorBody, PublishRequest};
 use updraft::control::results::{PublishView, TicketView};
 use updraft::control::views::{InstallState, StatusView};
 use updraft::{NodeConfig, NodeRole, NodeStorage, RunningNode, SubscriptionConfig, descriptors, start};
-use updraft_protocol::names::{Channel, Platform, Product};
-
-/// The longest that one step of a test may take. It only ends tests that hang: a slow machine must never reach it, and no
-/// test may depend on what happens within it.
-pub const DEADLINE: Duration = Duration::from_secs(180);
+use updraft_protocol::names::{Channel, Platform};
+pub use updraft_simulation::product;
+pub use updraft_test_support::{DEADLINE, until_found, until_free};
 
 /// A node that a test started, and its directory.
 #[derive(Debug)]
@@ -40,14 +38,6 @@ pub struct Cluster {
     pub peers: Vec<TestNode>,
     /// The join ticket.
     pub ticket: String,
-}
-
-/// The product that every test publishes.
-///
-/// # Panics
-/// Never: the name is valid.
-pub fn product() -> Product {
-    "app".parse().expect("a valid name")
 }
 
 /// A subscription to that product.
@@ -101,21 +91,6 @@ pub async fn until(node: &RunningNode, what: &str, holds: impl Fn(&StatusView) -
     }
 }
 
-/// Polls until `poll` returns a value.
-///
-/// # Panics
-/// If it takes longer than the deadline.
-pub async fn until_found<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
-    let started = std::time::Instant::now();
-    loop {
-        if let Some(found) = poll().await {
-            return found;
-        }
-        assert!(started.elapsed() < DEADLINE, "{what} did not happen");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// Whether a node has installed `version`.
 pub fn has_installed(status: &StatusView, version: &str) -> bool {
     status.subscriptions.iter().any(|subscription| {
@@ -142,22 +117,6 @@ pub async fn ticket(node: &RunningNode, addresses: &[&str]) -> String {
     let addresses = addresses.iter().map(ToString::to_string).collect();
     let request = ApiRequest::Ticket(TicketRequest { addresses, ..TicketRequest::default() });
     call::<TicketView>(node, request).await.expect("a ticket").ticket
-}
-
-/// Waits until a stopped node releases its data directory, if it had one: its last threads outlive it, and write there
-/// until they end.
-///
-/// # Panics
-/// If they do not end.
-pub async fn until_free(data_dir: &Path) {
-    let started = std::time::Instant::now();
-    let Ok(lock) = File::open(data_dir.join("lock")) else { return };
-    while lock.try_lock().is_err() {
-        assert!(started.elapsed() < DEADLINE, "a stopped node keeps {} locked", data_dir.display());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    // Closing it is not enough: a process that is being started has a copy of the descriptor for a moment.
-    lock.unlock().expect("it is locked");
 }
 
 impl TestNode {

@@ -20,7 +20,7 @@ use updraft_protocol::time::UtcTime;
 
 use crate::cluster::{Cluster, call, product, until_free};
 use crate::now;
-use crate::repository::members::terms;
+use updraft_simulation::repository::members::terms;
 
 /// The release that most machines run.
 const OLD: &str = "1.0.0";

@@ -6,44 +6,18 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use updraft_test_support::POLL_INTERVAL;
+pub use updraft_test_support::{DEADLINE, print_note, start, until, write};
 
 pub use self::node::NodeProcess;
-pub use crate::cluster::DEADLINE;
 
 mod node;
-
-/// Interval between two polls of an awaited condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Starts a process.
-///
-/// A process that another thread starts has a copy of every open file until it runs its program. If a script was being
-/// written just then, it cannot be run for a moment.
-///
-/// # Errors
-/// If the system cannot start the process.
-pub fn start(command: &mut Command) -> io::Result<Child> {
-    loop {
-        match command.spawn() {
-            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::sleep(POLL_INTERVAL),
-            started => return started,
-        }
-    }
-}
-
-/// Prints a note for the person who runs the tests.
-#[expect(clippy::print_stderr, reason = "the reader of a test's output is whom this is for")]
-pub fn print_note(text: &str) {
-    eprintln!("{text}");
-}
 
 /// A value of the `status` of a process, in bytes.
 ///
@@ -66,21 +40,6 @@ pub fn processor_seconds() -> f64 {
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let ticks: u32 = after_name.split_whitespace().skip(11).take(4).filter_map(|field| field.parse::<u32>().ok()).sum();
     f64::from(ticks) / 100.0
-}
-
-/// Polls until `poll` returns a value.
-///
-/// # Panics
-/// If it finds nothing within the deadline.
-pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(started.elapsed() < DEADLINE, "{what} did not happen within {} s", DEADLINE.as_secs());
-        std::thread::sleep(POLL_INTERVAL);
-    }
 }
 
 /// The program under test.
@@ -346,15 +305,4 @@ pub fn plain(path: &Path) -> &str {
 pub fn script(path: &Path, text: &str) {
     write(path, format!("#!/bin/sh\n{text}\n"));
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("our own file");
-}
-
-/// Creates a file and the directories above it.
-///
-/// # Panics
-/// If the disk operation fails.
-pub fn write(path: &Path, content: impl AsRef<[u8]>) {
-    if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).expect("writable");
-    }
-    fs::write(path, content).expect("writable");
 }

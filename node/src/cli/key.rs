@@ -12,8 +12,9 @@ use super::output::{Painter, Style, printable, shell_quote};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, passphrase};
 use crate::control::views::Schema;
+use crate::engine::publish::draft::is_online;
 use crate::platform::access;
-use crate::publisher::keys::{KeyEntry, KeysError, is_online, short_id};
+use crate::publisher::keys::{KeyEntry, KeysError, short_id};
 use crate::runtime::startup::inspect;
 
 mod rotate;

@@ -9,7 +9,7 @@ use data_encoding::BASE64URL_NOPAD;
 use semver::Version;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use updraft_protocol::release::ArtifactFormat;
-use updraft_tests::process::DEADLINE;
+use updraft_test_support::DEADLINE;
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::tuf::RoleName;
-use updraft_tests::repository::{TestRepository, release};
+use updraft_simulation::repository::{TestRepository, release};
 
 use super::directory::MirrorDirectory;
 use super::*;

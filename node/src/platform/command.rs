@@ -198,7 +198,7 @@ async fn terminate(child: &mut Child, group: &ProcessGroup) {
 #[cfg(test)]
 mod tests {
     use rustix::process::{Pid, Signal};
-    use updraft_tests::cluster::{DEADLINE, until_found};
+    use updraft_test_support::{DEADLINE, until_found};
 
     use super::*;
 

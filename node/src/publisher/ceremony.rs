@@ -14,10 +14,11 @@ use updraft_protocol::tuf::{
     Ceremony, CeremonyEdits, CeremonyError, Delegations, RoleName, RoleSigners, Root, Targets, TopRole, TrustedMetadata,
 };
 
-use super::SignedMetadata;
-use super::draft::{DraftError, KeySource, MetadataDraft, ROOT_DAYS, releases_delegation};
-use super::keys::{is_online, short_id};
+use super::keys::short_id;
 use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::publish::draft::is_online;
+use crate::engine::publish::draft::{DraftError, KeySource, MetadataDraft, ROOT_DAYS, releases_delegation};
+use crate::engine::publish::signed::SignedMetadata;
 
 /// Characters of a key id that are enough to name it, where no other begins with them.
 const MIN_PREFIX_CHARS: usize = 8;

@@ -16,8 +16,8 @@ use updraft_protocol::key_file::{self, KeyFileError, KeyFileKind, MAX_KEY_FILE_B
 use updraft_protocol::tuf::{RoleName, RoleSigners, TrustedMetadata};
 use zeroize::Zeroizing;
 
-use super::draft::KeySource;
 use crate::common::atomic;
+use crate::engine::publish::draft::{KeyError, KeySource, is_online};
 use crate::platform::{access, file};
 
 mod transfer;
@@ -87,11 +87,6 @@ pub enum KeysError {
 /// A key id as people compare it.
 pub(crate) fn short_id(keyid: &KeyId) -> String {
     keyid.as_str().chars().take(16).flat_map(char::escape_debug).collect()
-}
-
-/// Whether a running seed signs `role` by itself. The keys of all other roles belong elsewhere.
-pub(crate) fn is_online(role: &RoleName) -> bool {
-    matches!(role.as_str(), "snapshot" | "timestamp" | "channels" | "members")
 }
 
 /// Advice for when the keys of `role` are not on this machine.
@@ -426,6 +421,11 @@ impl KeyStore {
         }
         Ok(())
     }
+
+    /// Decrypts as many of the keys that `authorised` lists as must sign `role`.
+    pub(crate) fn unlock(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
+        self.choose(role, authorised)?.iter().map(|entry| self.open(entry)).collect()
+    }
 }
 
 /// A private key as the text of its file.
@@ -460,8 +460,8 @@ impl KeyStore {
 }
 
 impl KeySource for KeyStore {
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
-        self.choose(role, authorised)?.iter().map(|entry| self.open(entry)).collect()
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError> {
+        Ok(self.unlock(role, authorised)?)
     }
 }
 

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex};
 use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::tuf::{RoleName, RoleSigners};
 
-use super::draft::KeySource as _;
 use super::keys::{KeyStore, KeysError};
 use crate::common::lock::lock;
 
@@ -32,7 +31,7 @@ impl MembersKeys {
         if cache.0 != role || cache.1.is_empty() {
             let signers = RoleSigners { threshold: 1, keys: role.iter().map(|key| (key.id(), key.clone())).collect() };
             let plain = self.keys.open_unencrypted(&signers)?;
-            let found = if plain.is_empty() { self.keys.signers(&RoleName::members(), &signers)? } else { plain };
+            let found = if plain.is_empty() { self.keys.unlock(&RoleName::members(), &signers)? } else { plain };
             *cache = (role.to_owned(), found);
         }
         Ok(cache.1.clone())

@@ -14,6 +14,7 @@ use updraft_protocol::units::bytes;
 
 use super::{PreparedRelease, PublishError};
 use crate::archive::{ArchiveError, ArtifactFiles, PatchError, apply_patch, make_patch, memory_for_patch};
+use crate::engine::publish::pushed::PreparedPatch;
 use crate::platform::machine;
 use crate::store::Store;
 
@@ -21,17 +22,6 @@ use crate::store::Store;
 const MAX_PERCENT: u64 = 60;
 /// Bytes that a patch must save at least.
 const MIN_SAVED_BYTES: u64 = 64 * 1024;
-
-/// A patch in the store.
-#[derive(Debug, Clone)]
-pub struct PreparedPatch {
-    /// The patch as it will be signed.
-    pub patch: Patch,
-    /// The manifest of the patch.
-    pub manifest: Arc<Manifest>,
-    /// The version that the patch applies to.
-    pub from: Version,
-}
 
 /// The reason why no patch can be made from a version.
 #[derive(Debug, thiserror::Error)]

@@ -4,11 +4,12 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::RoleName;
 
-use super::draft::MetadataDraft;
+use super::PublishError;
 use super::keys::KeyStore;
-use super::{PublishError, SignedMetadata};
 use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::publish::draft::MetadataDraft;
 use crate::engine::publish::policy::Changed;
+use crate::engine::publish::signed::SignedMetadata;
 
 /// Whether the targets keys are here, which a security floor is signed with.
 pub(crate) fn can_raise_floors(view: &CatalogView, keys: &KeyStore, now: UtcTime) -> bool {

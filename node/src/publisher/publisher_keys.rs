@@ -11,8 +11,8 @@ use updraft_protocol::names::Product;
 use updraft_protocol::tuf::{RoleName, RoleSigners};
 use zeroize::Zeroizing;
 
-use super::draft::KeySource;
 use super::keys::{KeyStore, KeysError, PassphraseProvider, decode_private, read_private_from};
+use crate::engine::publish::draft::{KeyError, KeySource};
 use crate::platform::access;
 
 /// The publisher's keys, as named on the command line.
@@ -85,18 +85,11 @@ impl PublisherKeys {
             Self::Single(key) => &key.path,
         }
     }
-}
 
-impl KeyFile {
-    fn open(&self) -> Result<SigningKey, KeysError> {
-        decode_private(&self.pem, &self.path, (&self.path.display().to_string(), None), self.passphrases.as_ref())
-    }
-}
-
-impl KeySource for PublisherKeys {
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
+    /// Decrypts as many of the keys that `authorised` lists as must sign `role`.
+    pub(crate) fn unlock(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
         let file = match self {
-            Self::Directory(keys) => return keys.signers(role, authorised),
+            Self::Directory(keys) => return keys.unlock(role, authorised),
             Self::Single(file) => file,
         };
         let name = file.path.display().to_string();
@@ -112,6 +105,18 @@ impl KeySource for PublisherKeys {
             missing: missing.cloned().collect(),
             here: id.iter().map(|_| name.clone()).collect(),
         })
+    }
+}
+
+impl KeyFile {
+    fn open(&self) -> Result<SigningKey, KeysError> {
+        decode_private(&self.pem, &self.path, (&self.path.display().to_string(), None), self.passphrases.as_ref())
+    }
+}
+
+impl KeySource for PublisherKeys {
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError> {
+        Ok(self.unlock(role, authorised)?)
     }
 }
 
@@ -131,9 +136,9 @@ mod tests {
         let other = keys.generate("other", None).expect("made");
         let role = "releases-app".parse().expect("a role name");
         let source = PublisherKeys::at(&keys.path("mine"), None).expect("a key file");
-        let found = source.signers(&role, &authorised(&[&other, &mine])).expect("it may sign");
+        let found = source.unlock(&role, &authorised(&[&other, &mine])).expect("it may sign");
         assert_eq!(found[0].public(), mine.public());
-        let error = source.signers(&role, &authorised(&[&other])).expect_err("it may not");
+        let error = source.unlock(&role, &authorised(&[&other])).expect_err("it may not");
         assert!(matches!(&error, KeysError::Missing { here, .. } if here.is_empty()), "{error}");
         assert!(error.to_string().contains(&super::super::keys::short_id(&other.public().id())), "{error}");
     }
@@ -151,7 +156,7 @@ mod tests {
         let source = PublisherKeys::at(&path, None).expect("a key file");
         let role = "releases-app".parse().expect("a role name");
         for _ in 0..2 {
-            let found = source.signers(&role, &authorised(&[&mine])).expect("it may sign, again and again");
+            let found = source.unlock(&role, &authorised(&[&mine])).expect("it may sign, again and again");
             assert_eq!(found[0].public(), mine.public());
         }
         let path = directory.path().join("key.txt");

@@ -16,7 +16,7 @@ const MIB: usize = 1 << 20;
 
 /// Bytes without a period that a misplaced block could hide in.
 fn noise(length: usize, seed: u64) -> Vec<u8> {
-    updraft_tests::noise(&seed.to_string(), length)
+    updraft_test_support::noise(&seed.to_string(), length)
 }
 
 fn manifest_of(bytes: &[u8]) -> Manifest {

@@ -10,7 +10,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::head::Head;
 use updraft_protocol::limits::LEAF_BYTES;
 use updraft_protocol::meta::MetaResponse;
-use updraft_tests::process::DEADLINE;
+use updraft_test_support::DEADLINE;
 
 use super::*;
 use crate::engine::io::BlockOutcome;

@@ -4,16 +4,16 @@
 //! The peer injects the fault itself, right after a step, so that it falls exactly between two steps. The harness
 //! clears the fault while the peer keeps running, without a restart.
 
-use std::fs::{self, OpenOptions, Permissions};
-use std::io::Write as _;
+use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::{Duration, Instant};
+
+use updraft_test_support::small_disk::fill;
 
 use super::rig::{CrashRig, KillPoint, RunOptions};
 use super::scenario::CrashScenario;
-use crate::process::{DEADLINE, print_note};
+use crate::process::DEADLINE;
 
 /// Name of the file that fills a disk.
 const FILLER: &str = "filler";
@@ -87,22 +87,6 @@ fn set_modes(directory: &Path, mode: u32) {
     for path in [directory.to_owned(), directory.join("releases"), directory.join("staging")] {
         // Not each of them is there at every step.
         let _ = fs::set_permissions(path, Permissions::from_mode(mode));
-    }
-}
-
-/// Writes until the disk is full, or the file has `max_bytes`.
-pub fn fill(path: &Path, max_bytes: u64) {
-    let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) else { return };
-    let block = vec![0xA5_u8; 1 << 16];
-    let mut written = 0;
-    while written < max_bytes && file.write_all(&block).is_ok() {
-        written += block.len() as u64;
-    }
-    // What is left is less than a block; the last bytes go one page at a time.
-    while written >= max_bytes || file.write_all(&block[..512]).is_ok() {
-        if written >= max_bytes {
-            return;
-        }
     }
 }
 
@@ -182,38 +166,5 @@ impl CrashRig {
                 return seen;
             }
         }
-    }
-}
-
-/// A small disk of its own, where this user may have one.
-#[derive(Debug)]
-pub struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    /// Mounts a disk. Prints a note and returns `None` if that is not permitted.
-    ///
-    /// # Panics
-    /// If there is no such directory.
-    pub fn mount(at: &Path, mib: u64) -> Option<Self> {
-        fs::create_dir_all(at).expect("writable");
-        let size = format!("size={mib}m,mode=1777");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "updraft-test"]).arg(at).output();
-        let why = match mounted {
-            Ok(output) if output.status.success() => return Some(Self(at.to_owned())),
-            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-            Err(error) => error.to_string(),
-        };
-        print_note(&format!("skipped: no small disk: {why}"));
-        None
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }
 }

@@ -13,7 +13,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::ManifestBuilder;
 use updraft_protocol::release::{ArtifactFormat, ReleaseContent};
 
-use crate::repository::release_of;
+use updraft_simulation::repository::release_of;
 
 const BLOCK_BYTES: usize = 512;
 

@@ -7,8 +7,8 @@ use updraft_protocol::members::{Answer, Credential, DEFAULT_TICKET, Refusal, Sta
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
-use crate::repository::TestRepository;
-use crate::repository::members::terms;
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::terms;
 
 fn now() -> UtcTime {
     UtcTime::from_unix(1_790_000_000)

@@ -23,10 +23,10 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 
-use crate::disk;
-use crate::piece_store::{PieceStore, StoredBlock};
-use crate::repository::TestRepository;
-use crate::repository::members::member;
+use updraft_simulation::disk;
+use updraft_simulation::piece_store::{PieceStore, StoredBlock};
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::member;
 
 const START_UNIX: i64 = 1_790_000_000;
 

@@ -7,9 +7,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use updraft::control::views::{InstallState, StatusView};
+use updraft_test_support::small_disk::{SmallDisk, fill};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::crash::campaign::{CrashStats, ScenarioRun};
-use updraft_tests::crash::fault::{DiskFault, FaultReport, SmallDisk, fill};
+use updraft_tests::crash::fault::{DiskFault, FaultReport};
 use updraft_tests::crash::rig::CrashRig;
 use updraft_tests::crash::scenario::CrashScenario;
 use updraft_tests::noise;

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
+use updraft_test_support::small_disk::SmallDisk;
 use updraft_tests::crash::campaign::{CrashStats, ScenarioRun, sweep};
-use updraft_tests::crash::fault::SmallDisk;
 use updraft_tests::crash::rig::{CrashRig, KillPoint, RunOutcome};
 use updraft_tests::crash::saves::SHARED;
 use updraft_tests::crash::scenario::CrashScenario;

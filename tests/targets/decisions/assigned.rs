@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use updraft::engine::io::{EventKind, Now};
+use updraft_engine::io::{EventKind, Now};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Labels;
@@ -10,9 +10,9 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
-use updraft_tests::disk::config;
-use updraft_tests::repository::{TestRepository, release};
-use updraft_tests::virtual_network::VirtualNetwork;
+use updraft_simulation::disk::config;
+use updraft_simulation::repository::{TestRepository, release};
+use updraft_simulation::virtual_network::VirtualNetwork;
 
 /// Virtual time within which a fleet has applied a change.
 const SOON_MS: u64 = 60_000;

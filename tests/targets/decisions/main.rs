@@ -1,8 +1,6 @@
-//! Tests of a node's decisions, without a network or a disk: engines in virtual time, and rules of the source itself.
+//! The decisions of a node, without a network or a disk: engines in virtual time.
 
-mod architecture;
 mod assigned;
-mod corpus;
 mod members;
 mod memory;
 mod patches;

@@ -1,10 +1,10 @@
 //! Who gets in, who is shut out and what each may have: fleets in virtual time.
 
-use updraft::engine::io::EventKind;
+use updraft_engine::io::EventKind;
 use updraft_protocol::members::{ShutOut, Terms};
-use updraft_tests::repository::TestRepository;
-use updraft_tests::repository::members::terms;
-use updraft_tests::virtual_network::VirtualNetwork;
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::terms;
+use updraft_simulation::virtual_network::VirtualNetwork;
 
 mod keys;
 mod products;

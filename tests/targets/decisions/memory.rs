@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 
 use semver::Version;
-use updraft::engine::install::Recovered;
-use updraft::engine::install::gates::{Decision, GateName, Verdict};
-use updraft::engine::io::{
+use updraft_engine::install::Recovered;
+use updraft_engine::install::gates::{Decision, GateName, Verdict};
+use updraft_engine::io::{
     Effect, EventKind, Input, InstallResponse, Now, PeerBan, SaveItem, StoreEffect, SwarmEffect, SwarmInput,
     TreeInspection,
 };
-use updraft::engine::metadata::catalog::CatalogView;
-use updraft::engine::metadata::clock::build_date;
-use updraft::engine::metadata::memory::MetadataMemory;
-use updraft::engine::{Engine, EngineConfig};
+use updraft_engine::metadata::catalog::CatalogView;
+use updraft_engine::metadata::clock::build_date;
+use updraft_engine::metadata::memory::MetadataMemory;
+use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Product, ReleaseId};
 use updraft_protocol::peer::PeerId;
@@ -22,9 +22,9 @@ use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_protocol::tuf::{RoleName, TopRole};
-use updraft_tests::disk::{StoredFiles, config, subscription};
-use updraft_tests::repository::members::member;
-use updraft_tests::repository::{self, SignedRoles, TestRepository};
+use updraft_simulation::disk::{StoredFiles, config, subscription};
+use updraft_simulation::repository::members::member;
+use updraft_simulation::repository::{self, SignedRoles, TestRepository};
 
 mod clock;
 mod joiner;
@@ -231,7 +231,7 @@ fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_effect() {
     assert!(view.release_of(&first.artifact).is_none());
     assert!(view.refused.iter().any(|refused| refused.contains("immutable")), "{:?}", view.refused);
     assert_eq!(machine.decision().verdict, Verdict::Nothing);
-    assert!(machine.engine.subscriptions()[0].state == updraft::engine::io::InstallState::Idle);
+    assert!(machine.engine.subscriptions()[0].state == updraft_engine::io::InstallState::Idle);
     assert_eq!(machine.event_count(EventKind::ReleaseAltered), 1);
     machine.take(forge.sign(at(2)));
     assert_eq!(machine.event_count(EventKind::ReleaseAltered), 1, "an alarm is told once, not with every head");

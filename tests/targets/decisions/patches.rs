@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use updraft::engine::Engine;
-use updraft::engine::install::Recovered;
-use updraft::engine::io::{
+use updraft_engine::Engine;
+use updraft_engine::install::Recovered;
+use updraft_engine::io::{
     ActivationSettings, Effect, EventKind, FailureCause, HealthPolicy, HealthProbe, Input, InstallEffect,
     InstallResponse, InstalledRelease, NodeRecord, Now, PatchStep, StepFailure, StoreEffect, SwarmEffect, SwarmInput,
 };
-use updraft::engine::publish::patch_bases::patch_bases;
+use updraft_engine::publish::patch_bases::patch_bases;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
@@ -20,9 +20,9 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::ArtifactFormat;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
-use updraft_tests::disk::{config, subscription};
-use updraft_tests::repository::TestRepository;
-use updraft_tests::repository::members::member;
+use updraft_simulation::disk::{config, subscription};
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::member;
 
 const DIRECTORY: &str = "/opt/app";
 

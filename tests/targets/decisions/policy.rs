@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use semver::Version;
-use updraft::engine::install::gates::{Asked, Decision, Facts, Gate, GateName, plan};
-use updraft::engine::install::maintenance::OwnWindows;
-use updraft::engine::io::{CommandRefusal, MaintenanceSchedule, TimeWindow, ZoneOffsets};
-use updraft::engine::metadata::catalog::CatalogView;
-use updraft::engine::metadata::clock::build_date;
-use updraft::engine::publish::policy::Changed;
+use updraft_engine::install::gates::{Asked, Decision, Facts, Gate, GateName, plan};
+use updraft_engine::install::maintenance::OwnWindows;
+use updraft_engine::io::{CommandRefusal, MaintenanceSchedule, TimeWindow, ZoneOffsets};
+use updraft_engine::metadata::catalog::CatalogView;
+use updraft_engine::metadata::clock::build_date;
+use updraft_engine::publish::policy::Changed;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
-use updraft_tests::repository::{self, TestRepository};
+use updraft_simulation::repository::{self, TestRepository};
 
 mod changes;
 mod gates;

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use updraft::engine::io::{
+use updraft_engine::io::{
     Effect, EventKind, Input, Now, PushEffect, PushInput, PushedRole, SignOutcome, StoreEffect, SwarmEffect, SwarmInput,
 };
-use updraft::engine::{Engine, EngineConfig};
-use updraft::pushed;
+use updraft_engine::publish::pushed;
+use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
@@ -24,9 +24,9 @@ use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_protocol::tuf::{RoleName, Targets, sign_role};
-use updraft_tests::disk::config;
-use updraft_tests::repository::members::{member, member_with, terms};
-use updraft_tests::repository::{TestKeys, TestRepository, release};
+use updraft_simulation::disk::config;
+use updraft_simulation::repository::members::{member, member_with, terms};
+use updraft_simulation::repository::{TestKeys, TestRepository, release};
 
 mod publisher;
 mod refused;
@@ -194,7 +194,7 @@ impl PushSeed {
 
     /// The whole of an artifact arrives.
     fn artifact_arrives(&mut self, n: u8, manifest: &Manifest) {
-        use updraft::engine::io::BlockOutcome;
+        use updraft_engine::io::BlockOutcome;
         use updraft_protocol::transfer::BlockRange;
         let artifact = *manifest.artifact();
         for piece in 0..manifest.piece_count() {

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use updraft::engine::install::Recovered;
-use updraft::engine::install::retention::Need;
-use updraft::engine::io::{
+use updraft_engine::install::Recovered;
+use updraft_engine::install::retention::Need;
+use updraft_engine::io::{
     Effect, EventKind, Input, InstalledRelease, LiveSettings, Now, OperatorCommand, SavedState, StoreEffect,
     SwarmEffect, SwarmInput,
 };
-use updraft::engine::metadata::memory::MetadataMemory;
-use updraft::engine::{Engine, InventoryEntry};
+use updraft_engine::metadata::memory::MetadataMemory;
+use updraft_engine::{Engine, InventoryEntry};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::MAX_SESSION_ARTIFACTS;
@@ -20,9 +20,9 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 use updraft_protocol::tuf::{CustomJson, RoleName};
-use updraft_tests::disk::{config, subscription};
-use updraft_tests::repository::TestRepository;
-use updraft_tests::repository::members::member;
+use updraft_simulation::disk::{config, subscription};
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::member;
 
 mod free_space;
 

@@ -6,8 +6,8 @@
 //! `UPDRAFT_TABLE_SCENARIO=sites` for the scenarios with that in their name, and `UPDRAFT_TABLE_SEED=2`
 //! for other random numbers.
 
-use updraft_tests::swarm_model::{HostBehaviour, HostProfile, SwarmModel};
-use updraft_tests::swarm_scenarios::{FAST, SwarmReport, SwarmScenario, bound_us, finish, plain, run};
+use updraft_simulation::swarm_model::{HostBehaviour, HostProfile, SwarmModel};
+use updraft_simulation::swarm_scenarios::{FAST, SwarmReport, SwarmScenario, bound_us, finish, plain, run};
 
 mod misbehaving;
 mod sites;

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use updraft::engine::EngineConfig;
-use updraft::engine::io::{Effect, EventKind, Input, Now, OperatorCommand, SaveItem, StoreEffect};
+use updraft_engine::EngineConfig;
+use updraft_engine::io::{Effect, EventKind, Input, Now, OperatorCommand, SaveItem, StoreEffect};
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::TopRole;
-use updraft_tests::disk::{StoredFiles, config};
-use updraft_tests::repository::{SignedRoles, TestRepository};
-use updraft_tests::virtual_network::VirtualNetwork;
+use updraft_simulation::disk::{StoredFiles, config};
+use updraft_simulation::repository::{SignedRoles, TestRepository};
+use updraft_simulation::virtual_network::VirtualNetwork;
 
 fn me() -> PeerId {
     PeerId::from_bytes(&[1; 38]).expect("as long as a peer id")

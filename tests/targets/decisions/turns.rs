@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use updraft::engine::io::{EventKind, OperatorCommand};
-use updraft::engine::publish::policy::{Change, Setting, Settings};
+use updraft_engine::io::{EventKind, OperatorCommand};
+use updraft_engine::publish::policy::{Change, Setting, Settings};
 use updraft_protocol::members::ShutOut;
 use updraft_protocol::node_status::Labels;
-use updraft_tests::cluster::product;
-use updraft_tests::repository::TestRepository;
-use updraft_tests::virtual_network::VirtualNetwork;
+use updraft_simulation::product;
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::virtual_network::VirtualNetwork;
 
 mod seed;
 

@@ -1,14 +1,14 @@
 //! Tests of how often a node polls a web seed, in virtual time.
 
-use updraft::engine::io::{Effect, Input, Now, OperatorCommand, SwarmEffect, SwarmInput};
-use updraft::engine::transfer::web_seeds::id_of;
-use updraft::engine::{Engine, EngineConfig};
+use updraft_engine::io::{Effect, Input, Now, OperatorCommand, SwarmEffect, SwarmInput};
+use updraft_engine::transfer::web_seeds::id_of;
+use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::TopRole;
-use updraft_tests::disk::{StoredFiles, config};
-use updraft_tests::repository::TestRepository;
+use updraft_simulation::disk::{StoredFiles, config};
+use updraft_simulation::repository::TestRepository;
 
 const URL: &str = "https://cdn.example.com/";
 

@@ -15,12 +15,12 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
+use updraft_simulation::disk::config;
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::{member, terms};
 use updraft_tests::cluster::{call, product};
-use updraft_tests::disk::config;
 use updraft_tests::large_fleet;
 use updraft_tests::process::{memory, processor_seconds};
-use updraft_tests::repository::TestRepository;
-use updraft_tests::repository::members::{member, terms};
 
 const MACHINES: u32 = 100_000;
 

@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 use updraft::engine::io::{InstallDirection, InstallState, JournalEntry};
 use updraft::{InstallDir, PackOptions, StateDb, pack};
 use updraft_protocol::release::{ArtifactFormat, Release};
+use updraft_simulation::repository::release_of;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::noise;
 use updraft_tests::process::{
     TestProgram, installing_peer, memory, print_note, processor_seconds, run_to_end, seed, write,
 };
-use updraft_tests::repository::release_of;
 
-const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft"));
+const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft-under-test"));
 
 /// Time for which a peer is idle before its memory is measured.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);

@@ -16,8 +16,8 @@ use updraft::{ArtifactFiles, InstallDir, PackOptions, make_patch, pack};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release};
+use updraft_simulation::repository::release_of;
 use updraft_tests::process::run_to_end;
-use updraft_tests::repository::release_of;
 
 use super::unpacking::{BYTES, FILES, disk, grow, path};
 

@@ -6,9 +6,9 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use updraft_test_support::object_store::{IP, SeaweedFs, give_credentials, ports};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::noise;
-use updraft_tests::object_store::{IP, SeaweedFs, give_credentials, ports};
 use updraft_tests::process::{NodeProcess, installing_peer, plain, write};
 
 use super::clients::clients;

@@ -12,7 +12,7 @@ use updraft_tests::process::{NodeProcess, plain, print_note, run_to_end, seed, w
 
 use crate::PROGRAM;
 
-pub(super) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/clients");
+pub(super) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
 
 /// The directory of the installed clients, if `needed` is available: a path below that directory, or a command.
 pub(super) fn clients(needed: &str) -> Option<PathBuf> {

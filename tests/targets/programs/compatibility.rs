@@ -24,7 +24,7 @@ use updraft_tests::self_update::until_status;
 
 use crate::PROGRAM;
 
-const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compatibility");
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compatibility");
 
 /// The data directories of the recorded nodes.
 const SEED: &str = "seed";

@@ -68,7 +68,7 @@ pub(super) fn has_python_tuf() -> bool {
 
 /// Has python-tuf read a repository; `memory` is a directory for what it learns.
 pub(super) fn read_with_python_tuf(url: &str, root: &Path, memory: &Path, targets: &[&str]) -> Value {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/targets/tuf_client.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("targets/tuf_client.py");
     let mut command = Command::new("python3");
     command.arg(script).arg(url).arg(root).arg(memory).args(targets);
     run_to_end(&mut command, "python-tuf").succeeded().json()

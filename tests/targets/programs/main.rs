@@ -8,6 +8,7 @@ mod ceremony;
 mod clients;
 mod command_line;
 mod compatibility;
+mod corpus;
 mod dashboard;
 mod demo;
 mod feeds;
@@ -26,7 +27,7 @@ mod self_update;
 mod systemd;
 mod update_path;
 
-const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft"));
+const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft-under-test"));
 
 // Exit codes of commands.
 const OK: i32 = 0;

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use updraft_tests::crash::fault::{SmallDisk, fill};
+use updraft_test_support::small_disk::{SmallDisk, fill};
 use updraft_tests::http;
 use updraft_tests::noise;
 use updraft_tests::process::{NodeProcess, installing_peer, plain, seed, spawn, until, write};

@@ -9,12 +9,12 @@ use std::process::Command;
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tempfile::TempDir;
+use updraft_test_support::relay::TcpRelay;
 use updraft_tests::cluster::{has_installed, tree};
 use updraft_tests::noise;
 use updraft_tests::process::{
     ChildProcess, CommandRun, NodeProcess, differences, installing_peer, plain, run_to_end, script, until, write,
 };
-use updraft_tests::relay::TcpRelay;
 
 use crate::PROGRAM;
 

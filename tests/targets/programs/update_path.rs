@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use updraft::control::views::{StatusView, SubscriptionView, TransferProgress};
+use updraft_test_support::relay::TcpRelay;
 use updraft_tests::cluster::{has_installed, tree};
 use updraft_tests::noise;
 use updraft_tests::process::{NodeProcess, differences, installing_peer, print_note, seed, until, write};
-use updraft_tests::relay::TcpRelay;
 
 use crate::PROGRAM;
 

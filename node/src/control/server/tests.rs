@@ -11,7 +11,7 @@ use axum::routing::get;
 use serde::de::IgnoredAny;
 use tokio::task::{JoinHandle, spawn_blocking};
 use updraft_protocol::time::UtcTime;
-use updraft_tests::process::DEADLINE;
+use updraft_test_support::DEADLINE;
 
 struct FakeNode {
     dir: tempfile::TempDir,

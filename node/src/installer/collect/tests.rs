@@ -3,7 +3,7 @@ use std::io::Write as _;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use updraft_tests::process::{start, until};
+use updraft_test_support::{start, until};
 
 use super::super::contents::tests::files_in;
 use crate::platform::access::tests::{has_users, other_users_directory};

@@ -1,5 +1,5 @@
 use futures::{StreamExt as _, stream};
-use updraft_tests::object_store::{FakeObjectStore, give_credentials};
+use updraft_test_support::object_store::{FakeObjectStore, give_credentials};
 
 use super::*;
 

@@ -142,7 +142,7 @@ mod tests {
     use std::path::PathBuf;
     use std::process::{Child, Command, Stdio};
 
-    use updraft_tests::process::{start, until};
+    use updraft_test_support::{start, until};
 
     /// A release with a program that waits until it is killed.
     fn releases() -> tempfile::TempDir {

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    use updraft_tests::process::{start, until};
+    use updraft_test_support::{start, until};
 
     const VARIABLE: &str = "TEST_DIRECTORY";
 

@@ -33,9 +33,9 @@ fn root() -> RoleName {
 fn a_role_is_signed_by_its_keys_whatever_their_files_are_called() {
     let (_directory, keys) = keys();
     let (a, b) = (keys.generate("alice", None).expect("made"), keys.generate("root", None).expect("made"));
-    let found = keys.signers(&root(), &signers(1, &[&a])).expect("here");
+    let found = keys.unlock(&root(), &signers(1, &[&a])).expect("here");
     assert_eq!(found.iter().map(SigningKey::public).collect::<Vec<_>>(), [a.public()]);
-    let exactly = keys.signers(&root(), &signers(1, &[&a, &b])).expect("here");
+    let exactly = keys.unlock(&root(), &signers(1, &[&a, &b])).expect("here");
     assert_eq!(exactly.len(), 1, "a head takes exactly threshold many signatures");
 }
 
@@ -44,7 +44,7 @@ fn too_few_keys_are_named_with_what_to_do() {
     let (_directory, keys) = keys();
     let here = keys.generate("alice", None).expect("made");
     let away = SigningKey::from_seed([1; 32]);
-    let error = keys.signers(&root(), &signers(2, &[&here, &away])).expect_err("one is away").to_string();
+    let error = keys.unlock(&root(), &signers(2, &[&here, &away])).expect_err("one is away").to_string();
     for part in ["root", "2 of 2 keys", "alice", &short_id(&here.public().id()), &short_id(&away.public().id())] {
         assert!(error.contains(part), "{part}: {error}");
     }
@@ -74,13 +74,13 @@ fn an_encrypted_key_is_listed_without_its_passphrase_and_opened_with_it() {
     assert_eq!(entry.id(), Some(key.public().id()));
     let authorised = signers(1, &[&key]);
     assert!(!keys.can_sign(&authorised));
-    let error = keys.signers(&root(), &authorised).expect_err("nobody can be asked");
+    let error = keys.unlock(&root(), &authorised).expect_err("nobody can be asked");
     assert!(matches!(error, KeysError::Locked { .. }), "{error}");
     let right = keys.clone().with_passphrases(Arc::new(FixedPassphrase("swordfish")));
     assert!(right.can_sign(&authorised));
-    assert_eq!(right.signers(&root(), &authorised).expect("opened").len(), 1);
+    assert_eq!(right.unlock(&root(), &authorised).expect("opened").len(), 1);
     let wrong = keys.with_passphrases(Arc::new(FixedPassphrase("sword")));
-    let error = wrong.signers(&root(), &authorised).expect_err("a wrong passphrase");
+    let error = wrong.unlock(&root(), &authorised).expect_err("a wrong passphrase");
     assert!(error.to_string().contains("passphrase is wrong"), "{error}");
 }
 
@@ -89,7 +89,7 @@ fn unencrypted_keys_are_preferred() {
     let (_directory, keys) = keys();
     let locked = keys.generate("a", Some(&secret("x"))).expect("made");
     let plain = keys.generate("b", None).expect("made");
-    let found = keys.signers(&root(), &signers(1, &[&locked, &plain])).expect("one opens");
+    let found = keys.unlock(&root(), &signers(1, &[&locked, &plain])).expect("one opens");
     assert_eq!(found[0].public(), plain.public());
 }
 
@@ -100,9 +100,9 @@ fn a_mismatched_public_file_is_detected() {
     let other = SigningKey::from_seed([1; 32]);
     fs::write(keys.public_path("root"), key_file::encode_public(&other.public())).expect("written");
     let keys = keys.with_passphrases(Arc::new(FixedPassphrase("x")));
-    let error = keys.signers(&root(), &signers(1, &[&other])).expect_err("another key");
+    let error = keys.unlock(&root(), &signers(1, &[&other])).expect_err("another key");
     assert!(matches!(error, KeysError::Mismatch(_)), "{error}");
-    assert!(keys.signers(&root(), &signers(1, &[&key])).is_err(), "under its own id it is not known");
+    assert!(keys.unlock(&root(), &signers(1, &[&key])).is_err(), "under its own id it is not known");
 }
 
 #[test]

@@ -2,8 +2,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use updraft_protocol::peer::PeerId;
-use updraft_tests::cluster::{until_found, until_free};
-use updraft_tests::object_store::{FakeObjectStore, give_credentials};
+use updraft_test_support::object_store::{FakeObjectStore, give_credentials};
+use updraft_test_support::{until_found, until_free};
 
 use super::*;
 use crate::config::{NodeConfig, NodeRole};

@@ -14,10 +14,11 @@ use crate::control::views::Schema;
 use crate::doctor::{self, FindingList, Severity};
 use crate::engine::io::{EventKind, NodeEvent};
 use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::publish::draft::DraftError;
+use crate::engine::publish::draft::is_online;
 use crate::platform::access;
 use crate::publisher::ceremony::{self, ChangeError};
-use crate::publisher::draft::DraftError;
-use crate::publisher::keys::{KeyStore, is_online};
+use crate::publisher::keys::KeyStore;
 use crate::runtime::startup::open::wall_clock;
 
 /// Warnings about a seed's keys and metadata, for `status`.
@@ -108,7 +109,7 @@ pub(crate) fn sign(
 
 #[cfg(test)]
 mod tests {
-    use updraft_tests::repository::TestRepository;
+    use updraft_simulation::repository::TestRepository;
 
     use super::*;
     use crate::publisher::ceremony::TrustChange;

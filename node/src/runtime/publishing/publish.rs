@@ -42,11 +42,12 @@ use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::patch_bases::patch_bases;
 use crate::engine::publish::policy::rollout_text;
 use crate::engine::publish::push_rule::RuleError;
+use crate::engine::publish::pushed::PreparedPatch;
+use crate::engine::publish::pushed::{self, NewRelease};
 use crate::engine::publish::retire::retirable;
 use crate::publisher::keys::KeyStore;
 use crate::publisher::publisher_keys::PublisherKeys;
-use crate::publisher::pushed::{self, NewRelease};
-use crate::publisher::{self, PreparedPatch, PreparedRelease, PublishError};
+use crate::publisher::{self, PreparedRelease, PublishError};
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure};
 use crate::runtime::api::views::fetching as fetching_progress;
@@ -89,7 +90,9 @@ pub(crate) fn check(
     let role = RoleName::releases(&request.product);
     match view.trusted.signers(&role) {
         _ if request.dry_run => Ok(()),
-        Some(signers) => keys.require(&role, &signers).map_err(|cause| push_error(&cause.into(), keys)),
+        Some(signers) => {
+            keys.require(&role, &signers).map_err(|cause| push_error(&pushed::PushError::Keys(cause.into()), keys))
+        }
         None => publisher::check_new_product(&request.product, view, node_keys).map_err(|cause| publish_error(&cause)),
     }
 }

@@ -28,8 +28,9 @@ use crate::engine::io::{Effect, EventKind, Input, NodeEvent, SaveItem, StoreEffe
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::metadata::memory::MetadataMemory;
 use crate::engine::publish::push_rule::product_of;
+use crate::engine::publish::signed::SignedMetadata;
 use crate::publisher::keys::KeyStore;
-use crate::publisher::{self, SignedMetadata};
+use crate::publisher::{self};
 use crate::runtime::event_loop::{EventLoop, NodeStopping};
 use crate::runtime::failover::FailoverError;
 use crate::runtime::startup::open::wall_clock;

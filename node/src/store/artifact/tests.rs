@@ -3,7 +3,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use updraft_protocol::manifest::ManifestBuilder;
-use updraft_tests::process::{DEADLINE, until};
+use updraft_test_support::{DEADLINE, until};
 
 use super::*;
 use crate::store::Store;

@@ -9,7 +9,7 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_tests::crash::fault::{SmallDisk, fill};
+use updraft_test_support::small_disk::{SmallDisk, fill};
 
 use crate::engine::install::{Builds, SubscriptionSpec};
 use crate::engine::io::{

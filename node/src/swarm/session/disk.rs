@@ -161,7 +161,7 @@ mod tests {
     use updraft_protocol::digest::Digest;
     use updraft_protocol::limits::LEAF_BYTES;
     use updraft_protocol::peer::PeerId;
-    use updraft_tests::process::DEADLINE;
+    use updraft_test_support::DEADLINE;
 
     use super::*;
     use crate::engine::io::BlockOutcome;

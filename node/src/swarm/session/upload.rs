@@ -251,7 +251,7 @@ mod tests {
         let idle: Vec<DuplexStream> = (0..64).map(|number| send(&mut sessions, &common, number, 4)).collect();
         tokio::time::sleep(Duration::from_millis(200)).await;
         let stream = send(&mut sessions, &common, 64, 4);
-        timeout(updraft_tests::process::DEADLINE, receive(stream, 4)).await.expect("no other upload delays it");
+        timeout(updraft_test_support::DEADLINE, receive(stream, 4)).await.expect("no other upload delays it");
         drop(idle);
     }
 

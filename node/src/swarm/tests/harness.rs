@@ -20,7 +20,7 @@ use updraft_protocol::members::{Credential, Door, Grant, Holder, Register, Stand
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
-use updraft_tests::process::DEADLINE;
+use updraft_test_support::DEADLINE;
 
 use crate::common::lock::lock;
 use crate::engine::io::{BlockOutcome, SwarmEffect, SwarmInput};

@@ -2,7 +2,7 @@
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::transfer::ControlMessage;
-use updraft_tests::relay::TcpRelay;
+use updraft_test_support::relay::TcpRelay;
 
 use super::harness::{ARTIFACT, QUIC, SwarmNode, TCP, block, connect};
 use crate::common::lock::lock;

@@ -1,8 +1,8 @@
 //! Keys and grants that are replaced while the fleet runs, and machines that were away then.
 
 use updraft_protocol::members::{DEFAULT_TICKET, Grant, Holder};
-use updraft_tests::repository::TestRepository;
-use updraft_tests::virtual_network::VirtualNetwork;
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::virtual_network::VirtualNetwork;
 
 use super::{are_connected, fleet, machine, ticket};
 

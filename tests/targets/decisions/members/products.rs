@@ -1,7 +1,7 @@
 //! A machine whose ticket names products gets nothing of others.
 
-use updraft::engine::Engine;
-use updraft::engine::io::{Effect, Input, Now, SwarmEffect, SwarmInput};
+use updraft_engine::Engine;
+use updraft_engine::io::{Effect, Input, Now, SwarmEffect, SwarmInput};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::LEAF_BYTES;
@@ -10,9 +10,9 @@ use updraft_protocol::meta::{MetaFile, MetaRequest};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
-use updraft_tests::disk::config;
-use updraft_tests::repository::members::{member, member_with, terms};
-use updraft_tests::repository::{TestRepository, release};
+use updraft_simulation::disk::config;
+use updraft_simulation::repository::members::{member, member_with, terms};
+use updraft_simulation::repository::{TestRepository, release};
 
 use super::{are_connected, fleet};
 

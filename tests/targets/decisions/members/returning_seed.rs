@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use updraft::engine::io::{Effect, Input, Now, SavedState, SwarmEffect, SwarmInput};
-use updraft::engine::{Engine, EngineConfig, SigningReadiness};
+use updraft_engine::io::{Effect, Input, Now, SavedState, SwarmEffect, SwarmInput};
+use updraft_engine::{Engine, EngineConfig, SigningReadiness};
 use updraft_protocol::members::{DEFAULT_TICKET, Door, Member, Revocation, Revoked, Terms};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
-use updraft_tests::disk::config;
-use updraft_tests::repository::TestRepository;
-use updraft_tests::repository::members::{member, terms};
-use updraft_tests::virtual_network::VirtualNetwork;
+use updraft_simulation::disk::config;
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::{member, terms};
+use updraft_simulation::virtual_network::VirtualNetwork;
 
 use super::{are_connected, fleet, ticket};
 

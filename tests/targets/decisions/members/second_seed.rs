@@ -1,14 +1,14 @@
 //! Two seeds run with the same keys: their operators hear of it before one of them signs.
 
-use updraft::engine::io::{Effect, Input, Now, SwarmEffect, SwarmInput};
-use updraft::engine::{Engine, EngineConfig};
+use updraft_engine::io::{Effect, Input, Now, SwarmEffect, SwarmInput};
+use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::members::Member;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
-use updraft_tests::disk::config;
-use updraft_tests::repository::TestRepository;
-use updraft_tests::repository::members::member;
+use updraft_simulation::disk::config;
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::member;
 
 const SEED: u8 = 1;
 const MACHINE: u8 = 2;

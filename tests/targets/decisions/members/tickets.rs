@@ -1,9 +1,9 @@
 //! Tickets that are closed, alone or with the machines that came with them.
 
-use updraft::engine::io::EventKind;
+use updraft_engine::io::EventKind;
 use updraft_protocol::members::{DEFAULT_TICKET, Terms};
-use updraft_tests::repository::members::terms;
-use updraft_tests::virtual_network::VirtualNetwork;
+use updraft_simulation::repository::members::terms;
+use updraft_simulation::virtual_network::VirtualNetwork;
 
 use super::{are_connected, fleet, machine, ticket};
 

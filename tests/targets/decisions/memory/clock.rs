@@ -1,9 +1,9 @@
 //! Clocks that are wrong, and metadata that expires.
 
-use updraft::engine::SigningReadiness;
-use updraft::engine::install::gates::{GateName, Verdict};
-use updraft::engine::io::{Effect, EventKind, Input, OperatorCommand, SwarmEffect};
-use updraft::engine::metadata::clock::{ClockState, MAX_AHEAD_S};
+use updraft_engine::SigningReadiness;
+use updraft_engine::install::gates::{GateName, Verdict};
+use updraft_engine::io::{Effect, EventKind, Input, OperatorCommand, SwarmEffect};
+use updraft_engine::metadata::clock::{ClockState, MAX_AHEAD_S};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::rollout::{ChannelPolicy, PercentStage, Rollout};
 use updraft_protocol::time::UtcTime;

@@ -1,6 +1,6 @@
 //! A joining node trusts only its ticket.
 
-use updraft::engine::io::{Effect, MembershipRecord, SwarmEffect, SwarmInput};
+use updraft_engine::io::{Effect, MembershipRecord, SwarmEffect, SwarmInput};
 use updraft_protocol::members::Member;
 use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::ticket::Ticket;

@@ -1,6 +1,6 @@
 //! Tests of the limits on neighbours, and of the faults that end a session or cause a ban.
 
-use updraft::engine::io::{Effect, EventKind, OperatorCommand, StoreEffect, SwarmEffect, SwarmInput};
+use updraft_engine::io::{Effect, EventKind, OperatorCommand, StoreEffect, SwarmEffect, SwarmInput};
 use updraft_protocol::head::Head;
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::transfer::ControlMessage;
@@ -25,7 +25,7 @@ fn a_forged_head_bans_its_sender_for_good_reason_across_restarts() {
     machine.swarm(SwarmInput::Discovered {
         peer: peer(1),
         addresses: vec!["/ip4/192.0.2.1/tcp/1".to_owned()],
-        source: updraft::engine::io::DiscoverySource::Mdns,
+        source: updraft_engine::io::DiscoverySource::Mdns,
     });
     machine.tick_at(at(10));
     assert_eq!(machine.sent(|effect| matches!(effect, SwarmEffect::Dial { .. })), 0, "never dialled");

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use semver::Version;
-use updraft::engine::install::gates::{Decision, Facts, Verdict, plan};
-use updraft::engine::metadata::catalog::CatalogView;
+use updraft_engine::install::gates::{Decision, Facts, Verdict, plan};
+use updraft_engine::metadata::catalog::CatalogView;
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::rollout::{ChannelPolicy, PercentStage, Rollout};

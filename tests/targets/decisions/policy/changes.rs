@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use semver::Version;
-use updraft::engine::install::gates::Verdict;
-use updraft::engine::publish::policy::{Change, Setting, Settings, apply};
-use updraft::engine::publish::push_rule::check_version;
-use updraft::engine::publish::retire::retirable;
+use updraft_engine::install::gates::Verdict;
+use updraft_engine::publish::policy::{Change, Setting, Settings, apply};
+use updraft_engine::publish::push_rule::check_version;
+use updraft_engine::publish::retire::retirable;
 use updraft_protocol::names::{Channel, Product, ReleaseId};
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::{Assignee, ChannelPolicy, HaltThreshold};

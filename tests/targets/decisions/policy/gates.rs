@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use updraft::engine::install::gates::{Asked, Decision, Facts, GateName, NotYet, Verdict, plan};
-use updraft::engine::install::maintenance::OwnWindows;
-use updraft::engine::{Engine, UpdateClient};
+use updraft_engine::install::gates::{Asked, Decision, Facts, GateName, NotYet, Verdict, plan};
+use updraft_engine::install::maintenance::OwnWindows;
+use updraft_engine::{Engine, UpdateClient};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::EvidenceSummary;
 use updraft_protocol::limits::MAX_OUTCOME_TEXT_BYTES;
@@ -32,8 +32,8 @@ fn a_product_has_its_own_releases_and_none_of_its_neighbours_in_the_list() {
 
 #[test]
 fn a_hold_and_a_full_disk_block_a_release_until_they_are_gone() {
-    use updraft::engine::install::Holds;
-    use updraft::engine::install::Retry;
+    use updraft_engine::install::Holds;
+    use updraft_engine::install::Retry;
 
     let (product, channel, platform) = (app(), Channel::stable(), Platform::any());
     let (installed, windows) = (version("1.0.0"), OwnWindows::default());

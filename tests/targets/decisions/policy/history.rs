@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use updraft::engine::install::gates::Verdict;
-use updraft::engine::publish::policy::{Change, Setting, Settings, apply};
-use updraft::engine::publish::push_rule::check_version;
+use updraft_engine::install::gates::Verdict;
+use updraft_engine::publish::policy::{Change, Setting, Settings, apply};
+use updraft_engine::publish::push_rule::check_version;
 use updraft_protocol::names::{Channel, ReleaseId};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use updraft::engine::install::Recovered;
-use updraft::engine::io::{
+use updraft_engine::install::Recovered;
+use updraft_engine::io::{
     ActivationSettings, DeviceInput, DeviceKey, DeviceReport, Effect, EventKind, HealthPolicy, HealthProbe, Input,
     InstallDirection, InstallEffect, InstallResponse, InstallState, InstalledRelease, JournalEntry, LiveSettings, Now,
     OperatorCommand, SavedState, StoreEffect, SwarmEffect, SwarmInput,
 };
-use updraft::engine::{Engine, EngineConfig};
+use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{Member, Terms};
@@ -17,9 +17,9 @@ use updraft_protocol::node_status::{Label, NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{ControlMessage, Hello};
-use updraft_tests::disk::{config, subscription};
-use updraft_tests::repository::TestRepository;
-use updraft_tests::repository::members::{member, member_with, terms};
+use updraft_simulation::disk::{config, subscription};
+use updraft_simulation::repository::TestRepository;
+use updraft_simulation::repository::members::{member, member_with, terms};
 
 use super::*;
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use semver::Version;
-use updraft::engine::fleet::halt::CountedBuilds;
-use updraft::engine::install::gates::{GateName, Verdict};
-use updraft::engine::publish::retire::retirable;
+use updraft_engine::fleet::halt::CountedBuilds;
+use updraft_engine::install::gates::{GateName, Verdict};
+use updraft_engine::publish::retire::retirable;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;
 use updraft_protocol::rollout::{ChannelPolicy, PercentStage, Rollout};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use updraft::engine::io::{FailureCause, Input, OperatorCommand, SavedState, StepFailure, SwarmInput};
-use updraft::pushed;
+use updraft_engine::io::{FailureCause, Input, OperatorCommand, SavedState, StepFailure, SwarmInput};
+use updraft_engine::publish::pushed;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
@@ -14,8 +14,8 @@ use updraft_protocol::patch::Patch;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::PushResponse;
 use updraft_protocol::transfer::ControlMessage;
-use updraft_tests::repository::TestKeys;
-use updraft_tests::repository::members::member;
+use updraft_simulation::repository::TestKeys;
+use updraft_simulation::repository::members::member;
 
 use super::{PushSeed, is_refused, key, peer, product, release};
 use crate::patches::machine;

@@ -1,12 +1,12 @@
 //! Pushes that a seed refuses, whoever makes them.
 
-use updraft::engine::io::{Input, SavedState};
+use updraft_engine::io::{Input, SavedState};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::members::Member;
 use updraft_protocol::push::{PushRequest, PushResponse, PushStage};
 use updraft_protocol::tuf::TargetInfo;
-use updraft_tests::repository::members::member_with;
+use updraft_simulation::repository::members::member_with;
 
 use super::{PushSeed, is_refused, key, only, peer, release, start};
 

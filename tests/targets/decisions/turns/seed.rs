@@ -1,8 +1,8 @@
 //! Tests of a seed's responses to turn requests.
 
 use semver::Version;
-use updraft::engine::Engine;
-use updraft::engine::io::{Effect, Input, Now, SavedState, StoreEffect, SwarmEffect, SwarmInput};
+use updraft_engine::Engine;
+use updraft_engine::io::{Effect, Input, Now, SavedState, StoreEffect, SwarmEffect, SwarmInput};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::{NodeStatus, ProductRecord};
@@ -11,8 +11,8 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
-use updraft_tests::disk::config;
-use updraft_tests::repository::members::member;
+use updraft_simulation::disk::config;
+use updraft_simulation::repository::members::member;
 
 use super::*;
 

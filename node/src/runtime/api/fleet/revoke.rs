@@ -18,7 +18,6 @@ use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode};
 use crate::control::results::{ClosedTicket, RevokeView, RevokedMachine};
 use crate::control::views::Schema;
 use crate::engine::peers::peer_of;
-use crate::publisher::draft::KeySource as _;
 use crate::publisher::keys::KeysError;
 use crate::publisher::publisher_keys::PublisherKeys;
 use crate::runtime::Runtime;
@@ -121,7 +120,7 @@ impl Plan {
 fn members_key(keys: &PublisherKeys, trusted: &TrustedMetadata) -> Result<SigningKey, ErrorBody> {
     let role = RoleName::members();
     let signers = trusted.signers(&role).ok_or_else(unverified)?;
-    let found = keys.signers(&role, &signers).map_err(|cause| match cause {
+    let found = keys.unlock(&role, &signers).map_err(|cause| match cause {
         KeysError::Missing { .. } => failure(format!("no key in {} may shut anybody out", keys.path().display())),
         cause => failure(cause),
     });

@@ -8,7 +8,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::ManifestBuilder;
 use updraft_protocol::names::{Channel, ReleaseId};
 use updraft_protocol::release::{ArtifactFormat, ManifestRef, ReleaseContent, ReleaseNotes};
-use updraft_tests::process::DEADLINE;
+use updraft_test_support::DEADLINE;
 
 use super::*;
 use crate::engine::io::{AttemptOutcome, EventKind, InstallDirection, InstallState, InstalledRelease};

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use updraft::engine::io::BlockOutcome;
-use updraft::engine::transfer::fetch::PieceScheduler;
+use updraft_engine::io::BlockOutcome;
+use updraft_engine::transfer::fetch::PieceScheduler;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::{Manifest, ManifestBuilder};

@@ -1,8 +1,8 @@
 //! Installs that take their time, may fail, and are continued after a restart.
 
 use semver::Version;
-use updraft::engine::install::{Recovered, Subscription, SubscriptionSpec};
-use updraft::engine::io::{
+use updraft_engine::install::{Recovered, Subscription, SubscriptionSpec};
+use updraft_engine::io::{
     ActivationSettings, AttemptOutcome, HealthPolicy, HealthProbe, Input, InstallEffect, InstallResponse, JournalEntry,
     LiveSettings,
 };

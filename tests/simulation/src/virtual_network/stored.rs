@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use rand::RngExt as _;
 use semver::Version;
-use updraft::engine::install::{Recovered, SubscriptionSpec};
-use updraft::engine::io::{
+use updraft_engine::install::{Recovered, SubscriptionSpec};
+use updraft_engine::io::{
     ActivationSettings, Effect, Input, MembershipRecord, NodeRecord, Now, SaveItem, SavedState, StoreEffect, TurnRecord,
 };
-use updraft::engine::{Engine, EngineConfig};
+use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::peer::PeerId;

@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, Method, Response, StatusCode, Uri, header};
 use updraft_protocol::digest::Digest;
 
 pub use self::seaweedfs::{IP, SeaweedFs, ports};
-use crate::process::write;
+use crate::write;
 
 mod seaweedfs;
 

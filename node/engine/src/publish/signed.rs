@@ -1,9 +1,9 @@
 //! A signed metadata set, as it is stored and announced.
 
+use std::collections::BTreeMap;
+
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::tuf::TrustedMetadata;
-
-use crate::store::SignedSet;
 
 /// A newly signed, consistent metadata set, with every file that is new.
 #[derive(Debug, Clone)]
@@ -18,12 +18,12 @@ pub struct SignedMetadata {
 
 impl SignedMetadata {
     /// The version of the timestamp, by which people know the set.
-    pub(crate) fn version(&self) -> Option<u64> {
+    pub fn version(&self) -> Option<u64> {
         self.trusted.timestamp().map(|timestamp| timestamp.version)
     }
 
-    /// All files of the set, including the unchanged ones.
-    pub(crate) fn full_set(&self) -> SignedSet {
+    /// All files of the set, by file name, including the unchanged ones.
+    pub fn full_set(&self) -> BTreeMap<String, String> {
         let trusted = &self.trusted;
         let roles = trusted.loaded_roles().filter_map(|name| Some((name, trusted.role(name)?)));
         let mut files: Vec<(String, &[u8])> =

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use updraft::engine::io::{Effect, Input, NodeEvent, Now, SaveItem, StoreEffect, SwarmEffect, SwarmInput};
-use updraft::engine::{Engine, EngineConfig};
+use updraft_engine::io::{Effect, Input, NodeEvent, Now, SaveItem, StoreEffect, SwarmEffect, SwarmInput};
+use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;

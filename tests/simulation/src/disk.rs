@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use updraft::engine::install::{Builds, SubscriptionSpec};
-use updraft::engine::io::{Effect, LiveSettings, MembershipRecord, Now};
-use updraft::engine::metadata::memory::MetadataMemory;
-use updraft::engine::{Engine, EngineConfig, RestoredState};
+use updraft_engine::install::{Builds, SubscriptionSpec};
+use updraft_engine::io::{Effect, LiveSettings, MembershipRecord, Now};
+use updraft_engine::metadata::memory::MetadataMemory;
+use updraft_engine::{Engine, EngineConfig, RestoredState};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{DEFAULT_TICKET, Grant, Holder, Standing};
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::tuf::RoleName;
 
-use crate::cluster::product;
+use crate::product;
 use crate::repository::members::terms;
 use crate::repository::{TestKeys, TestRepository};
 

@@ -1,6 +1,6 @@
 //! Admission: the policies of both nodes decide whether a session begins, as in the network shell.
 
-use updraft::engine::io::{DiscoverySource, Input, SwarmInput};
+use updraft_engine::io::{DiscoverySource, Input, SwarmInput};
 use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::members::{Door, Grant, Holder, Member, Refusal};
 use updraft_protocol::peer::PeerId;

@@ -18,16 +18,15 @@ use updraft_protocol::tuf::{
     TargetInfo, Targets, Timestamp, TopRole, TrustedMetadata, TufError, Verified, sign_role,
 };
 
-use super::keys::{KeysError, is_online};
 use super::signed::SignedMetadata;
-use crate::engine::metadata::catalog::{CatalogView, reuse_roles};
+use crate::metadata::catalog::{CatalogView, reuse_roles};
 
 const DAY_S: i64 = 86_400;
 
 /// Days that a new root is valid.
-pub(crate) const ROOT_DAYS: i64 = 365;
+pub const ROOT_DAYS: i64 = 365;
 /// Days that new metadata of an offline targets role is valid.
-pub(crate) const TARGETS_DAYS: i64 = 365;
+pub const TARGETS_DAYS: i64 = 365;
 /// Days that new metadata of an online delegated role is valid.
 const ONLINE_DAYS: i64 = 30;
 /// An online role is signed again when fewer days than this are left.
@@ -43,7 +42,7 @@ pub enum DraftError {
     #[error("the release breaks a limit: {0}")]
     Limit(String),
     #[error(transparent)]
-    Keys(#[from] KeysError),
+    Keys(#[from] KeyError),
     #[error("what was signed does not verify ({0}): the keys on this machine are not this repository's")]
     WrongKeys(TufError),
     /// Trusted metadata has expired, and its replacement is not signed here.
@@ -69,11 +68,19 @@ pub enum DraftError {
     Full,
 }
 
+/// Whether a running seed signs `role` by itself. The keys of all other roles belong elsewhere.
+pub fn is_online(role: &RoleName) -> bool {
+    matches!(role.as_str(), "snapshot" | "timestamp" | "channels" | "members")
+}
+
+/// The reason why a [`KeySource`] has no keys. The engine only passes it on.
+pub type KeyError = Box<dyn std::error::Error + Send + Sync>;
+
 /// A source of signing keys.
 pub trait KeySource {
     /// Private keys of `role` that `authorised` lists, exactly as many as must sign it: a head may carry
     /// no signature too many.
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError>;
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError>;
 }
 
 /// Signs `metadata` with the keys that may sign `role`.
@@ -88,7 +95,7 @@ fn sign<T: Role>(
 }
 
 /// Makes root 1 for a new repository whose top-level roles have one key each.
-pub(crate) fn first_root(
+pub fn first_root(
     public: &dyn Fn(TopRole) -> PublicKey,
     keys: &dyn KeySource,
     now: UtcTime,
@@ -141,10 +148,10 @@ pub struct MetadataDraft {
 
 impl MetadataDraft {
     /// A draft of a repository that has a root and nothing else. `make_key` makes the keys of the roles of the seed.
-    pub(crate) fn first(
+    pub fn first(
         root: &[u8],
         repository: &Digest,
-        make_key: &dyn Fn(&RoleName) -> Result<PublicKey, KeysError>,
+        make_key: &dyn Fn(&RoleName) -> Result<PublicKey, KeyError>,
         now: UtcTime,
     ) -> Result<Self, DraftError> {
         let trusted = TrustedMetadata::from_first_root(root, repository).map_err(DraftError::WrongKeys)?;
@@ -177,7 +184,7 @@ impl MetadataDraft {
     }
 
     /// Adopts metadata that key holders signed elsewhere, and signs the online roles again whose keys it changed.
-    pub(crate) fn adopt(&mut self, finished: FinishedCeremony) -> Result<(), DraftError> {
+    pub fn adopt(&mut self, finished: FinishedCeremony) -> Result<(), DraftError> {
         if let Some((version, bytes)) = finished.root {
             self.trusted.update_root(&bytes).map_err(DraftError::WrongKeys)?;
             self.root = Some((version, bytes));
@@ -201,7 +208,7 @@ impl MetadataDraft {
     }
 
     /// The next version of a role, to be changed. It expires after so many days.
-    pub(crate) fn edit(&mut self, role: &RoleName, days: i64) -> &mut Targets {
+    pub fn edit(&mut self, role: &RoleName, days: i64) -> &mut Targets {
         let expires = self.now.plus_days(days);
         let may_restart = self.may_restart_versions();
         let current = self.base.role(role);
@@ -219,30 +226,30 @@ impl MetadataDraft {
     }
 
     /// Delegates a product's releases to `key`.
-    pub(crate) fn delegate(&mut self, product: &Product, key: &PublicKey) {
+    pub fn delegate(&mut self, product: &Product, key: &PublicKey) {
         let targets = self.edit(&RoleName::targets(), TARGETS_DAYS);
         let delegations = targets.delegations.take().unwrap_or_default();
         targets.delegations = Some(delegations.with_role(releases_delegation(product), 1, std::slice::from_ref(key)));
     }
 
     /// Delegates a product's releases to `key`, and adds the first version of its role.
-    pub(crate) fn add_product(&mut self, product: &Product, key: &PublicKey) {
+    pub fn add_product(&mut self, product: &Product, key: &PublicKey) {
         self.delegate(product, key);
         self.edit(&RoleName::releases(product), TARGETS_DAYS);
     }
 
     /// Raises a product's security floor.
-    pub(crate) fn raise_floor(&mut self, product: &Product, floor: &semver::Version) {
+    pub fn raise_floor(&mut self, product: &Product, floor: &semver::Version) {
         self.edit(&RoleName::targets(), TARGETS_DAYS).security_floor.insert(product.clone(), floor.clone());
     }
 
     /// Sets whether everybody may fetch, without a ticket.
-    pub(crate) fn admit_guests(&mut self, admits: bool) {
+    pub fn admit_guests(&mut self, admits: bool) {
         self.edit(&RoleName::members(), ONLINE_DAYS).admits_guests = admits;
     }
 
     /// Adopts the next version of a role that was signed elsewhere, byte for byte.
-    pub(crate) fn adopt_role(&mut self, role: &Verified<Targets>) {
+    pub fn adopt_role(&mut self, role: &Verified<Targets>) {
         self.adopted.insert(role.role_name().clone(), role.clone());
     }
 
@@ -279,7 +286,7 @@ impl MetadataDraft {
     }
 
     /// The keys that may sign `role` once this draft is in effect.
-    pub(crate) fn signers(&self, role: &RoleName) -> Result<RoleSigners, DraftError> {
+    pub fn signers(&self, role: &RoleName) -> Result<RoleSigners, DraftError> {
         let top = RoleName::targets();
         let adopted = self.adopted.get(&top).map(|targets| &**targets);
         if let Some(top) = TopRole::of(role) {

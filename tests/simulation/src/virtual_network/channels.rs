@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use updraft::engine::io::Input;
-use updraft::engine::metadata::catalog::CatalogView;
-use updraft::engine::publish::policy::{Change, apply};
-use updraft::pushed::{self, NewRelease};
-use updraft::{MetadataDraft, SignedMetadata};
+use updraft_engine::io::Input;
+use updraft_engine::metadata::catalog::CatalogView;
+use updraft_engine::publish::draft::MetadataDraft;
+use updraft_engine::publish::policy::{Change, apply};
+use updraft_engine::publish::pushed::{self, NewRelease};
+use updraft_engine::publish::signed::SignedMetadata;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
@@ -14,8 +15,8 @@ use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Channel;
 
 use super::{StoreModel, VirtualNetwork};
-use crate::cluster::product;
 use crate::piece_store::PieceStore;
+use crate::product;
 use crate::repository::release;
 
 impl VirtualNetwork {

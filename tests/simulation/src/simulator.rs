@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use updraft::engine::io::SwarmEffect;
+use updraft_engine::io::SwarmEffect;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{BlockRange, ControlMessage};

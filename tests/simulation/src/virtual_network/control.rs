@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::RngExt as _;
-use updraft::engine::io::{EventKind, Input, NodeEvent, Now, OperatorCommand};
-use updraft::engine::{Engine, EngineConfig, SigningReadiness};
+use updraft_engine::io::{EventKind, Input, NodeEvent, Now, OperatorCommand};
+use updraft_engine::{Engine, EngineConfig, SigningReadiness};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::ticket::Ticket;
 use updraft_protocol::time::UtcTime;

@@ -1,6 +1,6 @@
 //! Machines that install what the seed assigns to them.
 
-use updraft::engine::install::{Builds, Recovered, SubscriptionSpec};
+use updraft_engine::install::{Builds, Recovered, SubscriptionSpec};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Labels;
 

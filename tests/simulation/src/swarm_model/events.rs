@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use rand::RngExt as _;
-use updraft::engine::io::addresses::is_near;
-use updraft::engine::io::{BlockOutcome, SwarmEffect};
-use updraft::engine::transfer::fetch::{FetchEvent, FetchOutcome};
+use updraft_engine::io::addresses::is_near;
+use updraft_engine::io::{BlockOutcome, SwarmEffect};
+use updraft_engine::transfer::fetch::{FetchEvent, FetchOutcome};
 use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
 use super::{HostBehaviour, ModelEvent, SwarmModel, index};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use updraft::engine::metadata::catalog::CatalogView;
-use updraft::{KeySource, KeysError, releases_delegation};
+use updraft_engine::metadata::catalog::CatalogView;
+use updraft_engine::publish::draft::{KeyError, KeySource, releases_delegation};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::Head;
 use updraft_protocol::key::SigningKey;
@@ -20,8 +20,8 @@ use updraft_protocol::tuf::{
     TopRole, TrustedMetadata, repository_id, sign_role,
 };
 
-use crate::cluster::product;
 use crate::disk::StoredFiles;
+use crate::product;
 
 pub mod members;
 
@@ -40,7 +40,7 @@ impl TestKeys {
 }
 
 impl KeySource for TestKeys {
-    fn signers(&self, role: &RoleName, _authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
+    fn signers(&self, role: &RoleName, _authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError> {
         Ok(vec![self.key(role)])
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use updraft::engine::io::BlockOutcome;
+use updraft_engine::io::BlockOutcome;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::limits::LEAF_BYTES;
 use updraft_protocol::manifest::Manifest;

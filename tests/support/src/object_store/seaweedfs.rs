@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::process::{start, until, write};
+use crate::{start, until, write};
 
 /// Everybody may read its files, as on a web server.
 const IDENTITIES: &str = r#"{"identities": [

@@ -1,7 +1,7 @@
 //! The interface through which a test drives and observes membership.
 
 use rand::RngExt as _;
-use updraft::engine::io::{Input, MembershipRecord};
+use updraft_engine::io::{Input, MembershipRecord};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{DEFAULT_TICKET, ShutOut, Terms};
 use updraft_protocol::peer::PeerId;

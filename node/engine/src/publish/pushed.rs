@@ -4,9 +4,11 @@
 //! online keys, and [`accept`] uses no other. Neither trusts the other; both apply the same rule.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
+use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::push::{PushRequest, PushedRelease};
@@ -15,14 +17,13 @@ use updraft_protocol::rollout::{ChannelPolicy, InvalidSchedule, RolloutSchedule}
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, Targets, sign_role};
 
-use super::draft::{DraftError, KeySource, MetadataDraft, TARGETS_DAYS};
-use super::keys::KeysError;
-use super::{PreparedPatch, SignedMetadata};
-use crate::engine::io::PushedRole;
-use crate::engine::metadata::catalog::CatalogView;
-use crate::engine::publish::patch_bases::needed_patches;
-use crate::engine::publish::policy::{new_channel, point_to, rollout_of};
-use crate::engine::publish::push_rule::{self, RuleError, ValidatedPush};
+use super::draft::{DraftError, KeyError, KeySource, MetadataDraft, TARGETS_DAYS};
+use super::patch_bases::needed_patches;
+use super::policy::{new_channel, point_to, rollout_of};
+use super::push_rule::{self, RuleError, ValidatedPush};
+use super::signed::SignedMetadata;
+use crate::io::PushedRole;
+use crate::metadata::catalog::CatalogView;
 
 const DAY_S: i64 = 86_400;
 
@@ -34,13 +35,24 @@ pub enum PushError {
     Rule(#[from] RuleError),
     /// The role's keys are not here.
     #[error(transparent)]
-    Keys(#[from] KeysError),
+    Keys(#[from] KeyError),
     /// The set cannot be signed.
     #[error(transparent)]
     Draft(#[from] DraftError),
     /// The rollout cannot begin now.
     #[error("the rollout: {0}")]
     Rollout(#[from] InvalidSchedule),
+}
+
+/// A patch in the store.
+#[derive(Debug, Clone)]
+pub struct PreparedPatch {
+    /// The patch as it will be signed.
+    pub patch: Patch,
+    /// The manifest of the patch.
+    pub manifest: Arc<Manifest>,
+    /// The version that the patch applies to.
+    pub from: Version,
 }
 
 /// A release that is new in the role, and the channel that is to point to it.
@@ -165,14 +177,9 @@ fn pointing_to(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-    use std::sync::Arc;
-
-    use updraft_protocol::names::{Platform, ReleaseId};
     use updraft_protocol::rollout::{PercentStage, Rollout};
 
     use super::*;
-    use crate::publisher::{self, keys::KeyStore};
 
     fn at(seconds: i64) -> UtcTime {
         UtcTime::from_unix(1_800_000_000 + seconds)
@@ -203,58 +210,6 @@ mod tests {
                 assert_eq!(pointing_to(&version, again, before.clone(), at(8 * DAY_S)), Ok(before.clone()));
             }
         }
-    }
-
-    #[test]
-    fn a_push_that_is_repeated_on_the_same_day_has_the_same_bytes() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let (keys, product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
-        let made = publisher::create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
-        let view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
-        let signed = |at| sign(&product, None, &[], &view, &keys, at).expect("signed");
-        let first = signed(at(100));
-        assert_eq!(signed(at(200)).file, first.file);
-        assert_ne!(signed(at(100 + DAY_S)).file, first.file, "it expires later");
-    }
-
-    #[test]
-    fn publishing_renews_what_expires_or_has_expired() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let keys = KeyStore::new(directory.path());
-        let products: [Product; 2] = ["app", "other"].map(|name| name.parse().expect("a name"));
-        let made = publisher::create(&keys, &products, at(0)).expect("made");
-        let view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
-        for (days, renewed) in [(200, 1), (300, 2), (400, 2)] {
-            let now = at(days * DAY_S);
-            let pushed = sign(&products[0], None, &[], &view, &keys, now).expect("signed");
-            let trusted = accept(&pushed.push, &pushed.file, &view, &keys, now).expect("taken").0.trusted;
-            let version = |role: &str| trusted.role(&role.parse().expect("a role name")).map_or(0, |role| role.version);
-            let versions = ["targets", "releases-other", "releases-app"].map(version);
-            assert_eq!((trusted.root().version, versions), (renewed, [renewed, renewed, 2]), "after {days} days");
-        }
-    }
-
-    #[test]
-    fn a_build_that_comes_late_does_not_bring_back_what_was_yanked() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let (keys, product): (_, Product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
-        let made = publisher::create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
-        let mut view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
-        let policy = ChannelPolicy {
-            version: Some(Version::new(1, 1, 0)),
-            yanked: BTreeSet::from([Version::new(1, 2, 0)]),
-            ..ChannelPolicy::default()
-        };
-        view.channels.insert((product.clone(), Channel::stable()), Arc::new(policy));
-        let id = |minor| {
-            let (product, version) = (product.clone(), Version::new(1, minor, 0));
-            ReleaseId { product, version, platform: Platform::any() }
-        };
-        let may_come = |minor| push_rule::check_version(&view, &id(minor), &Channel::stable()).is_ok();
-        assert_eq!([0, 1, 2, 3].map(may_come), [false, true, false, true]);
-        // A repeated publication is refused if the channel does not offer the release.
-        let is_offered = |minor| push_rule::check_offered(&view, &id(minor), &Channel::stable()).is_ok();
-        assert_eq!([0, 1, 2, 3].map(is_offered), [true, true, false, false]);
     }
 
     #[test]
