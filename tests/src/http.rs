@@ -1,6 +1,6 @@
 //! As much of an HTTP/1.1 client as the tests need, so that they need no other.
 
-use std::io::{Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 
 use crate::process::DEADLINE;
@@ -38,7 +38,7 @@ impl TestResponse {
 /// # Panics
 /// If there is no response, or one that breaks its own framing.
 pub fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> TestResponse {
-    send(address, "GET", path, headers, "")
+    send(address, "GET", path, headers, "").unwrap_or_else(|error| panic!("GET {address}{path}: {error}"))
 }
 
 /// `POST path` with a body, and with one more header.
@@ -46,22 +46,27 @@ pub fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> TestResponse 
 /// # Panics
 /// As [`get`].
 pub fn post(address: &str, path: &str, header: (&str, &str), body: &str) -> TestResponse {
-    send(address, "POST", path, &[header, ("Content-Length", &body.len().to_string())], body)
+    let headers = [header, ("Content-Length", &body.len().to_string())];
+    send(address, "POST", path, &headers, body).unwrap_or_else(|error| panic!("POST {address}{path}: {error}"))
 }
 
-fn send(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> TestResponse {
-    let mut stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
-    stream.set_read_timeout(Some(DEADLINE)).expect("a deadline above zero");
+/// Sends one request.
+///
+/// # Errors
+/// If there is no response, or one that breaks its own framing.
+pub fn send(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> io::Result<TestResponse> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(DEADLINE))?;
     let mut request = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
     for (name, value) in headers {
         for part in [name, ": ", value, "\r\n"] {
             request.push_str(part);
         }
     }
-    stream.write_all(format!("{request}\r\n{body}").as_bytes()).expect("sent");
+    stream.write_all(format!("{request}\r\n{body}").as_bytes())?;
     let mut bytes = Vec::new();
-    stream.read_to_end(&mut bytes).expect("an answer within the deadline");
-    parse(&bytes).unwrap_or_else(|| panic!("{path}: no HTTP: {}", String::from_utf8_lossy(&bytes)))
+    stream.read_to_end(&mut bytes)?;
+    parse(&bytes).ok_or_else(|| io::Error::other(format!("no HTTP: {}", String::from_utf8_lossy(&bytes))))
 }
 
 fn parse(bytes: &[u8]) -> Option<TestResponse> {

@@ -26,7 +26,7 @@ fn fetch(url: &str, limit: u64) -> ClientResult<Option<Vec<u8>>> {
             _ => write!(quoted, "%{byte:02X}")?,
         }
     }
-    let answer = http::get(address, &format!("/{quoted}"), &[]);
+    let answer = http::send(address, "GET", &format!("/{quoted}"), &[], "")?;
     match answer.status {
         200 if answer.body.len() as u64 <= limit => Ok(Some(answer.body)),
         403 | 404 => Ok(None),
@@ -176,15 +176,8 @@ fn run() -> ClientResult<()> {
     Ok(())
 }
 
-/// Exits with 0 or 1, as the suite expects it, also after a panic.
-#[expect(clippy::print_stderr, reason = "people who look for the reason of a failure")]
+/// Exits with 0 or 1, as the suite expects. A panic is a bug, and must not pass for a refusal.
+#[expect(clippy::print_stderr, reason = "the suite shows it when a test fails")]
 fn main() -> ExitCode {
-    match std::panic::catch_unwind(run) {
-        Ok(Ok(())) => ExitCode::SUCCESS,
-        Ok(Err(error)) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        }
-        Err(_) => ExitCode::FAILURE,
-    }
+    run().inspect_err(|error| eprintln!("{error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
