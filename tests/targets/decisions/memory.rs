@@ -229,7 +229,7 @@ fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_effect() {
     assert_eq!(view.altered, BTreeSet::from([first.path.clone()]));
     assert_eq!(view.releases.iter().map(|r| r.id.version.clone()).collect::<Vec<_>>(), [version("1.0.0")]);
     assert!(view.release_of(&first.artifact).is_none());
-    assert!(view.refused.iter().any(|refused| refused.contains("immutable")), "{:?}", view.refused);
+    assert!(!view.altered.is_empty() && view.refused.keys().eq(&view.altered), "{:?}", view.refused);
     assert_eq!(machine.decision().verdict, Verdict::Nothing);
     assert!(machine.engine.subscriptions()[0].state == updraft_engine::io::InstallState::Idle);
     assert_eq!(machine.event_count(EventKind::ReleaseAltered), 1);

@@ -134,7 +134,7 @@ impl MetadataMemory {
     /// Removes altered releases from `view`, with the reason, and applies the remembered floors and signing times.
     pub(crate) fn apply(&self, view: &mut CatalogView, altered: BTreeSet<String>) {
         view.releases.retain(|release| !altered.contains(&release.path));
-        view.refused.extend(altered.iter().map(|path| altered_reason(path)));
+        view.refused.extend(altered.iter().map(|path| (path.clone(), ALTERED_REASON.to_owned())));
         view.altered = altered;
         for (product, floor) in &self.floors {
             let effective = view.floors.entry(product.clone()).or_insert_with(|| floor.version.clone());
@@ -151,16 +151,12 @@ impl MetadataMemory {
     }
 }
 
-fn altered_reason(path: &str) -> String {
-    format!(
-        "{path}: it is not the release that was signed under this name before, and releases are immutable; \
-         its publisher's key may be stolen"
-    )
-}
+const ALTERED_REASON: &str = "it is not the release that was signed under this name before, and releases are \
+     immutable; its publisher's key may be stolen";
 
 /// The event for a release that changed after it was signed.
 pub(crate) fn altered_event(path: &str) -> (EventKind, String) {
-    (EventKind::ReleaseAltered, format!("a release is refused: {}", altered_reason(path)))
+    (EventKind::ReleaseAltered, format!("a release is refused: {path}: {ALTERED_REASON}"))
 }
 
 /// The event for metadata that lowers a floor, from: product, remembered floor, floor in the set.

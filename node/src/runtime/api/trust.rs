@@ -75,7 +75,8 @@ pub(crate) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
 
 /// Warnings about signed targets that this node cannot use.
 pub(crate) fn refused_targets(view: &CatalogView) -> impl Iterator<Item = String> {
-    let first = view.refused.iter().take(MAX_WARNED).map(|refused| format!("a signed target is refused: {refused}"));
+    let first = view.refused.iter().take(MAX_WARNED);
+    let first = first.map(|(path, reason)| format!("a signed target is refused: {path}: {reason}"));
     let others = Some(view.refused.len().saturating_sub(MAX_WARNED)).filter(|others| *others > 0);
     first.chain(others.map(|others| format!("{others} more signed targets are refused")))
 }

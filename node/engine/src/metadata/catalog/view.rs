@@ -53,8 +53,8 @@ pub struct CatalogView {
     pub channels: BTreeMap<(Product, Channel), Arc<ChannelPolicy>>,
     /// Channel files as signed, by target path.
     pub channel_files: BTreeMap<String, Arc<Vec<u8>>>,
-    /// Refused targets, each as `path: reason`.
-    pub refused: Vec<String>,
+    /// The reason why each refused target cannot be used, by the target's path.
+    pub refused: BTreeMap<String, String>,
     /// Proof that keys of the repository are compromised. The node does not act on metadata of their roles.
     pub contradictions: Vec<EvidenceSummary>,
     /// Paths of releases that changed after they were first seen. They are left out of `releases`.
@@ -84,7 +84,7 @@ impl CatalogView {
             patches: Vec::new(),
             channels: BTreeMap::new(),
             channel_files: BTreeMap::new(),
-            refused: Vec::new(),
+            refused: BTreeMap::new(),
             contradictions: Vec::new(),
             altered: BTreeSet::new(),
             floors: trusted.role(&RoleName::targets()).map(|top| top.security_floor.clone()).unwrap_or_default(),
@@ -99,7 +99,7 @@ impl CatalogView {
             if path.starts_with("releases/") {
                 match Release::from_target(path, target) {
                     Ok(release) => view.releases.push(Arc::new(release)),
-                    Err(error) => view.refused.push(format!("{path}: {error}")),
+                    Err(error) => _ = view.refused.insert((*path).to_owned(), error.to_string()),
                 }
             } else if let Some(patch) = Patch::from_target(path, target) {
                 view.patches.push(Arc::new(patch));
@@ -108,7 +108,7 @@ impl CatalogView {
                 view.channel_files.insert((*path).to_owned(), bytes.clone());
                 match ChannelPolicy::parse(bytes) {
                     Ok(policy) => _ = view.channels.insert(key, Arc::new(policy)),
-                    Err(error) => view.refused.push(format!("{path}: {error}")),
+                    Err(error) => _ = view.refused.insert((*path).to_owned(), error.to_string()),
                 }
             }
         }
@@ -137,9 +137,8 @@ impl CatalogView {
     /// If this version cannot read the policy. A caller that treated the channel as new would end its pause, and offer
     /// yanked releases again.
     pub(crate) fn policy(&self, product: &Product, channel: &Channel) -> Result<Option<&Arc<ChannelPolicy>>, String> {
-        let start = format!("{}: ", channel.path(product));
-        match self.refused.iter().find(|refused| refused.starts_with(&start)) {
-            Some(refused) => Err(refused.clone()),
+        match self.refused.get_key_value(&channel.path(product)) {
+            Some((path, reason)) => Err(format!("{path}: {reason}")),
             None => Ok(self.channels.get(&(product.clone(), channel.clone()))),
         }
     }
@@ -197,7 +196,7 @@ impl CatalogView {
 
     /// Whether every channel file could be read. A later version of Updraft may have written one.
     pub(crate) fn has_all_channels(&self) -> bool {
-        !self.refused.iter().any(|refused| refused.starts_with(CHANNELS_PREFIX))
+        !self.refused.keys().any(|path| path.starts_with(CHANNELS_PREFIX))
     }
 
     /// Describes the age of the newest metadata from other nodes, if it was ignored as expired.
