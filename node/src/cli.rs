@@ -7,7 +7,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Args, ColorChoice, CommandFactory as _, Parser, Subcommand};
+use clap::{Args, ColorChoice, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use updraft_protocol::tuf::RoleName;
 
 use crate::config::{ConfigLayer, default_data_dir};
@@ -28,6 +28,7 @@ mod failover;
 mod fetch;
 mod fleet;
 mod gc;
+mod help;
 mod history;
 mod init;
 mod install;
@@ -59,7 +60,7 @@ use output::Output;
 
 /// Peer-to-peer distribution of signed software updates, with staged rollouts, atomic installs and automatic rollback.
 #[derive(Debug, Parser)]
-#[command(name = "updraft", version, disable_help_subcommand = true)]
+#[command(name = "updraft", version = crate::VERSION, disable_help_subcommand = true)]
 #[command(
     after_help = "Start with `updraft demo`. Packages for Linux have the documentation in /usr/share/doc/updraft."
 )]
@@ -199,7 +200,7 @@ pub(crate) enum CliCommand {
     #[command(subcommand)]
     Targets(ceremony::CeremonyCommand),
     /// Troubleshoot: check for common problems (on any node, running or not)
-    Doctor,
+    Doctor(doctor::DoctorArgs),
     /// Show or check the configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
@@ -223,7 +224,7 @@ pub fn main() -> std::process::ExitCode {
 
 /// Runs one command line. The first argument is the program's name.
 pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let cli = match Cli::try_parse_from(arguments) {
+    let cli = match description().try_get_matches_from(arguments).and_then(|found| Cli::from_arg_matches(&found)) {
         Ok(cli) => cli,
         Err(error) => {
             // Help and version go to stdout. A failure to print them cannot be reported anywhere.
@@ -293,7 +294,7 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
         CliCommand::Key(command) => key::run(command, &global, output),
         CliCommand::Root(command) => ceremony::run(command, RoleName::root(), &global, output),
         CliCommand::Targets(command) => ceremony::run(command, RoleName::targets(), &global, output),
-        CliCommand::Doctor => doctor::run(&global, output),
+        CliCommand::Doctor(args) => doctor::run(&args, &global, output),
         CliCommand::Config(command) => config::run(command, &global, output),
         CliCommand::Completions(args) => manual::completions(&args, output),
         CliCommand::Man(args) => manual::man(&args, output),
@@ -302,7 +303,7 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
 
 /// Returns clap's description of the whole command line, for completions and the manual.
 pub fn description() -> clap::Command {
-    Cli::command()
+    help::extend(Cli::command())
 }
 
 #[cfg(test)]

@@ -8,4 +8,5 @@ pub(crate) mod connections;
 pub(crate) mod http_client;
 pub(crate) mod lock;
 pub(crate) mod publish_request;
+pub(crate) mod redact;
 pub(crate) mod tasks;

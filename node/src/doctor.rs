@@ -29,6 +29,7 @@ use crate::runtime::startup::inspect;
 use crate::runtime::startup::open::wall_clock;
 
 mod machine;
+pub(crate) mod report;
 
 const DAY_S: i64 = 86_400;
 /// Days of warning before an offline role expires: key holders are people, and need time.
@@ -184,13 +185,13 @@ fn liveness(data_dir: &Path) -> NodeLiveness {
     }
 }
 
+fn load_config(data_dir: &Path, role: NodeRole) -> Result<EffectiveConfig, ConfigError> {
+    config::load(ConfigLayer { data_dir: Some(data_dir.into()), default_role: Some(role), ..ConfigLayer::default() })
+}
+
 impl NodeFacts<'_> {
     fn configuration(&self) -> Result<EffectiveConfig, ConfigError> {
-        config::load(ConfigLayer {
-            data_dir: Some(self.data_dir.to_owned()),
-            default_role: Some(if self.is_seed() { NodeRole::Seed } else { NodeRole::Peer }),
-            ..ConfigLayer::default()
-        })
+        load_config(self.data_dir, if self.is_seed() { NodeRole::Seed } else { NodeRole::Peer })
     }
 
     /// The node's status, if it runs.

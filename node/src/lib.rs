@@ -39,3 +39,6 @@ pub use platform::descriptors;
 pub use runtime::startup::open::{NodeStorage, wall_clock};
 pub use runtime::{RunningNode, start};
 pub use store::state::{StateDb, StateError};
+
+/// The version of the program, and the commit that it was built from.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("UPDRAFT_COMMIT"), ")");

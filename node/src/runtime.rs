@@ -26,6 +26,7 @@ use self::install::journal::PersistResult;
 use self::install::programs::ProgramMonitor;
 use self::monitoring::alarms;
 use self::monitoring::events::EventLog;
+use self::monitoring::trace;
 use self::startup::open::{NodeStorage, wall_clock};
 pub use self::startup::running::RunningNode;
 pub use self::startup::start::start;
@@ -262,7 +263,7 @@ impl Runtime {
     /// Passes an operator's command to the engine. Returns its effects, or the reason for a refusal.
     fn command_effects(&mut self, command: OperatorCommand) -> Result<Vec<Effect>, ErrorBody> {
         let now = self.now();
-        let effects = self.engine.handle(Input::Operator(command), now);
+        let effects = trace::handle(&mut self.engine, Input::Operator(command), now);
         match effects.as_slice() {
             [Effect::Refused(refusal)] => Err(calls::refused(refusal)),
             _ => Ok(effects),
@@ -302,7 +303,7 @@ impl Runtime {
             self.listening.send_modify(|all| all.retain(|one| *one != gone));
         }
         let now = self.now();
-        let effects = self.engine.handle(input, now);
+        let effects = trace::handle(&mut self.engine, input, now);
         self.apply_effects(effects).await;
     }
 

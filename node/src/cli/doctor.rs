@@ -1,14 +1,34 @@
 //! `updraft doctor`: reports a node's current and upcoming problems.
 
 use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use clap::Args;
 
 use super::output::{Painter, Style, printable};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::doctor::{DoctorView, Severity, examine};
+use crate::doctor::{DoctorView, Severity, examine, report};
+use crate::runtime::startup::inspect;
+
+#[derive(Debug, Args)]
+pub(crate) struct DoctorArgs {
+    /// Write what a bug report needs to this file: version, settings, status and recent events, without secrets
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+}
 
 /// Runs all checks. The exit code is an error if any finds a problem.
-pub(crate) fn run(global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view = examine(&global.data_dir()?);
+pub(crate) fn run(args: &DoctorArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+    let data_dir = global.data_dir()?;
+    let view = examine(&data_dir);
+    if let Some(path) = &args.report {
+        let text = format!("{:#}\n", report::collect(&data_dir, inspect::role(&data_dir), &view));
+        std::fs::write(path, text).map_err(|error| CommandError::cannot_write(path, &error))?;
+        output.note(format_args!(
+            "wrote {}; it names machines and addresses: read it before you send it",
+            path.display()
+        ));
+    }
     output.print(&view, render)?;
     let worst = view.findings.iter().map(|finding| finding.level).max();
     Ok(if worst == Some(Severity::Problem) { ExitCode::Error } else { ExitCode::Ok })

@@ -1,5 +1,6 @@
-//! Reports for operators: events, alarms and metrics.
+//! Reports for operators: events, alarms, metrics and the debug log.
 
 pub(super) mod alarms;
 pub(super) mod events;
 pub(super) mod metrics;
+pub(super) mod trace;

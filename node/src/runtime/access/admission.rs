@@ -12,6 +12,7 @@ use crate::engine::io::{Effect, Input};
 use crate::gateway::run_blocking;
 use crate::runtime::Runtime;
 use crate::runtime::api::http_backend::HttpBackend;
+use crate::runtime::monitoring::trace;
 use crate::runtime::startup::open::wall_clock;
 
 impl HttpBackend {
@@ -59,7 +60,7 @@ impl Runtime {
     async fn handle_join(&mut self, peer: PeerId, address: String, member: Member) -> Option<Signed> {
         let now = self.now();
         let (mut due, mut others) = (None, Vec::new());
-        for effect in self.engine.handle(Input::Joined { peer: peer.clone(), address, member }, now) {
+        for effect in trace::handle(&mut self.engine, Input::Joined { peer: peer.clone(), address, member }, now) {
             match effect {
                 // The machine has no session in which the grant could be sent.
                 Effect::Grant { peer: to, grant } if to == peer => due = Some(grant),

@@ -33,6 +33,7 @@ use crate::publisher::keys::KeyStore;
 use crate::publisher::{self};
 use crate::runtime::event_loop::{EventLoop, NodeStopping};
 use crate::runtime::failover::FailoverError;
+use crate::runtime::monitoring::trace;
 use crate::runtime::startup::open::wall_clock;
 use crate::runtime::storage::worker::DiskJob;
 use crate::runtime::{Runtime, TICK};
@@ -173,7 +174,8 @@ impl Runtime {
     ) -> Result<(), SignError> {
         let next = signed.trusted.versions();
         let now = self.now();
-        let mut effects = self.engine.handle(Input::Published { head: signed.head, files: signed.files }, now);
+        let mut effects =
+            trace::handle(&mut self.engine, Input::Published { head: signed.head, files: signed.files }, now);
         for effect in &mut effects {
             if let Effect::Store(StoreEffect::Save(saves)) = effect {
                 saves.retain(|save| match save {

@@ -15,6 +15,7 @@ use crate::engine::{Engine, EngineConfig, RestoredState};
 use crate::platform::mounts::DiskLocation;
 use crate::runtime::AGENT;
 use crate::runtime::install::{assigned, journal};
+use crate::runtime::monitoring::trace;
 use crate::runtime::storage::worker;
 use crate::store::state::{StateDb, StateError};
 
@@ -210,7 +211,7 @@ pub(crate) fn restore(
         damaged: storage.store.damaged(),
         is_copy: storage.is_copy(),
     };
-    effects.extend(engine.handle(Input::Restore(Box::new(before)), now));
+    effects.extend(trace::handle(&mut engine, Input::Restore(Box::new(before)), now));
     Ok((engine, effects))
 }
 
