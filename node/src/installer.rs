@@ -52,7 +52,7 @@ pub enum InstallError {
     /// The file system refused.
     #[error("cannot {action} {}: {}", path.display(), access::explain(path, source))]
     Io { action: &'static str, path: PathBuf, source: io::Error },
-    #[error("{path} has room for {}, and {} are needed; free some space there", bytes(*available), bytes(*needed))]
+    #[error("{path} has {} of free space, and {} are needed; free some space there", bytes(*available), bytes(*needed))]
     NoSpace {
         /// The subscription's directory.
         path: PathBuf,
@@ -62,7 +62,7 @@ pub enum InstallError {
         needed: u64,
     },
     #[error(
-        "{path} has room for {available} more files, and {needed} are needed, whatever space is free: its file system has too few inodes; remove files there (`df -i` counts them)"
+        "{path} can take {available} more files, and {needed} are needed, whatever space is free: its file system has too few inodes; remove files there (`df -i` counts them)"
     )]
     NoInodes { path: PathBuf, available: u64, needed: u64 },
     /// Directories in `kept/` that belong to another user and should be removed, joined for a command line.

@@ -229,7 +229,7 @@ pub enum Answer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
-    #[error("this machine was shut out of the repository (`updraft revoke`)")]
+    #[error("this machine was revoked (`updraft revoke`)")]
     Revoked,
     #[error("this machine was away for so long that its membership has expired; give it a new ticket")]
     Expired,
@@ -238,7 +238,7 @@ pub enum Refusal {
     #[error("the ticket is for one machine, and another one has used it; ask for a new one")]
     TicketUsed,
     #[error(
-        "the seed has just started, and lets in no new machine before it knows whether tickets were closed meanwhile"
+        "the seed has just started, and admits no new machine before it knows whether tickets were closed meanwhile"
     )]
     NotYet,
     #[error("guests get updates from the seed and from each other")]

@@ -82,7 +82,7 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
     };
     let (gate, reason, opens_at) = match number % 100 {
         1 => ("hold", "inventory week", None),
-        2 if number % 300 == 2 => ("machine", "/opt has room for 12.0 MiB, the release needs 212.4 MiB", None),
+        2 if number % 300 == 2 => ("machine", "/opt has 12.0 MiB of free space, and 212.4 MiB are needed", None),
         5..=9 => ("window", "no maintenance window is open", later(4)),
         10..=57 => ("rollout", "the turn of this machine comes later", later(24)),
         _ => ("", "", None),

@@ -113,7 +113,7 @@ health = { command = ["./check.cmd"], interval = "100ms", probation = "1s" }
 
     Publish-App 1.2.0 3
     Wait-Until 'a release that is not healthy gives way' {
-        (Get-Content "$place\peer-*.log") -match 'went back from 1\.2\.0 to 1\.1\.0'
+        (Get-Content "$place\peer-*.log") -match 'rolled back from 1\.2\.0 to 1\.1\.0'
     }
     if ((Get-Whole) -ne '1.1.0') { throw 'the release before is not back' }
 

@@ -361,7 +361,7 @@ impl Subscription {
             InstallState::Probation => format!("{version} is on probation"),
             InstallState::RollingBack => {
                 let why = goal.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-                format!("going back to {version}{why}")
+                format!("rolling back to {version}{why}")
             }
             _ => format!("switching to {version}"),
         };

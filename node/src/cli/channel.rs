@@ -73,6 +73,7 @@ pub(crate) enum ChannelCommand {
         dry_run: bool,
     },
     /// Roll back all machines to the last known good release, now. The release that they leave is no longer installed
+    #[command(name = "rollback", visible_alias = "back")]
     Back {
         #[command(flatten)]
         changing: ChannelArgs,
@@ -138,7 +139,7 @@ pub(crate) struct SetArgs {
     max_head_age: Option<Setting<u64>>,
     /// Rolling update: at most N machines with this label install at once (max unavailable), across all products, such
     /// as group=web:1; `none` removes the limit
-    #[arg(long, value_name = "KEY=VALUE:N|none", value_parser = parse_groups)]
+    #[arg(long = "max-unavailable", visible_alias = "turns", value_name = "KEY=VALUE:N|none", value_parser = parse_groups)]
     turns: Option<UpdateGroups>,
 }
 

@@ -205,7 +205,7 @@ fn product_cells(product: &FleetProduct, node: &FleetNode) -> Vec<Cell> {
         Cell::new(product.runs.as_ref().map(ToString::to_string).unwrap_or_default()),
         state_cell(*now, *gate),
         Cell::new(opens),
-        Cell::new(unseen.as_ref().or(reason.as_ref()).map_or("", String::as_str)),
+        Cell::reason(unseen.as_ref().or(reason.as_ref()).map_or("", String::as_str)),
     ]
 }
 

@@ -38,7 +38,7 @@ fn render(view: &HistoryView, painter: Painter) -> String {
             Cell::new(row.product.as_ref().map(Product::as_str).unwrap_or_default()),
             Cell::new(row.version.as_ref().map(ToString::to_string).unwrap_or_default()),
             Cell::new(&row.kind).styled(style),
-            Cell::new(&row.text),
+            Cell::reason(&row.text),
         ]);
     }
     table.render(painter)

@@ -274,7 +274,7 @@ fn subscriptions(rows: &[SubscriptionView], painter: Painter) -> String {
             Cell::new(row.offered.as_deref().unwrap_or_default()),
             Cell::new(row.state.to_string()).styled(state_style(row.state)),
             Cell::number(download_progress(row)),
-            Cell::new(state_reason(row)),
+            Cell::reason(&state_reason(row)),
         ]);
     }
     table.render(painter)
@@ -325,7 +325,7 @@ fn gates(row: &SubscriptionView, painter: Painter) -> String {
         table.row(vec![
             Cell::new(format!("  {}", gate.gate)),
             Cell::new(word).styled(style),
-            Cell::new(&gate.reason),
+            Cell::reason(&gate.reason),
             Cell::new(gate.opens_at.map_or_else(String::new, |time| time.to_string())),
         ]);
     }

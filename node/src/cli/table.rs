@@ -1,5 +1,7 @@
 //! Plain tables: aligned columns, no frames, so that `awk` reads them too.
 
+use std::collections::BTreeSet;
+
 use super::output::{Painter, Style, printable};
 
 /// One field of a row.
@@ -7,6 +9,8 @@ use super::output::{Painter, Style, printable};
 pub(crate) struct Cell {
     text: String,
     style: Style,
+    /// Advice that is printed below the table.
+    advice: Option<String>,
     right_aligned: bool,
 }
 
@@ -14,7 +18,17 @@ impl Cell {
     /// A left-aligned text. An empty one is shown as `-`, so that columns can be counted.
     pub(crate) fn new(text: impl AsRef<str>) -> Self {
         let text = printable(text.as_ref());
-        Self { text: if text.is_empty() { "-".to_owned() } else { text }, style: Style::Plain, right_aligned: false }
+        let text = if text.is_empty() { "-".to_owned() } else { text };
+        Self { text, style: Style::Plain, advice: None, right_aligned: false }
+    }
+
+    /// A cell with the reason for a state. Messages have the form `reason; advice`, where the advice names a command.
+    /// The advice moves below the table, so that many rows with one reason show it once.
+    pub(crate) fn reason(message: &str) -> Self {
+        let Some(end) = message.find("`updraft ").and_then(|command| message[..command].rfind("; ")) else {
+            return Self::new(message);
+        };
+        Self { advice: Some(printable(&message[end + 2..])), ..Self::new(&message[..end]) }
     }
 
     /// A text truncated to `max_chars` characters.
@@ -88,6 +102,8 @@ impl Table {
             text.push_str(&line);
             text.push('\n');
         }
+        let advice: BTreeSet<&String> = all().flatten().filter_map(|cell| cell.advice.as_ref()).collect();
+        text.extend(advice.into_iter().map(|advice| format!("hint: {advice}\n")));
         text
     }
 }
@@ -121,5 +137,20 @@ mod tests {
             table.render(Painter::new(true)),
             "\u{1b}[1mA\u{1b}[0m         \u{1b}[1mB\u{1b}[0m\n\u{1b}[32m\u{fffd}[31mred\u{1b}[0m  z\n"
         );
+    }
+
+    #[test]
+    fn advice_is_printed_once_below_the_table() {
+        let mut table = Table::new(&["MACHINE", "REASON"]);
+        for (machine, message) in [
+            ("a", "held; for a test; `updraft unhold shop` lifts it"),
+            ("b", "held; for a test; `updraft unhold shop` lifts it"),
+            ("c", "paused; since Monday"),
+        ] {
+            table.row(vec![Cell::new(machine), Cell::reason(message)]);
+        }
+        let rows =
+            "MACHINE  REASON\na        held; for a test\nb        held; for a test\nc        paused; since Monday\n";
+        assert_eq!(table.render(Painter::new(false)), format!("{rows}hint: `updraft unhold shop` lifts it\n"));
     }
 }

@@ -45,7 +45,7 @@ impl DiskFault {
     /// The text with which a peer reports this fault.
     fn message(self) -> &'static str {
         match self {
-            Self::Full => "room",
+            Self::Full => "free some space",
             Self::Forbidden => "has no right to it",
         }
     }

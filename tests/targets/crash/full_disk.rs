@@ -197,7 +197,7 @@ fn fault_message(status: &StatusView) -> Option<String> {
     let subscription = status.subscriptions.first()?;
     let waits = subscription.state != InstallState::Committed;
     let mut texts = subscription.reason.iter().chain(&status.warnings).filter(|_| waits);
-    texts.find(|text| text.contains("room") || text.contains("free some space")).cloned()
+    texts.find(|text| text.contains("free some space")).cloned()
 }
 
 #[test]

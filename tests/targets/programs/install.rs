@@ -14,6 +14,7 @@ use updraft_tests::process::{NodeProcess, TestProgram, plain, print_note, script
 
 use crate::{BLOCKED_BY_POLICY, ERROR, NOTHING_TO_DO, OK, PROGRAM, ROLLED_BACK, VERIFICATION_FAILED};
 
+mod diagnosis;
 mod operator;
 
 /// A seed, and a directory for a peer that installs `app`.
@@ -141,7 +142,7 @@ fn a_release_that_fails_its_health_check_is_rolled_back() {
     let events = peer.run(["events", "--json"]).succeeded().stdout;
     assert!(events.contains("all is lost"), "what the check said is in the events: {events}");
 
-    peer.run(["install", "app"]).failed(ROLLED_BACK, "went back from 1.1.0 to 1.0.0");
+    peer.run(["install", "app"]).failed(ROLLED_BACK, "rolled back from 1.1.0 to 1.0.0");
     assert_eq!(site.running_version(), "1.0.0");
     site.publish("1.2.0", GOOD);
     peer.until("the release that repairs it", |status| has_installed(status, "1.2.0"));
@@ -259,7 +260,7 @@ fn a_first_install_that_fails_stays_and_its_activation_output_is_reported() {
     assert_eq!(subscription(&status).installed, None, "it never worked");
     assert_eq!(site.running_version(), "1.0.0", "current does not dangle");
     assert!(gate(&status, "quarantine").expect("closed").reason.contains("answered 500"));
-    peer.run(["install", "app"]).failed(ERROR, "no release to go back to");
+    peer.run(["install", "app"]).failed(ERROR, "no release to roll back to");
 
     site.publish("1.1.0", &[("start", "exit 0"), ("good", "yes")]);
     peer.until("1.1.0", |status| has_installed(status, "1.1.0"));
@@ -363,7 +364,7 @@ fn a_full_and_a_read_only_disk_are_a_closed_gate_that_opens_by_itself() {
     site.publish("1.0.0", GOOD);
     let status = peer.until("the gate", |status| gate(status, "machine").is_some());
     let closed = gate(&status, "machine").expect("closed");
-    assert!(closed.reason.contains("has room for"), "{}", closed.reason);
+    assert!(closed.reason.contains("of free space"), "{}", closed.reason);
     assert!(closed.opens_at.is_some(), "it says when it is looked at again");
     assert_eq!(subscription(&status).state, InstallState::Idle);
     let staged = || fs::read_dir(site.install_dir().join("staging")).map_or(0, Iterator::count);

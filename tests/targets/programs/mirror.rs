@@ -145,7 +145,7 @@ fn a_full_stick_keeps_its_copy_and_takes_the_next_one_when_there_is_space() {
     let (first, films) = (timestamp(), disk.path().join("films"));
     fill(&films, u64::MAX);
     publish(&seed, scratch.path(), "1.1.0", 2 << 20);
-    copy().failed(1, "no room");
+    copy().failed(1, "the disk is full");
     assert_eq!(timestamp(), first);
     fs::remove_file(films).expect("our own");
     copy().succeeded();

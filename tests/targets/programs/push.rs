@@ -248,7 +248,7 @@ fn a_build_machine_that_is_not_admitted_does_not_wait_for_a_seed() {
     let ticket = bed.seed.ticket(&[]);
     bed.seed.run(["revoke", "--ticket", "default", "--keep-machines"]).succeeded();
     let arguments = bed.arguments(&bed.source("1.0.0", 1_000), "1.0.0", &ticket, &[]);
-    PROGRAM.run(&bed.path("ci"), arguments).failed(1, "error: the seed does not let this node in");
+    PROGRAM.run(&bed.path("ci"), arguments).failed(1, "error: the seed does not admit this node");
 }
 
 #[test]

@@ -327,7 +327,7 @@ impl Engine {
         self.members.refusals.push(refusal);
         // A seed that has just started is ready within seconds.
         if is_news && refusal != Refusal::NotYet {
-            self.emit(EventKind::Refused, Some(peer), format!("the seed does not let this node in: {refusal}"));
+            self.emit(EventKind::Refused, Some(peer), format!("the seed does not admit this node: {refusal}"));
         }
     }
 }

@@ -382,15 +382,18 @@ fn rollout_gate(decision: &mut Decision, policy: &ChannelPolicy, facts: &Facts<'
     let is_earlier = opens != policy.rollout.opens_at(place, &Labels::new(), now);
     let mut reason = match policy.rollout.stage_of(facts.labels).filter(|_| is_earlier) {
         Some(label) if open => format!("machines with {label} may install now"),
-        Some(label) => format!("{share}, those with {label} later"),
+        Some(label) => format!("waits for the stage of {label}"),
         None if percent == 100 => "all machines may install now".to_owned(),
         None if open => format!("{share}, this one too"),
-        None => format!("{share}, this one when {} % may", place / (PERCENTILE_STEPS / 100) + 1),
+        None => match opens {
+            RolloutOpening::At(time) => format!("waits for the stage of {} %", policy.rollout.percent_at(time)),
+            _ => share,
+        },
     };
     if opens == RolloutOpening::Never {
         let (product, channel) = (facts.product, facts.channel);
         let way_on = format!(
-            ", which no stage reaches: `updraft channel set {product}:{channel} --rollout ...` at the seed goes on; `updraft install {product} --now` on the machine does not wait"
+            ", and no stage reaches this one; `updraft channel set {product}:{channel} --rollout ...` at the seed adds stages, and `updraft install {product} --now` on the machine does not wait"
         );
         reason.push_str(&way_on);
     }

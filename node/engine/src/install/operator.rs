@@ -92,7 +92,7 @@ impl Subscription {
         }
         let no_previous = || {
             CommandRefusal::from(format!(
-                "no older release of {product} is on this machine; to replace what runs, publish a newer one, or run `updraft channel back {product}` at the seed"
+                "no older release of {product} is on this machine; to replace what runs, publish a newer one, or run `updraft channel rollback {product}` at the seed"
             ))
         };
         let runs = on_trial.or(self.installed.as_ref()).cloned().ok_or_else(no_previous)?;
@@ -118,7 +118,7 @@ impl Subscription {
         };
         let back = back.clone();
         if hold {
-            self.hold(Some(&runs.version), "an operator went back from it");
+            self.hold(Some(&runs.version), "an operator rolled it back");
         }
         self.wish(wish);
         self.abandon();

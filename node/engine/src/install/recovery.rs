@@ -69,7 +69,7 @@ impl Subscription {
     /// While the node was down, a launcher that counted failed starts put `current` back to `stands`, or a
     /// person had enough of what ran.
     fn put_back(&mut self, transaction: String, left: InstalledRelease, stands: InstalledRelease, found: &Recovered) {
-        let reason = format!("`current` was put back while the node did not run{}", found.why_failed(&left));
+        let reason = format!("`current` was rolled back while the node did not run{}", found.why_failed(&left));
         self.go_back(transaction, left, stands, InstallDirection::Back, &reason, found.runs);
     }
 

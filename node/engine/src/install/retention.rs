@@ -45,7 +45,7 @@ impl Need {
         match self {
             Self::Listed => "is listed, and a seed keeps what is",
             Self::Installed => "is installed",
-            Self::Previous => "is the release to go back to",
+            Self::Previous => "is the rollback target",
             Self::Pursued => "is being installed or held",
             Self::Current => "is what a channel is at",
             Self::Patch => "is a patch to a release that stays",

@@ -48,7 +48,7 @@ impl Subscription {
         let is_withdrawn =
             |goal: &Goal| withdrawn.contains(&goal.to.version) && self.installed.as_ref() != Some(&goal.to);
         if self.state == InstallState::Probation && self.goal.as_ref().is_some_and(is_withdrawn) {
-            self.roll_back(InstallDirection::BackByOperator, "it was withdrawn");
+            self.roll_back(InstallDirection::BackByOperator, "it was yanked");
         }
     }
 
@@ -68,7 +68,7 @@ impl Subscription {
         self.goal = Some(Goal { direction, why: Some(reason.to_owned()), runs, ..way });
         // A rollback by an operator says nothing about the release; a hold keeps it from coming back.
         if direction == InstallDirection::Back {
-            let text = format!("{} failed: {reason}; going back to {to}", left.version);
+            let text = format!("{} failed: {reason}; rolling back to {to}", left.version);
             let outcome = self.failure(&left, reason, text.clone());
             self.write_line(Some(outcome));
             self.tell(EventKind::InstallFailed, left.version, text);
@@ -95,7 +95,7 @@ impl Subscription {
         let version = goal.to.version.clone();
         let outcome = if direction == InstallDirection::Back {
             let text = format!(
-                "{version} failed: {reason}; there is no release to go back to; `updraft install {}` tries it again",
+                "{version} failed: {reason}; there is no release to roll back to; `updraft install {}` tries it again",
                 self.spec.product
             );
             self.failure(&goal.to, reason, text)
@@ -110,7 +110,7 @@ impl Subscription {
     /// The release that was to come back is not there any more.
     pub(super) fn lost(&mut self, reason: &str) {
         let Some(goal) = self.goal.take() else { return };
-        let reason = format!("cannot go back to {}: {reason}", goal.to.version);
+        let reason = format!("cannot roll back to {}: {reason}", goal.to.version);
         match (self.installed.clone(), goal.from.clone()) {
             // An operator wanted an older one than what ran before the trial.
             (Some(installed), Some(left)) if installed != goal.to && installed != left => {
@@ -153,7 +153,7 @@ impl Subscription {
         self.state = InstallState::Committed;
         let left = goal.from.as_ref().map(|left| format!(" from {}", left.version)).unwrap_or_default();
         let why = goal.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        let mut text = format!("went back{left} to {}{why}", goal.to.version);
+        let mut text = format!("rolled back{left} to {}{why}", goal.to.version);
         if let Some(trouble) = trouble {
             text = format!("{text}; it could not be started: {trouble}");
             self.tell(EventKind::Alarm, goal.to.version.clone(), text.clone());

@@ -317,7 +317,7 @@ impl Next<'_> {
             && self.policy.allow_downgrade_to.as_ref() != Some(version)
         {
             return Err(CommandRefusal::from(format!(
-                "the channel is at {current}; {version} is older, and nodes do not go back by themselves. If they are to: add --allow-downgrade {version}"
+                "the channel is at {current}; {version} is older, and machines do not downgrade by themselves. To let them, add --allow-downgrade {version}"
             )));
         }
         let next = self.rollout_of(rollout)?;
@@ -345,7 +345,7 @@ impl Next<'_> {
         let (had, has) = (self.policy.rollout.percent_at(clock), next.percent_at(clock));
         if has < had {
             self.warnings.push(format!(
-                "the rollout goes back from {had} % to {has} %; machines that have installed the release keep it"
+                "the rollout narrows from {had} % to {has} %; machines that have installed the release keep it"
             ));
         }
         if self.policy.rollout != next {
@@ -414,7 +414,7 @@ impl Next<'_> {
         }
         if let Some(version) = self.policy.version.as_ref().filter(|version| *version < wanted) {
             return Err(CommandRefusal::from(format!(
-                "a floor of {wanted} would shut out {version}, which the channel points to; point the channel to {wanted} or newer first"
+                "a floor of {wanted} would exclude {version}, which the channel points to; point the channel to {wanted} or newer first"
             )));
         }
         if floor == Some(wanted) {

@@ -142,7 +142,7 @@ pub fn check_offered(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> R
 }
 
 /// The version that a channel points to. Fails if the version of `id` was yanked there: a build that comes late must not
-/// undo `updraft channel back`.
+/// undo `updraft channel rollback`.
 fn current_unless_yanked(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> Result<Option<Version>, RuleError> {
     let Some(policy) = view.policy(&id.product, channel)? else { return Ok(None) };
     if policy.yanked.contains(&id.version) {

@@ -114,7 +114,7 @@ async fn an_encrypted_artifact_has_ranges_and_an_etag_of_its_own() {
 #[tokio::test]
 async fn a_machine_that_is_not_admitted_gets_the_reason() {
     for (question, expected, reason) in
-        [("me", 200, "grant"), ("soon", 503, "has just started"), ("hello", 403, "shut out")]
+        [("me", 200, "grant"), ("soon", 503, "has just started"), ("hello", 403, "revoked")]
     {
         let (gateway, _shutdown) =
             start(FakeRepository { admits_guests: false, ..FakeRepository::new() }, RouteSet::Full).await;

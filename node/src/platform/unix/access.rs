@@ -231,9 +231,9 @@ fn explain_no_space(path: &Path) -> &'static str {
     let found = path.ancestors().find_map(|ancestor| free_space(ancestor).ok());
     if found.and_then(|found| found.inodes).is_some_and(|inodes| inodes < MIN_FREE_INODES) {
         // Most tools show only the free space.
-        "the file system has no inodes left, so there is no room for more files, whatever space is free; remove files there (`df -i` counts them)"
+        "the file system has no inodes left, so it takes no more files, whatever space is free; remove files there (`df -i` counts them)"
     } else {
-        "there is no room; free some space there"
+        "the disk is full; free some space there"
     }
 }
 

@@ -76,7 +76,7 @@ fn explanation(error: &io::Error) -> Option<&'static str> {
         5 => "this user has no right to it, or a program uses it; run the command as administrator",
         19 => "the disk is write-protected",
         32 | 33 => "another program uses it; a virus scanner should leave this directory alone",
-        39 | 112 => "there is no room; free some space there",
+        39 | 112 => "the disk is full; free some space there",
         206 => "the path is too long; use a directory nearer to the root of the disk",
         1314 => "only administrators may do that",
         _ => return None,

@@ -78,7 +78,7 @@ impl Runtime {
         let key = match key {
             Some(key) if role.iter().any(|known| known.is_same_key(&key.public())) => key,
             Some(_) => {
-                let body = failure("this key may not shut anybody out");
+                let body = failure("this key may not revoke machines");
                 return Err(body.with_hint("it takes a key of the role members, such as keys/members.pem of the seed"));
             }
             None => {

@@ -81,7 +81,7 @@ pub(crate) fn refused(refusal: Refusal) -> String {
         Refusal::Unknown => "; join with a new ticket: `updraft ticket` at the seed prints one",
         _ => "",
     };
-    format!("the seed does not let this node in: {refusal}{advice}")
+    format!("the seed does not admit this node: {refusal}{advice}")
 }
 
 /// Explains a subscription's state in a sentence.

@@ -228,7 +228,7 @@ fn reason(stays: Option<&RetainReason>) -> String {
     match stays {
         None => NOTHING_NEEDS_IT.to_owned(),
         Some(RetainReason::Current) => "is what `current` points at".to_owned(),
-        Some(RetainReason::Kept) => "is installed, being installed, or the release to go back to".to_owned(),
+        Some(RetainReason::Kept) => "is installed, being installed, or the rollback target".to_owned(),
         Some(RetainReason::Spare) => "is one of the newest that `keep_releases` keeps".to_owned(),
         Some(RetainReason::Running(pid)) => format!("process {pid} uses it"),
         Some(RetainReason::Mounted(path)) => {

@@ -121,7 +121,7 @@ fn a_full_policy_has_capacity_for_an_emergency() {
 fn a_floor_rises_and_never_excludes_an_offered_release() {
     let floor = |number: &str| set(Settings { floor: Some(version(number)), ..Settings::default() });
     assert_eq!(changed(pointing_to("1.2.0"), &floor("1.1.0")).expect("granted").floor, Some(version("1.1.0")));
-    is_refused(changed(pointing_to("1.2.0"), &floor("1.3.0")), "would shut out 1.2.0");
+    is_refused(changed(pointing_to("1.2.0"), &floor("1.3.0")), "would exclude 1.2.0");
     let mut view = view(pointing_to("1.2.0"));
     view.floors.insert(app(), version("1.1.0"));
     let apply = |change| apply(&view, &app(), &Channel::stable(), &change, at(5));

@@ -202,7 +202,7 @@ proptest! {
             prop_assert_eq!(decide(&view, &node, at(20 + later)).verdict, Verdict::Install);
         } else {
             prop_assert_eq!(rollout.opens_at, Some(at(500)), "it knows when it may change");
-            prop_assert!(rollout.reason.contains("of the machines may install now, this one when"));
+            prop_assert!(rollout.reason.contains("100 %"), "it names the stage: {}", rollout.reason);
         }
         prop_assert_eq!(decide(&view, &node, at(500)).verdict, Verdict::Install);
     }

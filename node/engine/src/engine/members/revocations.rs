@@ -206,11 +206,11 @@ impl Engine {
 
     fn tell_revoked(&mut self, entry: &Revocation) {
         let (peer, text) = match &entry.shut_out {
-            ShutOut::Machine(peer) => (Some(peer), format!("{} was shut out", self.machine_name(peer))),
+            ShutOut::Machine(peer) => (Some(peer), format!("{} was revoked", self.machine_name(peer))),
             ShutOut::Ticket { name, with_machines: false, .. } => (None, format!("the ticket {name} was closed")),
-            ShutOut::Ticket { name, .. } => (None, format!("the ticket {name} and its machines were shut out")),
+            ShutOut::Ticket { name, .. } => (None, format!("the ticket {name} and its machines were revoked")),
             ShutOut::Once(_) => (None, "a ticket for one machine was closed".to_owned()),
-            ShutOut::Later(_) => (None, "something was shut out that only a later version of Updraft knows".to_owned()),
+            ShutOut::Later(_) => (None, "something was revoked that only a later version of Updraft knows".to_owned()),
         };
         self.emit(EventKind::MemberRevoked, peer, text);
     }
@@ -226,7 +226,7 @@ impl Engine {
         let late: Vec<String> = late.collect();
         if !late.is_empty() {
             let text = format!(
-                "the ticket {name} was closed while this seed did not know it, and joined since: {}; shut out whom you do not know: updraft revoke ID",
+                "the ticket {name} was closed while this seed did not know it, and joined since: {}; revoke those that you do not know: updraft revoke ID",
                 truncated_list(late.into_iter())
             );
             self.emit(EventKind::Alarm, None, text);

@@ -322,7 +322,7 @@ impl Engine {
         let away = if is_connected(peer) {
             String::new()
         } else {
-            format!("; it is not connected: `updraft fleet end-turn {}` at the seed lets others go on", peer.short())
+            format!(", which is not connected; `updraft fleet end-turn {}` at the seed lets others go on", peer.short())
         };
         Err(format!(
             "machines with {}={} install {} at a time, and it is the turn of {} ({} {}, since {}){more}{away}",
@@ -366,7 +366,7 @@ impl Engine {
             return Ok(());
         }
         Err(format!(
-            "{product} {version} failed on {failed} of {ended} machines with {}={}; the next one waits until it works there, or the channel offers another release; if only the machine is at fault, pause and resume the channel",
+            "halted: {product} {version} failed on {failed} of {ended} machines with {}={}; publish a fix, or if only a machine is at fault, run `updraft channel pause {product}:{channel}` and then `resume`",
             group.key, group.value
         ))
     }

@@ -59,7 +59,7 @@ pub(super) fn goes_back(policy: &ChannelPolicy, facts: &Facts<'_>, step: &Step<'
 /// Who was asked. These gates close only once a release is unpacked: before that, nobody is.
 pub(super) fn asked_gates(decision: &mut Decision, policy: &ChannelPolicy, facts: &Facts<'_>, step: &Step<'_>) {
     let hurries = (facts.skip_rollout == Some(&step.next.artifact)).then_some("an operator asked not to wait");
-    let goes_back = goes_back(policy, facts, step).then_some("the channel goes back, and asks nobody");
+    let goes_back = goes_back(policy, facts, step).then_some("a rollback of the channel skips the pre-install hook");
     let consent = facts.asked.and_then(|asked| asked.consent.as_ref().err());
     let turn = facts.asked.and_then(|asked| asked.turn.as_ref().err());
     for (name, not_yet, passes, fine) in [

@@ -101,7 +101,7 @@ fn what_cannot_be_gone_back_to_is_refused_with_what_to_do() {
         refused.expect_err("refused").to_string()
     };
     let mut world = with_one_installed();
-    assert!(refusal(&mut world, None).contains("updraft channel back app"));
+    assert!(refusal(&mut world, None).contains("updraft channel rollback app"));
     reach(&mut world, InstallState::Probation);
     assert!(refusal(&mut world, Some(0)).ends_with("these are: 1.1.0"));
     assert!(refusal(&mut world, Some(2)).contains("is what runs here"));

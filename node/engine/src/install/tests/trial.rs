@@ -182,7 +182,7 @@ fn a_first_install_that_fails_stays_in_place_and_is_not_called_installed() {
     world.answer(0, Answer::Bad, usize::MAX);
     assert_eq!((world.subscription.state, &world.installed), (InstallState::Idle, &None));
     assert!(world.current.is_some(), "current does not dangle");
-    assert!(world.subscription.reason.contains("no release to go back to"), "{}", world.subscription.reason);
+    assert!(world.subscription.reason.contains("no release to roll back to"), "{}", world.subscription.reason);
     world.restart();
     assert_eq!(world.subscription.state, InstallState::Idle);
     world.newest = 2;

@@ -31,7 +31,7 @@ impl Next<'_> {
         self.changes.push(format!("{version} is yanked"));
         if self.policy.version.as_ref() == Some(version) {
             self.warnings.push(format!(
-                "the channel points to {version}: no machine updates until it points elsewhere; machines that have {version} keep it. `updraft channel back {}:{}` brings all back to the last good release",
+                "the channel points to {version}: no machine updates until it points elsewhere; machines that have {version} keep it. `updraft channel rollback {}:{}` rolls all back to the last known good release",
                 self.product, self.channel
             ));
         }
@@ -45,11 +45,11 @@ impl Next<'_> {
         let Some(target) = to.or(self.policy.previous.as_ref()).cloned() else {
             return Err(if self.policy.is_urgent && !self.policy.paused {
                 CommandRefusal::NothingToDo(format!(
-                    "{product}:{channel} is on its way back to {current} already; --to VERSION names an older release"
+                    "{product}:{channel} is rolling back to {current} already; --to VERSION names an older release"
                 ))
             } else {
                 CommandRefusal::from(format!(
-                    "{product}:{channel} is at {current}, and no good release before it is known; name one: `updraft channel back {product}:{channel} --to VERSION` (`updraft releases {product}` lists them)"
+                    "{product}:{channel} is at {current}, and no good release before it is known; name one: `updraft channel rollback {product}:{channel} --to VERSION` (`updraft releases {product}` lists them)"
                 ))
             });
         };
@@ -72,7 +72,7 @@ impl Next<'_> {
         self.policy.allow_downgrade_to = Some(target.clone());
         self.policy.is_urgent = true;
         if self.policy != self.before {
-            self.changes.push(format!("all machines go back to {target} now, also outside of maintenance windows"));
+            self.changes.push(format!("all machines roll back to {target} now, also outside of maintenance windows"));
         }
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Next<'_> {
                 self.policy.recalled.remove(oldest);
                 let product = self.product;
                 self.warnings.push(format!(
-                    "the policy has no room for more yanked releases: {oldest} is not yanked any more; `updraft retire {product} {oldest}` removes it"
+                    "the policy cannot list more yanked releases: {oldest} is not yanked any more; `updraft retire {product} {oldest}` removes it"
                 ));
             }
         }

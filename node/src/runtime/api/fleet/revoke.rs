@@ -52,7 +52,7 @@ fn find(name: &str, known: &BTreeMap<PeerId, Known>) -> Result<PeerId, ErrorBody
     let called = known.iter().filter(|(peer, machine)| matches_name(peer, machine.name.as_ref(), name));
     let peer = whole.map_or_else(|| unique_match(called.map(|(peer, _)| peer.clone()).collect(), name), Ok)?;
     if known.get(&peer).is_some_and(|machine| machine.is_seed) {
-        let body = failure(format!("{name} is a seed, and owns the repository: it cannot be shut out"));
+        let body = failure(format!("{name} is a seed, and owns the repository: it cannot be revoked"));
         return Err(body.with_hint("if it was stolen, replace its keys: docs/how-to/rotate-a-key.md"));
     }
     Ok(peer)
@@ -121,7 +121,7 @@ fn members_key(keys: &PublisherKeys, trusted: &TrustedMetadata) -> Result<Signin
     let role = RoleName::members();
     let signers = trusted.signers(&role).ok_or_else(unverified)?;
     let found = keys.unlock(&role, &signers).map_err(|cause| match cause {
-        KeysError::Missing { .. } => failure(format!("no key in {} may shut anybody out", keys.path().display())),
+        KeysError::Missing { .. } => failure(format!("no key in {} may revoke machines", keys.path().display())),
         cause => failure(cause),
     });
     Ok(found?.pop().expect("there is one, or an error"))
@@ -156,7 +156,7 @@ impl Runtime {
         let known = self.known_machines();
         let Plan { entries, machines, tickets, mut warnings } = Plan::new(request, &known, self.engine.revoked())?;
         if machines.contains(&self.peer_id) {
-            let body = failure("this machine would shut itself out");
+            let body = failure("this machine would revoke itself");
             return Err(body.with_hint("if it was stolen, run this at another machine"));
         }
         if !entries.is_empty() {
