@@ -176,3 +176,34 @@ fn only_the_command_line_knows_the_command_line() {
         assert_eq!(mentions(module, "crate::cli"), Vec::<String>::new(), "{module} knows the command line");
     }
 }
+
+/// The modules that a file declares, without those for tests.
+fn modules_of(file: &Path) -> Vec<String> {
+    let text = fs::read_to_string(file).expect("readable");
+    let names = text.lines().filter_map(|line| line.strip_suffix(';')?.split_once("mod ").map(|(_, name)| name));
+    names.filter(|name| *name != "tests").map(str::to_owned).collect()
+}
+
+#[test]
+fn the_architecture_page_lists_every_module() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let page = fs::read_to_string(root.join("docs/architecture.md")).expect("readable");
+    let mut files: Vec<PathBuf> =
+        ["protocol/src/lib.rs", "node/engine/src/lib.rs", "node/src/lib.rs"].map(|file| root.join(file)).into();
+    files.push(root.join("node/src/common.rs"));
+    for parent in ["node/src/runtime", "node/engine/src/engine"].map(|parent| root.join(parent)) {
+        let file = parent.with_extension("rs");
+        files.extend(modules_of(&file).iter().map(|subject| parent.join(format!("{subject}.rs"))).chain([file]));
+    }
+    let modules: Vec<String> = files.iter().flat_map(|file| modules_of(file)).collect();
+    assert!(modules.len() > 100, "{modules:?}: this test looks at too little");
+    let missing: Vec<&String> = modules.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
+    assert!(missing.is_empty(), "docs/architecture.md does not list {missing:?}");
+}
+
+#[test]
+fn common_code_imports_no_shell() {
+    for other in SHELLS.iter().chain(&["runtime", "doctor", "cli"]) {
+        assert_eq!(mentions("common", &format!("crate::{other}")), Vec::<String>::new(), "common knows {other}");
+    }
+}

@@ -5,7 +5,7 @@
 //! start. So a test can run thousands of engines in virtual time, and replay any of it.
 //!
 //! The folders follow the stages of an update. Each imports only folders above it in this list
-//! (`tests/targets/decisions/architecture.rs` checks that):
+//! (`tests/targets/architecture.rs` checks that):
 //!
 //! | folder | what it decides |
 //! |---|---|
@@ -16,7 +16,7 @@
 //! | [`install`] | whether a release may be installed, each step of the install, and rollback |
 //! | [`publish`] | what a seed may publish, and releases that are pushed to it |
 //! | [`fleet`] | what the nodes report, and whether a rollout is halted for it |
-//! | `engine` | admission and revocation; for the rest, it passes inputs to the others and connects them |
+//! | `engine` | the features that need several of these folders, such as admission and rolling updates |
 
 mod engine;
 pub mod fleet;

@@ -1,7 +1,7 @@
 //! `/feeds/KIND/PRODUCT/...`: the offer of `/update`, in the formats of update clients that programs already have.
 //!
 //! Each client has a module here, which parses its request and renders its response. The release lookup is shared. A
-//! product's other channels are at `PLACEHOLDER:CHANNEL`.
+//! product's other channels are at `PRODUCT:CHANNEL`.
 
 mod electron;
 pub(crate) mod hawkbit;
@@ -93,7 +93,7 @@ pub(super) async fn handle(
     feed(&mut request)
 }
 
-/// Parses `PLACEHOLDER` or `PLACEHOLDER:CHANNEL`.
+/// Parses `PRODUCT` or `PRODUCT:CHANNEL`.
 fn product_and_channel(text: &str) -> Result<(Product, Channel), FeedError> {
     let (product, channel) = text.split_once(':').unwrap_or((text, "stable"));
     Ok((product.parse().map_err(FeedError::bad_request)?, channel.parse().map_err(FeedError::bad_request)?))

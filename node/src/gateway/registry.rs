@@ -1,6 +1,6 @@
 //! `/v2/*`: the read-only part of the OCI distribution specification, over a release that is an OCI image layout.
 //!
-//! The layout holds exactly the bytes that a registry serves. A release has the names `PLACEHOLDER` and
+//! The layout holds exactly the bytes that a registry serves. A release has the names `PRODUCT` and
 //! `PRODUCT/REPOSITORY`; containerd requests the second from a mirror. Everything else is 404, and clients fall back to
 //! their upstream registry.
 

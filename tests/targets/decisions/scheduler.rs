@@ -1,7 +1,7 @@
 //! Swarms in virtual time: the scheduler of a real node, links that are models. Every figure here follows
 //! from one number, so nothing depends on the machine.
 //!
-//! The table of `docs/performance.md`: `cargo test --release -p updraft --test decisions scheduler -- --ignored
+//! The table of `docs/performance.md`: `cargo test --release -p updraft-simulation --test decisions scheduler -- --ignored
 //! --nocapture table`, with `UPDRAFT_TABLE_PEERS=10,100,1000,10000` for its whole length,
 //! `UPDRAFT_TABLE_SCENARIO=sites` for the scenarios with that in their name, and `UPDRAFT_TABLE_SEED=2`
 //! for other random numbers.

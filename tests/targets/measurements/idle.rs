@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! unshare --map-root-user --net sh -c 'ip link set lo up; \
-//!     cargo test --release -p updraft --test measurements idle -- --ignored --nocapture --test-threads 1'
+//!     cargo test --release -p updraft-tests --test measurements idle -- --ignored --nocapture --test-threads 1'
 //! ```
 //!
 //! Bytes are counted in two ways. Nodes count what they wrote to their TCP connections, encryption and framing

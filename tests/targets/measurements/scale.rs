@@ -2,7 +2,7 @@
 //! seed publishes one release and every node ends up with it, verified.
 //!
 //! The run of two hundred nodes prints its numbers:
-//! `cargo test --release -p updraft --test measurements two_hundred_nodes -- --ignored --nocapture`; `UPDRAFT_SCALE_NODES`,
+//! `cargo test --release -p updraft-tests --test measurements two_hundred_nodes -- --ignored --nocapture`; `UPDRAFT_SCALE_NODES`,
 //! `UPDRAFT_SCALE_MIB` and `UPDRAFT_SCALE_PLACES` (peers that the seed lets in) choose others.
 
 use std::fs;

@@ -2,7 +2,7 @@
 //! What a release costs in memory, descriptors, disk and time must not depend on how many came before.
 //!
 //! The run of two hundred prints its numbers:
-//! `cargo test --release -p updraft --test measurements two_hundred_releases -- --ignored --nocapture`.
+//! `cargo test --release -p updraft-tests --test measurements two_hundred_releases -- --ignored --nocapture`.
 
 use std::fs;
 use std::path::Path;

@@ -3,7 +3,7 @@
 //!
 //! Memory is measured too: of the installer alone, and of a peer that fetches meanwhile.
 //!
-//! `cargo test --release -p updraft --test measurements unpacking -- --ignored --nocapture --test-threads 1` measures,
+//! `cargo test --release -p updraft-tests --test measurements unpacking -- --ignored --nocapture --test-threads 1` measures,
 //! prints and checks. `UPDRAFT_BENCH_DIR` names the disk, otherwise that of the temporary files.
 
 use std::fs;

@@ -198,7 +198,7 @@ fn shows_a_refusal(browser: &mut Browser) {
     browser.value("document.querySelector('dialog button[value=\"\"]').click()");
 }
 
-/// For work on the page: `cargo test -p updraft --test programs show_a_large_fleet -- --ignored --nocapture`.
+/// For work on the page: `cargo test -p updraft-tests --test programs show_a_large_fleet -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "serves until it is stopped"]
 async fn show_a_large_fleet() {

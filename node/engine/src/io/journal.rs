@@ -68,7 +68,7 @@ pub struct JournalEntry {
 /// The result of an attempt, or of a part of it. Written in one transaction with its journal entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttemptOutcome {
-    /// `InstalledRelease`, `RolledBack` or `InstallFailed`.
+    /// `Installed`, `RolledBack` or `InstallFailed`.
     pub kind: EventKind,
     /// The version that runs now, or the one that failed.
     pub version: Version,

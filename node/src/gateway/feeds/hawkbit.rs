@@ -1,6 +1,6 @@
 //! The device API of Eclipse hawkBit (DDI): `/PRODUCT/controller/v1/DEVICE`, for swupdate and `rauc-hawkbit-updater`.
 //!
-//! The name of hawkBit's tenant is the product here, or `PLACEHOLDER:CHANNEL`. A device polls for a deployment,
+//! The name of hawkBit's tenant is the product here, or `PRODUCT:CHANNEL`. A device polls for a deployment,
 //! downloads the artifact and reports how its install ended. It never sends its version, so the node remembers what it
 //! installed.
 //!

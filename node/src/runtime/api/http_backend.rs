@@ -56,7 +56,7 @@ pub(crate) struct HttpBackend {
     platform: Platform,
     /// The id that sets the rollout percentile of anonymous callers: this node's own. A seed has none.
     rollout_id: Option<Vec<u8>>,
-    /// The install directories that are served, by `PLACEHOLDER:CHANNEL`, and the first of each product by its name.
+    /// The install directories that are served, by `PRODUCT:CHANNEL`, and the first of each product by its name.
     sites: BTreeMap<String, Arc<ServedDir>>,
     snapshot: Mutex<HttpSnapshot>,
     /// Artifacts to check, because they were changed through a hard link or corrupted. Bounded by the number of stored

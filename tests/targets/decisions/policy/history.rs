@@ -263,7 +263,7 @@ fn a_release_that_few_machines_could_install_is_the_rollback_target_only_if_ther
 fn an_invalid_rollback_is_refused_with_a_hint() {
     let refused = |seed: &mut ChannelSeed, to| seed.roll_back(to, 20).expect_err("refused").to_string();
     let nowhere = refused(&mut ChannelSeed::new(), None);
-    assert!(nowhere.contains("channel back app:stable --to VERSION"), "{nowhere}");
+    assert!(nowhere.contains("channel rollback app:stable --to VERSION"), "{nowhere}");
     let forward = refused(&mut ChannelSeed::new(), Some("1.2.0"));
     assert!(forward.contains("channel set --release 1.2.0"), "{forward}");
 

@@ -45,7 +45,7 @@ fn the_debug_log_and_the_report_explain_a_rollback_and_hold_no_secret() {
     let version = PROGRAM.run(&site.path("peer"), ["--version"]).succeeded().stdout;
     assert_eq!(version.trim().strip_prefix("updraft "), running["version"].as_str());
 
-    let log = until("the failed check in the log", || Some(peer.log()).filter(|log| log.contains("Rollback")));
+    let log = until("the failed check in the log", || Some(peer.log()).filter(|log| log.contains("RollingBack")));
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("DEBUG") || line.contains("TRACE")).collect();
     for parts in [["peer=", "BlockArrived"], ["product=app", "effect Install"], ["product=app", "Checked"]] {
         assert!(lines.iter().any(|line| parts.iter().all(|part| line.contains(part))), "no {parts:?} in {log}");
