@@ -127,7 +127,7 @@ async fn execute(command: &[String], directory: &Path, alarm: &AlarmMessage) -> 
     let ended = run(&CommandSpec { command, directory, variables: &variables, timeout: SEND_TIMEOUT }).await;
     ended.result.map_err(|reason| match ended.output.trim() {
         "" => reason,
-        output => format!("{reason}: {output}"),
+        output => format!("{reason}, and said: {output}"),
     })
 }
 

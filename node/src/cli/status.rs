@@ -77,7 +77,10 @@ fn render(view: &StatusView, painter: Painter) -> String {
         text.push_str(&subscriptions(&view.subscriptions, painter));
     }
     for subscription in &view.subscriptions {
-        text.push_str(&gates(subscription, painter));
+        // The table of subscriptions has printed the advice for the gate that blocks.
+        let table = gates(subscription, painter);
+        let is_new = |line: &&str| !line.starts_with("hint: ") || !text.contains(line);
+        text += &table.split_inclusive('\n').filter(is_new).collect::<String>();
     }
     if !view.artifacts.is_empty() {
         text.push('\n');

@@ -10,7 +10,7 @@ pub(crate) struct Cell {
     text: String,
     style: Style,
     /// Advice that is printed below the table.
-    advice: Option<String>,
+    advice: Vec<String>,
     right_aligned: bool,
 }
 
@@ -19,16 +19,15 @@ impl Cell {
     pub(crate) fn new(text: impl AsRef<str>) -> Self {
         let text = printable(text.as_ref());
         let text = if text.is_empty() { "-".to_owned() } else { text };
-        Self { text, style: Style::Plain, advice: None, right_aligned: false }
+        Self { text, style: Style::Plain, advice: Vec::new(), right_aligned: false }
     }
 
     /// A cell with the reason for a state. Messages have the form `reason; advice`, where the advice names a command.
     /// The advice moves below the table, so that many rows with one reason show it once.
     pub(crate) fn reason(message: &str) -> Self {
-        let Some(end) = message.find("`updraft ").and_then(|command| message[..command].rfind("; ")) else {
-            return Self::new(message);
-        };
-        Self { advice: Some(printable(&message[end + 2..])), ..Self::new(&message[..end]) }
+        let mut clauses: Vec<&str> = message.split("; ").collect();
+        let advice = clauses.extract_if(1.., |clause| clause.contains("`updraft ")).map(printable).collect();
+        Self { advice, ..Self::new(clauses.join("; ")) }
     }
 
     /// A text truncated to `max_chars` characters.
@@ -102,7 +101,7 @@ impl Table {
             text.push_str(&line);
             text.push('\n');
         }
-        let advice: BTreeSet<&String> = all().flatten().filter_map(|cell| cell.advice.as_ref()).collect();
+        let advice: BTreeSet<&String> = all().flatten().flat_map(|cell| &cell.advice).collect();
         text.extend(advice.into_iter().map(|advice| format!("hint: {advice}\n")));
         text
     }
@@ -144,7 +143,7 @@ mod tests {
         let mut table = Table::new(&["MACHINE", "REASON"]);
         for (machine, message) in [
             ("a", "held; for a test; `updraft unhold shop` lifts it"),
-            ("b", "held; for a test; `updraft unhold shop` lifts it"),
+            ("b", "held; `updraft unhold shop` lifts it; for a test"),
             ("c", "paused; since Monday"),
         ] {
             table.row(vec![Cell::new(machine), Cell::reason(message)]);

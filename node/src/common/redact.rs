@@ -7,18 +7,18 @@ pub(crate) const REDACTED: &str = "[redacted]";
 const MAX_WORD_CHARS: usize = 64;
 
 /// The rest of a text after one of these markers may hold a password: the commands of an operator, their output, and
-/// the claim of a ticket as `Debug` prints them; the output in an event; and a value in an error of the settings.
-const SECRET_MARKERS: [&str; 6] = [" command: ", " Command(", " output: ", " claim: ", " said: ", " string \""];
+/// the claim of a ticket as `Debug` prints them, and the output of a command in a message.
+const SECRET_MARKERS: [&str; 5] = [" command: ", " Command(", " output: ", " claim: ", " said: "];
 
 /// Replaces tickets, tokens, commands and their output, and everything in an HTTP URL but its scheme, host and port.
 /// The path of a URL is the secret of a webhook, and may hold the token of a web seed.
 pub(crate) fn redact(text: &str) -> String {
     let end = SECRET_MARKERS.iter().filter_map(|marker| Some(text.find(marker)? + marker.len())).min();
     let text = end.map_or_else(|| text.to_owned(), |end| format!("{}{REDACTED}", &text[..end]));
-    let ends_url = |c: char| c.is_whitespace() || "\"'`".contains(c);
+    let ends_url = |c: char| c.is_whitespace() || c == '"';
     let without_paths = replace_words(&text, ends_url, |word| {
         let start = word.find("http://").or_else(|| word.find("https://"))?;
-        let url = url::Url::parse(&word[start..]).ok();
+        let url = url::Url::parse(word[start..].trim_end_matches([':', ',', ';', '\''])).ok();
         let origin = url.map(|url| url.origin().ascii_serialization() + "/").unwrap_or_default();
         Some(format!("{}{origin}{REDACTED}", &word[..start]))
     });
@@ -49,6 +49,7 @@ mod tests {
         for (text, expected) in [
             ("GET https://a.example/hooks/s3cret failed", "GET https://a.example/[redacted] failed"),
             ("Http(\"http://me:s3cret@[::1]:8/?key=s3cret\")", "Http(\"http://[::1]:8/[redacted]\")"),
+            ("to http://a:1: http://b/?q='x'&key=s3cret", "to http://a:1/[redacted] http://b/[redacted]"),
             ("é=http://[s3cret é", "é=[redacted] é"),
         ] {
             assert_eq!(redact(text), expected);

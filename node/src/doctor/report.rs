@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{DoctorView, load_config};
 use crate::common::redact::{REDACTED, redact};
-use crate::config::NodeRole;
+use crate::config::{ConfigError, NodeRole};
 use crate::control::client::ApiClient;
 use crate::control::messages::{ApiRequest, ResponseLine};
 
@@ -22,15 +22,17 @@ pub(crate) fn collect(data_dir: &Path, role: NodeRole, doctor: &DoctorView) -> V
         let next = || if let Ok(ResponseLine::Event(event)) = stream.receive() { Some(json!(event)) } else { None };
         std::iter::from_fn(next).collect()
     });
-    let settings = load_config(data_dir, role).map(|config| {
+    let settings = load_config(data_dir, role).map_err(without_value).map(|config| {
         let set = config.values.into_iter().filter(|setting| !setting.value.is_null());
         set.map(|setting| (setting.key, setting.value)).collect()
     });
+    // The finding about the settings repeats their error, with the value.
+    let findings: Vec<_> = doctor.findings.iter().filter(|found| settings.is_ok() || found.check != "config").collect();
     let mut report = json!({
         "schema": 1,
         "version": crate::VERSION,
         "system": format!("{OS}-{ARCH}"),
-        "findings": doctor.findings,
+        "findings": findings,
         "settings": or_error(settings),
         "status": response(ApiRequest::Status { explain: true }),
         "peers": response(ApiRequest::Peers {}),
@@ -42,6 +44,14 @@ pub(crate) fn collect(data_dir: &Path, role: NodeRole, doctor: &DoctorView) -> V
     report
 }
 
+/// The error of a wrong setting quotes its value, which may be a secret in any shape.
+fn without_value(error: ConfigError) -> String {
+    match error {
+        ConfigError::Invalid { problem, .. } => format!("line {} is not valid", problem.line),
+        other => other.to_string(),
+    }
+}
+
 fn or_error(part: Result<Value, impl ToString>) -> Value {
     part.unwrap_or_else(|error| json!({ "error": error.to_string() }))
 }
@@ -49,8 +59,9 @@ fn or_error(part: Result<Value, impl ToString>) -> Value {
 /// Redacts every text in `value`, which is stored under `key`. Of a command only the program stays.
 fn remove_secrets(key: &str, value: &mut Value) {
     match value {
-        Value::Array(words) if matches!(key, "command" | "activate") && words.len() > 1 => {
-            *value = json!([words[0], REDACTED]);
+        Value::Array(words) if matches!(key, "command" | "activate") => {
+            let program = words.first().and_then(Value::as_str).and_then(|word| word.split(' ').next());
+            *value = json!([program, REDACTED]);
         }
         Value::Array(items) => items.iter_mut().for_each(|item| remove_secrets(key, item)),
         Value::Object(fields) => fields.iter_mut().for_each(|(key, field)| remove_secrets(key, field)),

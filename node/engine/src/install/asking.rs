@@ -52,7 +52,7 @@ impl Ready {
             Some(Ok(())) => return Ok(()),
             Some(Err(not_now)) => not_now,
             None => {
-                let reason = "the program of `ask` is asked whether the machine may be disturbed".to_owned();
+                let reason = "waits for the pre-install hook (`ask`)".to_owned();
                 return Err(NotYet { reason, opens_at: None });
             }
         };
@@ -60,7 +60,7 @@ impl Ready {
         if now >= latest {
             return Ok(());
         }
-        let reason = format!("the program of `ask` says not now ({}); {latest} is the latest", not_now.reason);
+        let reason = format!("the pre-install hook says not now ({}); {latest} is the latest", not_now.reason);
         Err(NotYet { reason, opens_at: Some(not_now.until.map_or(latest, |until| until.min(latest))) })
     }
 }

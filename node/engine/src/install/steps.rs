@@ -16,7 +16,7 @@ impl Subscription {
         match answer {
             InstallResponse::Staged { transaction, result } => self.staged(&transaction, result, now_ms),
             InstallResponse::HookEnded { transaction, result, output } => {
-                self.said(&transaction, "the program of `ask`", &output);
+                self.said(&transaction, "the pre-install hook", &output);
                 self.consented(&transaction, result, now_ms);
             }
             InstallResponse::Switched { transaction, result } => self.switch_ended(&transaction, result, now_ms),

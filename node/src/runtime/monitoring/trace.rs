@@ -1,7 +1,7 @@
 //! Logs the engine's inputs and effects. The engine is a pure function, so these lines explain each of its decisions.
 //!
-//! Blocks, and the messages that schedule them, come by the thousand: they have the level `trace`, the rest `debug`.
-//! Effects are logged in the span of the input that caused them.
+//! Blocks, the messages that schedule them, and periodic inspections come by the thousand: they have the level `trace`,
+//! the rest `debug`. Effects are logged in the span of the input that caused them.
 
 use std::fmt::{self, Debug, Write as _};
 
@@ -12,7 +12,7 @@ use updraft_protocol::transfer::ControlMessage as Message;
 
 use crate::common::redact::redact;
 use crate::engine::Engine;
-use crate::engine::io::{Effect, Input, Now, OperatorCommand, SwarmEffect, SwarmInput};
+use crate::engine::io::{Effect, Input, InstallEffect, InstallResponse, Now, OperatorCommand, SwarmEffect, SwarmInput};
 
 /// Bytes after which a value is truncated, so that a metadata file or a large fleet cannot flood the log.
 const MAX_VALUE_BYTES: usize = 600;
@@ -23,7 +23,7 @@ pub(crate) fn handle(engine: &mut Engine, input: Input, now: Now) -> Vec<Effect>
         return engine.handle(input, now);
     }
     let (subject, is_bulk) = subject_of_input(engine, &input);
-    let _span = subject.span().entered();
+    let (_span, has_product) = (subject.span().entered(), matches!(subject, LogSubject::Product(_)));
     // Timers fire many times in a second. Only their effects are news.
     if !matches!(input, Input::Tick | Input::SentOverHttp(0)) {
         log("input", &input, is_bulk);
@@ -32,7 +32,8 @@ pub(crate) fn handle(engine: &mut Engine, input: Input, now: Now) -> Vec<Effect>
     // Events have their own lines.
     for effect in effects.iter().filter(|effect| !matches!(effect, Effect::Event(_))) {
         let (subject, is_bulk) = subject_of_effect(engine, effect);
-        subject.span().in_scope(|| log("effect", effect, is_bulk));
+        let span = if has_product { Span::none() } else { subject.span() };
+        span.in_scope(|| log("effect", effect, is_bulk));
     }
     effects
 }
@@ -60,7 +61,7 @@ impl<'a> LogSubject<'a> {
     }
 }
 
-/// The subject of an input, and whether it is part of a transfer's bulk traffic.
+/// The subject of an input, and whether inputs of its kind come in bulk.
 fn subject_of_input<'a>(engine: &'a Engine, input: &'a Input) -> (LogSubject<'a>, bool) {
     use OperatorCommand::{Hold, Install, RollBack, Unhold};
     use SwarmInput::{BlockArrived, BlockSent, BlockUnwanted, Connected, Control, DialFailed, Disconnected};
@@ -75,7 +76,9 @@ fn subject_of_input<'a>(engine: &'a Engine, input: &'a Input) -> (LogSubject<'a>
         }
         Input::Operator(Install { product, .. } | RollBack { product, .. })
         | Input::Operator(Hold { product, .. } | Unhold { product, .. }) => (LogSubject::Product(product), false),
-        Input::Install { directory, .. } => (LogSubject::installed_in(engine, directory), false),
+        Input::Install { directory, response } => {
+            (LogSubject::installed_in(engine, directory), matches!(response, InstallResponse::Inspected { .. }))
+        }
         _ => (LogSubject::Node, matches!(input, Input::SentOverHttp(_))),
     }
 }
@@ -86,7 +89,9 @@ fn subject_of_effect<'a>(engine: &'a Engine, effect: &'a Effect) -> (LogSubject<
     match effect {
         Effect::Swarm(Request { .. } | Cancel { .. } | SendBlock { .. } | DropBlock { .. }) => (LogSubject::Node, true),
         Effect::Swarm(Control { message, .. }) => (LogSubject::Node, schedules_blocks(message)),
-        Effect::Install { directory, .. } => (LogSubject::installed_in(engine, directory), false),
+        Effect::Install { directory, effect } => {
+            (LogSubject::installed_in(engine, directory), matches!(effect, InstallEffect::Inspect { .. }))
+        }
         Effect::Journal(entry) => (LogSubject::Product(&entry.product), false),
         Effect::Subscribe { product, .. } | Effect::Halt { product, .. } => (LogSubject::Product(product), false),
         _ => (LogSubject::Node, false),
@@ -127,7 +132,7 @@ impl fmt::Write for TruncatedText {
 mod tests {
     use super::*;
     use crate::common::redact::REDACTED;
-    use crate::engine::io::{HealthProbe, InstallResponse, PreInstallHook, StartMethod};
+    use crate::engine::io::{HealthProbe, PreInstallHook, StartMethod};
 
     #[test]
     fn commands_and_their_output_are_not_logged() {

@@ -8,8 +8,9 @@ use updraft_tests::process::{plain, until, write};
 
 use super::{GOOD, InstallFixture, PROGRAM, is_rolled_back};
 
-/// Settings with a password in each place where an operator may put one. The health check prints it.
-const NOTIFY: &str = r#"notify = [{ url = "http://127.0.0.1:1/hooks/s3cret" }, { command = ["true", "s3cret"] }]"#;
+/// Settings with a password in each place where an operator may put one. The health check and a notifier print it.
+const NOTIFY: &str = r#"
+notify = [{ url = "http://127.0.0.1:1/hooks/s3cret" }, { command = ["sh", "-c", "echo s3cret; exit 3"] }]"#;
 const COMMANDS: &str = r#"
 activate = ["true", "--password=s3cret"]
 ask = { command = ["true", "s3cret"] }
@@ -28,6 +29,9 @@ fn the_debug_log_and_the_report_explain_a_rollback_and_hold_no_secret() {
     peer.until("the rollback", |status| is_rolled_back(status, "1.0.0"));
     let events = peer.run(["events"]).succeeded().stdout;
     assert!(events.contains("s3cret"), "the node must know the secret, or this test shows nothing: {events}");
+
+    peer.run(["notify", "test"]);
+    peer.until("the error of the notifier", |status| status.warnings.iter().any(|text| text.contains("s3cret")));
 
     let path = site.path("report.json");
     let report = || {
@@ -54,7 +58,10 @@ fn the_debug_log_and_the_report_explain_a_rollback_and_hold_no_secret() {
 
     // A node that cannot start is the one that most needs a report.
     peer.terminate();
-    write(&site.path("peer/updraft.toml"), format!("ticket = \"{}\"\nlisten = \"s3cret\"", site.ticket));
+    write(
+        &site.path("peer/updraft.toml"),
+        format!("ticket = \"{}\"\nweb_seeds = [\"ftp://me:s3cret@a\"]", site.ticket),
+    );
     let stopped = report();
     assert!(stopped["status"]["error"].is_string() && stopped["settings"]["error"].is_string(), "{stopped}");
 }

@@ -183,7 +183,7 @@ impl Engine {
         if !self.fleet.failed.insert((product.clone(), version.clone())) {
             return;
         }
-        let detail = if text.is_empty() { String::new() } else { format!("; it said: {text}") };
+        let detail = if text.is_empty() { String::new() } else { format!("; reason: {text}") };
         let text = format!(
             "{product} {version} failed on {}, the first machine to report this; `updraft fleet --state failed` lists all{detail}",
             self.machine_name(peer)
