@@ -157,16 +157,8 @@ pub(crate) fn examine(data_dir: &Path) -> DoctorView {
     let is_copy = found.as_ref().is_some_and(|found| found.is_copy);
     let view = found.map(|found| found.view);
     let listed = keys.list().unwrap_or_default();
-    let facts = NodeFacts {
-        data_dir,
-        now: wall_clock(),
-        liveness: liveness(data_dir),
-        keys,
-        listed,
-        view,
-        unreadable,
-        is_copy,
-    };
+    let (now, liveness) = (wall_clock(), liveness(data_dir));
+    let facts = NodeFacts { data_dir, now, liveness, keys, listed, view, unreadable, is_copy };
     let mut findings = FindingList::default();
     for (name, check) in CHECKS {
         findings.check = name;

@@ -95,15 +95,8 @@ pub(crate) async fn copy(
         existing.extend(to.list(prefix).await?);
     }
     let is_plain = filter.is_plain || new.trusted.admits_guests();
-    let report = MirrorReport {
-        version: view.timestamp_version(),
-        valid_until: valid_until(&new),
-        is_plain,
-        files: 0,
-        bytes: 0,
-        removed: 0,
-        missing: 0,
-    };
+    let (version, valid_until) = (view.timestamp_version(), valid_until(&new));
+    let report = MirrorReport { version, valid_until, is_plain, files: 0, bytes: 0, removed: 0, missing: 0 };
     let mut job = MirrorJob { from, to, existing, progress: Arc::clone(progress), report };
     // A client may have just read the previous timestamp, and still needs the files that it names.
     let mut kept = BTreeSet::new();

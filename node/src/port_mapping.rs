@@ -100,11 +100,9 @@ async fn map_by_pcp(
     external_port: NonZeroU16,
     nonce: pcp::Nonce,
 ) -> Result<(Ipv4Addr, crab_nat::PortMapping), MappingFailure> {
-    let options = PortMappingOptions {
-        external_port: Some(external_port),
-        lifetime_seconds: u32::try_from(LEASE_TTL.as_secs()).ok(),
-        timeout_config: Some(PCP_TIMEOUT),
-    };
+    let lifetime_seconds = u32::try_from(LEASE_TTL.as_secs()).ok();
+    let options =
+        PortMappingOptions { external_port: Some(external_port), lifetime_seconds, timeout_config: Some(PCP_TIMEOUT) };
     let (router, local_ip) = (target.router.into(), target.local_ip.into());
     let request = pcp::BaseMapRequest::new(router, local_ip, InternetProtocol::Tcp, target.local_port);
     match pcp::port_mapping(request, Some(nonce), None, options).await {
@@ -166,12 +164,8 @@ pub(crate) fn start(
                 let target = MappingTarget::find(&listening.borrow_and_update());
                 let result = match &target {
                     Ok(target) => {
-                        map_port(
-                            target,
-                            current.as_ref().map_or(target.local_port, RouterMapping::external_port),
-                            nonce,
-                        )
-                        .await
+                        let port = current.as_ref().map_or(target.local_port, RouterMapping::external_port);
+                        map_port(target, port, nonce).await
                     }
                     Err(reason) => Err(reason.clone()),
                 };

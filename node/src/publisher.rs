@@ -294,14 +294,9 @@ fn same_files_warning(new: &Release, view: &CatalogView) -> Option<String> {
 /// Splits a built artifact into its file and its release.
 fn into_prepared(request: &PublishRequest, built: BuiltArtifact) -> (NamedTempFile, PreparedRelease) {
     let BuiltArtifact { temp, packed, format, name, warnings, hashes, .. } = built;
-    let mut release = Release {
-        artifact: *packed.manifest.artifact(),
-        length: packed.manifest.length(),
-        format,
-        content: packed.content,
-        manifest: patches::manifest_ref(&packed.manifest),
-        ..release_template(request, name)
-    };
+    let (artifact, length) = (*packed.manifest.artifact(), packed.manifest.length());
+    let (content, manifest) = (packed.content, patches::manifest_ref(&packed.manifest));
+    let mut release = Release { artifact, length, format, content, manifest, ..release_template(request, name) };
     release.attributes.extend(hashes);
     let prepared = PreparedRelease {
         release,

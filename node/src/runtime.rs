@@ -243,13 +243,9 @@ impl Runtime {
     /// Applies the settings that need no restart.
     async fn configure(&mut self, config: NodeConfig) {
         let started_with = &self.config.settings;
-        let settings = LiveSettings {
-            keep_releases: started_with.keep_releases,
-            max_peers: started_with.max_peers,
-            site: started_with.site.clone(),
-            gone_after_s: started_with.gone_after_s,
-            ..config.settings
-        };
+        let LiveSettings { keep_releases, max_peers, gone_after_s, .. } = *started_with;
+        let site = started_with.site.clone();
+        let settings = LiveSettings { keep_releases, max_peers, site, gone_after_s, ..config.settings };
         self.input(Input::Configure(Box::new(settings))).await;
     }
 

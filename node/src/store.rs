@@ -140,28 +140,24 @@ impl Store {
         self.persist(staged, manifest, empty)
     }
 
-    /// Takes over `complete`, a finished file from [`Store::temp_file`] whose `manifest` the caller
+    /// Takes over `file`, a finished file from [`Store::temp_file`] whose `manifest` the caller
     /// made from these very bytes. Replaces an incomplete artifact; keeps a complete one.
-    pub(crate) fn import(
-        &self,
-        complete: NamedTempFile,
-        manifest: &Manifest,
-    ) -> Result<Arc<ArtifactHandle>, StoreError> {
-        let path = complete.path().to_owned();
+    pub(crate) fn import(&self, file: NamedTempFile, manifest: &Manifest) -> Result<Arc<ArtifactHandle>, StoreError> {
+        let path = file.path().to_owned();
         let failed = StoreError::io("import", &path);
-        let found = complete.as_file().metadata().map_err(&failed)?.len();
+        let found = file.as_file().metadata().map_err(&failed)?.len();
         if found != manifest.length() {
             let length = manifest.length();
             return Err(failed(io::Error::other(format!("it has {found} bytes, and its manifest says {length}"))));
         }
-        complete.as_file().sync_all().map_err(&failed)?;
+        file.as_file().sync_all().map_err(&failed)?;
         let _changes = lock(&self.inner.changes);
         if let Some(existing) = self.find_matching(manifest)?.filter(|existing| existing.is_complete()) {
             return Ok(existing);
         }
         let staged = self.staging()?;
         let data = staged.path().join("data");
-        complete.persist(&data).map_err(|error| StoreError::io("import", &data)(error.error))?;
+        file.persist(&data).map_err(|error| StoreError::io("import", &data)(error.error))?;
         self.persist(staged, manifest, Bitmap::full(manifest.piece_count()))
     }
 

@@ -278,12 +278,9 @@ pub(crate) fn spawn(
 
     let (driver, receiver) = mpsc::channel(MAX_QUEUED_EFFECTS);
     let effects = SwarmSender { driver, sessions: SessionTable::default() };
-    let context = session::SessionContext {
-        disk: session::BlockDisk::new(io, io_threads(), inputs.clone()),
-        pool: buffers::BufferPool::new(config.max_peers),
-        counters: Arc::clone(&counters),
-        inputs,
-    };
+    let disk = session::BlockDisk::new(io, io_threads(), inputs.clone());
+    let pool = buffers::BufferPool::new(config.max_peers);
+    let context = session::SessionContext { disk, pool, counters: Arc::clone(&counters), inputs };
     let stop = CancellationToken::new();
     let effects_in = (effects.sessions.clone(), receiver);
     let shared = (own_addresses, announced, admission);

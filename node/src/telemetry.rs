@@ -65,10 +65,8 @@ pub(crate) fn init(level: LogLevel, color: bool, log: &BackgroundWriter) -> Resu
     let filter = filter(level, std::env::var(FILTER_VARIABLE).ok().as_deref())?;
     exit_on_panic(log.clone());
     let log = log.clone();
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(move || log.clone())
-        .with_ansi(color)
-        .with_target(level == LogLevel::Verbose);
+    let lines = tracing_subscriber::fmt::layer().with_writer(move || log.clone());
+    let lines = lines.with_ansi(color).with_target(level == LogLevel::Verbose);
     tracing_subscriber::registry().with(lines).with(filter).try_init().map_err(|_| TelemetryError::AlreadyStarted)
 }
 

@@ -158,12 +158,9 @@ impl From<PublicKey> for KeyObject {
 impl PublicKey {
     /// The ed25519 public key of these 32 bytes. Bytes that are not a curve point give a key that verifies nothing.
     pub fn ed25519(bytes: [u8; 32]) -> Self {
-        Self::from(KeyObject {
-            keytype: "ed25519".to_owned(),
-            scheme: "ed25519".to_owned(),
-            keyval: KeyValue { public: HEXLOWER.encode(&bytes), other: BTreeMap::new() },
-            other: BTreeMap::new(),
-        })
+        let keyval = KeyValue { public: HEXLOWER.encode(&bytes), other: BTreeMap::new() };
+        let (keytype, scheme) = ("ed25519".to_owned(), "ed25519".to_owned());
+        Self::from(KeyObject { keytype, scheme, keyval, other: BTreeMap::new() })
     }
 
     /// The bytes that [`PublicKey::ed25519`] takes. `None` for a key of another scheme.

@@ -140,12 +140,8 @@ impl Manifest {
         if !rest.is_empty() {
             return Err(ManifestError::Invalid("piece digests are not 32 bytes each"));
         }
-        let manifest = Self {
-            artifact,
-            length: wire.length,
-            piece_length: wire.piece_length,
-            pieces: digests.iter().copied().map(Digest::from).collect(),
-        };
+        let pieces = digests.iter().copied().map(Digest::from).collect();
+        let manifest = Self { artifact, length: wire.length, piece_length: wire.piece_length, pieces };
         manifest.check()?;
         // A node stores the manifest, not its bytes, and encodes it again to serve it.
         if manifest.encode() != bytes {
@@ -176,14 +172,10 @@ impl Manifest {
 
     /// The canonical encoding of this manifest.
     pub fn encode(&self) -> Vec<u8> {
-        WireManifest {
-            schema: 1,
-            artifact: self.artifact.as_bytes().to_vec(),
-            length: self.length,
-            piece_length: self.piece_length,
-            pieces: self.pieces.iter().flat_map(|digest| *digest.as_bytes()).collect(),
-        }
-        .encode_to_vec()
+        let artifact = self.artifact.as_bytes().to_vec();
+        let pieces = self.pieces.iter().flat_map(|digest| *digest.as_bytes()).collect();
+        WireManifest { schema: 1, artifact, length: self.length, piece_length: self.piece_length, pieces }
+            .encode_to_vec()
     }
 
     /// SHA-256 of the whole artifact.
@@ -281,15 +273,8 @@ impl Default for ManifestBuilder {
 impl ManifestBuilder {
     /// An empty builder.
     pub fn new() -> Self {
-        Self {
-            whole: Hasher::new(),
-            leaf: Hasher::new(),
-            leaf_bytes: 0,
-            length: 0,
-            layer: Vec::new(),
-            granularity: LEAF_BYTES,
-            carry: Vec::new(),
-        }
+        let (whole, leaf) = (Hasher::new(), Hasher::new());
+        Self { whole, leaf, leaf_bytes: 0, length: 0, layer: Vec::new(), granularity: LEAF_BYTES, carry: Vec::new() }
     }
 
     /// Appends `bytes` of the artifact.

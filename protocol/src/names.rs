@@ -243,12 +243,8 @@ pub fn normalise_platform<'a>(os: &'a str, arch: &'a str) -> (&'a str, &'a str) 
 /// Fails if `text` is too long or not a semantic version.
 pub fn parse_version(text: &str) -> Result<Version, InvalidName> {
     if text.len() > MAX_VERSION_BYTES {
-        return Err(InvalidName::Length {
-            what: "version",
-            text: shorten(text),
-            found: text.len(),
-            limit: MAX_VERSION_BYTES,
-        });
+        let (found, limit) = (text.len(), MAX_VERSION_BYTES);
+        return Err(InvalidName::Length { what: "version", text: shorten(text), found, limit });
     }
     Version::parse(text).map_err(|error| InvalidName::Version { text: shorten(text), reason: error.to_string() })
 }

@@ -217,11 +217,8 @@ impl Release {
     pub fn from_target(path: &str, target: &TargetInfo) -> Result<Self, ReleaseError> {
         let (id, file_name) = ReleaseId::from_path(path)?;
         let custom = target.custom.as_ref().map(CustomJson::value);
-        let value = custom
-            .as_ref()
-            .and_then(|custom| custom.get("updraft"))
-            .filter(|value| value.is_object())
-            .ok_or_else(|| ReleaseError::Malformed("the object custom.updraft is missing".to_owned()))?;
+        let value = custom.as_ref().and_then(|custom| custom.get("updraft")).filter(|value| value.is_object());
+        let value = value.ok_or_else(|| ReleaseError::Malformed("the object custom.updraft is missing".to_owned()))?;
         let description = read_description(value)?;
 
         check_match("product", &description.product, id.product.as_str())?;

@@ -206,10 +206,8 @@ fn startup_sync(
     bans: &[PeerBan],
     now: Now,
 ) -> StartupSync {
-    let versions = HeadVersions {
-        root: catalog.root_version(),
-        timestamp: catalog.view().map_or(0, |view| view.timestamp_version()),
-    };
+    let timestamp = catalog.view().map_or(0, |view| view.timestamp_version());
+    let versions = HeadVersions { root: catalog.root_version(), timestamp };
     let banned = |peer: &PeerId| bans.iter().any(|ban| ban.peer == *peer && now.wall < ban.ends_at);
     let known = peers.iter().map(|(peer, _)| peer).filter(|peer| config.is_seed && !banned(peer));
     StartupSync::start(known, versions, config.adopt_wait_ms, now.mono_ms)
@@ -227,14 +225,9 @@ impl Engine {
         now: Now,
     ) -> Result<(Self, Vec<Effect>), CatalogError> {
         let mut rng = SmallRng::seed_from_u64(config.random_seed);
-        let (catalog, change) = Catalog::restore(
-            config.repository,
-            config.ticket.as_ref(),
-            restored.metadata,
-            restored.target,
-            restored.memory,
-            now.wall,
-        )?;
+        let ticket = config.ticket.as_ref();
+        let RestoredState { metadata, target, memory, .. } = restored;
+        let (catalog, change) = Catalog::restore(config.repository, ticket, metadata, target, memory, now.wall)?;
         let peers = known_peers(&config, &restored.peers, SmallRng::seed_from_u64(rng.random()));
         let startup_sync = startup_sync(&config, &catalog, &restored.peers, &restored.bans, now);
         let mut engine = Self {

@@ -40,6 +40,7 @@ pub use self::install::{
     TreeInspection,
 };
 pub use self::journal::{AttemptOutcome, InstallDirection, InstallState, InstalledRelease, JournalEntry};
+pub(crate) use self::network::MetaResult;
 pub use self::network::{BlockOutcome, DiscoverySource, SwarmEffect, SwarmInput};
 pub use self::node_record::NodeRecord;
 pub use self::patch_step::PatchStep;

@@ -82,13 +82,9 @@ pub(super) fn pack_with(
         return Err(ArchiveError::InvalidLevel(options.level));
     }
     let plan = PackPlan::scan(dir, options.max_mtime)?;
-    let mut tree = TreePacker {
-        plan: &plan,
-        packer: ArchiveWriter::new(out, options.level, workers)?,
-        block: vec![0; BLOCK_BYTES],
-        state: ArchiveProgress { bytes_done: 0, bytes_total: plan.bytes },
-        progress,
-    };
+    let packer = ArchiveWriter::new(out, options.level, workers)?;
+    let state = ArchiveProgress { bytes_done: 0, bytes_total: plan.bytes };
+    let mut tree = TreePacker { plan: &plan, packer, block: vec![0; BLOCK_BYTES], state, progress };
     for planned in &plan.entries {
         tree.entry(planned)?;
     }

@@ -66,20 +66,15 @@ pub struct ArtifactFiles {
 }
 
 impl ArtifactFiles {
-    /// Unpacks the artifact at `path` into `content`, an empty file, up to the limits in `signed`.
+    /// Unpacks the artifact at `path` into `out`, an empty file, up to the limits in `signed`.
     ///
     /// # Errors
     ///
-    /// Fails if the artifact is unreadable, invalid or larger than `signed` declares, or if `content` cannot be
+    /// Fails if the artifact is unreadable, invalid or larger than `signed` declares, or if `out` cannot be
     /// written.
-    pub fn read(
-        path: &Path,
-        format: ArtifactFormat,
-        signed: &ReleaseContent,
-        content: File,
-    ) -> Result<Self, ArchiveError> {
+    pub fn read(path: &Path, format: ArtifactFormat, signed: &ReleaseContent, out: File) -> Result<Self, ArchiveError> {
         let artifact = ArtifactFile::open(path)?;
-        let mut unpacked = Self { entries: Vec::new(), starts: Vec::new(), content, unsupported: None };
+        let mut unpacked = Self { entries: Vec::new(), starts: Vec::new(), content: out, unsupported: None };
         let name = RelPath::parse(SINGLE_FILE)?;
         walk(&artifact, format, &name, Some(signed), &mut unpacked, &mut |_| ())?;
         Ok(unpacked)

@@ -221,12 +221,7 @@ impl<'a> StagingWriter<'a> {
         Ok(())
     }
 
-    fn symbolic_link(
-        &mut self,
-        path: &RelPath,
-        target: &[u8],
-        attributes: &EntryAttributes,
-    ) -> Result<(), ArchiveError> {
+    fn symlink(&mut self, path: &RelPath, target: &[u8], attributes: &EntryAttributes) -> Result<(), ArchiveError> {
         self.root.symlink(target, path.as_bytes()).map_err(|error| self.error("create link", path, error))?;
         emit_step(|| DiskStep::Symlink { path: self.full_path(path.as_bytes()), target: to_path(target).into() });
         let set = self.root.set_link_modified(path.as_bytes(), attributes.modified);
@@ -253,11 +248,8 @@ impl<'a> StagingWriter<'a> {
         let source = self.root.read(target.as_bytes());
         let mut source = source.map_err(|error| self.error("open", target, error))?;
         let stat = FileStat::of(&source).map_err(|error| self.error("inspect", target, error))?;
-        let attributes = EntryAttributes {
-            mode: stat.mode,
-            modified: stat.modified_seconds(),
-            capabilities: file::capabilities(&source).map_err(|error| self.error("inspect", target, error))?,
-        };
+        let capabilities = file::capabilities(&source).map_err(|error| self.error("inspect", target, error))?;
+        let attributes = EntryAttributes { mode: stat.mode, modified: stat.modified_seconds(), capabilities };
         let copied = self.file(path, &attributes, stat.size, &mut source);
         copied.map_err(|error| decode_error(&self.full_path(target.as_bytes()), error))
     }
@@ -278,7 +270,7 @@ impl EntrySink for StagingWriter<'_> {
         match entry.object {
             EntryObject::Directory => self.directory(&entry.path, attributes)?,
             EntryObject::File { size } => self.file(&entry.path, attributes, size, data)?,
-            EntryObject::Symlink { target } => self.symbolic_link(&entry.path, &target, attributes)?,
+            EntryObject::Symlink { target } => self.symlink(&entry.path, &target, attributes)?,
             EntryObject::HardLink { target } => self.hard_link(&entry.path, &target)?,
         }
         Ok(())

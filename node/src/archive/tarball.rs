@@ -72,11 +72,9 @@ impl<R: Read> TarReader<R> {
         }
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
         let link = link.or_else(|| header.link_name_bytes().map(Into::into)).unwrap_or_default();
-        let attributes = EntryAttributes {
-            mode: header.mode()?,
-            modified: header.mtime()?.try_into().map_err(io::Error::other)?,
-            capabilities: capabilities.map(|record| pax_value(&record).into()),
-        };
+        let (mode, modified) = (header.mode()?, header.mtime()?.try_into().map_err(io::Error::other)?);
+        let capabilities = capabilities.map(|record| pax_value(&record).into());
+        let attributes = EntryAttributes { mode, modified, capabilities };
         self.entry(&path, &link, &header, &attributes).map(|entry| Some((entry, attributes)))
     }
 

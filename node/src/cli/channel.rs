@@ -231,10 +231,8 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
         }
         ChannelCommand::Promote { product, version, to, rollout, dry_run } => {
             let target = ChannelSpec { product, channel: Some(to) };
-            (
-                ChannelArgs { target, dry_run },
-                Change::Set(Settings { release: Some(version), rollout, ..Settings::default() }),
-            )
+            let settings = Settings { release: Some(version), rollout, ..Settings::default() };
+            (ChannelArgs { target, dry_run }, Change::Set(settings))
         }
         ChannelCommand::Back { changing: common, to } => (common, Change::Back { to }),
         ChannelCommand::Pause { changing: common, reason } => (common, Change::Pause { reason }),
@@ -270,11 +268,9 @@ fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -
 
 fn render_change(view: &ChannelChangeView, painter: Painter) -> String {
     let row = &view.channel;
+    let name = format!("{}:{}", row.product, row.channel);
     let (title, end) = match view.timestamp_version {
-        Some(version) => (
-            format!("{}:{}", row.product, row.channel),
-            format!("done; peers are notified (metadata version {version})\n"),
-        ),
+        Some(version) => (name, format!("done; peers are notified (metadata version {version})\n")),
         None => (format!("{}:{} would change", row.product, row.channel), "nothing was signed\n".to_owned()),
     };
     format!("{}\n{}{end}", painter.paint(Style::Bold, &title), indented(&view.changes))

@@ -30,11 +30,9 @@ pub(crate) struct FetchArgs {
 
 pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
-    let request = |output: Option<&Path>| ApiRequest::Fetch {
-        product: args.release.product.clone(),
-        version: args.release.version.clone(),
-        platform: args.platform.clone(),
-        output: output.map(Path::to_owned),
+    let request = |output: Option<&Path>| {
+        let (product, version) = (args.release.product.clone(), args.release.version.clone());
+        ApiRequest::Fetch { product, version, platform: args.platform.clone(), output: output.map(Path::to_owned) }
     };
     let view: FetchView = match &args.output {
         Some(file) => {
@@ -55,16 +53,12 @@ pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) ->
         }
         None => api::call(&data_dir, &request(None), output)?,
     };
-    output.print(&view, |view, _| {
-        format!(
-            "{} {} ({}), {}, verified\n  sha256 {}\n  {}\n",
-            view.product,
-            view.version,
-            view.platform,
-            bytes(view.size_bytes),
-            view.sha256,
-            view.path.display()
-        )
-    })?;
+    output.print(&view, |view, _| render(view))?;
     Ok(ExitCode::Ok)
+}
+
+fn render(view: &FetchView) -> String {
+    let FetchView { product, version, platform, sha256, path, .. } = view;
+    let size = bytes(view.size_bytes);
+    format!("{} {} ({}), {}, verified\n  sha256 {}\n  {}\n", product, version, platform, size, sha256, path.display())
 }

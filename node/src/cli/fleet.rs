@@ -132,13 +132,10 @@ fn render_counts(view: &FleetView, painter: Painter) -> String {
     let mut table = Table::new(&["PRODUCT", "CHANNEL", "RUNS", "STATE", "MACHINES"]);
     for channel in &view.channels {
         for row in &channel.counts {
-            table.row(vec![
-                Cell::new(channel.product.as_str()),
-                Cell::new(channel.channel.as_str()),
-                Cell::new(row.version.as_ref().map(ToString::to_string).unwrap_or_default()),
-                state_cell(row.state, row.gate),
-                Cell::number(row.nodes.to_string()),
-            ]);
+            let (product, name) = (Cell::new(channel.product.as_str()), Cell::new(channel.channel.as_str()));
+            let version = Cell::new(row.version.as_ref().map(ToString::to_string).unwrap_or_default());
+            let state = state_cell(row.state, row.gate);
+            table.row(vec![product, name, version, state, Cell::number(row.nodes.to_string())]);
         }
     }
     table.render(painter)
@@ -200,13 +197,10 @@ fn product_cells(product: &FleetProduct, node: &FleetNode) -> Vec<Cell> {
         Some(OpenedBy::Seed) => "at the seed".to_owned(),
         None => String::new(),
     };
-    vec![
-        Cell::new(format!("{}:{}", product.product, product.channel)),
-        Cell::new(product.runs.as_ref().map(ToString::to_string).unwrap_or_default()),
-        state_cell(*now, *gate),
-        Cell::new(opens),
-        Cell::reason(unseen.as_ref().or(reason.as_ref()).map_or("", String::as_str)),
-    ]
+    let runs = Cell::new(product.runs.as_ref().map(ToString::to_string).unwrap_or_default());
+    let reason = Cell::reason(unseen.as_ref().or(reason.as_ref()).map_or("", String::as_str));
+    let followed = Cell::new(format!("{}:{}", product.product, product.channel));
+    vec![followed, runs, state_cell(*now, *gate), Cell::new(opens), reason]
 }
 
 #[cfg(test)]

@@ -43,24 +43,14 @@ fn render(view: &GcView, painter: Painter) -> String {
             Some(platform) => format!("{version} {platform}"),
             None => version,
         };
-        table.row(vec![
-            Cell::new("artifact"),
-            Cell::new(product.as_ref().map(Product::as_str).unwrap_or_default()),
-            Cell::new(version),
-            Cell::number(bytes(*size_bytes)),
-            verdict(*goes),
-            Cell::new(reason),
-        ]);
+        let product = Cell::new(product.as_ref().map(Product::as_str).unwrap_or_default());
+        let size = Cell::number(bytes(*size_bytes));
+        table.row(vec![Cell::new("artifact"), product, Cell::new(version), size, verdict(*goes), Cell::new(reason)]);
     }
     for GcTree { product, place, name, size_bytes, goes, reason, .. } in &view.trees {
-        table.row(vec![
-            Cell::new(if place == "releases" { "release" } else { place.as_str() }),
-            Cell::new(product.as_str()),
-            Cell::new(name),
-            Cell::number(bytes(*size_bytes)),
-            verdict(*goes),
-            Cell::new(reason),
-        ]);
+        let kind = Cell::new(if place == "releases" { "release" } else { place.as_str() });
+        let size = Cell::number(bytes(*size_bytes));
+        table.row(vec![kind, Cell::new(product.as_str()), Cell::new(name), size, verdict(*goes), Cell::new(reason)]);
     }
     table.render(painter)
 }

@@ -33,13 +33,10 @@ fn render(view: &HistoryView, painter: Painter) -> String {
     for row in &view.entries {
         let good = matches!(row.kind.as_str(), "installed" | "published" | "fetch_complete" | "member_joined");
         let style = if good { Style::Good } else { Style::Warn };
-        table.row(vec![
-            Cell::new(row.at.to_string()),
-            Cell::new(row.product.as_ref().map(Product::as_str).unwrap_or_default()),
-            Cell::new(row.version.as_ref().map(ToString::to_string).unwrap_or_default()),
-            Cell::new(&row.kind).styled(style),
-            Cell::reason(&row.text),
-        ]);
+        let product = Cell::new(row.product.as_ref().map(Product::as_str).unwrap_or_default());
+        let version = Cell::new(row.version.as_ref().map(ToString::to_string).unwrap_or_default());
+        let kind = Cell::new(&row.kind).styled(style);
+        table.row(vec![Cell::new(row.at.to_string()), product, version, kind, Cell::reason(&row.text)]);
     }
     table.render(painter)
 }

@@ -63,13 +63,9 @@ pub(super) fn create(data_dir: &Path, args: InitArgs, output: &mut Output) -> Re
 fn create_repository(data_dir: &Path, products: Vec<Product>) -> Result<InitView, CommandError> {
     let opened = NodeStorage::create(data_dir, &products).map_err(|error| CommandError::error(error.to_string()))?;
     let offline = opened.keys.local_offline_keys(&inspect::repository(data_dir)?.view.trusted)?;
-    Ok(InitView {
-        schema: Schema,
-        repository: opened.repository,
-        data_dir: data_dir.to_owned(),
-        products,
-        offline_keys: offline.into_iter().map(|(_, label)| opened.keys.path(&label)).collect(),
-    })
+    let offline_keys = offline.into_iter().map(|(_, label)| opened.keys.path(&label)).collect();
+    let repository = opened.repository;
+    Ok(InitView { schema: Schema, repository, data_dir: data_dir.to_owned(), products, offline_keys })
 }
 
 /// Describes the new repository, and the keys to move offline.

@@ -147,14 +147,10 @@ fn key_row(entry: &KeyEntry, trusted: Option<&TrustedMetadata>) -> KeyRow {
         };
         roles.filter(lists).collect()
     };
-    KeyRow {
-        label: entry.label.clone(),
-        key_id: keyid.clone(),
-        scheme: entry.public.as_ref().map(|public| public.scheme().as_str().to_owned()),
-        encrypted: entry.encrypted,
-        roles: trusted.map(holds).unwrap_or_default(),
-        problem: entry.problem.clone(),
-    }
+    let scheme = entry.public.as_ref().map(|public| public.scheme().as_str().to_owned());
+    let roles = trusted.map(holds).unwrap_or_default();
+    let problem = entry.problem.clone();
+    KeyRow { label: entry.label.clone(), key_id: keyid.clone(), scheme, encrypted: entry.encrypted, roles, problem }
 }
 
 fn generate(args: &GenerateArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
@@ -205,12 +201,9 @@ fn list(flags: &KeysFlags, global: &GlobalArgs, output: &mut Output) -> Result<(
         Some(RoleRow { online: is_online(&role), threshold: signers.threshold, keys, role })
     };
     let roles = trusted.map(TrustedMetadata::signed_roles).unwrap_or_default();
-    let view = KeyListView {
-        schema: Schema,
-        directory: keys.directory().to_owned(),
-        keys: listed.iter().map(|entry| key_row(entry, trusted)).collect(),
-        roles: roles.into_iter().filter_map(role).collect(),
-    };
+    let rows = listed.iter().map(|entry| key_row(entry, trusted)).collect();
+    let roles = roles.into_iter().filter_map(role).collect();
+    let view = KeyListView { schema: Schema, directory: keys.directory().to_owned(), keys: rows, roles };
     output.print(&view, render)
 }
 
@@ -236,13 +229,10 @@ fn render(view: &KeyListView, painter: Painter) -> String {
         let (here, elsewhere): (Vec<&RoleKey>, Vec<&RoleKey>) = row.keys.iter().partition(|key| key.label.is_some());
         let labels: Vec<&str> = here.iter().filter_map(|key| key.label.as_deref()).collect();
         let ids: Vec<String> = elsewhere.iter().map(|key| short_id(&key.key_id)).collect();
-        table.row(vec![
-            Cell::new(row.role.as_str()),
-            Cell::new(if row.online { "the seed" } else { "people" }),
-            Cell::new(format!("{} of {}", row.threshold, row.keys.len())),
-            Cell::new(labels.join(",")),
-            Cell::new(ids.join(",")),
-        ]);
+        let signer = Cell::new(if row.online { "the seed" } else { "people" });
+        let threshold = Cell::new(format!("{} of {}", row.threshold, row.keys.len()));
+        let labels = Cell::new(labels.join(","));
+        table.row(vec![Cell::new(row.role.as_str()), signer, threshold, labels, Cell::new(ids.join(","))]);
     }
     text.push('\n');
     text.push_str(&table.render(painter));
@@ -303,10 +293,7 @@ fn change_passphrase(args: &PassphraseArgs, global: &GlobalArgs, output: &mut Ou
         None => Some(passphrase::prompt_new(&entry.label, "--new-passphrase-file FILE", output)?),
     };
     args.keys.modify(global, || keys.replace(&entry.label, &key, new.as_ref()))?;
-    output.note(if new.is_some() {
-        "it opens with the new passphrase alone"
-    } else {
-        "it needs no passphrase any more"
-    });
+    let note = if new.is_some() { "it opens with the new passphrase alone" } else { "it needs no passphrase any more" };
+    output.note(note);
     print_key(&keys.get(&args.name)?, output)
 }

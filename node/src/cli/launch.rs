@@ -103,17 +103,12 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
     let _ = atomic::make_dirs(&root);
     remove_temp_files(&root);
     block_on(async {
-        let mut launcher = Launcher {
-            args,
-            directory: InstallDir::new(&root),
-            record_path: root.join(RECORD_NAME),
-            record: LaunchRecord::read(&root.join(RECORD_NAME)),
-            data_dir,
-            probe_dir,
-            root,
-            signals: listen_for_stop()?,
-            reload: signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?,
-        };
+        let (directory, record_path) = (InstallDir::new(&root), root.join(RECORD_NAME));
+        let record = LaunchRecord::read(&record_path);
+        let signals = listen_for_stop()?;
+        let reload = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
+        let mut launcher =
+            Launcher { args, directory, record_path, record, data_dir, probe_dir, root, signals, reload };
         loop {
             if let Some(code) = launcher.run_once(output).await? {
                 return Ok(code);

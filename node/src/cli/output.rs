@@ -96,15 +96,11 @@ impl Output {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|value| value == "dumb") || !terminal::has_colors();
         let (out, err) = (io::stdout().is_terminal(), io::stderr().is_terminal());
-        Self {
-            stdout: Box::new(io::stdout()),
-            stderr: Box::new(io::stderr()),
-            json,
-            painter: Painter::new(has_colors(color, out, no_color, dumb)),
-            error_painter: Painter::new(has_colors(color, err, no_color, dumb)),
-            live: err && !dumb,
-            prompts: err && io::stdin().is_terminal(),
-        }
+        let (stdout, stderr) = (Box::new(io::stdout()), Box::new(io::stderr()));
+        let painter = Painter::new(has_colors(color, out, no_color, dumb));
+        let error_painter = Painter::new(has_colors(color, err, no_color, dumb));
+        let (live, prompts) = (err && !dumb, err && io::stdin().is_terminal());
+        Self { stdout, stderr, json, painter, error_painter, live, prompts }
     }
 
     /// Switches to background writers, so that a slow or closed reader neither blocks nor fails the command.
@@ -214,10 +210,8 @@ impl Output {
         let _ = write!(self.stderr, "{} [y/N] ", printable(prompt));
         let _ = self.stderr.flush();
         let mut input = String::new();
-        io::stdin()
-            .lock()
-            .read_line(&mut input)
-            .map_err(|error| CommandError::error(format!("cannot read the answer: {error}")))?;
+        let read = io::stdin().lock().read_line(&mut input);
+        read.map_err(|error| CommandError::error(format!("cannot read the answer: {error}")))?;
         Ok(matches!(input.trim().to_lowercase().as_str(), "y" | "yes"))
     }
 }

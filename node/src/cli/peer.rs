@@ -40,12 +40,9 @@ impl FollowArgs {
     /// Combines these flags with the node's own.
     pub(super) fn settings(self, node: ConfigLayer, global: &GlobalArgs) -> Result<ConfigLayer, CommandError> {
         let subscriptions: Vec<_> = self.subscribe.into_iter().chain(self.mirror).collect();
-        Ok(ConfigLayer {
-            role: Some(NodeRole::Peer),
-            ticket: self.join.as_deref().map(read_ticket).transpose()?.map(|ticket| TicketText(ticket.to_string())),
-            subscriptions: (!subscriptions.is_empty()).then_some(subscriptions),
-            ..global.settings(node)?
-        })
+        let ticket = self.join.as_deref().map(read_ticket).transpose()?.map(|ticket| TicketText(ticket.to_string()));
+        let subscriptions = (!subscriptions.is_empty()).then_some(subscriptions);
+        Ok(ConfigLayer { role: Some(NodeRole::Peer), ticket, subscriptions, ..global.settings(node)? })
     }
 }
 

@@ -77,12 +77,9 @@ fn render(view: &PeersView, painter: Painter) -> String {
     if !view.banned.is_empty() {
         let mut table = Table::new(&["BANNED", "UNTIL", "TIMES", "WHY"]);
         for ban in &view.banned {
-            table.row(vec![
-                Cell::new(ban.peer.short()),
-                Cell::new(ban.ends_at.to_string()),
-                Cell::number(ban.offences.to_string()),
-                Cell::new(format!("it {}", printable(&ban.reason))).styled(Style::Warn),
-            ]);
+            let offences = Cell::number(ban.offences.to_string());
+            let reason = Cell::new(format!("it {}", printable(&ban.reason))).styled(Style::Warn);
+            table.row(vec![Cell::new(ban.peer.short()), Cell::new(ban.ends_at.to_string()), offences, reason]);
         }
         text.push('\n');
         text.push_str(&table.render(painter));
@@ -102,13 +99,8 @@ fn address(peer: &PeerRow) -> String {
 /// Summarises a peer's artifacts, such as `2 whole, 45 %`: the complete ones, then the most complete of the others.
 fn artifact_summary(peer: &PeerRow) -> String {
     let whole = peer.link.artifacts.iter().filter(|artifact| artifact.pieces_have == artifact.pieces_total).count();
-    let furthest = peer
-        .link
-        .artifacts
-        .iter()
-        .filter(|artifact| artifact.pieces_have < artifact.pieces_total)
-        .map(|artifact| percent(artifact.pieces_have.into(), artifact.pieces_total.into()))
-        .max();
+    let partial = peer.link.artifacts.iter().filter(|artifact| artifact.pieces_have < artifact.pieces_total);
+    let furthest = partial.map(|artifact| percent(artifact.pieces_have.into(), artifact.pieces_total.into())).max();
     match (whole, furthest) {
         (0, None) => String::new(),
         (0, Some(share)) => format!("{share} %"),

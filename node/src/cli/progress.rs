@@ -112,12 +112,8 @@ fn sources(progress: &RequestProgress) -> Option<String> {
     if all == 0 {
         return None;
     }
-    let parts: Vec<_> = ["seeds", "peers", "web seeds", "this disk"]
-        .iter()
-        .zip(bytes)
-        .filter(|(_, part)| *part > 0)
-        .map(|(source, part)| format!("{} % from {source}", percent(part, all)))
-        .collect();
+    let sources = ["seeds", "peers", "web seeds", "this disk"].iter().zip(bytes).filter(|(_, part)| *part > 0);
+    let parts: Vec<_> = sources.map(|(source, part)| format!("{} % from {source}", percent(part, all))).collect();
     Some(parts.join(", "))
 }
 

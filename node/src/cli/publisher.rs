@@ -76,13 +76,9 @@ impl SeedFlags {
             None => Vec::new(),
         };
         let unlock = self.passphrase.unlock(output)?;
-        let config = NodeConfig {
-            ticket: self.join.as_deref().map(peer::read_ticket).transpose()?.map(|ticket| ticket.to_string()),
-            listen: Vec::new(),
-            launched_from: None,
-            adopt_wait_seconds: 0,
-            ..NodeConfig::new(data_dir, NodeRole::Peer)?
-        };
+        let ticket = self.join.as_deref().map(peer::read_ticket).transpose()?.map(|ticket| ticket.to_string());
+        let defaults = NodeConfig::new(data_dir, NodeRole::Peer)?;
+        let config = NodeConfig { ticket, listen: Vec::new(), launched_from: None, adopt_wait_seconds: 0, ..defaults };
         access::as_owner(data_dir, || {
             block_on(async {
                 let mut signals = listen_for_stop()?;

@@ -30,16 +30,10 @@ fn render(view: &ReleasesView, painter: Painter) -> String {
     let mut table = Table::new(&["PRODUCT", "VERSION", "PLATFORM", "CHANNELS", "SIZE", "ROLLOUT", "LOCAL", "SENT"]);
     for row in &view.releases {
         let channels: Vec<_> = row.channels.iter().map(ToString::to_string).collect();
-        table.row(vec![
-            Cell::new(row.product.as_str()),
-            Cell::new(&row.version),
-            Cell::new(row.platform.as_str()),
-            Cell::new(channels.join(",")),
-            Cell::number(bytes(row.size_bytes)),
-            Cell::number(rollout(row)),
-            local(row),
-            sent(row),
-        ]);
+        let (product, platform) = (Cell::new(row.product.as_str()), Cell::new(row.platform.as_str()));
+        let (version, channels) = (Cell::new(&row.version), Cell::new(channels.join(",")));
+        let (size, rollout) = (Cell::number(bytes(row.size_bytes)), Cell::number(rollout(row)));
+        table.row(vec![product, version, platform, channels, size, rollout, local(row), sent(row)]);
     }
     table.render(painter)
 }
@@ -54,11 +48,9 @@ fn rollout(row: &ReleaseRow) -> String {
 
 /// The number of copies of the release that this node has uploaded.
 fn sent(row: &ReleaseRow) -> Cell {
-    Cell::new(if row.bytes_sent == 0 {
-        String::new()
-    } else {
-        format!("{} copies", copies(row.bytes_sent, row.size_bytes))
-    })
+    let text =
+        if row.bytes_sent == 0 { String::new() } else { format!("{} copies", copies(row.bytes_sent, row.size_bytes)) };
+    Cell::new(text)
 }
 
 fn local(row: &ReleaseRow) -> Cell {

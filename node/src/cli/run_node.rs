@@ -36,11 +36,8 @@ fn worker_threads() -> usize {
 }
 
 fn runtime() -> Result<Runtime, CommandError> {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(worker_threads())
-        .enable_all()
-        .build()
-        .map_err(|error| CommandError::error(format!("the asynchronous runtime cannot start: {error}")))
+    let built = tokio::runtime::Builder::new_multi_thread().worker_threads(worker_threads()).enable_all().build();
+    built.map_err(|error| CommandError::error(format!("the asynchronous runtime cannot start: {error}")))
 }
 
 /// Runs a future on a runtime of its own.
@@ -116,12 +113,8 @@ pub(super) fn cannot_listen(error: &io::Error) -> CommandError {
 /// Fetches one artifact into its output file, then writes the done file. The node keeps running.
 async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -> Result<PathBuf, CommandError> {
     loop {
-        let request = ApiRequest::Fetch {
-            product: spec.release.product.clone(),
-            version: spec.release.version.clone(),
-            platform: None,
-            output: Some(spec.output.clone()),
-        };
+        let (product, version) = (spec.release.product.clone(), spec.release.version.clone());
+        let request = ApiRequest::Fetch { product, version, platform: None, output: Some(spec.output.clone()) };
         match node.request::<FetchView>(request).await {
             Ok(view) => {
                 if let Some(done_file) = done_file {

@@ -325,12 +325,9 @@ fn gates(row: &SubscriptionView, painter: Painter) -> String {
             GateVerdict::Waiting => ("waiting", Style::Warn),
             GateVerdict::Closed => ("closed", Style::Bad),
         };
-        table.row(vec![
-            Cell::new(format!("  {}", gate.gate)),
-            Cell::new(word).styled(style),
-            Cell::reason(&gate.reason),
-            Cell::new(gate.opens_at.map_or_else(String::new, |time| time.to_string())),
-        ]);
+        let name = Cell::new(format!("  {}", gate.gate));
+        let opens_at = Cell::new(gate.opens_at.map_or_else(String::new, |time| time.to_string()));
+        table.row(vec![name, Cell::new(word).styled(style), Cell::reason(&gate.reason), opens_at]);
     }
     let offered = row.offered.as_deref().unwrap_or("nothing");
     let title = format!("{}:{} {}", row.product, row.channel, printable(offered));

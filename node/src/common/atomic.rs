@@ -31,12 +31,9 @@ pub(crate) fn parent_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Calls `create` with a temporary name in `directory`. The new entry is removed on drop unless it is persisted.
-pub(crate) fn with_temp_name<T>(
-    directory: &Path,
-    create: impl FnMut(&Path) -> io::Result<T>,
-) -> io::Result<(T, TempPath)> {
-    Ok(Builder::new().prefix(TEMP_PREFIX).make_in(directory, create)?.into_parts())
+/// Calls `create` with a temporary name in `dir`. The new entry is removed on drop unless it is persisted.
+pub(crate) fn with_temp_name<T>(dir: &Path, create: impl FnMut(&Path) -> io::Result<T>) -> io::Result<(T, TempPath)> {
+    Ok(Builder::new().prefix(TEMP_PREFIX).make_in(dir, create)?.into_parts())
 }
 
 pub(crate) fn persist(temp: TempPath, path: &Path) -> io::Result<()> {
@@ -79,21 +76,15 @@ pub(crate) fn write_unsynced(path: &Path, bytes: &[u8], mode: u32) -> io::Result
 /// A line with the creation time of a file, or with its inode number if the system does not record that time.
 fn birth_line(path: &Path) -> io::Result<String> {
     let since = file::birth_time(path).and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-    Ok(match since {
-        Some(since) => format!("born {}\n", since.as_nanos()),
-        None => format!("file {}\n", FileStat::at(path)?.id.1),
-    })
+    let Some(since) = since else { return Ok(format!("file {}\n", FileStat::at(path)?.id.1)) };
+    Ok(format!("born {}\n", since.as_nanos()))
 }
 
-/// Writes the temporary file that will replace `path`. `content` receives the temporary path.
-fn write_temp(
-    path: &Path,
-    mode: u32,
-    content: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
-) -> io::Result<(File, TempPath)> {
+/// Writes the temporary file that will replace `path`. `fill` receives the temporary path.
+fn write_temp(path: &Path, mode: u32, fill: impl FnOnce(&Path) -> io::Result<Vec<u8>>) -> io::Result<(File, TempPath)> {
     let (mut file, temp) = with_temp_name(parent_of(path), |name| create_new(name, mode))?;
     emit_step(|| DiskStep::CreateFile(temp.to_path_buf()));
-    let bytes = content(&temp)?;
+    let bytes = fill(&temp)?;
     file.write_all(&bytes)?;
     emit_step(|| DiskStep::Append { path: temp.to_path_buf(), bytes: &bytes });
     Ok((file, temp))

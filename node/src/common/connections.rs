@@ -56,11 +56,8 @@ impl ConnectionTable {
     /// Gives a connection from `remote` a slot, and evicts another connection if the table is full.
     pub(crate) fn add(&self, remote: Option<IpAddr>) -> ConnectionSlot {
         let (used_us, evicted) = (Arc::new(AtomicU64::new(self.now_us())), CancellationToken::new());
-        let entry = OpenConnection {
-            networks: eviction::networks(remote),
-            used_us: Arc::clone(&used_us),
-            evicted: evicted.clone(),
-        };
+        let networks = eviction::networks(remote);
+        let entry = OpenConnection { networks, used_us: Arc::clone(&used_us), evicted: evicted.clone() };
         let mut entries = lock(&self.entries);
         if entries.open.len() >= self.capacity {
             let open = entries.open.iter();

@@ -54,11 +54,8 @@ impl LazyClient {
         if let Some(client) = &*slot {
             return Ok(client.clone());
         }
-        let client = Client::builder()
-            .user_agent(USER_AGENT)
-            .redirect(redirect::Policy::limited(MAX_REDIRECTS))
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT);
+        let client = Client::builder().user_agent(USER_AGENT).redirect(redirect::Policy::limited(MAX_REDIRECTS));
+        let client = client.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
         // A proxy of the environment does not know this machine's own servers.
         let client = if is_loopback(base) { client.no_proxy() } else { client };
         let client = client.build().map_err(|error| describe_error(&error))?;

@@ -114,11 +114,9 @@ impl HookTable {
     fn validate(self) -> Result<PreInstallHook, String> {
         let at_most_ms =
             duration_ms("at_most", self.at_most.as_ref(), DEFAULT_DEFERRAL_MS, SECOND_MS, MAX_DEFERRAL_MS)?;
-        Ok(PreInstallHook {
-            command: self.command.0,
-            timeout_ms: duration_ms("timeout", self.timeout.as_ref(), DEFAULT_HOOK_TIMEOUT_MS, MIN_WAIT_MS, HOUR_MS)?,
-            max_defer_s: u32::try_from(at_most_ms / SECOND_MS).expect("at most 30 days"),
-        })
+        let timeout_ms = duration_ms("timeout", self.timeout.as_ref(), DEFAULT_HOOK_TIMEOUT_MS, MIN_WAIT_MS, HOUR_MS)?;
+        let max_defer_s = u32::try_from(at_most_ms / SECOND_MS).expect("at most 30 days");
+        Ok(PreInstallHook { command: self.command.0, timeout_ms, max_defer_s })
     }
 }
 
@@ -147,19 +145,14 @@ impl HealthTable {
             (None, None, Some(unit)) => HealthProbe::Unit(unit.0),
             _ => return Err("health has one check: give it either command, http or unit".to_owned()),
         };
+        let probation = self.probation.as_ref();
         let health = HealthPolicy {
             check,
             interval_ms: duration_ms("interval", self.interval.as_ref(), DEFAULT_INTERVAL_MS, MIN_WAIT_MS, HOUR_MS)?,
             timeout_ms: duration_ms("timeout", self.timeout.as_ref(), DEFAULT_TIMEOUT_MS, MIN_WAIT_MS, HOUR_MS)?,
             successes: in_range("successes", self.successes.unwrap_or(DEFAULT_SUCCESSES), 1, MAX_COUNT)?,
             failures: in_range("failures", self.failures.unwrap_or(DEFAULT_FAILURES), 1, MAX_COUNT)?,
-            probation_ms: duration_ms(
-                "probation",
-                self.probation.as_ref(),
-                DEFAULT_PROBATION_MS,
-                MIN_WAIT_MS,
-                MAX_PROBATION_MS,
-            )?,
+            probation_ms: duration_ms("probation", probation, DEFAULT_PROBATION_MS, MIN_WAIT_MS, MAX_PROBATION_MS)?,
         };
         if health.interval_ms.saturating_mul(u64::from(health.successes)) > health.probation_ms {
             return Err(format!(
@@ -204,13 +197,10 @@ pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings
                     program; it goes with restart = \"self\""
             .to_owned());
     }
-    Ok(ActivationSettings {
-        hook: table.ask.clone().map(HookTable::validate).transpose()?,
-        activation: starter.map(|starter| Activation { starter, timeout_ms }),
-        health,
-        max_attempts: in_range("max_attempts", table.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS), 1, MAX_COUNT)?,
-        allow_setuid: table.allow_setuid.unwrap_or(false),
-    })
+    let hook = table.ask.clone().map(HookTable::validate).transpose()?;
+    let activation = starter.map(|starter| Activation { starter, timeout_ms });
+    let max_attempts = in_range("max_attempts", table.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS), 1, MAX_COUNT)?;
+    Ok(ActivationSettings { hook, activation, health, max_attempts, allow_setuid: table.allow_setuid.unwrap_or(false) })
 }
 
 /// Converts activation settings to keys of `[[subscriptions]]`. Empty if none is set.

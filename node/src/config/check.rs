@@ -74,6 +74,7 @@ pub(super) fn without_effect(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool)
     let all = |is_mirror: bool| {
         !subscriptions.is_empty() && subscriptions.iter().all(|one| one.directory.is_none() == is_mirror)
     };
+    let has_no_windows = limits.windows.is_empty() && config.settings.maintenance.windows.is_empty();
     let cases = [
         ("ticket", is_seed, "a seed belongs to its own repository"),
         ("cache_limit", is_seed, "a seed keeps every release that it lists"),
@@ -90,11 +91,7 @@ pub(super) fn without_effect(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool)
         ("take_over_after", !is_seed, "only a seed takes over from another"),
         ("egress_budget", !is_seed, "only a seed counts the copies that it sends"),
         ("lan_exempt", nothing_is_limited, "no `upload_limit`, `download_limit` or `limit_windows` is set"),
-        (
-            "time_zone",
-            limits.windows.is_empty() && config.settings.maintenance.windows.is_empty(),
-            "there are no `limit_windows` and no `maintenance_windows`",
-        ),
+        ("time_zone", has_no_windows, "there are no `limit_windows` and no `maintenance_windows`"),
         ("maintenance_windows", all(true) && config.assigned.is_none(), "nothing is installed here"),
         ("assigned", is_seed, "a seed installs only what its own settings name"),
     ];

@@ -64,12 +64,9 @@ fn is_setting(name: &str) -> bool {
 fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let word: String = word.chars().take(80).collect();
     let word = word.to_lowercase().replace('-', "_");
-    known
-        .iter()
-        .map(|candidate| (strsim::jaro_winkler(&word, candidate), *candidate))
-        .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
-        .max_by(|(a, _), (b, _)| a.total_cmp(b))
-        .map(|(_, candidate)| candidate)
+    let scored = known.iter().map(|candidate| (strsim::jaro_winkler(&word, candidate), *candidate));
+    let similar = scored.filter(|(similarity, _)| *similarity >= MIN_SIMILARITY);
+    similar.max_by(|(a, _), (b, _)| a.total_cmp(b)).map(|(_, candidate)| candidate)
 }
 
 fn line_of(text: &str, span: Option<Range<usize>>) -> usize {

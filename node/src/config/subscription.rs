@@ -122,10 +122,8 @@ impl Serialize for SubscriptionConfig {
         let mut table = activation::to_table(&self.trial);
         table.insert("product".to_owned(), json!(self.product));
         table.insert("channel".to_owned(), json!(self.channel));
-        table.insert(
-            "directory".to_owned(),
-            json!(self.directory.as_ref().map(|directory| directory.display().to_string())),
-        );
+        let directory = self.directory.as_ref().map(|directory| directory.display().to_string());
+        table.insert("directory".to_owned(), json!(directory));
         if !self.shared.is_empty() {
             table.insert("shared".to_owned(), json!(self.shared.iter().map(ToString::to_string).collect::<Vec<_>>()));
         }

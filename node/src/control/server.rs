@@ -107,13 +107,9 @@ impl ApiServer {
                     }
                 },
             };
-            let connection = ApiConnection {
-                calls: calls.clone(),
-                repository: repository.clone(),
-                files: stream.files.clone(),
-                slot: Arc::new(slots.add(None)),
-                shutdown: shutdown.clone(),
-            };
+            let (calls, repository, shutdown) = (calls.clone(), repository.clone(), shutdown.clone());
+            let slot = Arc::new(slots.add(None));
+            let connection = ApiConnection { calls, repository, files: stream.files.clone(), slot, shutdown };
             spawn(clients.track_future(connection.serve(stream)));
         }
         self.0.close();

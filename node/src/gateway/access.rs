@@ -42,17 +42,12 @@ pub(super) struct HttpCaller {
 }
 
 impl HttpCaller {
-    fn identify(
-        repository: &dyn ServedRepository,
-        client: IpAddr,
-        request: &Request,
-        path_token: Option<Signed>,
-    ) -> Self {
+    fn identify(repository: &dyn ServedRepository, ip: IpAddr, request: &Request, path_token: Option<Signed>) -> Self {
         let token = path_token.clone().or_else(|| header_token(request.headers()));
         let claims = token.and_then(|token| repository.token_claims(&token));
         Self {
             // Everybody behind a proxy seems to be on this machine.
-            is_local: client.is_loopback() && repository.public_url().is_none() && !is_proxied(request),
+            is_local: ip.is_loopback() && repository.public_url().is_none() && !is_proxied(request),
             is_guest: repository.admits_guests(),
             path_token: path_token.filter(|_| claims.is_some()),
             claims,

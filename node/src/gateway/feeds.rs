@@ -81,15 +81,9 @@ pub(super) async fn handle(
         return Err(FeedError::not_found(format_args!("there is no such feed; there are {known}")));
     };
     let (product, channel) = self::product_and_channel(&spec)?;
-    let mut request = FeedRequest {
-        base: caller_base_url(&*repository, &caller, &headers)?,
-        product,
-        channel,
-        repository: &*repository,
-        path,
-        parameters: query_pairs(&query.unwrap_or_default()).map_err(FeedError::bad_request)?,
-        headers,
-    };
+    let base = caller_base_url(&*repository, &caller, &headers)?;
+    let parameters = query_pairs(&query.unwrap_or_default()).map_err(FeedError::bad_request)?;
+    let mut request = FeedRequest { base, product, channel, repository: &*repository, path, parameters, headers };
     feed(&mut request)
 }
 

@@ -56,14 +56,8 @@ impl Default for UploadThrottle {
     fn default() -> Self {
         let (sent, unreported) = (Counter::default(), AtomicU64::new(0));
         let queue = tokio::sync::Mutex::default();
-        Self {
-            started: Instant::now(),
-            queue,
-            limiter: Mutex::default(),
-            sent,
-            by_target: Mutex::default(),
-            unreported,
-        }
+        let started = Instant::now();
+        Self { started, queue, limiter: Mutex::default(), sent, by_target: Mutex::default(), unreported }
     }
 }
 

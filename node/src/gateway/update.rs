@@ -117,13 +117,11 @@ impl UpdateQuery {
         if caller.as_ref().is_some_and(|caller| caller.len() > MAX_CALLER_BYTES) {
             return Err(format!("id is longer than {MAX_CALLER_BYTES} bytes"));
         }
-        Ok(Self::Newer {
-            product: product.parse().map_err(message)?,
-            version: Some(parse_version(&version).map_err(message)?),
-            channel: channel.map_or_else(|| Ok(Channel::stable()), |text| text.parse().map_err(message))?,
-            platforms: vec![platform.map_or_else(|| Ok(Platform::any()), |text| text.parse().map_err(message))?],
-            caller,
-        })
+        let product = product.parse().map_err(message)?;
+        let version = Some(parse_version(&version).map_err(message)?);
+        let channel = channel.map_or_else(|| Ok(Channel::stable()), |text| text.parse().map_err(message))?;
+        let platforms = vec![platform.map_or_else(|| Ok(Platform::any()), |text| text.parse().map_err(message))?];
+        Ok(Self::Newer { product, version, channel, platforms, caller })
     }
 }
 

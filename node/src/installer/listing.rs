@@ -165,16 +165,12 @@ pub(super) fn changed_error(path: &str) -> io::Error {
     io::Error::other(format!("{path} is not as the release brought it"))
 }
 
-/// Calls `visit` for everything below `directory`, which lies at `path` of its tree. For a directory, `visit` returns
+/// Calls `visit` for everything below `dir`, which lies at `path` of its tree. For a directory, `visit` returns
 /// whether to descend. Mount points belong to no tree and are not entered.
-fn walk(
-    directory: &Dir,
-    path: &mut Vec<u8>,
-    visit: &mut dyn FnMut(&WalkEntry<'_>) -> io::Result<bool>,
-) -> io::Result<()> {
-    for entry in directory.entries()? {
+fn walk(dir: &Dir, path: &mut Vec<u8>, visit: &mut dyn FnMut(&WalkEntry<'_>) -> io::Result<bool>) -> io::Result<()> {
+    for entry in dir.entries()? {
         let (name, _) = entry?;
-        let stat = match directory.stat(&name) {
+        let stat = match dir.stat(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             stat => stat?,
         };
@@ -183,8 +179,8 @@ fn walk(
             path.push(b'/');
         }
         path.extend_from_slice(&name);
-        if visit(&WalkEntry { path, parent: directory, name: &name, stat })? {
-            match directory.dir(&name) {
+        if visit(&WalkEntry { path, parent: dir, name: &name, stat })? {
+            match dir.dir(&name) {
                 Ok(below) => walk(&below, path, visit)?,
                 Err(error) if is_path_escape(&error) => {}
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {}

@@ -19,11 +19,8 @@ impl InstallDir {
     fn check_space(&self, release: &Release) -> Result<(), InstallError> {
         let free = file::free_space(&self.root).map_err(InstallError::io("look at", &self.root))?;
         let (path, entries) = (self.root.clone(), release.content.entries);
-        let needed = release
-            .content
-            .length
-            .saturating_add(entries.saturating_mul(ENTRY_OVERHEAD_BYTES))
-            .saturating_add(RESERVE_BYTES);
+        let overhead = entries.saturating_mul(ENTRY_OVERHEAD_BYTES);
+        let needed = release.content.length.saturating_add(overhead).saturating_add(RESERVE_BYTES);
         match free.inodes {
             Some(available) if available < entries => Err(InstallError::NoInodes { path, available, needed: entries }),
             _ if free.bytes < needed => Err(InstallError::NoSpace { path, available: free.bytes, needed }),

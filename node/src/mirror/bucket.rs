@@ -168,13 +168,9 @@ impl Bucket {
             server.parse::<Url>().map_err(|error| refused(format!("its server '{server}' is no URL: {error}")))?
         };
         let bucket = rusty_s3::Bucket::new(endpoint, UrlStyle::Path, address.name.clone(), region);
-        Ok(Self {
-            address: address.clone(),
-            s3: bucket.map_err(|error| refused(error.to_string()))?,
-            data_dir: data_dir.to_owned(),
-            client: LazyClient::default(),
-            last_error: watch::Sender::new(None),
-        })
+        let s3 = bucket.map_err(|error| refused(error.to_string()))?;
+        let (address, data_dir) = (address.clone(), data_dir.to_owned());
+        Ok(Self { address, s3, data_dir, client: LazyClient::default(), last_error: watch::Sender::new(None) })
     }
 
     /// Watches the error of the last request; `None` if it succeeded.

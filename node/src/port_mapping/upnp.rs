@@ -59,11 +59,10 @@ async fn request(router: Ipv4Addr, url: &Url, action: Option<(&str, String)>) ->
     let mut url = url.clone();
     url.set_ip_host(router.into()).map_err(|()| format!("'{}' is not a URL of the router", quote(url.as_str())))?;
     let request = match action {
-        Some((name, body)) => DIRECT_CLIENT
-            .post(url)
-            .header("SOAPAction", name)
-            .header(CONTENT_TYPE, "text/xml; charset=\"utf-8\"")
-            .body(body),
+        Some((name, body)) => {
+            let post = DIRECT_CLIENT.post(url).header("SOAPAction", name);
+            post.header(CONTENT_TYPE, "text/xml; charset=\"utf-8\"").body(body)
+        }
         None => DIRECT_CLIENT.get(url),
     };
     let response = request.timeout(REQUEST_TIMEOUT).send().await.map_err(|error| describe_error(&error))?;

@@ -43,15 +43,10 @@ pub(super) fn unpack(
     let file = File::open(path).map_err(failed)?;
     let bytes_total = file.metadata().map_err(failed)?.len();
     let mut keep_going = || true;
-    let mut tree = ForeignUnpacker {
-        archive: path,
-        file: &file,
-        root: Dir::open(directory).map_err(|error| ArchiveError::io("open", directory, error))?,
-        staging: StagingWriter::open(directory, true, &mut keep_going)?,
-        bytes_left: MAX_CONTENT_BYTES,
-        bytes_total,
-        progress,
-    };
+    let root = Dir::open(directory).map_err(|error| ArchiveError::io("open", directory, error))?;
+    let staging = StagingWriter::open(directory, true, &mut keep_going)?;
+    let bytes_left = MAX_CONTENT_BYTES;
+    let mut tree = ForeignUnpacker { archive: path, file: &file, root, staging, bytes_left, bytes_total, progress };
     tree.add_entry(b".", ForeignEntryKind::Directory, &EntryAttributes::from_mode(0o755), &mut io::empty())?;
     match archive {
         ForeignFormat::Tar(compression) => tar::read(&file, compression, &mut tree)?,

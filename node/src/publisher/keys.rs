@@ -386,11 +386,8 @@ impl KeyStore {
 
     /// Every key here that `signers` lists and that needs no passphrase.
     pub(crate) fn open_unencrypted(&self, signers: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
-        self.matching(signers)?
-            .iter()
-            .filter(|(_, entry)| !entry.encrypted)
-            .map(|(_, entry)| self.open(entry))
-            .collect()
+        let matching = self.matching(signers)?;
+        matching.iter().filter(|(_, entry)| !entry.encrypted).map(|(_, entry)| self.open(entry)).collect()
     }
 
     /// Keys of offline roles that are still on this machine: the role and the key's label.
@@ -450,12 +447,9 @@ impl KeyStore {
         }
         let is_here = |keyid: &KeyId| found.iter().any(|(known, _)| known == keyid);
         let missing = authorised.keys.iter().map(|(keyid, _)| keyid).filter(|keyid| !is_here(keyid));
-        Err(KeysError::Missing {
-            role: role.clone(),
-            threshold: authorised.threshold,
-            missing: missing.cloned().collect(),
-            here: found.iter().map(|(_, entry)| entry.display_name()).collect(),
-        })
+        let missing = missing.cloned().collect();
+        let here = found.iter().map(|(_, entry)| entry.display_name()).collect();
+        Err(KeysError::Missing { role: role.clone(), threshold: authorised.threshold, missing, here })
     }
 }
 

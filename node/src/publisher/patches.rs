@@ -119,19 +119,10 @@ impl PreparedRelease {
                 return Err(PatchFailure::NotReproducible);
             }
             let manifest = store_patch(&made, store)?;
-            self.patches.push(PreparedPatch {
-                patch: Patch {
-                    product: self.release.id.product.clone(),
-                    from: base.artifact,
-                    to: self.release.artifact,
-                    sha256: *manifest.artifact(),
-                    length: manifest.length(),
-                    manifest: manifest_ref(&manifest),
-                    level: self.level,
-                },
-                manifest: Arc::new(manifest),
-                from: base.id.version.clone(),
-            });
+            let (product, from, to) = (self.release.id.product.clone(), base.artifact, self.release.artifact);
+            let (sha256, length, level) = (*manifest.artifact(), manifest.length(), self.level);
+            let patch = Patch { product, from, to, sha256, length, manifest: manifest_ref(&manifest), level };
+            self.patches.push(PreparedPatch { patch, manifest: Arc::new(manifest), from: base.id.version.clone() });
         }
         Ok(())
     }

@@ -99,12 +99,9 @@ impl PublisherKeys {
             return Ok(vec![key]);
         }
         let missing = authorised.keys.iter().map(|(keyid, _)| keyid).filter(|keyid| Some(*keyid) != id.as_ref());
-        Err(KeysError::Missing {
-            role: role.clone(),
-            threshold: authorised.threshold,
-            missing: missing.cloned().collect(),
-            here: id.iter().map(|_| name.clone()).collect(),
-        })
+        let missing = missing.cloned().collect();
+        let here = id.iter().map(|_| name.clone()).collect();
+        Err(KeysError::Missing { role: role.clone(), threshold: authorised.threshold, missing, here })
     }
 }
 

@@ -54,15 +54,8 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     pub(super) fn new(steps: mpsc::Sender<LoopStep>, storage: NodeStorage, lease: Option<Arc<LeaderLease>>) -> Self {
-        Self {
-            steps,
-            storage,
-            lease,
-            signing: Arc::default(),
-            pushing: Arc::default(),
-            fetched: Arc::default(),
-            unlock: Arc::default(),
-        }
+        let (signing, pushing, fetched, unlock) = Default::default();
+        Self { steps, storage, lease, signing, pushing, fetched, unlock }
     }
 
     pub(super) fn is_seed(&self) -> bool {

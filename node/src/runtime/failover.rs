@@ -231,10 +231,8 @@ impl LeaderLease {
             self.is_synced.store(false, Ordering::Relaxed);
             return Ok(());
         }
-        Err(match error.downcast::<FailoverError>() {
-            Ok(error) => error.into(),
-            Err(error) => FailoverError::Failed(error.to_string()).into(),
-        })
+        let error = error.downcast::<FailoverError>().unwrap_or_else(|error| FailoverError::Failed(error.to_string()));
+        Err(error.into())
     }
 
     async fn copy(&self, publication: &BucketUpload<'_>, progress: &Arc<mirror::MirrorProgress>) -> io::Result<()> {

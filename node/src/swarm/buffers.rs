@@ -112,12 +112,8 @@ pub(super) struct BufferQuota {
 impl BufferQuota {
     /// Creates a quota of at most `max_bytes` at a time. One block is always granted while the reserve has capacity.
     pub(super) fn new(pool: &Arc<BufferPool>, direction: BlockDirection, max_bytes: usize) -> Self {
-        Self {
-            pool: Arc::clone(pool),
-            direction,
-            first: Arc::new(Semaphore::new(1)),
-            limit: Arc::new(Semaphore::new(max_bytes / UNIT_BYTES)),
-        }
+        let limit = Arc::new(Semaphore::new(max_bytes / UNIT_BYTES));
+        Self { pool: Arc::clone(pool), direction, first: Arc::new(Semaphore::new(1)), limit }
     }
 
     /// Waits for a buffer of `bytes`, at most [`MAX_BLOCK_BYTES`]. An outgoing buffer may be smaller than requested.
@@ -141,12 +137,8 @@ impl BufferQuota {
             taken = from_shared => taken,
         };
         let bytes = bytes.div_ceil(UNIT_BYTES) * UNIT_BYTES;
-        BlockBuffer {
-            bytes: self.pool.take(bytes),
-            pool: Arc::clone(&self.pool),
-            capacity: bytes,
-            _permits: (limit, permit, first),
-        }
+        let pool = Arc::clone(&self.pool);
+        BlockBuffer { bytes: pool.take(bytes), pool, capacity: bytes, _permits: (limit, permit, first) }
     }
 }
 

@@ -247,11 +247,8 @@ impl SwarmDriver {
         let step = if let DialError::WrongPeerId { obtained, address } = error {
             let address = split_peer(address.clone()).0;
             if let Some(expected) = expected {
-                self.emit(SwarmInput::WrongPeer {
-                    expected: translate::peer_to_protocol(&expected),
-                    found: translate::peer_to_protocol(obtained),
-                    address: address.to_string(),
-                });
+                let (expected, found) = (translate::peer_to_protocol(&expected), translate::peer_to_protocol(obtained));
+                self.emit(SwarmInput::WrongPeer { expected, found, address: address.to_string() });
             }
             self.dials.wrong_peer(connection, &address, errors.pop().unwrap_or_default())
         } else {
@@ -304,21 +301,15 @@ impl SwarmDriver {
 
     // --- sessions ---
 
-    fn start_session(
-        &mut self,
-        peer: PeerId,
-        connection: ConnectionId,
-        origin: SessionOrigin,
-        streams: SessionStreams,
-    ) {
+    fn start_session(&mut self, peer: PeerId, id: ConnectionId, origin: SessionOrigin, streams: SessionStreams) {
         let over_tcp = address_of(&origin.endpoint).contains("/tcp/");
-        let (handle, previous) = self.sessions.begin(translate::peer_to_protocol(&peer), connection, over_tcp);
+        let (handle, previous) = self.sessions.begin(translate::peer_to_protocol(&peer), id, over_tcp);
         handle.control(&self.announced.message_for(origin.endpoint.get_remote_address()));
         let origin = SessionOrigin { previous, ..origin };
         let context = self.context.clone();
         self.tasks.spawn(async move {
             Box::pin(session::run(context, handle, origin, streams.control, streams.data)).await;
-            SessionEnd { peer, connection }
+            SessionEnd { peer, connection: id }
         });
     }
 

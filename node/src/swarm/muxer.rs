@@ -211,20 +211,14 @@ impl StreamMuxer for YamuxMuxer {
     type Substream = LimitedStream<Stream>;
     type Error = ConnectionError;
 
-    fn poll_inbound(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<LimitedStream<Stream>, ConnectionError>> {
+    fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<Self::Substream, Self::Error>> {
         match self.inbound.poll_recv(cx) {
             Poll::Ready(Some(stream)) => Poll::Ready(Ok(stream)),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
     }
 
-    fn poll_outbound(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<LimitedStream<Stream>, ConnectionError>> {
+    fn poll_outbound(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<Self::Substream, Self::Error>> {
         let Self { requests, opening, .. } = self.get_mut();
         let request = || {
             let (request, opening) = oneshot::channel();

@@ -70,11 +70,7 @@ impl Write for BackgroundWriter {
     }
 }
 
-fn write_all<const N: usize>(
-    mut streams: [Box<dyn Write + Send>; N],
-    queue: &Receiver<WriterCommand>,
-    lost: &AtomicU64,
-) {
+fn write_all<const N: usize>(mut sinks: [Box<dyn Write + Send>; N], queue: &Receiver<WriterCommand>, lost: &AtomicU64) {
     for command in queue {
         let (stream, bytes) = match command {
             WriterCommand::Write(stream, bytes) => (stream, bytes),
@@ -83,7 +79,7 @@ fn write_all<const N: usize>(
                 continue;
             }
         };
-        let stream = &mut streams[stream];
+        let stream = &mut sinks[stream];
         let missing = lost.swap(0, Ordering::Relaxed);
         let note = (missing > 0).then(|| {
             // The line before the gap may be truncated, so start a new one.

@@ -43,15 +43,8 @@ impl<'a> PatchDecoder<'a> {
         let streams = [stream(SideStream::Data)?, stream(SideStream::Code)?, stream(SideStream::Addresses)?];
         let mut error = None;
         let bits = RangeDecoder::new(|| next_word(&mut part, &mut error));
-        Ok(Self {
-            bits,
-            part,
-            streams,
-            new,
-            buffer: Vec::with_capacity(2 * FLUSH_BYTES),
-            hash: blake3::Hasher::new(),
-            error,
-        })
+        let buffer = Vec::with_capacity(2 * FLUSH_BYTES);
+        Ok(Self { bits, part, streams, new, buffer, hash: blake3::Hasher::new(), error })
     }
 
     fn flush(&mut self) -> Result<(), DeltaError> {

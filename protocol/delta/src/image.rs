@@ -95,14 +95,11 @@ pub(crate) fn create_with_regions(
 }
 
 /// Compresses each stream. Returns its length, too.
-fn compress_all(
-    streams: [(Vec<u8>, LzmaProperties); STREAM_COUNT],
-    threads: usize,
-) -> io::Result<Vec<(usize, Vec<u8>)>> {
+fn compress_all(streams: [(Vec<u8>, LzmaProperties); STREAM_COUNT], jobs: usize) -> io::Result<Vec<(usize, Vec<u8>)>> {
     let compress = |(bytes, settings): (Vec<u8>, LzmaProperties)| -> io::Result<_> {
         Ok((bytes.len(), compress(&bytes, settings)?))
     };
-    if threads < 2 {
+    if jobs < 2 {
         return streams.into_iter().map(compress).collect();
     }
     std::thread::scope(|scope| {

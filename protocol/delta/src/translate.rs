@@ -120,10 +120,8 @@ impl<'a> AddressTranslator<'a> {
                         (shift, false) => self.nearby.get(target >> 7).unwrap_or(shift),
                     })
                 };
-                FieldPrediction {
-                    value: field.write(old, target.wrapping_add(shift), site.address, site.parameters),
-                    shift,
-                }
+                let value = field.write(old, target.wrapping_add(shift), site.address, site.parameters);
+                FieldPrediction { value, shift }
             }
         }
     }

@@ -127,11 +127,8 @@ impl Evidence {
         if !conflicts || one.signed_digest() == other.signed_digest() {
             return Err(EvidenceError::NoConflict(self.role.clone()));
         }
-        Ok(EvidenceSummary {
-            role: self.role.clone(),
-            versions: (one.version(), other.version()),
-            digests: (one.signed_digest(), other.signed_digest()),
-        })
+        let digests = (one.signed_digest(), other.signed_digest());
+        Ok(EvidenceSummary { role: self.role.clone(), versions: (one.version(), other.version()), digests })
     }
 
     /// The evidence as bytes.
@@ -157,10 +154,8 @@ impl Evidence {
     /// [`EvidenceError::Malformed`] if the bytes are too long, cannot be decoded, or name an invalid role.
     pub fn decode(bytes: &[u8]) -> Result<Self, EvidenceError> {
         if bytes.len() > MAX_EVIDENCE_BYTES {
-            return Err(EvidenceError::Malformed(format!(
-                "{} bytes; at most {MAX_EVIDENCE_BYTES} are read",
-                bytes.len()
-            )));
+            let reason = format!("{} bytes; at most {MAX_EVIDENCE_BYTES} are read", bytes.len());
+            return Err(EvidenceError::Malformed(reason));
         }
         let wire = WireEvidence::decode(bytes).map_err(|error| EvidenceError::Malformed(error.to_string()))?;
         let role = RoleName::try_from(wire.role).map_err(|error| EvidenceError::Malformed(error.to_string()))?;

@@ -139,12 +139,9 @@ impl Head {
     }
 
     fn to_wire(&self) -> WireHead {
-        WireHead {
-            root_version: self.root_version,
-            timestamp: self.timestamp.clone(),
-            snapshot: self.snapshot.clone(),
-            inlines: self.inlines.iter().map(InlineFile::to_wire).collect(),
-        }
+        let (timestamp, snapshot) = (self.timestamp.clone(), self.snapshot.clone());
+        let inlines = self.inlines.iter().map(InlineFile::to_wire).collect();
+        WireHead { root_version: self.root_version, timestamp, snapshot, inlines }
     }
 
     /// Decodes a head, without verifying its content.
@@ -158,20 +155,15 @@ impl Head {
         }
         let wire = WireHead::decode(bytes).map_err(|error| HeadError::Malformed(error.to_string()))?;
         if wire.inlines.len() > MAX_HEAD_INLINES {
-            return Err(HeadError::Malformed(format!(
-                "{} files; at most {MAX_HEAD_INLINES} are read",
-                wire.inlines.len()
-            )));
+            let reason = format!("{} files; at most {MAX_HEAD_INLINES} are read", wire.inlines.len());
+            return Err(HeadError::Malformed(reason));
         }
         if wire.encode_to_vec() != bytes {
             return Err(HeadError::NotCanonical);
         }
-        let head = Self {
-            root_version: wire.root_version,
-            timestamp: wire.timestamp,
-            snapshot: wire.snapshot,
-            inlines: wire.inlines.into_iter().map(InlineFile::from_wire).collect::<Result<_, _>>()?,
-        };
+        let inlines = wire.inlines.into_iter().map(InlineFile::from_wire).collect::<Result<_, _>>()?;
+        let head =
+            Self { root_version: wire.root_version, timestamp: wire.timestamp, snapshot: wire.snapshot, inlines };
         let distinct: BTreeSet<(bool, &str)> = head.inlines.iter().map(InlineFile::key).collect();
         if distinct.len() != head.inlines.len() {
             return Err(HeadError::Malformed("two files of one name".to_owned()));
@@ -191,12 +183,8 @@ impl Head {
         if snapshot_form != snapshot.bytes() {
             return None;
         }
-        let mut head = Self {
-            root_version: trusted.root().version,
-            timestamp: timestamp_form,
-            snapshot: snapshot_form,
-            inlines: Vec::new(),
-        };
+        let root_version = trusted.root().version;
+        let mut head = Self { root_version, timestamp: timestamp_form, snapshot: snapshot_form, inlines: Vec::new() };
         let mut length = head.to_wire().encoded_len();
         if length > MAX_HEAD_BYTES {
             return None;

@@ -112,11 +112,7 @@ impl ControlMessage {
     }
 
     fn to_wire(&self) -> Option<WireBody> {
-        let to_block = |handle: &u32, block: &BlockRange| WireBlock {
-            handle: *handle,
-            offset: block.offset,
-            length: block.length,
-        };
+        let to_block = |&handle, &BlockRange { offset, length }| WireBlock { handle, offset, length };
         Some(match self {
             Self::Announce { handle, artifact, wants, have } => WireBody::Announce(WireAnnounce {
                 handle: *handle,
@@ -131,12 +127,9 @@ impl ControlMessage {
             Self::Forget { handle } => WireBody::Forget(*handle),
             Self::Request { handle, block } => WireBody::Request(to_block(handle, block)),
             Self::Cancel { handle, block } => WireBody::Cancel(to_block(handle, block)),
-            Self::Busy { handle, block, retry_after_ms } => WireBody::Busy(WireBusy {
-                handle: *handle,
-                offset: block.offset,
-                length: block.length,
-                retry_after_ms: *retry_after_ms,
-            }),
+            &Self::Busy { handle, block, retry_after_ms } => {
+                WireBody::Busy(WireBusy { handle, offset: block.offset, length: block.length, retry_after_ms })
+            }
             Self::NewHead(head) => WireBody::NewHead(head.clone()),
             Self::Unknown => return None,
             other => WireBody::Json(serde_json::to_string(other).expect("plain data")),

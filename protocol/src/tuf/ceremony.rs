@@ -327,12 +327,8 @@ impl Ceremony {
             match &draft.content {
                 DraftContent::Root(root) => changes::diff_root(self.chain.root(), root, &mut list),
                 DraftContent::Targets(targets) => {
-                    changes::diff_targets(
-                        &draft.role,
-                        self.bases.get(&draft.role).map(|base| &**base),
-                        targets,
-                        &mut list,
-                    );
+                    let base = self.bases.get(&draft.role).map(|base| &**base);
+                    changes::diff_targets(&draft.role, base, targets, &mut list);
                 }
             }
         }

@@ -51,15 +51,9 @@ pub struct DelegatedRole {
 impl DelegatedRole {
     /// A delegation by path patterns, not terminating, whose keys [`Delegations::with_role`] sets.
     pub fn new(name: RoleName, paths: &[&str]) -> Self {
-        Self {
-            name,
-            keyids: Vec::new(),
-            threshold: 1,
-            terminating: false,
-            paths: Some(paths.iter().map(|&path| path.to_owned()).collect()),
-            path_hash_prefixes: None,
-            other: BTreeMap::new(),
-        }
+        let paths = Some(paths.iter().map(|&path| path.to_owned()).collect());
+        let (keyids, other) = (Vec::new(), BTreeMap::new());
+        Self { name, keyids, threshold: 1, terminating: false, paths, path_hash_prefixes: None, other }
     }
 
     /// Marks the delegation as terminating.

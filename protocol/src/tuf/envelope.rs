@@ -71,11 +71,8 @@ impl Envelope {
                 return Err(malformed("the field 'signatures' is missing or not an array".to_owned()));
             }
         };
-        let signatures = signatures
-            .into_iter()
-            .map(serde_json::from_value)
-            .collect::<Result<Vec<Signature>, _>>()
-            .map_err(|error| malformed(format!("a signature: {error}")))?;
+        let signatures: Result<Vec<Signature>, _> = signatures.into_iter().map(serde_json::from_value).collect();
+        let signatures = signatures.map_err(|error| malformed(format!("a signature: {error}")))?;
         // TUF 4.2.1: "The KEYID MUST be unique in the "signatures" array: multiple signatures with
         // the same keyid are not allowed."
         let distinct: BTreeSet<&KeyId> = signatures.iter().map(|signature| &signature.keyid).collect();
@@ -121,10 +118,8 @@ impl Envelope {
     }
 
     fn signatures_plain(&self) -> Vec<Signature> {
-        self.signatures
-            .iter()
-            .filter_map(|signature| Some(Signature::new(signature.keyid.clone(), &signature.bytes()?)))
-            .collect()
+        let canonical = |signature: &Signature| Some(Signature::new(signature.keyid.clone(), &signature.bytes()?));
+        self.signatures.iter().filter_map(canonical).collect()
     }
 }
 

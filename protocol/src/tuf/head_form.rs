@@ -38,10 +38,8 @@ impl From<TufError> for HeadFormError {
 impl TrustedMetadata {
     /// Timestamp and snapshot in the form that a head carries, if they can be brought into it.
     pub(crate) fn head_form(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        Some((
-            self.exact_form(self.timestamp.as_ref()?, TopRole::Timestamp)?,
-            self.exact_form(self.snapshot.as_ref()?, TopRole::Snapshot)?,
-        ))
+        let timestamp = self.exact_form(self.timestamp.as_ref()?, TopRole::Timestamp)?;
+        Some((timestamp, self.exact_form(self.snapshot.as_ref()?, TopRole::Snapshot)?))
     }
 
     fn exact_form<T: Role>(&self, metadata: &Verified<T>, role: TopRole) -> Option<Vec<u8>> {

@@ -66,10 +66,8 @@ impl TrustedMetadata {
     pub fn missing_snapshot(&self) -> Option<RoleRequest> {
         let meta = &self.timestamp.as_ref()?.snapshot;
         let role = RoleName::snapshot();
-        let current = self
-            .snapshot
-            .as_ref()
-            .is_some_and(|snapshot| snapshot.version == meta.version && meta.check(&role, snapshot.bytes()).is_ok());
+        let snapshot = self.snapshot.as_ref().filter(|snapshot| snapshot.version == meta.version);
+        let current = snapshot.is_some_and(|snapshot| meta.check(&role, snapshot.bytes()).is_ok());
         (!current).then(|| RoleRequest::new(role, meta, MAX_SNAPSHOT_BYTES))
     }
 

@@ -245,12 +245,8 @@ fn stated_hashes<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<Hashes, 
 impl FileMeta {
     /// Describes the file of these exact bytes at `version`, length and SHA-256 included.
     pub fn of(version: u64, bytes: &[u8]) -> Self {
-        Self {
-            version,
-            length: u64::try_from(bytes.len()).ok(),
-            hashes: Hashes::of_sha256(Digest::of(bytes)),
-            other: BTreeMap::new(),
-        }
+        let hashes = Hashes::of_sha256(Digest::of(bytes));
+        Self { version, length: u64::try_from(bytes.len()).ok(), hashes, other: BTreeMap::new() }
     }
 
     /// The SHA-256, when one is stated.

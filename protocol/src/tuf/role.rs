@@ -106,20 +106,9 @@ impl Root {
     /// A root without keys: give each role its own with [`Root::with_role`].
     pub fn new(version: u64, expires: UtcTime) -> Self {
         let no_keys = || RoleKeys::new(Vec::new(), 1);
-        Self {
-            version,
-            expires,
-            consistent_snapshot: true,
-            keys: KeyTable::new(),
-            roles: RootRoles {
-                root: no_keys(),
-                timestamp: no_keys(),
-                snapshot: no_keys(),
-                targets: no_keys(),
-                other: BTreeMap::new(),
-            },
-            other: BTreeMap::new(),
-        }
+        let (root, timestamp, snapshot, targets) = (no_keys(), no_keys(), no_keys(), no_keys());
+        let roles = RootRoles { root, timestamp, snapshot, targets, other: BTreeMap::new() };
+        Self { version, expires, consistent_snapshot: true, keys: KeyTable::new(), roles, other: BTreeMap::new() }
     }
 
     /// Replaces the keys of `role`, any `threshold` of which may sign it. Keys that no role uses any more are removed
@@ -137,11 +126,8 @@ impl Root {
         entry.keyids = keyids;
         entry.threshold = threshold;
         let roles = &self.roles;
-        self.keys.retain(|keyid, _| {
-            [&roles.root, &roles.timestamp, &roles.snapshot, &roles.targets]
-                .iter()
-                .any(|role| role.keyids.contains(keyid))
-        });
+        let top_roles = [&roles.root, &roles.timestamp, &roles.snapshot, &roles.targets];
+        self.keys.retain(|keyid, _| top_roles.iter().any(|role| role.keyids.contains(keyid)));
         self
     }
 
@@ -216,15 +202,8 @@ pub struct Timestamp {
 impl Timestamp {
     /// A timestamp that names `snapshot` as the newest.
     pub fn new(version: u64, expires: UtcTime, snapshot: FileMeta) -> Self {
-        Self {
-            version,
-            expires,
-            snapshot,
-            signed_at: None,
-            prev_sha256: None,
-            ancestors: Vec::new(),
-            other: BTreeMap::new(),
-        }
+        let (ancestors, other) = (Vec::new(), BTreeMap::new());
+        Self { version, expires, snapshot, signed_at: None, prev_sha256: None, ancestors, other }
     }
 
     /// Chains this timestamp to `before` and its ancestors.
@@ -335,12 +314,8 @@ impl Snapshot {
 impl SignedPart for Snapshot {
     fn from_signed(mut fields: SignedFields) -> Result<Self, String> {
         fields.check_header(Self::TYPE)?;
-        let snapshot = Self {
-            version: fields.version()?,
-            expires: fields.required("expires")?,
-            meta: fields.required("meta")?,
-            other: fields.rest(),
-        };
+        let (version, expires) = (fields.version()?, fields.required("expires")?);
+        let snapshot = Self { version, expires, meta: fields.required("meta")?, other: fields.rest() };
         snapshot.meta.values().try_for_each(FileMeta::validate)?;
         Ok(snapshot)
     }
@@ -374,15 +349,8 @@ pub struct Targets {
 impl Targets {
     /// A role without targets or delegations.
     pub fn new(version: u64, expires: UtcTime) -> Self {
-        Self {
-            version,
-            expires,
-            targets: BTreeMap::new(),
-            delegations: None,
-            security_floor: BTreeMap::new(),
-            admits_guests: false,
-            other: BTreeMap::new(),
-        }
+        let (targets, security_floor, other) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        Self { version, expires, targets, delegations: None, security_floor, admits_guests: false, other }
     }
 }
 

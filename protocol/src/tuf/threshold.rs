@@ -66,11 +66,8 @@ pub(super) fn check(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Resul
     if authority.threshold >= 1 && reached {
         Ok(())
     } else {
-        Err(TufError::Signatures {
-            role: envelope.role().clone(),
-            valid: counted.len(),
-            threshold: authority.threshold,
-        })
+        let role = envelope.role().clone();
+        Err(TufError::Signatures { role, valid: counted.len(), threshold: authority.threshold })
     }
 }
 

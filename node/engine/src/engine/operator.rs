@@ -23,13 +23,8 @@ impl Engine {
             OperatorCommand::RollBack { product, to, hold, kept, request_id } => {
                 self.for_each_install(&product, |subscription, transaction| {
                     let kept = subscription.spec.directory.as_ref().and_then(|directory| kept.get(directory));
-                    subscription.roll_back_to(
-                        to.as_ref(),
-                        kept.map_or(&[], Vec::as_slice),
-                        hold,
-                        transaction,
-                        request_id,
-                    )
+                    let kept = kept.map_or(&[][..], Vec::as_slice);
+                    subscription.roll_back_to(to.as_ref(), kept, hold, transaction, request_id)
                 })?;
             }
             OperatorCommand::Hold { product, version, reason } => {

@@ -12,7 +12,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::{PushRequest, PushResponse};
 
 use super::Engine;
-use crate::io::{EventKind, Now, PushInput, PushedRole, SwarmEffect};
+use crate::io::{EventKind, MetaResult, Now, PushInput, PushedRole, SwarmEffect};
 use crate::metadata::catalog::{CatalogView, DownloadTarget};
 use crate::publish::incoming_pushes::{IncomingPushes, PushAction};
 use crate::publish::outgoing_push::{OutgoingPush, PushView};
@@ -194,12 +194,9 @@ impl Engine {
         let seeds = hellos().filter(|(peer, _)| self.peers.is_seed(peer));
         let version = self.catalog.timestamp_version();
         let is_complete = self.catalog.view().is_some_and(|view| view.trusted.is_complete());
-        PushReadiness {
-            peers: hellos().count(),
-            seeds: seeds.clone().count(),
-            is_complete: is_complete && self.catalog.needed_files().is_empty(),
-            is_behind: seeds.clone().any(|(_, hello)| hello.timestamp_version > version),
-        }
+        let is_complete = is_complete && self.catalog.needed_files().is_empty();
+        let is_behind = seeds.clone().any(|(_, hello)| hello.timestamp_version > version);
+        PushReadiness { peers: hellos().count(), seeds: seeds.clone().count(), is_complete, is_behind }
     }
 
     /// Pushes a role to every connected seed, replacing any previous push.
@@ -246,13 +243,7 @@ impl Engine {
     // ---- both -------------------------------------------------------------------------------
 
     /// Handles the response to a request made for a push. Returns false for any other request.
-    pub(super) fn on_push_response(
-        &mut self,
-        request_id: u64,
-        peer: &PeerId,
-        result: &Result<MetaResponse, String>,
-        now: Now,
-    ) -> bool {
+    pub(super) fn on_push_response(&mut self, request_id: u64, peer: &PeerId, result: &MetaResult, now: Now) -> bool {
         if request_id & PUSH_ID_BIT == 0 {
             return false;
         }

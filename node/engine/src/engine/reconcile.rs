@@ -58,7 +58,7 @@ impl Engine {
         wanted.extend(self.to_reconstruct(&view));
         wanted.extend(prefetch);
         let mut downloads: Vec<DownloadTarget> =
-            wanted.iter().flat_map(|release| self.downloads_for(release, &view, now)).collect();
+            wanted.iter().flat_map(|release| self.files_for(release, &view, now)).collect();
         downloads.extend(self.pushed_downloads(&view, now));
         for download in &downloads {
             self.ensure_download(download, now);

@@ -147,11 +147,8 @@ impl Engine {
     pub fn waiting_for(&self, artifact: &Digest) -> Option<String> {
         if let Some(step) = self.patches.active(artifact) {
             let is_applying = self.patches.is_applying(artifact);
-            return if is_applying {
-                Some(format!("applying the {step}"))
-            } else {
-                self.waiting_for(&step.patch.sha256)
-            };
+            let patch = &step.patch.sha256;
+            return if is_applying { Some(format!("applying the {step}")) } else { self.waiting_for(patch) };
         }
         let supply = self.wanted.get(artifact)?;
         let peers = self.connected_peers();

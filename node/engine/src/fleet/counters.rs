@@ -19,7 +19,8 @@ use crate::install::gates::GateName;
 use crate::io::NodeRecord;
 use crate::metadata::catalog::CatalogView;
 
-type ChannelKey = (Product, Channel);
+/// A product and one of its channels.
+pub(crate) type ChannelKey = (Product, Channel);
 
 /// The status by which the machines that follow a channel are grouped.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,10 +147,8 @@ impl FleetCounters {
         let share = |product| self.share_of((peer, node), product, presence, listening_since, now);
         let shares: Box<[ChannelShare]> = node.products.iter().map(share).collect();
         let worst = shares.iter().map(|share| share.group.state).min();
-        let counted = CountedMachine {
-            state: worst.or((presence == MachinePresence::Gone).then_some(MachineState::Gone)),
-            shares,
-        };
+        let state = worst.or((presence == MachinePresence::Gone).then_some(MachineState::Gone));
+        let counted = CountedMachine { state, shares };
         self.adjust(&counted, true);
         self.machines.insert(peer.clone(), counted);
     }
@@ -169,21 +168,14 @@ impl FleetCounters {
             halt::count(TallyQuery { followed, policy, builds, listening_since }, peer, node, now)
         });
         let installed = record.last.as_ref().filter(|_| status.state == MachineState::Current).map(|last| last.at);
-        let group = StatusGroup {
-            state: status.state,
-            gate: status.gate,
-            reason: status.reason.filter(|_| status.state <= MachineState::Blocked).map(str::to_owned),
-            opens_at: status.opens_at,
-            runs: record.runs.clone(),
-        };
+        let reason = status.reason.filter(|_| status.state <= MachineState::Blocked).map(str::to_owned);
+        let runs = record.runs.clone();
+        let group = StatusGroup { state: status.state, gate: status.gate, reason, opens_at: status.opens_at, runs };
         // Machines with the same status share one allocation.
         let same = known.and_then(|(_, count)| Some(count.groups.get_key_value(&group)?.0.clone()));
-        ChannelShare {
-            followed: known.map_or_else(|| Arc::new(followed.clone()), |(followed, _)| followed.clone()),
-            group: same.unwrap_or_else(|| Arc::new(group)),
-            installed,
-            tally: tally.unwrap_or_default(),
-        }
+        let followed = known.map_or_else(|| Arc::new(followed.clone()), |(followed, _)| followed.clone());
+        let group = same.unwrap_or_else(|| Arc::new(group));
+        ChannelShare { followed, group, installed, tally: tally.unwrap_or_default() }
     }
 
     fn adjust(&mut self, CountedMachine { state, shares }: &CountedMachine, is_added: bool) {

@@ -73,14 +73,9 @@ impl DeviceRegistry {
             return None;
         }
         let record = self.0.entry(device.clone()).or_default();
-        let last = InstallReport {
-            number: 0,
-            version: version.clone(),
-            artifact: *artifact,
-            outcome: *outcome,
-            at: UtcTime::from_unix(0),
-            text: truncate_message(text),
-        };
+        let (at, text) = (UtcTime::from_unix(0), truncate_message(text));
+        let last =
+            InstallReport { number: 0, version: version.clone(), artifact: *artifact, outcome: *outcome, at, text };
         let is_repeated = |before: &InstallReport| before.version == *version && before.is_same(&last);
         if record.ended.contains(version) || record.last.as_ref().is_some_and(is_repeated) {
             return None;

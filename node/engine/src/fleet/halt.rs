@@ -139,18 +139,13 @@ pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now
 
 /// Whether the release failed on this node; `None` while that is undecided. Silence counts from the time at which the
 /// release could have broken the node.
-fn verdict(
-    policy: &ChannelPolicy,
-    last: &InstallReport,
-    listening_since: Option<UtcTime>,
-    now: UtcTime,
-) -> Option<bool> {
+fn verdict(policy: &ChannelPolicy, last: &InstallReport, listens_since: Option<UtcTime>, now: UtcTime) -> Option<bool> {
     match last.outcome {
         InstallOutcome::Installed => Some(false),
         InstallOutcome::Failed | InstallOutcome::RolledBack => Some(true),
         InstallOutcome::Began => {
             let silence_s = i64::try_from(policy.halt?.silence_s?).unwrap_or(i64::MAX);
-            let since = listening_since?.max(last.at);
+            let since = listens_since?.max(last.at);
             (now.seconds_since(since) >= silence_s).then_some(true)
         }
     }

@@ -134,13 +134,8 @@ pub fn machine_status<'a>(
             _ => false,
         }
     };
-    let reported = node
-        .status
-        .closed
-        .iter()
-        .find(of_channel)
-        .map(MachineStatus::from_gate)
-        .filter(|reported| !is_lifted(reported));
+    let closed = node.status.closed.iter().find(of_channel);
+    let reported = closed.map(MachineStatus::from_gate).filter(|reported| !is_lifted(reported));
     let is_away = presence == MachinePresence::Away;
     let is_overdue = is_away && now.seconds_since(node.last_seen) > MAX_UNSEEN_S;
     let is_stale = |reported: &MachineStatus<&str>| match reported.state {

@@ -204,12 +204,8 @@ impl NodeRegistry {
         let node = self.nodes.entry(peer.clone()).or_insert_with(|| NodeRecord::new(now));
         node.last_seen = node.last_seen.max(now);
         let is_back = std::mem::take(&mut node.is_missed);
-        if is_back
-            || self
-                .saved_seen
-                .get(peer)
-                .is_none_or(|saved| node.last_seen.seconds_since(*saved) >= SAVE_SEEN_INTERVAL_S)
-        {
+        let is_stale = |saved: &UtcTime| node.last_seen.seconds_since(*saved) >= SAVE_SEEN_INTERVAL_S;
+        if is_back || self.saved_seen.get(peer).is_none_or(is_stale) {
             self.dirty.add(peer);
         }
     }

@@ -8,6 +8,9 @@ use updraft_protocol::meta::{MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
+/// The response to a request on the metadata protocol, or an error message.
+pub(crate) type MetaResult = Result<MetaResponse, String>;
+
 /// An event that the network shell passes to the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwarmInput {

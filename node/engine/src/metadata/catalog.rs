@@ -352,16 +352,11 @@ impl Catalog {
     ///
     /// If the file is malformed, fails verification or is not the requested one. The caller should then try another
     /// peer.
-    pub(crate) fn on_file(
-        &mut self,
-        file: &MetaFile,
-        bytes: &[u8],
-        now: UtcTime,
-    ) -> Result<CatalogUpdate, SenderFault> {
+    pub(crate) fn on_file(&mut self, file: &MetaFile, data: &[u8], now: UtcTime) -> Result<CatalogUpdate, SenderFault> {
         let mut change = CatalogUpdate::default();
         match file {
-            MetaFile::Head => self.on_head(bytes, now, &mut change)?,
-            MetaFile::Root { version } => self.on_root(*version, bytes, now, &mut change)?,
+            MetaFile::Head => self.on_head(data, now, &mut change)?,
+            MetaFile::Root { version } => self.on_root(*version, data, now, &mut change)?,
             MetaFile::Role { name, version } => {
                 let role = name.parse::<RoleName>().map_err(|error| error.to_string())?;
                 let current = || self.current.as_ref().map(|view| view.trusted.clone());
@@ -370,7 +365,7 @@ impl Catalog {
                 // An expired role is no fault of the peer that relayed it. It completes the set, and the freshness gate
                 // blocks installs.
                 let _same_or_new =
-                    trusted.update_targets(&role, bytes, ExpiryCheck::Deferred).map_err(|error| error.to_string())?;
+                    trusted.update_targets(&role, data, ExpiryCheck::Deferred).map_err(|error| error.to_string())?;
                 if trusted.role(&role).is_none_or(|role| role.version != *version) {
                     return Err(format!("{name} has another version than {version}").into());
                 }
@@ -378,20 +373,20 @@ impl Catalog {
                 self.advance(now, &mut change);
             }
             MetaFile::Target { sha256, .. } => {
-                if Digest::of(bytes) != *sha256 {
+                if Digest::of(data) != *sha256 {
                     return Err("the file is not the one that was signed".to_owned().into());
                 }
-                self.files.insert(*sha256, Arc::new(bytes.to_vec()));
+                self.files.insert(*sha256, Arc::new(data.to_vec()));
                 if self.candidate.is_none() {
                     self.candidate = self.current.as_ref().map(|view| view.trusted.clone());
                 }
                 self.advance(now, &mut change);
             }
             MetaFile::Evidence { sha256 } => {
-                if Digest::of(bytes) != *sha256 {
+                if Digest::of(data) != *sha256 {
                     return Err("the evidence is not the one that was requested".to_owned().into());
                 }
-                let evidence = Evidence::decode(bytes).map_err(|error| error.to_string())?;
+                let evidence = Evidence::decode(data).map_err(|error| error.to_string())?;
                 self.add_evidence(&evidence, &mut change);
             }
             MetaFile::Manifest { .. } => return Err("manifests do not belong to the catalog".to_owned().into()),

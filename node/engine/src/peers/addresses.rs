@@ -93,18 +93,11 @@ impl PeerAddresses {
 
     /// Replaces all but the configured addresses with those that the peer advertises, and `at`, where it was reached.
     /// Returns whether any is new.
-    pub(super) fn set_advertised<'a>(
-        &mut self,
-        addresses: impl Iterator<Item = &'a String>,
-        at: Option<&'a String>,
-    ) -> bool {
+    pub(super) fn set_advertised<'a>(&mut self, own: impl Iterator<Item = &'a String>, at: Option<&'a String>) -> bool {
         let before = std::mem::take(&mut self.0);
-        self.0 = before
-            .iter()
-            .filter(|(_, source)| **source == AddressSource::Ticket)
-            .map(|(a, source)| (a.clone(), *source))
-            .collect();
-        at.into_iter().chain(addresses).for_each(|address| self.add_own(address));
+        let from_ticket = before.iter().filter(|(_, source)| **source == AddressSource::Ticket);
+        self.0 = from_ticket.map(|(address, source)| (address.clone(), *source)).collect();
+        at.into_iter().chain(own).for_each(|address| self.add_own(address));
         self.0.keys().any(|address| !before.contains_key(address))
     }
 
@@ -119,12 +112,8 @@ impl PeerAddresses {
             if self.count(AddressSource::Unverified) < MAX_PEER_ADDRESSES {
                 had_slot = true;
             } else {
-                let unverified = self
-                    .0
-                    .iter()
-                    .filter(|(_, source)| **source == AddressSource::Unverified)
-                    .map(|(address, _)| address);
-                let Some(evicted) = unverified.choose(rng).cloned() else { continue };
+                let unverified = self.0.iter().filter(|(_, source)| **source == AddressSource::Unverified);
+                let Some(evicted) = unverified.map(|(address, _)| address).choose(rng).cloned() else { continue };
                 self.0.remove(&evicted);
             }
             self.0.insert(address.clone(), AddressSource::Unverified);

@@ -75,13 +75,9 @@ impl BanList {
                 self.0.values().min_by_key(|(ban, active)| (*active, ban.ends_at)).map(|(ban, _)| ban.peer.clone());
             evicted = first.filter(|first| self.0.remove(first).is_some_and(|(_, active)| active));
         }
-        let ban = PeerBan {
-            peer: peer.clone(),
-            reason: truncate(reason, MAX_REASON_BYTES).to_owned(),
-            banned_at: now,
-            ends_at: now.plus_seconds(length_s(offences)),
-            offences,
-        };
+        let reason = truncate(reason, MAX_REASON_BYTES).to_owned();
+        let ends_at = now.plus_seconds(length_s(offences));
+        let ban = PeerBan { peer: peer.clone(), reason, banned_at: now, ends_at, offences };
         self.0.insert(peer.clone(), (ban.clone(), true));
         Some(NewBan { ban, evicted })
     }

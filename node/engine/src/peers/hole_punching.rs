@@ -205,12 +205,8 @@ impl PeerManager {
         effects: &mut Vec<Effect>,
     ) {
         let Some(session) = self.sessions.get_mut(neighbour) else { return };
-        if !session.introductions.take(1, now_ms)
-            || self.needs_grant
-            || *peer == self.me
-            || self.banned.contains(peer)
-            || self.sessions.contains_key(peer)
-        {
+        let is_allowed = session.introductions.take(1, now_ms) && !self.needs_grant;
+        if !is_allowed || *peer == self.me || self.banned.contains(peer) || self.sessions.contains_key(peer) {
             return;
         }
         let before = self.punches.pending.get(peer);

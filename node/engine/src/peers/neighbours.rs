@@ -97,14 +97,8 @@ pub(super) struct DegreeControl {
 
 impl Default for DegreeControl {
     fn default() -> Self {
-        Self {
-            high: HIGH_DEGREE,
-            max: HIGH_DEGREE,
-            top_up_at_ms: None,
-            scan_at_ms: 0,
-            rotate_at_ms: 0,
-            replacement: None,
-        }
+        let (high, max) = (HIGH_DEGREE, HIGH_DEGREE);
+        Self { high, max, top_up_at_ms: None, scan_at_ms: 0, rotate_at_ms: 0, replacement: None }
     }
 }
 
@@ -221,11 +215,9 @@ impl PeerManager {
     /// Peers that could be dialled, now or later.
     fn candidates(&self) -> impl Iterator<Item = (&PeerId, &KnownPeer)> {
         self.known.iter().filter(|(peer, known)| {
-            !known.addresses.is_empty()
-                && (!self.needs_grant || known.addresses.has_configured())
-                && !self.sessions.contains_key(*peer)
-                && !self.dialing.contains_key(*peer)
-                && !self.banned.contains(*peer)
+            let has_address = !known.addresses.is_empty() && (!self.needs_grant || known.addresses.has_configured());
+            let is_in_use = self.sessions.contains_key(*peer) || self.dialing.contains_key(*peer);
+            has_address && !is_in_use && !self.banned.contains(*peer)
         })
     }
 

@@ -167,15 +167,9 @@ impl MetadataDraft {
     }
 
     fn from_trusted(trusted: &TrustedMetadata, now: UtcTime) -> Self {
-        Self {
-            base: trusted.clone(),
-            trusted: trusted.clone(),
-            root: None,
-            adopted: BTreeMap::new(),
-            changed: BTreeMap::new(),
-            channel_files: BTreeMap::new(),
-            now,
-        }
+        let (base, trusted) = (trusted.clone(), trusted.clone());
+        let (adopted, changed, channel_files) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        Self { base, trusted, root: None, adopted, changed, channel_files, now }
     }
 
     /// A draft that starts from the trusted set.

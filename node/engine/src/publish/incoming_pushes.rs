@@ -238,12 +238,9 @@ impl IncomingPushes {
     /// Another verified push for the same role, whose publisher is still connected.
     fn rival(&self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<&PendingPush> {
         self.pending.iter().find(|other| {
-            other.peer != *peer
-                && other.is_verified()
-                && other.push.role == push.role
-                && other.push.version == push.version
-                && other.push.sha256 != push.sha256
-                && (other.stage == IncomingStage::Signing || !other.is_idle(now))
+            let is_same_version = other.push.role == push.role && other.push.version == push.version;
+            let conflicts = other.peer != *peer && is_same_version && other.push.sha256 != push.sha256;
+            conflicts && other.is_verified() && (other.stage == IncomingStage::Signing || !other.is_idle(now))
         })
     }
 
@@ -346,11 +343,8 @@ impl IncomingPushes {
     /// Handles an artifact or a patch that is complete and verified.
     pub(crate) fn complete(&mut self, file: &Digest, progress: ProgressFn<'_>) {
         // One signature is enough: others who push the same file find it published.
-        let waiting = self
-            .pending
-            .iter_mut()
-            .filter(|pending| pending.stage == IncomingStage::Fetching)
-            .find(|pending| pending.has(file) && pending.progress(progress).1);
+        let mut fetching = self.pending.iter_mut().filter(|pending| pending.stage == IncomingStage::Fetching);
+        let waiting = fetching.find(|pending| pending.has(file) && pending.progress(progress).1);
         if let Some(pending) = waiting {
             sign(pending, &mut self.actions);
         }

@@ -10,7 +10,7 @@ use updraft_protocol::push::{PushResponse, PushStage};
 use updraft_protocol::tuf::TargetInfo;
 
 use super::push_rule;
-use crate::io::PushedRole;
+use crate::io::{MetaResult, PushedRole};
 use crate::metadata::catalog::CatalogView;
 
 /// Interval between two polls of a seed.
@@ -96,13 +96,7 @@ impl OutgoingPush {
     }
 
     /// Handles the response of a seed. Returns true if this node's metadata is outdated.
-    pub(crate) fn on_response(
-        &mut self,
-        request_id: u64,
-        peer: &PeerId,
-        result: Result<MetaResponse, String>,
-        now_ms: u64,
-    ) -> bool {
+    pub(crate) fn on_response(&mut self, request_id: u64, peer: &PeerId, result: MetaResult, now_ms: u64) -> bool {
         let Some(poll) = self.polls.get_mut(peer) else { return false };
         if poll.in_flight.is_none_or(|(id, _)| id != request_id) {
             return false;
@@ -155,11 +149,8 @@ impl OutgoingPush {
             let target = held.and_then(|held| held.targets.get(&release.path));
             target.and_then(TargetInfo::sha256) == Some(release.artifact)
         });
-        Some(if same || listed {
-            PushResponse::Published { timestamp_version: view.timestamp_version() }
-        } else {
-            PushResponse::Overtaken { version }
-        })
+        let published = PushResponse::Published { timestamp_version: view.timestamp_version() };
+        Some(if same || listed { published } else { PushResponse::Overtaken { version } })
     }
 
     /// The most significant response of any seed.

@@ -210,17 +210,12 @@ pub fn check(push: &PushRequest, view: &CatalogView) -> Result<(), RuleError> {
 ///
 /// [`RuleError`] if [`check`] fails, the file does not match the push or fails TUF verification, or it makes a change
 /// that a publisher may not make.
-pub fn validate(
-    push: &PushRequest,
-    bytes: &[u8],
-    view: &CatalogView,
-    now: UtcTime,
-) -> Result<ValidatedPush, RuleError> {
+pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTime) -> Result<ValidatedPush, RuleError> {
     check(push, view)?;
-    if bytes.len() as u64 != push.length || Digest::of(bytes) != push.sha256 {
+    if data.len() as u64 != push.length || Digest::of(data) != push.sha256 {
         return Err(RuleError::OtherFile);
     }
-    let file = view.trusted.read_next(&push.role, bytes, now)?;
+    let file = view.trusted.read_next(&push.role, data, now)?;
     let held = view.trusted.role(&push.role);
     if file.delegations != held.and_then(|held| held.delegations.clone()) {
         return Err(format!("the delegations of {} would change", push.role).into());

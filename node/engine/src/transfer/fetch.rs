@@ -134,11 +134,8 @@ impl PieceScheduler {
     }
 
     fn uplink(&self, now_ms: u64) -> UplinkState {
-        UplinkState {
-            rate_bytes_per_second: self.uploads.rate_bytes_per_second(),
-            budget_percent: self.budget_percent,
-            now_ms,
-        }
+        let rate_bytes_per_second = self.uploads.rate_bytes_per_second();
+        UplinkState { rate_bytes_per_second, budget_percent: self.budget_percent, now_ms }
     }
 
     /// Counts a block that was dropped on arrival, because its request was `cancelled` or never existed.
@@ -363,12 +360,8 @@ impl PieceScheduler {
                 if let Some(other) = instead_of {
                     outcome.effects.push(SwarmEffect::Cancel { peer: other, handle: transfer.handle, block });
                 }
-                outcome.effects.push(SwarmEffect::Request {
-                    peer: peer.clone(),
-                    handle: transfer.handle,
-                    artifact: transfer.artifact,
-                    block,
-                });
+                let (handle, artifact) = (transfer.handle, transfer.artifact);
+                outcome.effects.push(SwarmEffect::Request { peer: peer.clone(), handle, artifact, block });
                 slots -= 1;
             }
             if outcome.effects.len() > before {
@@ -389,15 +382,9 @@ impl PieceScheduler {
 }
 
 fn announcement(peer: &PeerId, link: &TransferLink, transfer: &ArtifactTransfer) -> SwarmEffect {
-    SwarmEffect::Control {
-        peer: peer.clone(),
-        message: ControlMessage::Announce {
-            handle: transfer.handle,
-            artifact: transfer.artifact,
-            wants: transfer.is_active(),
-            have: transfer.visible_to(peer, link.class.is_seed).as_bytes().to_vec(),
-        },
-    }
+    let (handle, artifact, wants) = (transfer.handle, transfer.artifact, transfer.is_active());
+    let have = transfer.visible_to(peer, link.class.is_seed).as_bytes().to_vec();
+    SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Announce { handle, artifact, wants, have } }
 }
 
 /// Notifies near neighbours at once of pieces that come from other sites, so that they do not fetch them too.

@@ -66,10 +66,8 @@ impl RateCaps {
 impl BandwidthLimits {
     /// The limits in effect at `now`.
     pub fn effective_at(&self, now: UtcTime) -> EffectiveLimits {
-        EffectiveLimits {
-            upload: self.limit(TrafficDirection::Up, now),
-            download: self.limit(TrafficDirection::Down, now),
-        }
+        let upload = self.limit(TrafficDirection::Up, now);
+        EffectiveLimits { upload, download: self.limit(TrafficDirection::Down, now) }
     }
 
     /// Windows that lower no cap at any time, because a lower one always applies: most likely a mistake.

@@ -136,11 +136,8 @@ impl WantedArtifacts {
     ///
     /// If no wanted artifact has this manifest, or the bytes do not decode to it, or it describes another artifact.
     pub(crate) fn manifest_arrived(&mut self, sha256: &Digest, bytes: &[u8]) -> Result<Arc<Manifest>, String> {
-        let entry = self
-            .map
-            .values()
-            .find(|entry| entry.download.manifest.sha256 == *sha256)
-            .ok_or("this manifest was not requested")?;
+        let entry = self.map.values().find(|entry| entry.download.manifest.sha256 == *sha256);
+        let entry = entry.ok_or("this manifest was not requested")?;
         let manifest = Manifest::decode(bytes, sha256).map_err(|error| error.to_string())?;
         if *manifest.artifact() != entry.download.sha256 || manifest.length() != entry.download.length {
             return Err("the manifest is of another artifact than was signed".to_owned());
@@ -162,12 +159,8 @@ impl WantedArtifacts {
 
     /// Removes artifacts that are no longer wanted, and returns them.
     pub(crate) fn retain(&mut self, wanted: impl Fn(&Digest) -> bool) -> Vec<DownloadTarget> {
-        let gone: Vec<DownloadTarget> = self
-            .map
-            .iter()
-            .filter(|(artifact, _)| !wanted(artifact))
-            .map(|(_, entry)| entry.download.clone())
-            .collect();
+        let unwanted = self.map.iter().filter(|(artifact, _)| !wanted(artifact));
+        let gone: Vec<DownloadTarget> = unwanted.map(|(_, entry)| entry.download.clone()).collect();
         for download in &gone {
             self.map.remove(&download.sha256);
         }

@@ -118,10 +118,8 @@ pub(crate) fn set_modified(file: &File, seconds: i64) -> io::Result<()> {
 }
 
 pub(super) fn modified_at(seconds: i64) -> Timestamps {
-    Timestamps {
-        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
-        last_modification: Timespec { tv_sec: seconds, tv_nsec: 0 },
-    }
+    let last_access = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
+    Timestamps { last_access, last_modification: Timespec { tv_sec: seconds, tv_nsec: 0 } }
 }
 
 /// Ignores the errors of file systems that keep no times: a program runs without them.

@@ -79,11 +79,8 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
     match (fs::canonicalize(path), path.parent(), path.components().next_back()) {
         (Err(error), Some(parent), Some(last)) if error.kind() == io::ErrorKind::NotFound => {
             let parent = resolve(parent)?;
-            Ok(if last == Component::ParentDir {
-                parent.parent().map_or(parent.clone(), Path::to_owned)
-            } else {
-                parent.join(last)
-            })
+            let is_parent = last == Component::ParentDir;
+            Ok(if is_parent { parent.parent().map_or(parent.clone(), Path::to_owned) } else { parent.join(last) })
         }
         (resolved, ..) => resolved,
     }
@@ -121,11 +118,8 @@ fn parse(list: &[u8]) -> Vec<MountEntry> {
     let mount = |line: &[u8]| {
         // The mount's id and that of the one above it come first.
         let mut fields = line.split(|byte| *byte == b' ').skip(2);
-        Some(MountEntry {
-            device: fields.next()?.to_owned(),
-            root: unescape_path(fields.next()?),
-            point: unescape_path(fields.next()?),
-        })
+        let device = fields.next()?.to_owned();
+        Some(MountEntry { device, root: unescape_path(fields.next()?), point: unescape_path(fields.next()?) })
     };
     list.split(|byte| *byte == b'\n').filter_map(mount).collect()
 }
@@ -152,11 +146,8 @@ pub(super) fn unescape_path(text: &[u8]) -> PathBuf {
 impl DiskLocation {
     /// The line of the kernel's list that shows this directory at `point`.
     pub(super) fn as_mounted_at(&self, point: &str) -> String {
-        format!(
-            "99 1 {} {} {point} rw - ext4 /dev/sda1 rw\n",
-            String::from_utf8_lossy(&self.device),
-            self.path.display()
-        )
+        let device = String::from_utf8_lossy(&self.device);
+        format!("99 1 {} {} {point} rw - ext4 /dev/sda1 rw\n", device, self.path.display())
     }
 }
 

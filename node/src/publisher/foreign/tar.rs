@@ -11,13 +11,9 @@ use crate::archive::{ArchiveError, EntryAttributes, EntryError, EntryProblem};
 
 const BLOCK_BYTES: usize = 128 * 1024;
 
-pub(super) fn read(
-    file: &File,
-    compression: TarCompression,
-    tree: &mut ForeignUnpacker<'_>,
-) -> Result<(), ArchiveError> {
+pub(super) fn read(file: &File, codec: TarCompression, tree: &mut ForeignUnpacker<'_>) -> Result<(), ArchiveError> {
     let input = BufReader::with_capacity(BLOCK_BYTES, file);
-    let decoder = compression.decoder(input).map_err(|error| tree.corrupt(error))?;
+    let decoder = codec.decoder(input).map_err(|error| tree.corrupt(error))?;
     let left = Cell::new(MAX_INDEX_BYTES);
     let mut archive =
         Archive::new(BoundedReader { inner: BufReader::with_capacity(BLOCK_BYTES, decoder), left: &left });

@@ -66,12 +66,7 @@ impl Runtime {
     }
 
     /// Builds claims that are valid until the ticket or token of this name is closed or expires.
-    fn new_claims(
-        &self,
-        name: Label,
-        products: &[Product],
-        valid_for_s: Option<NonZeroU32>,
-    ) -> Result<Terms, ErrorBody> {
+    fn new_claims(&self, name: Label, products: &[Product], ttl_s: Option<NonZeroU32>) -> Result<Terms, ErrorBody> {
         let view = self.engine.catalog().ok_or_else(unverified)?;
         let is_unknown = |product: &&Product| view.trusted.signers(&RoleName::releases(product)).is_none();
         if let Some(product) = products.iter().find(is_unknown) {
@@ -79,7 +74,7 @@ impl Runtime {
             return Err(body.with_hint("`updraft key list` shows a role for each product"));
         }
         let number = self.engine.revoked().closed(name.as_str()).next;
-        let until = valid_for_s.map(|seconds| wall_clock().plus_seconds(seconds.get().into()));
+        let until = ttl_s.map(|seconds| wall_clock().plus_seconds(seconds.get().into()));
         Ok(Terms { products: products.iter().cloned().collect(), until, ..Terms::new(name, number) })
     }
 
@@ -107,12 +102,7 @@ impl Runtime {
 
     /// At a seed: a ticket with `addresses` and `web_seeds`, or with its own where there are none. At a peer: the ticket by
     /// which it joined, with the root that it trusts now.
-    pub(crate) fn ticket(
-        &self,
-        addresses: &[String],
-        web_seeds: &[WebSeedUrl],
-        secret: Option<Pass>,
-    ) -> Option<Ticket> {
+    pub(crate) fn ticket(&self, addresses: &[String], web_seeds: &[WebSeedUrl], pass: Option<Pass>) -> Option<Ticket> {
         let view = self.engine.catalog()?;
         if let Some(joined) = &self.storage.ticket {
             let (root_version, root_sha256) = (view.trusted.root().version, view.trusted.root().signed_digest());
@@ -127,7 +117,7 @@ impl Runtime {
         };
         addresses.truncate(updraft_protocol::limits::MAX_PEER_ADDRESSES);
         let web_seeds = if web_seeds.is_empty() { &self.config.web_seeds } else { web_seeds };
-        Some(self.storage.ticket_for(view, addresses, web_seeds, secret))
+        Some(self.storage.ticket_for(view, addresses, web_seeds, pass))
     }
 }
 

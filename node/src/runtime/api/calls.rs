@@ -369,12 +369,9 @@ impl Runtime {
         skip_rollout: bool,
     ) -> Result<PendingInstall, ErrorBody> {
         let pending = self.begin_request(&product, false);
-        let effects = self.command_effects(OperatorCommand::Install {
-            product: product.clone(),
-            version,
-            skip_rollout,
-            request_id: pending.number,
-        })?;
+        let request_id = pending.number;
+        let command = OperatorCommand::Install { product: product.clone(), version, skip_rollout, request_id };
+        let effects = self.command_effects(command)?;
         for directory in self.directories_of(&product) {
             self.install_step(&directory, InstallJob::LiftQuarantine).await;
         }
@@ -488,13 +485,9 @@ impl Runtime {
             WishEnd::RolledBack(text) if !is_rollback => (ErrorCode::RolledBack, text.clone()),
             WishEnd::Failed(text) => (ErrorCode::Error, text.clone()),
             WishEnd::Installed | WishEnd::RolledBack(_) => {
-                return Ok(ApiResponse::Install(InstallView {
-                    schema: Schema,
-                    product: product.clone(),
-                    directory: subscription.spec.directory.as_ref().map(Into::into).unwrap_or_default(),
-                    from: from.map(str::to_owned),
-                    to: installed.unwrap_or_default(),
-                }));
+                let directory = subscription.spec.directory.as_ref().map(Into::into).unwrap_or_default();
+                let (product, from, to) = (product.clone(), from.map(str::to_owned), installed.unwrap_or_default());
+                return Ok(ApiResponse::Install(InstallView { schema: Schema, product, directory, from, to }));
             }
         };
         Err(ErrorBody::new(code, text).with_hint("updraft events shows the output of its commands"))

@@ -116,14 +116,8 @@ impl HttpBackend {
     fn stored(&self, sha256: &Digest, length: u64) -> Option<TargetFile> {
         let artifact = self.storage.store.get(sha256).filter(|artifact| artifact.is_complete())?;
         let modified = Some(self.modified(&artifact)?);
-        Some(TargetFile {
-            file: open(artifact.path())?,
-            length,
-            sha256: *sha256,
-            modified,
-            last_modified: None,
-            key: None,
-        })
+        let file = open(artifact.path())?;
+        Some(TargetFile { file, length, sha256: *sha256, modified, last_modified: None, key: None })
     }
 
     /// Whether all of a release can be sent now.
@@ -138,13 +132,8 @@ impl HttpBackend {
             let releases = view.releases_of(product).iter();
             let platforms: BTreeSet<_> = releases.map(|release| &release.id.platform).collect();
             let offers = platforms.into_iter().filter_map(|platform| {
-                let caller = UpdateClient {
-                    product,
-                    channel: &channel,
-                    platform,
-                    version: None,
-                    id: self.rollout_id.as_deref(),
-                };
+                let id = self.rollout_id.as_deref();
+                let caller = UpdateClient { product, channel: &channel, platform, version: None, id };
                 let release = Engine::offer(view, &caller, now).ok()??;
                 (release.id.platform == *platform && self.is_complete(&release)).then(|| offer(&release))
             });
@@ -350,13 +339,9 @@ impl ServedRepository for HttpBackend {
             if !record.ended.is_empty() && needs_refresh(&record, now) {
                 self.record_device(DeviceInput::Polled(device.clone())).await;
             }
-            let response = self.update(&UpdateQuery::Newer {
-                product: device.product.clone(),
-                version: record.runs.clone(),
-                channel: device.channel.clone(),
-                platforms: vec![self.platform.clone()],
-                caller: None,
-            });
+            let (product, version, channel) = (device.product.clone(), record.runs.clone(), device.channel.clone());
+            let platforms = vec![self.platform.clone()];
+            let response = self.update(&UpdateQuery::Newer { product, version, channel, platforms, caller: None });
             let has_ended = |version: &str| record.ended.iter().any(|ended| ended.to_string() == version);
             match response {
                 UpdateResponse::Offer(offer) if has_ended(&offer.version) => UpdateResponse::NoUpdate,

@@ -30,12 +30,8 @@ pub(crate) fn matches_id(peer: &PeerId, name: &str) -> bool {
 /// Whether the clock is trusted, for `status`.
 pub(crate) fn clock(engine: &Engine, now: Now) -> ClockView {
     let state = engine.clock(now);
-    ClockView {
-        trusted: state.is_trusted(),
-        now: now.wall,
-        not_before: engine.memory().clock.floor(),
-        reason: (!state.is_trusted()).then(|| state.reason(now.wall)),
-    }
+    let reason = (!state.is_trusted()).then(|| state.reason(now.wall));
+    ClockView { trusted: state.is_trusted(), now: now.wall, not_before: engine.memory().clock.floor(), reason }
 }
 
 /// All bans, in the order in which they end.

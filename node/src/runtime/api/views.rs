@@ -24,16 +24,12 @@ use crate::engine::transfer::fetch::TransferView;
 use crate::swarm::SwarmCounters;
 
 fn gate(gate: &Gate) -> GateView {
-    GateView {
-        gate: gate.name.to_string(),
-        verdict: match gate.name.opened_by(gate.opens_at) {
-            _ if gate.open => GateVerdict::Open,
-            OpenedBy::Time => GateVerdict::Waiting,
-            OpenedBy::Machine | OpenedBy::Seed => GateVerdict::Closed,
-        },
-        reason: gate.reason.clone(),
-        opens_at: gate.opens_at,
-    }
+    let verdict = match gate.name.opened_by(gate.opens_at) {
+        _ if gate.open => GateVerdict::Open,
+        OpenedBy::Time => GateVerdict::Waiting,
+        OpenedBy::Machine | OpenedBy::Seed => GateVerdict::Closed,
+    };
+    GateView { gate: gate.name.to_string(), verdict, reason: gate.reason.clone(), opens_at: gate.opens_at }
 }
 
 fn progress(view: &TransferView) -> TransferProgress {
@@ -154,33 +150,20 @@ pub(crate) fn repository(engine: &Engine, now: Now) -> RepositoryView {
     let head = view.and_then(|view| {
         let timestamp = view.trusted.timestamp()?;
         let signed_at = timestamp.signed_at?;
-        Some(HeadView {
-            timestamp_version: timestamp.version,
-            signed_at,
-            expires_at: timestamp.expires,
-            fresh: matches!(view.trusted.freshness(now.wall), Freshness::Fresh { .. })
-                && engine.clock(now).is_trusted(),
-            age_ms: u64::try_from(now.wall.seconds_since(signed_at)).unwrap_or(0).saturating_mul(1_000),
-        })
+        let fresh =
+            matches!(view.trusted.freshness(now.wall), Freshness::Fresh { .. }) && engine.clock(now).is_trusted();
+        let age_ms = u64::try_from(now.wall.seconds_since(signed_at)).unwrap_or(0).saturating_mul(1_000);
+        Some(HeadView { timestamp_version: timestamp.version, signed_at, expires_at: timestamp.expires, fresh, age_ms })
     });
     let equivocations = view.map(|view| view.contradictions.iter().map(equivocation).collect()).unwrap_or_default();
-    RepositoryView {
-        id,
-        fingerprint: fingerprint.unwrap_or_default(),
-        root_version: engine.root_version(),
-        admits_guests: engine.admits_guests(),
-        head,
-        equivocations,
-    }
+    let (root_version, admits_guests) = (engine.root_version(), engine.admits_guests());
+    let fingerprint = fingerprint.unwrap_or_default();
+    RepositoryView { id, fingerprint, root_version, admits_guests, head, equivocations }
 }
 
 fn equivocation(found: &EvidenceSummary) -> EquivocationView {
-    EquivocationView {
-        role: found.role.to_string(),
-        versions: found.versions.into(),
-        sha256: found.digests.into(),
-        text: alarm(found),
-    }
+    let role = found.role.to_string();
+    EquivocationView { role, versions: found.versions.into(), sha256: found.digests.into(), text: alarm(found) }
 }
 
 /// The reachability of this node from other peers.
@@ -237,6 +220,9 @@ pub(crate) fn releases(engine: &Engine, product: Option<&Product>, now: Now) -> 
                 })
                 .map(|((_, channel), policy)| (channel, &**policy))
                 .collect();
+            let percents = pointing.iter().map(|(_, policy)| policy.rollout.percent_at(policy.rollout_time(now.wall)));
+            let labels =
+                pointing.iter().flat_map(|(_, policy)| policy.rollout.labels_at(policy.rollout_time(now.wall)));
             let transfer = engine.fetch().view(&release.artifact);
             ReleaseRow {
                 product: release.id.product.clone(),
@@ -247,16 +233,8 @@ pub(crate) fn releases(engine: &Engine, product: Option<&Product>, now: Now) -> 
                 content_bytes: release.content.length,
                 format: release.format.to_string(),
                 sha256: release.artifact,
-                rollout_percent: pointing
-                    .iter()
-                    .map(|(_, policy)| policy.rollout.percent_at(policy.rollout_time(now.wall)))
-                    .max()
-                    .unwrap_or(0),
-                rollout_labels: pointing
-                    .iter()
-                    .flat_map(|(_, policy)| policy.rollout.labels_at(policy.rollout_time(now.wall)))
-                    .cloned()
-                    .collect(),
+                rollout_percent: percents.max().unwrap_or(0),
+                rollout_labels: labels.cloned().collect(),
                 critical: release.critical,
                 bytes_local: transfer.as_ref().map_or(0, |transfer| transfer.bytes_done),
                 bytes_sent: transfer.as_ref().map_or(0, |transfer| transfer.counts.sent),

@@ -152,16 +152,9 @@ impl SeedBackup {
         }
         let root = |version: u64| storage.read_metadata(&format!("{version}.root.json"));
         let roots = (1..).map_while(root).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        Ok(Self {
-            repository: storage.repository,
-            holder: leader,
-            files: read_files(data_dir)?,
-            roots: roots.collect(),
-            signed: signed.clone(),
-            archive: archive.map(|archive| archive.path.clone()),
-            gone,
-            rows,
-        })
+        let (files, roots) = (read_files(data_dir)?, roots.collect());
+        let (signed, archive) = (signed.clone(), archive.map(|archive| archive.path.clone()));
+        Ok(Self { repository: storage.repository, holder: leader, files, roots, signed, archive, gone, rows })
     }
 
     /// Restores the backup into a data directory. State that belongs to the machine, such as installed software and an
@@ -246,11 +239,8 @@ impl BackupKey {
         let mut bytes = zstd::encode_all(json.as_slice(), COMPRESSION_LEVEL).map_err(|error| impossible(&error))?;
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(no_randomness)?;
-        let encrypted = self.0.seal_in_place_append_tag(
-            Nonce::assume_unique_for_key(nonce),
-            Aad::from(ASSOCIATED_DATA),
-            &mut bytes,
-        );
+        let aad = Aad::from(ASSOCIATED_DATA);
+        let encrypted = self.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut bytes);
         encrypted.map_err(|error| impossible(&error))?;
         Ok([&nonce[..], &bytes].concat())
     }

@@ -70,11 +70,8 @@ impl<'a> BucketUpload<'a> {
         for (path, since) in &mut unlisted {
             *since = known.get(path).copied().unwrap_or(now);
         }
-        let old: Vec<String> = unlisted
-            .iter()
-            .filter(|(_, since)| now.seconds_since(**since) >= RETENTION_S)
-            .map(|(path, _)| path.clone())
-            .collect();
+        let expired = unlisted.iter().filter(|(_, since)| now.seconds_since(**since) >= RETENTION_S);
+        let old: Vec<String> = expired.map(|(path, _)| path.clone()).collect();
         for path in old {
             self.lease.bucket.remove(&path).await?;
             unlisted.remove(&path);

@@ -19,16 +19,11 @@ type AssignedInstall = (SubscriptionConfig, Recovered);
 
 /// Resolves an assignment to a subscription and recovers its state. An error says why this machine does not install the
 /// product.
-fn resolve(
-    config: &NodeConfig,
-    state: &StateDb,
-    product: &Product,
-    channel: &Channel,
-) -> Result<AssignedInstall, String> {
+fn resolve(config: &NodeConfig, db: &StateDb, product: &Product, channel: &Channel) -> Result<AssignedInstall, String> {
     let subscription = config.assigned_subscription(product, channel)?;
     let (directory, activation) = (subscription.directory.clone().unwrap_or_default(), subscription.trial.clone());
-    let recovered = KnownDirectories::of(state)
-        .and_then(|directories| recover(state, &directories, &directory, product, activation));
+    let recovered =
+        KnownDirectories::of(db).and_then(|directories| recover(db, &directories, &directory, product, activation));
     let recovered = recovered.map_err(|error| error.to_string())??;
     Ok((subscription, Recovered { is_assigned: true, ..recovered }))
 }

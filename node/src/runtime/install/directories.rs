@@ -99,16 +99,9 @@ impl InstallWorkers {
         replaced: &CancellationToken,
     ) -> Self {
         let shared = subscriptions.iter().filter_map(|s| Some((s.directory.clone()?, s.shared.clone())));
-        Self {
-            storage: storage.clone(),
-            done: done.clone(),
-            keep_releases,
-            shared: shared.collect(),
-            stop: stop.clone(),
-            replaced: replaced.clone(),
-            unpacking: Arc::new(Semaphore::new(MAX_UNPACKING)),
-            workers: BTreeMap::new(),
-        }
+        let (storage, done, stop, replaced) = (storage.clone(), done.clone(), stop.clone(), replaced.clone());
+        let (shared, unpacking) = (shared.collect(), Arc::new(Semaphore::new(MAX_UNPACKING)));
+        Self { storage, done, keep_releases, shared, stop, replaced, unpacking, workers: BTreeMap::new() }
     }
 
     /// The job queue of `directory`. Starts its thread on first use.
@@ -420,7 +413,7 @@ impl InstallWorker {
             matches!(&error, InstallError::Archive(ArchiveError::Io { path, .. }) if path == artifact.path());
         let failure = error.into_failure();
         let is_doubtful = failure.cause == FailureCause::Release || is_unreadable;
-        Err(if is_doubtful { self.diagnose_damage(&artifact, written, failure) } else { failure })
+        Err(if is_doubtful { self.diagnose(&artifact, written, failure) } else { failure })
     }
 
     /// Stages a release from a patch. After any failure except a full disk, the release is installed from its artifact
@@ -470,20 +463,13 @@ impl InstallWorker {
     }
 
     fn report_pieces(&self, artifact: &ArtifactHandle) {
-        self.send(Input::ArtifactChecked {
-            artifact: *artifact.manifest().artifact(),
-            lost: artifact.have().iter_missing().collect(),
-        });
+        let digest = *artifact.manifest().artifact();
+        self.send(Input::ArtifactChecked { artifact: digest, lost: artifact.have().iter_missing().collect() });
     }
 
     /// Hashes the pieces again to decide whether the release or the disk is at fault. `written` is the file's
     /// modification time when it was read.
-    fn diagnose_damage(
-        &self,
-        artifact: &ArtifactHandle,
-        written: Option<SystemTime>,
-        failure: StepFailure,
-    ) -> StepFailure {
+    fn diagnose(&self, artifact: &ArtifactHandle, written: Option<SystemTime>, failure: StepFailure) -> StepFailure {
         let corrupt = match artifact.verify() {
             Ok(corrupt) if !corrupt.is_empty() => corrupt,
             // Another check came first, and the damaged pieces are being fetched again.

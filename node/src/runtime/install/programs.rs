@@ -119,11 +119,9 @@ impl Runtime {
             else {
                 continue;
             };
-            let subject = HookContext {
-                product: subscription.spec.product.clone(),
-                version: installed.version,
-                previous: subscription.previous.as_ref().map(|previous| previous.version.clone()),
-            };
+            let previous = subscription.previous.as_ref().map(|previous| previous.version.clone());
+            let subject =
+                HookContext { product: subscription.spec.product.clone(), version: installed.version, previous };
             let (storage, stop) = (self.storage.clone(), self.stop.clone());
             spawn(async move {
                 tokio::select! {

@@ -28,13 +28,8 @@ impl CallHandler {
         let mut installs = Vec::new();
         for PendingVerify { directory, version, found } in beginning.await?? {
             let found = found.await.map_err(|_| NodeStopping)?;
-            installs.push(VerifyRow {
-                directory: directory.into(),
-                version,
-                damage: found.damage.map(|damage| damage.text),
-                changed: found.changed,
-                foreign: found.foreign,
-            });
+            let (damage, changed, foreign) = (found.damage.map(|damage| damage.text), found.changed, found.foreign);
+            installs.push(VerifyRow { directory: directory.into(), version, damage, changed, foreign });
         }
         Ok(ApiResponse::Verify(VerifyView { schema: Schema, product, installs }))
     }

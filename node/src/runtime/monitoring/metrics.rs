@@ -103,14 +103,8 @@ impl Runtime {
         metrics.gauge("connected_peers", "Peers with a session", engine.connected_peers());
         metrics.gauge("banned_peers", "Peers that are banned because they sent false data", engine.bans().count());
         let introductions = engine.hole_punches();
-        let introductions = by(
-            "outcome",
-            &[
-                ("connected", introductions.connected),
-                ("failed", introductions.failed),
-                ("unanswered", introductions.unanswered),
-            ],
-        );
+        let (connected, failed, unanswered) = (introductions.connected, introductions.failed, introductions.unanswered);
+        let introductions = by("outcome", &[("connected", connected), ("failed", failed), ("unanswered", unanswered)]);
         metrics.counters("introductions", "Introductions to peers that cannot be dialled", introductions);
         let limited = engine.rate_limited();
         let limited = by("what", &[("heads", limited.heads), ("requests", limited.requests)]);
@@ -125,22 +119,16 @@ impl Runtime {
     fn transfer_metrics(&self, metrics: &mut MetricsBuilder) {
         let http = self.http_backend.throttle();
         let totals = traffic::totals(&self.engine, &self.counters, http);
-        let received = [
-            ("seeds", totals.bytes_from_seed),
-            ("peers", totals.bytes_from_peers),
-            ("web_seeds", totals.bytes_from_web_seeds),
-        ];
+        let (seeds, peers, web_seeds) = (totals.bytes_from_seed, totals.bytes_from_peers, totals.bytes_from_web_seeds);
+        let received = [("seeds", seeds), ("peers", peers), ("web_seeds", web_seeds)];
         metrics.counters("received_bytes", "Verified bytes received, by who sent them", by("source", &received));
         metrics.counter("sent_bytes", "Block bytes sent to peers", totals.bytes_out);
         metrics.add("http_sent_bytes", "Bytes of releases sent over HTTP", http.sent_counter());
         let repeat = totals.bytes_out.saturating_sub(totals.bytes_out_first);
         let copies = by("copy", &[("first", totals.bytes_out_first), ("repeat", repeat)]);
         metrics.counters("sent_copies_bytes", "Block bytes sent for the first time, and again", copies);
-        let wasted = [
-            ("duplicate", totals.bytes_duplicate),
-            ("rejected", totals.bytes_rejected),
-            ("unsolicited", totals.bytes_unsolicited),
-        ];
+        let (duplicate, rejected) = (totals.bytes_duplicate, totals.bytes_rejected);
+        let wasted = [("duplicate", duplicate), ("rejected", rejected), ("unsolicited", totals.bytes_unsolicited)];
         metrics.counters("wasted_bytes", "Block bytes received that were of no use", by("reason", &wasted));
         metrics.gauge("reused_bytes", "Bytes of new releases that were on disk already", totals.bytes_reused);
         let stored: u64 = self.storage.store.list().iter().map(|artifact| artifact.bytes_done()).sum();
@@ -183,25 +171,18 @@ impl Runtime {
         };
         let sizes = releases.iter().map(|(release, (size, _))| (labels(release), *size)).collect();
         metrics.gauges("release_size_bytes", "Bytes of a current release's artifacts", sizes);
-        let received = by_release(
-            "source",
-            &[
-                ("seeds", |counts| counts.from_seed),
-                ("peers", |counts| counts.from_peers),
-                ("web_seeds", |counts| counts.from_web_seeds),
-            ],
-        );
+        let sources: &Parts = &[
+            ("seeds", |counts| counts.from_seed),
+            ("peers", |counts| counts.from_peers),
+            ("web_seeds", |counts| counts.from_web_seeds),
+        ];
+        let received = by_release("source", sources);
         metrics.counters("release_received_bytes", "Verified bytes received of a current release", received);
         let wasted =
             by_release("reason", &[("duplicate", |counts| counts.duplicate), ("rejected", |counts| counts.rejected)]);
         metrics.counters("release_wasted_bytes", "Bytes of a current release that were of no use", wasted);
-        let sent = by_release(
-            "copy",
-            &[
-                ("first", |counts| counts.sent_first),
-                ("repeat", |counts| counts.sent.saturating_sub(counts.sent_first)),
-            ],
-        );
+        let repeat = |counts: &ByteCounts| counts.sent.saturating_sub(counts.sent_first);
+        let sent = by_release("copy", &[("first", |counts| counts.sent_first), ("repeat", repeat)]);
         metrics.counters("release_sent_bytes", "Block bytes sent of a current release", sent);
     }
 

@@ -95,12 +95,9 @@ pub(crate) fn sign(
     let ceremony = read(path)?;
     let signed = ceremony::apply(&ceremony, view, keys, now).map_err(|cause| refused(&cause, &ceremony))?;
     let role = |(role, version)| AppliedRole { role, version };
-    let response = ApplyView {
-        schema: Schema,
-        roles: ceremony.roles().into_iter().map(role).collect(),
-        root_version: signed.trusted.root().version,
-        timestamp_version: signed.version().unwrap_or(0),
-    };
+    let roles = ceremony.roles().into_iter().map(role).collect();
+    let timestamp_version = signed.version().unwrap_or(0);
+    let response = ApplyView { schema: Schema, roles, root_version: signed.trusted.root().version, timestamp_version };
     let roles: Vec<String> = response.roles.iter().map(|role| format!("{} {}", role.role, role.version)).collect();
     let text = format!("in effect from now on: {}", roles.join(", "));
     let event = NodeEvent { kind: EventKind::KeysChanged, product: None, version: None, peer: None, text };

@@ -54,14 +54,9 @@ fn changed_view(
     timestamp_version: Option<u64>,
 ) -> ChannelChangeView {
     let floor = changed.floor.or_else(|| view.floors.get(&request.product).cloned());
-    ChannelChangeView {
-        schema: Schema,
-        channel: row((&request.product, &request.channel), changed.policy, floor, None, wall_clock()),
-        changes: changed.changes,
-        warnings: changed.warnings,
-        dry_run: timestamp_version.is_none(),
-        timestamp_version,
-    }
+    let channel = row((&request.product, &request.channel), changed.policy, floor, None, wall_clock());
+    let (changes, warnings, dry_run) = (changed.changes, changed.warnings, timestamp_version.is_none());
+    ChannelChangeView { schema: Schema, channel, changes, warnings, dry_run, timestamp_version }
 }
 
 /// Signs the set in which the channel has its next policy.
@@ -75,13 +70,10 @@ pub(crate) fn sign(
     let changed = plan(request, view, keys, now)?;
     let signed = publisher::policy::sign(&changed, product, channel, view, keys, now).map_err(failure)?;
     let is_halt = matches!(request.change, Change::Halt { .. });
-    let event = NodeEvent {
-        kind: if is_halt { EventKind::ChannelHalted } else { EventKind::ChannelChanged },
-        product: Some(product.clone()),
-        version: changed.policy.version.clone(),
-        peer: None,
-        text: format!("{product}:{channel}: {}", changed.changes.join("; ")),
-    };
+    let kind = if is_halt { EventKind::ChannelHalted } else { EventKind::ChannelChanged };
+    let version = changed.policy.version.clone();
+    let text = format!("{product}:{channel}: {}", changed.changes.join("; "));
+    let event = NodeEvent { kind, product: Some(product.clone()), version, peer: None, text };
     let response = changed_view(request, changed, view, signed.version());
     Ok(SignedChange { signed, event: Some(event), response })
 }
@@ -111,11 +103,7 @@ impl CallHandler {
 
 impl Runtime {
     /// Lists all channels, or those of the given product and name.
-    pub(crate) fn channels(
-        &mut self,
-        product: Option<&Product>,
-        channel: Option<&Channel>,
-    ) -> Result<ApiResponse, ErrorBody> {
+    pub(crate) fn channels(&mut self, product: Option<&Product>, channel: Option<&Channel>) -> CallResult {
         let now = self.now();
         self.engine.count_machines(now);
         let view = self.engine.catalog().ok_or_else(unverified)?;

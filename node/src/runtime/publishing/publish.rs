@@ -134,14 +134,9 @@ impl CallHandler {
     }
 
     /// Publishes a release. The files are those that the request names, if the client opened them.
-    pub(crate) async fn publish(
-        &self,
-        request: PublishRequest,
-        release: Option<File>,
-        key: Option<File>,
-    ) -> CallResult {
+    pub(crate) async fn publish(&self, request: PublishRequest, input: Option<File>, key: Option<File>) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
-        Box::pin(publisher.publish(request, release)).await
+        Box::pin(publisher.publish(request, input)).await
     }
 
     /// Removes old releases from a product's list, and signs the list with a later expiry.
@@ -274,11 +269,8 @@ impl PublishSession {
                 return Err(ErrorBody::new(ErrorCode::NothingToDo, format!("{product} is a product already")));
             }
             let signed = publisher::add_product(&product, &publisher, view, keys, now);
-            Ok::<_, ErrorBody>(SignedChange {
-                signed: signed.map_err(|cause| publish_error(&cause))?,
-                event: None,
-                response: (),
-            })
+            let signed = signed.map_err(|cause| publish_error(&cause))?;
+            Ok::<_, ErrorBody>(SignedChange { signed, event: None, response: () })
         });
         match adding.await {
             // Another publication was faster. The next step shows whether these keys may sign for the product.

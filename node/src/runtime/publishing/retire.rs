@@ -51,11 +51,6 @@ pub(crate) fn retired(
     view: &CatalogView,
     timestamp_version: Option<u64>,
 ) -> RetireView {
-    RetireView {
-        schema: Schema,
-        product: product.clone(),
-        retired: versions(paths),
-        expires_at: view.trusted.role(&RoleName::releases(product)).map(|role| role.expires),
-        timestamp_version,
-    }
+    let expires_at = view.trusted.role(&RoleName::releases(product)).map(|role| role.expires);
+    RetireView { schema: Schema, product: product.clone(), retired: versions(paths), expires_at, timestamp_version }
 }

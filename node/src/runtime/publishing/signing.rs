@@ -302,21 +302,16 @@ impl EventLoop {
                     return Err(SignError::Stopping);
                 }
                 let view = runtime.catalog_to_sign()?.clone();
-                Ok(if let SigningReadiness::Waiting(reason) = runtime.engine.signing(runtime.now()) {
-                    Err(reason)
-                } else {
-                    Ok(view)
-                })
+                let readiness = runtime.engine.signing(runtime.now());
+                Ok(if let SigningReadiness::Waiting(reason) = readiness { Err(reason) } else { Ok(view) })
             });
             let reason = match state.await?? {
                 Ok(view) => return Ok(view),
                 Err(reason) => reason,
             };
             if let Some(client) = client {
-                client.progress(RequestProgress {
-                    text: Some(reason),
-                    ..RequestProgress::local(ProgressPhase::Waiting, 0, None)
-                });
+                let waiting = RequestProgress::local(ProgressPhase::Waiting, 0, None);
+                client.progress(RequestProgress { text: Some(reason), ..waiting });
             }
             tokio::time::sleep(TICK).await;
         }

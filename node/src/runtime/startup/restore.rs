@@ -32,12 +32,9 @@ pub(crate) struct RestoredSubscriptions {
 
 /// Converts a configured subscription into the engine's form.
 pub(crate) fn spec_of(subscription: &SubscriptionConfig) -> SubscriptionSpec {
-    SubscriptionSpec {
-        product: subscription.product.clone(),
-        channel: subscription.channel.clone(),
-        directory: subscription.directory.as_ref().map(|path| path.to_string_lossy().into_owned()),
-        builds: Builds::Own,
-    }
+    let (product, channel) = (subscription.product.clone(), subscription.channel.clone());
+    let directory = subscription.directory.as_ref().map(|path| path.to_string_lossy().into_owned());
+    SubscriptionSpec { product, channel, directory, builds: Builds::Own }
 }
 
 /// Restores this node's subscriptions. One that cannot be followed is removed from `config`, and does not stop the

@@ -180,19 +180,8 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     // If the start fails, this guard stops the tasks that already run.
     let running = stop.clone().drop_guard();
     let loaded = load(&mut config, is_online, &stop).await?;
-    let LoadedNode {
-        storage,
-        lease,
-        peer_id,
-        signer,
-        swarm,
-        inputs,
-        web_seeds: urls,
-        engine,
-        effects,
-        assigned,
-        faulty,
-    } = loaded;
+    let LoadedNode { storage, lease, peer_id, signer, swarm, inputs, web_seeds, engine, effects, assigned, faulty } =
+        loaded;
     let (step_sender, steps) = mpsc::channel(CALL_CAPACITY);
     let event_loop = EventLoop::new(step_sender, storage.clone(), lease.clone());
     let deposed = lease.as_ref().map_or_else(CancellationToken::new, |lease| lease.lost());
@@ -215,7 +204,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         engine,
         swarm: swarm.effects(),
         counters: swarm.counters(),
-        web_seeds: web_seeds::start(&urls, fetcher, &result_sender, &stop),
+        web_seeds: web_seeds::start(&web_seeds, fetcher, &result_sender, &stop),
         port_mapping: config
             .map_port
             .then(|| port_mapping::start(&peer_id, listening.clone(), result_sender.clone(), stop.clone())),
@@ -248,18 +237,8 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     if let Some(lease) = lease.filter(|_| is_online) {
         spawn(lease.run(event_loop.clone()));
     }
-    Ok(RunningNode {
-        peer_id,
-        http,
-        listening,
-        calls,
-        event_loop,
-        stop: running.disarm(),
-        replaced,
-        renewed,
-        deposed,
-        task,
-    })
+    let stop = running.disarm();
+    Ok(RunningNode { peer_id, http, listening, calls, event_loop, stop, replaced, renewed, deposed, task })
 }
 
 /// The role that the data directory has. A node that runs must be configured for it.

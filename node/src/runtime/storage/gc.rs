@@ -54,12 +54,9 @@ struct GcDirectory {
 impl GcDirectory {
     fn of(subscription: &Subscription) -> Option<Self> {
         let kept = subscription.installed.iter().chain(&subscription.previous);
-        Some(Self {
-            name: subscription.spec.directory.clone()?,
-            product: subscription.spec.product.clone(),
-            keep: kept.map(|installed| installed.release_dir.clone()).collect(),
-            target: subscription.pursued(),
-        })
+        let name = subscription.spec.directory.clone()?;
+        let keep = kept.map(|installed| installed.release_dir.clone()).collect();
+        Some(Self { name, product: subscription.spec.product.clone(), keep, target: subscription.pursued() })
     }
 }
 
@@ -135,14 +132,10 @@ impl Runtime {
             let of = directory.name.clone();
             self.install_step(&of, InstallJob::Collect(GcJob { directory, dry_run, reply })).await;
         }
-        GcRun {
-            artifacts,
-            trees,
-            removed: self.barrier().await,
-            data_dir: self.config.data_dir.clone(),
-            directories: self.install_directories(),
-            cache_limit_bytes: self.engine.settings().cache_limit_bytes,
-        }
+        let removed = self.barrier().await;
+        let (data_dir, directories) = (self.config.data_dir.clone(), self.install_directories());
+        let cache_limit_bytes = self.engine.settings().cache_limit_bytes;
+        GcRun { artifacts, trees, removed, data_dir, directories, cache_limit_bytes }
     }
 
     fn describe(&self, held: &InventoryEntry) -> GcArtifact {

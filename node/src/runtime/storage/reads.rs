@@ -31,11 +31,10 @@ impl Runtime {
         if let Some(bytes) = self.in_memory(&file) {
             return self.swarm_effect(SwarmEffect::RespondMeta { channel, response: response(Some(bytes)) }).await;
         }
+        let respond = move |found| SwarmEffect::RespondMeta { channel, response: response(found) };
         self.read_then(
             move |storage| storage.read_file(&file),
-            move |runtime, found| {
-                Box::pin(runtime.swarm_effect(SwarmEffect::RespondMeta { channel, response: response(found) }))
-            },
+            move |runtime, found| Box::pin(runtime.swarm_effect(respond(found))),
         );
     }
 

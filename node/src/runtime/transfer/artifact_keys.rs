@@ -111,10 +111,8 @@ impl Runtime {
         };
         // Web servers may read everything that guests may.
         let key = self.storage.artifact_keys.get(artifact).filter(|_| !self.http_backend.admits_guests())?;
-        Some(SwarmEffect::Control {
-            peer: peer.clone(),
-            message: ControlMessage::ArtifactKey { artifact: *artifact, key },
-        })
+        let message = ControlMessage::ArtifactKey { artifact: *artifact, key };
+        Some(SwarmEffect::Control { peer: peer.clone(), message })
     }
 }
 

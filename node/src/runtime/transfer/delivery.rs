@@ -58,15 +58,9 @@ impl CallHandler {
         let find = move |runtime: &mut Runtime| runtime.find_release(&product, version.as_ref(), platform.as_ref());
         let release = self.event_loop.query(find).await??;
         let path = self.deliver(&release, output).await?;
-        Ok(ApiResponse::Fetch(FetchView {
-            schema: Schema,
-            product: release.id.product.clone(),
-            version: release.id.version.to_string(),
-            platform: release.id.platform.clone(),
-            path,
-            sha256: release.artifact,
-            size_bytes: release.length,
-        }))
+        let (product, platform) = (release.id.product.clone(), release.id.platform.clone());
+        let (version, sha256, size_bytes) = (release.id.version.to_string(), release.artifact, release.length);
+        Ok(ApiResponse::Fetch(FetchView { schema: Schema, product, version, platform, path, sha256, size_bytes }))
     }
 
     /// Fetches an artifact and writes it to `output`. Returns its path.

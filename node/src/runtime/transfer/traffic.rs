@@ -22,12 +22,9 @@ const MAX_SOURCES: usize = 16;
 
 pub(crate) fn limits(engine: &Engine) -> LimitsView {
     let (settings, current) = (engine.settings(), engine.current_limits());
-    LimitsView {
-        upload: current.upload.clone(),
-        download: current.download.clone(),
-        lan_exempt: settings.limits.lan_exempt,
-        egress_budget_percent: settings.egress_budget_percent,
-    }
+    let (upload, download) = (current.upload.clone(), current.download.clone());
+    let lan_exempt = settings.limits.lan_exempt;
+    LimitsView { upload, download, lan_exempt, egress_budget_percent: settings.egress_budget_percent }
 }
 
 /// The bytes of an artifact that did not have to be downloaded.

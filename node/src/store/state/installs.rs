@@ -152,15 +152,10 @@ impl StateDb {
     }
 
     /// Holds `version` of `product`, or every version; the latest reason counts.
-    pub(crate) fn put_hold(
-        &self,
-        product: &Product,
-        version: Option<&Version>,
-        reason: &str,
-    ) -> Result<(), StateError> {
+    pub(crate) fn put_hold(&self, product: &Product, version: Option<&Version>, text: &str) -> Result<(), StateError> {
         self.update_fact(&holds_key(product), |holds: &mut HoldList| {
             holds.retain(|(held, _)| held.as_ref() != version);
-            holds.push((version.cloned(), reason.to_owned()));
+            holds.push((version.cloned(), text.to_owned()));
             holds.sort();
         })
     }

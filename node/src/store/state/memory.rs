@@ -24,11 +24,8 @@ impl StateDb {
         let targets =
             self.rows(query, [], |row| Ok((row.get("path")?, from_json(&row.get::<_, String>("entry")?)?)))?;
         let clock = ClockBounds { remembered: self.fact(SIGNED_AT)?, head: None };
-        Ok(MetadataMemory {
-            targets: targets.into_iter().collect(),
-            floors: self.fact(FLOORS)?.unwrap_or_default(),
-            clock,
-        })
+        let floors = self.fact(FLOORS)?.unwrap_or_default();
+        Ok(MetadataMemory { targets: targets.into_iter().collect(), floors, clock })
     }
 
     /// Stores the facts from a verified set, in one transaction. A known target stays as it is.

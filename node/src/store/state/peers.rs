@@ -16,19 +16,14 @@ const KNOWN_PEERS: &str = "known_peers";
 const BANS: &str = "bans";
 
 impl StateDb {
-    /// Stores a peer, with at most 16 of its addresses, at the front of the list, followed by the `connected` peers. So
-    /// a stream of new peers cannot evict the ones needed after a restart.
-    pub(crate) fn remember_peer(
-        &self,
-        peer: &PeerId,
-        addresses: &[String],
-        connected: &[PeerId],
-    ) -> Result<(), StateError> {
+    /// Stores a peer, with at most 16 of its addresses, at the front of the list, followed by the connected peers,
+    /// `keep`. So a stream of new peers cannot evict the ones needed after a restart.
+    pub(crate) fn remember_peer(&self, peer: &PeerId, addresses: &[String], keep: &[PeerId]) -> Result<(), StateError> {
         let addresses = &addresses[..addresses.len().min(MAX_PEER_ADDRESSES)];
         self.update_fact(KNOWN_PEERS, |known: &mut Vec<(PeerId, Vec<String>)>| {
             known.retain(|(other, _)| other != peer);
             known.insert(0, (peer.clone(), addresses.to_owned()));
-            known.sort_by_key(|(other, _)| other != peer && !connected.contains(other));
+            known.sort_by_key(|(other, _)| other != peer && !keep.contains(other));
             known.truncate(MAX_KNOWN_PEERS);
         })
     }

@@ -105,18 +105,13 @@ impl request_response::Codec for MetaCodec {
         write_message(stream, &request.encode()).await
     }
 
-    async fn write_response<T>(
-        &mut self,
-        _: &StreamProtocol,
-        stream: &mut T,
-        response: ResponsePayload,
-    ) -> io::Result<()>
+    async fn write_response<T>(&mut self, _: &StreamProtocol, io: &mut T, response: ResponsePayload) -> io::Result<()>
     where
         T: AsyncWrite + Unpin + Send,
     {
         match response {
-            ResponsePayload::Sent(message) => write_message(stream, &message).await,
-            ResponsePayload::Received(response) => write_message(stream, &response.encode()).await,
+            ResponsePayload::Sent(message) => write_message(io, &message).await,
+            ResponsePayload::Received(response) => write_message(io, &response.encode()).await,
         }
     }
 }

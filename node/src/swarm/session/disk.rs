@@ -65,13 +65,9 @@ pub(in crate::swarm) struct BlockDisk {
 impl BlockDisk {
     /// Creates the disk access, which uses at most `threads` blocking threads and reports stored blocks to `inputs`.
     pub(in crate::swarm) fn new(io: Arc<dyn BlockIo>, threads: usize, inputs: mpsc::Sender<SwarmInput>) -> Arc<Self> {
-        Arc::new(Self {
-            io,
-            inputs,
-            slots: Arc::new(Semaphore::new(threads)),
-            started: Instant::now(),
-            stall_budget: Mutex::new(TokenBucket::full(STALL_BUDGET_MS, 0)),
-        })
+        let slots = Arc::new(Semaphore::new(threads));
+        let stall_budget = Mutex::new(TokenBucket::full(STALL_BUDGET_MS, 0));
+        Arc::new(Self { io, inputs, slots, started: Instant::now(), stall_budget })
     }
 
     /// Fills a buffer with a part of an artifact. The inner error is the store's.

@@ -127,17 +127,13 @@ async fn queued(handle: &SessionHandle) -> u32 {
     }
 }
 
-async fn write(
-    stream: &mut (impl AsyncWrite + Unpin),
-    part: BlockPart,
-    buffer: &BlockBuffer,
-) -> Result<(), CloseReason> {
+async fn write(stream: &mut (impl AsyncWrite + Unpin), part: BlockPart, data: &BlockBuffer) -> Result<(), CloseReason> {
     let written = async {
         if part.is_first() {
             let QueuedBlock { handle, block, .. } = part.upload;
             stream.write_all(&BlockHeader { handle, block }.encode()).await?;
         }
-        stream.write_all(buffer.bytes(part.length as usize)).await?;
+        stream.write_all(data.bytes(part.length as usize)).await?;
         stream.flush().await
     };
     written.await.map_err(|error: std::io::Error| format!("the peer does not take its blocks: {error}"))

@@ -173,13 +173,7 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         }
     }
 
-    fn code_is_changed(
-        &mut self,
-        window: &WrongWindow<'_>,
-        site: &ByteContext,
-        errors: usize,
-        is_changed: bool,
-    ) -> bool {
+    fn code_is_changed(&mut self, window: &WrongWindow<'_>, site: &ByteContext, errors: usize, changed: bool) -> bool {
         let model = &mut self.models.bytes;
         let (kind, prior) = (window.kind as usize, site.prior as usize);
         let (old, neighbour) = (usize::from(site.old), usize::from(site.neighbour));
@@ -189,10 +183,10 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
             &mut model.by_neighbour[kind << 13 | neighbour << 5 | usize::from(*outcomes & 7) << 2 | prior],
         ];
         let mixer = &mut model.mixers[(kind * 4 + errors.min(3)) * 3 + prior];
-        let is_changed = mixer.code(self.coder, inputs, is_changed);
-        model.history = model.history << 1 | usize::from(is_changed);
-        *outcomes = *outcomes << 1 | u8::from(is_changed);
-        is_changed
+        let changed = mixer.code(self.coder, inputs, changed);
+        model.history = model.history << 1 | usize::from(changed);
+        *outcomes = *outcomes << 1 | u8::from(changed);
+        changed
     }
 
     /// Codes a byte that changed. More than half of them become what the same byte became the last time.

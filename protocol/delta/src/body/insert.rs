@@ -27,18 +27,13 @@ impl InsertModel {
         Self { after_byte: vec![BitModel::NEW; 256 * 8], in_field: vec![BitModel::NEW; FIELD_KINDS * 8], history: 0 }
     }
 
-    fn code_is_reference(
-        &mut self,
-        coder: &mut impl PatchCoder,
-        after: Result<u8, FieldKind>,
-        is_reference: bool,
-    ) -> bool {
+    fn code_is_reference(&mut self, coder: &mut impl PatchCoder, after: Result<u8, FieldKind>, value: bool) -> bool {
         let history = self.history & 7;
         let bit = match after {
             Ok(byte) => &mut self.after_byte[usize::from(byte) * 8 + history],
             Err(field) => &mut self.in_field[field.index() * 8 + history],
         };
-        let is_reference = bit.code(coder, is_reference);
+        let is_reference = bit.code(coder, value);
         self.history = self.history << 1 | usize::from(is_reference);
         is_reference
     }
@@ -101,13 +96,8 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
             let rest = &mut instructions[at..];
             if let Some((word, next)) = rest.split_first_chunk_mut::<4>() {
                 let next = next.chunks_exact(4).map(|word| u32::from_le_bytes(word.try_into().expect("4 bytes")));
-                let new = self.code_instruction(
-                    u32::from_le_bytes(*word),
-                    address.wrapping_add(at as u32),
-                    at,
-                    next,
-                    &mut pages,
-                );
+                let site = address.wrapping_add(at as u32);
+                let new = self.code_instruction(u32::from_le_bytes(*word), site, at, next, &mut pages);
                 *word = new.to_le_bytes();
             } else {
                 self.coder.bytes(SideStream::Code, rest);

@@ -45,13 +45,9 @@ pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     let (types, types_end, _constants, function_data) = (next(), next(), next(), next());
     let end = function_data.checked_sub(start).filter(|end| (descriptions..table.length).contains(end));
     let end = end.unwrap_or(table.length);
-    let part = |from: u64, to: u64, kind, parameters| Section {
-        name: "pclntab".into(),
-        position: Some(position + from),
-        length: to - from,
-        address: Some(start + from),
-        kind,
-        parameters,
+    let part = |from: u64, to: u64, kind, parameters| {
+        let (position, address) = (Some(position + from), Some(start + from));
+        Section { name: "pclntab".into(), position, length: to - from, address, kind, parameters }
     };
 
     // Cut the table out of its section: in some formats it has none of its own, and types may follow it.

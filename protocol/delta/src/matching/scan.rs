@@ -42,13 +42,8 @@ pub(super) fn scan(old: &[u8], new: &[u8], suffixes: &SuffixArray<'_>, range: Ra
         let mut back = extend_backward(&old[..next.from], &new[last.to..to]);
         let overlap = (last.length + back).saturating_sub(to - last.to);
         if overlap > 0 {
-            let keep = split(
-                old,
-                new,
-                last,
-                ApproximateMatch { to: to - back, from: next.from - back, length: back },
-                overlap,
-            );
+            let extension = ApproximateMatch { to: to - back, from: next.from - back, length: back };
+            let keep = split(old, new, last, extension, overlap);
             last.length = last.length + keep - overlap;
             back -= keep;
         }

@@ -45,11 +45,9 @@ fn name(path: &str) -> &str {
 impl<'a> SimilarFiles<'a> {
     fn new(old: &'a [TreeEntry], gone: &[usize]) -> Self {
         let all = || gone.iter().map(|&index| (old[index].path.as_str(), index));
-        Self {
-            paths: all().collect(),
-            letters: all().map(|(path, index)| (without_digits(path), index)).collect(),
-            names: all().map(|(path, index)| (name(path), index)).collect(),
-        }
+        let letters = all().map(|(path, index)| (without_digits(path), index)).collect();
+        let names = all().map(|(path, index)| (name(path), index)).collect();
+        Self { paths: all().collect(), letters, names }
     }
 
     fn find(&self, path: &str) -> Option<usize> {

@@ -108,12 +108,8 @@ impl fmt::Display for CeremonyChange {
             }
             Self::SecurityFloor { product, from, to } => {
                 let text = |floor: &Option<String>| floor.clone().unwrap_or_else(|| "none".to_owned());
-                write!(
-                    f,
-                    "{product}: the lowest version that may be installed is {} instead of {}",
-                    text(to),
-                    text(from)
-                )
+                let (from, to) = (text(from), text(to));
+                write!(f, "{product}: the lowest version that may be installed is {to} instead of {from}")
             }
             Self::Guests { role, admitted } => {
                 let who =
@@ -161,12 +157,8 @@ fn diff_keys(
 }
 
 pub(super) fn diff_root(old: &Root, new: &Root, changes: &mut Vec<CeremonyChange>) {
-    changes.push(CeremonyChange::Renewed {
-        role: RoleName::root(),
-        version: new.version,
-        expired_at: Some(old.expires),
-        expires_at: new.expires,
-    });
+    let (expired_at, expires_at) = (Some(old.expires), new.expires);
+    changes.push(CeremonyChange::Renewed { role: RoleName::root(), version: new.version, expired_at, expires_at });
     for top in TopRole::ALL {
         let (a, b) = (old.role(top), new.role(top));
         let before: ListedKeys<'_> = a.keyids.iter().map(|keyid| (keyid, old.keys.get(keyid))).collect();
@@ -195,12 +187,8 @@ pub(super) fn diff_root(old: &Root, new: &Root, changes: &mut Vec<CeremonyChange
 
 pub(super) fn diff_targets(role: &RoleName, old: Option<&Targets>, new: &Targets, changes: &mut Vec<CeremonyChange>) {
     let nothing = Targets::new(1, new.expires);
-    changes.push(CeremonyChange::Renewed {
-        role: role.clone(),
-        version: new.version,
-        expired_at: old.map(|old| old.expires),
-        expires_at: new.expires,
-    });
+    let (expired_at, expires_at) = (old.map(|old| old.expires), new.expires);
+    changes.push(CeremonyChange::Renewed { role: role.clone(), version: new.version, expired_at, expires_at });
     let old = old.unwrap_or(&nothing);
     for (path, target) in &new.targets {
         match old.targets.get(path) {
@@ -218,12 +206,8 @@ pub(super) fn diff_targets(role: &RoleName, old: Option<&Targets>, new: &Targets
         changes.push(CeremonyChange::Guests { role: role.clone(), admitted: new.admits_guests });
     }
     let empty = Delegations::default();
-    diff_delegations(
-        role,
-        old.delegations.as_ref().unwrap_or(&empty),
-        new.delegations.as_ref().unwrap_or(&empty),
-        changes,
-    );
+    let [before, after] = [old, new].map(|targets| targets.delegations.as_ref().unwrap_or(&empty));
+    diff_delegations(role, before, after, changes);
     if old.other != new.other {
         changes.push(CeremonyChange::Other { role: role.clone(), what: "an unknown field".to_owned() });
     }

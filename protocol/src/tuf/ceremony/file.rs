@@ -39,11 +39,9 @@ impl Ceremony {
             return Err(malformed("it is of another kind, or of a newer version of updraft".to_owned()));
         }
         let bytes_of = |(role, text): (RoleName, String)| (role, text.into_bytes());
-        let ceremony = Self::assemble(
-            wire.roots.into_iter().map(String::into_bytes).collect(),
-            wire.bases.into_iter().map(bytes_of).collect(),
-            wire.drafts.into_iter().map(bytes_of).collect(),
-        )?;
+        let roots = wire.roots.into_iter().map(String::into_bytes).collect();
+        let bases = wire.bases.into_iter().map(bytes_of).collect();
+        let ceremony = Self::assemble(roots, bases, wire.drafts.into_iter().map(bytes_of).collect())?;
         if ceremony.encode() == bytes {
             Ok(ceremony)
         } else {

@@ -94,10 +94,8 @@ impl ActiveLimits {
     fn apply_windows(&mut self, now: UtcTime) -> Option<EffectiveLimits> {
         // Compute again if the clock was set back or the cached caps have expired.
         let is_valid = |limit: &EffectiveLimit| limit.until.is_none_or(|until| now < until);
-        if self.checked_at.is_some_and(|checked_at| checked_at <= now)
-            && is_valid(&self.current.upload)
-            && is_valid(&self.current.download)
-        {
+        let is_checked = self.checked_at.is_some_and(|checked_at| checked_at <= now);
+        if is_checked && is_valid(&self.current.upload) && is_valid(&self.current.download) {
             return None;
         }
         let first = self.checked_at.is_none();

@@ -15,12 +15,7 @@ use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
 impl Engine {
     /// The files to download for a release: patches, or the artifact.
-    pub(crate) fn downloads_for(
-        &mut self,
-        release: &Arc<Release>,
-        view: &CatalogView,
-        now: Now,
-    ) -> Vec<DownloadTarget> {
+    pub(crate) fn files_for(&mut self, release: &Arc<Release>, view: &CatalogView, now: Now) -> Vec<DownloadTarget> {
         if self.patches.is_deferred(&release.artifact, now.mono_ms) && self.is_for_others(&release.artifact) {
             return Vec::new();
         }

@@ -17,7 +17,7 @@ use updraft_protocol::transfer::BlockRange;
 
 use crate::engine::Engine;
 use crate::engine::reconcile::seconds_until;
-use crate::io::{EventKind, Now};
+use crate::io::{EventKind, MetaResult, Now};
 use crate::transfer::web_seeds::id_of;
 
 /// Backoff after the first failure of a web seed. It doubles with each consecutive failure.
@@ -35,9 +35,6 @@ const POLL_INTERVAL_MS: (u64, u64) = (300_000, 600_000);
 const DIRECTORY_INTERVAL_MS: (u64, u64) = (30_000, 60_000);
 /// Range of the delay before the first poll. Neighbours, if there are any, supply new metadata sooner.
 const FIRST_DELAY_MS: (u64, u64) = (500, 2_000);
-
-/// The response to a request for a metadata file, or an error message.
-type FileResponse = Result<MetaResponse, String>;
 
 /// The state of one web seed.
 #[derive(Debug, Default)]
@@ -87,12 +84,8 @@ impl Engine {
     pub fn web_seeds(&self, now: Now) -> Vec<WebSeedView> {
         let view = |seed: &WebSeed| {
             let backs_off = seed.error.is_some() && now.mono_ms < seed.retry_at_ms;
-            WebSeedView {
-                url: seed.url.clone(),
-                bytes_in: seed.bytes_in,
-                error: seed.error.clone(),
-                rests_until: backs_off.then(|| now.wall.plus_seconds(seconds_until(seed.retry_at_ms, now.mono_ms))),
-            }
+            let rests_until = backs_off.then(|| now.wall.plus_seconds(seconds_until(seed.retry_at_ms, now.mono_ms)));
+            WebSeedView { url: seed.url.clone(), bytes_in: seed.bytes_in, error: seed.error.clone(), rests_until }
         };
         self.web_seeds.values().map(view).collect()
     }
@@ -133,11 +126,8 @@ impl Engine {
         let (min_ms, max_ms) = if is_directory { DIRECTORY_INTERVAL_MS } else { POLL_INTERVAL_MS };
         let sharers = 1 + self.peers.sessions().len() as u64;
         self.poll_at_ms = Some(now.mono_ms + sharers * self.rng.random_range(min_ms..=max_ms));
-        let file = if self.catalog.view().is_some() {
-            MetaFile::Head
-        } else {
-            MetaFile::Root { version: self.catalog.root_version().saturating_add(1) }
-        };
+        let next_root = MetaFile::Root { version: self.catalog.root_version().saturating_add(1) };
+        let file = if self.catalog.view().is_some() { MetaFile::Head } else { next_root };
         self.requests.add(file, Some(&seed));
     }
 
@@ -179,7 +169,7 @@ impl Engine {
 
     /// Handles a web seed's response to a metadata request. A missing file that this node needs counts as a failure:
     /// without a backoff it would be requested in a tight loop.
-    pub(crate) fn on_web_seed_response(&mut self, id: &PeerId, file: &MetaFile, response: &FileResponse, now: Now) {
+    pub(crate) fn on_web_seed_response(&mut self, id: &PeerId, file: &MetaFile, response: &MetaResult, now: Now) {
         if !self.web_seeds.contains_key(id) {
             return;
         }
@@ -222,15 +212,8 @@ impl Engine {
     }
 
     /// Handles a block that a web seed failed to deliver.
-    pub(crate) fn web_seed_failed(
-        &mut self,
-        id: &PeerId,
-        artifact: &Digest,
-        block: BlockRange,
-        reason: &str,
-        now: Now,
-    ) {
-        if !self.back_off_web_seed(id, reason, now) {
+    pub(crate) fn web_seed_failed(&mut self, id: &PeerId, artifact: &Digest, block: BlockRange, error: &str, now: Now) {
+        if !self.back_off_web_seed(id, error, now) {
             return;
         }
         let until_ms = self.web_seeds.get(id).map_or(0, |seed| seed.retry_at_ms);

@@ -99,17 +99,10 @@ impl Engine {
         }
     }
 
-    fn block_arrived(
-        &mut self,
-        peer: &PeerId,
-        artifact: Digest,
-        block: BlockRange,
-        block_outcome: BlockOutcome,
-        now: Now,
-    ) {
+    fn block_arrived(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, result: BlockOutcome, now: Now) {
         self.web_seed_delivered(peer, block);
         self.peers.on_block(peer, now.mono_ms);
-        let outcome = self.fetch.block_arrived(peer, artifact, block, block_outcome, now.mono_ms);
+        let outcome = self.fetch.block_arrived(peer, artifact, block, result, now.mono_ms);
         self.apply_outcome(outcome, now);
     }
 
@@ -227,11 +220,8 @@ impl Engine {
                 if let Err(SenderFault { reason, is_malicious: is_lie }) =
                     self.accept_file(&MetaFile::Head, &head, Some(peer), now)
                 {
-                    self.penalise(
-                        peer,
-                        &SenderFault { reason: format!("sent a wrong head: {reason}"), is_malicious: is_lie },
-                        now,
-                    );
+                    let reason = format!("sent a wrong head: {reason}");
+                    self.penalise(peer, &SenderFault { reason, is_malicious: is_lie }, now);
                 }
             }
             ControlMessage::Evidence { sha256 } => self.on_evidence(peer, sha256),
@@ -363,11 +353,8 @@ impl Engine {
         if self.peers.count_fault(peer, MAX_FAULTS) {
             self.peers.penalise(peer, now.mono_ms);
             self.push(SwarmEffect::Disconnect { peer: peer.clone() });
-            self.emit(
-                EventKind::PeerBlamed,
-                Some(peer),
-                format!("disconnected after {MAX_FAULTS} faults; the last one: it {reason}"),
-            );
+            let text = format!("disconnected after {MAX_FAULTS} faults; the last one: it {reason}");
+            self.emit(EventKind::PeerBlamed, Some(peer), text);
         }
     }
 

@@ -194,15 +194,11 @@ impl Engine {
                 subscription.abandon();
                 self.effects.extend(subscription.take_effects());
                 let Subscription { spec, installed, trial, .. } = subscription;
-                let removal = PendingRemoval {
-                    product: spec.product,
-                    channel: spec.channel,
-                    installed: installed.map(|installed| installed.version),
-                    activation: trial.activation,
-                    retry_ms: Some(now.mono_ms),
-                    reason: None,
-                };
-                self.assigned.removals.extend(spec.directory.map(|directory| (directory, removal)));
+                let SubscriptionSpec { product, channel, directory, .. } = spec;
+                let installed = installed.map(|installed| installed.version);
+                let (activation, retry_ms) = (trial.activation, Some(now.mono_ms));
+                let removal = PendingRemoval { product, channel, installed, activation, retry_ms, reason: None };
+                self.assigned.removals.extend(directory.map(|directory| (directory, removal)));
             }
         }
         for (directory, removal) in &mut self.assigned.removals {
@@ -236,13 +232,8 @@ impl Engine {
                         text = format!("{text}; what was written there stays in {}", left.join(" and "));
                     }
                     let (product, version) = (Some(product), Some(version));
-                    self.push(Effect::Event(NodeEvent {
-                        kind: EventKind::Removed,
-                        product,
-                        version,
-                        peer: None,
-                        text,
-                    }));
+                    let event = NodeEvent { kind: EventKind::Removed, product, version, peer: None, text };
+                    self.push(Effect::Event(event));
                 }
                 self.reconcile(now);
             }

@@ -174,12 +174,8 @@ impl Engine {
     }
 
     /// Raises one alarm for each failing release, however many machines report it.
-    fn emit_first_failure(
-        &mut self,
-        peer: &PeerId,
-        product: Product,
-        InstallReport { version, text, .. }: InstallReport,
-    ) {
+    fn emit_first_failure(&mut self, peer: &PeerId, product: Product, report: InstallReport) {
+        let InstallReport { version, text, .. } = report;
         if !self.fleet.failed.insert((product.clone(), version.clone())) {
             return;
         }

@@ -103,13 +103,9 @@ impl Engine {
             products.entry((product.clone(), channel.clone())).or_default();
         }
         let settings = &self.config.settings;
-        NodeStatus {
-            name: settings.name.clone(),
-            labels: settings.labels.clone(),
-            agent: self.config.agent.parse().ok(),
-            closed,
-            products: products.into_iter().take(MAX_REPORTED_PRODUCTS).collect(),
-        }
+        let agent = self.config.agent.parse().ok();
+        let products = products.into_iter().take(MAX_REPORTED_PRODUCTS).collect();
+        NodeStatus { name: settings.name.clone(), labels: settings.labels.clone(), agent, closed, products }
     }
 
     /// The gate that keeps a subscription from the offered release; `None` if the release runs, or if its install has
@@ -137,10 +133,8 @@ impl Engine {
         let mut status = self.node_status();
         for last in status.products.values_mut().map(|record| &mut record.last) {
             // Only a seed records the time of an install.
-            *last = last
-                .take()
-                .filter(|last| last.outcome != InstallOutcome::Installed)
-                .map(|last| InstallReport { at: now.wall, ..last });
+            let not_installed = last.take().filter(|last| last.outcome != InstallOutcome::Installed);
+            *last = not_installed.map(|last| InstallReport { at: now.wall, ..last });
         }
         for mirror in self.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_none()) {
             let offered = mirror.decision.as_ref().and_then(|decision| decision.offered.as_ref());

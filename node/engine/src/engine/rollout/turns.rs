@@ -22,6 +22,7 @@ use updraft_protocol::transfer::ControlMessage;
 use updraft_protocol::units::duration_text;
 
 use crate::engine::Engine;
+use crate::fleet::counters::ChannelKey;
 use crate::fleet::halt::is_forgiven;
 use crate::io::{CommandRefusal, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, TurnRecord};
 use crate::metadata::catalog::CatalogView;
@@ -80,13 +81,8 @@ impl TurnState {
 }
 
 /// The outcome of a release on a machine since the channel began to offer it, unless a resume has forgiven it.
-fn outcome(
-    node: &NodeRecord,
-    followed: &(Product, Channel),
-    version: &Version,
-    policy: &ChannelPolicy,
-) -> Option<InstallOutcome> {
-    let last = node.product(followed)?.last.as_ref()?;
+fn outcome(node: &NodeRecord, key: &ChannelKey, version: &Version, policy: &ChannelPolicy) -> Option<InstallOutcome> {
+    let last = node.product(key)?.last.as_ref()?;
     let counts = last.version == *version && Some(last.at) >= policy.since && !is_forgiven(policy, last);
     counts.then_some(last.outcome)
 }
@@ -215,14 +211,7 @@ impl Engine {
         }
     }
 
-    fn on_turn_request(
-        &mut self,
-        peer: &PeerId,
-        followed: &(Product, Channel),
-        version: Version,
-        has_begun: bool,
-        now: Now,
-    ) {
+    fn on_turn_request(&mut self, peer: &PeerId, followed: &ChannelKey, version: Version, has_begun: bool, now: Now) {
         let rate = self.fleet.rates.get_mut(peer);
         let before = self.turns.granted.get(peer).map(|turn| turn.since);
         let result = if rate.is_some_and(|rate| !rate.take(1, now.mono_ms)) {
@@ -230,7 +219,7 @@ impl Engine {
         } else if has_begun || before.is_some() {
             Ok(())
         } else {
-            self.evaluate_turn(peer, followed, &version, now)
+            self.check_turn(peer, followed, &version, now)
         };
         if let Err(reason) = result {
             return self.send_turn(peer, false, truncate_message(&reason), now);
@@ -266,13 +255,7 @@ impl Engine {
     }
 
     /// Succeeds if a machine may have a turn now. The error says why not.
-    fn evaluate_turn(
-        &mut self,
-        peer: &PeerId,
-        followed: &(Product, Channel),
-        version: &Version,
-        now: Now,
-    ) -> Result<(), String> {
+    fn check_turn(&mut self, peer: &PeerId, followed: &ChannelKey, version: &Version, now: Now) -> Result<(), String> {
         if !self.startup_sync.is_done() {
             return Err("the seed has just started".to_owned());
         }

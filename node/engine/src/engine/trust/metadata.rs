@@ -9,7 +9,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use crate::engine::Engine;
-use crate::io::{Effect, EventKind, Now, StoreEffect, SwarmEffect};
+use crate::io::{Effect, EventKind, MetaResult, Now, StoreEffect, SwarmEffect};
 use crate::metadata::catalog::SenderFault;
 use crate::metadata::startup_sync::HeadVersions;
 use crate::metadata::{catalog, evidence};
@@ -50,13 +50,7 @@ impl Engine {
         self.push(SwarmEffect::RespondMeta { channel, response });
     }
 
-    pub(crate) fn on_meta_response(
-        &mut self,
-        request_id: u64,
-        peer: &PeerId,
-        result: Result<MetaResponse, String>,
-        now: Now,
-    ) {
+    pub(crate) fn on_meta_response(&mut self, request_id: u64, peer: &PeerId, result: MetaResult, now: Now) {
         if self.on_push_response(request_id, peer, &result, now) {
             return;
         }
@@ -106,11 +100,8 @@ impl Engine {
             self.give_up(file, peer);
             // Without a backoff, the missing file would be requested from a web seed in a tight loop.
             if change.claimed_root.is_none() && self.catalog.needed_files().contains(file) {
-                self.back_off_web_seed(
-                    peer,
-                    "its metadata has expired, or is older than the ticket of this machine",
-                    now,
-                );
+                let reason = "its metadata has expired, or is older than the ticket of this machine";
+                self.back_off_web_seed(peer, reason, now);
             }
         } else {
             self.requests.remove(file);
@@ -240,11 +231,8 @@ impl Engine {
 
     /// The message that announces this node's root and head versions.
     pub(crate) fn head_hint(&self) -> ControlMessage {
-        ControlMessage::Head {
-            root_version: self.catalog.root_version(),
-            timestamp_version: self.catalog.timestamp_version(),
-            timestamp_sha256: self.catalog.timestamp_sha256(),
-        }
+        let (root_version, timestamp_version) = (self.catalog.root_version(), self.catalog.timestamp_version());
+        ControlMessage::Head { root_version, timestamp_version, timestamp_sha256: self.catalog.timestamp_sha256() }
     }
 
     /// Announces the known evidence to one neighbour or to all. They fetch what they lack, check it, and announce it,

@@ -66,10 +66,8 @@ impl Engine {
         let own = self.versions();
         if let Some(reason) = self.startup_sync.reason(own) {
             if self.startup_sync.is_stuck(own, now.mono_ms) {
-                return SigningReadiness::Refused {
-                    reason: format!("this seed signs nothing: {reason}"),
-                    hint: COPY_HINT,
-                };
+                let reason = format!("this seed signs nothing: {reason}");
+                return SigningReadiness::Refused { reason, hint: COPY_HINT };
             }
             return SigningReadiness::Waiting(reason);
         }

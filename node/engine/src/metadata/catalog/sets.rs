@@ -76,10 +76,7 @@ pub(super) fn load_set(trusted: &mut TrustedMetadata, read: &dyn Fn(&str) -> Opt
 }
 
 pub(super) fn channel_digests(trusted: &TrustedMetadata) -> Vec<Digest> {
-    trusted
-        .targets_below(CHANNELS_PREFIX)
-        .into_iter()
-        .filter(|(path, _, _)| Channel::from_path(path).is_ok())
-        .filter_map(|(_, target, _)| target.sha256())
-        .collect()
+    let targets = trusted.targets_below(CHANNELS_PREFIX).into_iter();
+    let channels = targets.filter(|(path, _, _)| Channel::from_path(path).is_ok());
+    channels.filter_map(|(_, target, _)| target.sha256()).collect()
 }

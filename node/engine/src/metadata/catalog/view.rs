@@ -88,10 +88,7 @@ impl CatalogView {
             contradictions: Vec::new(),
             altered: BTreeSet::new(),
             floors: trusted.role(&RoleName::targets()).map(|top| top.security_floor.clone()).unwrap_or_default(),
-            clock: ClockBounds {
-                remembered: None,
-                head: trusted.timestamp().and_then(|timestamp| timestamp.signed_at),
-            },
+            clock: ClockBounds { remembered: None, head: trusted.timestamp().and_then(|current| current.signed_at) },
             ignored_expiry: None,
             trusted: trusted.clone(),
         };
@@ -228,11 +225,9 @@ pub(super) fn encode_head(view: &CatalogView) -> Option<Vec<u8>> {
             let is_policy = name == RoleName::channels();
             inlines.push(InlineFile::Role { name, version, bytes });
             if is_policy {
-                inlines.extend(
-                    view.channel_files
-                        .iter()
-                        .map(|(path, bytes)| InlineFile::Target { path: path.clone(), bytes: bytes.to_vec() }),
-                );
+                for (path, bytes) in &view.channel_files {
+                    inlines.push(InlineFile::Target { path: path.clone(), bytes: bytes.to_vec() });
+                }
             }
         }
     }

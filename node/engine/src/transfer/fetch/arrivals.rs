@@ -41,13 +41,13 @@ impl PieceScheduler {
                 }
             }
             BlockOutcome::Stored { attempt } if transfer.is_stale(block, attempt) => transfer.count_stale(block),
-            BlockOutcome::Stored { .. } => self.block_stored(peer, artifact, block, now_ms, &mut outcome),
+            BlockOutcome::Stored { .. } => self.on_stored(peer, artifact, block, now_ms, &mut outcome),
             BlockOutcome::PieceVerified(piece) => {
-                self.block_stored(peer, artifact, block, now_ms, &mut outcome);
+                self.on_stored(peer, artifact, block, now_ms, &mut outcome);
                 self.piece_verified(artifact, piece, now_ms, &mut outcome);
             }
             BlockOutcome::PieceRejected(piece) => {
-                self.block_stored(peer, artifact, block, now_ms, &mut outcome);
+                self.on_stored(peer, artifact, block, now_ms, &mut outcome);
                 self.piece_rejected(artifact, piece, &mut outcome);
             }
         }
@@ -70,15 +70,8 @@ impl PieceScheduler {
     }
 
     /// Records a stored block, and cancels other requests for it.
-    fn block_stored(
-        &mut self,
-        peer: &PeerId,
-        artifact: Digest,
-        block: BlockRange,
-        now_ms: u64,
-        outcome: &mut FetchOutcome,
-    ) {
-        let Some(transfer) = self.transfers.get_mut(&artifact) else { return };
+    fn on_stored(&mut self, peer: &PeerId, digest: Digest, block: BlockRange, now_ms: u64, outcome: &mut FetchOutcome) {
+        let Some(transfer) = self.transfers.get_mut(&digest) else { return };
         let class = self.links.get(peer).map(|link| link.class).unwrap_or_default();
         let (redundant, handle) = (transfer.stored(peer, block, class, now_ms), transfer.handle);
         outcome.effects.extend(redundant.into_iter().map(|other| SwarmEffect::Cancel { peer: other, handle, block }));

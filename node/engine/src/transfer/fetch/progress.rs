@@ -35,14 +35,9 @@ pub(super) struct PieceProgress {
 impl PieceProgress {
     pub(super) fn new(manifest: &Manifest, piece: PieceIndex) -> Self {
         let length = manifest.length_of(piece);
-        Self {
-            offset: manifest.offset_of(piece),
-            length,
-            leaves: vec![MISSING; length.div_ceil(LEAF_BYTES) as usize],
-            contributors: BTreeSet::new(),
-            sole_source: None,
-            active_ms: 0,
-        }
+        let offset = manifest.offset_of(piece);
+        let leaves = vec![MISSING; length.div_ceil(LEAF_BYTES) as usize];
+        Self { offset, length, leaves, contributors: BTreeSet::new(), sole_source: None, active_ms: 0 }
     }
 
     fn span(&self, block: BlockRange) -> Range<usize> {
@@ -56,10 +51,8 @@ impl PieceProgress {
         let start = u64::try_from(leaves.start).expect("leaves fit u64") * u64::from(LEAF_BYTES);
         let end =
             (u64::try_from(leaves.end).expect("leaves fit u64") * u64::from(LEAF_BYTES)).min(u64::from(self.length));
-        BlockRange {
-            offset: self.offset + start,
-            length: u32::try_from(end - start).expect("a block lies inside a piece"),
-        }
+        let length = u32::try_from(end - start).expect("a block lies inside a piece");
+        BlockRange { offset: self.offset + start, length }
     }
 
     fn run(&self, max: usize, fits: impl Fn(LeafProgress) -> bool) -> Option<BlockRange> {

@@ -28,17 +28,11 @@ impl PieceScheduler {
     }
 
     /// Refuses a request because the block could not be read.
-    pub fn block_unreadable(
-        &mut self,
-        peer: &PeerId,
-        artifact: Digest,
-        block: BlockRange,
-        now_ms: u64,
-    ) -> FetchOutcome {
+    pub fn block_unreadable(&mut self, peer: &PeerId, digest: Digest, block: BlockRange, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
-        self.uploads.finish(peer, artifact, block, false, now_ms);
+        self.uploads.finish(peer, digest, block, false, now_ms);
         self.serve(now_ms, &mut outcome);
-        if let Some(transfer) = self.transfers.get_mut(&artifact) {
+        if let Some(transfer) = self.transfers.get_mut(&digest) {
             transfer.upload_cancelled(peer, block);
             let message = ControlMessage::Busy { handle: transfer.handle, block, retry_after_ms: 0 };
             outcome.effects.push(SwarmEffect::Control { peer: peer.clone(), message });
@@ -86,17 +80,11 @@ impl PieceScheduler {
     }
 
     /// Handles a neighbour's cancellation of its request for a block.
-    pub(super) fn on_cancel(
-        &mut self,
-        peer: &PeerId,
-        artifact: &Digest,
-        block: BlockRange,
-        outcome: &mut FetchOutcome,
-    ) {
-        if let Some(transfer) = self.transfers.get_mut(artifact) {
+    pub(super) fn on_cancel(&mut self, peer: &PeerId, digest: &Digest, block: BlockRange, outcome: &mut FetchOutcome) {
+        if let Some(transfer) = self.transfers.get_mut(digest) {
             transfer.upload_cancelled(peer, block);
         }
-        if let Some(handle) = self.uploads.cancel(peer, artifact, block) {
+        if let Some(handle) = self.uploads.cancel(peer, digest, block) {
             outcome.effects.push(SwarmEffect::DropBlock { peer: peer.clone(), handle, block });
         }
     }

@@ -29,7 +29,7 @@ struct QueuedIntent {
 }
 
 /// Pieces on their way to this site.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SiteFetches {
     /// This node's rank in the order in which its site downloads.
     rank: u32,
@@ -51,18 +51,7 @@ pub(super) struct SiteFetches {
 
 impl SiteFetches {
     pub(super) fn new(rank: u32) -> Self {
-        Self {
-            rank,
-            own: BTreeSet::new(),
-            repeated_ms: 0,
-            repeats: 0,
-            by_others: BTreeMap::new(),
-            ahead: BTreeMap::new(),
-            unsent: Vec::new(),
-            announced_ms: 0,
-            timed_out_ms: 0,
-            timeouts: 0,
-        }
+        Self { rank, ..Self::default() }
     }
 
     pub(super) fn rank(&self) -> u32 {

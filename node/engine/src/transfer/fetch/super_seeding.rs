@@ -304,7 +304,7 @@ impl SuperSeeding {
             if is_slow && fast + slow >= max && !starves {
                 continue;
             }
-            let Some(piece) = self.choose(&peer, have, context, rng) else {
+            let Some(piece) = self.pick(&peer, have, context, rng) else {
                 found_none = true;
                 continue;
             };
@@ -352,13 +352,7 @@ impl SuperSeeding {
 
     /// Chooses a piece to reveal to a neighbour that holds `have`: one that no peer has, or the rarest if a repeat is
     /// allowed.
-    fn choose(
-        &mut self,
-        peer: &PeerId,
-        have: &Bitmap,
-        context: &SeedingContext<'_>,
-        rng: &mut SmallRng,
-    ) -> Option<u32> {
+    fn pick(&mut self, peer: &PeerId, have: &Bitmap, context: &SeedingContext<'_>, rng: &mut SmallRng) -> Option<u32> {
         let recipient = self.recipients.get(peer)?;
         let may_repeat = self.may_repeat(recipient, context);
         let dead_ends = if may_repeat { Vec::new() } else { self.dead_ends(recipient, context.uplink.now_ms) };

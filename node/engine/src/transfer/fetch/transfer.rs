@@ -188,10 +188,8 @@ impl ArtifactTransfer {
     /// Records that a neighbour pushed the artifact to this node. If its pieces counted as available, none would be
     /// rare enough to be revealed, and all peers would wait for a machine that most of them cannot reach.
     pub(super) fn pushed_by(&mut self, peer: &PeerId) {
-        if self.publishers.len() < Tuning::MAX_REMEMBERED
-            && self.publishers.insert(peer.clone())
-            && let Some(state) = self.peers.get_mut(peer)
-        {
+        let is_added = self.publishers.len() < Tuning::MAX_REMEMBERED && self.publishers.insert(peer.clone());
+        if is_added && let Some(state) = self.peers.get_mut(peer) {
             state.change(&mut self.availability, |state| state.is_counted = false);
         }
     }

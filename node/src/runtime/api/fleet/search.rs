@@ -76,11 +76,8 @@ impl<'a> FleetSnapshot<'a> {
     /// Returns the number of matching machines and one page of them, each with its matching products.
     pub(super) fn search(&self, request: &FleetRequest) -> (u64, Vec<FleetNode>) {
         let words = request.search.iter().flat_map(|words| words.split_whitespace()).map(str::to_lowercase).collect();
-        let peer = request
-            .name
-            .as_ref()
-            .and_then(|name| name.parse::<PeerId>().ok())
-            .filter(|peer| self.known.contains_key(peer));
+        let peer = request.name.as_ref().and_then(|name| name.parse::<PeerId>().ok());
+        let peer = peer.filter(|peer| self.known.contains_key(peer));
         let filter = FleetFilter { request, words, peer };
         let mut found: Vec<MachineMatch<'a>> =
             self.known.iter().filter_map(|(peer, node)| self.find(peer, node, &filter)).collect();
@@ -118,7 +115,7 @@ impl<'a> FleetSnapshot<'a> {
         let (mut is_found, mut state, mut runs) = (false, None, None);
         for entry in self.products(node, contact) {
             state = Some(state.map_or(entry.status.state, |worst: MachineState| worst.min(entry.status.state)));
-            if filter.matches_product(node, Some(&entry), None) {
+            if filter.matches_entry(node, Some(&entry), None) {
                 let version = entry.record.runs.as_ref();
                 runs = if is_found { runs.min(version) } else { version };
                 is_found = true;
@@ -126,14 +123,14 @@ impl<'a> FleetSnapshot<'a> {
         }
         if node.products.is_empty() {
             state = (contact == MachinePresence::Gone).then_some(MachineState::Gone);
-            is_found = filter.matches_product(node, None, state);
+            is_found = filter.matches_entry(node, None, state);
         }
         is_found.then_some(MachineMatch { peer, node, contact, state, runs })
     }
 
     fn view(&self, found: &MachineMatch<'a>, filter: &FleetFilter<'_>) -> FleetNode {
         let MachineMatch { peer, node, contact, state, .. } = *found;
-        let products = self.products(node, contact).filter(|entry| filter.matches_product(node, Some(entry), None));
+        let products = self.products(node, contact).filter(|entry| filter.matches_entry(node, Some(entry), None));
         let product = |ProductEntry { followed: (product, channel), record, status }: ProductEntry<'_>| FleetProduct {
             product: product.clone(),
             channel: channel.clone(),
@@ -177,12 +174,7 @@ impl FleetFilter<'_> {
     }
 
     /// Whether a product matches the filter. A machine without products is matched by its `state`.
-    fn matches_product(
-        &self,
-        node: &NodeRecord,
-        entry: Option<&ProductEntry<'_>>,
-        state: Option<MachineState>,
-    ) -> bool {
+    fn matches_entry(&self, node: &NodeRecord, entry: Option<&ProductEntry<'_>>, state: Option<MachineState>) -> bool {
         fn is<T: PartialEq>(wanted: Option<&T>, found: Option<&T>) -> bool {
             wanted.is_none() || wanted == found
         }

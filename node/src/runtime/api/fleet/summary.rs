@@ -19,12 +19,9 @@ type StatusCounts = BTreeMap<Arc<StatusGroup>, u64>;
 /// Summarises each channel that machines follow.
 pub(super) fn channels(counters: &FleetCounters) -> Vec<FleetChannel> {
     let followed = counters.channels.iter().filter(|(_, count)| !count.groups.is_empty());
-    let summary = followed.map(|(followed, count)| FleetChannel {
-        product: followed.0.clone(),
-        channel: followed.1.clone(),
-        counts: counts(&count.groups),
-        reasons: reasons(&count.groups),
-        installed: curve(&count.installed),
+    let summary = followed.map(|(followed, count)| {
+        let (counts, reasons, installed) = (counts(&count.groups), reasons(&count.groups), curve(&count.installed));
+        FleetChannel { product: followed.0.clone(), channel: followed.1.clone(), counts, reasons, installed }
     });
     summary.collect()
 }

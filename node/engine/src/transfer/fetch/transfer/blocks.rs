@@ -10,13 +10,7 @@ use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
     /// Records a stored block. Returns the other neighbours whose request for it is now redundant.
-    pub(in crate::transfer::fetch) fn stored(
-        &mut self,
-        peer: &PeerId,
-        block: BlockRange,
-        class: PeerClass,
-        now_ms: u64,
-    ) -> Vec<PeerId> {
+    pub(crate) fn stored(&mut self, peer: &PeerId, block: BlockRange, class: PeerClass, now_ms: u64) -> Vec<PeerId> {
         self.arrived(peer, block, now_ms);
         if let Some(piece) = self.manifest.piece_at(block.offset) {
             self.bytes.stored(piece.get(), peer, class, u64::from(block.length));

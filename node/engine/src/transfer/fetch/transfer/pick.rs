@@ -51,12 +51,7 @@ pub(in crate::transfer::fetch) struct BlockPick {
 impl ArtifactTransfer {
     /// The next block to request from `peer`, marked as requested. `None` if there is none for it, or its window is
     /// full.
-    pub(in crate::transfer::fetch) fn next_request(
-        &mut self,
-        peer: &PeerId,
-        now_ms: u64,
-        rng: &mut SmallRng,
-    ) -> Option<BlockPick> {
+    pub(crate) fn next_request(&mut self, peer: &PeerId, now_ms: u64, rng: &mut SmallRng) -> Option<BlockPick> {
         if !self.is_active() || !self.has_capacity(peer, now_ms) {
             return None;
         }
@@ -115,12 +110,7 @@ impl ArtifactTransfer {
     }
 
     /// Checks whether a piece may be requested from a neighbour.
-    pub(in crate::transfer::fetch) fn may_request(
-        &self,
-        peer: &PeerId,
-        piece: u32,
-        now_ms: u64,
-    ) -> Result<(), SkipReason> {
+    pub(crate) fn may_request(&self, peer: &PeerId, piece: u32, now_ms: u64) -> Result<(), SkipReason> {
         self.check_source(self.peers.get(peer).ok_or(SkipReason::NotHeld)?, piece)?;
         let progress = self.progress.get(&piece);
         if let Some(sole) = progress.and_then(|progress| progress.sole_source.as_ref()) {
