@@ -307,7 +307,7 @@ fn check_role(data_dir: &Path, file: Option<NodeRole>, flag: Option<NodeRole>) -
 fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
     let replaced = file.subscriptions.iter().filter(|_| flags.subscriptions.is_some()).flatten();
     replaced
-        .filter(|subscription| subscription.trial.can_fail() || subscription.serve)
+        .filter(|subscription| subscription.settings.can_fail() || subscription.serve)
         .map(|subscription| {
             format!(
                 "--subscribe and --mirror replace every [[subscriptions]] of {CONFIG_NAME}: what it says about starting, \
@@ -320,7 +320,7 @@ fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
 
 /// Warns of a health check without an activation that starts the new release.
 fn activation_warning(subscription: &SubscriptionConfig) -> Option<String> {
-    let settings = &subscription.trial;
+    let settings = &subscription.settings;
     (settings.health.is_some() && settings.activation.is_none()).then(|| {
         format!(
             "{} has a health check, but neither `restart` nor `activate`: no update starts the new release, so the \

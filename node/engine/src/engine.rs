@@ -444,7 +444,7 @@ impl Engine {
         // A signature dated in the future blocks all machines, so it is replaced at once.
         let is_due = |signed_at| !(0..self.resign_after_s).contains(&now.wall.seconds_since(signed_at));
         let due = signed_at.is_none_or(is_due);
-        let requested = self.resign_requested_ms.is_some_and(|asked_ms| now.mono_ms.saturating_sub(asked_ms) < 60_000);
+        let requested = self.resign_requested_ms.is_some_and(|at_ms| now.mono_ms.saturating_sub(at_ms) < 60_000);
         if due && !requested && self.signing(now) == SigningReadiness::Ready {
             self.resign_requested_ms = Some(now.mono_ms);
             self.resign_after_s = resign_after_s(&mut self.rng);

@@ -89,9 +89,9 @@ pub(super) fn pack_with(
         tree.entry(planned)?;
     }
     tree.packer.lints.skipped = plan.skipped.clone();
-    let packed = tree.packer.finish()?;
+    let artifact = tree.packer.finish()?;
     plan.require_unchanged()?;
-    Ok(packed)
+    Ok(artifact)
 }
 
 /// Number of compression threads for this machine.

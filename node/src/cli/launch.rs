@@ -108,7 +108,7 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
         let signals = listen_for_stop()?;
         let reload = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
         let mut launcher =
-            Launcher { args, directory, record_path, record, data_dir, probe_dir, root, signals, reload };
+            Launcher { args, root, directory, record_path, record, data_dir, probe_dir, signals, reload };
         loop {
             if let Some(code) = launcher.run_once(output).await? {
                 return Ok(code);

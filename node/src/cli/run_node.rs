@@ -125,7 +125,7 @@ async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -
             }
             // The release, or the whole repository, is not known here yet.
             Err(body) if body.code == ErrorCode::Error && body.hint.is_some() => {
-                tokio::time::sleep(RETRY_INTERVAL).await
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Err(body) => return Err(body.into()),
         }

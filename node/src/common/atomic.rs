@@ -80,11 +80,11 @@ fn birth_line(path: &Path) -> io::Result<String> {
     Ok(format!("born {}\n", since.as_nanos()))
 }
 
-/// Writes the temporary file that will replace `path`. `fill` receives the temporary path.
-fn write_temp(path: &Path, mode: u32, fill: impl FnOnce(&Path) -> io::Result<Vec<u8>>) -> io::Result<(File, TempPath)> {
+/// Writes the temporary file that will replace `path`. `make` receives the temporary path.
+fn write_temp(path: &Path, mode: u32, make: impl FnOnce(&Path) -> io::Result<Vec<u8>>) -> io::Result<(File, TempPath)> {
     let (mut file, temp) = with_temp_name(parent_of(path), |name| create_new(name, mode))?;
     emit_step(|| DiskStep::CreateFile(temp.to_path_buf()));
-    let bytes = fill(&temp)?;
+    let bytes = make(&temp)?;
     file.write_all(&bytes)?;
     emit_step(|| DiskStep::Append { path: temp.to_path_buf(), bytes: &bytes });
     Ok((file, temp))

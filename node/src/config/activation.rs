@@ -299,7 +299,7 @@ mod tests {
 
     fn activation_of(keys: &str) -> ActivationSettings {
         let text = format!("[[subscriptions]]\nproduct = \"editor\"\ndirectory = \"/opt/editor\"\n{keys}\n");
-        parse(&text).expect("valid").subscriptions.expect("one").remove(0).trial
+        parse(&text).expect("valid").subscriptions.expect("one").remove(0).settings
     }
 
     #[test]

@@ -162,9 +162,9 @@ mod tests {
         assert_eq!(config.assigned, Some(AssignedTemplate::packaged()));
         let editor = install(&config, "editor-2.x").expect("valid");
         assert_eq!(editor.to_string(), "editor-2.x:beta=/opt/apps/editor-2.x");
-        let starter = editor.trial.activation.expect("it is started").starter;
+        let starter = editor.settings.activation.expect("it is started").starter;
         assert_eq!(starter, StartMethod::Unit("updraft-app@editor-2.x.service".to_owned()));
-        assert!(editor.trial.health.is_some(), "and watched");
+        assert!(editor.settings.health.is_some(), "and watched");
         let refused = install(&config, "viewer").expect_err("another one's directory");
         assert!(refused.contains("tool:stable=/opt/apps/viewer"), "{refused}");
     }
@@ -177,7 +177,7 @@ mod tests {
         config.launched_from = Some("/opt/updraft".into());
         let itself = install(&config, "updraft").expect("valid");
         assert_eq!(itself.directory, Some("/opt/updraft".into()));
-        assert_eq!(itself.trial.activation.expect("it is started").starter, StartMethod::Node);
+        assert_eq!(itself.settings.activation.expect("it is started").starter, StartMethod::Node);
         assert!(install(&config, "editor").is_err());
     }
 }

@@ -21,7 +21,7 @@ pub struct SubscriptionConfig {
     /// The absolute install directory. `None` mirrors the product: the node stores and serves it, and installs nothing.
     pub directory: Option<PathBuf>,
     /// Settings for activating a release and checking its health.
-    pub trial: ActivationSettings,
+    pub settings: ActivationSettings,
     pub shared: Shared,
     /// The HTTP server offers the files of the installed release.
     pub serve: bool,
@@ -86,8 +86,8 @@ impl TryFrom<SubscriptionTable> for SubscriptionConfig {
     type Error = String;
 
     fn try_from(table: SubscriptionTable) -> Result<Self, String> {
-        let trial = activation::from_table(&table)?;
-        if table.directory.is_none() && (trial != ActivationSettings::default() || !table.shared.is_empty()) {
+        let settings = activation::from_table(&table)?;
+        if table.directory.is_none() && (settings != ActivationSettings::default() || !table.shared.is_empty()) {
             return Err(format!(
                 "{} is only mirrored, so nothing is started, checked or shared; give it a directory",
                 table.product
@@ -113,13 +113,13 @@ impl TryFrom<SubscriptionTable> for SubscriptionConfig {
         }
         let shared = Shared::new(table.shared)?;
         let SubscriptionTable { product, channel, directory, serve, platforms, .. } = table;
-        Ok(Self { product, channel, directory, trial, shared, serve, platforms })
+        Ok(Self { product, channel, directory, settings, shared, serve, platforms })
     }
 }
 
 impl Serialize for SubscriptionConfig {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut table = activation::to_table(&self.trial);
+        let mut table = activation::to_table(&self.settings);
         table.insert("product".to_owned(), json!(self.product));
         table.insert("channel".to_owned(), json!(self.channel));
         let directory = self.directory.as_ref().map(|directory| directory.display().to_string());
@@ -140,8 +140,8 @@ impl Serialize for SubscriptionConfig {
 impl SubscriptionConfig {
     /// Creates a subscription that stores a product and serves it to peers, without installing it.
     pub fn mirror(product: Product, channel: Channel) -> Self {
-        let (trial, shared) = (ActivationSettings::default(), Shared::default());
-        Self { product, channel, directory: None, trial, shared, serve: false, platforms: MirrorPlatforms::Own }
+        let (settings, shared) = (ActivationSettings::default(), Shared::default());
+        Self { product, channel, directory: None, settings, shared, serve: false, platforms: MirrorPlatforms::Own }
     }
 
     /// Parses `PRODUCT[:CHANNEL]=DIR`. A relative directory is resolved against the working directory.

@@ -41,7 +41,7 @@ pub(super) fn limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
 /// Checks that the units that start releases exist.
 pub(super) fn units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
-    for activation in subscriptions.into_iter().filter_map(|subscription| subscription.trial.activation) {
+    for activation in subscriptions.into_iter().filter_map(|subscription| subscription.settings.activation) {
         let StartMethod::Unit(unit) = activation.starter else { continue };
         match service::check_unit(&unit) {
             Ok(()) => found.ok(format!("{unit} is there")),

@@ -17,7 +17,7 @@ const HISTORY_ENTRIES: u32 = 200;
 /// Collects the report. A part that cannot be read, as at a stopped node, holds the error instead.
 pub(crate) fn collect(data_dir: &Path, role: NodeRole, doctor: &DoctorView) -> Value {
     let call = |request| ApiClient::connect(data_dir)?.send(&request);
-    let response = |request| or_error(call(request).and_then(|response| response.finish()));
+    let response = |request| or_error(call(request).and_then(super::super::control::client::ResponseStream::finish));
     let events = call(ApiRequest::Events { follow: false, since: None }).map(|mut stream| {
         let next = || if let Ok(ResponseLine::Event(event)) = stream.receive() { Some(json!(event)) } else { None };
         std::iter::from_fn(next).collect()

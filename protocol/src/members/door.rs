@@ -76,6 +76,10 @@ pub type PrivateKeys<'a> = &'a dyn Fn(&[PublicKey]) -> Vec<SigningKey>;
 
 impl Door {
     /// Whether `peer`, which proved this id, is let in with what it shows.
+    ///
+    /// # Errors
+    ///
+    /// The reason for the refusal, if the peer is not admitted.
     pub fn judge(
         &self,
         peer: &PeerId,

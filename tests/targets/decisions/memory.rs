@@ -118,7 +118,7 @@ impl EngineFixture {
                                 drop(self.disk.metadata.insert(name.clone(), bytes.clone()));
                             }
                             SaveItem::Target { sha256, bytes } => {
-                                drop(self.disk.targets.insert(*sha256, bytes.clone()))
+                                drop(self.disk.targets.insert(*sha256, bytes.clone()));
                             }
                             SaveItem::Original => {}
                             SaveItem::Memory(learned) => {

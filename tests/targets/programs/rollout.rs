@@ -82,8 +82,8 @@ fn health_check(config: &mut NodeConfig) {
         failures: 1,
         probation_ms: 200,
     };
-    let trial = ActivationSettings { health: Some(health), ..ActivationSettings::default() };
-    config.subscriptions = vec![SubscriptionConfig { trial, ..subscription(Some(directory)) }];
+    let settings = ActivationSettings { health: Some(health), ..ActivationSettings::default() };
+    config.subscriptions = vec![SubscriptionConfig { settings, ..subscription(Some(directory)) }];
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

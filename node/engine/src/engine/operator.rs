@@ -31,7 +31,7 @@ impl Engine {
                 self.for_each_install(&product, |subscription, _| {
                     subscription.hold(version.as_ref(), &reason);
                     Err(nothing_to_do(&product, version.as_ref(), "is held already, for that reason"))
-                })?
+                })?;
             }
             OperatorCommand::Unhold { product, version } => self.for_each_install(&product, |subscription, _| {
                 subscription.unhold(version.as_ref());

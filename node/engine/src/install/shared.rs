@@ -57,7 +57,11 @@ fn below<'a>(path: &'a [u8], above: &[u8]) -> Option<&'a [u8]> {
 pub struct Shared(Vec<SharedPath>);
 
 impl Shared {
-    /// These paths; an error names two of which one lies in the other.
+    /// Validates a list of shared paths.
+    ///
+    /// # Errors
+    ///
+    /// If one path lies in another. The message names both.
     pub fn new(paths: Vec<SharedPath>) -> Result<Self, String> {
         for (index, path) in paths.iter().enumerate() {
             let own = path.path.as_bytes();

@@ -170,7 +170,7 @@ impl Subscription {
                 }
             }
             (InstallState::RollingBack, Err(failure)) if failure.cause == FailureCause::Release => {
-                self.lost(&failure.reason)
+                self.lost(&failure.reason);
             }
             (InstallState::RollingBack, Err(failure)) => self.step_again_later(&failure.reason, now_ms),
             (InstallState::Armed, Err(failure)) => self.retry_later(&failure.reason, now_ms),
@@ -221,7 +221,7 @@ impl Subscription {
             (_, Ok(())) => self.started(now_ms),
             // It was not tried: its line could not be written.
             (_, Err(failure)) if failure.cause == FailureCause::Environment => {
-                self.step_again_later(&failure.reason, now_ms)
+                self.step_again_later(&failure.reason, now_ms);
             }
             (InstallState::Switched, Err(failure)) if failure.cause == FailureCause::Starter => {
                 self.retry_later(&failure.reason, now_ms);

@@ -80,6 +80,10 @@ pub type KeyError = Box<dyn std::error::Error + Send + Sync>;
 pub trait KeySource {
     /// Private keys of `role` that `authorised` lists, exactly as many as must sign it: a head may carry
     /// no signature too many.
+    ///
+    /// # Errors
+    ///
+    /// If too few of the keys are available, or one cannot be decrypted.
     fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError>;
 }
 
@@ -95,6 +99,10 @@ fn sign<T: Role>(
 }
 
 /// Makes root 1 for a new repository whose top-level roles have one key each.
+///
+/// # Errors
+///
+/// [`DraftError::Keys`] if the root key is not available.
 pub fn first_root(
     public: &dyn Fn(TopRole) -> PublicKey,
     keys: &dyn KeySource,
@@ -148,6 +156,10 @@ pub struct MetadataDraft {
 
 impl MetadataDraft {
     /// A draft of a repository that has a root and nothing else. `make_key` makes the keys of the roles of the seed.
+    ///
+    /// # Errors
+    ///
+    /// If `root` is not the first root of `repository`, or `make_key` fails.
     pub fn first(
         root: &[u8],
         repository: &Digest,
@@ -178,6 +190,10 @@ impl MetadataDraft {
     }
 
     /// Adopts metadata that key holders signed elsewhere, and signs the online roles again whose keys it changed.
+    ///
+    /// # Errors
+    ///
+    /// [`DraftError::WrongKeys`] if the new root does not verify.
     pub fn adopt(&mut self, finished: FinishedCeremony) -> Result<(), DraftError> {
         if let Some((version, bytes)) = finished.root {
             self.trusted.update_root(&bytes).map_err(DraftError::WrongKeys)?;
@@ -280,6 +296,10 @@ impl MetadataDraft {
     }
 
     /// The keys that may sign `role` once this draft is in effect.
+    ///
+    /// # Errors
+    ///
+    /// [`DraftError::WrongKeys`] if `role` is not delegated.
     pub fn signers(&self, role: &RoleName) -> Result<RoleSigners, DraftError> {
         let top = RoleName::targets();
         let adopted = self.adopted.get(&top).map(|targets| &**targets);

@@ -131,7 +131,11 @@ pub struct Changed {
     pub warnings: Vec<String>,
 }
 
-/// What the policy of a channel would be.
+/// Computes a channel's policy after `change`.
+///
+/// # Errors
+///
+/// If the channel or a named release is unknown, or the change breaks a rule of the channel.
 pub fn apply(
     view: &CatalogView,
     product: &Product,

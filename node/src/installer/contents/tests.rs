@@ -21,7 +21,7 @@ pub(in crate::installer) fn files_in(tree: &Path) -> FileDigests {
         let look = FileStat::at(&path).expect("there");
         match look.kind {
             FileKind::Directory => {
-                open.extend(fs::read_dir(&path).expect("ours").map(|entry| entry.expect("ours").path()))
+                open.extend(fs::read_dir(&path).expect("ours").map(|entry| entry.expect("ours").path()));
             }
             FileKind::File => {
                 let name = path.strip_prefix(tree).expect("below").as_os_str().as_bytes().to_vec();

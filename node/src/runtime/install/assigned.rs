@@ -21,7 +21,7 @@ type AssignedInstall = (SubscriptionConfig, Recovered);
 /// product.
 fn resolve(config: &NodeConfig, db: &StateDb, product: &Product, channel: &Channel) -> Result<AssignedInstall, String> {
     let subscription = config.assigned_subscription(product, channel)?;
-    let (directory, activation) = (subscription.directory.clone().unwrap_or_default(), subscription.trial.clone());
+    let (directory, activation) = (subscription.directory.clone().unwrap_or_default(), subscription.settings.clone());
     let recovered =
         KnownDirectories::of(db).and_then(|directories| recover(db, &directories, &directory, product, activation));
     let recovered = recovered.map_err(|error| error.to_string())??;

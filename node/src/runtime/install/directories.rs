@@ -254,7 +254,7 @@ impl InstallWorker {
                 self.respond(InstallResponse::Staged { transaction, result: result.map(|()| None) });
             }
             InstallEffect::Switch { transaction, .. } => {
-                self.respond(InstallResponse::Switched { transaction, result })
+                self.respond(InstallResponse::Switched { transaction, result });
             }
             InstallEffect::Activate { transaction, .. } => {
                 self.respond(InstallResponse::Activated { transaction, result, output: String::new() });

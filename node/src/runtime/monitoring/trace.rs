@@ -70,12 +70,16 @@ fn subject_of_input<'a>(engine: &'a Engine, input: &'a Input) -> (LogSubject<'a>
             (LogSubject::Peer(peer), true)
         }
         Input::Swarm(Control { peer, message }) => (LogSubject::Peer(peer), schedules_blocks(message)),
-        Input::Swarm(Connected { peer, .. } | Disconnected { peer, .. } | DialFailed { peer, .. })
-        | Input::Swarm(SwarmInput::MetaRequested { peer, .. } | SwarmInput::MetaResponded { peer, .. }) => {
-            (LogSubject::Peer(peer), false)
-        }
-        Input::Operator(Install { product, .. } | RollBack { product, .. })
-        | Input::Operator(Hold { product, .. } | Unhold { product, .. }) => (LogSubject::Product(product), false),
+        Input::Swarm(
+            Connected { peer, .. }
+            | Disconnected { peer, .. }
+            | DialFailed { peer, .. }
+            | SwarmInput::MetaRequested { peer, .. }
+            | SwarmInput::MetaResponded { peer, .. },
+        ) => (LogSubject::Peer(peer), false),
+        Input::Operator(
+            Install { product, .. } | RollBack { product, .. } | Hold { product, .. } | Unhold { product, .. },
+        ) => (LogSubject::Product(product), false),
         Input::Install { directory, response } => {
             (LogSubject::installed_in(engine, directory), matches!(response, InstallResponse::Inspected { .. }))
         }

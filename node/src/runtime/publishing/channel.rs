@@ -55,8 +55,8 @@ fn changed_view(
 ) -> ChannelChangeView {
     let floor = changed.floor.or_else(|| view.floors.get(&request.product).cloned());
     let channel = row((&request.product, &request.channel), changed.policy, floor, None, wall_clock());
-    let (changes, warnings, dry_run) = (changed.changes, changed.warnings, timestamp_version.is_none());
-    ChannelChangeView { schema: Schema, channel, changes, warnings, dry_run, timestamp_version }
+    let (warnings, dry_run) = (changed.warnings, timestamp_version.is_none());
+    ChannelChangeView { schema: Schema, channel, changes: changed.changes, warnings, dry_run, timestamp_version }
 }
 
 /// Signs the set in which the channel has its next policy.

@@ -63,7 +63,7 @@ pub(crate) fn subscriptions(
             continue;
         };
         let is_match = |s: &&SubscriptionConfig| s.product == spec.product && s.directory.as_deref() == Some(directory);
-        let settings = config.subscriptions.iter().find(is_match).map(|s| s.trial.clone()).unwrap_or_default();
+        let settings = config.subscriptions.iter().find(is_match).map(|s| s.settings.clone()).unwrap_or_default();
         match recover(state, &directories, directory, &spec.product, settings)? {
             Ok(recovered) => found.subscriptions.push((spec, recovered)),
             Err(reason) => found.faulty.push(faulty(&spec, reason, config)),

@@ -157,8 +157,8 @@ fn diff_keys(
 }
 
 pub(super) fn diff_root(old: &Root, new: &Root, changes: &mut Vec<CeremonyChange>) {
-    let (expired_at, expires_at) = (Some(old.expires), new.expires);
-    changes.push(CeremonyChange::Renewed { role: RoleName::root(), version: new.version, expired_at, expires_at });
+    let (version, expired_at) = (new.version, Some(old.expires));
+    changes.push(CeremonyChange::Renewed { role: RoleName::root(), version, expired_at, expires_at: new.expires });
     for top in TopRole::ALL {
         let (a, b) = (old.role(top), new.role(top));
         let before: ListedKeys<'_> = a.keyids.iter().map(|keyid| (keyid, old.keys.get(keyid))).collect();
@@ -187,8 +187,8 @@ pub(super) fn diff_root(old: &Root, new: &Root, changes: &mut Vec<CeremonyChange
 
 pub(super) fn diff_targets(role: &RoleName, old: Option<&Targets>, new: &Targets, changes: &mut Vec<CeremonyChange>) {
     let nothing = Targets::new(1, new.expires);
-    let (expired_at, expires_at) = (old.map(|old| old.expires), new.expires);
-    changes.push(CeremonyChange::Renewed { role: role.clone(), version: new.version, expired_at, expires_at });
+    let (version, expired_at) = (new.version, old.map(|old| old.expires));
+    changes.push(CeremonyChange::Renewed { role: role.clone(), version, expired_at, expires_at: new.expires });
     let old = old.unwrap_or(&nothing);
     for (path, target) in &new.targets {
         match old.targets.get(path) {

@@ -167,7 +167,7 @@ impl SwarmModel {
         }
         match outcome {
             BlockOutcome::Duplicate | BlockOutcome::AlreadyVerified(_) => {
-                self.waste.duplicate += u64::from(block.length)
+                self.waste.duplicate += u64::from(block.length);
             }
             BlockOutcome::PieceRejected(_) => self.waste.rejected += u64::from(self.manifest.length_of(piece)),
             _ => {}

@@ -46,7 +46,7 @@ impl StoredState {
                 for save in saves {
                     match save {
                         SaveItem::Metadata { name, bytes } => {
-                            drop(self.disk.metadata.insert(name.clone(), bytes.clone()))
+                            drop(self.disk.metadata.insert(name.clone(), bytes.clone()));
                         }
                         SaveItem::Target { sha256, bytes } => drop(self.disk.targets.insert(*sha256, bytes.clone())),
                         SaveItem::Memory(_) | SaveItem::Original => {}

@@ -42,8 +42,8 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
         };
         let command = shell(&format!("test -e '{}' || exit 75", free.display()));
         let ask = PreInstallHook { command, timeout_ms: 30_000, max_defer_s: 86_400 };
-        let trial = ActivationSettings { hook: Some(ask), health: Some(health), ..ActivationSettings::default() };
-        config.subscriptions = vec![SubscriptionConfig { trial, ..subscription(Some(config.data_dir.join("app"))) }];
+        let settings = ActivationSettings { hook: Some(ask), health: Some(health), ..ActivationSettings::default() };
+        config.subscriptions = vec![SubscriptionConfig { settings, ..subscription(Some(config.data_dir.join("app"))) }];
         config.settings.labels = [("group".parse().expect("a key"), "web".parse().expect("a value"))].into();
     };
     cluster.add_mirrors(MACHINES, configure).await;

@@ -45,7 +45,7 @@ impl Engine {
                 self.dial_failed(&peer, &addresses, &reason, refusal, now);
             }
             SwarmInput::ObservedAt { peer, address } => {
-                self.peers.on_observed_address(&peer, &address, &mut self.effects)
+                self.peers.on_observed_address(&peer, &address, &mut self.effects);
             }
             SwarmInput::WrongPeer { expected, found, address } => {
                 self.peers.on_wrong_peer(&expected, &found, &address);
@@ -217,11 +217,11 @@ impl Engine {
                 self.on_head(peer, head, timestamp_sha256, now);
             }
             ControlMessage::NewHead(head) if self.allow_head(peer, now) => {
-                if let Err(SenderFault { reason, is_malicious: is_lie }) =
+                if let Err(SenderFault { reason, is_malicious }) =
                     self.accept_file(&MetaFile::Head, &head, Some(peer), now)
                 {
                     let reason = format!("sent a wrong head: {reason}");
-                    self.penalise(peer, &SenderFault { reason, is_malicious: is_lie }, now);
+                    self.penalise(peer, &SenderFault { reason, is_malicious }, now);
                 }
             }
             ControlMessage::Evidence { sha256 } => self.on_evidence(peer, sha256),
@@ -235,7 +235,7 @@ impl Engine {
             }
             ControlMessage::Revoked(entries) => self.on_revoked(Some(peer), entries, now),
             message @ (ControlMessage::AskTurn { .. } | ControlMessage::Turn { .. }) => {
-                self.on_turn(peer, message, now)
+                self.on_turn(peer, message, now);
             }
             // A seed that has lost the lease to another one steps down soon.
             ControlMessage::IdentityInUse { .. } if self.config.has_bucket => {}

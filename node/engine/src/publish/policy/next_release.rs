@@ -17,6 +17,10 @@ pub fn new_channel(product: &Product, channel: &Channel) -> ChannelPolicy {
 }
 
 /// The stages of a release: its own, or those that the channel keeps for every release.
+///
+/// # Errors
+///
+/// If the times of the stages are out of order when resolved at `now`.
 pub fn rollout_of(
     policy: &ChannelPolicy,
     own: Option<&RolloutSchedule>,
