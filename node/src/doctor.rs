@@ -131,7 +131,7 @@ const CHECKS: [(&str, CheckFn); 25] = [
     ("map_port", machine::map_port),
     ("reachability", machine::reachability),
     ("repository", repository),
-    ("expiry", |facts, found| facts.with_repository(|trusted| expiry(&facts.keys, trusted, facts.now, found))),
+    ("expiry", |facts, found| facts.with_repository(|trusted| check_expiry(&facts.keys, trusted, facts.now, found))),
     ("offline_keys", |facts, found| facts.with_repository(|trusted| offline_keys(&facts.keys, trusted, found))),
     ("root_threshold", root_threshold),
     ("equivocation", equivocations),
@@ -235,7 +235,7 @@ fn second_seed(facts: &NodeFacts<'_>, found: &mut FindingList) {
 /// Checks that a seed admits the running node.
 fn membership(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(refusal) = facts.status().and_then(|status| status.refused) {
-        found.problem(views::refused(refusal), "");
+        found.problem(views::refusal_text(refusal), "");
     }
 }
 
@@ -278,7 +278,7 @@ pub(crate) fn expiries(trusted: &TrustedMetadata) -> impl Iterator<Item = (RoleN
 }
 
 /// Checks how long each role remains valid.
-pub(crate) fn expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, found: &mut FindingList) {
+pub(crate) fn check_expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, found: &mut FindingList) {
     for (role, expires) in expiries(trusted) {
         let left_s = expires.seconds_since(now);
         let warning_days = match role.as_str() {
@@ -442,7 +442,7 @@ mod tests {
         let view = inspect::read(directory.path()).expect("verifies").expect("made").view;
         let mut found = FindingList::default();
         let nobody = KeyStore::at(directory.path().join("nowhere"));
-        expiry(&nobody, &view.trusted, wall_clock().plus_days(days), &mut found);
+        check_expiry(&nobody, &view.trusted, wall_clock().plus_days(days), &mut found);
         found.all.into_iter().map(|finding| (finding.level, finding.text)).collect()
     }
 

@@ -184,7 +184,7 @@ pub(crate) struct TargetFile {
 
 impl TargetFile {
     /// A digest that identifies the bytes as they are sent, encrypted or not.
-    fn identity(&self) -> Digest {
+    fn etag_digest(&self) -> Digest {
         match &self.key {
             Some(ArtifactKey(key)) => Digest::of(&[&key[..], self.sha256.as_bytes()].concat()),
             None => self.sha256,

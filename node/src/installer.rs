@@ -41,7 +41,7 @@ use crate::platform::file::FileStat;
 use crate::platform::owner::{UnsafeDirectory, find_unsafe_dir};
 use crate::platform::{access, link, mounts};
 
-pub(crate) use activation::{activate, check_health, is_started, left_running, run_pre_install_hook, stop};
+pub(crate) use activation::{activate, check_health, left_running, run_pre_install_hook, started_this_process, stop};
 
 /// Advice for an `AlreadyExists` error, whose system message does not name the cause.
 const CASE_CONFLICT_ADVICE: &str = "; the release has another file whose name differs only in case, and this file system takes both names for one: install into a directory on a file system that keeps them apart";

@@ -74,7 +74,7 @@ pub(crate) struct MirrorReport {
 }
 
 /// Reads a node's newest timestamp, which changes whenever anything else does.
-pub(crate) async fn timestamp(from: &dyn MirrorSource) -> io::Result<Option<Vec<u8>>> {
+pub(crate) async fn read_timestamp(from: &dyn MirrorSource) -> io::Result<Option<Vec<u8>>> {
     read(from, TIMESTAMP.to_owned(), MAX_TIMESTAMP_BYTES).await
 }
 
@@ -85,11 +85,11 @@ pub(crate) async fn copy(
     filter: &MirrorFilter,
     progress: &Arc<MirrorProgress>,
 ) -> io::Result<MirrorReport> {
-    let (new, view, channels) = newest(from).await?;
+    let (new, view, channels) = read_newest(from).await?;
     if let Some(product) = filter.products.iter().find(|product| !view.has_product(product)) {
         return Err(io::Error::other(format!("there is no product {product}")));
     }
-    let old = previous(to, &new).await?;
+    let old = read_mirrored(to, &new).await?;
     let mut existing = BTreeMap::new();
     for prefix in PREFIXES {
         existing.extend(to.list(prefix).await?);
@@ -143,7 +143,7 @@ fn valid_until(signed: &MetadataSet) -> UtcTime {
 }
 
 /// Reads a node's newest metadata set, its catalog and the channel files.
-async fn newest(from: &dyn MirrorSource) -> io::Result<(MetadataSet, CatalogView, Vec<(String, Vec<u8>)>)> {
+async fn read_newest(from: &dyn MirrorSource) -> io::Result<(MetadataSet, CatalogView, Vec<(String, Vec<u8>)>)> {
     for _ in 0..MAX_ATTEMPTS {
         let Some(signed) = MetadataSet::read(|path, max_bytes| read(from, path, max_bytes)).await? else { continue };
         let (mut files, mut digests) = (Vec::new(), BTreeMap::new());
@@ -175,7 +175,7 @@ async fn read(from: &dyn MirrorSource, path: String, max_bytes: u64) -> io::Resu
 }
 
 /// Reads the mirror's current metadata set, if it is complete. Fails if `new` must not replace it.
-async fn previous(to: &dyn MirrorTarget, new: &MetadataSet) -> io::Result<Option<MetadataSet>> {
+async fn read_mirrored(to: &dyn MirrorTarget, new: &MetadataSet) -> io::Result<Option<MetadataSet>> {
     if let Some(root) = to.get(FIRST_ROOT, MAX_ROOT_BYTES).await?
         && repository_id(&root).ok() != new.trusted.repository()
     {

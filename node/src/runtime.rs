@@ -261,7 +261,7 @@ impl Runtime {
         let now = self.now();
         let effects = trace::handle(&mut self.engine, Input::Operator(command), now);
         match effects.as_slice() {
-            [Effect::Refused(refusal)] => Err(calls::refused(refusal)),
+            [Effect::Refused(refusal)] => Err(calls::refusal_error(refusal)),
             _ => Ok(effects),
         }
     }

@@ -193,7 +193,7 @@ fn known_peers(config: &EngineConfig, stored: &[(PeerId, Vec<String>)], rng: Sma
         peers.add_ticket_addresses(&ticket.addresses);
     }
     for (peer, addresses) in stored {
-        peers.restored(peer, addresses);
+        peers.add_saved_peer(peer, addresses);
     }
     peers
 }
@@ -321,7 +321,7 @@ impl Engine {
             Input::Published { head, files } => self.published(&head, &files, now),
             Input::ArtifactOpened { manifest, result } => self.artifact_opened(&manifest, result, now),
             Input::ArtifactChecked { artifact, lost } => self.artifact_checked(&artifact, &lost, now),
-            Input::Patched { artifact, result } => self.patched(&artifact, result, now),
+            Input::Patched { artifact, result } => self.on_patched(&artifact, result, now),
             Input::PortForwarded(result) => self.peers.set_forwarded(result, &mut self.effects),
             Input::Granted(signed) => self.granted(signed, now),
             Input::Revoked(entries) => self.on_revoked(None, entries, now),

@@ -202,7 +202,7 @@ impl PeerManager {
 
     pub(crate) fn connected(&mut self, peer: &PeerId, address: String, outbound: bool, member: Member, now_ms: u64) {
         let was_dialled = self.dialing.remove(peer).is_some();
-        let punch = self.punches.connected(peer);
+        let punch = self.punches.on_connected(peer);
         let is_punched = punch.is_some();
         self.record_session(&address, outbound, is_punched);
         // A connection that the peer initiated by hole punching is not this node's choice.
@@ -257,9 +257,9 @@ impl PeerManager {
 
     /// Handles a dial on which admission failed, on either side. An operator usually has to change something first, so
     /// the backoff is long.
-    pub(crate) fn refused(&mut self, peer: &PeerId, refusal: Refusal, now_ms: u64) {
+    pub(crate) fn on_refused(&mut self, peer: &PeerId, refusal: Refusal, now_ms: u64) {
         self.dial_failed(peer, now_ms);
-        self.punches.refused(peer);
+        self.punches.on_refused(peer);
         let Some(known) = self.known.get_mut(peer) else { return };
         known.has_refused = true;
         known.next_dial_ms = now_ms + refusal_backoff_ms(refusal, known.is_bootstrap, &mut self.rng);

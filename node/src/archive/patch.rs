@@ -160,7 +160,7 @@ impl EntrySink for ArtifactFiles {
 
 /// Copies a file of `length` bytes. Unlike `io::copy`, the error shows whether reading or writing failed.
 fn copy(from: &mut dyn Read, length: u64, to: &mut File) -> io::Result<()> {
-    let mut block = block_for(length);
+    let mut block = buffer_for(length);
     loop {
         match read_some(from, &mut block)? {
             0 => return Ok(()),
@@ -170,7 +170,7 @@ fn copy(from: &mut dyn Read, length: u64, to: &mut File) -> io::Result<()> {
 }
 
 /// A buffer for a file of `length` bytes. Most files are small.
-fn block_for(length: u64) -> Vec<u8> {
+fn buffer_for(length: u64) -> Vec<u8> {
     vec![0; usize::try_from(length).unwrap_or(BLOCK_BYTES).min(BLOCK_BYTES)]
 }
 
@@ -294,7 +294,7 @@ impl<W: Write> PatchedArtifact<'_, W> {
     }
 
     fn copy(&mut self, index: usize) -> io::Result<()> {
-        let mut block = block_for(self.left);
+        let mut block = buffer_for(self.left);
         let mut at = self.old.starts[index];
         while self.left > 0 {
             let limit = self.left.min(block.len() as u64);

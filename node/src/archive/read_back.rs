@@ -35,7 +35,7 @@ pub(super) fn read_back(
         root,
         stream: TarWriter::new(HashingWriter::new(io::sink())),
         files: FileDigests::new(),
-        names: count_entries(root).map_err(|error| ArchiveError::io("list", path, error))?,
+        entries_found: count_entries(root).map_err(|error| ArchiveError::io("list", path, error))?,
         block: vec![0; BLOCK_BYTES],
         should_continue,
     };
@@ -49,7 +49,7 @@ pub(super) fn read_back(
             Ok(false) | Err(_) => return Err(ArchiveError::Altered(at())),
         }
     }
-    let TreeReader { stream, files, names, .. } = tree;
+    let TreeReader { stream, files, entries_found: names, .. } = tree;
     let is_archive = entries.first().is_some_and(|(entry, _)| entry.path.is_root());
     if names != entries.len() - usize::from(is_archive) {
         return Err(ArchiveError::Altered(path.into()));
@@ -74,7 +74,7 @@ struct TreeReader<'a> {
     stream: TarWriter<HashingWriter<io::Sink>>,
     files: FileDigests,
     /// Number of names found in all directories.
-    names: usize,
+    entries_found: usize,
     block: Vec<u8>,
     should_continue: &'a mut dyn FnMut() -> bool,
 }
@@ -96,7 +96,7 @@ impl TreeReader<'_> {
             }
             EntryObject::Directory => {
                 if !entry.path.is_root() {
-                    self.names += count_entries(&self.root.dir(path)?)?;
+                    self.entries_found += count_entries(&self.root.dir(path)?)?;
                 }
                 Ok(true)
             }

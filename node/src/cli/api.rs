@@ -74,7 +74,7 @@ pub(super) fn call_offline(
         block_on(async {
             let node = start_offline(config).await?;
             if let Some(unlock) = unlock {
-                node.unlock_keys(unlock);
+                node.set_passphrases(unlock);
             }
             let response = call_in_process(&node, request, files, output).await;
             node.stop();

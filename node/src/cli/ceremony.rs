@@ -80,7 +80,7 @@ impl KeysFlags {
 
     /// Opens the key directory with a source of passphrases.
     pub(crate) fn open(&self, global: &GlobalArgs, output: &Output) -> Result<KeyStore, CommandError> {
-        Ok(self.directory(global)?.with_passphrases(self.passphrase.unlock(output)?))
+        Ok(self.directory(global)?.with_passphrases(self.passphrase.provider(output)?))
     }
 }
 

@@ -208,7 +208,7 @@ pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) ->
 impl MirrorUpdater {
     /// Updates the copy if the node has new metadata.
     async fn update(&mut self, output: &mut Output) -> Result<Option<MirrorReport>, CommandError> {
-        let newest = mirror::timestamp(&self.node).await.map_err(command_error)?;
+        let newest = mirror::read_timestamp(&self.node).await.map_err(command_error)?;
         if newest.is_some() && newest == self.timestamp {
             return Ok(None);
         }

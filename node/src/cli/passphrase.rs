@@ -100,7 +100,7 @@ impl PassphraseFlags {
     }
 
     /// Creates the source of passphrases for encrypted keys.
-    pub(crate) fn unlock(&self, output: &Output) -> Result<Arc<dyn PassphraseProvider>, CommandError> {
+    pub(crate) fn provider(&self, output: &Output) -> Result<Arc<dyn PassphraseProvider>, CommandError> {
         Ok(Arc::new(PassphraseSource { preset: self.preset()?, prompts: output.can_prompt(), typed: Mutex::default() }))
     }
 }

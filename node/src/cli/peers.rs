@@ -42,7 +42,7 @@ pub(crate) fn run(args: PeersArgs, global: &GlobalArgs, output: &mut Output) -> 
 }
 
 /// Duplicate, rejected and unsolicited bytes from a peer.
-fn wasted(peer: &PeerRow) -> u64 {
+fn wasted_bytes(peer: &PeerRow) -> u64 {
     peer.link.bytes_duplicate.saturating_add(peer.link.bytes_rejected).saturating_add(peer.link.bytes_unsolicited)
 }
 
@@ -66,7 +66,7 @@ fn render(view: &PeersView, painter: Painter) -> String {
             Cell::number(rate(peer.link.rate_in_bytes_per_second)),
             Cell::number(rate(peer.link.rate_out_bytes_per_second)),
             Cell::number(bytes(peer.link.bytes_in)),
-            Cell::number(bytes(wasted(peer))),
+            Cell::number(bytes(wasted_bytes(peer))),
             Cell::number(bytes(peer.link.bytes_out)),
             Cell::number(bytes(peer.bytes_control_in.saturating_add(peer.bytes_control_out))),
             Cell::new(if peer.lan_exempt { "exempt" } else { "apply" }),

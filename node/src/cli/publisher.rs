@@ -55,7 +55,7 @@ impl SeedFlags {
             }
             Err(ClientError::Unreachable { .. }) if inspect::role(data_dir) == NodeRole::Seed => {
                 let files = open_files(data_dir, &mut request, output)?;
-                let unlock = self.passphrase.unlock(output)?;
+                let unlock = self.passphrase.provider(output)?;
                 (api::call_offline(data_dir, request, files, Some(unlock), output)?, true)
             }
             Err(ClientError::Unreachable { .. }) => (self.join_and_submit(data_dir, request, output)?, false),
@@ -75,7 +75,7 @@ impl SeedFlags {
             Some(_) => open_files(data_dir, &mut request, output)?,
             None => Vec::new(),
         };
-        let unlock = self.passphrase.unlock(output)?;
+        let unlock = self.passphrase.provider(output)?;
         let ticket = self.join.as_deref().map(peer::read_ticket).transpose()?.map(|ticket| ticket.to_string());
         let defaults = NodeConfig::new(data_dir, NodeRole::Peer)?;
         let config = NodeConfig { ticket, listen: Vec::new(), launched_from: None, adopt_wait_seconds: 0, ..defaults };
@@ -83,7 +83,7 @@ impl SeedFlags {
             block_on(async {
                 let mut signals = listen_for_stop()?;
                 let node = launch(config).await?;
-                node.unlock_keys(unlock);
+                node.set_passphrases(unlock);
                 let result = {
                     let mut call = pin!(api::call_in_process(&node, request, files, output));
                     tokio::select! {

@@ -8,7 +8,7 @@ use super::output::{Painter, Style};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::control::messages::ApiRequest;
-use crate::control::traffic::copies;
+use crate::control::traffic::format_copies;
 use crate::control::views::{ReleaseRow, ReleasesView};
 
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ fn render(view: &ReleasesView, painter: Painter) -> String {
         let (product, platform) = (Cell::new(row.product.as_str()), Cell::new(row.platform.as_str()));
         let (version, channels) = (Cell::new(&row.version), Cell::new(channels.join(",")));
         let (size, rollout) = (Cell::number(bytes(row.size_bytes)), Cell::number(rollout(row)));
-        table.row(vec![product, version, platform, channels, size, rollout, local(row), sent(row)]);
+        table.row(vec![product, version, platform, channels, size, rollout, local(row), copies_sent(row)]);
     }
     table.render(painter)
 }
@@ -47,9 +47,12 @@ fn rollout(row: &ReleaseRow) -> String {
 }
 
 /// The number of copies of the release that this node has uploaded.
-fn sent(row: &ReleaseRow) -> Cell {
-    let text =
-        if row.bytes_sent == 0 { String::new() } else { format!("{} copies", copies(row.bytes_sent, row.size_bytes)) };
+fn copies_sent(row: &ReleaseRow) -> Cell {
+    let text = if row.bytes_sent == 0 {
+        String::new()
+    } else {
+        format!("{} copies", format_copies(row.bytes_sent, row.size_bytes))
+    };
     Cell::new(text)
 }
 

@@ -9,7 +9,7 @@ use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api, gc};
 use crate::control::messages::ApiRequest;
-use crate::control::traffic::{ArtifactView, LimitsView, TrafficView, copies};
+use crate::control::traffic::{ArtifactView, LimitsView, TrafficView, format_copies};
 use crate::control::views::{
     GateVerdict, HeadView, InstallState, Reachability, ReachabilityView, RepositoryView, Standing, StatusView,
     SubscriptionView,
@@ -57,7 +57,7 @@ fn render(view: &StatusView, painter: Painter) -> String {
     if let Some(reachable) = reachable(&view.reachability, painter) {
         fact("reachable", &reachable);
     }
-    if let Some(forwarded) = forwarded(&view.reachability, painter) {
+    if let Some(forwarded) = port_mapping(&view.reachability, painter) {
         fact("forwarded", &forwarded);
     }
     fact("listening", &printable(&listening(&view.listen)));
@@ -151,7 +151,7 @@ fn reachable(view: &ReachabilityView, painter: Painter) -> Option<String> {
 }
 
 /// Describes the result of port mapping (`map_port`).
-fn forwarded(view: &ReachabilityView, painter: Painter) -> Option<String> {
+fn port_mapping(view: &ReachabilityView, painter: Painter) -> Option<String> {
     let error =
         || Some(painter.paint(Style::Warn, &format!("no port: {}", printable(view.forwarding_error.as_ref()?))));
     view.forwarded_address.as_ref().map(|address| printable(address)).or_else(error)
@@ -205,7 +205,7 @@ fn limits(limits: &LimitsView, painter: Painter) -> String {
         text.push_str("; local peers are exempt");
     }
     if let Some(percent) = limits.egress_budget_percent {
-        let _ = write!(text, "; at most {} copies of each artifact leave", copies(percent.into(), 100));
+        let _ = write!(text, "; at most {} copies of each artifact leave", format_copies(percent.into(), 100));
     }
     text
 }
@@ -237,9 +237,9 @@ fn artifacts(rows: &[ArtifactView], budget: Option<u32>, painter: Painter) -> St
 
 /// Formats the copies sent as `1.05 of 1.20: 1.00 first, 0.05 again; 3.00 over HTTP`.
 fn sent(row: &ArtifactView, budget: Option<u32>) -> String {
-    let (mut parts, times) = (Vec::new(), |bytes: u64| copies(bytes, row.size_bytes));
+    let (mut parts, times) = (Vec::new(), |bytes: u64| format_copies(bytes, row.size_bytes));
     if row.bytes_sent > 0 {
-        let budget = budget.map(|percent| format!(" of {}", copies(percent.into(), 100))).unwrap_or_default();
+        let budget = budget.map(|percent| format!(" of {}", format_copies(percent.into(), 100))).unwrap_or_default();
         let again = row.bytes_sent.saturating_sub(row.bytes_sent_first);
         let (all, first, again) = (times(row.bytes_sent), times(row.bytes_sent_first), times(again));
         parts.push(format!("{all}{budget}: {first} first, {again} again"));

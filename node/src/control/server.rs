@@ -140,7 +140,7 @@ impl ApiConnection {
         let mut serving = std::pin::pin!(server.serve_connection(stream, service));
         let result = tokio::select! {
             result = &mut serving => result,
-            _ = self.closing() => {
+            _ = self.wait_for_close() => {
                 serving.as_mut().graceful_shutdown();
                 timeout(CLOSE_TIMEOUT, serving).await.unwrap_or(Ok(()))
             }
@@ -151,7 +151,7 @@ impl ApiConnection {
     }
 
     /// Waits until the node has to close the connection, and returns the reason.
-    async fn closing(&self) -> ErrorBody {
+    async fn wait_for_close(&self) -> ErrorBody {
         tokio::select! {
             () = self.shutdown.cancelled() => stopping(),
             () = self.slot.evicted() => ErrorBody::new(ErrorCode::Error, format!(
@@ -206,7 +206,7 @@ impl ApiConnection {
             let line = tokio::select! {
                 biased;
                 line = timeout(HEARTBEAT_INTERVAL, replies.next()) => line.unwrap_or(Some(ResponseLine::Heartbeat {}))?,
-                error = connection.closing() => ResponseLine::Error(error),
+                error = connection.wait_for_close() => ResponseLine::Error(error),
             };
             let is_end = matches!(line, ResponseLine::Result(_) | ResponseLine::Error(_));
             Some((line, (!is_end).then_some((connection, replies))))

@@ -8,7 +8,7 @@ use updraft_protocol::time::UtcTime;
 use crate::engine::transfer::limits::EffectiveLimit;
 
 /// Formats `bytes` as copies of `size_bytes`, such as `1.05`, rounded down.
-pub(crate) fn copies(bytes: u64, size_bytes: u64) -> String {
+pub(crate) fn format_copies(bytes: u64, size_bytes: u64) -> String {
     let hundredths = u128::from(bytes) * 100 / u128::from(size_bytes.max(1));
     format!("{}.{:02}", hundredths / 100, hundredths % 100)
 }
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn copies_are_never_rounded_up() {
-        let shown = [(0, 100), (105, 100), (1_999, 1_000), (5, 0)].map(|(bytes, size)| copies(bytes, size));
+        let shown = [(0, 100), (105, 100), (1_999, 1_000), (5, 0)].map(|(bytes, size)| format_copies(bytes, size));
         assert_eq!(shown, ["0.00", "1.05", "1.99", "5.00"]);
     }
 }

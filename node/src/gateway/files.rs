@@ -149,7 +149,7 @@ pub(super) async fn send(
     let TargetFile { length, last_modified, .. } = target;
     // Encrypted bytes have no media type.
     let mime_type = if target.key.is_some() { "application/octet-stream" } else { mime_type };
-    let meta = BodyMeta { length, sha256: target.identity(), last_modified, mime_type, cache };
+    let meta = BodyMeta { length, sha256: target.etag_digest(), last_modified, mime_type, cache };
     match meta.plan(request) {
         ResponsePlan::Complete(response) => *response,
         ResponsePlan::Send(status, _, builder) if request.method == Method::HEAD => {

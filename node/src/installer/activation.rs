@@ -104,7 +104,7 @@ pub(crate) fn left_running(root: &Path) -> Vec<RunningProcess> {
 
 /// Whether this process is what `activation` starts from `current` in `root`, and so proves by running that
 /// it was started.
-pub(crate) fn is_started(root: &Path, activation: &Activation) -> bool {
+pub(crate) fn started_this_process(root: &Path, activation: &Activation) -> bool {
     match &activation.starter {
         StartMethod::Unit(unit) => service::runs_in(unit),
         StartMethod::Node => {

@@ -72,14 +72,18 @@ impl InstallDir {
         if trees.iter().any(|tree| tree.retained.is_none()) {
             let used = in_use(&self.releases(), &self.current_link()).and_then(|used| Ok((used, mounts::all()?)));
             for tree in trees.iter_mut().filter(|tree| tree.retained.is_none()) {
-                tree.retained = self.usage(&tree.name, &used);
+                tree.retained = self.in_use_reason(&tree.name, &used);
             }
         }
         Ok(trees)
     }
 
     /// The process or the mount that uses a tree. An error in `used` means that this is unknown.
-    fn usage(&self, name: &str, used: &io::Result<(BTreeMap<String, u32>, Vec<PathBuf>)>) -> Option<RetainReason> {
+    fn in_use_reason(
+        &self,
+        name: &str,
+        used: &io::Result<(BTreeMap<String, u32>, Vec<PathBuf>)>,
+    ) -> Option<RetainReason> {
         let (running, mount_points) = match used {
             Ok(used) => used,
             Err(error) => return Some(RetainReason::Unknown(error.to_string())),
@@ -170,7 +174,7 @@ impl InstallDir {
 
     /// Frees space for an update: removes all but the running release and the files written into the last removed one.
     /// Trees in use stay.
-    pub(super) fn free_space(&self) {
+    pub(super) fn reclaim_space(&self) {
         // Without `current`, the running release is unknown.
         if self.current().is_some() {
             let freed = self.collect_garbage(&[], 1).and(self.prune_kept(1));

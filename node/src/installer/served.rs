@@ -72,7 +72,7 @@ impl ServedDir {
         let current = self.install_dir.current()?;
         let tree = self.tree(&current)?;
         let file = match tree.listing.find(path) {
-            ListingLookup::Absent => self.earlier(&current).into_iter().find_map(|name| {
+            ListingLookup::Absent => self.earlier_releases(&current).into_iter().find_map(|name| {
                 let tree = self.tree(&name)?;
                 self.open_found(&name, &tree, tree.listing.find(path))
             })?,
@@ -96,7 +96,7 @@ impl ServedDir {
 
     /// The releases that are older than the current one, newest first. Newer ones failed or are not started yet: their
     /// feeds must not be offered.
-    fn earlier(&self, current: &str) -> Vec<String> {
+    fn earlier_releases(&self, current: &str) -> Vec<String> {
         let Some(current) = version(current) else { return Vec::new() };
         let names = self.install_dir.release_names().unwrap_or_default().into_iter();
         let mut earlier: Vec<_> =

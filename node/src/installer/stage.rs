@@ -107,7 +107,7 @@ impl InstallDir {
     fn make_staging(&self, transaction: &str, release: &Release) -> Result<PathBuf, InstallError> {
         self.discard(transaction)?;
         if self.check_space(release).is_err() {
-            self.free_space();
+            self.reclaim_space();
             self.check_space(release)?;
         }
         let staging = self.staging(transaction);

@@ -292,7 +292,7 @@ pub(crate) fn apply(
     if ceremony.is_applied(&view.trusted) {
         return Err(ChangeError::AlreadyApplied);
     }
-    if let Some(role) = ceremony.outdated(&view.trusted) {
+    if let Some(role) = ceremony.outdated_role(&view.trusted) {
         return Err(ChangeError::Outdated(role));
     }
     let finished = ceremony.finish()?;

@@ -17,7 +17,7 @@ use updraft_protocol::tuf::{RoleName, RoleSigners, TrustedMetadata};
 use zeroize::Zeroizing;
 
 use crate::common::atomic;
-use crate::engine::publish::draft::{KeyError, KeySource, is_online};
+use crate::engine::publish::draft::{KeySource, KeySourceError, is_online};
 use crate::platform::{access, file};
 
 mod transfer;
@@ -454,7 +454,7 @@ impl KeyStore {
 }
 
 impl KeySource for KeyStore {
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError> {
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeySourceError> {
         Ok(self.unlock(role, authorised)?)
     }
 }

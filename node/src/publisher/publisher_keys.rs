@@ -12,7 +12,7 @@ use updraft_protocol::tuf::{RoleName, RoleSigners};
 use zeroize::Zeroizing;
 
 use super::keys::{KeyStore, KeysError, PassphraseProvider, decode_private, read_private_from};
-use crate::engine::publish::draft::{KeyError, KeySource};
+use crate::engine::publish::draft::{KeySource, KeySourceError};
 use crate::platform::access;
 
 /// The publisher's keys, as named on the command line.
@@ -112,7 +112,7 @@ impl KeyFile {
 }
 
 impl KeySource for PublisherKeys {
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError> {
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeySourceError> {
         Ok(self.unlock(role, authorised)?)
     }
 }

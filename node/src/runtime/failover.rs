@@ -289,7 +289,7 @@ impl LeaderLease {
     }
 
     /// Requests an early backup, so that a successor knows the machine that just joined.
-    pub(super) fn machine_has_joined(&self) {
+    pub(super) fn on_machine_joined(&self) {
         self.backup_due.notify_one();
     }
 

@@ -385,7 +385,7 @@ impl ArtifactHandle {
         if pieces.is_full() {
             let mut state = lock(&self.state);
             state.writer = None;
-            state.recently_verified.complete(&self.data);
+            state.recently_verified.on_complete(&self.data);
         }
         *saved = SavedPieces { pieces, claims_more: false };
         Ok(())

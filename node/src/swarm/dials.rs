@@ -189,7 +189,7 @@ impl DialTable {
         self.attempts.iter().filter(waits).map(|attempt| attempt.fallback_at).min()
     }
 
-    pub(super) fn established(&mut self, connection: ConnectionId) {
+    pub(super) fn on_established(&mut self, connection: ConnectionId) {
         self.hole_punches.remove(&connection);
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection)) {
             attempt.pending.remove(&connection);
@@ -198,7 +198,7 @@ impl DialTable {
     }
 
     /// Forgets the dial to a peer whose session is up, by this dial or another way. No outcome is reported.
-    pub(super) fn reached(&mut self, peer: &PeerId) {
+    pub(super) fn on_session_up(&mut self, peer: &PeerId) {
         self.attempts.retain(|attempt| attempt.peer != *peer);
     }
 
@@ -211,7 +211,7 @@ impl DialTable {
 
     /// Records that a node was reached but admission was refused, by either side. Its other addresses would give the
     /// same result and are skipped.
-    pub(super) fn refused(&mut self, connection: ConnectionId, refusal: Refusal) {
+    pub(super) fn on_refused(&mut self, connection: ConnectionId, refusal: Refusal) {
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection)) {
             attempt.refusal = Some(refusal);
             attempt.fallbacks.clear();
@@ -219,7 +219,7 @@ impl DialTable {
     }
 
     /// Handles an unexpected peer at one address of a dial: the other addresses are dialled again.
-    pub(super) fn wrong_peer(&mut self, connection: ConnectionId, at: &Multiaddr, error: String) -> DialStep {
+    pub(super) fn on_wrong_peer(&mut self, connection: ConnectionId, at: &Multiaddr, error: String) -> DialStep {
         let attempt = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection));
         if let Some(attempt) = attempt {
             let mut others = attempt.pending.get(&connection).cloned().unwrap_or_default();
@@ -230,11 +230,11 @@ impl DialTable {
                 return DialStep { dials: attempt.dial(others), input: None };
             }
         }
-        self.failed(connection, [error])
+        self.on_failed(connection, [error])
     }
 
     /// Handles a dial that failed, or whose connection closed before there was a session.
-    pub(super) fn failed(&mut self, connection: ConnectionId, errors: impl IntoIterator<Item = String>) -> DialStep {
+    pub(super) fn on_failed(&mut self, connection: ConnectionId, errors: impl IntoIterator<Item = String>) -> DialStep {
         let concerned = |attempt: &DialAttempt| {
             attempt.pending.contains_key(&connection) || attempt.established.contains(&connection)
         };
@@ -330,9 +330,9 @@ mod tests {
         let from_listening_port = |dial: &DialOpts| format!("{dial:?}").contains("port_use: Reuse");
         let first = dials.start(peer, texts(&["/ip4/192.0.2.1/tcp/1"]), Instant::now());
         assert!(from_listening_port(&first.dials[0]));
-        let second = dials.failed(first.dials[0].connection_id(), ["in use".to_owned()]);
+        let second = dials.on_failed(first.dials[0].connection_id(), ["in use".to_owned()]);
         assert!(second.input.is_none() && !from_listening_port(&second.dials[0]));
-        assert!(dials.failed(second.dials[0].connection_id(), ["refused".to_owned()]).input.is_some());
+        assert!(dials.on_failed(second.dials[0].connection_id(), ["refused".to_owned()]).input.is_some());
     }
 
     #[test]
@@ -340,9 +340,9 @@ mod tests {
         let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         let addresses = texts(&["/ip4/192.0.2.1/tcp/1", "/ip4/192.0.2.1/udp/1/quic-v1"]);
         let first = dials.start(peer, addresses.clone(), now).dials[0].connection_id();
-        let second = dials.failed(first, ["refused".to_owned()]);
+        let second = dials.on_failed(first, ["refused".to_owned()]);
         assert!(second.input.is_none());
-        let last = dials.failed(second.dials[0].connection_id(), ["timed out".to_owned()]);
+        let last = dials.on_failed(second.dials[0].connection_id(), ["timed out".to_owned()]);
         let expected = SwarmInput::DialFailed {
             peer: translate::peer_to_protocol(&peer),
             addresses,
@@ -357,8 +357,8 @@ mod tests {
         let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         let addresses = texts(&["/ip4/192.0.2.1/tcp/1", "/ip4/192.0.2.1/udp/1/quic-v1"]);
         let connection = dials.start(peer, addresses, now).dials[0].connection_id();
-        dials.refused(connection, Refusal::TicketClosed);
-        let last = dials.failed(connection, ["closed".to_owned()]);
+        dials.on_refused(connection, Refusal::TicketClosed);
+        let last = dials.on_failed(connection, ["closed".to_owned()]);
         let is_told = matches!(last.input, Some(SwarmInput::DialFailed { refusal: Some(Refusal::TicketClosed), .. }));
         assert!(is_told && last.dials.is_empty());
     }
@@ -369,10 +369,10 @@ mod tests {
         let addresses = texts(&["/ip4/192.168.1.5/tcp/1", "/ip4/192.0.2.1/tcp/1"]);
         let first = dials.start(peer, addresses, now).dials[0].connection_id();
         let taken = "/ip4/192.168.1.5/tcp/1".parse().expect("an address");
-        let again = dials.wrong_peer(first, &taken, "somebody else".to_owned());
+        let again = dials.on_wrong_peer(first, &taken, "somebody else".to_owned());
         assert!(again.input.is_none() && again.dials.len() == 1);
         let other = "/ip4/192.0.2.1/tcp/1".parse().expect("an address");
-        let last = dials.wrong_peer(again.dials[0].connection_id(), &other, "somebody else".to_owned());
+        let last = dials.on_wrong_peer(again.dials[0].connection_id(), &other, "somebody else".to_owned());
         assert!(matches!(last.input, Some(SwarmInput::DialFailed { .. })), "no address is left");
     }
 
@@ -397,9 +397,9 @@ mod tests {
     fn a_connection_without_a_session_is_a_failed_dial() {
         let (mut dials, now) = (DialTable::default(), Instant::now());
         let connection = dials.start(PeerId::random(), texts(&["/ip4/192.0.2.1/tcp/1"]), now).dials[0].connection_id();
-        dials.established(connection);
+        dials.on_established(connection);
         dials.record_error(connection, "not one of us".to_owned());
-        let started = dials.failed(connection, []);
+        let started = dials.on_failed(connection, []);
         assert!(matches!(started.input, Some(SwarmInput::DialFailed { reason, .. }) if reason == "not one of us"));
     }
 
@@ -407,9 +407,9 @@ mod tests {
     fn a_session_ends_the_dial_without_a_report() {
         let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
         let connection = dials.start(peer, texts(&["/ip4/192.0.2.1/tcp/1"]), now).dials[0].connection_id();
-        dials.established(connection);
-        dials.reached(&peer);
-        assert!(dials.failed(connection, []).input.is_none());
+        dials.on_established(connection);
+        dials.on_session_up(&peer);
+        assert!(dials.on_failed(connection, []).input.is_none());
         assert!(!dials.is_dialling(&peer));
     }
 }

@@ -226,7 +226,7 @@ impl SwarmDriver {
 
     /// Whether a session with a peer exists or is being opened.
     fn is_connected(&self, peer: &PeerId) -> bool {
-        self.sessions.has(&translate::peer_to_protocol(peer)) || self.swarm.behaviour().streams.is_opening(peer)
+        self.sessions.has_session(&translate::peer_to_protocol(peer)) || self.swarm.behaviour().streams.is_opening(peer)
     }
 
     fn start_dial(&mut self, peer: peer::PeerId, addresses: Vec<String>) {
@@ -250,12 +250,12 @@ impl SwarmDriver {
                 let (expected, found) = (translate::peer_to_protocol(&expected), translate::peer_to_protocol(obtained));
                 self.emit(SwarmInput::WrongPeer { expected, found, address: address.to_string() });
             }
-            self.dials.wrong_peer(connection, &address, errors.pop().unwrap_or_default())
+            self.dials.on_wrong_peer(connection, &address, errors.pop().unwrap_or_default())
         } else {
             if let Some(refusal) = translate::refusal(error) {
-                self.dials.refused(connection, refusal);
+                self.dials.on_refused(connection, refusal);
             }
-            self.dials.failed(connection, errors)
+            self.dials.on_failed(connection, errors)
         };
         self.apply_step(step);
     }
@@ -269,7 +269,7 @@ impl SwarmDriver {
         for dial in dials {
             let connection = dial.connection_id();
             if let Err(error) = self.swarm.dial(dial) {
-                let step = self.dials.failed(connection, translate::dial_errors(&error));
+                let step = self.dials.on_failed(connection, translate::dial_errors(&error));
                 self.apply_step(step);
             }
         }
@@ -304,7 +304,7 @@ impl SwarmDriver {
     fn start_session(&mut self, peer: PeerId, id: ConnectionId, origin: SessionOrigin, streams: SessionStreams) {
         let over_tcp = address_of(&origin.endpoint).contains("/tcp/");
         let (handle, previous) = self.sessions.begin(translate::peer_to_protocol(&peer), id, over_tcp);
-        handle.control(&self.announced.message_for(origin.endpoint.get_remote_address()));
+        handle.send_control(&self.announced.message_for(origin.endpoint.get_remote_address()));
         let origin = SessionOrigin { previous, ..origin };
         let context = self.context.clone();
         self.tasks.spawn(async move {
@@ -317,14 +317,14 @@ impl SwarmDriver {
     fn announce_addresses(&self) {
         for (connection, handle) in self.sessions.handles() {
             if let Some((_, endpoint, _)) = self.endpoints.get(&connection) {
-                handle.control(&self.announced.message_for(endpoint.get_remote_address()));
+                handle.send_control(&self.announced.message_for(endpoint.get_remote_address()));
             }
         }
     }
 
     fn on_session_end(&mut self, ended: &SessionEnd) {
         self.swarm.behaviour_mut().streams.session_ended(ended.peer, ended.connection);
-        self.sessions.ended(&translate::peer_to_protocol(&ended.peer), ended.connection);
+        self.sessions.on_ended(&translate::peer_to_protocol(&ended.peer), ended.connection);
     }
 
     // --- events ---
@@ -334,7 +334,7 @@ impl SwarmDriver {
             SwarmEvent::Behaviour(event) => self.on_behaviour(event),
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.endpoints.insert(connection_id, (peer_id, endpoint, Instant::now()));
-                self.dials.established(connection_id);
+                self.dials.on_established(connection_id);
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, cause, .. } => {
                 self.endpoints.remove(&connection_id);
@@ -342,7 +342,7 @@ impl SwarmDriver {
                 if let Some(cause) = &cause {
                     tracing::debug!(%peer_id, "{cause}");
                 }
-                let step = self.dials.failed(connection_id, cause);
+                let step = self.dials.on_failed(connection_id, cause);
                 self.apply_step(step);
             }
             SwarmEvent::OutgoingConnectionError { connection_id, peer_id, error } => {
@@ -357,7 +357,7 @@ impl SwarmDriver {
             SwarmEvent::ExpiredListenAddr { address, .. } => {
                 // The machine may still have the address, on another interface or with another mask.
                 if let Some(ip) = addresses::ip(&address).filter(|ip| !has_address(*ip)) {
-                    self.own_addresses.lost(ip);
+                    self.own_addresses.on_lost(ip);
                     self.listener_closed(address, "the address is gone");
                 }
             }
@@ -389,7 +389,7 @@ impl SwarmDriver {
             BehaviourEvent::Streams(streams::SessionEvent::Ready { peer, connection, endpoint, streams }) => {
                 // If the peer is not known any more, its connection has just closed, and that event comes next.
                 let Some(member) = self.admission.member(&peer) else { return };
-                self.dials.reached(&peer);
+                self.dials.on_session_up(&peer);
                 self.swarm.behaviour_mut().inbound_limit.mark_session(connection);
                 let origin = SessionOrigin { endpoint, member, previous: None };
                 self.start_session(peer, connection, origin, *streams);

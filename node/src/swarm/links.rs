@@ -88,7 +88,7 @@ impl PeerLinks {
     }
 
     /// Moves the session to a connection on which both streams are open. Returns `None` if that connection is closing.
-    pub(super) fn opened(&mut self, connection: ConnectionId, now: Instant) -> Option<ConnectedPoint> {
+    pub(super) fn on_opened(&mut self, connection: ConnectionId, now: Instant) -> Option<ConnectedPoint> {
         let at = self.links.iter().position(|link| link.connection == connection)?;
         if matches!(self.links[at].phase, LinkPhase::Closing | LinkPhase::Failed(_)) {
             return None;
@@ -116,7 +116,7 @@ impl PeerLinks {
     }
 
     /// Marks a connection to be closed because its streams could not be opened, or have ended.
-    pub(super) fn failed(&mut self, connection: ConnectionId, reason: String) {
+    pub(super) fn on_failed(&mut self, connection: ConnectionId, reason: String) {
         let link = self.links.iter_mut().find(|link| link.connection == connection);
         if let Some(link) = link.filter(|link| link.phase != LinkPhase::Closing) {
             link.phase = LinkPhase::Failed(reason);
@@ -212,7 +212,7 @@ mod tests {
         let now = Instant::now();
         for chooser in [true, false] {
             let mut links = links(chooser, now, &[false, true]);
-            assert!(links.opened(id(0), now).is_some());
+            assert!(links.on_opened(id(0), now).is_some());
             assert!(closes(links.next_action(now).as_ref(), 1));
             assert_eq!(links.next_action(now), None);
         }
@@ -222,13 +222,13 @@ mod tests {
     fn a_peer_that_keeps_a_new_connection_gets_the_session_there() {
         let now = Instant::now();
         let mut links = links(true, now, &[false]);
-        assert!(links.opened(id(0), now).is_some());
+        assert!(links.on_opened(id(0), now).is_some());
         links.add(id(1), inbound(), now);
         assert_eq!(links.next_action(now), None);
         let later = now + SURPLUS_GRACE;
         assert_eq!(links.next_deadline(), Some(later));
         assert_eq!(links.next_action(later), Some(LinkAction::Open(id(1))));
-        assert!(links.opened(id(1), later).is_some());
+        assert!(links.on_opened(id(1), later).is_some());
         assert!(closes(links.next_action(later).as_ref(), 0));
     }
 
@@ -237,11 +237,11 @@ mod tests {
         let now = Instant::now();
         for chooser in [true, false] {
             let mut links = links(chooser, now, &[true]);
-            assert!(links.opened(id(0), now).is_some());
+            assert!(links.on_opened(id(0), now).is_some());
             links.add(id(1), outbound(PortUse::Reuse), now);
             assert!(closes(links.next_action(now).as_ref(), 0));
             assert_eq!(links.next_action(now), chooser.then_some(LinkAction::Open(id(1))));
-            assert!(links.opened(id(1), now).is_some());
+            assert!(links.on_opened(id(1), now).is_some());
             links.add(id(2), outbound(PortUse::Reuse), now);
             assert!(closes(links.next_action(now).as_ref(), 2));
             assert_eq!(links.next_action(now), None);
@@ -252,10 +252,10 @@ mod tests {
     fn the_other_side_follows_the_chooser_to_a_new_connection() {
         let now = Instant::now();
         let mut links = links(false, now, &[true]);
-        assert!(links.opened(id(0), now).is_some());
+        assert!(links.on_opened(id(0), now).is_some());
         links.add(id(1), inbound(), now);
         assert_eq!(links.next_action(now), None);
-        assert!(links.opened(id(1), now).is_some());
+        assert!(links.on_opened(id(1), now).is_some());
         assert!(closes(links.next_action(now).as_ref(), 0));
     }
 
@@ -264,7 +264,7 @@ mod tests {
         let now = Instant::now();
         let mut links = links(true, now, &[false, false]);
         assert_eq!(links.next_action(now), Some(LinkAction::Open(id(0))));
-        assert!(links.opened(id(0), now).is_some());
+        assert!(links.on_opened(id(0), now).is_some());
         links.remove(id(0));
         assert_eq!(links.next_action(now), Some(LinkAction::Open(id(1))));
     }
@@ -287,7 +287,7 @@ mod tests {
         let now = Instant::now();
         let mut links = links(true, now, &[true]);
         assert_eq!(links.next_action(now), Some(LinkAction::Open(id(0))));
-        links.failed(id(0), "no".to_owned());
+        links.on_failed(id(0), "no".to_owned());
         assert_eq!(links.next_action(now), Some(LinkAction::Close(id(0), "no".to_owned())));
     }
 }

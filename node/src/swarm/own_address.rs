@@ -31,7 +31,7 @@ impl OwnAddresses {
     }
 
     /// Fails all streams of an address that the machine has lost.
-    pub(super) fn lost(&self, address: IpAddr) {
+    pub(super) fn on_lost(&self, address: IpAddr) {
         let mut tokens = lock(&self.0);
         if let Some(token) = tokens.remove(&address.to_canonical()) {
             token.cancel();
@@ -76,7 +76,7 @@ mod tests {
         let (mut other_remote, other_local) = tokio::io::duplex(64);
         let (mut first, mut second) = (own.bind(lost, local.compat()), own.bind(kept, other_local.compat()));
         let reading = tokio::spawn(async move { first.read(&mut [0; 8]).await });
-        own.lost(lost);
+        own.on_lost(lost);
         let error = reading.await.expect("no panic").expect_err("the address is gone");
         assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
         tokio::io::AsyncWriteExt::write_all(&mut other_remote, b"hello").await.expect("open");

@@ -150,7 +150,7 @@ impl SessionHandle {
     }
 
     /// Queues a message. A peer that does not read its messages loses the session.
-    pub(super) fn control(&self, message: &ControlMessage) {
+    pub(super) fn send_control(&self, message: &ControlMessage) {
         if self.outbox.push(message.to_frame()).is_err() {
             self.stop("the peer does not read its control messages");
         }
@@ -159,14 +159,14 @@ impl SessionHandle {
     /// Requests a block and expects it from now on.
     pub(super) fn request(&self, handle: u32, artifact: Digest, block: BlockRange) -> Result<(), QueueFull> {
         lock(&self.requests).insert(handle, block, artifact)?;
-        self.control(&ControlMessage::Request { handle, block });
+        self.send_control(&ControlMessage::Request { handle, block });
         Ok(())
     }
 
     /// Cancels a request. If the block is already in flight, it is dropped on arrival.
     pub(super) fn cancel(&self, handle: u32, block: BlockRange) {
         lock(&self.requests).cancel(handle, block);
-        self.control(&ControlMessage::Cancel { handle, block });
+        self.send_control(&ControlMessage::Cancel { handle, block });
     }
 
     /// Queues a block to be read and sent.
@@ -339,7 +339,7 @@ mod tests {
     async fn reply(handle: &SessionHandle) -> Vec<u8> {
         handle.reply_to_keep_alive();
         let mut said = Vec::new();
-        let _ = timeout(Duration::from_millis(10), handle.outbox.batch(&mut said)).await;
+        let _ = timeout(Duration::from_millis(10), handle.outbox.next_batch(&mut said)).await;
         said
     }
 

@@ -60,7 +60,7 @@ impl SessionTable {
     }
 
     /// Removes a session whose task has ended.
-    pub(super) fn ended(&self, peer: &PeerId, connection: ConnectionId) {
+    pub(super) fn on_ended(&self, peer: &PeerId, connection: ConnectionId) {
         let mut active = lock(&self.active);
         if active.get(peer).is_some_and(|active| active.connection == connection) {
             active.remove(peer);
@@ -68,7 +68,7 @@ impl SessionTable {
     }
 
     /// Whether a peer has a session that is not about to end.
-    pub(super) fn has(&self, peer: &PeerId) -> bool {
+    pub(super) fn has_session(&self, peer: &PeerId) -> bool {
         lock(&self.active).get(peer).is_some_and(|active| !active.handle.is_over())
     }
 
@@ -99,7 +99,7 @@ impl SessionTable {
                     active.greeted |= matches!(message, ControlMessage::Hello(_));
                     // A grant means the same in every session, and a new member gets its first one before `Hello`.
                     if active.greeted || matches!(message, ControlMessage::Grant(_)) {
-                        active.handle.control(&message);
+                        active.handle.send_control(&message);
                     }
                 }
                 self.enforce_queue_limit(&sessions);

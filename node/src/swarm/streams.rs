@@ -66,7 +66,7 @@ impl SessionBehaviour {
     /// Closes the connection of a session that has ended. Another connection may take over.
     pub(super) fn session_ended(&mut self, peer: PeerId, connection: ConnectionId) {
         if let Some(links) = self.peers.get_mut(&peer) {
-            links.failed(connection, "its session ended".to_owned());
+            links.on_failed(connection, "its session ended".to_owned());
             self.run_actions(peer);
         }
     }
@@ -186,13 +186,13 @@ impl NetworkBehaviour for SessionBehaviour {
         };
         match event {
             HandlerEvent::Ready(streams) => {
-                let Some(endpoint) = links.opened(connection, Instant::now()) else {
+                let Some(endpoint) = links.on_opened(connection, Instant::now()) else {
                     return;
                 };
                 let event = SessionEvent::Ready { peer, connection, endpoint, streams };
                 self.queue.push_back(ToSwarm::GenerateEvent(event));
             }
-            HandlerEvent::Failed(reason) => links.failed(connection, reason),
+            HandlerEvent::Failed(reason) => links.on_failed(connection, reason),
         }
         self.run_actions(peer);
     }

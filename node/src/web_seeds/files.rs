@@ -105,7 +105,7 @@ impl WebSeedClient {
                 WebFileRequest::Head { root_version, timestamp_version } => {
                     self.head(*root_version, *timestamp_version).await
                 }
-                WebFileRequest::Path { path, max_bytes } => self.file(path, *max_bytes).await,
+                WebFileRequest::Path { path, max_bytes } => self.fetch_path(path, *max_bytes).await,
             }
         };
         let response = tokio::time::timeout(FILE_TIMEOUT, file).await;
@@ -138,7 +138,7 @@ impl WebSeedClient {
     }
 
     /// A file below the base URL, or why there is none.
-    async fn file(&self, path: &str, max_bytes: u64) -> Result<MetaResponse, String> {
+    async fn fetch_path(&self, path: &str, max_bytes: u64) -> Result<MetaResponse, String> {
         let WebFileResponse { status, body, .. } = self.get(path, max_bytes, HeaderMap::new()).await?;
         if status == StatusCode::OK {
             let something_else = || MetaResponse::Refused { reason: format!("it sends something else as {path}") };
@@ -171,13 +171,13 @@ impl WebSeedClient {
         let (timestamp_version, snapshot_version) =
             versions(&timestamp).ok_or_else(|| format!("its {path} is not TUF metadata"))?;
         let path = format!("metadata/{snapshot_version}.snapshot.json");
-        let snapshot = match self.file(&path, MAX_HEAD_BYTES as u64).await? {
+        let snapshot = match self.fetch_path(&path, MAX_HEAD_BYTES as u64).await? {
             MetaResponse::File(snapshot) => snapshot,
             response => return Ok(response),
         };
         // After a change of keys the new timestamp verifies under the new root only. The head says that there is one.
         let next_root = root_version.saturating_add(1);
-        let next = self.file(&format!("metadata/{next_root}.root.json"), MAX_ROOT_BYTES).await?;
+        let next = self.fetch_path(&format!("metadata/{next_root}.root.json"), MAX_ROOT_BYTES).await?;
         let newest_root = if matches!(next, MetaResponse::File(_)) { next_root } else { root_version };
         let head = Head { root_version: newest_root, timestamp, snapshot, inlines: Vec::new() }.encode();
         let last = etag.map(|etag| CachedHead { root_version, timestamp_version, etag, head: head.clone() });

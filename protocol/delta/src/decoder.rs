@@ -92,7 +92,7 @@ impl PatchCoder for PatchDecoder<'_> {
     }
 
     fn array<const N: usize>(&mut self, stream: SideStream, mut bytes: [u8; N]) -> [u8; N] {
-        if let Some(next) = self.streams[stream as usize].next() {
+        if let Some(next) = self.streams[stream as usize].take_buffered() {
             return next;
         }
         self.bytes(stream, &mut bytes);

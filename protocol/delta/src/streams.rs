@@ -154,7 +154,7 @@ impl<'a> LzmaReader<'a> {
     }
 
     /// The next bytes, if they are in memory.
-    pub(crate) fn next<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(crate) fn take_buffered<const N: usize>(&mut self) -> Option<[u8; N]> {
         let next = self.buffer[self.used..].first_chunk().copied()?;
         self.used += N;
         Some(next)

@@ -168,7 +168,7 @@ fn plan(old: SourceTree<'_>, new: SourceTree<'_>) -> io::Result<(Vec<FileSource>
     let kept: BTreeSet<&[u8; 32]> = new_hashes.values().collect();
     let gone = old_hashes.iter().filter(|(_, hash)| !kept.contains(hash));
     let gone: Vec<usize> = gone.map(|(&index, _)| index).collect();
-    Ok((sources, pairs::images(old.entries, new.entries, &changed, &gone)))
+    Ok((sources, pairs::plan_images(old.entries, new.entries, &changed, &gone)))
 }
 
 /// The hash of each file, by its index.

@@ -143,7 +143,7 @@ impl Evidence {
     }
 
     /// Whether the evidence is small enough to be forwarded.
-    pub fn fits(&self) -> bool {
+    pub fn fits_size_limit(&self) -> bool {
         self.role.as_str().len() + self.one.len() + self.other.len() + 32 <= MAX_EVIDENCE_BYTES
     }
 
@@ -259,7 +259,7 @@ mod tests {
         #[test]
         fn evidence_round_trips(one in prop::collection::vec(any::<u8>(), 0..80), other in prop::collection::vec(any::<u8>(), 0..80)) {
             let evidence = alleged("snapshot", &one, &other);
-            prop_assert!(evidence.fits());
+            prop_assert!(evidence.fits_size_limit());
             prop_assert_eq!(Evidence::decode(&evidence.encode()), Ok(evidence));
         }
     }

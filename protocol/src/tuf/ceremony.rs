@@ -350,7 +350,7 @@ impl Ceremony {
 
     /// A drafted role that no longer fits `trusted`, because its metadata or its signers have changed since the draft
     /// was made. Changes to other roles do no harm.
-    pub fn outdated(&self, trusted: &TrustedMetadata) -> Option<RoleName> {
+    pub fn outdated_role(&self, trusted: &TrustedMetadata) -> Option<RoleName> {
         let is_drafted = |role: &RoleName| self.drafts.iter().any(|draft| draft.role == *role);
         let is_outdated = |draft: &&CeremonyDraft| {
             let digest = |metadata: Option<&Verified<Targets>>| metadata.map(Verified::signed_digest);

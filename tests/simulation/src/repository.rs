@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use updraft_engine::metadata::catalog::CatalogView;
-use updraft_engine::publish::draft::{KeyError, KeySource, releases_delegation};
+use updraft_engine::publish::draft::{KeySource, KeySourceError, releases_delegation};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::Head;
 use updraft_protocol::key::SigningKey;
@@ -40,7 +40,7 @@ impl TestKeys {
 }
 
 impl KeySource for TestKeys {
-    fn signers(&self, role: &RoleName, _authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError> {
+    fn signers(&self, role: &RoleName, _authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeySourceError> {
         Ok(vec![self.key(role)])
     }
 }

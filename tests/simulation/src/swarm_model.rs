@@ -342,7 +342,7 @@ impl SwarmModel {
             here.monitor.rejected(&self.manifest, *piece);
         }
         let (artifact, now_ms) = (self.artifact, self.simulator.now_us / 1_000);
-        let told = here.fetch.lose(&artifact, pieces).expect("it had them");
+        let told = here.fetch.mark_lost(&artifact, pieces).expect("it had them");
         let asked = here.fetch.want(artifact, now_ms);
         self.apply(node, told);
         self.apply(node, asked);

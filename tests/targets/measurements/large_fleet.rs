@@ -194,7 +194,7 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
 
     seed.engine.count_machines(seed.now);
     let all = u64::from(MACHINES);
-    let tally = seed.engine.tally(&(product(), Channel::stable()));
+    let tally = seed.engine.install_tally(&(product(), Channel::stable()));
     assert_eq!((seed.engine.fleet().len() as u64, tally.installed, tally.votes), (all, all, all), "nobody is left out");
     assert_eq!(seed.engine.fleet_counters().states, [(MachineState::Current, all)].into());
 }

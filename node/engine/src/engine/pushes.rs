@@ -47,7 +47,7 @@ pub(super) struct PushState {
 
 impl PushState {
     /// Whether an incoming or outgoing push needs an artifact.
-    pub(super) fn keeps(&self, artifact: &Digest) -> bool {
+    pub(super) fn needs(&self, artifact: &Digest) -> bool {
         let pushed = self.outgoing.as_ref().map(|outgoing| &outgoing.pushed);
         let is_pushed = |role: &PushedRole| {
             role.release.iter().any(|release| release.artifact == *artifact)
@@ -125,24 +125,24 @@ impl Engine {
         match input {
             PushInput::Admitted { number, result } => {
                 let fetch = &self.fetch;
-                self.pushes.incoming.admitted(number, result, &|artifact| verified_bytes(fetch, artifact), now);
+                self.pushes.incoming.on_admitted(number, result, &|artifact| verified_bytes(fetch, artifact), now);
             }
-            PushInput::Signed { number, outcome } => self.pushes.incoming.signed(number, outcome, now),
+            PushInput::Signed { number, outcome } => self.pushes.incoming.on_signed(number, outcome, now),
         }
         self.drain_push_actions(now);
     }
 
     pub(super) fn pushed_artifact_complete(&mut self, artifact: &Digest, now: Now) {
-        for publisher in self.pushes.incoming.publishers(artifact) {
+        for publisher in self.pushes.incoming.pushing_peers(artifact) {
             self.fetch.pushed_by(artifact, &publisher);
         }
         let fetch = &self.fetch;
-        self.pushes.incoming.complete(artifact, &|file| verified_bytes(fetch, file));
+        self.pushes.incoming.on_file_complete(artifact, &|file| verified_bytes(fetch, file));
         self.drain_push_actions(now);
     }
 
     pub(super) fn pushed_artifact_failed(&mut self, artifact: &Digest, reason: &str, now: Now) {
-        self.pushes.incoming.failed(artifact, reason, now);
+        self.pushes.incoming.on_store_failed(artifact, reason, now);
         self.drain_push_actions(now);
     }
 
@@ -215,7 +215,7 @@ impl Engine {
     pub(super) fn pushed_role(&self, peer: &PeerId, file: &MetaFile) -> Option<Vec<u8>> {
         let MetaFile::Role { name, version } = file else { return None };
         let outgoing = self.pushes.outgoing.as_ref()?;
-        outgoing.serves(peer, name, *version).map(<[u8]>::to_vec)
+        outgoing.role_file_for(peer, name, *version).map(<[u8]>::to_vec)
     }
 
     fn poll_outgoing_push(&mut self, now: Now) {

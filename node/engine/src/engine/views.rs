@@ -105,7 +105,7 @@ impl Engine {
 
     /// The external address of this node's port mapping, or why there is none. `None` if no mapping was requested.
     pub fn port_mapping(&self) -> Option<Result<&str, &str>> {
-        self.peers.forwarded()
+        self.peers.port_mapping()
     }
 
     /// The results of this node's hole punching attempts.
@@ -179,7 +179,7 @@ impl Engine {
                 let silence =
                     || format!("{} of {peers} connected peers hold some of it, and send nothing", view.holders);
                 let is_silent = view.is_silent && view.rate_bytes_per_second == 0;
-                self.download_pause().or_else(|| is_silent.then(silence))
+                self.pause_reason().or_else(|| is_silent.then(silence))
             }
             DownloadStage::Complete => None,
         }

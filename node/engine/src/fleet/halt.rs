@@ -129,7 +129,7 @@ pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now
         InstallOutcome::Failed | InstallOutcome::RolledBack => tally.failed = 1,
         InstallOutcome::Began => tally.pending = 1,
     }
-    let verdict = verdict(policy, last, listening_since, now);
+    let verdict = has_failed(policy, last, listening_since, now);
     if let Some(failed) = verdict.filter(|_| is_reached && has_vote(node, policy, last)) {
         (tally.votes, tally.votes_failed) = (1, u64::from(failed));
         tally.votes_silent = u64::from(failed && last.outcome == InstallOutcome::Began);
@@ -139,7 +139,12 @@ pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now
 
 /// Whether the release failed on this node; `None` while that is undecided. Silence counts from the time at which the
 /// release could have broken the node.
-fn verdict(policy: &ChannelPolicy, last: &InstallReport, listens_since: Option<UtcTime>, now: UtcTime) -> Option<bool> {
+fn has_failed(
+    policy: &ChannelPolicy,
+    last: &InstallReport,
+    listens_since: Option<UtcTime>,
+    now: UtcTime,
+) -> Option<bool> {
     match last.outcome {
         InstallOutcome::Installed => Some(false),
         InstallOutcome::Failed | InstallOutcome::RolledBack => Some(true),

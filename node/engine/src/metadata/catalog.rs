@@ -136,7 +136,7 @@ impl Catalog {
     /// Makes a set current. The facts to remember from it are saved before the set itself.
     fn set_current(&mut self, trusted: &TrustedMetadata, now: UtcTime, change: &mut CatalogUpdate) {
         for role in self.evidence.drop_outdated(trusted) {
-            change.save.push(self.evidence.save(&role));
+            change.save.push(self.evidence.save_item(&role));
             change.cleared.push(role);
         }
         // Resolving paths is expensive, so the view and the memory share the result.
@@ -183,7 +183,7 @@ impl Catalog {
         };
         if let Some(contradiction) = self.evidence.add(evidence, &view.trusted) {
             Arc::make_mut(view).contradictions = self.evidence.contradictions();
-            change.save.push(self.evidence.save(&evidence.role));
+            change.save.push(self.evidence.save_item(&evidence.role));
             change.contradictions.push(contradiction);
         }
     }

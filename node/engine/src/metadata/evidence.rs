@@ -57,7 +57,7 @@ impl EvidenceStore {
             }
             return None;
         };
-        let bytes = evidence.fits().then(|| evidence.encode());
+        let bytes = evidence.fits_size_limit().then(|| evidence.encode());
         self.by_role
             .insert(evidence.role.clone(), VerifiedEvidence { id, bytes, contradiction: contradiction.clone() });
         Some(contradiction)
@@ -82,7 +82,7 @@ impl EvidenceStore {
     }
 
     /// The write that persists the evidence about `role`, or its absence.
-    pub(crate) fn save(&self, role: &RoleName) -> SaveItem {
+    pub(crate) fn save_item(&self, role: &RoleName) -> SaveItem {
         let bytes = self.by_role.get(role).and_then(|held| held.bytes.clone()).unwrap_or_default();
         SaveItem::Metadata { name: file_name(role), bytes }
     }

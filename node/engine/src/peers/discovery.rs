@@ -115,12 +115,12 @@ impl PeerManager {
     }
 
     /// Adds a peer that was saved before the node started, with its addresses at that time.
-    pub(crate) fn restored(&mut self, peer: &PeerId, addresses: &[String]) {
+    pub(crate) fn add_saved_peer(&mut self, peer: &PeerId, addresses: &[String]) {
         self.update_addresses(peer, |known, _| known.set_advertised(addresses.iter(), None));
     }
 
     /// Adds a peer that was discovered on the local link.
-    pub(crate) fn discovered(&mut self, peer: &PeerId, addresses: &[String]) {
+    pub(crate) fn add_local_peer(&mut self, peer: &PeerId, addresses: &[String]) {
         let addresses = self.plausible(addresses, "/ip4/127.0.0.1");
         if !addresses.is_empty() {
             self.update_addresses(peer, |known, rng| known.add_unverified(&addresses, rng));
@@ -130,7 +130,7 @@ impl PeerManager {
     /// Handles the addresses that a neighbour at `remote` advertises. They replace those that it and others reported
     /// before. Only its private addresses and those at the IP address where it is seen count as verified: any other may
     /// belong to a third party. A bootstrap peer is trusted with all, because it may have a new name.
-    pub(crate) fn identified(&mut self, peer: &PeerId, addresses: &[String], remote: &str) {
+    pub(crate) fn on_identify(&mut self, peer: &PeerId, addresses: &[String], remote: &str) {
         let is_bootstrap = self.is_bootstrap(peer);
         let is_plausible = |address: &&String| {
             scope::is_plausible(address, remote, &self.own_ips)

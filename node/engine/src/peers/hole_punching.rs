@@ -85,7 +85,7 @@ impl HolePunches {
     }
 
     /// Ends the attempt after admission failed: the peer was reached.
-    pub(super) fn refused(&mut self, peer: &PeerId) {
+    pub(super) fn on_refused(&mut self, peer: &PeerId) {
         self.pending.remove(peer);
     }
 
@@ -95,7 +95,7 @@ impl HolePunches {
     }
 
     /// Ends the attempt because a session is up. If it was hole punched, returns whether this node wanted the peer.
-    pub(super) fn connected(&mut self, peer: &PeerId) -> Option<bool> {
+    pub(super) fn on_connected(&mut self, peer: &PeerId) -> Option<bool> {
         let punch = self.pending.remove(peer).filter(|punch| punch.is_dialled)?;
         self.counts.connected += 1;
         Some(punch.is_wanted)

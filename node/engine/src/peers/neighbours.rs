@@ -265,7 +265,7 @@ impl PeerManager {
             leaving.extend(self.pick_replaced(&usage));
         }
         for peer in leaving {
-            self.pruned(&peer, now_ms);
+            self.on_pruned(&peer, now_ms);
             let message = ControlMessage::Goodbye { reason: "this node has enough neighbours".to_owned() };
             effects.push(SwarmEffect::Control { peer: peer.clone(), message }.into());
             effects.push(SwarmEffect::Disconnect { peer }.into());
@@ -320,7 +320,7 @@ impl PeerManager {
     }
 
     /// Starts the backoff after this node or the peer closed the session because it has enough neighbours.
-    pub(crate) fn pruned(&mut self, peer: &PeerId, now_ms: u64) {
+    pub(crate) fn on_pruned(&mut self, peer: &PeerId, now_ms: u64) {
         let until_ms = now_ms + self.rng.random_range(PRUNE_BACKOFF_MS.0..=PRUNE_BACKOFF_MS.1);
         if let Some(known) = self.known.get_mut(peer) {
             known.pruned = Some((now_ms, until_ms));

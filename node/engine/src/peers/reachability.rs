@@ -99,7 +99,7 @@ impl PeerManager {
     /// The external address of the router's port mapping, or the reason why there is none. `None` if none was
     /// requested. The router is trusted until a peer of another network connects, because a seed's first ticket needs
     /// the address.
-    pub(crate) fn forwarded(&self) -> Option<Result<&str, &str>> {
+    pub(crate) fn port_mapping(&self) -> Option<Result<&str, &str>> {
         let sees_public = |session: &PeerSession| {
             session.observed_ip.is_some_and(|ip| ip.is_ipv4() && scope_of_ip(ip) == AddressScope::Global)
         };

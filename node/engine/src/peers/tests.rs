@@ -119,7 +119,7 @@ fn a_full_neighbourhood_dials_nobody() {
     for n in 1..=12 {
         ready(&mut peers, n, &format!("/ip4/192.0.2.{n}/tcp/1"));
     }
-    peers.discovered(&peer(99), &["/ip4/192.0.2.99/tcp/1".to_owned()]);
+    peers.add_local_peer(&peer(99), &["/ip4/192.0.2.99/tcp/1".to_owned()]);
     assert!(dials(&mut peers, 0).is_empty());
 }
 
@@ -129,7 +129,7 @@ fn inbound_peers_do_not_decide_whom_a_node_dials() {
     for n in 1..=40 {
         peers.connected(&peer(n), format!("/ip4/192.0.2.{n}/tcp/1"), false, member(), 0);
     }
-    peers.discovered(&peer(99), &["/ip4/192.0.2.99/tcp/1".to_owned()]);
+    peers.add_local_peer(&peer(99), &["/ip4/192.0.2.99/tcp/1".to_owned()]);
     assert_eq!(dials(&mut peers, 0).len(), 1);
 }
 
@@ -158,7 +158,7 @@ fn a_neighbour_that_keeps_changing_its_addresses_does_not_flood_the_others() {
     let mut told = 0;
     for port in 2..=10_000 {
         let address = format!("/ip4/192.0.2.1/tcp/{port}");
-        peers.identified(&peer(1), std::slice::from_ref(&address), &address);
+        peers.on_identify(&peer(1), std::slice::from_ref(&address), &address);
         told += effects_of(|effects| peers.advertise(&peer(1), 0, effects)).len();
     }
     assert!(told < 300, "{told}");
@@ -177,7 +177,7 @@ fn endless_transient_connections_do_not_fill_the_memory() {
     for number in 0..3_000_u32 {
         let visitor = PeerId::from_bytes(&[&[0_u8][..], &number.to_be_bytes()].concat()).expect("in bounds");
         peers.connected(&visitor, "/ip4/192.0.2.99/tcp/1".to_owned(), false, member(), 0);
-        peers.identified(&visitor, &["/ip4/192.0.2.99/tcp/1".to_owned()], "/ip4/192.0.2.99/tcp/1");
+        peers.on_identify(&visitor, &["/ip4/192.0.2.99/tcp/1".to_owned()], "/ip4/192.0.2.99/tcp/1");
         peers.disconnected(&visitor, 1);
     }
     assert!(peers.known.len() <= MAX_KNOWN);
@@ -298,7 +298,7 @@ fn a_publisher_dials_the_seed_though_it_was_pruned() {
         ready(&mut peers, n, &format!("/ip4/192.0.2.{n}/tcp/1"));
     }
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
-    peers.pruned(&peer(1), 10_000);
+    peers.on_pruned(&peer(1), 10_000);
     peers.disconnected(&peer(1), 10_000);
     assert_eq!(dials(&mut peers, 20_000), []);
     assert_eq!(seed_dials(&mut peers, 10_500), [], "not at once");
@@ -329,9 +329,9 @@ fn a_neighbour_is_saved_once_in_a_session_and_again_if_its_address_changes() {
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
     let first = vec!["/ip4/192.0.2.1/tcp/1".to_owned()];
     assert_eq!(peers.addresses_to_save(&peer(1), 0), Some(first.clone()));
-    peers.identified(&peer(1), &first, &first[0]);
+    peers.on_identify(&peer(1), &first, &first[0]);
     assert_eq!(peers.addresses_to_save(&peer(1), 0), None);
-    peers.identified(&peer(1), &["/ip4/192.0.2.1/tcp/2".to_owned()], &first[0]);
+    peers.on_identify(&peer(1), &["/ip4/192.0.2.1/tcp/2".to_owned()], &first[0]);
     assert_eq!(peers.addresses_to_save(&peer(1), 0).map(|addresses| addresses.len()), Some(2));
     peers.disconnected(&peer(1), 0);
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
@@ -362,7 +362,7 @@ fn addresses_that_mean_this_machine_are_not_learned_from_afar() {
     let mut peers = peers();
     ready(&mut peers, 1, "/ip4/192.0.2.1/tcp/1");
     let told = ["/ip4/127.0.0.1/tcp/22".to_owned(), "/ip4/192.0.2.1/tcp/2".to_owned()];
-    peers.identified(&peer(1), &told, "/ip4/192.0.2.1/tcp/1");
+    peers.on_identify(&peer(1), &told, "/ip4/192.0.2.1/tcp/1");
     assert_eq!(peers.addresses(&peer(1)), ["/ip4/192.0.2.1/tcp/1", "/ip4/192.0.2.1/tcp/2"]);
 }
 
@@ -394,7 +394,7 @@ fn an_inbound_peer_is_not_advertised_at_the_address_of_another() {
     peers.connected(&peer(2), "/ip4/198.51.100.2/tcp/50000".to_owned(), false, member(), 0);
     let own = "/ip4/198.51.100.2/tcp/1".to_owned();
     let advertised = [own.clone(), "/ip4/203.0.113.9/tcp/1".to_owned(), "/dns4/example.org/tcp/1".to_owned()];
-    peers.identified(&peer(2), &advertised, "/ip4/198.51.100.2/tcp/50000");
+    peers.on_identify(&peer(2), &advertised, "/ip4/198.51.100.2/tcp/50000");
     peers.on_hello(&peer(2), Hello::default()).expect("its first hello");
     let effects = effects_of(|effects| peers.advertise(&peer(2), 0, effects));
     let introduced = effects.into_iter().find_map(|effect| match effect {

@@ -42,7 +42,7 @@ pub enum DraftError {
     #[error("the release breaks a limit: {0}")]
     Limit(String),
     #[error(transparent)]
-    Keys(#[from] KeyError),
+    Keys(#[from] KeySourceError),
     #[error("what was signed does not verify ({0}): the keys on this machine are not this repository's")]
     WrongKeys(TufError),
     /// Trusted metadata has expired, and its replacement is not signed here.
@@ -74,7 +74,7 @@ pub fn is_online(role: &RoleName) -> bool {
 }
 
 /// The reason why a [`KeySource`] has no keys. The engine only passes it on.
-pub type KeyError = Box<dyn std::error::Error + Send + Sync>;
+pub type KeySourceError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A source of signing keys.
 pub trait KeySource {
@@ -84,7 +84,7 @@ pub trait KeySource {
     /// # Errors
     ///
     /// If too few of the keys are available, or one cannot be decrypted.
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeyError>;
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeySourceError>;
 }
 
 /// Signs `metadata` with the keys that may sign `role`.
@@ -163,7 +163,7 @@ impl MetadataDraft {
     pub fn first(
         root: &[u8],
         repository: &Digest,
-        make_key: &dyn Fn(&RoleName) -> Result<PublicKey, KeyError>,
+        make_key: &dyn Fn(&RoleName) -> Result<PublicKey, KeySourceError>,
         now: UtcTime,
     ) -> Result<Self, DraftError> {
         let trusted = TrustedMetadata::from_first_root(root, repository).map_err(DraftError::WrongKeys)?;

@@ -111,7 +111,7 @@ impl IncomingPushes {
     }
 
     /// The peers that push an artifact.
-    pub(crate) fn publishers(&self, artifact: &Digest) -> Vec<PeerId> {
+    pub(crate) fn pushing_peers(&self, artifact: &Digest) -> Vec<PeerId> {
         let pushed = self.pending.iter().filter(|pending| pending.has(artifact));
         pushed.map(|pending| pending.peer.clone()).collect()
     }
@@ -189,7 +189,7 @@ impl IncomingPushes {
 
     /// Frees a slot for a push, or returns the reason why there is none.
     fn free_slot(&mut self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<String> {
-        if let Some(other) = self.rival(peer, push, now) {
+        if let Some(other) = self.competing_push(peer, push, now) {
             return Some(format!(
                 "another push of {} {} is under way and goes first",
                 other.push.role, other.push.version
@@ -236,7 +236,7 @@ impl IncomingPushes {
     }
 
     /// Another verified push for the same role, whose publisher is still connected.
-    fn rival(&self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<&PendingPush> {
+    fn competing_push(&self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<&PendingPush> {
         self.pending.iter().find(|other| {
             let is_same_version = other.push.role == push.role && other.push.version == push.version;
             let conflicts = other.peer != *peer && is_same_version && other.push.sha256 != push.sha256;
@@ -289,7 +289,7 @@ impl IncomingPushes {
     fn verified(&mut self, index: usize, bytes: Vec<u8>, validated: ValidatedPush, now: Now) {
         let (peer, push) = (self.pending[index].peer.clone(), self.pending[index].push.clone());
         let number = self.pending[index].number;
-        if self.rival(&peer, &push, now).is_some() || self.free_verified_slot(now).is_some() {
+        if self.competing_push(&peer, &push, now).is_some() || self.free_verified_slot(now).is_some() {
             // Other pushes were verified first. The publisher will repeat this one.
             self.pending.retain(|pending| pending.number != number);
             return;
@@ -318,7 +318,7 @@ impl IncomingPushes {
     }
 
     /// Handles the result of [`PushEffect::Admit`].
-    pub(crate) fn admitted(&mut self, number: u64, result: Result<(), String>, progress: ProgressFn<'_>, now: Now) {
+    pub(crate) fn on_admitted(&mut self, number: u64, result: Result<(), String>, progress: ProgressFn<'_>, now: Now) {
         let Some(index) = self
             .pending
             .iter()
@@ -341,7 +341,7 @@ impl IncomingPushes {
     }
 
     /// Handles an artifact or a patch that is complete and verified.
-    pub(crate) fn complete(&mut self, file: &Digest, progress: ProgressFn<'_>) {
+    pub(crate) fn on_file_complete(&mut self, file: &Digest, progress: ProgressFn<'_>) {
         // One signature is enough: others who push the same file find it published.
         let mut fetching = self.pending.iter_mut().filter(|pending| pending.stage == IncomingStage::Fetching);
         let waiting = fetching.find(|pending| pending.has(file) && pending.progress(progress).1);
@@ -351,7 +351,7 @@ impl IncomingPushes {
     }
 
     /// Refuses the pushes whose artifact the store cannot take.
-    pub(crate) fn failed(&mut self, artifact: &Digest, reason: &str, now: Now) {
+    pub(crate) fn on_store_failed(&mut self, artifact: &Digest, reason: &str, now: Now) {
         while let Some(index) =
             self.pending.iter().position(|pending| pending.stage == IncomingStage::Fetching && pending.has(artifact))
         {
@@ -361,7 +361,7 @@ impl IncomingPushes {
     }
 
     /// Handles the result of [`PushEffect::Sign`].
-    pub(crate) fn signed(&mut self, number: u64, outcome: SignOutcome, now: Now) {
+    pub(crate) fn on_signed(&mut self, number: u64, outcome: SignOutcome, now: Now) {
         let Some(index) = self.pending.iter().position(|pending| pending.number == number) else { return };
         match outcome {
             SignOutcome::Done => {}

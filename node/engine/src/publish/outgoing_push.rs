@@ -123,7 +123,7 @@ impl OutgoingPush {
     }
 
     /// The pushed role, if `peer` is a seed that it was pushed to.
-    pub(crate) fn serves(&self, peer: &PeerId, name: &str, version: u64) -> Option<&[u8]> {
+    pub(crate) fn role_file_for(&self, peer: &PeerId, name: &str, version: u64) -> Option<&[u8]> {
         let push = &self.pushed.push;
         let is_pushed = push.role.as_str() == name && push.version == version && self.polls.contains_key(peer);
         is_pushed.then_some(self.pushed.file.as_slice())
@@ -256,11 +256,11 @@ mod tests {
     #[test]
     fn the_role_is_served_only_to_seeds_that_it_was_pushed_to() {
         let (mut outgoing, seed) = (outgoing_push(), peer(1));
-        assert_eq!(outgoing.serves(&seed, "releases-app", 2), None);
+        assert_eq!(outgoing.role_file_for(&seed, "releases-app", 2), None);
         send_due(&mut outgoing, std::slice::from_ref(&seed), 0);
-        assert_eq!(outgoing.serves(&seed, "releases-app", 2), Some(&b"a role"[..]));
-        assert_eq!(outgoing.serves(&seed, "releases-app", 1), None);
-        assert_eq!(outgoing.serves(&peer(2), "releases-app", 2), None);
+        assert_eq!(outgoing.role_file_for(&seed, "releases-app", 2), Some(&b"a role"[..]));
+        assert_eq!(outgoing.role_file_for(&seed, "releases-app", 1), None);
+        assert_eq!(outgoing.role_file_for(&peer(2), "releases-app", 2), None);
     }
 
     #[test]

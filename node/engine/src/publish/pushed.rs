@@ -17,7 +17,7 @@ use updraft_protocol::rollout::{ChannelPolicy, InvalidSchedule, RolloutSchedule}
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, Targets, sign_role};
 
-use super::draft::{DraftError, KeyError, KeySource, MetadataDraft, TARGETS_DAYS};
+use super::draft::{DraftError, KeySource, KeySourceError, MetadataDraft, TARGETS_DAYS};
 use super::patch_bases::needed_patches;
 use super::policy::{new_channel, point_to, rollout_of};
 use super::push_rule::{self, RuleError, ValidatedPush};
@@ -35,7 +35,7 @@ pub enum PushError {
     Rule(#[from] RuleError),
     /// The role's keys are not here.
     #[error(transparent)]
-    Keys(#[from] KeyError),
+    Keys(#[from] KeySourceError),
     /// The set cannot be signed.
     #[error(transparent)]
     Draft(#[from] DraftError),

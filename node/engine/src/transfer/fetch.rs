@@ -187,14 +187,14 @@ impl PieceScheduler {
     /// Records that a neighbour pushed an artifact to this node, which is to distribute it.
     pub(crate) fn pushed_by(&mut self, artifact: &Digest, peer: &PeerId) {
         if let Some(transfer) = self.transfers.get_mut(artifact) {
-            transfer.pushed_by(peer);
+            transfer.add_pusher(peer);
         }
     }
 
     /// Marks pieces as lost from the store, and notifies neighbours. Returns `None` if they were already missing.
-    pub fn lose(&mut self, artifact: &Digest, lost: &[u32]) -> Option<FetchOutcome> {
+    pub fn mark_lost(&mut self, artifact: &Digest, lost: &[u32]) -> Option<FetchOutcome> {
         let transfer = self.transfers.get_mut(artifact)?;
-        if !transfer.lose(lost) {
+        if !transfer.mark_lost(lost) {
             return None;
         }
         let notified = self.links.iter().filter(|(_, link)| link.announced.contains(artifact));
@@ -313,7 +313,7 @@ impl PieceScheduler {
             for (peer, pieces) in transfer.take_announcements(now_ms) {
                 push_have(&mut outcome, &peer, transfer.handle, &pieces);
             }
-            for (peer, block) in transfer.take_late(now_ms) {
+            for (peer, block) in transfer.take_timed_out(now_ms) {
                 outcome.effects.push(SwarmEffect::Cancel { peer, handle: transfer.handle, block });
             }
         }

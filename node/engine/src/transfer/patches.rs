@@ -192,7 +192,7 @@ impl PatchPlanner {
     }
 
     /// Patches that are completely fetched and not yet being applied.
-    pub(crate) fn complete(&self, fetch: &PieceScheduler) -> impl Iterator<Item = &PatchStep> {
+    pub(crate) fn downloaded(&self, fetch: &PieceScheduler) -> impl Iterator<Item = &PatchStep> {
         let is_complete = move |(step, state): &&(PatchStep, PatchState)| {
             matches!(state, PatchState::Fetching { .. }) && fetch.is_complete(&step.patch.sha256)
         };
@@ -200,12 +200,16 @@ impl PatchPlanner {
     }
 
     /// A patch that the store must apply now. One at a time, because each takes memory and a core.
-    pub(crate) fn next(&mut self, fetch: &PieceScheduler, may_apply: impl Fn(&PatchStep) -> bool) -> Option<PatchStep> {
+    pub(crate) fn start_next(
+        &mut self,
+        fetch: &PieceScheduler,
+        may_apply: impl Fn(&PatchStep) -> bool,
+    ) -> Option<PatchStep> {
         if self.chosen.values().any(|(_, state)| *state == PatchState::Applying) {
             return None;
         }
         let is_ready = |step: &&PatchStep| self.active(&step.from.artifact).is_none() && may_apply(step);
-        let step = self.complete(fetch).find(is_ready)?.clone();
+        let step = self.downloaded(fetch).find(is_ready)?.clone();
         if let Some((_, state)) = self.chosen.get_mut(&step.to.artifact) {
             *state = PatchState::Applying;
         }

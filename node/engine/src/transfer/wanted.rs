@@ -95,7 +95,7 @@ impl WantedArtifacts {
     }
 
     /// Records the store's response to opening an artifact.
-    pub(crate) fn opened(&mut self, artifact: &Digest) {
+    pub(crate) fn on_opened(&mut self, artifact: &Digest) {
         self.opening.remove(artifact);
     }
 
@@ -153,7 +153,7 @@ impl WantedArtifacts {
         self.manifests.remove(artifact);
     }
 
-    pub(crate) fn refused(&mut self, artifact: &Digest, reason: String, now_ms: u64) {
+    pub(crate) fn on_refused(&mut self, artifact: &Digest, reason: String, now_ms: u64) {
         self.set_stage(artifact, DownloadStage::Refused { reason, retry_at_ms: now_ms + RETRY_MS });
     }
 
@@ -189,7 +189,7 @@ mod tests {
         assert!(matches!(supplies.want(&release, false, false, 0), DownloadAction::Nothing));
         supplies.set_stage(manifest.artifact(), DownloadStage::Fetching);
         assert!(matches!(supplies.want(&release, false, true, 0), DownloadAction::Fetch));
-        supplies.refused(manifest.artifact(), "the disk is full".to_owned(), 1_000);
+        supplies.on_refused(manifest.artifact(), "the disk is full".to_owned(), 1_000);
         for now_ms in [1_000, 2_000, 999 + RETRY_MS] {
             assert!(matches!(supplies.want(&release, false, true, now_ms), DownloadAction::Nothing), "{now_ms}");
         }

@@ -125,7 +125,7 @@ fn render(base: &str, offer: &UpdateOffer) -> Value {
 }
 
 /// The outcome in a report; `None` if the install neither began nor ended.
-fn outcome(status: &Value) -> Result<Option<InstallOutcome>, FeedError> {
+fn parse_outcome(status: &Value) -> Result<Option<InstallOutcome>, FeedError> {
     let (execution, finished) = (status["execution"].as_str(), status["result"]["finished"].as_str());
     Ok(
         match execution.zip(finished).ok_or_else(|| FeedError::bad_request("the report has no execution or result"))? {
@@ -154,7 +154,7 @@ async fn feedback(
 ) -> Result<StatusCode, FeedError> {
     let device = authenticate(&caller, &product, name)?;
     let report: Value = serde_json::from_slice(&body).map_err(FeedError::bad_request)?;
-    let Some(outcome) = outcome(&report["status"])? else { return Ok(StatusCode::OK) };
+    let Some(outcome) = parse_outcome(&report["status"])? else { return Ok(StatusCode::OK) };
     let details = report["status"]["details"].as_array().into_iter().flatten();
     let text = details.filter_map(Value::as_str).collect::<Vec<_>>().join("; ");
     if repository.report(DeviceFeedback { device, action, outcome, text }).await {
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn reports_are_read_as_clients_send_them() {
         let outcome = |execution: &str, finished: &str| {
-            outcome(&json!({ "execution": execution, "result": { "finished": finished } })).expect("a report")
+            parse_outcome(&json!({ "execution": execution, "result": { "finished": finished } })).expect("a report")
         };
         assert_eq!(outcome("proceeding", "none"), Some(InstallOutcome::Began));
         assert_eq!(outcome("closed", "success"), Some(InstallOutcome::Installed));

@@ -219,7 +219,7 @@ fn one_tree_that_cannot_be_removed_blocks_no_other() {
 #[test]
 fn a_tree_whose_use_is_unknown_is_retained() {
     let (_scratch, directory) = installed(&["1-a"]);
-    let unknown = directory.usage("1-a", &Err(io::Error::other("no /proc")));
+    let unknown = directory.in_use_reason("1-a", &Err(io::Error::other("no /proc")));
     assert_eq!(unknown, Some(RetainReason::Unknown("no /proc".to_owned())));
 }
 
@@ -263,7 +263,7 @@ fn only_the_kept_files_of_the_last_releases_are_retained() {
     let (_scratch, directory, kept) = with_kept(&names);
     directory.collect_garbage(&[], 1).expect("removable");
     assert_eq!(all(&kept), names[3..]);
-    directory.free_space();
+    directory.reclaim_space();
     assert_eq!((all(&kept), left(&directory)), (names[7..].to_vec(), vec!["1-a".to_owned()]));
 }
 
@@ -280,6 +280,6 @@ fn a_release_that_fails_repeatedly_evicts_no_kept_files_of_others() {
 fn releases_that_are_removed_together_keep_their_order_in_kept() {
     let (scratch, directory) = installed(&["1-a", "2-b", "3-c"]);
     directory.switch("3-c").expect("it exists");
-    directory.free_space();
+    directory.reclaim_space();
     assert_eq!(all(&scratch.path().join("kept")), ["2-b"]);
 }

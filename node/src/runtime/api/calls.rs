@@ -60,7 +60,7 @@ struct PendingInstall {
 }
 
 /// Converts the engine's refusal of an operator's request into an error.
-pub(crate) fn refused(refusal: &CommandRefusal) -> ErrorBody {
+pub(crate) fn refusal_error(refusal: &CommandRefusal) -> ErrorBody {
     let code = match refusal {
         CommandRefusal::NothingToDo(_) => ErrorCode::NothingToDo,
         CommandRefusal::ClockIsWrong(_) => ErrorCode::BlockedByPolicy,
@@ -289,7 +289,7 @@ impl Runtime {
                     view
                 })
                 .chain(self.faulty.iter().cloned())
-                .chain(self.unsettled())
+                .chain(self.failed_assignments())
                 .collect(),
             transfer: traffic::totals(&self.engine, &self.counters, self.http_backend.throttle()),
             lifetime: self.lifetime.view.clone(),
@@ -305,7 +305,7 @@ impl Runtime {
 
     fn warnings(&self) -> Vec<String> {
         let mut warnings: Vec<String> = self.storage.store.warnings().to_vec();
-        warnings.extend(self.engine.refused().map(views::refused));
+        warnings.extend(self.engine.refused().map(views::refusal_text));
         warnings.extend(trust::warnings(&self.engine, self.now()));
         warnings.extend(self.write_error.get().or_else(|| self.installs.write_error()));
         warnings.extend(self.installs.gc_errors());
@@ -472,7 +472,7 @@ impl Runtime {
                     self.engine.connected_peers() == 0 && !self.engine.web_seeds(self.now()).is_empty();
                 return Err(match self.engine.refused() {
                     // A refused node may be up to date only as far as it knows.
-                    Some(refusal) => body.with_hint(views::refused(refusal)),
+                    Some(refusal) => body.with_hint(views::refusal_text(refusal)),
                     None if polls_web_seeds => body.with_hint("web seeds are asked now; what is newer follows"),
                     None => body,
                 });

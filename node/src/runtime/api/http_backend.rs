@@ -113,7 +113,7 @@ impl HttpBackend {
     }
 
     /// Opens an artifact that is complete in the store.
-    fn stored(&self, sha256: &Digest, length: u64) -> Option<TargetFile> {
+    fn open_stored(&self, sha256: &Digest, length: u64) -> Option<TargetFile> {
         let artifact = self.storage.store.get(sha256).filter(|artifact| artifact.is_complete())?;
         let modified = Some(self.modified(&artifact)?);
         let file = open(artifact.path())?;
@@ -250,7 +250,7 @@ impl ServedRepository for HttpBackend {
             return None;
         }
         let sha256 = target.sha256()?;
-        if let Some(stored) = self.stored(&sha256, target.length) {
+        if let Some(stored) = self.open_stored(&sha256, target.length) {
             let key = if is_encrypted { Some(self.storage.artifact_keys.get(&sha256)?) } else { None };
             return Some(TargetFile { key, ..stored });
         }
@@ -262,7 +262,7 @@ impl ServedRepository for HttpBackend {
     fn release(&self, path: &str) -> Option<TargetFile> {
         let view = self.view()?;
         let release = view.releases.iter().find(|release| release.path == path)?;
-        self.stored(&release.artifact, release.length)
+        self.open_stored(&release.artifact, release.length)
     }
 
     fn artifact_url(&self, product: &Product, name: &str) -> Option<String> {

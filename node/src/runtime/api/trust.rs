@@ -54,7 +54,7 @@ pub(crate) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
         SigningReadiness::Waiting(reason) => warnings.push(format!("this seed signs nothing yet: {reason}")),
         SigningReadiness::Refused { .. } | SigningReadiness::Ready => {}
     }
-    if let Some((role, since)) = engine.expired(now) {
+    if let Some((role, since)) = engine.expired_role(now) {
         warnings.push(format!(
             "{role} metadata expired at {since}: this node runs and serves what it has, and installs nothing new; {}",
             expiry_advice(now.wall)

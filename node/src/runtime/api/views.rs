@@ -71,7 +71,7 @@ pub(crate) fn fetching(engine: &Engine, artifact: &Digest) -> RequestProgress {
 }
 
 /// Describes a seed's refusal to admit this node, with advice.
-pub(crate) fn refused(refusal: Refusal) -> String {
+pub(crate) fn refusal_text(refusal: Refusal) -> String {
     let advice = match refusal {
         Refusal::Revoked => "; to enrol it again, delete `node.key` in its data directory, and join with a new ticket",
         Refusal::Unknown => "; join with a new ticket: `updraft ticket` at the seed prints one",
@@ -84,7 +84,7 @@ pub(crate) fn refused(refusal: Refusal) -> String {
 pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<String> {
     let waits = matches!(subscription.state, InstallState::Idle | InstallState::Committed);
     if let Some(refusal) = engine.refused().filter(|_| waits) {
-        return Some(refused(refusal));
+        return Some(refusal_text(refusal));
     }
     if engine.catalog().is_none() {
         let peers = engine.connected_peers();
@@ -260,7 +260,7 @@ mod tests {
         for refusal in
             [Refusal::Revoked, Refusal::Expired, Refusal::TicketClosed, Refusal::TicketUsed, Refusal::Unknown]
         {
-            let text = refused(refusal);
+            let text = refusal_text(refusal);
             assert!(["new ticket", "a new one"].iter().any(|advice| text.contains(advice)), "{text}");
         }
     }

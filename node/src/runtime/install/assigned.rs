@@ -11,7 +11,7 @@ use crate::engine::install::{Builds, Recovered, SubscriptionSpec};
 use crate::engine::publish::policy::Change;
 use crate::runtime::Runtime;
 use crate::runtime::startup::open::{NodeStorage, warn_on_error};
-use crate::runtime::startup::restore::{KnownDirectories, faulty, recover, spec_of};
+use crate::runtime::startup::restore::{KnownDirectories, faulty_view, recover, spec_of};
 use crate::store::state::{StateDb, StateError};
 
 /// The subscription of an assigned product, and the state of its install.
@@ -30,7 +30,11 @@ fn resolve(config: &NodeConfig, db: &StateDb, product: &Product, channel: &Chann
 
 /// Loads the products that were assigned to this machine in the node's last run. `own` are the directories that its own
 /// settings name.
-pub(crate) fn known(config: &NodeConfig, state: &StateDb, own: &[PathBuf]) -> Result<Vec<AssignedInstall>, StateError> {
+pub(crate) fn load_assigned(
+    config: &NodeConfig,
+    state: &StateDb,
+    own: &[PathBuf],
+) -> Result<Vec<AssignedInstall>, StateError> {
     let mut known = Vec::new();
     for (directory, product) in state.assigned()? {
         if own.contains(&directory) {
@@ -63,7 +67,7 @@ impl Runtime {
         self.read_then(read, move |runtime, found: Result<AssignedInstall, String>| {
             Box::pin(async move {
                 let found = found.map(|(subscription, recovered)| {
-                    runtime.installs.share(&subscription);
+                    runtime.installs.register_shared(&subscription);
                     (spec_of(&subscription), recovered)
                 });
                 let now = runtime.now();
@@ -74,11 +78,11 @@ impl Runtime {
     }
 
     /// Assigned products that this machine refuses or cannot uninstall, as `status` shows them.
-    pub(crate) fn unsettled(&self) -> impl Iterator<Item = SubscriptionView> {
+    pub(crate) fn failed_assignments(&self) -> impl Iterator<Item = SubscriptionView> {
         self.engine.assignment_errors().map(move |(product, channel, reason)| {
             let (product, channel) = (product.clone(), channel.clone());
             let spec = SubscriptionSpec { product, channel, directory: None, builds: Builds::Own };
-            faulty(&spec, reason.to_owned(), &self.config)
+            faulty_view(&spec, reason.to_owned(), &self.config)
         })
     }
 

@@ -44,7 +44,7 @@ pub(crate) fn recover(
         link_target = None;
     }
     let is_running =
-        settings.activation.as_ref().is_some_and(|activation| installer::is_started(directory, activation));
+        settings.activation.as_ref().is_some_and(|activation| installer::started_this_process(directory, activation));
     let launch_failure = LaunchRecord::read(&directory.join(RECORD_NAME)).failure;
     Ok(Recovered {
         // An attempt of another product ended with its subscription.

@@ -42,7 +42,7 @@ impl<M: EncodeMetric + TypedMetric> EncodeMetric for LabelledSeries<M> {
 }
 
 /// A value for each value of one label.
-fn by(label: &'static str, values: &[(impl ToString, u64)]) -> Vec<(MetricLabels, u64)> {
+fn by_label(label: &'static str, values: &[(impl ToString, u64)]) -> Vec<(MetricLabels, u64)> {
     values.iter().map(|(value, number)| (vec![(label, value.to_string())], *number)).collect()
 }
 
@@ -98,21 +98,24 @@ impl Runtime {
 
     fn node_metrics(&self, metrics: &mut MetricsBuilder) {
         let (engine, events) = (&self.engine, &self.events);
-        metrics.gauges("build", "The node's version; always 1", by("version", &[(env!("CARGO_PKG_VERSION"), 1)]));
+        metrics.gauges("build", "The node's version; always 1", by_label("version", &[(env!("CARGO_PKG_VERSION"), 1)]));
         metrics.gauge("uptime_seconds", "Time since the node started", self.now().mono_ms / 1_000);
         metrics.gauge("connected_peers", "Peers with a session", engine.connected_peers());
         metrics.gauge("banned_peers", "Peers that are banned because they sent false data", engine.bans().count());
         let introductions = engine.hole_punches();
         let (connected, failed, unanswered) = (introductions.connected, introductions.failed, introductions.unanswered);
-        let introductions = by("outcome", &[("connected", connected), ("failed", failed), ("unanswered", unanswered)]);
+        let introductions =
+            by_label("outcome", &[("connected", connected), ("failed", failed), ("unanswered", unanswered)]);
         metrics.counters("introductions", "Introductions to peers that cannot be dialled", introductions);
         let limited = engine.rate_limited();
-        let limited = by("what", &[("heads", limited.heads), ("requests", limited.requests)]);
+        let limited = by_label("what", &[("heads", limited.heads), ("requests", limited.requests)]);
         metrics.counters("rate_limited", "Messages from peers that exceeded their rate", limited);
-        let states = by("state", &engine.subscriptions_by_state());
+        let states = by_label("state", &engine.subscriptions_by_state());
         metrics.gauges("subscriptions", "Subscriptions, by state", states);
-        let installs =
-            by("outcome", &[("committed", events.installs_committed), ("rolled_back", events.installs_rolled_back)]);
+        let installs = by_label(
+            "outcome",
+            &[("committed", events.installs_committed), ("rolled_back", events.installs_rolled_back)],
+        );
         metrics.counters("installs", "Installs that ended, by outcome", installs);
     }
 
@@ -121,15 +124,15 @@ impl Runtime {
         let totals = traffic::totals(&self.engine, &self.counters, http);
         let (seeds, peers, web_seeds) = (totals.bytes_from_seed, totals.bytes_from_peers, totals.bytes_from_web_seeds);
         let received = [("seeds", seeds), ("peers", peers), ("web_seeds", web_seeds)];
-        metrics.counters("received_bytes", "Verified bytes received, by who sent them", by("source", &received));
+        metrics.counters("received_bytes", "Verified bytes received, by who sent them", by_label("source", &received));
         metrics.counter("sent_bytes", "Block bytes sent to peers", totals.bytes_out);
         metrics.add("http_sent_bytes", "Bytes of releases sent over HTTP", http.sent_counter());
         let repeat = totals.bytes_out.saturating_sub(totals.bytes_out_first);
-        let copies = by("copy", &[("first", totals.bytes_out_first), ("repeat", repeat)]);
+        let copies = by_label("copy", &[("first", totals.bytes_out_first), ("repeat", repeat)]);
         metrics.counters("sent_copies_bytes", "Block bytes sent for the first time, and again", copies);
         let (duplicate, rejected) = (totals.bytes_duplicate, totals.bytes_rejected);
         let wasted = [("duplicate", duplicate), ("rejected", rejected), ("unsolicited", totals.bytes_unsolicited)];
-        metrics.counters("wasted_bytes", "Block bytes received that were of no use", by("reason", &wasted));
+        metrics.counters("wasted_bytes", "Block bytes received that were of no use", by_label("reason", &wasted));
         metrics.gauge("reused_bytes", "Bytes of new releases that were on disk already", totals.bytes_reused);
         let stored: u64 = self.storage.store.list().iter().map(|artifact| artifact.bytes_done()).sum();
         metrics.gauge("stored_bytes", "Bytes of artifacts in the store", stored);
@@ -143,14 +146,14 @@ impl Runtime {
             ),
             ("wire_bytes", "All bytes on TCP connections", totals.bytes_wire_in, totals.bytes_wire_out),
         ] {
-            metrics.counters(name, help, by("direction", &[("in", received), ("out", sent)]));
+            metrics.counters(name, help, by_label("direction", &[("in", received), ("out", sent)]));
         }
         let limits = self.engine.current_limits();
         let limits = [("download", &limits.download), ("upload", &limits.upload)];
         let limits: Vec<_> =
             limits.into_iter().filter_map(|(direction, limit)| Some((direction, limit.bytes_per_second?))).collect();
         let help = "The rate limit in effect; absent if there is none";
-        metrics.gauges("limit_bytes_per_second", help, by("direction", &limits));
+        metrics.gauges("limit_bytes_per_second", help, by_label("direction", &limits));
     }
 
     fn release_metrics(&self, metrics: &mut MetricsBuilder) {
@@ -256,7 +259,11 @@ impl Runtime {
         let forks = catalog.map_or(0, |view| view.contradictions.len());
         metrics.gauge("equivocations", "Roles whose key signed two contradicting files; installs stop", forks);
         metrics.gauge("clock_trusted", "1 if the clock is trusted", engine.clock(now).is_trusted());
-        metrics.gauge("metadata_expired", "1 if the metadata is too old to install by", engine.expired(now).is_some());
+        metrics.gauge(
+            "metadata_expired",
+            "1 if the metadata is too old to install by",
+            engine.expired_role(now).is_some(),
+        );
         let help = "Releases whose signed description is remembered";
         metrics.gauge("remembered_releases", help, engine.memory().targets.len());
         let altered = catalog.map_or(0, |view| view.altered.len());

@@ -25,7 +25,7 @@ use crate::runtime::startup::open::wall_clock;
 pub(crate) fn key_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
     let mut findings = FindingList::default();
     doctor::offline_keys(keys, trusted, &mut findings);
-    doctor::expiry(keys, trusted, wall_clock(), &mut findings);
+    doctor::check_expiry(keys, trusted, wall_clock(), &mut findings);
     [missing_keys(keys, trusted), warning_texts(findings)].concat()
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn missing_keys(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<St
 /// Warnings about metadata that expires soon.
 pub(crate) fn expiry_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
     let mut findings = FindingList::default();
-    doctor::expiry(keys, trusted, wall_clock(), &mut findings);
+    doctor::check_expiry(keys, trusted, wall_clock(), &mut findings);
     warning_texts(findings)
 }
 

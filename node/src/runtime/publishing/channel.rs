@@ -18,7 +18,7 @@ use crate::engine::publish::policy::{self, Change, Changed};
 use crate::publisher;
 use crate::publisher::keys::KeyStore;
 use crate::runtime::Runtime;
-use crate::runtime::api::calls::{CallHandler, CallResult, failure, refused, unverified};
+use crate::runtime::api::calls::{CallHandler, CallResult, failure, refusal_error, unverified};
 use crate::runtime::startup::open::wall_clock;
 
 fn row(
@@ -35,7 +35,7 @@ fn row(
 /// Computes the channel's next policy, without signing it.
 fn plan(request: &ChannelRequest, view: &CatalogView, keys: &KeyStore, now: UtcTime) -> Result<Changed, ErrorBody> {
     let (product, channel) = (&request.product, &request.channel);
-    let changed = policy::apply(view, product, channel, &request.change, now).map_err(|cause| refused(&cause))?;
+    let changed = policy::apply(view, product, channel, &request.change, now).map_err(|cause| refusal_error(&cause))?;
     match &changed.floor {
         Some(floor) if !publisher::policy::can_raise_floors(view, keys, now) => {
             let text = format!("the security floor of {product} is signed by the targets key, which is not here");
@@ -111,7 +111,7 @@ impl Runtime {
             product.is_none_or(|product| of == product) && channel.is_none_or(|channel| name == channel)
         };
         // Only a seed receives reports.
-        let outcomes = |key: &_| (self.config.role == NodeRole::Seed).then(|| self.engine.tally(key));
+        let outcomes = |key: &_| (self.config.role == NodeRole::Seed).then(|| self.engine.install_tally(key));
         let wanted = view.channels.iter().filter(|(key, _)| is_wanted(key));
         let channels = wanted.map(|(key, policy)| {
             let floor = view.floors.get(&key.0).cloned();

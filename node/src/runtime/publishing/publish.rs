@@ -191,7 +191,7 @@ impl Runtime {
         }
         let view = self.engine.catalog();
         let rollout = view.and_then(|view| stages(request, view, self.now().wall));
-        let paused = view.and_then(|view| paused(request, view));
+        let paused = view.and_then(|view| pause_warning(request, view));
         (rollout, paused.into_iter().chain(self.offline_warning()).collect())
     }
 }
@@ -254,11 +254,16 @@ impl PublishSession {
         let product = &request.product;
         if request.dry_run {
             let view = self.ready(true).await?;
-            return Ok(ApiResponse::Retire(retire::retired(product, &retire::paths(&request, &view)?, &view, None)));
+            return Ok(ApiResponse::Retire(retire::retire_view(
+                product,
+                &retire::paths(&request, &view)?,
+                &view,
+                None,
+            )));
         }
         let done = self.sign_and_submit(product, None, |view| retire::paths(&request, view)).await?;
         let view = self.ready(false).await?;
-        Ok(ApiResponse::Retire(retire::retired(product, &done.1, &view, Some(done.0))))
+        Ok(ApiResponse::Retire(retire::retire_view(product, &done.1, &view, Some(done.0))))
     }
 
     /// Delegates a new product to this publisher. Needs the targets key.
@@ -460,7 +465,7 @@ fn stages(request: &PublishRequest, view: &CatalogView, now: UtcTime) -> Option<
 }
 
 /// A warning if the release's channel is paused, so that no machine installs it.
-fn paused(request: &PublishRequest, view: &CatalogView) -> Option<String> {
+fn pause_warning(request: &PublishRequest, view: &CatalogView) -> Option<String> {
     let (product, channel) = (&request.product, &request.channel);
     let policy = view.channels.get(&(product.clone(), channel.clone())).filter(|policy| policy.paused)?;
     let why = policy.pause_reason.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();

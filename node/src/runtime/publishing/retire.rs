@@ -45,7 +45,7 @@ pub(crate) fn versions(paths: &[String]) -> Vec<String> {
 }
 
 /// Builds the response for retiring these target paths.
-pub(crate) fn retired(
+pub(crate) fn retire_view(
     product: &Product,
     paths: &[String],
     view: &CatalogView,

@@ -109,7 +109,7 @@ impl From<SignError> for ErrorBody {
 }
 
 /// A release that is new in `next` and was signed before with other contents.
-fn altered(before: &TrustedMetadata, next: &TrustedMetadata, memory: &MetadataMemory) -> Option<String> {
+fn altered_release(before: &TrustedMetadata, next: &TrustedMetadata, memory: &MetadataMemory) -> Option<String> {
     let is_altered = |role: &RoleName| {
         let listed = before.role(role);
         let mut targets = next.role(role)?.targets.iter();
@@ -149,7 +149,7 @@ impl Runtime {
         if !is_current && view.map(|view| view.trusted.versions()) != Some(before.versions()) {
             return Err(SignError::NotAccepted);
         }
-        altered(before, signed, self.engine.memory()).map_or(Ok(()), |release| Err(SignError::Altered(release)))
+        altered_release(before, signed, self.engine.memory()).map_or(Ok(()), |release| Err(SignError::Altered(release)))
     }
 
     /// Queues a set to be saved, unless it no longer follows the current one.

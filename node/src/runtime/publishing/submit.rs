@@ -85,7 +85,7 @@ impl Runtime {
         // A seed that has just started admits nobody yet.
         let refusal = self.engine.refused().filter(|refusal| *refusal != Refusal::NotYet);
         if let Some(refusal) = refusal.filter(|_| waited > REFUSAL_GRACE) {
-            return ControlFlow::Break(Err(failure(views::refused(refusal))));
+            return ControlFlow::Break(Err(failure(views::refusal_text(refusal))));
         }
         if waited > SEED_TIMEOUT {
             return ControlFlow::Break(Err(no_seed(readiness, self.engine.dial_error())));

@@ -66,7 +66,7 @@ pub(crate) fn subscriptions(
         let settings = config.subscriptions.iter().find(is_match).map(|s| s.settings.clone()).unwrap_or_default();
         match recover(state, &directories, directory, &spec.product, settings)? {
             Ok(recovered) => found.subscriptions.push((spec, recovered)),
-            Err(reason) => found.faulty.push(faulty(&spec, reason, config)),
+            Err(reason) => found.faulty.push(faulty_view(&spec, reason, config)),
         }
     }
     let is_faulty = |one: &SubscriptionConfig| {
@@ -74,7 +74,7 @@ pub(crate) fn subscriptions(
     };
     config.subscriptions.retain(|one| !is_faulty(one));
     let own = found.subscriptions.iter().filter_map(|(spec, _)| spec.directory.as_ref().map(PathBuf::from));
-    for (subscription, recovered) in assigned::known(config, state, &own.collect::<Vec<_>>())? {
+    for (subscription, recovered) in assigned::load_assigned(config, state, &own.collect::<Vec<_>>())? {
         found.subscriptions.push((spec_of(&subscription), recovered));
         found.assigned.push(subscription);
     }
@@ -98,7 +98,7 @@ pub(crate) fn recover(
 }
 
 /// A product that this node does not follow, as `status` shows it.
-pub(crate) fn faulty(spec: &SubscriptionSpec, reason: String, config: &NodeConfig) -> SubscriptionView {
+pub(crate) fn faulty_view(spec: &SubscriptionSpec, reason: String, config: &NodeConfig) -> SubscriptionView {
     SubscriptionView {
         product: spec.product.clone(),
         channel: spec.channel.clone(),

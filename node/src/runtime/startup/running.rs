@@ -69,7 +69,7 @@ impl RunningNode {
     }
 
     /// Sets the source of passphrases for publishers' keys. Only the first call counts.
-    pub(crate) fn unlock_keys(&self, unlock: Arc<dyn PassphraseProvider>) {
+    pub(crate) fn set_passphrases(&self, unlock: Arc<dyn PassphraseProvider>) {
         let _ = self.event_loop.unlock.set(unlock);
     }
 

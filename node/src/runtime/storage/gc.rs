@@ -102,7 +102,7 @@ impl CallHandler {
         let sizes = artifacts.iter().filter(|artifact| artifact.goes).map(|artifact| artifact.size_bytes);
         let from_cache: u64 = sizes.sum();
         let from_trees: u64 = found.rows.iter().filter(|tree| tree.goes).map(|tree| tree.size_bytes).sum();
-        let disk = blocking(move || usage::measure(&data_dir, &directories)).await;
+        let disk = blocking(move || usage::disk_usage(&data_dir, &directories)).await;
         Ok(ApiResponse::Gc(GcView {
             schema: Schema,
             dry_run,
@@ -162,7 +162,7 @@ pub(crate) fn run_job(job: GcJob, install_dir: &InstallDir, keep_releases: u32, 
         Err(error) => found.warnings.push(error.to_string()),
     }
     if !job.dry_run && found.warnings.is_empty() {
-        let error = install_dir.collect_garbage(&directory.keep_all(install_dir), keep_releases).err();
+        let error = install_dir.collect_garbage(&directory.trees_to_keep(install_dir), keep_releases).err();
         found.warnings.extend(error.map(|error| error.to_string()));
         *lock(gc_error) = found.warnings.first().cloned();
         let is_there = |row: &GcTree| row.directory.join(&row.place).join(&row.name).exists();
@@ -191,7 +191,7 @@ impl GcDirectory {
         };
         let mut rows = Vec::new();
         for ReleaseTree { name, retained: stays } in
-            install_dir.plan_retention(&self.keep_all(install_dir), keep_releases)?
+            install_dir.plan_retention(&self.trees_to_keep(install_dir), keep_releases)?
         {
             let pid = if let Some(RetainReason::Running(pid)) = stays { Some(pid) } else { None };
             rows.push(row("releases", name, stays.is_none(), reason(stays.as_ref()), pid));
@@ -208,7 +208,7 @@ impl GcDirectory {
     }
 
     /// Names of all trees to keep. They include the target's tree, which may exist before anything points at it.
-    fn keep_all(&self, directory: &InstallDir) -> Vec<String> {
+    fn trees_to_keep(&self, directory: &InstallDir) -> Vec<String> {
         let target = self.target.as_ref().map(|artifact| format!("-{}", artifact.short()));
         let names = directory.release_names().unwrap_or_default().into_iter();
         let target = names.filter(|name| target.as_ref().is_some_and(|hash| name.contains(hash)));

@@ -37,7 +37,7 @@ impl Runtime {
         self.read_then(
             move |_| {
                 let began = Instant::now();
-                (measure(&data_dir, &directories), began.elapsed())
+                (disk_usage(&data_dir, &directories), began.elapsed())
             },
             |runtime, (view, took)| {
                 let due = runtime.started.elapsed().saturating_add((took * INTERVAL_FACTOR).max(MIN_SCAN_INTERVAL));
@@ -50,7 +50,7 @@ impl Runtime {
 
 /// Measures the files of a node and those in its install directories. Shared data belongs to the programs, and is not
 /// counted.
-pub(crate) fn measure(data_dir: &Path, directories: &[PathBuf]) -> DiskView {
+pub(crate) fn disk_usage(data_dir: &Path, directories: &[PathBuf]) -> DiskView {
     let in_all = |name: &str| -> u64 { directories.iter().map(|at| InstallDir::new(at).disk_usage(name)).sum() };
     let [all, artifacts] = ["", "artifacts"].map(|name| bytes_below(&data_dir.join(name)));
     DiskView {
@@ -88,7 +88,7 @@ mod tests {
             fs::write(path, vec![0_u8; bytes]).expect("writable");
         }
         fs::hard_link(app.join("releases/1/file"), app.join("releases/1/name")).expect("another name");
-        let found = measure(&data_dir, &[app]);
+        let found = disk_usage(&data_dir, &[app]);
         let expected = DiskView {
             artifacts_bytes: 1 + 16,
             releases_bytes: 2,

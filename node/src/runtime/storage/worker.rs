@@ -151,7 +151,7 @@ impl DiskWorker {
             StoreEffect::Check { artifact, have, hash } => {
                 let (artifact, done) = (self.storage.store.get(&artifact), self.done.clone());
                 let Some(artifact) = artifact else { return };
-                drop(spawn_blocking(move || check(&artifact, have, hash, &done)));
+                drop(spawn_blocking(move || report_lost_pieces(&artifact, have, hash, &done)));
             }
             StoreEffect::Patch { step, tree } => {
                 let (store, done) = (self.storage.store.clone(), self.done.clone());
@@ -202,7 +202,7 @@ impl DiskWorker {
                 let have_joined = kept.iter().any(|(_, node)| is_new(node));
                 self.write(move |state| state.put_nodes(&kept, &forgotten));
                 if let Some(lease) = self.lease.as_ref().filter(|_| have_joined) {
-                    lease.machine_has_joined();
+                    lease.on_machine_joined();
                 }
             }
         }
@@ -285,7 +285,7 @@ impl DiskWorker {
 
 /// Reports which pieces of an artifact are lost. Hashing them all takes a while, so the pieces that are known to be lost
 /// are reported before it.
-fn check(artifact: &ArtifactHandle, mut have: Bitmap, hash: bool, done: &mpsc::Sender<Input>) {
+fn report_lost_pieces(artifact: &ArtifactHandle, mut have: Bitmap, hash: bool, done: &mpsc::Sender<Input>) {
     let mut report = || {
         // Another check is under way and reports.
         let Some(here) = artifact.have_if_idle() else { return };

@@ -28,7 +28,7 @@ pub(crate) fn limits(engine: &Engine) -> LimitsView {
 }
 
 /// The bytes of an artifact that did not have to be downloaded.
-fn reused(engine: &Engine, transfer: &Transfer) -> u64 {
+fn reused_bytes(engine: &Engine, transfer: &Transfer) -> u64 {
     if let Some(step) = engine.patched_by(&transfer.artifact) {
         return step.to.length.saturating_sub(step.patch.length);
     }
@@ -49,7 +49,7 @@ pub(crate) fn totals(engine: &Engine, counters: &SwarmCounters, http: &UploadThr
         bytes_from_seed: totals.from_seed,
         bytes_from_peers: totals.from_peers,
         bytes_from_web_seeds: totals.from_web_seeds,
-        bytes_reused: engine.fetch().views().iter().map(|transfer| reused(engine, transfer)).sum(),
+        bytes_reused: engine.fetch().views().iter().map(|transfer| reused_bytes(engine, transfer)).sum(),
         bytes_unsolicited: counters.unsolicited_in_bytes(),
         bytes_out_first: totals.sent_first,
         bytes_control_in: control_in,
@@ -89,7 +89,7 @@ fn artifact(engine: &Engine, transfer: &Transfer, http: &UploadThrottle) -> Arti
         bytes_from_seed: counts.from_seed,
         bytes_from_peers: counts.from_peers,
         bytes_from_web_seeds: counts.from_web_seeds,
-        bytes_reused: reused(engine, transfer),
+        bytes_reused: reused_bytes(engine, transfer),
         bytes_duplicate: counts.duplicate,
         bytes_rejected: counts.rejected,
         bytes_sent_http: http.sent_of(&transfer.artifact),

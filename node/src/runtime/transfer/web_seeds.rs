@@ -97,14 +97,14 @@ impl Runtime {
     }
 
     /// Whether a web seed serves releases unencrypted.
-    fn has_plain(&self, seed: &PeerId) -> bool {
+    fn serves_plaintext(&self, seed: &PeerId) -> bool {
         self.http_backend.admits_guests() || self.web_seeds.is_directory(seed)
     }
 
     fn wanted(&self, seed: &PeerId, handle: u32, artifact: Digest, block: BlockRange) -> Option<WebBlockRequest> {
         let download = self.engine.catalog()?.download(&artifact)?;
         let (length, path) = (download.length, path_of(&download));
-        if self.has_plain(seed) {
+        if self.serves_plaintext(seed) {
             return Some(WebBlockRequest { handle, artifact, length, path, first_piece: None, block });
         }
         let stored = self.storage.store.get(&artifact)?;
@@ -120,7 +120,7 @@ impl Runtime {
             Some(WebFileRequest::Head { root_version: self.engine.root_version(), timestamp_version })
         } else {
             let max_bytes = request.max_response_bytes();
-            let is_encrypted = matches!(request.file, MetaFile::Manifest { .. }) && !self.has_plain(&seed);
+            let is_encrypted = matches!(request.file, MetaFile::Manifest { .. }) && !self.serves_plaintext(&seed);
             let path =
                 path_of_file(&request.file, view).map(|path| if is_encrypted { encrypted_path(&path) } else { path });
             path.map(|path| WebFileRequest::Path { path, max_bytes })

@@ -52,7 +52,7 @@ impl RecentlyVerified {
         let Some(left) = left else { return Self::new(Bitmap::empty(have.count()), now) };
         let mut verified = Self { pieces: have.clone(), until: now + left, stamp: None };
         if have.is_full() {
-            verified.complete(&data);
+            verified.on_complete(&data);
         }
         verified
     }
@@ -62,7 +62,7 @@ impl RecentlyVerified {
     }
 
     /// Records the stamp of the data file, to which the store will write no more.
-    pub(super) fn complete(&mut self, data: &Path) {
+    pub(super) fn on_complete(&mut self, data: &Path) {
         self.stamp = fs::metadata(data).and_then(|metadata| stamp(&metadata)).ok();
     }
 

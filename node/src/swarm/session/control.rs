@@ -141,7 +141,7 @@ pub(super) async fn send(
 ) -> CloseReason {
     let mut batch = Vec::new();
     loop {
-        match timeout(KEEP_ALIVE_INTERVAL, handle.outbox.batch(&mut batch)).await {
+        match timeout(KEEP_ALIVE_INTERVAL, handle.outbox.next_batch(&mut batch)).await {
             Ok(true) => {}
             Ok(false) => {
                 let _ = unless_stalled(stream.close()).await;

@@ -42,7 +42,7 @@ pub(super) async fn run(
             Ok(header) => header,
             Err(error) => return error.to_string(),
         };
-        let arrival = lock(&handle.requests).arrived(header.handle, header.block);
+        let arrival = lock(&handle.requests).on_arrival(header.handle, header.block);
         let received = match arrival {
             BlockArrival::Expected(artifact) => {
                 let mut buffer = quota.acquire(header.block.length as usize).await;

@@ -75,14 +75,14 @@ impl ControlOutbox {
         Ok(())
     }
 
-    /// Closes the queue. [`Self::batch`] ends once the queue is drained.
+    /// Closes the queue. [`Self::next_batch`] ends once the queue is drained.
     pub(super) fn close(&self) {
         lock(&self.queue).closed = true;
         self.changed.notify_one();
     }
 
     /// Waits for frames and moves some into `batch`, which it clears first; false at the end.
-    pub(super) async fn batch(&self, batch: &mut Vec<u8>) -> bool {
+    pub(super) async fn next_batch(&self, batch: &mut Vec<u8>) -> bool {
         batch.clear();
         loop {
             let changed = self.changed.notified();
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(pushed, MAX_BYTES / 1024);
         outbox.close();
         let (mut all, mut batch) = (Vec::new(), Vec::new());
-        while outbox.batch(&mut batch).await {
+        while outbox.next_batch(&mut batch).await {
             assert!(batch.len() <= BATCH_BYTES + 1024);
             all.extend_from_slice(&batch);
         }

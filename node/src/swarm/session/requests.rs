@@ -48,7 +48,7 @@ impl BlockRequests {
         }
     }
 
-    pub(super) fn arrived(&mut self, handle: u32, block: BlockRange) -> BlockArrival {
+    pub(super) fn on_arrival(&mut self, handle: u32, block: BlockRange) -> BlockArrival {
         if let Some(artifact) = self.requests.remove(&(handle, block)) {
             return BlockArrival::Expected(artifact);
         }
@@ -74,9 +74,9 @@ mod tests {
     fn a_block_is_accepted_once() {
         let mut wanted = BlockRequests::default();
         assert_eq!(wanted.insert(1, block(0), ARTIFACT), Ok(()));
-        assert_eq!(wanted.arrived(2, block(0)), BlockArrival::Unsolicited);
-        assert_eq!(wanted.arrived(1, block(0)), BlockArrival::Expected(ARTIFACT));
-        assert_eq!(wanted.arrived(1, block(0)), BlockArrival::Unsolicited);
+        assert_eq!(wanted.on_arrival(2, block(0)), BlockArrival::Unsolicited);
+        assert_eq!(wanted.on_arrival(1, block(0)), BlockArrival::Expected(ARTIFACT));
+        assert_eq!(wanted.on_arrival(1, block(0)), BlockArrival::Unsolicited);
     }
 
     #[test]
@@ -85,9 +85,9 @@ mod tests {
         assert_eq!(wanted.insert(1, block(0), ARTIFACT), Ok(()));
         wanted.cancel(1, block(0));
         wanted.cancel(1, block(1));
-        assert_eq!(wanted.arrived(1, block(0)), BlockArrival::Late(ARTIFACT));
-        assert_eq!(wanted.arrived(1, block(0)), BlockArrival::Unsolicited);
-        assert_eq!(wanted.arrived(1, block(1)), BlockArrival::Unsolicited);
+        assert_eq!(wanted.on_arrival(1, block(0)), BlockArrival::Late(ARTIFACT));
+        assert_eq!(wanted.on_arrival(1, block(0)), BlockArrival::Unsolicited);
+        assert_eq!(wanted.on_arrival(1, block(1)), BlockArrival::Unsolicited);
     }
 
     #[test]

@@ -96,7 +96,7 @@ async fn read_next(
     loop {
         let length = match rest {
             Some(rest) => rest.length,
-            None => queued(handle).await,
+            None => wait_for_block(handle).await,
         };
         // Blocks stay in the queue, where they can be dropped, until there is a buffer for them.
         let buffer = quota.acquire((length as usize).min(PART_BYTES)).await;
@@ -117,7 +117,7 @@ async fn read_next(
 }
 
 /// Waits until a block is queued. Returns its length.
-async fn queued(handle: &SessionHandle) -> u32 {
+async fn wait_for_block(handle: &SessionHandle) -> u32 {
     loop {
         let changed = handle.uploads_changed.notified();
         if let Some(first) = lock(&handle.uploads).front() {

@@ -23,7 +23,7 @@ impl PositionIndex {
         // As many hashes as there are bytes.
         let hash_bits = (usize::BITS - old.len().leading_zeros()).clamp(8, 25);
         let hashes = || old.windows(8).map(|bytes| hash(bytes, hash_bits));
-        let mut starts = super::suffixes::starts(hashes(), 1 << hash_bits);
+        let mut starts = super::suffixes::bucket_starts(hashes(), 1 << hash_bits);
         let mut sorted = vec![0; old.len().saturating_sub(7)];
         for (hash, at) in hashes().zip(0..) {
             sorted[starts[hash] as usize] = at;

@@ -58,7 +58,7 @@ pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 }
 
 /// Counts how often each key occurs, and returns where each would begin in a sorted list.
-pub(super) fn starts(keys: impl Iterator<Item = usize>, count: usize) -> Vec<u32> {
+pub(super) fn bucket_starts(keys: impl Iterator<Item = usize>, count: usize) -> Vec<u32> {
     let mut starts = vec![0u32; count + 1];
     for key in keys {
         starts[key + 1] += 1;
@@ -87,7 +87,7 @@ impl<'a> SuffixArray<'a> {
         };
         // As many prefixes as there are bytes, up to what fits into the processor's cache.
         let prefix_bits = (usize::BITS - old.len().leading_zeros()).clamp(8, 20);
-        let starts = starts((0..old.len()).map(|at| prefix(old, at, prefix_bits)), 1 << prefix_bits);
+        let starts = bucket_starts((0..old.len()).map(|at| prefix(old, at, prefix_bits)), 1 << prefix_bits);
         Self { old, sorted, starts, prefix_bits, positions, runs }
     }
 

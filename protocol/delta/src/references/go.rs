@@ -34,12 +34,12 @@ impl FunctionTable {
     }
 
     /// Number of tables in a description. Real programs have a few.
-    fn tables(description: u32, old: &mut OldReader) -> u32 {
+    fn table_count(description: u32, old: &mut OldReader) -> u32 {
         old.word(description.wrapping_add(28)).min(64)
     }
 
     /// The last function whose description begins at or before a position.
-    fn at(self, position: u32, old: &mut OldReader) -> u32 {
+    fn function_at(self, position: u32, old: &mut OldReader) -> u32 {
         let (mut first, mut end) = (0, self.count);
         while end - first > 1 {
             let middle = first + (end - first) / 2;
@@ -60,16 +60,16 @@ pub(super) fn find(chunk: &SearchChunk<'_>, old: &mut OldReader, found: &mut Vec
         return;
     }
     let mut at = chunk.aligned(4);
-    let mut function = functions.at(chunk.position + at as u32, old);
+    let mut function = functions.function_at(chunk.position + at as u32, old);
     let mut start = functions.description(function, old);
     let mut next = functions.description_after(function, old);
-    let mut tables = FunctionTable::tables(start, old);
+    let mut tables = FunctionTable::table_count(start, old);
     while at < chunk.begin_before && at + 4 <= chunk.end_by {
         let position = chunk.position + at as u32;
         if let Some(reached) = next.filter(|&next| next <= position) {
             (function, start) = (function + 1, reached);
             next = functions.description_after(function, old);
-            tables = FunctionTable::tables(start, old);
+            tables = FunctionTable::table_count(start, old);
         }
         if start <= position {
             let word = chunk.near.word(at);

@@ -22,7 +22,7 @@ pub(crate) fn expects_reference(before: u8, byte: u8) -> bool {
 const GROUP_BYTES: usize = 32;
 
 /// One bit for each position from `start` on, set if a reference is expected there.
-fn expected(near: NearBytes<'_>, start: usize) -> u32 {
+fn reference_mask(near: NearBytes<'_>, start: usize) -> u32 {
     let mut expected = [0; GROUP_BYTES];
     let bytes = near.before(start, 2, GROUP_BYTES + 1);
     for ((before, byte), expected) in bytes.iter().zip(&bytes[1..]).zip(&mut expected) {
@@ -39,7 +39,7 @@ pub(super) fn find(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>) {
     // References do not overlap: the next one begins here or later.
     let mut next = 0;
     for start in (0..chunk.begin_before).step_by(GROUP_BYTES) {
-        let mut expected = expected(chunk.near, start);
+        let mut expected = reference_mask(chunk.near, start);
         while expected != 0 {
             let at = start + expected.trailing_zeros() as usize;
             expected &= expected - 1;

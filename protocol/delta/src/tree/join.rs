@@ -16,7 +16,7 @@ pub(super) struct FileExtent {
 
 impl FileExtent {
     /// The length including the padding after the extent.
-    pub(super) fn padded(&self) -> u64 {
+    pub(super) fn padded_length(&self) -> u64 {
         self.length.saturating_add(ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT
     }
 }
@@ -35,7 +35,7 @@ impl<'a> JoinedReader<'a> {
     pub(super) fn new(tree: SourceTree<'a>, extents: Vec<FileExtent>) -> Self {
         let mut end = 0u64;
         let extents = extents.into_iter().map(|extent| {
-            end = end.saturating_add(extent.padded());
+            end = end.saturating_add(extent.padded_length());
             (end, extent)
         });
         Self { tree, extents: extents.collect(), position: 0, open: None }
@@ -50,7 +50,7 @@ impl<'a> JoinedReader<'a> {
         let mut bytes = Vec::with_capacity(self.length() as usize);
         self.read_to_end(&mut bytes)?;
         let starts =
-            self.extents.iter().map(|(end, extent)| ((end - extent.padded()) as usize, extent.length as usize));
+            self.extents.iter().map(|(end, extent)| ((end - extent.padded_length()) as usize, extent.length as usize));
         Ok(JoinedFiles { starts: starts.collect(), bytes })
     }
 }
@@ -59,7 +59,7 @@ impl Read for JoinedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let at = self.extents.partition_point(|(end, _)| *end <= self.position);
         let Some(&(end, extent)) = self.extents.get(at) else { return Ok(0) };
-        let in_extent = self.position - (end - extent.padded());
+        let in_extent = self.position - (end - extent.padded_length());
         let in_file = extent.length.saturating_sub(in_extent);
         let count = if in_file == 0 {
             let count = (end - self.position).min(buffer.len() as u64) as usize;

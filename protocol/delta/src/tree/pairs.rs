@@ -57,7 +57,7 @@ impl<'a> SimilarFiles<'a> {
 }
 
 /// Distributes the `changed` files of the new tree over images. `gone`: old files whose content is not in the new tree.
-pub(super) fn images(old: &[TreeEntry], new: &[TreeEntry], changed: &[usize], gone: &[usize]) -> Vec<ImagePlan> {
+pub(super) fn plan_images(old: &[TreeEntry], new: &[TreeEntry], changed: &[usize], gone: &[usize]) -> Vec<ImagePlan> {
     let similar = SimilarFiles::new(old, gone);
     let groups = groups(new, changed);
     let images = groups.into_iter().map(|group| {
@@ -70,8 +70,8 @@ pub(super) fn images(old: &[TreeEntry], new: &[TreeEntry], changed: &[usize], go
             // If the file is too large, take the part around the same offset.
             let start = if whole > capacity { start.min(whole - capacity) } else { 0 };
             let extent = FileExtent { file, start, length: (whole - start).min(capacity) };
-            if extent.length > 0 && extent.padded() <= capacity && chosen.insert(file) {
-                capacity -= extent.padded();
+            if extent.length > 0 && extent.padded_length() <= capacity && chosen.insert(file) {
+                capacity -= extent.padded_length();
                 old_extents.push(extent);
             }
         }
@@ -90,11 +90,11 @@ fn groups(new: &[TreeEntry], changed: &[usize]) -> Vec<Vec<FileExtent>> {
         let whole = length(&new[file]);
         for start in (0..whole).step_by(MAX_NEW_IMAGE_BYTES) {
             let extent = FileExtent { file, start, length: (whole - start).min(max) };
-            if extent.padded() > capacity || groups.is_empty() {
+            if extent.padded_length() > capacity || groups.is_empty() {
                 groups.push(Vec::new());
                 capacity = max;
             }
-            capacity -= extent.padded();
+            capacity -= extent.padded_length();
             groups.last_mut().expect("one was added").push(extent);
         }
     }
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_very_large_file_is_cut_and_compared_with_the_same_offset() {
         let (old, new) = (files(&[("a", 1 << 30)]), files(&[("a", 1 << 30)]));
-        let images = images(&old, &new, &[0], &[0]);
+        let images = plan_images(&old, &new, &[0], &[0]);
         assert_eq!(images.iter().map(|image| image.new[0].length).sum::<u64>(), 1 << 30);
         assert!(images.iter().all(|image| image.old[0].length == MAX_OLD_IMAGE_BYTES as u64));
         assert_eq!(images[1].old[0].start, MAX_NEW_IMAGE_BYTES as u64);

@@ -34,7 +34,7 @@ impl<'a> SplitWriter<'a> {
             self.new.entry(entry, same_as)?;
             if same_as.is_none() && length > 0 {
                 self.file_left = length;
-                self.zeros_left = FileExtent { file: 0, start: 0, length }.padded() - length;
+                self.zeros_left = FileExtent { file: 0, start: 0, length }.padded_length() - length;
                 return Ok(true);
             }
         }

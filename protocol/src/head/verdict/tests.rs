@@ -289,7 +289,7 @@ fn two_published_files_of_one_role_and_version_are_evidence() {
     repository.bump_snapshot();
     let found = evidence(&head(&repository), &trusted);
     assert_eq!(found.role, role("snapshot"));
-    assert!(found.fits() && found.verify(&trusted).is_ok());
+    assert!(found.fits_size_limit() && found.verify(&trusted).is_ok());
     assert_eq!(Evidence::decode(&found.encode()), Ok(found.clone()));
     // Rotating the key voids the evidence: nothing else has to be replaced.
     repository.root = repository.root.clone().with_role(TopRole::Timestamp, 1, &[public(77)]);

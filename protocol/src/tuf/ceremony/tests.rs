@@ -246,25 +246,25 @@ fn a_draft_outlives_changes_that_do_not_concern_it() {
     let mut root = renewal(&trusted, root_edit(|root| root));
     root.sign(&[&key(1), &key(2)]).expect("signed");
     renewed.update_root(&root.finish().expect("whole").root.expect("a root").1).expect("the successor");
-    assert_eq!(targets.outdated(&renewed), None);
+    assert_eq!(targets.outdated_role(&renewed), None);
     let mut rotated = trusted.clone();
     let mut root = renewal(&trusted, root_edit(|root| root.with_role(TopRole::Targets, 1, &publics(&[TARGETS, 40]))));
     root.sign(&[&key(1), &key(2)]).expect("signed");
     rotated.update_root(&root.finish().expect("whole").root.expect("a root").1).expect("the successor");
-    assert_eq!(targets.outdated(&rotated), Some(RoleName::targets()), "others may sign it now");
+    assert_eq!(targets.outdated_role(&rotated), Some(RoleName::targets()), "others may sign it now");
 }
 
 #[test]
 fn a_ceremony_names_its_repository() {
     let (_, trusted) = repository();
     assert_eq!(new_timestamp_key().repository(), trusted.repository());
-    assert_eq!(new_timestamp_key().outdated(&trusted), None);
+    assert_eq!(new_timestamp_key().outdated_role(&trusted), None);
     assert!(!new_timestamp_key().is_applied(&trusted));
     let (mut later, mut draft) = (trusted.clone(), new_timestamp_key());
     draft.sign(&[&key(1), &key(2)]).expect("signed");
     later.update_root(&draft.finish().expect("whole").root.expect("a root").1).expect("the successor");
     assert!(draft.is_applied(&later));
-    assert_eq!(draft.outdated(&later), Some(RoleName::root()));
+    assert_eq!(draft.outdated_role(&later), Some(RoleName::root()));
 }
 
 /// Roots are embedded as they were published, and their publisher may have written signatures in capitals.

@@ -117,7 +117,7 @@ impl SwarmModel {
             self.simulator.send(node, from, ControlMessage::Busy { handle, block, retry_after_ms: 60_000 });
         } else if self.simulator.has_session(node, from) && manners != HostBehaviour::Silent {
             let (peer, now_ms) = (self.nodes[from].id.clone(), self.now_ms());
-            let outcome = self.nodes[node].fetch.control(&peer, message, now_ms);
+            let outcome = self.nodes[node].fetch.on_control(&peer, message, now_ms);
             self.apply(node, outcome);
         }
     }

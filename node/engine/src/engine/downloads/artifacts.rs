@@ -58,7 +58,7 @@ impl Engine {
     /// Handles the result of an artifact check, in which the store may have lost pieces.
     pub(crate) fn artifact_checked(&mut self, artifact: &Digest, lost: &[u32], now: Now) {
         let was_complete = self.fetch.is_complete(artifact);
-        let Some(outcome) = self.fetch.lose(artifact, lost) else { return };
+        let Some(outcome) = self.fetch.mark_lost(artifact, lost) else { return };
         self.apply_outcome(outcome, now);
         if was_complete {
             self.mark_damaged(artifact);
@@ -69,13 +69,13 @@ impl Engine {
 
     pub(crate) fn artifact_opened(&mut self, manifest: &Arc<Manifest>, result: Result<Bitmap, String>, now: Now) {
         let artifact = *manifest.artifact();
-        self.wanted.opened(&artifact);
+        self.wanted.on_opened(&artifact);
         match result {
             Ok(have) => {
                 let is_complete = have.is_full();
                 if !self.track(manifest, have) {
                     let reason = "this node holds too many artifacts; remove some and restart it";
-                    return self.artifact_refused(&artifact, reason, now);
+                    return self.on_store_refusal(&artifact, reason, now);
                 }
                 if self.wanted.get(&artifact).is_some() {
                     self.wanted.set_stage(&artifact, DownloadStage::Fetching);
@@ -90,16 +90,16 @@ impl Engine {
             Err(_) if std::mem::take(&mut self.retention.has_evicted) && self.wanted.get(&artifact).is_some() => {
                 self.open(manifest);
             }
-            Err(reason) => self.artifact_refused(&artifact, &reason, now),
+            Err(reason) => self.on_store_refusal(&artifact, &reason, now),
         }
     }
 
     /// Handles an artifact that cannot be stored now.
-    pub(crate) fn artifact_refused(&mut self, artifact: &Digest, reason: &str, now: Now) {
+    pub(crate) fn on_store_refusal(&mut self, artifact: &Digest, reason: &str, now: Now) {
         self.emit(EventKind::FetchStopped, None, format!("{}: {reason}", artifact.short()));
         self.patch_failed(artifact, reason);
         self.pushed_artifact_failed(artifact, reason, now);
-        self.wanted.refused(artifact, reason.to_owned(), now.mono_ms);
+        self.wanted.on_refused(artifact, reason.to_owned(), now.mono_ms);
     }
 
     pub(crate) fn artifact_complete(&mut self, artifact: &Digest, now: Now) {

@@ -161,7 +161,7 @@ impl Engine {
     }
 
     /// The reason why downloads are paused, if the operator's limits cause it.
-    pub(crate) fn download_pause(&self) -> Option<String> {
+    pub(crate) fn pause_reason(&self) -> Option<String> {
         let limit = &self.limits.current().download;
         let any_exempt = || self.peers.sessions().values().any(|session| self.limits.exempts(&session.address));
         (limit.bytes_per_second == Some(0) && !any_exempt()).then(|| describe("downloads are", limit))

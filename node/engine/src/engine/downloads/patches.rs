@@ -45,18 +45,18 @@ impl Engine {
 
     /// Abandons stalled patches and uses the complete ones: first to install, then to reconstruct the artifact.
     pub(crate) fn reconcile_patches(&mut self, view: &CatalogView, now: Now) {
-        self.patches.prune(|artifact| view.release_of(artifact).is_some() || self.pushes.keeps(artifact));
-        let is_idle = self.peers.ready().is_empty() || self.download_pause().is_some();
+        self.patches.prune(|artifact| view.release_of(artifact).is_some() || self.pushes.needs(artifact));
+        let is_idle = self.peers.ready().is_empty() || self.pause_reason().is_some();
         for artifact in self.patches.stalled(&self.fetch, is_idle, now.mono_ms) {
             self.patch_failed(&artifact, "no peer sends it");
         }
-        let complete: Vec<PatchStep> = self.patches.complete(&self.fetch).cloned().collect();
+        let complete: Vec<PatchStep> = self.patches.downloaded(&self.fetch).cloned().collect();
         for step in &complete {
             self.each_subscription(|subscription| subscription.patch_complete(step));
         }
         let may_apply =
             |step: &PatchStep| !self.subscriptions.iter().any(|s| s.is_patching(&step.to.artifact, now.mono_ms));
-        if let Some(step) = self.patches.next(&self.fetch, may_apply) {
+        if let Some(step) = self.patches.start_next(&self.fetch, may_apply) {
             let tree = self.subscriptions.iter().find_map(|subscription| subscription.tree_of(&step.to.artifact));
             self.push(StoreEffect::Patch { step, tree });
         }
@@ -89,7 +89,7 @@ impl Engine {
     }
 
     /// Handles the result of reconstructing an artifact from a patch.
-    pub(crate) fn patched(&mut self, artifact: &Digest, result: Result<Arc<Manifest>, StepFailure>, now: Now) {
+    pub(crate) fn on_patched(&mut self, artifact: &Digest, result: Result<Arc<Manifest>, StepFailure>, now: Now) {
         match result {
             Ok(manifest) => {
                 // The result replaces any partial download.

@@ -163,7 +163,7 @@ impl Engine {
                 (self.wanted.get(artifact).is_some() || self.requested.contains(artifact), Need::Fetched),
                 (self.retention.pins.contains_key(artifact), Need::Pinned),
                 (self.retention.fresh.contains_key(artifact), Need::Fresh),
-                (self.pushes.keeps(artifact), Need::Pushed),
+                (self.pushes.needs(artifact), Need::Pushed),
             ];
             let found = otherwise.into_iter().find_map(|(holds, need)| holds.then_some(need));
             needed.get(artifact).copied().or(found)

@@ -181,7 +181,7 @@ impl Engine {
                 self.back_off_web_seed(id, reason, now);
             }
             // A copy of a repository may hold releases without their patches.
-            Ok(_) if self.lacks_patch(file) => {}
+            Ok(_) if self.drop_missing_patch(file) => {}
             Ok(other) => {
                 let is_needed = matches!(file, MetaFile::Head | MetaFile::Manifest { .. });
                 if is_needed || self.catalog.needed_files().contains(file) {
@@ -197,7 +197,7 @@ impl Engine {
 
     /// Abandons a patch if `file`, which a web seed lacks, is its manifest, and returns whether it was. The artifact is
     /// fetched instead.
-    fn lacks_patch(&mut self, file: &MetaFile) -> bool {
+    fn drop_missing_patch(&mut self, file: &MetaFile) -> bool {
         let MetaFile::Manifest { sha256 } = file else { return false };
         let view = self.catalog.view();
         let patch = view.and_then(|view| view.patches.iter().find(|patch| patch.manifest.sha256 == *sha256)).cloned();

@@ -52,12 +52,12 @@ impl Engine {
             }
             SwarmInput::Discovered { peer, addresses, source } => match source {
                 DiscoverySource::Identify { remote } => {
-                    self.peers.identified(&peer, &addresses, &remote);
+                    self.peers.on_identify(&peer, &addresses, &remote);
                     if self.peers.is_ready(&peer) {
                         self.share_peer(&peer, now);
                     }
                 }
-                DiscoverySource::Mdns => self.peers.discovered(&peer, &addresses),
+                DiscoverySource::Mdns => self.peers.add_local_peer(&peer, &addresses),
             },
             SwarmInput::Control { peer, message } => self.on_control(&peer, message, now),
             SwarmInput::BlockArrived { peer, artifact, block, outcome } => {
@@ -91,7 +91,7 @@ impl Engine {
         let tried = tried.join(" and ");
         if let Some(refusal) = refusal {
             self.dial_error = Some(format!("a node answered at {tried}, but {refusal}"));
-            self.peers.refused(peer, refusal, now.mono_ms);
+            self.peers.on_refused(peer, refusal, now.mono_ms);
             self.dial_refused(peer, refusal);
         } else {
             self.dial_error = Some(format!("{tried} did not answer ({reason})"));
@@ -246,7 +246,7 @@ impl Engine {
             // again.
             ControlMessage::IdentityInUse { .. } if self.peers.is_seed(peer) => self.push(Effect::RenewIdentity),
             ControlMessage::Goodbye { .. } => {
-                self.peers.pruned(peer, now.mono_ms);
+                self.peers.on_pruned(peer, now.mono_ms);
                 self.push(SwarmEffect::Disconnect { peer: peer.clone() });
             }
             ControlMessage::Introduce { peer: other } => {
@@ -262,7 +262,7 @@ impl Engine {
                     // This peer has the manifest, which neighbours may have lacked when it was requested.
                     self.requests.add(manifest, Some(peer));
                 }
-                let outcome = self.fetch.control(peer, message, now.mono_ms);
+                let outcome = self.fetch.on_control(peer, message, now.mono_ms);
                 self.apply_outcome(outcome, now);
             }
         }
@@ -282,7 +282,7 @@ impl Engine {
     pub(crate) fn maintain_neighbours(&mut self, now: Now) {
         let (fetch, pushes, turns) = (&self.fetch, &self.pushes, &self.turns);
         let tie = |peer: &PeerId| match () {
-            () if pushes.incoming.has_peer(peer) || turns.has(peer) => SessionUse::Essential,
+            () if pushes.incoming.has_peer(peer) || turns.is_granted(peer) => SessionUse::Essential,
             () if fetch.has_in_flight(peer) => SessionUse::Busy,
             () => SessionUse::Idle,
         };
@@ -305,7 +305,7 @@ impl Engine {
     fn check_stalled(&mut self, now: Now) -> bool {
         let received = |artifact| self.fetch.view(artifact).map_or(0, |transfer| transfer.counts.received());
         let bytes = self.wanted.awaited().map(received).reduce(u64::saturating_add);
-        if bytes.is_none() || bytes != self.awaited_bytes || self.download_pause().is_some() {
+        if bytes.is_none() || bytes != self.awaited_bytes || self.pause_reason().is_some() {
             (self.awaited_bytes, self.progress_ms, self.seek_at_ms) =
                 (bytes, now.mono_ms, now.mono_ms + STALL_TIMEOUT_MS);
             return false;
@@ -364,7 +364,7 @@ impl Engine {
             match event {
                 FetchEvent::Complete(artifact) => self.artifact_complete(&artifact, now),
                 FetchEvent::Misbehaved { peer, what: reason } => self.record_fault(&peer, reason, now),
-                FetchEvent::Stopped { artifact, reason } => self.artifact_refused(&artifact, &reason, now),
+                FetchEvent::Stopped { artifact, reason } => self.on_store_refusal(&artifact, &reason, now),
             }
         }
     }

@@ -80,7 +80,11 @@ fn assigned(view: &CatalogView, labels: &Labels) -> BTreeMap<Product, Channel> {
 
 /// The products that `product` replaces, according to its channel. `channels` maps each product to the channel that
 /// this machine follows.
-fn instead_of(view: &CatalogView, channels: &BTreeMap<Product, Channel>, product: &Product) -> BTreeSet<Product> {
+fn replaced_products(
+    view: &CatalogView,
+    channels: &BTreeMap<Product, Channel>,
+    product: &Product,
+) -> BTreeSet<Product> {
     let followed = channels.get(product).map(|channel| (product.clone(), channel.clone()));
     let policy = followed.and_then(|followed| view.channels.get(&followed));
     policy.map(|policy| policy.instead_of.clone()).unwrap_or_default()
@@ -163,7 +167,9 @@ impl Engine {
         let (channels, mut gone) = (wanted.clone(), BTreeSet::new());
         for next in channels.keys() {
             let is_obsolete = |old: &Product| may_start(next) || !is_installed(old);
-            gone.extend(replaced(next, |name| instead_of(view, &channels, name)).into_iter().filter(is_obsolete));
+            gone.extend(
+                replaced(next, |name| replaced_products(view, &channels, name)).into_iter().filter(is_obsolete),
+            );
         }
         wanted.retain(|product, _| !gone.contains(product));
     }
@@ -178,7 +184,8 @@ impl Engine {
         let mut channels = assigned(view, &self.config.settings.labels);
         channels.extend(followed().map(|one| (one.spec.product.clone(), one.spec.channel.clone())));
         let new = followed().filter(|subscription| subscription.installed.is_none()).map(|one| &one.spec.product);
-        let waits = |new: &&Product| replaced(new, |name| instead_of(view, &channels, name)).iter().any(is_present);
+        let waits =
+            |new: &&Product| replaced(new, |name| replaced_products(view, &channels, name)).iter().any(is_present);
         new.filter(waits).cloned().collect()
     }
 

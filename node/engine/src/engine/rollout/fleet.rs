@@ -76,7 +76,7 @@ impl Engine {
     }
 
     /// The reported install results of the release that a channel points to.
-    pub fn tally(&self, followed: &(Product, Channel)) -> InstallTally {
+    pub fn install_tally(&self, followed: &(Product, Channel)) -> InstallTally {
         self.fleet.counters.tally(followed)
     }
 
@@ -272,7 +272,7 @@ impl Engine {
             return;
         }
         for (key, policy) in &view.channels {
-            let tally = self.tally(key);
+            let tally = self.install_tally(key);
             let (Some(reason), Some(version)) = (halt::evaluate(policy, &tally), &policy.version) else {
                 self.fleet.pending_halts.remove(key);
                 continue;

@@ -75,7 +75,7 @@ type GroupRelease = (Label, Label, Product, Channel, Version);
 
 impl TurnState {
     /// Whether this seed has granted a turn to a machine.
-    pub(crate) fn has(&self, peer: &PeerId) -> bool {
+    pub(crate) fn is_granted(&self, peer: &PeerId) -> bool {
         self.granted.contains_key(peer)
     }
 }
@@ -241,7 +241,7 @@ impl Engine {
     /// Sends the response that waited for the change with this sequence number to reach the disk.
     pub(crate) fn turn_saved(&mut self, number: u64, now: Now) {
         let Some(peer) = self.turns.awaiting_save.remove(&number) else { return };
-        let granted = self.turns.has(&peer);
+        let granted = self.turns.is_granted(&peer);
         let reason = if granted { "" } else { "an operator ended the turn of this machine" };
         self.send_turn(&peer, granted, reason.to_owned(), now);
     }

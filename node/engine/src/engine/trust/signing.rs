@@ -47,7 +47,7 @@ impl Engine {
     }
 
     /// The first expired role that keeps this node from installing, and when it expired.
-    pub fn expired(&self, now: Now) -> Option<(RoleName, updraft_protocol::time::UtcTime)> {
+    pub fn expired_role(&self, now: Now) -> Option<(RoleName, updraft_protocol::time::UtcTime)> {
         let trusted = &self.catalog.view()?.trusted;
         let products = self.subscriptions.iter().map(|subscription| RoleName::releases(&subscription.spec.product));
         let expired = |freshness| match freshness {
@@ -132,7 +132,7 @@ impl Engine {
     }
 
     pub(crate) fn check_expiry(&mut self, now: Now) {
-        let expired = self.expired(now);
+        let expired = self.expired_role(now);
         let role = expired.as_ref().map(|(role, _)| role.clone());
         if role == self.reported.expired {
             return;

@@ -12,7 +12,7 @@ const OTHER: &str = "/ip4/203.0.113.1/tcp/4880";
 fn inbound(peers: &mut PeerManager, n: u8, address: &str, advertised: &[&str]) {
     let advertised: Vec<String> = advertised.iter().map(|address| (*address).to_owned()).collect();
     // The addresses may arrive before the session is up.
-    peers.identified(&peer(n), &advertised, address);
+    peers.on_identify(&peer(n), &advertised, address);
     peers.connected(&peer(n), address.to_owned(), false, member(), 0);
     peers.on_hello(&peer(n), Hello::default()).expect("its first hello");
 }

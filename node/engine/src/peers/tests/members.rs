@@ -9,7 +9,7 @@ fn inbound(peers: &mut PeerManager, n: u8, member: Member) {
     let address = format!("/ip4/192.0.2.{n}/tcp/1");
     peers.connected(&peer(n), address.clone(), false, member, 0);
     peers.on_hello(&peer(n), Hello::default()).expect("its first hello");
-    peers.identified(&peer(n), std::slice::from_ref(&address), &address);
+    peers.on_identify(&peer(n), std::slice::from_ref(&address), &address);
 }
 
 #[test]
@@ -78,13 +78,13 @@ fn a_node_without_a_grant_dials_only_the_peers_of_its_ticket() {
     let mut newcomer = peers();
     newcomer.set_own_role(Standing::Member, false);
     newcomer.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
-    newcomer.discovered(&peer(2), &[ADDRESS.to_owned()]);
+    newcomer.add_local_peer(&peer(2), &[ADDRESS.to_owned()]);
     assert_eq!(dials(&mut newcomer, 0), [peer(1)]);
     newcomer.set_own_role(Standing::Member, true);
     assert_eq!(dials(&mut newcomer, 0), [peer(2)]);
     let mut guest = peers();
     guest.set_own_role(Standing::Guest, false);
-    guest.discovered(&peer(2), &[ADDRESS.to_owned()]);
+    guest.add_local_peer(&peer(2), &[ADDRESS.to_owned()]);
     assert_eq!(dials(&mut guest, 0), [peer(2)]);
 }
 
@@ -97,7 +97,7 @@ fn a_seed_that_refuses_a_node_is_retried_after_a_minute_and_one_that_starts_afte
         for now_ms in (from_ms..from_ms + 130_000).step_by(1_000) {
             for peer in dials(&mut peers, now_ms) {
                 dialled_ms.push(now_ms);
-                peers.refused(&peer, refusal, now_ms);
+                peers.on_refused(&peer, refusal, now_ms);
             }
         }
         dialled_ms[1] - dialled_ms[0]
@@ -109,12 +109,12 @@ fn a_seed_that_refuses_a_node_is_retried_after_a_minute_and_one_that_starts_afte
 #[test]
 fn a_peer_that_the_ticket_does_not_name_is_forgotten_if_it_keeps_refusing_admission() {
     let mut peers = peers();
-    peers.discovered(&peer(2), &[ADDRESS.to_owned()]);
+    peers.add_local_peer(&peer(2), &[ADDRESS.to_owned()]);
     let mut dialled_ms = Vec::new();
     for now_ms in (0..6 * 3_600_000_u64).step_by(10_000) {
         if dials(&mut peers, now_ms) == [peer(2)] {
             dialled_ms.push(now_ms);
-            peers.refused(&peer(2), Refusal::Unknown, now_ms);
+            peers.on_refused(&peer(2), Refusal::Unknown, now_ms);
         }
     }
     assert!(dialled_ms.windows(2).all(|two| two[1] - two[0] >= 600_000), "{dialled_ms:?}");

@@ -114,7 +114,7 @@ fn a_forwarded_port_makes_a_machine_open_if_its_router_has_a_public_address() {
     assert_eq!(forwarded(&mut peers, other), moved);
     assert_eq!(forwarded(&mut peers, "/ip4/100.64.0.2/tcp/4880"), [(other.to_owned(), false)]);
     assert!(
-        peers.forwarded().is_some_and(|answer| answer.is_err_and(|reason| reason.contains("100.64.0.2 is private")))
+        peers.port_mapping().is_some_and(|answer| answer.is_err_and(|reason| reason.contains("100.64.0.2 is private")))
     );
     assert_eq!(peers.reachability().0, Reachability::Unknown);
 }
@@ -125,13 +125,13 @@ fn a_malicious_router_cannot_direct_peers_at_a_victim() {
     // This node is a seed, so peers trust the addresses that it advertises.
     let mut seed = peers();
     assert_eq!(forwarded(&mut seed, victim), []);
-    assert_eq!(seed.forwarded(), Some(Ok(victim)), "a first ticket has nothing else");
+    assert_eq!(seed.port_mapping(), Some(Ok(victim)), "a first ticket has nothing else");
     for (n, at) in [(1, "/ip4/10.0.0.2/tcp/4880"), (2, "/ip6/2001:db8::2/tcp/4880"), (3, outer)] {
-        assert_eq!(seed.forwarded(), Some(Ok(victim)), "peer {n} is not here yet");
+        assert_eq!(seed.port_mapping(), Some(Ok(victim)), "peer {n} is not here yet");
         seed.connected(&peer(n), format!("/ip4/192.0.2.{n}/tcp/50000"), false, member(), 0);
         assert_eq!(seen(&mut seed, n, at), []);
     }
-    assert!(seed.forwarded().is_some_and(|answer| answer.is_err()));
+    assert!(seed.port_mapping().is_some_and(|answer| answer.is_err()));
     assert_eq!(forwarded(&mut seed, outer), [(outer.to_owned(), true)], "the truth");
     seed.disconnected(&peer(3), 0);
     assert_eq!(forwarded(&mut seed, outer), [], "it is still true");

@@ -22,9 +22,9 @@ impl PieceScheduler {
         self.count_arrived(peer, block, &block_outcome, now_ms);
         let Some(transfer) = self.transfers.get_mut(&artifact) else { return outcome };
         match block_outcome {
-            BlockOutcome::Duplicate => transfer.duplicate(peer, block, now_ms),
+            BlockOutcome::Duplicate => transfer.on_duplicate(peer, block, now_ms),
             BlockOutcome::AlreadyVerified(piece) => {
-                transfer.duplicate(peer, block, now_ms);
+                transfer.on_duplicate(peer, block, now_ms);
                 // The piece was thought to be lost. If a block of it is still in flight, its verification may yet be
                 // reported.
                 if !transfer.have.get(piece) && !transfer.is_awaited(piece) {
@@ -32,7 +32,7 @@ impl PieceScheduler {
                 }
             }
             BlockOutcome::Failed(reason) => {
-                transfer.refused(peer, block, 0);
+                transfer.on_block_refused(peer, block, 0);
                 // Other blocks in flight fail for the same reason.
                 if transfer.stopped.is_none() {
                     transfer.stopped = Some(reason.clone());
@@ -73,7 +73,7 @@ impl PieceScheduler {
     fn on_stored(&mut self, peer: &PeerId, digest: Digest, block: BlockRange, now_ms: u64, outcome: &mut FetchOutcome) {
         let Some(transfer) = self.transfers.get_mut(&digest) else { return };
         let class = self.links.get(peer).map(|link| link.class).unwrap_or_default();
-        let (redundant, handle) = (transfer.stored(peer, block, class, now_ms), transfer.handle);
+        let (redundant, handle) = (transfer.on_block_stored(peer, block, class, now_ms), transfer.handle);
         outcome.effects.extend(redundant.into_iter().map(|other| SwarmEffect::Cancel { peer: other, handle, block }));
         let is_verified = transfer.manifest.piece_at(block.offset).is_some_and(|piece| transfer.have.get(piece.get()));
         if is_verified && let Some(link) = self.links.get_mut(peer) {
@@ -90,7 +90,7 @@ impl PieceScheduler {
                 link.view.bytes_useful += bytes;
             }
         }
-        transfer.verified(piece, now_ms);
+        transfer.on_verified(piece, now_ms);
         transfer.announce_piece(piece);
         if transfer.have.is_full() && !was_full {
             transfer.wanted = false;
@@ -109,7 +109,7 @@ impl PieceScheduler {
                 link.view.bytes_rejected += bytes;
             }
         }
-        for (peer, block) in transfer.rejected(piece) {
+        for (peer, block) in transfer.on_corrupt(piece) {
             outcome.effects.push(SwarmEffect::Cancel { peer, handle: transfer.handle, block });
         }
     }

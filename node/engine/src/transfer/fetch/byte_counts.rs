@@ -79,13 +79,13 @@ pub(super) struct ByteAccount {
 
 impl ByteAccount {
     /// Counts a stored block of a piece.
-    pub(super) fn stored(&mut self, piece: u32, from: &PeerId, class: PeerClass, bytes: u64) {
+    pub(super) fn on_stored(&mut self, piece: u32, from: &PeerId, class: PeerClass, bytes: u64) {
         self.counts.unproven += bytes;
         self.parts.entry(piece).or_default().push(UnprovenBlock { from: from.clone(), class, bytes });
     }
 
     /// Counts the stored blocks of a verified piece as useful.
-    pub(super) fn verified(&mut self, piece: u32) {
+    pub(super) fn on_verified(&mut self, piece: u32) {
         for UnprovenBlock { from, class, bytes } in self.parts.remove(&piece).unwrap_or_default() {
             self.counts.unproven -= bytes;
             if class.is_web_seed {
@@ -107,7 +107,7 @@ impl ByteAccount {
     }
 
     /// Counts the stored blocks of a corrupt piece as rejected.
-    pub(super) fn rejected(&mut self, piece: u32) {
+    pub(super) fn on_rejected(&mut self, piece: u32) {
         let bytes: u64 = self.parts.remove(&piece).unwrap_or_default().iter().map(|part| part.bytes).sum();
         self.counts.unproven -= bytes;
         self.counts.rejected += bytes;
@@ -128,16 +128,16 @@ mod tests {
     #[test]
     fn a_block_is_useful_or_rejected_and_never_both() {
         let mut account = ByteAccount::default();
-        account.stored(3, &peer(1), SEED, 100);
-        account.stored(3, &peer(2), PEER, 10);
-        account.stored(4, &peer(2), PEER, 1);
+        account.on_stored(3, &peer(1), SEED, 100);
+        account.on_stored(3, &peer(2), PEER, 10);
+        account.on_stored(4, &peer(2), PEER, 1);
         assert_eq!(account.counts, ByteCounts { unproven: 111, ..ByteCounts::default() });
-        account.rejected(3);
+        account.on_rejected(3);
         assert_eq!(account.counts, ByteCounts { unproven: 1, rejected: 110, ..ByteCounts::default() });
         assert!(account.sources.is_empty(), "nobody sent anything useful yet");
-        account.stored(3, &peer(1), SEED, 110);
-        account.verified(3);
-        account.verified(4);
+        account.on_stored(3, &peer(1), SEED, 110);
+        account.on_verified(3);
+        account.on_verified(4);
         let counts = ByteCounts { from_seed: 110, from_peers: 1, rejected: 110, ..ByteCounts::default() };
         assert_eq!(account.counts, counts);
         assert_eq!(account.sources, BTreeMap::from([(peer(1), 110), (peer(2), 1)]));
@@ -147,9 +147,9 @@ mod tests {
     fn senders_that_are_told_apart_are_bounded_and_their_bytes_are_not() {
         let mut account = ByteAccount::default();
         for n in 0..1_000_u16 {
-            account.stored(3, &PeerId::from_bytes(&n.to_be_bytes()).expect("in bounds"), PEER, 1);
+            account.on_stored(3, &PeerId::from_bytes(&n.to_be_bytes()).expect("in bounds"), PEER, 1);
         }
-        account.verified(3);
+        account.on_verified(3);
         assert_eq!((account.sources.len(), account.counts.from_peers), (Tuning::MAX_REMEMBERED, 1_000));
     }
 }

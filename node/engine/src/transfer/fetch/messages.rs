@@ -13,7 +13,7 @@ use crate::io::SwarmEffect;
 
 impl PieceScheduler {
     /// Handles a transfer message from a neighbour.
-    pub fn control(&mut self, peer: &PeerId, message: ControlMessage, now_ms: u64) -> FetchOutcome {
+    pub fn on_control(&mut self, peer: &PeerId, message: ControlMessage, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         if !self.links.contains_key(peer) {
             return outcome;
@@ -98,7 +98,7 @@ impl PieceScheduler {
         let min_ms = if is_suspect { Tuning::BACKOFF_MS } else { 0 };
         let backoff_ms = u64::from(retry_after_ms).clamp(min_ms, Tuning::MAX_TIMEOUT_MS);
         // As in `on_forget`: the shell must stop expecting the refused block.
-        if transfer.refused(peer, block, now_ms + backoff_ms) {
+        if transfer.on_block_refused(peer, block, now_ms + backoff_ms) {
             let (peer, handle) = (peer.clone(), transfer.handle);
             outcome.effects.push(SwarmEffect::Cancel { peer, handle, block });
         }
@@ -129,14 +129,14 @@ impl PieceScheduler {
             outcome.effects.push(announcement(peer, link, transfer));
         }
         if first {
-            self.inherit_reach(peer, &artifact);
+            self.inherit_isolation(peer, &artifact);
         }
         self.reveal(&artifact, now_ms, outcome);
     }
 
     /// Carries over a neighbour's reach from its last download. If it seemed to reach only this node, others do not
     /// wait for it in this one.
-    fn inherit_reach(&mut self, peer: &PeerId, artifact: &Digest) {
+    fn inherit_isolation(&mut self, peer: &PeerId, artifact: &Digest) {
         let seedings = self.transfers.values().filter_map(|transfer| transfer.super_seeding.as_ref());
         let last = seedings.filter_map(|super_seeding| super_seeding.reach_of(peer)).max();
         let transfer = self.transfers.get_mut(artifact).filter(|_| last.is_some_and(|(_, only_here)| only_here));

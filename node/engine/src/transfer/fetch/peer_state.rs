@@ -136,7 +136,7 @@ impl PeerState {
 
     /// Ends the request for `block` through no fault of the neighbour. Returns false if there was none.
     pub(super) fn request_ended(&mut self, block: BlockRange) -> bool {
-        let was_open = self.refused(block);
+        let was_open = self.on_block_refused(block);
         if self.outstanding.is_empty() {
             self.awaited_since_ms = None;
         }
@@ -144,7 +144,7 @@ impl PeerState {
     }
 
     /// Ends the request for `block`, which the neighbour should have sent. Returns false if there was none.
-    pub(super) fn refused(&mut self, block: BlockRange) -> bool {
+    pub(super) fn on_block_refused(&mut self, block: BlockRange) -> bool {
         let was_open = self.outstanding.remove(&block).is_some();
         if was_open {
             self.outstanding_bytes -= u64::from(block.length);
@@ -153,7 +153,7 @@ impl PeerState {
     }
 
     /// Records a received block. Call this before [`PeerState::request_ended`].
-    pub(super) fn arrived(&mut self, block: BlockRange, now_ms: u64) {
+    pub(super) fn on_block(&mut self, block: BlockRange, now_ms: u64) {
         if let Some(requested_ms) = self.outstanding.get(&block) {
             let response_ms = now_ms.saturating_sub(*requested_ms);
             self.delay_ms = Some(self.delay_ms.map_or(response_ms, |min_ms| min_ms.min(response_ms)));

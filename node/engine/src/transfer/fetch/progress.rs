@@ -76,7 +76,7 @@ impl PieceProgress {
         self.contributors.is_empty() && self.leaves.iter().all(|leaf| *leaf == MISSING)
     }
 
-    pub(super) fn stored(&self) -> usize {
+    pub(super) fn stored_leaves(&self) -> usize {
         self.leaves.iter().filter(|leaf| **leaf == LeafProgress::Stored).count()
     }
 

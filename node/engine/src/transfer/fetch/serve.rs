@@ -15,7 +15,7 @@ impl PieceScheduler {
     pub fn block_sent(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         if let Some(transfer) = self.transfers.get_mut(&artifact) {
-            transfer.sent(peer, block, now_ms);
+            transfer.on_block_sent(peer, block, now_ms);
         }
         if let Some(link) = self.links.get_mut(peer) {
             link.view.bytes_out += u64::from(block.length);
@@ -111,7 +111,7 @@ impl PieceScheduler {
         let Some(transfer) = transfer else { return };
         let mut retry_after_ms = 0;
         if let Some(piece) = piece {
-            if transfer.grants(peer, piece, block, uplink) {
+            if transfer.accept_request(peer, piece, block, uplink) {
                 if self.uploads.push(peer, BlockUpload { handle, artifact, block }) {
                     return;
                 }

@@ -147,7 +147,7 @@ impl SiteFetches {
     }
 
     /// Whether all intents were sent.
-    pub(super) fn is_sent(&self) -> bool {
+    pub(super) fn is_queue_empty(&self) -> bool {
         self.unsent.is_empty()
     }
 

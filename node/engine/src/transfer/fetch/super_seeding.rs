@@ -24,7 +24,7 @@ use updraft_protocol::manifest::{Manifest, PieceIndex};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
-use self::first_copy::FirstCopy;
+use self::first_copy::InitialSeeding;
 use self::pace::SwarmPace;
 use self::recipient::{PeerReach, RevealedPiece, SeedRecipient, SendKind, UnconfirmedPiece};
 use super::availability::PieceAvailability;
@@ -54,7 +54,7 @@ pub(super) struct SuperSeeding {
     /// Bytes of granted repeats that are still to be sent.
     due_repeats: u64,
     sequence: u64,
-    first_copy: FirstCopy,
+    initial: InitialSeeding,
 }
 
 /// The rate and budget of this node's uplink, and the current time.
@@ -90,7 +90,7 @@ impl SuperSeeding {
             is_exhausted: false,
             due_repeats: 0,
             sequence: 0,
-            first_copy: FirstCopy::default(),
+            initial: InitialSeeding::default(),
         }
     }
 
@@ -121,15 +121,15 @@ impl SuperSeeding {
     }
 
     /// Records that this node now has the whole artifact.
-    pub(super) fn completed(&mut self, have: &Bitmap) {
+    pub(super) fn on_complete(&mut self, have: &Bitmap) {
         if self.serves_all {
             self.start_revealing(have);
-            self.first_copy = FirstCopy::default();
+            self.initial = InitialSeeding::default();
         }
     }
 
     /// Records that a neighbour wants the artifact (again).
-    pub(super) fn wanted_by(&mut self, peer: &PeerId, now_ms: u64) {
+    pub(super) fn on_interested(&mut self, peer: &PeerId, now_ms: u64) {
         let pieces = u32::try_from(self.open_by_piece.len()).unwrap_or(u32::MAX);
         let recipient = self.recipients.entry(peer.clone()).or_insert_with(|| SeedRecipient::new(pieces));
         if !recipient.wants {
@@ -154,7 +154,7 @@ impl SuperSeeding {
     }
 
     /// Records that a neighbour no longer wants pieces, perhaps because it has all.
-    pub(super) fn unwanted_by(&mut self, peer: &PeerId, has_all: bool) {
+    pub(super) fn on_not_interested(&mut self, peer: &PeerId, has_all: bool) {
         let Some(recipient) = self.recipients.get_mut(peer) else { return };
         if has_all {
             recipient.had_all = true;
@@ -167,15 +167,15 @@ impl SuperSeeding {
         let unconfirmed = std::mem::take(&mut recipient.unconfirmed);
         self.wanting -= 1;
         self.open -= open.len() as u64;
-        self.due_repeats -= due.into_iter().map(|(block, due)| due.repeated(block)).sum::<u64>();
+        self.due_repeats -= due.into_iter().map(|(block, due)| due.repeat_bytes(block)).sum::<u64>();
         for piece in open.into_keys().chain(unconfirmed.into_keys()) {
-            self.close(piece);
+            self.end_reveal(piece);
         }
     }
 
     /// Removes a neighbour that left.
     pub(super) fn forget(&mut self, peer: &PeerId) {
-        self.unwanted_by(peer, false);
+        self.on_not_interested(peer, false);
         self.recipients.remove(peer);
         if self.recipients.is_empty() {
             // An empty table would keep its memory.
@@ -186,12 +186,12 @@ impl SuperSeeding {
     /// Removes a granted block of a neighbour. Returns the kind of its grant.
     pub(super) fn take_grant(&mut self, peer: &PeerId, block: BlockRange) -> Option<SendKind> {
         let due = self.recipients.get_mut(peer)?.due.remove(&block)?;
-        self.due_repeats -= due.repeated(block);
+        self.due_repeats -= due.repeat_bytes(block);
         Some(due)
     }
 
     /// Records that a piece is revealed or in flight to one neighbour fewer.
-    fn close(&mut self, piece: u32) {
+    fn end_reveal(&mut self, piece: u32) {
         self.is_exhausted = false;
         self.open_by_piece[piece as usize] -= 1;
     }
@@ -199,11 +199,11 @@ impl SuperSeeding {
     /// Records that a neighbour announced a piece.
     pub(super) fn on_have(&mut self, peer: &PeerId, manifest: &Manifest, piece: u32, now_ms: u64) {
         let Some(recipient) = self.recipients.get_mut(peer).filter(|recipient| recipient.wants) else { return };
-        self.first_copy.on_have();
+        self.initial.on_have();
         recipient.last_have_ms = now_ms;
         if manifest.index(piece).is_some_and(|index| recipient.bytes_of(manifest, index) == 0) {
             recipient.reached_ms = now_ms;
-            recipient.reach = PeerReach::Others;
+            recipient.reach = PeerReach::Connected;
         }
         let was_open = recipient.open.remove(&piece).is_some();
         let unconfirmed = recipient.unconfirmed.remove(&piece);
@@ -213,12 +213,12 @@ impl SuperSeeding {
         }
         self.open -= u64::from(was_open);
         if was_open || unconfirmed.is_some() {
-            self.close(piece);
+            self.end_reveal(piece);
         }
     }
 
     /// Records that a block was sent to a neighbour.
-    pub(super) fn sent(
+    pub(super) fn on_block_sent(
         &mut self,
         peer: &PeerId,
         manifest: &Manifest,
@@ -228,7 +228,7 @@ impl SuperSeeding {
     ) {
         // Not every copy begins with a revealed piece: a neighbour may request pieces without announcing that it wants
         // them.
-        self.first_copy.begin(now_ms);
+        self.initial.begin(now_ms);
         let due = self.take_grant(peer, block);
         let Some(recipient) = self.recipients.get_mut(peer) else { return };
         recipient.sent.add(manifest, index, block.length);
@@ -239,13 +239,13 @@ impl SuperSeeding {
         let is_complete = recipient.sent.of(index) >= u64::from(manifest.length_of(index));
         let requested_ms = match recipient.open.get_mut(&piece) {
             Some(reveal) if !is_complete => {
-                reveal.since_ms = now_ms;
+                reveal.active_ms = now_ms;
                 return;
             }
             Some(reveal) => {
-                let requested_ms = reveal.requested_ms.unwrap_or(reveal.made_ms);
-                let took_ms = now_ms.saturating_sub(reveal.made_ms);
-                self.pace.delivered(took_ms);
+                let requested_ms = reveal.requested_ms.unwrap_or(reveal.revealed_ms);
+                let took_ms = now_ms.saturating_sub(reveal.revealed_ms);
+                self.pace.on_piece_sent(took_ms);
                 recipient.is_slow = self.pace.is_slow(took_ms);
                 recipient.open.remove(&piece);
                 self.open -= 1;
@@ -262,13 +262,13 @@ impl SuperSeeding {
     }
 
     /// Whether the first copy is known to be out.
-    pub(super) fn is_first_copy_out(&self) -> bool {
-        self.first_copy.has_ended()
+    pub(super) fn is_seeded(&self) -> bool {
+        self.initial.has_ended()
     }
 
     /// Records that the first copy is out: every piece was sent, or a peer has it.
-    pub(super) fn mark_out(&mut self, now_ms: u64) {
-        self.first_copy.mark_out(now_ms);
+    pub(super) fn mark_seeded(&mut self, now_ms: u64) {
+        self.initial.end(now_ms);
     }
 
     /// Chooses the next reveals, as pairs of neighbour and piece. `have_of` returns a neighbour's pieces.
@@ -344,10 +344,10 @@ impl SuperSeeding {
         self.sequence += 1;
         recipient.position = self.sequence;
         recipient.visible.set(piece);
-        recipient.open.insert(piece, RevealedPiece { made_ms: now_ms, requested_ms: None, since_ms: now_ms });
+        recipient.open.insert(piece, RevealedPiece { revealed_ms: now_ms, requested_ms: None, active_ms: now_ms });
         self.open += 1;
         self.open_by_piece[piece as usize] += 1;
-        self.first_copy.begin(now_ms);
+        self.initial.begin(now_ms);
     }
 
     /// Chooses a piece to reveal to a neighbour that holds `have`: one that no peer has, or the rarest if a repeat is
@@ -367,7 +367,7 @@ impl SuperSeeding {
             // Prefer unsent pieces: a piece that was sent before may still arrive.
             let rank = (if is_unique { 0 } else { copies }, context.sent_bytes.has_begun(piece));
             // A piece that was sent to this neighbour and never announced is left for others.
-            let had = || context.manifest.index(piece).is_none_or(|index| recipient.had(context.manifest, index));
+            let had = || context.manifest.index(piece).is_none_or(|index| recipient.got_piece(context.manifest, index));
             let is_better = best.is_none_or(|(copies, has_begun, _)| rank < (copies, has_begun));
             if is_better && !recipient.open.contains_key(&piece) && !had() {
                 best = Some((rank.0, rank.1, piece));
@@ -394,7 +394,7 @@ impl SuperSeeding {
     /// confirmed. Neighbours still want `missing` pieces.
     pub(super) fn tick(&mut self, missing: u64, now_ms: u64) {
         self.is_exhausted = false;
-        self.first_copy.update(missing, now_ms);
+        self.initial.update(missing, now_ms);
         let Self { pace, recipients, open, .. } = self;
         let wanting = recipients.values().filter(|recipient| recipient.wants);
         let shown = wanting.filter(|recipient| recipient.response.is_known() || !recipient.unconfirmed.is_empty());
@@ -408,8 +408,8 @@ impl SuperSeeding {
         for recipient in recipients.values_mut() {
             recipient.open.retain(|piece, reveal| {
                 // A neighbour that requests a little of a piece now and then does not keep it for long.
-                let is_stale = is_over(if pace.is_known() { reveal.made_ms } else { reveal.since_ms }, stale_ms);
-                recipient.is_slow |= pace.is_slow(now_ms.saturating_sub(reveal.made_ms));
+                let is_stale = is_over(if pace.is_known() { reveal.revealed_ms } else { reveal.active_ms }, stale_ms);
+                recipient.is_slow |= pace.is_slow(now_ms.saturating_sub(reveal.revealed_ms));
                 if is_stale {
                     *open -= 1;
                     free.push(*piece);
@@ -426,7 +426,7 @@ impl SuperSeeding {
             });
         }
         for piece in free {
-            self.close(piece);
+            self.end_reveal(piece);
         }
     }
 

@@ -48,7 +48,7 @@ pub(super) struct SuspectTracker {
 
 impl SuspectTracker {
     /// Records a corrupt piece and its contributors.
-    pub(super) fn rejected(&mut self, piece: u32, senders: impl IntoIterator<Item = PeerId>) {
+    pub(super) fn on_corrupt(&mut self, piece: u32, senders: impl IntoIterator<Item = PeerId>) {
         let is_again = self.pieces.contains_key(&piece);
         let corrupt = self.pieces.entry(piece).or_default();
         corrupt.failures += usize::from(is_again);
@@ -60,7 +60,7 @@ impl SuspectTracker {
     }
 
     /// Clears the suspicion that a piece caused, because it is now verified.
-    pub(super) fn verified(&mut self, piece: u32) {
+    pub(super) fn on_verified(&mut self, piece: u32) {
         for sender in self.pieces.remove(&piece).map(|corrupt| corrupt.senders).unwrap_or_default() {
             if let Some(strikes) = self.strikes.get_mut(&sender) {
                 *strikes -= 1;
@@ -120,21 +120,21 @@ mod tests {
     #[test]
     fn a_contributor_to_two_corrupt_pieces_is_on_parole_until_one_is_verified() {
         let mut suspects = SuspectTracker::default();
-        suspects.rejected(3, [peer(1), peer(2)]);
-        suspects.rejected(3, [peer(1)]);
+        suspects.on_corrupt(3, [peer(1), peer(2)]);
+        suspects.on_corrupt(3, [peer(1)]);
         assert!(!suspects.is_on_parole(&peer(1)), "it is one piece");
-        suspects.rejected(4, [peer(1), peer(3)]);
+        suspects.on_corrupt(4, [peer(1), peer(3)]);
         assert!(suspects.is_on_parole(&peer(1)) && !suspects.is_on_parole(&peer(2)));
-        suspects.verified(3);
+        suspects.on_verified(3);
         assert!(!suspects.is_on_parole(&peer(1)));
-        suspects.verified(4);
+        suspects.on_verified(4);
         assert!(suspects.strikes.is_empty());
     }
 
     #[test]
     fn uninvolved_neighbours_come_first_and_timed_out_ones_last() {
         let mut suspects = SuspectTracker::default();
-        suspects.rejected(3, [peer(1), peer(2)]);
+        suspects.on_corrupt(3, [peer(1), peer(2)]);
         suspects.request_timed_out(3, &peer(1));
         let order = [peer(3), peer(2), peer(1)].map(|peer| suspects.reliability(3, &peer));
         assert!(order.is_sorted() && order[0] != order[1] && order[1] != order[2], "{order:?}");
@@ -145,14 +145,14 @@ mod tests {
     fn the_state_of_a_corrupt_piece_is_bounded() {
         let mut suspects = SuspectTracker::default();
         for n in 0..=255 {
-            suspects.rejected(3, [peer(n)]);
+            suspects.on_corrupt(3, [peer(n)]);
             suspects.request_timed_out(3, &peer(n));
         }
         assert_eq!(
             (suspects.pieces[&3].senders.len(), suspects.pieces[&3].timed_out.len()),
             (Tuning::MAX_REMEMBERED, Tuning::MAX_REMEMBERED)
         );
-        suspects.verified(3);
+        suspects.on_verified(3);
         assert!(suspects.strikes.is_empty());
     }
 }

@@ -81,7 +81,7 @@ fn requesting_bytes(bytes: usize) -> (PieceScheduler, BTreeSet<BlockRange>) {
     let _ = fetch.connected(&neighbour(), false);
     let have = Bitmap::full(count).as_bytes().to_vec();
     let announce = ControlMessage::Announce { handle: 5, artifact, wants: false, have };
-    let asked = requests(&fetch.control(&neighbour(), announce, STARTED_MS));
+    let asked = requests(&fetch.on_control(&neighbour(), announce, STARTED_MS));
     assert!(asked.len() > 1);
     (fetch, asked)
 }
@@ -105,14 +105,14 @@ fn a_refused_request_is_cancelled_in_the_network() {
     let (mut fetch, asked) = requesting();
     let block = *asked.first().expect("not empty");
     let busy = ControlMessage::Busy { handle: 5, block, retry_after_ms: 500 };
-    assert_eq!(cancellations(&fetch.control(&neighbour(), busy.clone(), 0)), BTreeSet::from([block]));
-    assert_eq!(cancellations(&fetch.control(&neighbour(), busy, 0)), BTreeSet::new(), "it was withdrawn already");
+    assert_eq!(cancellations(&fetch.on_control(&neighbour(), busy.clone(), 0)), BTreeSet::from([block]));
+    assert_eq!(cancellations(&fetch.on_control(&neighbour(), busy, 0)), BTreeSet::new(), "it was withdrawn already");
 }
 
 #[test]
 fn all_requests_to_a_neighbour_that_forgets_the_artifact_are_cancelled() {
     let (mut fetch, asked) = requesting();
-    assert_eq!(cancellations(&fetch.control(&neighbour(), ControlMessage::Forget { handle: 5 }, 0)), asked);
+    assert_eq!(cancellations(&fetch.on_control(&neighbour(), ControlMessage::Forget { handle: 5 }, 0)), asked);
 }
 
 #[test]
@@ -132,7 +132,8 @@ fn a_suspect_that_does_not_deliver_does_not_hold_the_piece_for_ever() {
     for peer in &peers {
         let _ = fetch.connected(peer, false);
         let have = Bitmap::full(count).as_bytes().to_vec();
-        let _ = fetch.control(peer, ControlMessage::Announce { handle: 5, artifact, wants: false, have }, STARTED_MS);
+        let _ =
+            fetch.on_control(peer, ControlMessage::Announce { handle: 5, artifact, wants: false, have }, STARTED_MS);
     }
     // Each sends half of the piece, and it is corrupt: now it is requested from one of them alone.
     let leaf = |index: u64| BlockRange::new(index * 16_384, 16_384).expect("a leaf");
@@ -179,12 +180,12 @@ fn serving_all(upload_bytes_per_second: Option<u64>, exempt: bool) -> (PieceSche
     let _ = fetch.connected(&neighbour(), false);
     fetch.set_exempt(&neighbour(), exempt);
     let have = Bitmap::empty(count).as_bytes().to_vec();
-    let _ = fetch.control(&neighbour(), ControlMessage::Announce { handle: 5, artifact, wants: true, have }, 0);
+    let _ = fetch.on_control(&neighbour(), ControlMessage::Announce { handle: 5, artifact, wants: true, have }, 0);
     let mut left = 0;
     for index in 0..count {
         let piece = manifest.index(index).expect("it exists");
         let block = BlockRange::new(manifest.offset_of(piece), manifest.length_of(piece)).expect("a piece is a block");
-        let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
+        let outcome = fetch.on_control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
         left += bytes_sent(&mut fetch, outcome, 0);
     }
     (fetch, left)
@@ -220,7 +221,7 @@ fn bytes_sent_a_second_time_are_a_repeat() {
     let artifact = *fetch.transfers.keys().next().expect("one");
     let block = BlockRange::new(0, 16 * 1024).expect("a leaf");
     for _ in 0..3 {
-        let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
+        let outcome = fetch.on_control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
         assert_eq!(bytes_sent(&mut fetch, outcome, 0), 16 * 1024);
     }
     let totals = fetch.totals();
@@ -244,13 +245,13 @@ fn under_a_cap_large_and_small_requests_get_the_same_share() {
         let (peer, length) = &peers[at];
         let block = BlockRange::new(asked[at] % manifest.length(), *length).expect("a part of a piece");
         asked[at] += u64::from(*length);
-        fetch.control(peer, ControlMessage::Request { handle: 5, block }, now_ms).effects
+        fetch.on_control(peer, ControlMessage::Request { handle: 5, block }, now_ms).effects
     };
     let mut effects = VecDeque::new();
     for (at, (peer, _)) in peers.iter().enumerate() {
         let _ = fetch.connected(peer, false);
         let have = Bitmap::empty(count).as_bytes().to_vec();
-        let _ = fetch.control(peer, ControlMessage::Announce { handle: 5, artifact, wants: true, have }, 0);
+        let _ = fetch.on_control(peer, ControlMessage::Announce { handle: 5, artifact, wants: true, have }, 0);
         for _ in 0..4 {
             effects.extend(ask(&mut fetch, at, 0));
         }
@@ -278,7 +279,7 @@ fn a_new_artifact_is_announced_to_neighbours_that_announced_it_before() {
     let _ = fetch.connected(&neighbour(), false);
     let none = Bitmap::empty(count).as_bytes().to_vec();
     let announce = ControlMessage::Announce { handle: 5, artifact, wants: true, have: none };
-    assert!(fetch.control(&neighbour(), announce.clone(), 0).effects.is_empty());
+    assert!(fetch.on_control(&neighbour(), announce.clone(), 0).effects.is_empty());
     assert!(fetch.add(artifact, manifest, Bitmap::full(count)));
     let told = fetch.announce(&artifact).effects;
     let full = Bitmap::full(count).as_bytes().to_vec();
@@ -287,9 +288,9 @@ fn a_new_artifact_is_announced_to_neighbours_that_announced_it_before() {
         "{told:?}"
     );
     // The neighbour announces its interest again, and is served.
-    let _ = fetch.control(&neighbour(), announce, 0);
+    let _ = fetch.on_control(&neighbour(), announce, 0);
     let block = BlockRange::new(0, 16 * 1024).expect("a leaf");
-    let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
+    let outcome = fetch.on_control(&neighbour(), ControlMessage::Request { handle: 5, block }, 0);
     assert_eq!(bytes_sent(&mut fetch, outcome, 0), 16 * 1024);
 }
 

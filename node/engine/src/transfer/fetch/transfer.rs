@@ -48,7 +48,7 @@ pub(super) struct ArtifactTransfer {
     pub(super) peers: BTreeMap<PeerId, PeerState>,
     /// Peers that pushed the artifact to this node. They have all of it but leave soon, so their pieces do not count as
     /// available.
-    publishers: BTreeSet<PeerId>,
+    pushers: BTreeSet<PeerId>,
     pub(super) bytes: ByteAccount,
     sent_bytes: SentBytes,
     /// The reason why the transfer stopped, if the store could not write a block.
@@ -60,7 +60,7 @@ pub(super) struct ArtifactTransfer {
     fallback: WebSeedFallback,
     progress: BTreeMap<u32, PieceProgress>,
     /// Pieces that are verified or started.
-    taken: Bitmap,
+    started: Bitmap,
     suspects: SuspectTracker,
     /// Number of times that each piece was corrupt. Reports on blocks of an earlier attempt are stale.
     rejections: BTreeMap<u32, u32>,
@@ -75,13 +75,13 @@ impl ArtifactTransfer {
             products: BTreeSet::new(),
             manifest,
             handle,
-            taken: have.clone(),
+            started: have.clone(),
             have,
             wanted: false,
             start_ms: 0,
             super_seeding: None,
             peers: BTreeMap::new(),
-            publishers: BTreeSet::new(),
+            pushers: BTreeSet::new(),
             bytes: ByteAccount::default(),
             sent_bytes: SentBytes::default(),
             stopped: None,
@@ -117,11 +117,11 @@ impl ArtifactTransfer {
     }
 
     /// Marks pieces as lost. Returns whether this node had any of them.
-    pub(super) fn lose(&mut self, lost: &[u32]) -> bool {
+    pub(super) fn mark_lost(&mut self, lost: &[u32]) -> bool {
         let before = self.have.ones();
         for piece in lost {
             if self.have.clear(*piece) && !self.progress.contains_key(piece) {
-                self.taken.clear(*piece);
+                self.started.clear(*piece);
             }
         }
         self.have.ones() < before
@@ -136,15 +136,15 @@ impl ArtifactTransfer {
             self.availability.add(&state.have, state.supply());
         } else {
             let mut state = PeerState::new(class, rank(&self.artifact, peer), have, wants);
-            state.is_counted = !self.publishers.contains(peer);
+            state.is_counted = !self.pushers.contains(peer);
             self.availability.add(&state.have, state.supply());
             self.peers.insert(peer.clone(), state);
         }
         if let Some(super_seeding) = &mut self.super_seeding {
             if wants && !is_full {
-                super_seeding.wanted_by(peer, now_ms);
+                super_seeding.on_interested(peer, now_ms);
             } else {
-                super_seeding.unwanted_by(peer, is_full);
+                super_seeding.on_not_interested(peer, is_full);
             }
         }
         self.locality.update(&self.peers, &self.have, now_ms);
@@ -164,7 +164,7 @@ impl ArtifactTransfer {
         if state.have.is_full() {
             state.wants = false;
             if let Some(super_seeding) = &mut self.super_seeding {
-                super_seeding.unwanted_by(peer, true);
+                super_seeding.on_not_interested(peer, true);
             }
         }
     }
@@ -172,7 +172,7 @@ impl ArtifactTransfer {
     /// Handles a neighbour's fetch intent: the node of this rank at its site downloads a piece from another site.
     pub(super) fn on_fetch_intent(&mut self, peer: &PeerId, rank: u32, piece: u32, now_ms: u64) {
         let is_near = self.peers.get(peer).is_some_and(|state| state.class.is_near);
-        if is_near && self.is_active() && !self.taken.get(piece) {
+        if is_near && self.is_active() && !self.started.get(piece) {
             self.locality.site_fetches.on_intent(peer, rank, piece, now_ms);
         }
     }
@@ -187,8 +187,8 @@ impl ArtifactTransfer {
 
     /// Records that a neighbour pushed the artifact to this node. If its pieces counted as available, none would be
     /// rare enough to be revealed, and all peers would wait for a machine that most of them cannot reach.
-    pub(super) fn pushed_by(&mut self, peer: &PeerId) {
-        let is_added = self.publishers.len() < Tuning::MAX_REMEMBERED && self.publishers.insert(peer.clone());
+    pub(super) fn add_pusher(&mut self, peer: &PeerId) {
+        let is_added = self.pushers.len() < Tuning::MAX_REMEMBERED && self.pushers.insert(peer.clone());
         if is_added && let Some(state) = self.peers.get_mut(peer) {
             state.change(&mut self.availability, |state| state.is_counted = false);
         }
@@ -252,12 +252,12 @@ impl ArtifactTransfer {
         self.locality.update(&self.peers, &self.have, now_ms);
         self.fallback.update(is_alone, now_ms);
         self.free_stuck(now_ms);
-        let is_spread = self.is_spread();
+        let is_spread = self.is_newly_seeded();
         if let Some(super_seeding) = &mut self.super_seeding {
             let wanting = self.peers.values().filter(|state| state.wants);
             let missing = wanting.map(|state| u64::from(state.have.count() - state.have.ones())).sum();
             if is_spread {
-                super_seeding.mark_out(now_ms);
+                super_seeding.mark_seeded(now_ms);
             }
             super_seeding.tick(missing, now_ms);
         }
@@ -267,7 +267,7 @@ impl ArtifactTransfer {
     pub(super) fn super_seed(&mut self) {
         match &mut self.super_seeding {
             None => self.super_seeding = Some(SuperSeeding::new(&self.have)),
-            Some(super_seeding) => super_seeding.completed(&self.have),
+            Some(super_seeding) => super_seeding.on_complete(&self.have),
         }
     }
 
@@ -287,10 +287,16 @@ impl ArtifactTransfer {
     }
 
     /// Whether a request of `peer` for a block of a piece is served now.
-    pub(super) fn grants(&mut self, peer: &PeerId, piece: PieceIndex, block: BlockRange, uplink: UplinkState) -> bool {
+    pub(super) fn accept_request(
+        &mut self,
+        peer: &PeerId,
+        piece: PieceIndex,
+        block: BlockRange,
+        uplink: UplinkState,
+    ) -> bool {
         let Self { manifest, have, sent_bytes, availability, super_seeding, .. } = self;
         let context = SeedingContext { manifest, have, availability, sent_bytes, uplink };
-        super_seeding.as_mut().is_none_or(|super_seeding| super_seeding.grants(peer, piece, block, &context))
+        super_seeding.as_mut().is_none_or(|super_seeding| super_seeding.accept_request(peer, piece, block, &context))
     }
 
     /// Records that a block that `peer` requested will not be sent.
@@ -300,28 +306,27 @@ impl ArtifactTransfer {
         }
     }
 
-    pub(super) fn sent(&mut self, peer: &PeerId, block: BlockRange, now_ms: u64) {
+    pub(super) fn on_block_sent(&mut self, peer: &PeerId, block: BlockRange, now_ms: u64) {
         self.bytes.counts.sent += u64::from(block.length);
         let Some(piece) = self.manifest.piece_at(block.offset) else { return };
         self.sent_bytes.add(&self.manifest, piece, block.length);
-        self.bytes.counts.sent_first = self.sent_bytes.first();
+        self.bytes.counts.sent_first = self.sent_bytes.unique();
         if let Some(super_seeding) = &mut self.super_seeding {
-            super_seeding.sent(peer, &self.manifest, piece, block, now_ms);
-            if self.sent_bytes.first() == self.manifest.length() {
-                super_seeding.mark_out(now_ms);
+            super_seeding.on_block_sent(peer, &self.manifest, piece, block, now_ms);
+            if self.sent_bytes.unique() == self.manifest.length() {
+                super_seeding.mark_seeded(now_ms);
             }
         }
     }
 
     /// Whether the first copy is out, and the seed has not noticed: every piece was sent, or a peer has it. Others may
     /// have spread a part of it, or all of it before this node started.
-    fn is_spread(&self) -> bool {
+    fn is_newly_seeded(&self) -> bool {
         let is_out = |piece: PieceIndex| {
             self.availability.peers(piece.get()) > 0
                 || self.sent_bytes.of(piece) >= u64::from(self.manifest.length_of(piece))
         };
-        let is_pending =
-            self.super_seeding.as_ref().is_some_and(|seeding| !seeding.is_idle() && !seeding.is_first_copy_out());
+        let is_pending = self.super_seeding.as_ref().is_some_and(|seeding| !seeding.is_idle() && !seeding.is_seeded());
         is_pending && self.manifest.indices().all(is_out)
     }
 

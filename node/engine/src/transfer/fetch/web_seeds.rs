@@ -43,7 +43,7 @@ impl PieceScheduler {
     ) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         if let Some(transfer) = self.transfers.get_mut(artifact)
-            && transfer.refused(seed, block, retry_at_ms)
+            && transfer.on_block_refused(seed, block, retry_at_ms)
         {
             self.refund(seed, &[block]);
         }

@@ -10,7 +10,7 @@ use crate::store::state::StateError;
 
 impl InstallWorkers {
     /// Registers the shared data of one more install directory.
-    pub(crate) fn share(&mut self, subscription: &SubscriptionConfig) {
+    pub(crate) fn register_shared(&mut self, subscription: &SubscriptionConfig) {
         let directory = subscription.directory.clone();
         self.shared.extend(directory.map(|directory| (directory, subscription.shared.clone())));
     }
@@ -23,7 +23,7 @@ impl InstallWorker {
         let text = |error: installer::InstallError| error.to_string();
         let forgotten = |forgotten: Result<(), StateError>| forgotten.map_err(|error| error.to_string());
         if let Some(activation) = activation.filter(|_| self.install_dir.current().is_some()) {
-            if activation.starter == StartMethod::Node && installer::is_started(root, activation) {
+            if activation.starter == StartMethod::Node && installer::started_this_process(root, activation) {
                 self.install_dir.remove_current().map_err(text)?;
                 forgotten(state.forget_install(root))?;
                 self.replaced.cancel();

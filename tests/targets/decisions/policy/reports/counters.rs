@@ -11,7 +11,7 @@ use super::*;
 /// All counters of a seed.
 fn counters(seed: &mut ReportingMachine) -> impl PartialEq + Debug + use<> {
     seed.engine.count_machines(seed.now);
-    let tally = seed.engine.tally(&(app(), Channel::stable()));
+    let tally = seed.engine.install_tally(&(app(), Channel::stable()));
     let census = seed.engine.fleet_counters();
     let channels = census.channels.iter().filter(|(_, count)| !count.groups.is_empty());
     let channels = channels.map(|(followed, count)| (followed.clone(), count.groups.clone(), count.installed.clone()));

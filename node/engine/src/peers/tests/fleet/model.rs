@@ -186,7 +186,7 @@ impl OverlayModel {
             OverlayEvent::Identified { with } => {
                 let peers = &mut self.nodes[index].peers;
                 if peers.sessions().contains_key(&id(with)) {
-                    peers.identified(&id(with), &[address(with)], &address(with));
+                    peers.on_identify(&id(with), &[address(with)], &address(with));
                     if peers.is_ready(&id(with)) {
                         let mut effects = Vec::new();
                         peers.advertise(&id(with), now_ms, &mut effects);
@@ -272,7 +272,7 @@ impl OverlayModel {
                 peers.on_introduction(&peer, &other, &addresses, leads, now_ms, &mut effects);
             }
             ControlMessage::Goodbye { .. } => {
-                peers.pruned(&peer, now_ms);
+                peers.on_pruned(&peer, now_ms);
                 effects.push(SwarmEffect::Disconnect { peer }.into());
             }
             _ => {}

@@ -8,24 +8,24 @@ use crate::transfer::fetch::tuning::Tuning;
 
 /// Timing of the first copy, and the neighbours' progress with it.
 #[derive(Debug, Default)]
-pub(super) struct FirstCopy {
+pub(super) struct InitialSeeding {
     began_ms: Option<u64>,
-    out_ms: Option<u64>,
+    ended_ms: Option<u64>,
     /// Number of pieces that neighbours announced.
     announced: u64,
     allows_repeats: bool,
 }
 
-impl FirstCopy {
+impl InitialSeeding {
     /// Records that a piece is revealed or sent.
     pub(super) fn begin(&mut self, now_ms: u64) {
         self.began_ms.get_or_insert(now_ms);
     }
 
     /// Records that the first copy is out, from this node or from others before this node began.
-    pub(super) fn mark_out(&mut self, now_ms: u64) {
+    pub(super) fn end(&mut self, now_ms: u64) {
         self.begin(now_ms);
-        self.out_ms.get_or_insert(now_ms);
+        self.ended_ms.get_or_insert(now_ms);
     }
 
     /// Records that a neighbour announced a piece.
@@ -35,7 +35,7 @@ impl FirstCopy {
 
     /// Advances time. Neighbours still want `missing` pieces.
     pub(super) fn update(&mut self, missing: u64, now_ms: u64) {
-        let (Some(began_ms), Some(out_ms)) = (self.began_ms, self.out_ms) else { return };
+        let (Some(began_ms), Some(out_ms)) = (self.began_ms, self.ended_ms) else { return };
         let took_ms = out_ms.saturating_sub(began_ms).max(Tuning::REVEAL_MS);
         let elapsed_ms = now_ms.saturating_sub(began_ms);
         let left_ms = missing.saturating_mul(elapsed_ms) / self.announced.max(1);
@@ -46,7 +46,7 @@ impl FirstCopy {
 
     /// Whether the first copy is out.
     pub(super) fn has_ended(&self) -> bool {
-        self.out_ms.is_some()
+        self.ended_ms.is_some()
     }
 
     /// Whether neighbours may get pieces that other peers already hold.

@@ -40,7 +40,7 @@ impl SuperSeeding {
         let starves = self.is_starving(waiting, now_ms);
         let is_dead_end = |recipient: &SeedRecipient| match recipient.reach {
             PeerReach::Unknown => starves && recipient.bytes() > 0 && !std::ptr::eq(recipient, waiting),
-            PeerReach::Others => false,
+            PeerReach::Connected => false,
             PeerReach::Isolated => true,
         };
         self.recipients.iter().filter(|(_, recipient)| is_dead_end(recipient)).collect()
@@ -54,7 +54,7 @@ impl SuperSeeding {
         context: &SeedingContext<'_>,
     ) -> bool {
         let Some(index) = context.manifest.index(piece).filter(|_| !dead_ends.is_empty()) else { return false };
-        let holders = dead_ends.iter().filter(|(_, recipient)| recipient.had(context.manifest, index)).count();
+        let holders = dead_ends.iter().filter(|(_, recipient)| recipient.got_piece(context.manifest, index)).count();
         self.open_by_piece[piece as usize] == 0 && holders >= context.availability.peers(piece) as usize
     }
 
@@ -64,14 +64,14 @@ impl SuperSeeding {
         if self.within_budget(context) {
             return recipient.reach == PeerReach::Isolated
                 || self.is_starving(recipient, now_ms)
-                || self.first_copy.allows_repeats();
+                || self.initial.allows_repeats();
         }
         now_ms.saturating_sub(recipient.reached_ms) >= self.pace.timeout_ms(Tuning::ISOLATION_TIMEOUT_MS)
             && !recipient.had_two_copies(context.manifest)
     }
 
     /// Whether a request is served. Counts the block as due if so.
-    pub(in crate::transfer::fetch) fn grants(
+    pub(in crate::transfer::fetch) fn accept_request(
         &mut self,
         peer: &PeerId,
         index: PieceIndex,
@@ -79,7 +79,7 @@ impl SuperSeeding {
         context: &SeedingContext<'_>,
     ) -> bool {
         let now_ms = context.uplink.now_ms;
-        self.wanted_by(peer, now_ms);
+        self.on_interested(peer, now_ms);
         let serves_all = self.serves_all && self.within_budget(context);
         if self.serves_all && !serves_all {
             self.start_revealing(context.have);
@@ -89,7 +89,7 @@ impl SuperSeeding {
             return true;
         }
         let piece = index.get();
-        let had = recipient.had(context.manifest, index);
+        let had = recipient.got_piece(context.manifest, index);
         let is_open = recipient.open.contains_key(&piece);
         // A revealed piece that was not requested in time is revealed to another neighbour, which may have the piece by
         // now. A corrupt piece is requested again.
@@ -110,7 +110,7 @@ impl SuperSeeding {
             // Others that request the piece now must get it from this neighbour.
             self.reveal(peer, piece, now_ms);
         }
-        self.due_repeats += due.repeated(block);
+        self.due_repeats += due.repeat_bytes(block);
         if let Some(recipient) = self.recipients.get_mut(peer) {
             recipient.due.insert(block, due);
             if let Some(reveal) = recipient.open.get_mut(&piece) {

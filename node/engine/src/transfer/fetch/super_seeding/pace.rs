@@ -36,7 +36,7 @@ fn moving_mean(mean_ms: u64, ms: u64) -> u64 {
 
 impl SwarmPace {
     /// Records that a piece was completely sent `took_ms` after it was revealed.
-    pub(super) fn delivered(&mut self, took_ms: u64) {
+    pub(super) fn on_piece_sent(&mut self, took_ms: u64) {
         self.fastest_ms =
             Some(self.fastest_ms.map_or(took_ms, |fastest_ms| took_ms.min(moving_mean(fastest_ms, took_ms))));
     }

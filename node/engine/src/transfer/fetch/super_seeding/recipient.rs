@@ -13,11 +13,11 @@ use super::pace::ResponseTime;
 #[derive(Debug, Clone, Copy)]
 #[expect(clippy::struct_field_names, reason = "times end with their unit")]
 pub(super) struct RevealedPiece {
-    pub(super) made_ms: u64,
+    pub(super) revealed_ms: u64,
     /// Time of the neighbour's first request for the piece.
     pub(super) requested_ms: Option<u64>,
     /// Time of the last block sent, or of the reveal.
-    pub(super) since_ms: u64,
+    pub(super) active_ms: u64,
 }
 
 /// A piece that was sent, and that the neighbour has not announced yet.
@@ -37,7 +37,7 @@ pub(in crate::transfer::fetch) enum SendKind {
 
 impl SendKind {
     /// Bytes of a block that are a repeat.
-    pub(super) fn repeated(self, block: BlockRange) -> u64 {
+    pub(super) fn repeat_bytes(self, block: BlockRange) -> u64 {
         if self == Self::Repeat { u64::from(block.length) } else { 0 }
     }
 }
@@ -47,7 +47,7 @@ impl SendKind {
 pub(super) enum PeerReach {
     Unknown,
     /// Others reach this neighbour: the last piece that it announced may have come from one of them.
-    Others,
+    Connected,
     /// Only this node seems to reach the neighbour. It got no piece from others for a while, or others waited in vain for
     /// its pieces. Until it gets a piece from others, this node sends it everything.
     Isolated,
@@ -109,7 +109,7 @@ impl SeedRecipient {
     }
 
     /// Whether the bytes sent or granted to this neighbour add up to the whole piece.
-    pub(super) fn had(&self, manifest: &Manifest, index: PieceIndex) -> bool {
+    pub(super) fn got_piece(&self, manifest: &Manifest, index: PieceIndex) -> bool {
         self.had_all || self.bytes_of(manifest, index) >= u64::from(manifest.length_of(index))
     }
 

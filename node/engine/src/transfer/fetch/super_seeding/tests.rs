@@ -58,7 +58,7 @@ impl SeedFixture {
     /// A neighbour begins to want the artifact.
     fn wants(&mut self, peer: &PeerId) {
         self.holders.entry(peer.clone()).or_insert_with(|| Bitmap::empty(PIECES));
-        self.super_seeding.wanted_by(peer, self.now_ms);
+        self.super_seeding.on_interested(peer, self.now_ms);
     }
 
     /// Requests a piece for a neighbour, and sends it if the request is granted.
@@ -68,10 +68,10 @@ impl SeedFixture {
         let around = SeedingContext { manifest, have: &Bitmap::full(PIECES), availability, sent_bytes, uplink };
         let index = manifest.index(piece).expect("it exists");
         let block = BlockRange::new(manifest.offset_of(index), manifest.length_of(index)).expect("a leaf");
-        let served = self.super_seeding.grants(peer, index, block, &around);
+        let served = self.super_seeding.accept_request(peer, index, block, &around);
         if served {
             self.sent_bytes.add(&self.manifest, index, block.length);
-            self.super_seeding.sent(peer, &self.manifest, index, block, self.now_ms);
+            self.super_seeding.on_block_sent(peer, &self.manifest, index, block, self.now_ms);
         }
         served
     }
@@ -87,7 +87,7 @@ impl SeedFixture {
     /// Advances time by one tick.
     fn tick(&mut self) {
         if (0..PIECES).all(|piece| self.availability.all(piece) > 0 || self.sent_bytes.has_begun(piece)) {
-            self.super_seeding.mark_out(self.now_ms);
+            self.super_seeding.mark_seeded(self.now_ms);
         }
         self.super_seeding.tick(u64::from(PIECES), self.now_ms);
     }
@@ -148,7 +148,7 @@ fn a_greedy_neighbour_draws_no_more_than_the_budget_and_the_allowance_for_isolat
                 seed.announce(&greedy, piece);
             }
             if pieces == PIECES {
-                seed.super_seeding.unwanted_by(&greedy, true);
+                seed.super_seeding.on_not_interested(&greedy, true);
             }
         }
         let drawn = drawn(&mut seed, &greedy);
@@ -165,7 +165,7 @@ fn bytes_sent_to_a_neighbour_are_remembered_while_it_wants_nothing() {
         let mut drawn = 0;
         for _ in 0..10 {
             drawn += (0..PIECES).map(|piece| u32::from(seed.request(&greedy, piece))).sum::<u32>();
-            seed.super_seeding.unwanted_by(&greedy, has_all);
+            seed.super_seeding.on_not_interested(&greedy, has_all);
             seed.now_ms += 1_000;
         }
         assert_eq!(drawn, PIECES, "{has_all}");
@@ -184,7 +184,7 @@ fn the_only_neighbour_that_lost_a_piece_gets_it_again_budget_or_not() {
         seed.now_ms += Tuning::ISOLATION_TIMEOUT_MS;
         assert!(seed.request(&only, 7), "{budget_percent:?}");
         // The neighbour had everything, and lost all of it.
-        seed.super_seeding.unwanted_by(&only, true);
+        seed.super_seeding.on_not_interested(&only, true);
         seed.wants(&only);
         seed.now_ms += Tuning::ISOLATION_TIMEOUT_MS;
         assert!(seed.request(&only, 7), "{budget_percent:?}");
@@ -277,7 +277,7 @@ fn pieces_revealed_to_slow_neighbours_soon_go_to_others() {
             for (piece, peer) in revealed.iter().filter(|(_, peer)| **peer != fast) {
                 let index = seed.manifest.index(*piece).expect("it exists");
                 let part = BlockRange { offset: seed.manifest.offset_of(index), length: 100 };
-                seed.super_seeding.sent(peer, &seed.manifest, index, part, seed.now_ms);
+                seed.super_seeding.on_block_sent(peer, &seed.manifest, index, part, seed.now_ms);
             }
         }
         seed.tick();
@@ -346,12 +346,12 @@ fn bytes_sent_after_a_neighbour_lost_interest_are_counted() {
     let mut seed = SeedFixture::new(Some(100));
     let fickle = peer("fickle");
     seed.wants(&fickle);
-    seed.super_seeding.unwanted_by(&fickle, false);
+    seed.super_seeding.on_not_interested(&fickle, false);
     for piece in 0..PIECES {
         let index = seed.manifest.index(piece).expect("it exists");
         let block = BlockRange { offset: seed.manifest.offset_of(index), length: seed.manifest.length_of(index) };
         seed.sent_bytes.add(&seed.manifest, index, block.length);
-        seed.super_seeding.sent(&fickle, &seed.manifest, index, block, seed.now_ms);
+        seed.super_seeding.on_block_sent(&fickle, &seed.manifest, index, block, seed.now_ms);
     }
     seed.wants(&fickle);
     assert!((0..PIECES).all(|piece| !seed.request(&fickle, piece)));

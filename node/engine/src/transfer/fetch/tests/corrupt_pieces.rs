@@ -40,7 +40,7 @@ impl CorruptFixture {
             let _ = fetch.connected(peer, false);
             let have = Bitmap::full(count).as_bytes().to_vec();
             let announce = ControlMessage::Announce { handle: 5, artifact, wants: false, have };
-            requests_to(&fetch.control(peer, announce, STARTED_MS), peer)
+            requests_to(&fetch.on_control(peer, announce, STARTED_MS), peer)
         });
         assert!(asked.iter().all(|asked| asked.len() == 2), "{asked:?}");
         Self { fetch, artifact, peers, asked }

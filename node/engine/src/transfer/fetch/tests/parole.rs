@@ -47,7 +47,7 @@ impl ParoleFixture {
         let _ = self.fetch.connected(&peer(n), false);
         let have = Bitmap::full(self.manifest.piece_count()).as_bytes().to_vec();
         let announce = ControlMessage::Announce { handle: 5, artifact: self.artifact, wants: false, have };
-        let outcome = self.fetch.control(&peer(n), announce, self.now_ms);
+        let outcome = self.fetch.on_control(&peer(n), announce, self.now_ms);
         self.apply(outcome);
     }
 
@@ -178,7 +178,7 @@ fn a_neighbour_that_refuses_everything_does_not_block_a_corrupt_piece() {
     assert!(!refused.is_empty());
     for block in refused {
         let busy = ControlMessage::Busy { handle: 5, block, retry_after_ms: 60_000 };
-        let outcome = bed.fetch.control(&peer(3), busy, STARTED_MS);
+        let outcome = bed.fetch.on_control(&peer(3), busy, STARTED_MS);
         bed.apply(outcome);
     }
     let (wrong, senders) = bed.next_piece(false);
@@ -233,7 +233,7 @@ fn a_neighbour_that_retracts_its_claim_does_not_block_a_corrupt_piece() {
     }
     let announce =
         ControlMessage::Announce { handle: 5, artifact: bed.artifact, wants: false, have: have.as_bytes().to_vec() };
-    let outcome = bed.fetch.control(&peer(3), announce, bed.now_ms);
+    let outcome = bed.fetch.on_control(&peer(3), announce, bed.now_ms);
     bed.apply(outcome);
     // The neighbour sends the requested part of the piece, and never gets a request for the rest.
     while !bed.open.is_empty() {

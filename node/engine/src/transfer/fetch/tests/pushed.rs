@@ -25,7 +25,7 @@ fn announced_to(outcome: &FetchOutcome, peer: &PeerId, count: u32) -> Bitmap {
 fn newcomer(fetch: &mut PieceScheduler, artifact: Digest, count: u32, now_ms: u64) -> FetchOutcome {
     let _ = fetch.connected(&neighbour(), false);
     let have = Bitmap::empty(count).as_bytes().to_vec();
-    fetch.control(&neighbour(), ControlMessage::Announce { handle: 5, artifact, wants: true, have }, now_ms)
+    fetch.on_control(&neighbour(), ControlMessage::Announce { handle: 5, artifact, wants: true, have }, now_ms)
 }
 
 fn publisher() -> PeerId {
@@ -42,7 +42,8 @@ fn pushed_to(is_seed: bool) -> (PieceScheduler, Digest, u32) {
     let publisher = publisher();
     let _ = fetch.connected(&publisher, false);
     let have = Bitmap::full(count).as_bytes().to_vec();
-    let _ = fetch.control(&publisher, ControlMessage::Announce { handle: 1, artifact, wants: false, have }, STARTED_MS);
+    let _ =
+        fetch.on_control(&publisher, ControlMessage::Announce { handle: 1, artifact, wants: false, have }, STARTED_MS);
     let mut news = Vec::new();
     for piece in 0..count {
         let index = manifest.index(piece).expect("it exists");
@@ -88,10 +89,10 @@ fn a_publisher_that_stays_does_not_hold_up_what_it_pushed() {
     // The publisher announces its pieces again, and reconnects.
     let full = Bitmap::full(count).as_bytes().to_vec();
     let announce = ControlMessage::Announce { handle: 1, artifact, wants: false, have: full };
-    let _ = fetch.control(&publisher(), announce.clone(), STARTED_MS + 1);
+    let _ = fetch.on_control(&publisher(), announce.clone(), STARTED_MS + 1);
     let _ = fetch.disconnected(&publisher(), STARTED_MS + 2);
     let _ = fetch.connected(&publisher(), false);
-    let _ = fetch.control(&publisher(), announce, STARTED_MS + 3);
+    let _ = fetch.on_control(&publisher(), announce, STARTED_MS + 3);
     let outcome = newcomer(&mut fetch, artifact, count, 1_000);
     let revealed = announced_to(&outcome, &neighbour(), count).ones();
     assert!((1..count / 4).contains(&revealed), "{revealed} of {count} pieces were revealed at once");
@@ -103,8 +104,8 @@ fn a_seed_does_not_reveal_a_piece_that_is_damaged() {
     let count = manifest.piece_count();
     let mut fetch = PieceScheduler::new(me(), true, SmallRng::seed_from_u64(1));
     assert!(fetch.add(artifact, manifest.clone(), Bitmap::full(count)));
-    assert!(fetch.lose(&artifact, &[3]).is_some());
-    assert!(fetch.lose(&artifact, &[3]).is_none(), "that is no news");
+    assert!(fetch.mark_lost(&artifact, &[3]).is_some());
+    assert!(fetch.mark_lost(&artifact, &[3]).is_none(), "that is no news");
     let mut have = Bitmap::full(count);
     have.clear(3);
     let outcome = newcomer(&mut fetch, artifact, count, 1_000);
@@ -113,7 +114,7 @@ fn a_seed_does_not_reveal_a_piece_that_is_damaged() {
         // The neighbour gets the pieces that are revealed to it.
         let pieces = announced.iter().collect();
         let reveals =
-            [fetch.control(&neighbour(), ControlMessage::Have { handle: 5, pieces }, now_ms), fetch.tick(now_ms)];
+            [fetch.on_control(&neighbour(), ControlMessage::Have { handle: 5, pieces }, now_ms), fetch.tick(now_ms)];
         for piece in
             reveals.iter().flat_map(|outcome| announced_to(outcome, &neighbour(), count).iter().collect::<Vec<u32>>())
         {
@@ -124,7 +125,7 @@ fn a_seed_does_not_reveal_a_piece_that_is_damaged() {
     // A request for the damaged piece is refused, and nothing is sent.
     let damaged = manifest.index(3).expect("it exists");
     let block = BlockRange::new(manifest.offset_of(damaged), 16_384).expect("a leaf");
-    let outcome = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block }, 5_000);
+    let outcome = fetch.on_control(&neighbour(), ControlMessage::Request { handle: 5, block }, 5_000);
     let [SwarmEffect::Control { message: ControlMessage::Busy { retry_after_ms: 0, .. }, .. }] = &outcome.effects[..]
     else {
         panic!("{:?}", outcome.effects);
@@ -137,7 +138,7 @@ fn a_cancelled_block_is_not_sent_whichever_handle_the_neighbour_uses() {
     let _ = fetch.disconnected(&publisher(), STARTED_MS);
     let _ = newcomer(&mut fetch, artifact, count, 1_000);
     let have = Bitmap::empty(count).as_bytes().to_vec();
-    let _ = fetch.control(&neighbour(), ControlMessage::Announce { handle: 6, artifact, wants: true, have }, 1_000);
+    let _ = fetch.on_control(&neighbour(), ControlMessage::Announce { handle: 6, artifact, wants: true, have }, 1_000);
     let manifest = fetch.transfers[&artifact].manifest.clone();
     let blocks: Vec<BlockRange> = (0..count)
         .map(|piece| manifest.index(piece).expect("it exists"))
@@ -145,17 +146,17 @@ fn a_cancelled_block_is_not_sent_whichever_handle_the_neighbour_uses() {
         .collect();
     let ask = |fetch: &mut PieceScheduler| {
         for block in &blocks {
-            let _ = fetch.control(&neighbour(), ControlMessage::Request { handle: 5, block: *block }, 1_000);
+            let _ = fetch.on_control(&neighbour(), ControlMessage::Request { handle: 5, block: *block }, 1_000);
         }
         assert_eq!(fetch.uploads.blocks_of(&neighbour(), &artifact).len(), blocks.len());
     };
     ask(&mut fetch);
     for block in &blocks {
-        let _ = fetch.control(&neighbour(), ControlMessage::Cancel { handle: 6, block: *block }, 1_000);
+        let _ = fetch.on_control(&neighbour(), ControlMessage::Cancel { handle: 6, block: *block }, 1_000);
     }
     assert_eq!(fetch.uploads.blocks_of(&neighbour(), &artifact), []);
     ask(&mut fetch);
-    let outcome = fetch.control(&neighbour(), ControlMessage::Forget { handle: 6 }, 1_000);
+    let outcome = fetch.on_control(&neighbour(), ControlMessage::Forget { handle: 6 }, 1_000);
     assert!(outcome.effects.iter().any(|effect| matches!(effect, SwarmEffect::DropBlock { handle: 5, .. })));
     assert_eq!(fetch.uploads.blocks_of(&neighbour(), &artifact), []);
 }

@@ -28,10 +28,10 @@ fn seed() -> (PieceScheduler, Digest, Arc<Manifest>, u32) {
         let _ = fetch.connected(&peer(name), false);
         let have = Bitmap::empty(count).as_bytes().to_vec();
         let announce = ControlMessage::Announce { handle: 5, artifact, wants: true, have };
-        revealed.extend(announced_to(&fetch.control(&peer(name), announce, 0), &peer("first")).concat());
+        revealed.extend(announced_to(&fetch.on_control(&peer(name), announce, 0), &peer("first")).concat());
     }
     let piece = *revealed.first().expect("something is revealed");
-    let _ = fetch.control(&peer("first"), ControlMessage::Have { handle: 5, pieces: vec![piece] }, 10);
+    let _ = fetch.on_control(&peer("first"), ControlMessage::Have { handle: 5, pieces: vec![piece] }, 10);
     (fetch, artifact, manifest, piece)
 }
 
@@ -40,7 +40,7 @@ fn a_request_for_a_piece_that_another_peer_holds_gets_a_retry_time() {
     let (mut fetch, _, manifest, piece) = seed();
     let index = manifest.index(piece).expect("it exists");
     let block = BlockRange::new(manifest.offset_of(index), 16_384).expect("a leaf");
-    let outcome = fetch.control(&peer("second"), ControlMessage::Request { handle: 5, block }, 20);
+    let outcome = fetch.on_control(&peer("second"), ControlMessage::Request { handle: 5, block }, 20);
     let answers: Vec<&ControlMessage> = outcome
         .effects
         .iter()
@@ -53,7 +53,7 @@ fn a_request_for_a_piece_that_another_peer_holds_gets_a_retry_time() {
     let busy = ControlMessage::Busy { handle, block, retry_after_ms: 1_000 };
     assert_eq!(answers, vec![&busy]);
     // The deadline: one that got nothing meanwhile is served.
-    let outcome = fetch.control(&peer("second"), ControlMessage::Request { handle: 5, block }, 2_000);
+    let outcome = fetch.on_control(&peer("second"), ControlMessage::Request { handle: 5, block }, 2_000);
     assert!(outcome.effects.iter().any(|effect| matches!(effect, SwarmEffect::SendBlock { .. })), "{outcome:?}");
 }
 
@@ -62,7 +62,7 @@ fn a_busy_neighbour_gets_no_request_before_its_retry_time() {
     let (mut fetch, asked) = requesting();
     for block in &asked {
         let busy = ControlMessage::Busy { handle: 5, block: *block, retry_after_ms: 1_000 };
-        assert!(requests(&fetch.control(&neighbour(), busy, 200)).is_empty());
+        assert!(requests(&fetch.on_control(&neighbour(), busy, 200)).is_empty());
     }
     assert!(requests(&fetch.tick(1_100)).is_empty());
     assert!(!requests(&fetch.tick(1_300)).is_empty());
@@ -88,7 +88,7 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
         for peer in [&lone, &first, &second] {
             let have = Bitmap::empty(count).as_bytes().to_vec();
             let announce = ControlMessage::Announce { handle, artifact, wants: true, have };
-            effects.extend(fetch.control(peer, announce, start_ms).effects);
+            effects.extend(fetch.on_control(peer, announce, start_ms).effects);
         }
         // All request the pieces that are revealed to them. The first and the second one exchange theirs.
         let (mut passed_on, mut now_ms) = (BTreeSet::new(), start_ms);
@@ -105,7 +105,7 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
                         let index = manifest.index(piece).expect("it exists");
                         let block = BlockRange::new(manifest.offset_of(index), manifest.length_of(index));
                         let request = ControlMessage::Request { handle, block: block.expect("a leaf") };
-                        effects.extend(fetch.control(&peer, request, now_ms).effects);
+                        effects.extend(fetch.on_control(&peer, request, now_ms).effects);
                     }
                 }
                 SwarmEffect::SendBlock { peer, block, .. } => {
@@ -117,7 +117,7 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
                     }
                     for holder in holders {
                         let have = ControlMessage::Have { handle, pieces: pieces.clone() };
-                        effects.extend(fetch.control(holder, have, now_ms).effects);
+                        effects.extend(fetch.on_control(holder, have, now_ms).effects);
                     }
                 }
                 _ => {}
@@ -140,7 +140,7 @@ fn a_stale_block_report_does_not_block_a_piece_for_ever() {
     let _ = fetch.connected(&neighbour(), false);
     let have = Bitmap::full(count).as_bytes().to_vec();
     let announce = ControlMessage::Announce { handle: 5, artifact, wants: false, have };
-    let mut asked = requests(&fetch.control(&neighbour(), announce, STARTED_MS));
+    let mut asked = requests(&fetch.on_control(&neighbour(), announce, STARTED_MS));
     // The first of these reports is stale: its block belonged to a corrupt attempt, and the store has dropped it.
     let mut now_ms = STARTED_MS;
     while let Some(block) = asked.pop_first() {

@@ -19,7 +19,7 @@ fn wanting(held: &[u32]) -> (PieceScheduler, Digest) {
         have.set(*piece);
     }
     let announce = ControlMessage::Announce { handle: 5, artifact, wants: true, have: have.as_bytes().to_vec() };
-    let _ = fetch.control(&neighbour(), announce, STARTED_MS);
+    let _ = fetch.on_control(&neighbour(), announce, STARTED_MS);
     (fetch, artifact)
 }
 
@@ -80,7 +80,7 @@ fn the_fallback_ends_when_a_complete_neighbour_is_back() {
     fetch.add_web_seed(&web_seed());
     let announce =
         ControlMessage::Announce { handle: 5, artifact, wants: false, have: Bitmap::full(8).as_bytes().to_vec() };
-    let _ = fetch.control(&neighbour(), announce, at_ms);
+    let _ = fetch.on_control(&neighbour(), announce, at_ms);
     let _ = fetch.block_arrived(&neighbour(), artifact, whole(0), BlockOutcome::PieceVerified(0), at_ms);
     for now_ms in (at_ms..at_ms + 9_000).step_by(100) {
         assert_eq!(requested(&fetch.tick(now_ms)), BTreeSet::new(), "at {now_ms} ms");

@@ -67,7 +67,7 @@ impl ArtifactTransfer {
             let pieces = in_flight.filter_map(|block| self.manifest.piece_at(block.offset)).map(PieceIndex::get);
             site_fetches.repeat(&pieces.collect::<BTreeSet<u32>>(), now_ms);
         }
-        if site_fetches.is_sent() {
+        if site_fetches.is_queue_empty() {
             return Vec::new();
         }
         let mut due = Vec::new();

@@ -10,13 +10,19 @@ use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
     /// Records a stored block. Returns the other neighbours whose request for it is now redundant.
-    pub(crate) fn stored(&mut self, peer: &PeerId, block: BlockRange, class: PeerClass, now_ms: u64) -> Vec<PeerId> {
-        self.arrived(peer, block, now_ms);
+    pub(crate) fn on_block_stored(
+        &mut self,
+        peer: &PeerId,
+        block: BlockRange,
+        class: PeerClass,
+        now_ms: u64,
+    ) -> Vec<PeerId> {
+        self.on_arrival(peer, block, now_ms);
         if let Some(piece) = self.manifest.piece_at(block.offset) {
-            self.bytes.stored(piece.get(), peer, class, u64::from(block.length));
+            self.bytes.on_stored(piece.get(), peer, class, u64::from(block.length));
             if self.have.get(piece.get()) {
                 // The report that the piece is verified arrived first.
-                self.bytes.verified(piece.get());
+                self.bytes.on_verified(piece.get());
             }
             if let Some(progress) = self.progress.get_mut(&piece.get()) {
                 progress.mark_stored(block, peer, now_ms);
@@ -44,14 +50,14 @@ impl ArtifactTransfer {
     }
 
     /// Records a received block that was already stored.
-    pub(in crate::transfer::fetch) fn duplicate(&mut self, peer: &PeerId, block: BlockRange, now_ms: u64) {
-        self.arrived(peer, block, now_ms);
+    pub(in crate::transfer::fetch) fn on_duplicate(&mut self, peer: &PeerId, block: BlockRange, now_ms: u64) {
+        self.on_arrival(peer, block, now_ms);
         self.bytes.counts.duplicate += u64::from(block.length);
     }
 
-    fn arrived(&mut self, peer: &PeerId, block: BlockRange, now_ms: u64) {
+    fn on_arrival(&mut self, peer: &PeerId, block: BlockRange, now_ms: u64) {
         if let Some(state) = self.peers.get_mut(peer) {
-            state.change(&mut self.availability, |state| state.arrived(block, now_ms));
+            state.change(&mut self.availability, |state| state.on_block(block, now_ms));
             state.request_ended(block);
             if !state.class.is_web_seed {
                 self.fallback.on_activity(now_ms);
@@ -60,7 +66,7 @@ impl ArtifactTransfer {
     }
 
     /// Records a verified piece.
-    pub(in crate::transfer::fetch) fn verified(&mut self, piece: u32, now_ms: u64) {
+    pub(in crate::transfer::fetch) fn on_verified(&mut self, piece: u32, now_ms: u64) {
         let progress = self.progress.remove(&piece);
         let senders = progress.iter().flat_map(|progress| &progress.contributors);
         let from_near = progress.is_some()
@@ -70,19 +76,19 @@ impl ArtifactTransfer {
         if let Some(first) = neighbours.next() {
             self.fallback.on_piece(first.have.is_full() || neighbours.any(|state| state.have.is_full()), now_ms);
         }
-        self.bytes.verified(piece);
+        self.bytes.on_verified(piece);
         self.have.set(piece);
-        self.taken.set(piece);
-        self.suspects.verified(piece);
+        self.started.set(piece);
+        self.suspects.on_verified(piece);
     }
 
     /// Records a corrupt piece, which will be requested again. Returns the requests to cancel.
-    pub(in crate::transfer::fetch) fn rejected(&mut self, piece: u32) -> Vec<(PeerId, BlockRange)> {
+    pub(in crate::transfer::fetch) fn on_corrupt(&mut self, piece: u32) -> Vec<(PeerId, BlockRange)> {
         let progress = self.progress.remove(&piece);
         if !self.have.get(piece) {
-            self.taken.clear(piece);
+            self.started.clear(piece);
         }
-        self.bytes.rejected(piece);
+        self.bytes.on_rejected(piece);
         *self.rejections.entry(piece).or_default() += 1;
         // A neighbour with an open request may have sent its block, with the report still pending.
         let open = self.open_in(piece);
@@ -92,7 +98,7 @@ impl ArtifactTransfer {
             }
         }
         let known = progress.map(|progress| progress.contributors).unwrap_or_default();
-        self.suspects.rejected(piece, known.into_iter().chain(open.iter().map(|(peer, _)| peer.clone())));
+        self.suspects.on_corrupt(piece, known.into_iter().chain(open.iter().map(|(peer, _)| peer.clone())));
         open
     }
 
@@ -103,19 +109,24 @@ impl ArtifactTransfer {
 
     fn open_in(&self, piece: u32) -> Vec<(PeerId, BlockRange)> {
         let is_in_piece = |block: BlockRange| self.manifest.piece_at(block.offset).is_some_and(|at| at.get() == piece);
-        self.open().filter(|(_, block)| is_in_piece(*block)).collect()
+        self.open_requests().filter(|(_, block)| is_in_piece(*block)).collect()
     }
 
     /// All open requests.
-    fn open(&self) -> impl Iterator<Item = (PeerId, BlockRange)> {
+    fn open_requests(&self) -> impl Iterator<Item = (PeerId, BlockRange)> {
         self.peers.iter().flat_map(|(peer, state)| state.outstanding.keys().map(move |block| (peer.clone(), *block)))
     }
 
     /// Ends a request that delivered nothing, and backs off from the neighbour. Returns false if there was no request.
-    pub(in crate::transfer::fetch) fn refused(&mut self, peer: &PeerId, block: BlockRange, retry_at_ms: u64) -> bool {
+    pub(in crate::transfer::fetch) fn on_block_refused(
+        &mut self,
+        peer: &PeerId,
+        block: BlockRange,
+        retry_at_ms: u64,
+    ) -> bool {
         let Some(state) = self.peers.get_mut(peer) else { return false };
         state.back_off(retry_at_ms);
-        let was_open = state.refused(block);
+        let was_open = state.on_block_refused(block);
         if was_open {
             self.release(peer, block);
         }
@@ -142,7 +153,7 @@ impl ArtifactTransfer {
     }
 
     /// Ends timed-out requests, and backs off from their neighbours. Returns the requests to cancel.
-    pub(in crate::transfer::fetch) fn take_late(&mut self, now_ms: u64) -> Vec<(PeerId, BlockRange)> {
+    pub(in crate::transfer::fetch) fn take_timed_out(&mut self, now_ms: u64) -> Vec<(PeerId, BlockRange)> {
         if !self.is_active() {
             return Vec::new();
         }
@@ -151,14 +162,14 @@ impl ArtifactTransfer {
         };
         let late: Vec<(PeerId, BlockRange)> = self.peers.iter().flat_map(late).collect();
         for (peer, block) in &late {
-            self.refused(peer, *block, now_ms + Tuning::BACKOFF_MS);
+            self.on_block_refused(peer, *block, now_ms + Tuning::BACKOFF_MS);
         }
         late
     }
 
     /// Ends all requests, and returns them for cancelling.
     pub(in crate::transfer::fetch) fn stop(&mut self) -> Vec<(PeerId, BlockRange)> {
-        let open: Vec<(PeerId, BlockRange)> = self.open().collect();
+        let open: Vec<(PeerId, BlockRange)> = self.open_requests().collect();
         for (peer, block) in &open {
             if let Some(state) = self.peers.get_mut(peer) {
                 state.request_ended(*block);

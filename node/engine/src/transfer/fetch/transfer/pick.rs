@@ -147,7 +147,7 @@ impl ArtifactTransfer {
     }
 
     fn pick_corrupt(&self, peer: &PeerId, now_ms: u64) -> Option<u32> {
-        self.suspects.pieces().find(|piece| !self.taken.get(*piece) && self.may_request(peer, *piece, now_ms).is_ok())
+        self.suspects.pieces().find(|piece| !self.started.get(*piece) && self.may_request(peer, *piece, now_ms).is_ok())
     }
 
     /// A block of a started piece for a neighbour on parole, if no other neighbour can send it.
@@ -163,18 +163,18 @@ impl ArtifactTransfer {
         };
         let is_eligible = |piece: u32| self.check_source(state, piece).is_ok() && !others_can(piece);
         let (_, progress) =
-            self.begun().find(|(piece, progress)| progress.sole_source.is_none() && is_eligible(*piece))?;
+            self.partly_requested().find(|(piece, progress)| progress.sole_source.is_none() && is_eligible(*piece))?;
         progress.next_missing(leaves)
     }
 
     /// Started pieces of which some block is not requested.
-    fn begun(&self) -> impl Iterator<Item = (u32, &PieceProgress)> {
+    fn partly_requested(&self) -> impl Iterator<Item = (u32, &PieceProgress)> {
         self.progress.iter().filter(|(_, progress)| progress.has_missing()).map(|(piece, progress)| (*piece, progress))
     }
 
     fn pick_begun(&self, peer: &PeerId, leaves: usize, now_ms: u64) -> Option<BlockRange> {
-        let begun = self.begun().filter(|(piece, _)| self.may_request(peer, *piece, now_ms).is_ok());
-        let (_, progress) = begun.max_by_key(|(_, progress)| progress.stored())?;
+        let begun = self.partly_requested().filter(|(piece, _)| self.may_request(peer, *piece, now_ms).is_ok());
+        let (_, progress) = begun.max_by_key(|(_, progress)| progress.stored_leaves())?;
         progress.next_missing(leaves)
     }
 
@@ -182,13 +182,13 @@ impl ArtifactTransfer {
     fn pick_following(&self, peer: &PeerId, now_ms: u64) -> Option<u32> {
         let state = self.peers.get(peer).filter(|state| state.class.is_web_seed)?;
         let piece = self.manifest.piece_at(state.last_offset?)?.get();
-        (!self.taken.get(piece) && self.may_request(peer, piece, now_ms).is_ok()).then_some(piece)
+        (!self.started.get(piece) && self.may_request(peer, piece, now_ms).is_ok()).then_some(piece)
     }
 
     fn pick_rarest(&self, peer: &PeerId, now_ms: u64, rng: &mut SmallRng) -> Option<u32> {
         let state = self.peers.get(peer)?;
         let start = rng.random_range(0..self.manifest.piece_count());
-        let missing = state.have.without(&self.taken, start);
+        let missing = state.have.without(&self.started, start);
         missing
             .filter(|piece| self.may_request(peer, *piece, now_ms).is_ok())
             .take(Tuning::MAX_CANDIDATES)
@@ -200,7 +200,7 @@ impl ArtifactTransfer {
         let progress = PieceProgress::new(&self.manifest, index);
         let block = progress.next_missing(leaves);
         self.progress.insert(piece, progress);
-        self.taken.set(piece);
+        self.started.set(piece);
         block
     }
 
@@ -214,7 +214,7 @@ impl ArtifactTransfer {
             return None;
         }
         // Others at this site may download the rest.
-        let left = u64::from(self.taken.count() - self.taken.ones());
+        let left = u64::from(self.started.count() - self.started.ones());
         let is_end = left <= self.locality.site_fetches.claimed_count();
         // A neighbour that never responded may be silent, too.
         let margin_ms = if is_end && mine.has_responded() { Tuning::ENDGAME_GAIN_MS } else { Tuning::BLOCK_TIMEOUT_MS };

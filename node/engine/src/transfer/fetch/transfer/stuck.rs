@@ -32,7 +32,7 @@ impl ArtifactTransfer {
                 self.progress.remove(&piece);
                 self.rejections.remove(&piece);
                 if !self.have.get(piece) {
-                    self.taken.clear(piece);
+                    self.started.clear(piece);
                 }
             }
         }

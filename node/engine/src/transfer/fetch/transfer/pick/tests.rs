@@ -103,7 +103,7 @@ fn ties_are_broken_at_random_and_evenly() {
 fn nearly_done(slow: u32) -> (ArtifactTransfer, Vec<PeerId>) {
     let mut transfer = transfer();
     for piece in slow..256 {
-        transfer.verified(piece, STARTED_MS);
+        transfer.on_verified(piece, STARTED_MS);
     }
     let mut peers = Vec::new();
     for piece in 0..slow {
@@ -127,7 +127,7 @@ fn an_endgame_requests_few_blocks_twice_and_cancels_the_slower_request() {
     // The first block arrives: the slow neighbour need not send it, and one more may be requested.
     let block = twice[0].block;
     let loser = slow[piece_of(&transfer, &twice[0]) as usize].clone();
-    assert_eq!(transfer.stored(&fast, block, PeerClass::default(), now_ms + 10), vec![loser.clone()]);
+    assert_eq!(transfer.on_block_stored(&fast, block, PeerClass::default(), now_ms + 10), vec![loser.clone()]);
     assert!(transfer.peers[&loser].outstanding.is_empty());
     assert_eq!(request_all(&mut transfer, &fast, now_ms + 10).len(), 1);
     // A block that was requested from two neighbours is not requested from a third.
