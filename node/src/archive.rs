@@ -56,10 +56,10 @@ pub(crate) use self::staging::{StagingWriter, UnpackedTree};
 pub use self::unpack::unpack;
 pub(crate) use self::walk::EntrySink;
 
-/// Progress of a pass over a tree or an artifact.
+/// Progress of packing or inspecting, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ArchiveProgress {
-    /// Bytes processed: of the files while packing, otherwise of the artifact.
+    /// Bytes processed so far: of the source files while packing, otherwise of the artifact.
     pub bytes_done: u64,
     pub bytes_total: u64,
 }
@@ -72,7 +72,7 @@ pub struct ArtifactInfo {
     /// Digest and length of the uncompressed tar stream or of the single file, and the number of entries (1 for a
     /// single file).
     pub content: ReleaseContent,
-    /// Findings that show whether the release will run.
+    /// Lint findings about the artifact's files, above all whether its programs can run.
     pub(crate) lints: TreeLints,
 }
 
@@ -87,14 +87,14 @@ pub enum ArchiveError {
     Output(io::Error),
     #[error(transparent)]
     Entry(#[from] EntryError),
-    /// The tree or the artifact is being written to.
+    /// The tree or the artifact was modified while it was read.
     #[error("`{}` changed while it was read; stop what writes to it, then try again", .0.display())]
     Changed(PathBuf),
     #[error("`{}` is empty; there is nothing to publish", .0.display())]
     Empty(PathBuf),
     #[error("`{}` is not a regular file", .0.display())]
     NotAFile(PathBuf),
-    /// An archive whose top directory cannot be left out.
+    /// `--strip-top` was given, but the archive has no single top directory.
     #[error("`{}` has no single top directory that could be left out; publish it without --strip-top", .0.display())]
     NoTopDirectory(PathBuf),
     /// A compression level out of range.
@@ -144,7 +144,7 @@ pub enum ArchiveError {
         expected: String,
         found: String,
     },
-    /// The unpacked tree was changed before it was verified.
+    /// Another process changed the unpacked tree before it was verified.
     #[error(
         "`{}` is not as it was unpacked: another program, such as a virus scanner, removed or changed something there; have it leave this directory alone",
         .0.display()
@@ -165,7 +165,8 @@ fn stopped_in(entry: Option<&str>) -> String {
 }
 
 impl ArchiveError {
-    /// Replaces the error's path by `path`. For operations that ran on a private copy of that file.
+    /// Replaces the path in the error by `path`. Used when an operation ran on a private copy of the file that the user
+    /// named.
     #[must_use]
     pub(crate) fn with_path(self, path: &Path) -> Self {
         let path = path.to_owned();

@@ -1,4 +1,4 @@
-//! The command line: arguments in, an exit code out.
+//! The command line interface: parses the arguments, runs a command, and returns its exit code.
 //!
 //! Related commands share a file, with their arguments (`...Args`, parsed by clap) and a function that runs each.
 //! Results go to stdout, everything else to stderr; with `--json` a result is one object with `"schema": 1`. No other
@@ -73,7 +73,7 @@ pub(crate) struct Cli {
     pub command: CliCommand,
 }
 
-/// Help heading of the global options, which follow a command's own.
+/// Help heading of the global options, which `--help` lists after a command's own options.
 const GLOBAL_HEADING: &str = "Options of every command";
 
 /// Flags of every command.
@@ -102,7 +102,7 @@ impl GlobalArgs {
         }
     }
 
-    /// Adds `--data-dir` to the settings from a command's flags.
+    /// Returns the settings `flags` of a command, with the value of `--data-dir` added.
     fn settings(&self, flags: ConfigLayer) -> Result<ConfigLayer, CommandError> {
         Ok(ConfigLayer { data_dir: self.data_dir.as_deref().map(absolute).transpose()?, ..flags })
     }

@@ -1,4 +1,5 @@
-//! Helpers and formats that several shells use. Nothing here imports a shell, the runtime or the command line.
+//! Helpers and formats that several I/O modules (shells) share. This module imports no shell, nor the runtime or the
+//! command line.
 
 pub(crate) mod admission;
 pub(crate) mod atomic;

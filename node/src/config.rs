@@ -40,10 +40,11 @@ use web_seed::WebSeedUrl;
 /// The configuration file's name in the data directory.
 pub(crate) const CONFIG_NAME: &str = "updraft.toml";
 
-/// The variable in which `updraft launch` passes the node its own install directory.
+/// The environment variable in which `updraft launch` passes the node the directory in which the node itself is
+/// installed.
 pub(crate) const LAUNCHED_FROM: &str = "UPDRAFT_LAUNCHED_FROM";
 
-/// The port that nodes accept peers on, TCP and UDP (QUIC) alike.
+/// The default port on which nodes accept peers, for both TCP and UDP (QUIC).
 const DEFAULT_PORT: u16 = 4880;
 
 /// The default port of a seed's HTTP server, which apps query for updates.
@@ -110,7 +111,7 @@ pub struct NodeConfig {
     /// The node's own install directory, if `updraft launch` runs it.
     pub launched_from: Option<PathBuf>,
     pub adopt_wait_seconds: u32,
-    /// The seed's bucket. `None` keeps the one stored in the data directory.
+    /// The S3 bucket that a seed publishes into. `None` keeps the bucket that is recorded in the data directory.
     pub bucket: Option<BucketOrOff>,
     /// Time without a heartbeat of the leader after which a standby takes over. `None` disables automatic failover.
     pub take_over_after: Option<Duration>,
@@ -124,7 +125,7 @@ pub struct NodeConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SettingSource {
-    /// Not set.
+    /// The setting was not given, and has its default value.
     Default,
     /// The configuration file.
     File,
@@ -134,12 +135,12 @@ pub(crate) enum SettingSource {
 
 updraft_protocol::display_as_in_json!(NodeRole, SettingSource);
 
-/// One value, as `config show` prints it.
+/// One setting with its value and source, as `config show` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct SettingView {
-    /// The setting's key in the file. `data_dir` cannot be set there.
+    /// The setting's key in the configuration file, or `data_dir`, which the file cannot set.
     pub key: &'static str,
-    /// The value as it is written in the file.
+    /// The value, in the notation of the configuration file.
     pub value: Value,
     pub source: SettingSource,
 }
@@ -149,7 +150,7 @@ pub(crate) struct SettingView {
 pub struct EffectiveConfig {
     pub config: NodeConfig,
     pub(crate) file: Option<PathBuf>,
-    /// The values in the notation of the file.
+    /// Every setting with its source, in the notation of the configuration file.
     pub(crate) values: Vec<SettingView>,
     /// Warnings about settings that are valid but probably unintended.
     pub(crate) warnings: Vec<String>,
@@ -291,7 +292,7 @@ fn resolve(
     })
 }
 
-/// Rejects a command whose role differs from the one in the file.
+/// Fails if the role that the command implies (`flag`) differs from the role in the configuration file (`file`).
 fn check_role(data_dir: &Path, file: Option<NodeRole>, flag: Option<NodeRole>) -> Result<(), ConfigError> {
     match (file, flag) {
         (Some(role), Some(flag)) if flag != role => Err(ConfigError::Conflict(format!(
@@ -318,7 +319,7 @@ fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
         .collect()
 }
 
-/// Warns of a health check without an activation that starts the new release.
+/// Returns a warning if a subscription has a health check, but no `restart` or `activate` that starts the new release.
 fn activation_warning(subscription: &SubscriptionConfig) -> Option<String> {
     let settings = &subscription.settings;
     (settings.health.is_some() && settings.activation.is_none()).then(|| {
@@ -330,7 +331,7 @@ fn activation_warning(subscription: &SubscriptionConfig) -> Option<String> {
     })
 }
 
-/// Warns of a product with `serve` while the HTTP server is off.
+/// Returns a warning if a subscription sets `serve` while the HTTP server is off.
 fn serve_warning(config: &NodeConfig) -> Option<String> {
     let unserved = config.subscriptions.iter().find(|one| one.serve && config.http.is_none())?;
     Some(format!(

@@ -29,8 +29,8 @@ use std::fs::File;
 use messages::ApiRequest;
 use reply::ReplySender;
 
-/// Maximum number of concurrent clients. Bounds the memory that a faulty script can cost the node. A new client evicts
-/// the one that has received nothing for longest.
+/// Maximum number of concurrent clients of the local API. Bounds the memory that a faulty script can cost the node. At
+/// the limit, a new client evicts the client that has received nothing for the longest time.
 pub(crate) const MAX_CLIENTS: usize = 64;
 
 /// Maximum size of the release notes in a publish request.
@@ -39,11 +39,12 @@ pub(crate) const MAX_NOTES_BYTES: usize = updraft_protocol::limits::MAX_INLINE_N
 /// Maximum size of a request body: the longest notes with every byte escaped (`\u0000`), plus a margin.
 pub(crate) const MAX_REQUEST_BYTES: usize = 6 * MAX_NOTES_BYTES + 64 * 1024;
 
-/// Maximum size of one response line that a client reads: the status or release list of a very large node.
+/// Maximum size of one response line that a client reads, in bytes. Large enough for the status or release list of a
+/// very large node.
 pub(crate) const MAX_REPLY_BYTES: usize = 16 * 1024 * 1024;
 
-/// Maximum number of queued events per client: as many as the node remembers. Beyond it, the oldest of the most
-/// frequent kind is dropped and counted.
+/// Maximum number of queued events per client, equal to the number of events that the node remembers. Beyond this
+/// limit, the oldest event of the most frequent kind is dropped and counted.
 pub(crate) const MAX_QUEUED_EVENTS: usize = 1_024;
 
 /// A request with its reply channel, as the runtime receives it.

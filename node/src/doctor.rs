@@ -32,11 +32,12 @@ mod machine;
 pub(crate) mod report;
 
 const DAY_S: i64 = 86_400;
-/// Days of warning before an offline role expires: key holders are people, and need time.
+/// Number of days before the expiry of a role with offline keys from which the doctor warns. The key holders are
+/// people, and need time to sign.
 const OFFLINE_WARNING_DAYS: i64 = 60;
 const CHANNELS_WARNING_DAYS: i64 = 10;
 const FRESHNESS_WARNING_DAYS: i64 = 7;
-/// Percent of a size limit at which metadata is worth a warning.
+/// The doctor warns when metadata reaches this percentage of its size limit.
 const SIZE_WARNING_PERCENT: u64 = 80;
 
 /// The severity of a finding.
@@ -44,9 +45,9 @@ const SIZE_WARNING_PERCENT: u64 = 80;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Severity {
     Ok,
-    /// Needs attention in time.
+    /// The node works, but an operator should act before a problem arises.
     Warning,
-    /// A function is broken, or about to break.
+    /// A feature of the node is broken, or about to break.
     Problem,
 }
 
@@ -59,7 +60,7 @@ pub(crate) struct DoctorFinding {
     pub hint: Option<String>,
 }
 
-/// `updraft doctor`.
+/// Output of `updraft doctor`: the findings of all checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct DoctorView {
     pub schema: Schema,
@@ -84,16 +85,16 @@ struct NodeFacts<'a> {
     keys: KeyStore,
     listed: Vec<KeyEntry>,
     view: Option<Arc<CatalogView>>,
-    /// The error, if the repository cannot be read.
+    /// The error message, if the repository cannot be read.
     unreadable: Option<String>,
-    /// The directory is a restored copy of a seed's.
+    /// Whether the data directory is a restored copy of a seed's data directory.
     is_copy: bool,
 }
 
 /// Collects the findings of the checks.
 #[derive(Debug, Default)]
 pub(crate) struct FindingList {
-    /// The check that is under way.
+    /// The name of the check that is running. New findings are attributed to it.
     check: &'static str,
     pub(crate) all: Vec<DoctorFinding>,
 }
@@ -259,7 +260,7 @@ fn repository(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Whether a node was started here with a ticket. Such a node creates the metadata directory first.
+/// Whether a node was ever started with a ticket in `data_dir`. Such a node creates its metadata directory first.
 fn has_joined(data_dir: &Path) -> bool {
     fs::read_dir(data_dir.join("metadata")).is_ok_and(|mut entries| entries.next().is_some())
 }
@@ -277,7 +278,7 @@ pub(crate) fn expiries(trusted: &TrustedMetadata) -> impl Iterator<Item = (RoleN
     })
 }
 
-/// Checks how long each role remains valid.
+/// Adds findings on how long the metadata of each role remains valid.
 pub(crate) fn check_expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, found: &mut FindingList) {
     for (role, expires) in expiries(trusted) {
         let left_s = expires.seconds_since(now);
@@ -308,7 +309,7 @@ pub(crate) fn check_expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcT
     }
 }
 
-/// Checks for offline keys that are still stored beside the online ones.
+/// Checks for keys that should be kept offline, but are still stored on this machine beside the online keys.
 pub(crate) fn offline_keys(keys: &KeyStore, trusted: &TrustedMetadata, found: &mut FindingList) {
     match keys.local_offline_keys(trusted) {
         Err(error) => {

@@ -76,27 +76,27 @@ pub(crate) use throttle::UploadThrottle;
 pub use update::UpdateQuery;
 pub(crate) use update::{UpdateOffer, UpdateResponse};
 
-/// Connections served at once: a site may have hundreds of machines that all poll in the morning. Bounds memory and
-/// descriptors.
+/// Maximum number of concurrent HTTP connections. A site may have hundreds of machines that all poll in the morning.
+/// Bounds memory and descriptors.
 pub(crate) const MAX_CONNECTIONS: usize = 1_024;
 
-/// Blocking calls that run at once; further ones queue. They share their threads with storing blocks and signing, and
-/// each thread holds memory while it is in use.
+/// Maximum number of concurrent blocking calls; further calls queue. The calls share a thread pool with block storage
+/// and signing, and each thread holds memory while it is in use.
 const MAX_BLOCKING_CALLS: u32 = 2;
 static BLOCKING_PERMITS: Semaphore = Semaphore::const_new(MAX_BLOCKING_CALLS as usize);
 
-/// Timeout for a request's headers, and for the next request on an open connection. Load balancers keep theirs open for
-/// 60 s: if the node closed first, a request at that moment would get 502.
+/// Timeout for a request's headers, and for the next request on an open connection. Load balancers keep idle
+/// connections open for 60 s: if the node closed one first, a request at that moment would get 502.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Time without progress after which a reader of a body loses its connection.
+/// Time for which a client may read nothing of a response body before its connection is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes of a request's headers. Bounds memory per connection.
+/// Maximum size of a request's headers, in bytes. Bounds memory per connection.
 const MAX_HEADER_BYTES: usize = 16 * 1024;
 
-/// Bytes that are read from a file at a time, and that wait for a slow client before more are read. Bounds memory per
-/// connection.
+/// Size of one read from a file, in bytes. The next chunk is read only after the client has taken the previous one,
+/// which bounds memory per connection.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// `Retry-After` of a 503 response, in seconds.
@@ -111,42 +111,48 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Interval between attempts to bind an address that this machine does not have yet.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The gateway's interface to the node. Methods that read files are called through [`run_blocking`]. The others respond
-/// from memory, so that they never wait for a disk or for a download.
+/// The HTTP server's interface to the node. Methods that read files are called through [`run_blocking`]. All other
+/// methods respond from memory, so that they never wait for a disk or for a download.
 pub(crate) trait ServedRepository: Send + Sync + 'static {
-    /// A metadata file by its name in the repository (decoded once), whole. Reads a file, except for `timestamp.json`.
+    /// Returns the content of a metadata file, given its percent-decoded name in the repository. Reads from the disk,
+    /// except for `timestamp.json`.
     fn metadata(&self, file: &str) -> Option<Vec<u8>>;
 
-    /// A target by its consistent-snapshot path, `releases/P/1.0.0/any/<sha256>.name`. `is_encrypted` is for web
-    /// servers, which must not read artifacts. Reads files.
+    /// Opens a TUF target by its consistent-snapshot path, `releases/P/1.0.0/any/<sha256>.name`. With `is_encrypted`,
+    /// an artifact is sent encrypted, for web servers that must not read it. Reads from the disk.
     fn target(&self, path: &str, is_encrypted: bool) -> Option<TargetFile>;
 
-    /// The artifact of a release by its target path, `releases/P/1.0.0/any/name`, if all of it is here. Reads files.
+    /// Opens the artifact of a release by its target path, `releases/P/1.0.0/any/name`. `None` unless this node has the
+    /// complete artifact. Reads from the disk.
     fn release(&self, path: &str) -> Option<TargetFile>;
 
-    /// The URL, relative to this server, of the newest release of a product whose artifact has this name.
+    /// Returns the download URL, relative to this server, of the artifact called `name`. If several releases of
+    /// `product` have such an artifact, the newest is used.
     fn artifact_url(&self, product: &Product, name: &str) -> Option<String>;
 
-    /// The configured public URL of this server, without a trailing slash. `None`: it is derived from each request.
+    /// The configured public URL of this server, without a trailing slash. `None` if the URL is to be derived from each
+    /// request.
     fn public_url(&self) -> Option<&str>;
 
-    /// A file of the installed release of a product, by its path there (decoded once). Reads files.
+    /// Opens a file of a product's installed release, given its percent-decoded path in that release. Reads from the
+    /// disk.
     fn site_file(&self, product: &str, path: &str) -> Option<TargetFile>;
 
-    /// The update that a caller of `/update` may have. [`UpdateQuery::Newest`] is slow, and so goes through
+    /// Finds the update to offer to a caller of `/update`. [`UpdateQuery::Newest`] is slow, and so goes through
     /// [`run_blocking`].
     fn update(&self, query: &UpdateQuery) -> UpdateResponse;
 
     /// The update that a device may install through hawkBit's API.
     fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse>;
 
-    /// Records the feedback of a hawkBit device. Completes once it is on disk; false if it cannot be stored now.
+    /// Records the feedback of a hawkBit device. Resolves to true once the feedback is on disk, or to false if it
+    /// cannot be stored now.
     fn report(&self, feedback: DeviceFeedback) -> BoxFuture<'_, bool>;
 
-    /// Whether everybody may fetch.
+    /// Whether guests are admitted: everybody may fetch, without a ticket or token.
     fn admits_guests(&self) -> bool;
 
-    /// The claims of a token; `None` if it is not valid, or not any more.
+    /// Verifies an access token and returns its claims. `None` if the token is invalid, or no longer valid.
     fn token_claims(&self, token: &Signed) -> Option<Terms>;
 
     /// Handles an [admission request](crate::common::admission::Question) from a machine at this address. Reads private keys
@@ -174,16 +180,19 @@ pub(crate) struct TargetFile {
     pub length: u64,
     /// The SHA-256 of the file.
     pub sha256: Digest,
-    /// The modification time, if other programs can write to the file: it is served only while that time is unchanged.
+    /// The file's modification time when it was verified, if other programs can write to the file. The file is served
+    /// only while this time is unchanged.
     pub modified: Option<SystemTime>,
-    /// The date for `Last-Modified`, if the name can get other content. For clients that know no entity tags.
+    /// The date for `Last-Modified`, for clients that do not support entity tags. Set only if the content at the file's
+    /// URL can change.
     pub last_modified: Option<UtcTime>,
-    /// The key with which the file is encrypted as it is sent.
+    /// The key with which the file is encrypted as it is sent. `None` sends the file unencrypted.
     pub key: Option<ArtifactKey>,
 }
 
 impl TargetFile {
-    /// A digest that identifies the bytes as they are sent, encrypted or not.
+    /// Returns the digest for the entity tag. It identifies the bytes as they are sent, so it differs between the
+    /// encrypted and the plain file.
     fn etag_digest(&self) -> Digest {
         match &self.key {
             Some(ArtifactKey(key)) => Digest::of(&[&key[..], self.sha256.as_bytes()].concat()),
@@ -203,9 +212,9 @@ pub(crate) struct HealthReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RouteSet {
     Full,
-    /// Everything but metrics, which have an address of their own.
+    /// All routes except `/metrics`, which is served on another address.
     WithoutMetrics,
-    /// Metrics and health.
+    /// Only `/metrics` and `/healthz`.
     MetricsOnly,
 }
 
@@ -218,7 +227,8 @@ pub enum GatewayError {
 
 pub(crate) type SharedRepository = Arc<dyn ServedRepository>;
 
-/// The source address of a request; [`throttle::LOCAL_COMMAND`] for a command of this machine.
+/// The source address of a request. [`throttle::LOCAL_COMMAND`] if the request comes from an `updraft` command on this
+/// machine.
 #[derive(Debug, Clone, Copy)]
 struct ClientAddr(IpAddr);
 
@@ -259,12 +269,13 @@ async fn accept_later(address: SocketAddr, routes: Router, shutdown: Cancellatio
     }
 }
 
-/// A router with only the files of the repository, for a command of this machine that copies them.
+/// Builds a router that serves only the repository's files, for `updraft` commands on this machine that copy the
+/// repository.
 pub(crate) fn local_router(repository: SharedRepository) -> Router {
     mirrored_routes().fallback(fallback).with_state(repository).layer(Extension(ClientAddr(throttle::LOCAL_COMMAND)))
 }
 
-/// The routes that web seeds mirror.
+/// Builds the routes for the files that a web seed holds: metadata, targets and encrypted targets.
 fn mirrored_routes() -> Router<SharedRepository> {
     Router::new()
         .route("/metadata/{*file}", get(files::metadata))
@@ -294,7 +305,7 @@ fn routes(repository: SharedRepository, route_set: RouteSet) -> Router {
     Router::new().fallback_service(routes).layer(from_fn_with_state(repository, access::authorise))
 }
 
-/// Serves `routes` until `shutdown`, within the limits of this module.
+/// Accepts connections and serves `routes` until `shutdown`, with a limit on connections and with timeouts.
 pub(crate) async fn accept(listener: TcpListener, routes: Router, shutdown: CancellationToken) {
     let slots = ConnectionTable::new(MAX_CONNECTIONS);
     let connections = TaskTracker::new();

@@ -49,23 +49,24 @@ const CASE_CONFLICT_ADVICE: &str = "; the release has another file whose name di
 /// The failure of an install step.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {action} {}: {}", path.display(), access::explain(path, source))]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{path} has {} of free space, and {} are needed; free some space there", bytes(*available), bytes(*needed))]
     NoSpace {
         /// The subscription's directory.
         path: PathBuf,
-        /// Free bytes.
+        /// Free space on the directory's file system, in bytes.
         available: u64,
-        /// Bytes needed.
+        /// Space that the release needs, in bytes.
         needed: u64,
     },
     #[error(
         "{path} can take {available} more files, and {needed} are needed, whatever space is free: its file system has too few inodes; remove files there (`df -i` counts them)"
     )]
     NoInodes { path: PathBuf, available: u64, needed: u64 },
-    /// Directories in `kept/` that belong to another user and should be removed, joined for a command line.
+    /// Directories in `kept/` cannot be removed, because they belong to another user. The string lists their paths,
+    /// ready for a command line.
     #[error("files of another user cannot be removed by the node and take space: as root, run rm -r {0}")]
     OwnedByOthers(String),
     /// A path that updraft needs is occupied by something that it did not make.
@@ -74,13 +75,13 @@ pub enum InstallError {
         /// The occupied path.
         path: PathBuf,
     },
-    /// The release that `current` should point at is not there.
+    /// The directory of the release that the link `current` should point at does not exist.
     #[error("{path} is not a complete release")]
     NotARelease {
-        /// The missing tree.
+        /// The path at which the release's directory was expected.
         path: PathBuf,
     },
-    /// A release was modified before `current` pointed at it.
+    /// A release was modified after it was unpacked, and before the link `current` was switched to it.
     #[error("{path} is not as it was unpacked ({what}): see whether a virus scanner or another program did that")]
     Altered { path: PathBuf, what: String },
     /// Directories between which trees are renamed lie on different file systems.
@@ -88,27 +89,28 @@ pub enum InstallError {
     CrossDevice { path: PathBuf, other: PathBuf },
     #[error(transparent)]
     UnsafeDirectory(#[from] UnsafeDirectory),
-    /// Paths that the releases should share but cannot, each with the reason.
+    /// Paths that all releases should have in common cannot be linked to `DIR/shared`. The string lists each path with
+    /// the reason.
     #[error("cannot share {0}")]
     NotShared(String),
-    /// A process that outlived its release runs from the tree that would be replaced.
+    /// A release's directory cannot be replaced, because a process still runs from it.
     #[error("process {pid} uses {path}, which would be replaced; end it")]
     InUse {
-        /// The tree.
+        /// The release's directory.
         path: PathBuf,
-        /// One of the processes.
+        /// The id of a process that uses the directory.
         pid: u32,
     },
-    /// A tree could not be removed, because it is in use.
+    /// A release's directory could not be removed, because it is in use.
     #[error("{path} is still there: a process uses it, or something is mounted in it")]
     StillUsed { path: PathBuf },
     /// The artifact cannot be unpacked.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// A release cannot be made from the installed one.
+    /// A patch cannot be applied to the installed release.
     #[error("the patch cannot be applied to {name}: {error}")]
     Patch {
-        /// The installed tree.
+        /// The name of the installed release's directory below `releases/`.
         name: String,
         error: PatchError,
     },
@@ -120,7 +122,8 @@ impl InstallError {
         move |source| Self::Io { action, path, source }
     }
 
-    /// Converts the error for the engine, and attributes the fault.
+    /// Converts the error into a `StepFailure` for the engine, which also says whether the release or the machine is at
+    /// fault.
     pub(crate) fn into_failure(self) -> StepFailure {
         use ArchiveError as E;
         let is_release_fault = match &self {
@@ -142,7 +145,8 @@ impl InstallError {
         StepFailure { reason: format!("{self}{advice}"), cause: fault }
     }
 
-    /// Bytes of disk space that are missing, or 1 if the amount is unknown. `None` for other errors.
+    /// For an error caused by a full disk, returns the missing space in bytes, or 1 if the amount is unknown. `None`
+    /// for other errors.
     pub(crate) fn missing_bytes(&self) -> Option<u64> {
         match self {
             Self::NoSpace { available, needed, .. } => Some(needed.saturating_sub(*available)),
@@ -155,17 +159,17 @@ impl InstallError {
     }
 }
 
-/// One subscription's directory.
+/// The install directory of one subscription, with its releases and the link `current`.
 #[derive(Debug, Clone)]
 pub struct InstallDir {
     root: PathBuf,
     allow_setuid: bool,
-    /// The paths that all releases share.
+    /// The paths whose content is stored once in `DIR/shared`, and linked from every release.
     shared: Shared,
 }
 
 impl InstallDir {
-    /// The directory at `root`, which need not exist yet.
+    /// Creates a handle for the install directory `root`, which need not exist yet.
     pub fn new(root: &Path) -> Self {
         Self { root: root.to_owned(), allow_setuid: false, shared: Shared::default() }
     }
@@ -184,12 +188,13 @@ impl InstallDir {
         self.root.join("staging").join(transaction)
     }
 
-    /// The link that programs are started through.
+    /// The path of the link `current`, through which programs are started.
     pub(crate) fn current_link(&self) -> PathBuf {
         self.root.join("current")
     }
 
-    /// The name below `releases/` that `current` points at, in whatever form the link was written.
+    /// Returns the name of the directory below `releases/` that the link `current` points at. Works for relative and
+    /// absolute links.
     pub(crate) fn current(&self) -> Option<String> {
         self.current_relative().or_else(|| {
             let target = fs::canonicalize(self.current_link()).ok()?;
@@ -249,7 +254,8 @@ impl InstallDir {
         Ok(())
     }
 
-    /// Points `current` at `releases/<release_dir>`. After an error it does not point there.
+    /// Points the link `current` at `releases/<release_dir>`. An error means that the link does not point at that
+    /// release.
     ///
     /// # Errors
     ///
@@ -259,7 +265,8 @@ impl InstallDir {
         self.point_at(release_dir, false).or_else(|error| self.ok_if_switched(release_dir, error))
     }
 
-    /// As [`Self::switch`], for a rollback: files of the abandoned release that cannot be shared stay there.
+    /// Points the link `current` at `releases/<release_dir>` for a rollback. Unlike [`Self::switch`], tolerates files
+    /// of the abandoned release that cannot be moved to `DIR/shared`: they stay in that release.
     pub(crate) fn roll_back(&self, release_dir: &str) -> Result<(), InstallError> {
         self.point_at(release_dir, true).or_else(|error| self.ok_if_switched(release_dir, error))
     }
@@ -283,8 +290,9 @@ impl InstallDir {
         link::replace(&link, &relative).map_err(InstallError::io("switch", &link))
     }
 
-    /// Drops `error` if the link moved before it occurred. Then the new release runs, and the engine must know that.
-    /// The link is synced once more, so that it survives a power cut.
+    /// Returns `Ok` if the link `current` points at `release_dir` despite `error`, else returns the error. In the first
+    /// case the new release runs, and the engine must know that. The link is then synced once more, so that it survives
+    /// a power cut.
     fn ok_if_switched(&self, release_dir: &str, error: InstallError) -> Result<(), InstallError> {
         if self.current().as_deref() != Some(release_dir) || !self.has_release(release_dir) {
             return Err(error);
@@ -295,23 +303,25 @@ impl InstallDir {
         Ok(())
     }
 
-    /// Removes what an attempt left in staging.
+    /// Removes the staging directory of the install attempt `transaction`.
     pub(crate) fn discard(&self, transaction: &str) -> Result<(), InstallError> {
         self.require_safe_owner()?;
         Self::remove_tree(&self.staging(transaction))
     }
 
-    /// Whether releases were ever installed here. False while the directory's disk is missing.
+    /// Whether the install directory has a `releases/` subdirectory, that is, whether a release was ever installed.
+    /// False while the directory's disk is missing.
     pub(crate) fn exists(&self) -> bool {
         self.releases().is_dir()
     }
 
-    /// Whether the tree of this name exists, which means that it is complete.
+    /// Whether `releases/<release_dir>` exists. A directory in `releases/` is always a complete release.
     pub(crate) fn has_release(&self, release_dir: &str) -> bool {
         self.releases().join(release_dir).is_dir()
     }
 
-    /// Removes a tree of ours, unless something that is mounted in it would be emptied with it.
+    /// Removes a directory recursively. Fails if something is mounted inside it, because the mounted content would be
+    /// deleted too.
     fn remove_tree(path: &Path) -> Result<(), InstallError> {
         mounts::require_none(path).and_then(|()| atomic::remove_tree(path)).map_err(InstallError::io("remove", path))
     }

@@ -2,7 +2,8 @@
 
 use mimalloc::MiMalloc;
 
-/// Blocks are so large that the system's allocator would call the kernel for each one (decision 21).
+/// The global allocator. Download blocks are so large that the system's allocator would make a system call for each one
+/// (decision 21).
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -32,7 +32,7 @@ mod target;
 /// The top-level directories of a mirror.
 const PREFIXES: [&str; 3] = ["metadata", "targets", "sealed"];
 
-/// Most attempts to read a consistent set of metadata, which may be replaced during a read.
+/// Maximum number of attempts to read a consistent metadata set. The source may replace its metadata during a read.
 const MAX_ATTEMPTS: usize = 5;
 
 /// The node from which files are copied. Files are addressed by their paths in the mirror.
@@ -46,34 +46,34 @@ pub(crate) trait MirrorSource: Send + Sync {
 pub(crate) struct MirrorFilter {
     /// The products to copy. Empty means all.
     pub(crate) products: BTreeSet<Product>,
-    /// Copy releases unencrypted, even if only members may have them.
+    /// Whether to copy releases unencrypted, even if only members may download them.
     pub(crate) is_plain: bool,
 }
 
-/// Bytes of releases written so far, and in total.
+/// Progress of a copy: the bytes of releases written so far, and the bytes to write in total.
 #[derive(Debug, Default)]
 pub(crate) struct MirrorProgress {
     pub(crate) done: AtomicU64,
     pub(crate) total: AtomicU64,
 }
 
-/// The result of one copy.
+/// The result of copying the repository to a mirror.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MirrorReport {
-    /// The version of the timestamp.
+    /// The version of the timestamp metadata that was copied.
     pub(crate) version: u64,
-    /// The time until which machines install from the mirror.
+    /// Expiry of the copied metadata. After this time, machines no longer install from the mirror.
     pub(crate) valid_until: UtcTime,
-    /// Releases are unencrypted: anybody who has the mirror can read them.
+    /// Whether the releases are unencrypted, so that anybody with access to the mirror can read them.
     pub(crate) is_plain: bool,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
     pub(crate) removed: u64,
-    /// Releases that the node does not have, and that no channel offers.
+    /// The number of releases that were skipped, because the source node does not have them and no channel offers them.
     pub(crate) missing: u64,
 }
 
-/// Reads a node's newest timestamp, which changes whenever anything else does.
+/// Reads the source node's newest `timestamp.json`, which changes whenever anything else in the repository does.
 pub(crate) async fn read_timestamp(from: &dyn MirrorSource) -> io::Result<Option<Vec<u8>>> {
     read(from, TIMESTAMP.to_owned(), MAX_TIMESTAMP_BYTES).await
 }
@@ -128,7 +128,7 @@ pub(crate) async fn copy(
     Ok(job.report)
 }
 
-/// The mirror paths, both encrypted and plain, of the releases and patches that a set lists.
+/// Returns the mirror paths, both encrypted and plain, of all releases and patches in `view`.
 fn release_files(view: &CatalogView) -> Vec<String> {
     let files = view.downloads().flat_map(|download| [manifest_path_of(&download), path_of(&download)]);
     files.flat_map(|path| [encrypted_path(&path), path]).collect()
@@ -174,7 +174,8 @@ async fn read(from: &dyn MirrorSource, path: String, max_bytes: u64) -> io::Resu
     Ok(Some(bytes))
 }
 
-/// Reads the mirror's current metadata set, if it is complete. Fails if `new` must not replace it.
+/// Reads the metadata set that the mirror holds now. `None` if the mirror has no complete set. Fails if `new` must not
+/// replace that set, for example because it belongs to another repository.
 async fn read_mirrored(to: &dyn MirrorTarget, new: &MetadataSet) -> io::Result<Option<MetadataSet>> {
     if let Some(root) = to.get(FIRST_ROOT, MAX_ROOT_BYTES).await?
         && repository_id(&root).ok() != new.trusted.repository()
@@ -195,7 +196,7 @@ async fn read_mirrored(to: &dyn MirrorTarget, new: &MetadataSet) -> io::Result<O
 struct MirrorJob<'a> {
     from: &'a dyn MirrorSource,
     to: &'a dyn MirrorTarget,
-    /// The files that the target had before, and their lengths.
+    /// The files that the mirror had before this copy: their lengths in bytes, by path.
     existing: BTreeMap<String, u64>,
     progress: Arc<MirrorProgress>,
     report: MirrorReport,
@@ -275,7 +276,7 @@ impl MirrorJob<'_> {
     }
 }
 
-/// Whether a channel points to a release: machines are about to fetch it.
+/// Whether any channel points to `release`, so that machines are about to fetch it.
 fn is_offered(view: &CatalogView, release: &Release) -> bool {
     view.channels.iter().any(|((product, _), policy)| {
         *product == release.id.product && policy.version.as_ref() == Some(&release.id.version)
@@ -290,7 +291,8 @@ fn missing_release(release: &Release) -> io::Error {
     ))
 }
 
-/// Whether a file is named like those of a mirror, with a hash or a version. Other files are not ours to remove.
+/// Whether `path` is named like a file that a mirror writes, starting with a hash or a version. Other files must not be
+/// removed.
 fn is_mirror_file(path: &str) -> bool {
     let (prefix, name) = path.rsplit_once('/').unwrap_or(("", path));
     let id = name.split('.').next().unwrap_or_default();

@@ -19,7 +19,7 @@ use crate::common::tasks::spawn;
 use crate::config::notify::NotifyTarget;
 use crate::platform::command::{CommandSpec, run};
 
-/// Most alarms queued for one target. Further alarms are dropped while the queue is full.
+/// Maximum number of alarms queued for one notification target. Further alarms are dropped while the queue is full.
 const QUEUE_CAPACITY: usize = 64;
 /// Timeout of a command or an HTTP request.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -27,10 +27,12 @@ mod upnp;
 const LEASE_TTL: Duration = Duration::from_secs(600);
 /// Interval between renewals. A router that was restarted forwards nothing for up to this long.
 const RENEW_INTERVAL: Duration = Duration::from_secs(120);
-/// Backoff after the first failure: the machine may be joining a network. It doubles with each further failure.
+/// Backoff after the first failed mapping request. Short, because the machine may just be joining a network. The
+/// backoff doubles with each further failure.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
-/// A router that is silent for 2 s does not know the protocol.
+/// Timeouts and retries of a PCP or NAT-PMP request, about 2 s in total. A router that stays silent for that long does
+/// not support the protocol.
 const PCP_TIMEOUT: TimeoutConfig =
     TimeoutConfig { initial_timeout: Duration::from_millis(250), max_retries: 2, max_retry_timeout: None };
 /// Timeout for removing the mapping at shutdown.
@@ -38,7 +40,7 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A port that the router forwards to this node.
 enum RouterMapping {
-    /// By PCP or NAT-PMP.
+    /// A mapping made by PCP or NAT-PMP.
     Pcp(Box<crab_nat::PortMapping>),
     Upnp(upnp::UpnpMapping),
 }
@@ -86,8 +88,8 @@ impl MappingTarget {
     }
 }
 
-/// The PCP mapping nonce, which is needed to change a mapping. It derives from the node's id, so that a node that was
-/// killed gets its port back.
+/// Computes the PCP mapping nonce, which is needed to change a mapping. The nonce derives from the node's id, so that a
+/// node that was killed gets its port back.
 fn nonce(me: &PeerId) -> pcp::Nonce {
     let hash = Digest::of(me.as_bytes());
     let (numbers, _) = hash.as_bytes().as_chunks::<4>();
@@ -145,8 +147,8 @@ async fn map_port(
     }
 }
 
-/// Keeps a port mapped until `stop`, and then removes the mapping. Reports each success, and a failure only once no
-/// earlier lease is valid.
+/// Starts a task that keeps a port mapped until `stop`, and then removes the mapping. The task reports each success to
+/// `inputs`. It reports a failure only after the last successful mapping has expired.
 pub(crate) fn start(
     me: &PeerId,
     mut listening: watch::Receiver<Vec<String>>,

@@ -56,7 +56,7 @@ pub enum PublishError {
     /// The tree or the file cannot be packed or read.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// The release would take working programs away from machines.
+    /// The new release lacks working programs, so machines that update would lose those of the previous release.
     #[error(
         "{why}. Machines that run {before} would lose its programs. Nothing was published; if you want this, add --yes"
     )]
@@ -65,7 +65,8 @@ pub enum PublishError {
         /// The release that the channel points to.
         before: Version,
     },
-    /// The release that must be installed first is not there.
+    /// The new release requires a minimum installed version (`--min-from`), and no published release reaches that
+    /// version.
     #[error(
         "machines that run {newest} could not update to it: they need {from} or newer first. Publish that before, or add --yes"
     )]
@@ -85,7 +86,7 @@ pub enum PublishError {
     /// A key cannot be used or made.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// The product is new here, and delegating to it needs the targets key.
+    /// The repository does not have the product yet, and the targets keys needed to add it are not on this machine.
     #[error(
         "{product} is new here, and the targets keys that could add it are not on this machine; make a file for their holders: `updraft targets draft --add-product {product}=NAME.pub --output FILE`"
     )]
@@ -105,27 +106,28 @@ pub(crate) struct PreparedRelease {
     pub release: Release,
     /// The manifest of the artifact.
     pub manifest: Arc<Manifest>,
-    /// The zstd level at which the artifact was packed. None: it is a single file.
+    /// The zstd level at which the artifact was packed. `None` if the artifact is a single file that is published as it
+    /// is.
     pub level: Option<u8>,
     /// Patches from earlier releases.
     pub patches: Vec<PreparedPatch>,
-    /// The artifact was in the store before.
+    /// Whether the store already had the artifact before this publication.
     pub was_stored: bool,
-    /// The identical release was published before.
+    /// Whether an identical release has already been published.
     pub is_published: bool,
     /// Warnings for the publisher, in sentences.
     pub warnings: Vec<String>,
 }
 
-/// A new repository: root 1 and the first signed set.
+/// A newly created repository: its id and its first metadata set, with root version 1.
 #[derive(Debug)]
 pub(crate) struct NewRepository {
     pub id: Digest,
-    /// The first set.
+    /// The repository's first signed metadata set.
     pub signed: SignedMetadata,
 }
 
-/// Makes the keys that are missing, and signs a repository with these products and no releases.
+/// Creates a repository with `products` and no releases, and signs it. Generates the keys that are missing.
 pub(crate) fn create(keys: &KeyStore, products: &[Product], now: UtcTime) -> Result<NewRepository, PublishError> {
     let make = |role: &RoleName| Ok::<_, KeysError>(keys.get_or_generate(&role.file_stem())?.public());
     let (root, targets) = (make(&RoleName::root())?, make(&RoleName::targets())?);
@@ -179,7 +181,8 @@ fn build_artifact(
     BuiltArtifact::file(temp, request, store, progress)
 }
 
-/// Whether the client packed the directory at `path`, and the open file is the archive.
+/// Whether the client has already packed the directory at `path`, and sends the archive as its open file. A trailing
+/// `/` in `path` signals this.
 fn is_packed(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().ends_with(b"/")
 }
@@ -229,9 +232,9 @@ pub(crate) fn pack(
     Ok(packed)
 }
 
-/// Validates, packs and hashes a release; puts the artifact into the store unless this is a dry run. `client_file` is
-/// the file at the request's path, or the archive of the directory there, if the client opened it: this process may
-/// have no right to read the path, which then ends with `/` for a directory.
+/// Validates, packs and hashes a release, and puts the artifact into the store unless this is a dry run. `client_file`
+/// is set if the client opened the source, because this process may have no right to read the request's path. It is the
+/// file itself or, if the path ends with `/`, an archive of the directory.
 pub(crate) fn prepare(
     request: &PublishRequest,
     client_file: Option<&File>,
@@ -270,7 +273,8 @@ pub(crate) fn prepare(
     Ok(prepared)
 }
 
-/// A warning that this adds a product. A name with a typing mistake would do so, too, and no machine would update.
+/// Returns a warning if publishing adds `product` to the repository. A mistyped name would also add a product, and then
+/// no machine would update.
 fn new_product_warning(product: &Product, view: &CatalogView) -> Option<String> {
     let is_new = view.trusted.signers(&RoleName::releases(product)).is_none();
     is_new.then(|| {
@@ -280,7 +284,7 @@ fn new_product_warning(product: &Product, view: &CatalogView) -> Option<String> 
     })
 }
 
-/// A warning that another version has exactly these files.
+/// Returns a warning if another version of the product has exactly the same files as `new`.
 fn same_files_warning(new: &Release, view: &CatalogView) -> Option<String> {
     let is_same = |old: &&Arc<Release>| {
         old.id.product == new.id.product && old.id.version != new.id.version && old.content.sha256 == new.content.sha256
@@ -310,7 +314,7 @@ fn into_prepared(request: &PublishRequest, built: BuiltArtifact) -> (NamedTempFi
     (temp, prepared)
 }
 
-/// The release as far as it is known before anything is packed.
+/// Builds a release from the request alone. Fields that depend on the packed artifact hold placeholders.
 fn release_template(request: &PublishRequest, file_name: FileName) -> Release {
     let id = request.id();
     Release {
@@ -330,8 +334,9 @@ fn release_template(request: &PublishRequest, file_name: FileName) -> Release {
     }
 }
 
-/// Refuses a request that is invalid whatever its content: a version that exists, or that would move its channel back.
-/// Returns the existing release if it may be identical.
+/// Checks a publish request before anything is packed. Refuses a version that already exists, or that would move its
+/// channel to an older version. If a release with the same id exists, returns it instead, because the new one may turn
+/// out to be identical.
 pub(crate) fn validate_request<'a>(
     request: &PublishRequest,
     view: &'a CatalogView,
@@ -348,8 +353,8 @@ pub(crate) fn validate_request<'a>(
     Ok(None)
 }
 
-/// Refuses `--min-from` if no release leads there. Such a release could not be published later: channels do not move
-/// back.
+/// Refuses a release with `--min-from` if no earlier release in the channel reaches that version. The missing release
+/// could not be published afterwards, because channels do not move to older versions.
 fn check_upgrade_path(request: &PublishRequest, view: &CatalogView) -> Result<(), PublishError> {
     let Some(from) = request.min_from.as_ref().filter(|_| !request.yes) else { return Ok(()) };
     let is_before = |old: &&Arc<Release>| {
@@ -372,7 +377,8 @@ pub(crate) fn check_new_product(product: &Product, view: &CatalogView, keys: &Ke
     if can_sign { Ok(()) } else { Err(PublishError::NewProduct { product: product.clone() }) }
 }
 
-/// Signs the set in which a new product belongs to the publisher with these keys. Needs the targets keys.
+/// Signs the next metadata set, which adds `product` and delegates it to the keys of `publisher`. Needs the targets
+/// keys.
 pub(crate) fn add_product(
     product: &Product,
     publisher: &PublisherKeys,
@@ -386,7 +392,8 @@ pub(crate) fn add_product(
     Ok(draft.sign(keys)?)
 }
 
-/// Signs the set in which everybody may fetch without a ticket, or only members.
+/// Signs the next metadata set, with guest access on or off. If `admits` is true, everybody may fetch without a ticket;
+/// otherwise only members may.
 pub(crate) fn admit_guests(
     admits: bool,
     view: &CatalogView,

@@ -1,4 +1,4 @@
-//! One running node: the only place where the engine meets the shells.
+//! The runtime of a node: the only place that connects the engine, which decides, with the shells, which do the I/O.
 //!
 //! A single task owns the engine. It takes one input at a time (from the network, the disk, the control socket, the
 //! clock), lets the engine decide, and passes the effects to the shells in order. This task never blocks on a disk:
@@ -60,10 +60,10 @@ pub(crate) mod startup;
 mod storage;
 mod transfer;
 
-/// Software and version, as sent to peers.
+/// The software name and version that this node sends to peers.
 pub(crate) const AGENT: &str = concat!("updraft/", env!("CARGO_PKG_VERSION"));
 
-/// Most network inputs handled in a row before other sources are polled.
+/// Maximum number of network inputs handled in a row before other input sources are polled.
 const MAX_BATCH_INPUTS: usize = 64;
 /// Interval between two ticks of the engine.
 const TICK: Duration = Duration::from_millis(100);
@@ -76,7 +76,7 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Runtime {
     config: NodeConfig,
-    /// The node has a network and acts by itself. An offline node only serves local calls.
+    /// Whether the node uses the network and acts by itself. An offline node only serves local calls.
     is_online: bool,
     peer_id: PeerId,
     storage: NodeStorage,
@@ -87,14 +87,14 @@ struct Runtime {
     /// The port mapping task. It ends once the node stops and the router has closed the port.
     port_mapping: Option<JoinHandle<()>>,
     disk_jobs: mpsc::Sender<DiskJob>,
-    /// The error that keeps pending writes off the disk.
+    /// The error that currently prevents pending database writes, if any.
     write_error: WriteError,
     notifier: Notifier,
     installs: InstallWorkers,
     programs: ProgramMonitor,
     results: mpsc::Receiver<Input>,
     backlog: VecDeque<Input>,
-    /// Handle for tasks that need this loop.
+    /// The handle through which other tasks run code on the event loop.
     event_loop: EventLoop,
     /// The number of installs and rollbacks that operators have requested.
     request_count: u64,
@@ -168,14 +168,15 @@ impl Runtime {
         Box::pin(self.shut_down(swarm, inputs)).await;
     }
 
-    /// Handles the inputs that were set aside meanwhile.
+    /// Handles all inputs that are queued in the backlog.
     async fn drain_backlog(&mut self) {
         while let Some(input) = self.backlog.pop_front() {
             self.input(input).await;
         }
     }
 
-    /// Waits for the change that is being signed, which may be on disk already. No further change begins.
+    /// Waits until the metadata change that is being signed has finished, because it may be on disk already. No further
+    /// change begins.
     async fn finish_signing(&mut self, mut steps: mpsc::Receiver<LoopStep>) {
         let signing = self.event_loop.signing.clone();
         let mut locking = pin!(signing.lock());
@@ -225,15 +226,15 @@ impl Runtime {
         }
     }
 
-    /// Queues a barrier. The receiver resolves once the disk worker has done all earlier jobs. An error says why writes
-    /// are still pending.
+    /// Queues a barrier for the disk worker. The returned receiver resolves once all earlier disk jobs are done, or
+    /// yields the reason why writes are still pending.
     async fn barrier(&mut self) -> oneshot::Receiver<PersistResult> {
         let (sender, reached) = oneshot::channel();
         self.disk_job(DiskJob::Barrier(sender)).await;
         reached
     }
 
-    /// Handles a device's input from HTTP. The receiver resolves once the input is on disk.
+    /// Handles an input that a device sent over HTTP. The returned receiver resolves once the input is on disk.
     async fn device_input(&mut self, input: DeviceInput) -> oneshot::Receiver<PersistResult> {
         self.input(Input::Device(input)).await;
         self.http_backend.set(|snapshot| snapshot.devices = self.engine.devices().clone());
@@ -303,8 +304,8 @@ impl Runtime {
         self.apply_effects(effects).await;
     }
 
-    /// Applies the engine's effects in order. Boxed, because many futures contain this one and each would have all of
-    /// its code.
+    /// Applies the engine's effects in order. The future is boxed, because many other futures contain it and each would
+    /// otherwise include all of its code.
     fn apply_effects(&mut self, effects: Vec<Effect>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             for effect in effects {
@@ -378,7 +379,7 @@ impl Runtime {
         self.submit(queue, step).await;
     }
 
-    /// Queues the write of a hold. Later steps in its directory wait until it is on disk.
+    /// Queues the database write of a hold. Later install steps in the hold's directory wait until the hold is on disk.
     async fn write_hold(&mut self, hold: HoldChange) -> oneshot::Receiver<PersistResult> {
         let (sender, written) = oneshot::channel();
         let (reached, barrier) = oneshot::channel();
@@ -388,8 +389,8 @@ impl Runtime {
         written
     }
 
-    /// Queues a job. While the queue is full, results go to the backlog: a worker that is blocked on sending one would
-    /// never empty the queue.
+    /// Sends a job to a worker's queue. While that queue is full, the workers' results are moved to the backlog: a
+    /// worker that is blocked on sending a result would never empty its queue.
     async fn submit<T>(&mut self, queue: mpsc::Sender<T>, job: T) {
         loop {
             tokio::select! {
@@ -426,7 +427,7 @@ impl Runtime {
         }
     }
 
-    /// Serves the current catalog over HTTP.
+    /// Passes the engine's current catalog to the HTTP server, if the catalog has changed.
     fn refresh_view(&mut self) {
         let view = self.engine.catalog();
         let same = match (view, &self.served_catalog) {

@@ -54,7 +54,8 @@ use crate::common::atomic;
 use crate::common::lock::lock;
 use crate::platform::file::{create_private_dirs, free_space};
 
-/// Resources that artifacts share with the store and keep alive if they outlive it, above all the lock.
+/// Resources that the store shares with its artifact handles, above all the directory lock. A handle that outlives the
+/// store keeps these resources alive.
 #[derive(Debug)]
 struct StoreResources {
     readers: OpenFileCache,
@@ -73,7 +74,7 @@ struct StoreInner {
     warnings: Vec<String>,
 }
 
-/// The store of one node. Clones are the same store.
+/// A node's storage for artifacts, small TUF targets and metadata. Clones share the same store.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     inner: Arc<StoreInner>,
@@ -102,8 +103,9 @@ impl Store {
         &self.inner.warnings
     }
 
-    /// Artifacts that were on disk when the store was opened but are unlisted, because their manifests are unusable;
-    /// each with the size of its data. [`Store::begin`] adopts them again, and [`Store::remove`] removes them.
+    /// Returns the artifacts whose manifests were unusable when the store was opened, each with the size of its data in
+    /// bytes. The store does not list these artifacts. [`Store::begin`] adopts them again, and [`Store::remove`]
+    /// removes them.
     pub(crate) fn damaged(&self) -> Vec<(Digest, u64)> {
         self.inner.damaged.clone()
     }
@@ -120,9 +122,9 @@ impl Store {
 
     /// Returns the artifact of `manifest`: the existing one with its pieces, or a new empty one.
     ///
-    /// A manifest that differs from the one held replaces it and its pieces, unless the artifact is
-    /// complete: then the caller decides ([`StoreError::ManifestConflict`], [`Store::remove`]).
-    /// Where the store lost track of pieces that may be on disk, see [`ArtifactHandle::is_recoverable`].
+    /// If the artifact is stored under a different manifest, `manifest` replaces that manifest and its pieces. A
+    /// complete artifact is not replaced: the caller gets [`StoreError::ManifestConflict`] and may call
+    /// [`Store::remove`]. For pieces on disk that the store lost track of, see [`ArtifactHandle::is_recoverable`].
     pub(crate) fn begin(&self, manifest: &Manifest) -> Result<Arc<ArtifactHandle>, StoreError> {
         let _changes = lock(&self.inner.changes);
         if let Some(existing) = self.find_matching(manifest)? {
@@ -161,17 +163,18 @@ impl Store {
         self.persist(staged, manifest, Bitmap::full(manifest.piece_count()))
     }
 
-    /// A new file on the disk of the artifacts, removed when dropped.
+    /// Creates a temporary file on the same disk as the artifacts. The file is removed when dropped.
     pub(crate) fn temp_file(&self) -> io::Result<NamedTempFile> {
         Builder::new().prefix(atomic::TEMP_PREFIX).tempfile_in(self.temp_parent()?)
     }
 
-    /// A new directory on the disk of the artifacts, removed when dropped.
+    /// Creates a temporary directory on the same disk as the artifacts. The directory is removed when dropped.
     pub(crate) fn temp_dir(&self) -> io::Result<TempDir> {
         Builder::new().prefix(atomic::TEMP_PREFIX).tempdir_in(self.temp_parent()?)
     }
 
-    /// The parent of temporary files. Recreates `artifacts`, which may have been removed while the node runs.
+    /// Returns the directory for temporary files, `artifacts`. Recreates the directory if it was removed while the node
+    /// runs.
     fn temp_parent(&self) -> io::Result<PathBuf> {
         let artifacts = self.artifacts_path();
         create_private_dirs(&artifacts).map(|()| artifacts)
@@ -182,13 +185,13 @@ impl Store {
         lock(&self.inner.artifacts).get(artifact).cloned()
     }
 
-    /// All artifacts, by digest.
+    /// Lists all stored artifacts, sorted by digest.
     pub(crate) fn list(&self) -> Vec<Arc<ArtifactHandle>> {
         lock(&self.inner.artifacts).values().cloned().collect()
     }
 
-    /// Removes an artifact and its data. Waits for reads and writes under way; handles kept longer
-    /// get [`StoreError::Removed`]. `false` when there was none.
+    /// Removes an artifact and its data, after waiting for reads and writes in progress. Remaining handles then fail
+    /// with [`StoreError::Removed`]. Returns `false` if the store had no such artifact.
     pub(crate) fn remove(&self, artifact: &Digest) -> Result<bool, StoreError> {
         let _changes = lock(&self.inner.changes);
         let was_there = self.get(artifact).is_some() || self.artifact_dir(artifact).exists();
@@ -202,17 +205,17 @@ impl Store {
         Some(named.manifest().encode())
     }
 
-    /// The small files of the repository.
+    /// The store of small TUF targets, such as channel policies and release notes.
     pub(crate) fn targets(&self) -> &TargetStore {
         &self.inner.targets
     }
 
-    /// The trusted metadata of `repository`.
+    /// Opens the directory with the trusted metadata of `repository`.
     pub(crate) fn metadata(&self, repository: &Digest) -> Result<MetadataDir, StoreError> {
         MetadataDir::open(self.inner.root.join("metadata").join(repository.to_string()))
     }
 
-    /// Free space that this process may use on the disk of the artifacts.
+    /// The free space that this process may use on the disk of the artifacts, in bytes.
     pub(crate) fn available_bytes(&self) -> Result<u64, StoreError> {
         let artifacts = self.artifacts_path();
         Ok(free_space(&artifacts).map_err(StoreError::io("measure", &artifacts))?.bytes)
@@ -226,7 +229,8 @@ impl Store {
         self.temp_dir().map_err(StoreError::io("create a directory in", &self.artifacts_path()))
     }
 
-    /// The artifact that is stored under exactly this manifest. Fails if it is complete under another one.
+    /// Returns the artifact that is stored under exactly `manifest`, if any. Fails if the artifact is stored complete
+    /// under another manifest.
     fn find_matching(&self, manifest: &Manifest) -> Result<Option<Arc<ArtifactHandle>>, StoreError> {
         match self.get(manifest.artifact()) {
             Some(existing) if existing.manifest() == manifest => Ok(Some(existing)),
@@ -237,7 +241,8 @@ impl Store {
         }
     }
 
-    /// Completes `staged`, which has the data, and makes it the artifact's directory.
+    /// Adds the manifest and the piece bitmap to `staged`, a temporary directory with the data file, and renames it to
+    /// the artifact's directory.
     fn persist(&self, staged: TempDir, manifest: &Manifest, have: Bitmap) -> Result<Arc<ArtifactHandle>, StoreError> {
         let directory = self.artifact_dir(manifest.artifact());
         write_sidecars(staged.path(), manifest, &have)?;
@@ -273,7 +278,7 @@ impl Store {
     }
 }
 
-/// Writes the files beside the data of an artifact: its manifest, and which pieces are there.
+/// Writes the two files beside an artifact's data file: the manifest, and the bitmap of verified pieces.
 fn write_sidecars(directory: &Path, manifest: &Manifest, pieces: &Bitmap) -> Result<(), StoreError> {
     let encoded = manifest.encode();
     let have = HaveFile { manifest: Digest::of(&encoded), pieces: pieces.clone() }.encode();

@@ -80,11 +80,12 @@ const MAX_QUEUED_EFFECTS: usize = 256;
 /// Maximum number of concurrent [`BlockIo`] calls on blocking threads. The number of cores limits them too: each call
 /// hashes or copies, so more would only contend.
 const MAX_IO_THREADS: usize = 8;
-/// Addresses of one peer that are dialled at once.
+/// Maximum number of a peer's addresses that are dialled at once.
 const DIAL_CONCURRENCY: NonZeroU8 = NonZeroU8::new(8).expect("not zero");
-/// Streams of one connection that the remote may have under negotiation.
+/// Maximum number of inbound streams on one connection that may be in protocol negotiation at once.
 const MAX_NEGOTIATING: usize = 64;
-/// libp2p's idle timeout. Longer than any deadline of ours, because [`streams`] decides when a connection ends.
+/// libp2p's timeout for idle connections. It is longer than all of Updraft's own deadlines, because [`streams`] decides
+/// when a connection ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node's key on the network. Its debug form shows the peer id only.
@@ -94,7 +95,7 @@ pub(crate) struct SwarmIdentity {
 }
 
 impl SwarmIdentity {
-    /// The identity of an ed25519 secret key.
+    /// Creates the identity that belongs to an ed25519 secret key.
     ///
     /// # Panics
     ///
@@ -116,7 +117,7 @@ impl fmt::Debug for SwarmIdentity {
     }
 }
 
-/// Looks up the private keys for these public keys, as far as this machine has them.
+/// A function that returns the private keys on this machine that match the given public keys.
 pub(crate) type KeyLookup = Arc<dyn Fn(&[PublicKey]) -> Vec<SigningKey> + Send + Sync>;
 
 /// Settings of the network shell.
@@ -126,7 +127,8 @@ pub(crate) struct SwarmConfig {
     pub identity: SwarmIdentity,
     /// Multiaddresses to listen on, TCP (`/ip6/::/tcp/4880`) or QUIC (`/ip6/::/udp/4880/quic-v1`).
     pub listen: Vec<String>,
-    /// Listen on another port if a configured one is unavailable. Only for a node that no peer expects at a fixed port.
+    /// Whether to listen on another port if a configured port is unavailable. Only for a node that no peer expects at a
+    /// fixed port.
     pub port_fallback: bool,
     /// Multiaddresses at which others reach the node, announced to all peers.
     pub external: Vec<String>,
@@ -135,9 +137,10 @@ pub(crate) struct SwarmConfig {
     /// The peers named in the ticket. They are exempt from the inbound limit, and are dialled from the listening port
     /// so that they observe an address at which others can reach this node.
     pub bootstrap: Vec<PeerId>,
-    /// Maximum number of neighbours. Some transient connections are accepted beyond it.
+    /// Maximum number of neighbours. A few more connections are accepted briefly, so that new nodes can learn of other
+    /// peers.
     pub max_peers: usize,
-    /// Key lookup, called when a machine presents a ticket.
+    /// Looks up this machine's private keys. Called when another machine presents a ticket.
     pub private_keys: KeyLookup,
 }
 
@@ -155,16 +158,18 @@ impl SwarmConfig {
 
 /// Storage that blocks are read from and written to.
 pub(crate) trait BlockIo: Send + Sync + 'static {
-    /// Fills `buffer`, which is as long as `block`. Blocks on the disk. The error is a message for people.
+    /// Reads `block` of an artifact into `buffer`, which has the block's length. Waits for the disk. The error is a
+    /// message for people.
     fn read(&self, artifact: &Digest, block: BlockRange, buffer: &mut [u8]) -> Result<(), String>;
 
-    /// Like `read`, but only if the bytes are in memory. Otherwise returns false at once, and `buffer` may hold
-    /// anything.
+    /// Reads a block like `read`, but only if its bytes are cached in memory. Otherwise returns `false` at once, and
+    /// the contents of `buffer` are unspecified.
     fn read_cached(&self, _: &Digest, _: BlockRange, _: &mut [u8]) -> bool {
         false
     }
 
-    /// Stores a block. Blocks on the disk only if the kernel throttles the writer because too much data is dirty.
+    /// Stores a received block. Waits for the disk only if the kernel throttles the writer because there are too many
+    /// dirty pages.
     fn write(&self, received: &ReceivedBlock<'_>) -> BlockWriteResult;
 
     /// Waits until the written blocks of an artifact are durable. See [`BlockWriteResult::is_save_due`].
@@ -189,12 +194,12 @@ pub(crate) struct BlockWriteResult {
     pub outcome: BlockOutcome,
     /// Peers that are now proven to have sent corrupt bytes for the block's piece, in this attempt or an earlier one.
     pub culprits: Vec<PeerId>,
-    /// The outcome is valid only after [`BlockIo::save`].
+    /// Whether [`BlockIo::save`] must be called before `outcome` is valid.
     pub is_save_due: bool,
 }
 
 impl BlockWriteResult {
-    /// Calls [`BlockIo::save`] if that is due.
+    /// Calls [`BlockIo::save`] if `is_save_due` is set. Returns this result, or a failure if saving fails.
     #[must_use]
     pub(crate) fn save_if_due(self, io: &dyn BlockIo, artifact: &Digest) -> Self {
         match if self.is_save_due { io.save(artifact) } else { Ok(()) } {
@@ -203,7 +208,7 @@ impl BlockWriteResult {
         }
     }
 
-    /// The engine's inputs for a block that `peer` sent.
+    /// Converts the result into the engine's inputs for a block that `peer` sent.
     pub(crate) fn into_inputs(self, peer: &PeerId, artifact: Digest, block: BlockRange) -> Vec<SwarmInput> {
         let piece = match self.outcome {
             BlockOutcome::PieceVerified(piece) | BlockOutcome::PieceRejected(piece) => Some(piece),
@@ -250,8 +255,8 @@ pub enum SwarmError {
     Mdns(String),
 }
 
-/// Starts the network shell. Must be called inside a runtime. It runs until [`SwarmHandle::shutdown`],
-/// or until both the handle and every sender of effects are gone.
+/// Starts the network task. Must be called inside a tokio runtime. The task runs until [`SwarmHandle::shutdown`], or
+/// until both the handle and every sender of effects are dropped.
 pub(crate) fn spawn(
     config: &SwarmConfig,
     io: Arc<dyn BlockIo>,
@@ -300,8 +305,8 @@ fn parse(text: &str) -> Result<Multiaddr, SwarmError> {
     addresses::transport_of(&address).map(|_| address).ok_or_else(|| invalid("neither TCP nor QUIC".to_owned()))
 }
 
-/// Listens on every configured address that this machine has, and returns the others: a VPN may bring them later. Fails
-/// if the machine has none of them.
+/// Listens on every configured address that this machine has. Returns the configured addresses that the machine lacks,
+/// which a VPN may add later. Fails if the machine has none of the addresses.
 fn listen(swarm: &mut Swarm<behaviour::Behaviour>, config: &SwarmConfig) -> Result<Vec<Multiaddr>, SwarmError> {
     let addresses: Vec<Multiaddr> = config.listen.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
     // Check all ports before listening on any: a socket of this node must not look like that of another program.
@@ -370,12 +375,12 @@ fn check_port(address: &Multiaddr) -> io::Result<()> {
     }
 }
 
-/// Whether this node could bind all these ports now.
+/// Whether this node could bind the ports of all the `listen` addresses now.
 pub(crate) fn ports_are_free(listen: &[String]) -> bool {
     listen.iter().filter_map(|text| parse(text).ok()).all(|address| check_port(&address).is_ok())
 }
 
-/// A running network shell.
+/// The handle to the running network task.
 #[derive(Debug)]
 pub(crate) struct SwarmHandle {
     effects: SwarmSender,
@@ -403,8 +408,8 @@ impl SwarmHandle {
         Arc::clone(&self.counters)
     }
 
-    /// Sends what is queued, closes every connection and waits for the end, which comes within a few seconds. Inputs
-    /// should still be read meanwhile: sessions report their end.
+    /// Sends the queued messages, closes every connection and waits until the network task ends, which takes at most a
+    /// few seconds. The caller should keep reading inputs meanwhile, because sessions report their end.
     pub(crate) async fn shutdown(self) {
         self.stop.cancel();
         if let Err(error) = self.task.await {

@@ -21,10 +21,10 @@ pub(crate) use background::BackgroundWriter;
 
 pub(crate) const FILTER_VARIABLE: &str = "UPDRAFT_LOG";
 
-/// The exit code after a panic: Rust's own.
+/// The exit code after a panic, the same as Rust's default.
 const PANIC_CODE: i32 = 101;
 
-/// Time for flushing the log when the program exits.
+/// Maximum time to wait for the log to be flushed when the program exits.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The log level that applies unless `UPDRAFT_LOG` is set.

@@ -35,63 +35,65 @@ mod directory;
 mod files;
 mod keys;
 
-/// Concurrent requests to one server. One fills a link unless the latency is high; two more hide that.
+/// Maximum number of concurrent requests to one web seed. One request fills a link unless the latency is high; two more
+/// hide the latency.
 const MAX_REQUESTS: usize = 3;
-/// Bytes that must be queued before a further concurrent request begins: servers are also paid per request.
+/// Minimum number of queued bytes before another concurrent request starts, because hosts also charge per request.
 const MIN_REQUEST_BYTES: u64 = 512 * 1024;
 /// Delay before a request, in which more blocks can be batched into it.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Bytes of one request at most, so that other blocks are not starved.
+/// Maximum number of bytes in one range request, so that other blocks are not starved.
 const MAX_REQUEST_BYTES: u64 = 8 * 1024 * 1024;
-/// Time for which the response of a server that ignores ranges stays open while no block is requested: limits may slow
-/// a download.
+/// Time for which a whole-file response, from a server that ignores ranges, stays open while no block is requested.
+/// Such pauses occur when limits slow a download.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for one block of a response. The scheduler waits for it.
+/// Timeout for receiving one block of a response. The download scheduler waits for this timeout.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(300);
-/// Timeout for a metadata file. The largest has some megabytes.
+/// Timeout for downloading a metadata file. The largest file has some megabytes.
 const FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The interface of web seeds to the node. Calls may wait for the disk.
+/// The services that web seed clients need from the node: storing blocks and finding keys. Calls may block on the disk.
 pub(crate) trait WebSeedBackend: Send + Sync + 'static {
     /// Stores a received block, and returns the resulting inputs for the engine.
     fn store_block(&self, from: &PeerId, artifact: &Digest, block: BlockRange, bytes: &[u8]) -> Vec<SwarmInput>;
 
-    /// The received key, if any, with which the first piece of an artifact was encrypted.
+    /// Returns the received key that decrypts `first_piece` of `artifact`; `None` if no received key does.
     fn matching_key(&self, artifact: &Digest, first_piece: &[u8]) -> Option<ArtifactKey>;
 
     /// The request that gets an artifact's key from a seed's HTTP server. `None` if the node cannot make one now.
     fn key_request(&self, artifact: &Digest) -> Option<PendingAdmission>;
 
-    /// Records a key that was received.
+    /// Records an artifact's decryption key, received from `from`.
     fn receive_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey);
 }
 
 /// A block to fetch from a web seed.
 #[derive(Debug, Clone)]
 pub(crate) struct WebBlockRequest {
-    /// The number under which the block is requested and cancelled.
+    /// The session-local number of the artifact, used to request and cancel the block.
     pub handle: u32,
     pub artifact: Digest,
     /// The length of the artifact in bytes.
     pub length: u64,
     /// The path of the artifact below the server's base URL.
     pub path: String,
-    /// The length of the artifact's first piece, if the server has it encrypted: that piece identifies the key.
+    /// Length in bytes of the artifact's first piece, which identifies the decryption key. `None` if the artifact is
+    /// not encrypted on the server.
     pub first_piece: Option<u32>,
     pub block: BlockRange,
 }
 
-/// Every web seed of a node.
+/// The clients for all web seeds of a node, by peer id.
 pub(crate) struct WebSeedClients {
     seeds: BTreeMap<PeerId, Arc<WebSeedClient>>,
 }
 
-/// One web seed and its pending requests. The engine bounds their number.
+/// The client for one web seed, with its pending requests. The engine bounds the number of requests.
 struct WebSeedClient {
     id: PeerId,
     base: Url,
     client: LazyClient,
-    /// All HTTP web seeds of the node. One may be the HTTP server of a seed.
+    /// Base URLs of all the node's HTTP web seeds. One may be the HTTP server of a seed, which hands out keys.
     servers: Arc<[Url]>,
     backend: Arc<dyn WebSeedBackend>,
     verified_keys: VerifiedKeys,
@@ -111,12 +113,13 @@ struct BlockQueue {
     /// Blocks that are still wanted, queued or in flight.
     pending: BTreeSet<(u32, BlockRange)>,
     workers: usize,
-    /// The server ignores ranges: a second request would fetch the same file again.
+    /// Whether the server ignores `Range` headers. If so, a second request would fetch the same file again.
     ignores_ranges: bool,
 }
 
 impl BlockQueue {
-    /// Takes consecutive blocks for one request: the one that has waited longest, and those adjacent to it.
+    /// Removes and returns consecutive blocks for one range request: the block that has waited longest, and those
+    /// adjacent to it.
     fn take_run(&mut self) -> VecDeque<WebBlockRequest> {
         let joins = |one: &WebBlockRequest, next: &WebBlockRequest| {
             one.artifact == next.artifact && one.block.end() == next.block.offset
@@ -140,7 +143,7 @@ impl BlockQueue {
         run
     }
 
-    /// The first block of an artifact that begins at `offset` or later.
+    /// Removes and returns the queued block of `artifact` with the lowest offset at or after `offset`.
     fn take_from(&mut self, artifact: &Digest, offset: u64) -> Option<WebBlockRequest> {
         let waiting = self.waiting.iter().enumerate();
         let later = waiting.filter(|(_, wanted)| wanted.artifact == *artifact && wanted.block.offset >= offset);
@@ -150,7 +153,8 @@ impl BlockQueue {
 }
 
 impl WebSeedClients {
-    /// Creates web seeds from their ids and base URLs. Results go to `inputs` until `stop`.
+    /// Creates a client for each pair of peer id and base URL. The clients send their results to `inputs` until `stop`
+    /// is cancelled.
     pub(crate) fn new(
         urls: impl IntoIterator<Item = (PeerId, Url)>,
         backend: &Arc<dyn WebSeedBackend>,
@@ -180,12 +184,12 @@ impl WebSeedClients {
         Self { seeds: urls.into_iter().map(seed).collect() }
     }
 
-    /// Whether this is the id of a web seed.
+    /// Whether `id` belongs to a web seed.
     pub(crate) fn contains(&self, id: &PeerId) -> bool {
         self.seeds.contains_key(id)
     }
 
-    /// Whether this is the id of a web seed that is a directory.
+    /// Whether `id` belongs to a web seed that is a local directory.
     pub(crate) fn is_directory(&self, id: &PeerId) -> bool {
         self.seeds.get(id).is_some_and(|seed| seed.is_directory())
     }
@@ -274,7 +278,7 @@ impl WebSeedClient {
         let _ = self.inputs.send(input).await;
     }
 
-    /// Requests an artifact from a block on, up to `end`.
+    /// Sends a range request for an artifact, from the start of the block `first` up to the offset `end`.
     async fn request_range(&self, first: &WebBlockRequest, end: u64) -> Result<Response, String> {
         let range = format!("bytes={}-{}", first.block.offset, end - 1);
         let request = self.client.get(&self.base)?.get(self.url(&first.path)).header(RANGE, range);
@@ -330,7 +334,8 @@ impl WebSeedClient {
         Ok(())
     }
 
-    /// The next queued block of an artifact from `offset` on. Waits for one, unless other blocks are queued.
+    /// Takes the next queued block of `artifact` at or after `offset`. Waits while the queue is empty. `None` if only
+    /// other blocks are queued, or the wait times out.
     async fn next_queued(&self, artifact: &Digest, offset: u64) -> Option<WebBlockRequest> {
         let next = async {
             loop {

@@ -1,7 +1,7 @@
 //! The set of pieces that a node holds, in the encoding of `Announce` and of the disk.
 
-/// A set of piece indices below a fixed count: bit `i % 8`, from the most significant, of byte
-/// `i / 8`. Spare bits of the last byte are zero.
+/// The set of an artifact's pieces that a node holds, as in BitTorrent's bitfield. Piece `i` is bit `i % 8` of byte `i
+/// / 8`, counted from the most significant bit. Spare bits of the last byte are zero.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Bitmap {
     bytes: Vec<u8>,
@@ -28,7 +28,7 @@ impl Bitmap {
         bitmap
     }
 
-    /// Decodes a bitmap of `count` pieces; `None` where its length is wrong or a spare bit is set.
+    /// Decodes a bitmap of `count` pieces; `None` if `bytes` has the wrong length or a spare bit is set.
     pub fn from_bytes(bytes: &[u8], count: u32) -> Option<Self> {
         if bytes.len() != count.div_ceil(8) as usize {
             return None;
@@ -61,13 +61,14 @@ impl Bitmap {
         self.ones == self.count
     }
 
-    /// Whether `index` is held; false for an index out of range.
+    /// Whether the piece `index` is held; `false` for an index out of range.
     pub fn get(&self, index: u32) -> bool {
         let (byte, bit) = bit_position(index);
         index < self.count && self.bytes[byte] & bit != 0
     }
 
-    /// Adds `index`; true where it was not held. An index out of range changes nothing.
+    /// Marks the piece `index` as held. Returns `true` if it was not held before. An index out of range changes
+    /// nothing.
     pub fn set(&mut self, index: u32) -> bool {
         if index >= self.count || self.get(index) {
             return false;
@@ -78,7 +79,7 @@ impl Bitmap {
         true
     }
 
-    /// Removes `index`; true where it was held.
+    /// Marks the piece `index` as missing. Returns `true` if it was held before.
     pub fn clear(&mut self, index: u32) -> bool {
         if !self.get(index) {
             return false;
@@ -94,8 +95,8 @@ impl Bitmap {
         (0..self.count).filter(|index| self.get(*index))
     }
 
-    /// The indices held here and not in `other`, starting at the byte of `start` and wrapping around. Indices beyond
-    /// the shorter bitmap are left out.
+    /// The indices that are set in `self` but not in `other`. Iteration begins at the byte that contains index `start`,
+    /// and wraps around. Indices beyond the shorter bitmap are left out.
     pub fn without<'a>(&'a self, other: &'a Self, start: u32) -> impl Iterator<Item = u32> + 'a {
         let count = self.count.min(other.count);
         let bytes = count.div_ceil(8);

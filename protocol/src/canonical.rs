@@ -64,7 +64,7 @@ pub(crate) fn value_of<T: serde::Serialize>(data: &T) -> Value {
     serde_json::to_value(data).expect("text keys and integers are all that JSON needs")
 }
 
-/// Whether a field can be left out, for serde's `skip_serializing_if`.
+/// Whether `value` is its type's default, so that serde's `skip_serializing_if` can leave the field out.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

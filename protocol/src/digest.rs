@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest([u8; 32]);
 
-/// A text or byte string that is not a SHA-256 digest.
+/// Error for a text or byte string that is not a SHA-256 digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a sha256 digest (64 lower-case hexadecimal digits, 32 bytes)")]
 pub struct InvalidDigest;
@@ -61,7 +61,7 @@ enum HashBackend {
     Assembly(Context),
 }
 
-/// Whether `sha2` finds instructions for SHA-256 in this processor.
+/// Whether this processor has the SHA-256 instructions that the `sha2` crate uses.
 fn has_sha_instructions() -> bool {
     #[cfg(target_arch = "x86_64")]
     return std::arch::is_x86_feature_detected!("sha");
@@ -88,7 +88,7 @@ impl Default for Hasher {
 }
 
 impl Hasher {
-    /// A hasher of the empty string.
+    /// Creates a hasher that has no input yet.
     pub fn new() -> Self {
         Self::default()
     }
@@ -100,7 +100,7 @@ impl Hasher {
         }
     }
 
-    /// The digest of everything appended.
+    /// Returns the digest of all bytes passed to `update`.
     pub fn finish(self) -> Digest {
         let mut digest = [0; 32];
         match self.0 {

@@ -45,8 +45,7 @@ pub enum KeyError {
     },
 }
 
-/// The name of a key inside one key table (TUF 4.2 `KEYID`). Opaque to a verifier, which does not rely on it being a
-/// hash.
+/// The id of a key in a key table (TUF 4.2 `KEYID`). Opaque to a verifier, which does not rely on the id being a hash.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(String);
 
@@ -85,13 +84,13 @@ impl fmt::Debug for KeyId {
 /// A signature scheme that metadata may name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SignatureScheme {
-    /// `ed25519`: signed and verified.
+    /// `ed25519`. Updraft signs and verifies with this scheme.
     Ed25519,
-    /// `ecdsa-sha2-nistp256`: verified.
+    /// `ecdsa-sha2-nistp256`. Updraft only verifies with this scheme.
     EcdsaSha2Nistp256,
-    /// `rsassa-pss-sha256`: verified.
+    /// `rsassa-pss-sha256`. Updraft only verifies with this scheme.
     RsassaPssSha256,
-    /// Any other text: kept, never verified.
+    /// Any other scheme name. The name is preserved, but no signature of this scheme is valid.
     Unknown(String),
 }
 
@@ -116,7 +115,7 @@ impl SignatureScheme {
     }
 }
 
-/// A public key as a key table holds it: TUF 4.2 `KEY`, unknown fields kept.
+/// A public key as TUF metadata lists it (TUF 4.2 `KEY`). Unknown fields are preserved.
 #[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(try_from = "KeyObject", into = "KeyObject")]
 pub struct PublicKey {
@@ -163,7 +162,7 @@ impl PublicKey {
         Self::from(KeyObject { keytype, scheme, keyval, other: BTreeMap::new() })
     }
 
-    /// The bytes that [`PublicKey::ed25519`] takes. `None` for a key of another scheme.
+    /// The 32 raw bytes of an ed25519 key, the inverse of [`PublicKey::ed25519`]. `None` for a key of another scheme.
     pub fn ed25519_bytes(&self) -> Option<[u8; 32]> {
         let bytes = HEXLOWER_PERMISSIVE.decode(self.public().as_bytes()).ok()?;
         bytes.try_into().ok().filter(|_| self.scheme == SignatureScheme::Ed25519)
@@ -184,7 +183,7 @@ impl PublicKey {
         &self.object.keyval.public
     }
 
-    /// Whether this version can verify with this key at all.
+    /// Whether this version of Updraft can verify signatures with this key.
     pub(crate) fn is_usable(&self) -> bool {
         self.usable.is_some()
     }
@@ -222,7 +221,7 @@ impl fmt::Debug for PublicKey {
 pub struct SigningKey(ed25519_dalek::SigningKey);
 
 impl SigningKey {
-    /// The key of a 32-byte seed (RFC 8032's private key). The caller draws the seed at random.
+    /// Creates a key from 32 secret bytes, RFC 8032's private key. The caller must draw `seed` at random.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         let seed = Zeroizing::new(seed);
         Self(ed25519_dalek::SigningKey::from_bytes(&seed))

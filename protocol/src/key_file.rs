@@ -17,21 +17,22 @@ use zeroize::Zeroizing;
 use crate::canonical;
 use crate::key::{KeyError, PublicKey, SigningKey};
 
-/// Bytes of the largest private or public key file. Bounds what a directory of keys can make us read.
+/// Maximum size of a private or public key file, in bytes. Bounds what is read from a directory of keys.
 pub const MAX_KEY_FILE_BYTES: u64 = 16 * 1024;
 
-/// Bytes of the longest passphrase.
+/// Maximum length of a passphrase, in bytes.
 pub const MAX_PASSPHRASE_BYTES: usize = 1024;
 
-/// Random bytes that [`encrypt`] takes: the salt and the initialisation vector.
+/// Number of random bytes that [`encrypt`] needs, for the salt and the initialisation vector.
 pub const ENTROPY_BYTES: usize = 32;
 
-/// scrypt's N, r and p for new files: 16 MiB. By default, openssl does not allow more memory.
+/// The scrypt cost parameters N, r and p for new key files. They need 16 MiB of memory; by default, openssl does not
+/// allow more.
 const SCRYPT_N: u64 = 1 << 14;
 const SCRYPT_R: u16 = 8;
 const SCRYPT_P: u16 = 5;
 
-/// Maximum memory that a key file can make scrypt use.
+/// Maximum memory, in bytes, that a key file can make scrypt use.
 const MAX_SCRYPT_BYTES: u64 = 256 * 1024 * 1024;
 /// Maximum of scrypt's p, and of PBKDF2's rounds. Bounds the time of a key derivation.
 const MAX_SCRYPT_P: u16 = 16;
@@ -46,7 +47,7 @@ pub enum KeyFileError {
     /// The passphrase is empty or too long.
     #[error("a passphrase has 1 to {MAX_PASSPHRASE_BYTES} bytes; this one has {found}")]
     PassphraseLength { found: usize },
-    /// Not a PKCS#8 PEM file. The reason never quotes it.
+    /// The file is not a PKCS#8 PEM file. The reason never quotes the file's content.
     #[error("not a private key in PKCS#8 PEM form: {reason}")]
     Malformed {
         /// The decoder's error message.
@@ -76,7 +77,7 @@ pub enum KeyFileError {
 pub struct Passphrase(Zeroizing<String>);
 
 impl Passphrase {
-    /// A passphrase of this text, used as it is.
+    /// Wraps `text` as a passphrase, without altering it.
     ///
     /// # Errors
     ///
@@ -215,7 +216,7 @@ fn check_kdf_cost(kdf: &Kdf) -> Result<(), KeyFileError> {
     }
 }
 
-/// The public key file: the key object of TUF 4.2 as canonical JSON, and a line feed.
+/// Encodes the content of a public key file: the key object of TUF 4.2 as canonical JSON, and a line feed.
 pub fn encode_public(key: &PublicKey) -> Vec<u8> {
     let mut bytes = canonical::encode(&canonical::value_of(key));
     bytes.push(b'\n');

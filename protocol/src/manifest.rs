@@ -21,7 +21,7 @@ const TARGET_PIECE_COUNT: u64 = 1024;
 /// Errors of decoding or building a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// The bytes are not those that the signed metadata names.
+    /// The manifest's digest differs from the one in the signed metadata.
     #[error("the manifest's digest is {found}, the signed metadata says {expected}")]
     Digest {
         /// Digest in signed metadata.
@@ -35,12 +35,12 @@ pub enum ManifestError {
     Invalid(&'static str),
     #[error("the artifact is empty; there is nothing to distribute")]
     Empty,
-    /// Larger than any artifact may be.
+    /// The artifact exceeds the maximum size.
     #[error("the artifact has {length} bytes; the most is {limit} (1 TiB)")]
     TooLong {
-        /// Bytes of the artifact.
+        /// Size of the artifact, in bytes.
         length: u64,
-        /// Maximum bytes of an artifact.
+        /// Maximum size of an artifact, in bytes.
         limit: u64,
     },
 }
@@ -61,7 +61,7 @@ struct WireManifest {
     pieces: Vec<u8>,
 }
 
-/// The index of a piece that exists in the manifest that made it.
+/// The index of a piece. Only a `Manifest` creates one, so the index is in range for that manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PieceIndex(u32);
 
@@ -87,8 +87,8 @@ pub struct Manifest {
     pieces: Arc<[Digest]>,
 }
 
-/// Bytes of one piece for an artifact of `length` bytes: the smallest power of two, from 16 KiB to
-/// 4 MiB, that cuts it into at most 1,024 pieces.
+/// Returns the piece size, in bytes, for an artifact of `length` bytes: the smallest power of two, from 16 KiB to 4
+/// MiB, that cuts the artifact into at most 1,024 pieces.
 pub(crate) fn piece_length_for(length: u64) -> u32 {
     let mut piece = LEAF_BYTES;
     while piece < MAX_PIECE_BYTES && length.div_ceil(u64::from(piece)) > TARGET_PIECE_COUNT {
@@ -183,12 +183,12 @@ impl Manifest {
         &self.artifact
     }
 
-    /// Bytes of the artifact.
+    /// Size of the artifact, in bytes.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// Bytes of every piece but the last.
+    /// Size of a piece, in bytes. The last piece may be shorter.
     pub fn piece_length(&self) -> u32 {
         self.piece_length
     }
@@ -202,7 +202,7 @@ impl Manifest {
         (0..self.piece_count()).map(PieceIndex)
     }
 
-    /// `index` if this artifact has such a piece.
+    /// Converts `index` to a `PieceIndex`; `None` if the artifact has no such piece.
     pub fn index(&self, index: u32) -> Option<PieceIndex> {
         (index < self.piece_count()).then_some(PieceIndex(index))
     }
@@ -218,13 +218,13 @@ impl Manifest {
         u64::from(piece.0) * u64::from(self.piece_length)
     }
 
-    /// Bytes of `piece`.
+    /// Size of `piece`, in bytes.
     pub fn length_of(&self, piece: PieceIndex) -> u32 {
         let rest = self.length - self.offset_of(piece);
         u32::try_from(rest).map_or(self.piece_length, |rest| rest.min(self.piece_length))
     }
 
-    /// Leaves in a full piece.
+    /// Number of hash tree leaves in a piece of full size.
     pub fn leaves_per_piece(&self) -> usize {
         (self.piece_length / LEAF_BYTES) as usize
     }
@@ -240,7 +240,7 @@ impl Manifest {
             && subtree_root(leaves, self.leaves_per_piece()) == *self.digest_of(piece)
     }
 
-    /// Whether `bytes` is exactly `piece`.
+    /// Whether `bytes` has the length and the signed digest of `piece`.
     pub fn verify_piece(&self, piece: PieceIndex, bytes: &[u8]) -> bool {
         if bytes.len() != self.length_of(piece) as usize {
             return false;
@@ -249,18 +249,18 @@ impl Manifest {
     }
 }
 
-/// Cuts a stream of unknown length into pieces. Memory stays bounded: leaves are folded into larger
-/// subtrees as soon as the length makes larger pieces certain.
+/// Builds the `Manifest` of an artifact from a stream of unknown length. Memory stays bounded: leaf digests are merged
+/// into larger subtrees as soon as the length so far implies larger pieces.
 #[derive(Debug)]
 pub struct ManifestBuilder {
     whole: Hasher,
     leaf: Hasher,
     leaf_bytes: u32,
     length: u64,
-    /// Subtree roots of `granularity` bytes each.
+    /// Root digests of the completed subtrees, each of which covers `granularity` bytes.
     layer: Vec<Digest>,
     granularity: u32,
-    /// Subtrees of smaller width that wait for their siblings: `(bytes, root)`.
+    /// Subtrees smaller than `granularity` that wait for their siblings: the bytes covered, and the root digest.
     carry: Vec<(u32, Digest)>,
 }
 
@@ -304,7 +304,8 @@ impl ManifestBuilder {
         }
     }
 
-    /// Adds a subtree root of `bytes` width, merging equal neighbours until it reaches the layer.
+    /// Adds the root `digest` of a subtree that covers `bytes` bytes. Merges siblings of equal size until the subtree
+    /// is large enough for `layer`.
     fn push(&mut self, mut bytes: u32, mut digest: Digest) {
         while bytes < self.granularity {
             match self.carry.last() {

@@ -18,7 +18,8 @@ use crate::push::{PushRequest, PushResponse};
 
 pub const META_PROTOCOL: &str = "/updraft/meta/1";
 
-/// Maximum size of a JSON response: a reason, or several hashes. JSON escapes may turn one byte into six.
+/// Maximum size of a JSON response, in bytes. Enough for a reason or several hashes, although JSON escapes may turn one
+/// byte into six.
 const MAX_JSON_RESPONSE_BYTES: u64 = 4 * 1024;
 /// First byte of a response that carries a file. All other responses are JSON.
 const FILE_TAG: u8 = 0;
@@ -29,7 +30,7 @@ pub enum MetaError {
     /// A message, or a field in it, is longer than its limit.
     #[error("a message of {found} bytes; the most here is {limit}")]
     TooLong {
-        /// Announced bytes.
+        /// The actual or announced length, in bytes.
         found: u64,
         limit: u64,
     },
@@ -69,7 +70,7 @@ pub enum MetaFile {
         /// SHA-256 of the encoded evidence.
         sha256: Digest,
     },
-    /// Not a file: a request that the receiver fetch and publish a role that the sender holds.
+    /// A push instead of a file: requests that the receiver fetch a role from the sender and publish it.
     Push(PushRequest),
 }
 
@@ -78,7 +79,7 @@ pub enum MetaFile {
 pub struct MetaRequest {
     pub repository: Digest,
     pub file: MetaFile,
-    /// The length of the file, if the requester knows it. No more bytes are read.
+    /// The length of the file in bytes, if the requester knows it. The requester reads no more than this.
     #[serde(skip)]
     pub limit: Option<u64>,
 }
@@ -107,7 +108,7 @@ fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, MetaError> {
 }
 
 impl MetaRequest {
-    /// The request as bytes, without its length.
+    /// Encodes the request as JSON, without the length prefix.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("plain data")
     }
@@ -129,7 +130,7 @@ impl MetaRequest {
         Ok(request)
     }
 
-    /// Maximum size of an honest response to this request.
+    /// Maximum size, in bytes, of an honest response to this request.
     pub fn max_response_bytes(&self) -> u64 {
         let max = match &self.file {
             MetaFile::Head => MAX_HEAD_BYTES as u64,
@@ -146,7 +147,7 @@ impl MetaRequest {
 }
 
 impl MetaResponse {
-    /// The response as bytes, without its length.
+    /// Encodes the response, without the length prefix.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::File(bytes) => [&[FILE_TAG], &bytes[..]].concat(),

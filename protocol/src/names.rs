@@ -19,7 +19,7 @@ pub enum InvalidName {
     Length {
         /// The kind of name, such as `product`.
         what: &'static str,
-        /// The text, shortened.
+        /// The invalid name, shortened for display.
         text: String,
         /// Length of the text in bytes.
         found: usize,
@@ -34,10 +34,10 @@ pub enum InvalidName {
         text: String,
         /// The first character that is not allowed.
         character: char,
-        /// The allowed set, for people.
+        /// A description of the allowed characters, for the error message.
         allowed: &'static str,
     },
-    /// A first or last character that some system treats specially.
+    /// The name begins or ends with a character that some operating system treats specially.
     #[error("{what} '{text}' must start with a letter or digit and must not end with a dot")]
     Edge {
         /// The kind of name, such as `product`.
@@ -52,19 +52,19 @@ pub enum InvalidName {
     },
     #[error("version '{text}' is not a semantic version (MAJOR.MINOR.PATCH, for example 1.4.0): {reason}")]
     Version {
-        /// The text, shortened.
+        /// The invalid version, shortened for display.
         text: String,
         /// The parser's error message.
         reason: String,
     },
     #[error("'{text}' is not a release path (releases/PRODUCT/VERSION/PLATFORM/NAME)")]
     ReleasePath {
-        /// The text, shortened.
+        /// The invalid path, shortened for display.
         text: String,
     },
     #[error("'{text}' is not a channel path (channels/PRODUCT/CHANNEL.json)")]
     ChannelPath {
-        /// The text, shortened.
+        /// The invalid path, shortened for display.
         text: String,
     },
 }
@@ -84,8 +84,8 @@ pub fn is_windows_reserved(name: &str) -> bool {
     }
 }
 
-/// The reason why Windows does not allow this file name, if it does not. Some of these names would lead to another
-/// directory.
+/// Returns the reason why Windows does not allow this file name; `None` if the name is allowed. Some forbidden names
+/// would lead to another directory.
 pub fn windows_name_error(name: &[u8]) -> Option<&'static str> {
     let Ok(name) = str::from_utf8(name) else { return Some("names there are Unicode") };
     if name.contains(|c: char| c < ' ' || r#"\/:*?"<>|"#.contains(c)) {
@@ -218,8 +218,8 @@ impl Platform {
     }
 }
 
-/// Maps other names of an operating system and an architecture, such as `darwin` and `amd64`, to those that platforms
-/// use.
+/// Maps aliases of an operating system and an architecture, such as `darwin` and `amd64`, to the names that Updraft's
+/// platforms use, such as `macos` and `x86_64`.
 pub fn normalise_platform<'a>(os: &'a str, arch: &'a str) -> (&'a str, &'a str) {
     let os = match os {
         "darwin" | "mac" | "osx" => "macos",
@@ -236,7 +236,7 @@ pub fn normalise_platform<'a>(os: &'a str, arch: &'a str) -> (&'a str, &'a str) 
     (os, arch)
 }
 
-/// Parses a semantic version within its byte limit.
+/// Parses a semantic version of at most `MAX_VERSION_BYTES`.
 ///
 /// # Errors
 ///
@@ -308,8 +308,8 @@ impl fmt::Display for ReleaseId {
     }
 }
 
-/// Explains why `older` precedes `newer` in semantic versioning, if people may expect the opposite. The text begins
-/// with `; `, or is empty.
+/// Returns a suffix for a message that explains why `older` precedes `newer` in semantic versioning. The suffix begins
+/// with `; `, and is empty unless people may expect the opposite order.
 pub fn explain_order(older: &Version, newer: &Version) -> String {
     let core = |version: &Version| (version.major, version.minor, version.patch);
     if core(older) != core(newer) || older.pre.is_empty() {

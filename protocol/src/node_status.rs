@@ -24,8 +24,8 @@ pub struct Label(String);
 #[error("'{0}' is not a name or label: write 1 to {MAX_LABEL_BYTES} bytes, nothing invisible, no space at an end")]
 pub struct InvalidLabel(String);
 
-/// Whether a character is invisible or changes the direction of the text around it. With these, one name can look like
-/// another.
+/// Whether a character is invisible or changes the direction of the text around it. Such characters can make one name
+/// look like another.
 fn is_deceptive(c: char) -> bool {
     const BLANKS: [char; 8] =
         ['\u{ad}', '\u{61c}', '\u{115f}', '\u{1160}', '\u{2800}', '\u{3164}', '\u{feff}', '\u{ffa0}'];
@@ -80,15 +80,16 @@ pub fn parse_label(text: &str) -> Option<(Label, Label)> {
 pub struct NodeStatus {
     /// The name of the machine.
     pub name: Option<Label>,
-    /// At most [`MAX_LABELS`](crate::limits::MAX_LABELS).
+    /// The machine's labels, at most [`MAX_LABELS`](crate::limits::MAX_LABELS).
     pub labels: Labels,
     /// The node's software and version, such as `updraft/0.1.0`.
     pub agent: Option<Label>,
     /// For each product with a pending update, the closed gate that opens last. At most
     /// [`MAX_CLOSED_GATES`](crate::limits::MAX_CLOSED_GATES).
     pub closed: Vec<ClosedGate>,
-    /// The products that the node, or devices behind it, install. A seed stores them apart from the rest, and forgets
-    /// products that are not listed. At most [`MAX_REPORTED_PRODUCTS`](crate::limits::MAX_REPORTED_PRODUCTS).
+    /// The products that the node installs, or that devices which update through the node install. A seed stores them
+    /// apart from the rest of the status, and forgets products that are not listed. At most
+    /// [`MAX_REPORTED_PRODUCTS`](crate::limits::MAX_REPORTED_PRODUCTS).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(serialize_with = "as_list", deserialize_with = "from_list")]
     pub products: BTreeMap<(Product, Channel), ProductRecord>,
@@ -111,7 +112,7 @@ fn from_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ProductRecord
 pub struct ProductRecord {
     #[serde(default, deserialize_with = "optional_version_from_json")]
     pub runs: Option<Version>,
-    /// The last install of the product.
+    /// The report on the product's most recent install, if any.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<InstallReport>,
 }
@@ -123,7 +124,8 @@ pub struct ClosedGate {
     pub channel: Channel,
     /// The name of the gate, such as `rollout`. Later versions may have others.
     pub gate: String,
-    /// The node's explanation, at most [`MAX_OUTCOME_TEXT_BYTES`](crate::limits::MAX_OUTCOME_TEXT_BYTES).
+    /// The node's explanation of why the gate is closed, at most
+    /// [`MAX_OUTCOME_TEXT_BYTES`](crate::limits::MAX_OUTCOME_TEXT_BYTES) long.
     pub reason: String,
     pub opens_at: Option<UtcTime>,
 }

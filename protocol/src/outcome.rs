@@ -44,12 +44,13 @@ pub struct InstallReport {
     pub outcome: InstallOutcome,
     /// Time at which a seed received the report, by the seed's clock. The node does not set it.
     pub at: UtcTime,
-    /// The node's message, at most [`MAX_OUTCOME_TEXT_BYTES`].
+    /// The node's message about the outcome, at most [`MAX_OUTCOME_TEXT_BYTES`] long.
     pub text: String,
 }
 
 impl InstallReport {
-    /// Whether both report the same outcome of the same install. Nodes repeat their reports.
+    /// Whether `self` and `other` report the same outcome of the same install. Needed because nodes repeat their
+    /// reports.
     pub fn is_same(&self, other: &Self) -> bool {
         (self.number, self.artifact, self.outcome) == (other.number, other.artifact, other.outcome)
     }

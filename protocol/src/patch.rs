@@ -10,11 +10,11 @@ use crate::names::Product;
 use crate::release::{ArtifactFormat, ManifestRef, Release};
 use crate::tuf::{CustomJson, TargetInfo};
 
-/// The version of `custom.updraft`. It also identifies the bytes that packing a tree produces: raise it if another
-/// packer, or another version of zstd, produces different ones.
+/// The schema version of a patch's `custom.updraft` field. Also identifies the bytes that packing a directory produces:
+/// raise it if another packer, or another version of zstd, produces different bytes.
 const SCHEMA: u64 = 1;
 
-/// The highest zstd level of an artifact that nodes pack again.
+/// The highest zstd level at which nodes repack a patched directory into its artifact.
 const MAX_ZSTD_LEVEL: u8 = 19;
 
 /// The start of every patch's target path.
@@ -30,15 +30,16 @@ pub struct Patch {
     pub to: Digest,
     /// SHA-256 of the patch itself.
     pub sha256: Digest,
-    /// Bytes of the patch itself.
+    /// Size of the patch file, in bytes.
     pub length: u64,
     /// The manifest that lists the patch's pieces.
     pub manifest: ManifestRef,
-    /// The zstd level at which the new artifact was packed. None: the artifact is one file, as it is.
+    /// The zstd level at which the resulting artifact was packed. `None` if the artifact is a single file that is not
+    /// packed.
     pub level: Option<u8>,
 }
 
-/// `custom.updraft`, field by field.
+/// The JSON form of a patch's description: the field `custom.updraft` of its TUF target.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct PatchDescription {
     schema: u64,
@@ -48,13 +49,13 @@ struct PatchDescription {
 }
 
 impl Patch {
-    /// The target path.
+    /// The patch's TUF target path: `patches/PRODUCT/FROM/TO`.
     pub fn path(&self) -> String {
         format!("{PREFIX}{}/{}/{}", self.product, self.from, self.to)
     }
 
-    /// Whether the installed files of `from` can serve as the base instead of its artifact: both releases are
-    /// directories.
+    /// Whether the patch can be applied to the installed files of the release `from`, without its artifact. True if
+    /// both releases are directories.
     pub fn applies_to_tree_of(&self, from: &Release) -> bool {
         self.level.is_some() && from.format == ArtifactFormat::TarZst
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Bytes of the longest peer id: a multihash over 64 bytes would hold a key type nobody uses.
+/// Maximum size of a peer id, in bytes. A longer multihash would hold a key type that is not in use.
 pub const MAX_PEER_ID_BYTES: usize = 64;
 
 /// Prefix of a peer id that holds an ed25519 key: the identity multihash of a protobuf with key type 1.
@@ -15,7 +15,7 @@ const ED25519_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerId(Arc<[u8]>);
 
-/// Bytes or text that cannot be a peer id.
+/// Error for bytes or text that cannot be a peer id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a peer id (base58 text such as 12D3KooW..., 2 to 64 bytes)")]
 pub struct InvalidPeerId;
@@ -35,7 +35,8 @@ impl PeerId {
         &self.0
     }
 
-    /// The ed25519 public key in the id. The ids of Updraft's nodes contain their keys, not hashes of them.
+    /// The ed25519 public key embedded in the id, if any. The ids of Updraft's nodes contain their keys, not hashes of
+    /// them.
     pub fn ed25519(&self) -> Option<[u8; 32]> {
         self.0.strip_prefix(&ED25519_PREFIX)?.try_into().ok()
     }

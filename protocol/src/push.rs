@@ -23,11 +23,12 @@ pub struct PushRequest {
     /// The version of the pushed file: the current version plus one.
     pub version: u64,
     pub sha256: Digest,
-    /// Bytes of the file.
+    /// Size of the pushed role file, in bytes.
     pub length: u64,
     /// The release that the file adds; `None` if the file only extends the expiry.
     pub release: Option<PushedRelease>,
-    /// Publish nothing yet: the publisher only queries from which releases it should make patches.
+    /// If `true`, nothing is published yet: the publisher only queries which releases it should use as the bases of
+    /// patches.
     pub asks_bases: bool,
 }
 
@@ -50,12 +51,12 @@ pub enum PushResponse {
     Taken {
         /// The seed's current step.
         stage: PushStage,
-        /// Bytes of the artifact that have arrived and are verified.
+        /// Number of the artifact's bytes that the seed has received and verified.
         bytes_done: u64,
-        /// Bytes of the artifact.
+        /// Size of the artifact, in bytes.
         bytes_total: u64,
     },
-    /// The role is published, with this timestamp or an earlier one.
+    /// The role is published. `timestamp_version` and all later timestamps include it.
     Published { timestamp_version: u64 },
     /// The seed is busy, and may accept the same push later.
     Busy {
@@ -63,16 +64,17 @@ pub enum PushResponse {
         /// Milliseconds to wait before a retry.
         retry_after_ms: u32,
     },
-    /// Another file has this version already: the publisher must sign on top of it.
+    /// Another file was already published as this version of the role. The publisher must sign again, based on the
+    /// current version.
     Overtaken {
         /// The current version of the role.
         version: u64,
     },
     /// The push will not be published.
     Refused { reason: String },
-    /// The base releases from which patches help most machines.
+    /// The response to `asks_bases`: the releases from which patches would help the most machines.
     Bases {
-        /// SHA-256 of their artifacts, the most useful first.
+        /// SHA-256 of each base release's artifact, the most useful first.
         artifacts: Vec<Digest>,
     },
 }

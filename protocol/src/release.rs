@@ -21,7 +21,7 @@ use crate::tuf::{CustomJson, TargetInfo};
 /// The version of `custom.updraft` that this version of Updraft writes and reads.
 const SCHEMA: u64 = 1;
 
-/// Bytes of a notes file that is not inline. Bounds what showing release notes may fetch.
+/// Maximum size of a separate release notes file, in bytes. Bounds the download for showing release notes.
 const MAX_NOTES_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Reasons why a target is not a release that this node can use.
@@ -77,10 +77,10 @@ pub enum ArtifactFormat {
 
 crate::display_as_in_json!(ArtifactFormat);
 
-/// The unpacked content of an artifact, as one canonical stream.
+/// The digest and size of an artifact's unpacked content, taken over one canonical byte stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ReleaseContent {
-    /// SHA-256 of the stream.
+    /// SHA-256 of the unpacked content as one canonical byte stream.
     pub sha256: Digest,
     pub length: u64,
     /// Number of files, directories and links.
@@ -124,7 +124,7 @@ pub struct Release {
     pub path: String,
     /// SHA-256 of the artifact.
     pub artifact: Digest,
-    /// Bytes of the artifact.
+    /// Size of the artifact, in bytes.
     pub length: u64,
     /// The packaging format of the artifact.
     pub format: ArtifactFormat,
@@ -143,7 +143,7 @@ pub struct Release {
     pub attributes: BTreeMap<String, String>,
 }
 
-/// `custom.updraft`, field by field.
+/// The JSON form of a release's description: the field `custom.updraft` of its TUF target.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct ReleaseDescription {
     schema: u64,
@@ -166,7 +166,7 @@ struct ReleaseDescription {
     critical_fields: Vec<String>,
 }
 
-/// The fields that `critical_fields` may name without making this version refuse.
+/// The description fields that this version knows. A release whose `critical_fields` names any other field is refused.
 const KNOWN_FIELDS: [&str; 13] = [
     "schema",
     "product",
@@ -301,9 +301,8 @@ fn read_description(value: &Value) -> Result<ReleaseDescription, ReleaseError> {
     serde::Deserialize::deserialize(value).map_err(malformed)
 }
 
-/// Whether neither version comes before the other: they are equal or differ in build metadata only.
-/// Two such releases of one product would leave open which is the newer, so a publisher refuses
-/// the second.
+/// Whether two versions are equal or differ only in build metadata. Two such releases of one product would leave open
+/// which is newer, so a publisher refuses the second.
 pub fn same_precedence(a: &Version, b: &Version) -> bool {
     a.cmp_precedence(b).is_eq()
 }

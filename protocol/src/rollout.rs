@@ -32,7 +32,7 @@ pub use self::schedule::{InvalidSchedule, RolloutSchedule};
 /// The version of the channel file that this version of Updraft writes and reads.
 const SCHEMA: u64 = 1;
 
-/// Bytes of the reason of a pause. Bounds what a policy makes every node show.
+/// Maximum length of the reason for a pause, in bytes. Bounds what a policy makes every node show.
 pub const MAX_PAUSE_REASON_BYTES: usize = 512;
 
 /// Number of rollout percentiles: each is a hundredth of a percent.
@@ -59,7 +59,7 @@ pub enum PolicyError {
     },
     #[error("the threshold of the automatic halt makes no sense: {0}")]
     Halt(&'static str),
-    /// A plan with an absolute time.
+    /// The channel's rollout plan has an absolute time, but only relative times are allowed.
     #[error("a plan is for every later release, so its times are relative, such as 10@now,100@+2d")]
     Plan,
     /// The reason of the pause is too long.
@@ -89,8 +89,8 @@ pub struct ChannelPolicy {
     pub resumed_at: Option<UtcTime>,
     /// Yanked versions, which no further machine installs.
     pub yanked: BTreeSet<Version>,
-    /// The yanked versions from which the channel rolled back. Machines do not keep these while they wait for
-    /// `version`.
+    /// The yanked versions from which the channel rolled back. A machine that runs such a version installs `previous`
+    /// while it waits for `version`.
     #[serde(skip_serializing_if = "is_default")]
     pub recalled: BTreeSet<Version>,
     /// The lowest version to which nodes may downgrade.
@@ -105,16 +105,18 @@ pub struct ChannelPolicy {
     /// The stages of every release that is published without stages of its own.
     #[serde(skip_serializing_if = "is_default")]
     pub plan: Option<RolloutSchedule>,
-    /// Time at which the pause began. Stages that were still to come are postponed by its duration.
+    /// Time at which the current pause began. Stages that had not yet started are postponed by the duration of the
+    /// pause.
     #[serde(skip_serializing_if = "is_default")]
     pub paused_at: Option<UtcTime>,
     /// The last known good release before `version`: the target of a rollback.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
     pub previous: Option<Version>,
-    /// The seed halted the rollout because the release failed, so it is never a rollback target.
+    /// Whether the seed halted the rollout because the release failed. A halted release never becomes a rollback
+    /// target.
     #[serde(skip_serializing_if = "is_default")]
     pub is_halted: bool,
-    /// A rollback is in progress, which neither maintenance windows nor users at the machines delay.
+    /// Whether a rollback is in progress. Neither maintenance windows nor the machines' users can delay it.
     #[serde(skip_serializing_if = "is_default")]
     pub is_urgent: bool,
     /// The groups of machines that install in a rolling update.
@@ -123,7 +125,8 @@ pub struct ChannelPolicy {
     /// Machines that install the product although their own settings do not name it.
     #[serde(skip_serializing_if = "is_default")]
     pub assigned_to: BTreeSet<Assignee>,
-    /// Products that are uninstalled from the assigned machines once this one can replace them.
+    /// Products that the channel's product replaces. Assigned machines uninstall them once the replacement can take
+    /// over.
     #[serde(skip_serializing_if = "is_default")]
     pub instead_of: BTreeSet<Product>,
     /// Fields of a later version of Updraft, which are preserved when the policy is signed again.
@@ -144,7 +147,7 @@ pub struct Rollout {
     pub labels: Vec<LabelStage>,
 }
 
-/// A stage from which a percentage of the nodes may install.
+/// A rollout stage: from the time `at`, a percentage of the nodes may install.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PercentStage {
     /// Percent of the nodes, 0 to 100.
@@ -152,7 +155,7 @@ pub struct PercentStage {
     pub at: UtcTime,
 }
 
-/// A stage from which all nodes with a label may install.
+/// A rollout stage: from the time `at`, all nodes with the label `key=value` may install.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LabelStage {
     pub key: Label,
@@ -170,7 +173,8 @@ impl fmt::Display for LabelStage {
 /// balancer.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RollingGroup {
-    /// All machines with this label are one group, whatever they install.
+    /// The key of the label that defines the group. All machines with the label `key=value` are one group, whatever
+    /// they install.
     pub key: Label,
     pub value: Label,
     /// Maximum number of machines that install at once (max unavailable); at least 1.
@@ -222,7 +226,7 @@ impl Rollout {
         reached.max().unwrap_or(0).min(100)
     }
 
-    /// The labels whose nodes may install at `now` although not all nodes may.
+    /// The label stages that have started at `now`. Empty once all nodes may install.
     pub fn labels_at(&self, now: UtcTime) -> impl Iterator<Item = &LabelStage> {
         let is_partial = !self.is_full_at(now);
         self.labels.iter().filter(move |stage| is_partial && stage.at.max(self.start) <= now)
@@ -251,7 +255,7 @@ impl Rollout {
         }
     }
 
-    /// Shifts every time after `from` by `seconds`.
+    /// Adds `seconds` to the rollout's start time and to each stage's time, if that time is after `from`.
     pub fn shift(&mut self, from: UtcTime, seconds: i64) {
         let shares = self.stages.iter_mut().map(|stage| &mut stage.at);
         let labels = self.labels.iter_mut().map(|stage| &mut stage.at);
@@ -295,8 +299,8 @@ impl ChannelPolicy {
         self.paused_at.filter(|_| self.paused).map_or(now, |paused_at| paused_at.min(now))
     }
 
-    /// Reads a channel file whose hash verified metadata states. Unknown fields are kept and change
-    /// nothing.
+    /// Parses a channel policy file, whose hash the caller has checked against verified metadata. Unknown fields are
+    /// preserved and have no effect.
     ///
     /// # Errors
     ///
@@ -346,7 +350,7 @@ impl ChannelPolicy {
         self.rollout.validate()
     }
 
-    /// The channel file: canonical JSON, with control characters escaped.
+    /// Encodes the policy as a channel file: canonical JSON, with control characters escaped.
     pub fn encode(&self) -> Vec<u8> {
         let mut file = canonical::value_of(self);
         file["schema"] = SCHEMA.into();

@@ -11,7 +11,7 @@ pub fn quote(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(40).collect()
 }
 
-/// Reads these types from JSON with `FromStr`, and writes them with `Display`.
+/// Implements `Serialize` through `Display`, and `Deserialize` through `FromStr`, for the given types.
 #[macro_export]
 macro_rules! json_as_text {
     ($($name:ty),+) => { $(
@@ -30,7 +30,7 @@ macro_rules! json_as_text {
     )+ };
 }
 
-/// Prints these enums as the word that JSON has for each value.
+/// Implements `Display` for the given enums, so that each variant prints as its name in JSON.
 #[macro_export]
 macro_rules! display_as_in_json {
     ($($name:ty),+) => { $(

@@ -24,10 +24,10 @@ pub enum TicketError {
     /// The text does not start with the ticket prefix.
     #[error("not a join ticket: it must start with '{PREFIX}' (print one at the seed: updraft ticket)")]
     Prefix,
-    /// A character was lost or changed on the way.
+    /// A character of the ticket was lost or changed in copying.
     #[error("the join ticket is damaged ({0}); copy it again, whole and on one line")]
     Damaged(&'static str),
-    /// The ticket names something out of bounds.
+    /// A field of the ticket is invalid or exceeds its limit.
     #[error("the join ticket is invalid: {0}")]
     Invalid(&'static str),
 }
@@ -39,7 +39,7 @@ pub struct Ticket {
     pub repository: Digest,
     /// Version of the root that was current when the ticket was made.
     pub root_version: u64,
-    /// SHA-256 of that root's signed part.
+    /// SHA-256 of the signed part of the root with `root_version`.
     pub root_sha256: Digest,
     /// Version of the timestamp when the ticket was made. Older timestamps are refused.
     pub min_timestamp_version: u64,
@@ -47,7 +47,7 @@ pub struct Ticket {
     pub addresses: Vec<String>,
     /// URLs of HTTP servers that hold the repository, for joiners that can only make HTTP requests.
     pub web_seeds: Vec<String>,
-    /// The ed25519 key with which the seed signs grants. Used until the joining node has the metadata.
+    /// The ed25519 public key that verifies the seed's grants. Used until the joining node has the metadata.
     pub members_key: [u8; 32],
     /// The secret with which the holder enrols; `None` in a ticket for guests.
     pub pass: Option<Pass>,
@@ -69,14 +69,15 @@ struct WireTicket {
     web_seeds: Vec<String>,
     #[prost(bytes = "vec", tag = "7")]
     members_key: Vec<u8>,
-    /// Empty in a ticket for guests.
+    /// The terms of the ticket's `Pass`. Empty in a ticket for guests.
     #[prost(string, tag = "8")]
     terms: String,
     #[prost(bytes = "vec", tag = "9")]
     secret: Vec<u8>,
 }
 
-/// Sixteen hexadecimal digits over everything that trust depends on, for people to compare. They change with the root.
+/// Returns the fingerprint of a repository and one of its roots: 16 hexadecimal digits for people to compare. The
+/// fingerprint changes with each new root.
 pub fn fingerprint(repository: &Digest, root_version: u64, root_sha256: &Digest) -> String {
     let bytes = [&repository.as_bytes()[..], &root_version.to_be_bytes(), root_sha256.as_bytes()].concat();
     let hex = HEXLOWER.encode(&Digest::of(&bytes).as_bytes()[..8]);
@@ -84,7 +85,7 @@ pub fn fingerprint(repository: &Digest, root_version: u64, root_sha256: &Digest)
 }
 
 impl Ticket {
-    /// See [`fingerprint`].
+    /// The [`fingerprint`] of the ticket's repository and root, for people to compare.
     pub fn fingerprint(&self) -> String {
         fingerprint(&self.repository, self.root_version, &self.root_sha256)
     }

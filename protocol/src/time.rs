@@ -9,16 +9,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UtcTime(i64);
 
-/// A text that is not a UTC time in TUF's form.
+/// Error for a text that is not a UTC time in TUF's form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a UTC time of the form 2026-11-22T14:31:00Z")]
 pub struct InvalidTime;
 
-/// Near the end of the year 9999: the last time that `jiff` writes.
+/// The latest supported time, in seconds since 1970. Near the end of the year 9999, the last time that `jiff` can
+/// format.
 const MAX_SECONDS: i64 = 253_402_207_200;
 
 impl UtcTime {
-    /// From seconds since 1970, clamped to the years 1970-9999 that the text form can state.
+    /// Creates a time from seconds since 1970, clamped to the years 1970-9999 that the text form can state.
     pub fn from_unix(seconds: i64) -> Self {
         Self(seconds.clamp(0, MAX_SECONDS))
     }

@@ -30,7 +30,7 @@ pub const DATA_PROTOCOL: &str = "/updraft/transfer/1/data";
 /// Errors of decoding a control message or a block header.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// A frame over the limit, announced before any of it was buffered.
+    /// A frame header announces this length, which exceeds the limit. None of the frame was buffered.
     #[error("a control frame of {0} bytes; the most is {MAX_CONTROL_FRAME_BYTES}")]
     FrameTooLong(u32),
     #[error("a control message cannot be decoded: {0}")]
@@ -40,12 +40,13 @@ pub enum TransferError {
     Invalid(&'static str),
 }
 
-/// A block: part of one piece of one artifact, in whole leaves (the last may be short).
+/// The byte range of a block within an artifact. Lies inside one piece, and consists of whole 16 KiB leaves of the hash
+/// tree; the artifact's last leaf may be shorter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockRange {
     /// Offset in the artifact, a multiple of 16 KiB.
     pub offset: u64,
-    /// Bytes, at most 1 MiB.
+    /// Length in bytes, at most 1 MiB.
     pub length: u32,
 }
 
@@ -62,9 +63,10 @@ pub struct PeerRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlMessage {
-    /// First message of each side.
+    /// The first message that each side sends in a session.
     Hello(Hello),
-    /// Binds `handle` to an artifact, and lists the pieces that the sender holds. A later `Announce` replaces it.
+    /// Binds `handle` to an artifact, and lists the pieces that the sender holds. Replaces an earlier `Announce` of the
+    /// handle.
     #[serde(skip)]
     Announce {
         /// The sender's number for the artifact.
@@ -72,13 +74,14 @@ pub enum ControlMessage {
         artifact: Digest,
         /// Whether the sender still wants pieces.
         wants: bool,
-        /// Verified pieces held: bit `i % 8`, from the most significant, of byte `i / 8`.
+        /// Bitmap of the verified pieces that the sender holds. Piece `i` is bit `i % 8` of byte `i / 8`, counted from
+        /// the most significant bit.
         have: Vec<u8>,
     },
-    /// More verified pieces.
+    /// Lists further pieces that the sender has received and verified.
     #[serde(skip)]
     Have {
-        /// The sender's handle.
+        /// The sender's number for the artifact, as bound by `Announce`.
         handle: u32,
         pieces: Vec<u32>,
     },
@@ -86,7 +89,7 @@ pub enum ControlMessage {
     /// not cross the site's uplink again.
     #[serde(skip)]
     FetchIntent {
-        /// The sender's handle.
+        /// The sender's number for the artifact, as bound by `Announce`.
         handle: u32,
         /// Rank of the fetching node within its site.
         rank: u32,
@@ -95,35 +98,35 @@ pub enum ControlMessage {
     /// The sender no longer holds or wants the artifact; its handle is free.
     #[serde(skip)]
     Forget {
-        /// The sender's handle.
+        /// The sender's number for the artifact, as bound by `Announce`.
         handle: u32,
     },
     /// Requests a block.
     #[serde(skip)]
     Request {
-        /// The sender's handle.
+        /// The sender's number for the artifact, as bound by `Announce`.
         handle: u32,
         block: BlockRange,
     },
     /// Cancels a request for a block.
     #[serde(skip)]
     Cancel {
-        /// The sender's handle.
+        /// The sender's number for the artifact, as bound by `Announce`.
         handle: u32,
         block: BlockRange,
     },
-    /// Response to a request that will not be served now.
+    /// Response to a block request that the sender will not serve now.
     #[serde(skip)]
     Busy {
-        /// The sender's handle.
+        /// The sender's number for the artifact, as bound by `Announce`.
         handle: u32,
         block: BlockRange,
-        /// Delay before a retry. Zero: the sender does not have the block.
+        /// Milliseconds to wait before a retry. Zero means that the sender does not have the block.
         retry_after_ms: u32,
     },
     /// The sender's own addresses, and the address at which it observes the receiver.
     Addresses {
-        /// Multiaddresses.
+        /// The sender's own multiaddresses, in text form.
         own: Vec<String>,
         seen_at: String,
     },
@@ -139,33 +142,33 @@ pub enum ControlMessage {
         /// SHA-256 of the timestamp's signed part.
         timestamp_sha256: Option<Digest>,
     },
-    /// The digests of the evidence that the sender holds, which the receiver may request.
+    /// Lists the proofs of equivocation that the sender holds. The receiver may request them by digest.
     Evidence {
-        /// At most [`MAX_EVIDENCE`](crate::limits::MAX_EVIDENCE).
+        /// SHA-256 of each proof, at most [`MAX_EVIDENCE`](crate::limits::MAX_EVIDENCE).
         sha256: Vec<Digest>,
     },
     /// The sender's status report to a seed: its name, versions, install outcomes and closed gates.
     Status(Box<NodeStatus>),
-    /// Requests hole punching: the receiver, a neighbour of both, is to make the sender and another peer dial each
-    /// other at the same moment.
+    /// Requests hole punching between the sender and `peer`. The receiver, a neighbour of both, is to make them dial
+    /// each other at the same moment.
     Introduce {
-        /// The other peer.
+        /// The peer that the sender wants to connect to.
         peer: PeerId,
     },
     /// Starts hole punching: the receiver and another peer dial each other now, so that each opens its own NAT for the
     /// other.
     Meet {
-        /// The other peer.
+        /// The peer that the receiver is to dial.
         peer: PeerId,
         /// Multiaddresses at which the sender observes the other peer.
         addresses: Vec<String>,
-        /// The receiver is the client of the connection, although both dial.
+        /// Whether the receiver acts as the client of the connection. Needed because both sides dial.
         leads: bool,
     },
     /// The sender ends the session.
     Goodbye { reason: String },
-    /// Duplicate identity: another running machine has the receiver's peer id. From a seed, it means that the receiver
-    /// needs a new id. To a seed, it means that two seeds have the same keys.
+    /// Reports a duplicate identity: another running machine has the receiver's peer id. If the sender is a seed, the
+    /// receiver needs a new id. If the receiver is a seed, two seeds have the same keys.
     IdentityInUse {
         /// The address and name of the other machine, for display.
         by: String,
@@ -183,17 +186,17 @@ pub enum ControlMessage {
         channel: Channel,
         #[serde(deserialize_with = "version_from_json")]
         version: Version,
-        /// The install has begun, so the seed cannot refuse the turn, and only counts it.
+        /// Whether the install has already begun. If so, the seed cannot refuse the turn, and only counts it.
         has_begun: bool,
     },
-    /// From a seed: the response to a request for a turn. From another machine: releases its turn, to which the seed
-    /// responds, too.
+    /// From a seed: grants or denies a requested turn in a rolling update. To a seed: releases the sender's turn; the
+    /// seed then responds with this message, too.
     Turn {
         granted: bool,
         /// The reason why the turn is not granted yet, for display.
         reason: String,
     },
-    /// A message of a later version.
+    /// A message from a later version of Updraft, which this version ignores.
     #[serde(skip)]
     Unknown,
 }
@@ -202,10 +205,10 @@ pub enum ControlMessage {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hello {
-    /// Software and version, for people.
+    /// The sender's software and version, for display.
     pub agent: String,
-    /// The connection is transient: the sender, such as a build machine, follows no product and is not part of the
-    /// fleet.
+    /// Whether the connection is transient: the sender, such as a build machine, follows no product and is not part of
+    /// the fleet.
     pub visitor: bool,
     /// The sender's root version.
     pub root_version: u64,
@@ -222,12 +225,13 @@ pub struct Hello {
     /// Digest of the revocations that the sender knows ([`Revoked::digest`](crate::members::Revoked::digest)). A
     /// receiver with another digest sends all of its revocations.
     pub revoked: u64,
-    /// The name of the sender's machine, if it is a seed. Only seeds learn the names of other machines.
+    /// The name of the sender's machine; `None` unless the sender is a seed. Only seeds learn the names of other
+    /// machines.
     pub name: Option<Label>,
 }
 
-/// The hash that `peer` sends instead of the name of its site. Only a node that knows the name can recognise it, and
-/// another peer cannot replay it to pass for a machine of that site.
+/// The hash that `peer` sends instead of the name of its site. Only a node that knows the name can recognise the hash.
+/// Another peer cannot replay the hash to pass for a machine of that site.
 pub fn site_hash(site: &str, peer: &PeerId) -> Digest {
     Digest::of(&[b"updraft site ", peer.as_bytes(), b" ", site.as_bytes()].concat())
 }
@@ -256,17 +260,17 @@ impl BlockRange {
     }
 }
 
-/// Precedes every block on a data stream: 16 bytes, big endian.
+/// The header before every block on a data stream: 16 bytes, big-endian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockHeader {
-    /// The handle that the *receiver* used in its request.
+    /// The number by which the block's *receiver* named the artifact in its request.
     pub handle: u32,
     /// The range of the bytes that follow.
     pub block: BlockRange,
 }
 
 impl BlockHeader {
-    /// Bytes of a header.
+    /// Size of an encoded header, in bytes.
     pub const BYTES: usize = 16;
 
     pub fn encode(&self) -> [u8; Self::BYTES] {

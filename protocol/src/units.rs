@@ -5,7 +5,7 @@
 
 use crate::text::quote;
 
-/// Units of a size or rate, in bits, because network links are rated in bits.
+/// The units of a size or rate, each with its size in bits. Bits are used because network links are rated in bits.
 const UNITS: [(&str, u64); 13] = [
     ("B", 8),
     ("KB", 8_000),
@@ -21,16 +21,16 @@ const UNITS: [(&str, u64); 13] = [
     ("Mbit", 1_000_000),
     ("Gbit", 1_000_000_000),
 ];
-/// Maximum number of decimal places.
+/// Maximum number of decimal places in a size or rate.
 const MAX_DECIMALS: usize = 3;
-/// The lowest rate: one leaf of the hash tree a second. A slower transfer would time out.
+/// The lowest rate limit, in bytes per second: one leaf of the hash tree. A slower transfer would time out.
 const MIN_BYTES_PER_SECOND: u64 = 16 * 1024;
-/// The highest rate. Bounds every sum of rates.
+/// The highest rate limit, in bytes per second. Bounds every sum of rates.
 const MAX_BYTES_PER_SECOND: u64 = 1 << 40;
 /// Units of a duration in seconds, the largest first.
 const DURATION_UNITS: [(char, u64); 6] =
     [('y', 31_536_000), ('w', 604_800), ('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
-/// The longest duration: ten years.
+/// The longest duration that is accepted, in seconds: ten years.
 const MAX_DURATION_S: u64 = 10 * 366 * 86_400;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -39,17 +39,17 @@ pub struct InvalidSize(String);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRate {
-    /// Not a number with a unit.
+    /// The text is not a number with a unit.
     #[error(
         "'{0}' is not a valid rate; write it as 5MiB/s, 500kB/s or 40Mbit/s, 'off' for no limit, or 0 to stop transfers"
     )]
     Form(String),
-    /// A number alone.
+    /// The text is a number without a unit.
     #[error("'{0}' has no unit; write it as {0}KiB/s, {0}MiB/s or {0}Mbit/s")]
     NoUnit(String),
     #[error("'{0}' is less than 16KiB/s, the lowest rate that works; 0 pauses")]
     TooLow(String),
-    /// Above the highest rate.
+    /// The rate exceeds the maximum.
     #[error("'{0}' is more than 1024GiB/s; 'off' means no limit")]
     TooHigh(String),
 }
@@ -184,7 +184,7 @@ pub fn duration_ms_text(milliseconds: u64) -> String {
     if milliseconds.is_multiple_of(1_000) { duration_text(milliseconds / 1_000) } else { format!("{milliseconds}ms") }
 }
 
-/// Bytes in binary units, at most three digits before the point: `1.5 MiB`.
+/// Formats a rounded size in binary units, with at most three digits before the point, such as `1.5 MiB`.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if count < 1024 {
@@ -205,7 +205,7 @@ pub fn rate(bytes_per_second: u64) -> String {
     format!("{}/s", bytes(bytes_per_second))
 }
 
-/// The two largest units of a duration: `3 h 12 min`.
+/// Formats a rounded duration with its two largest units, such as `3 h 12 min`.
 pub fn duration(milliseconds: u64) -> String {
     let seconds = milliseconds / 1000;
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
@@ -221,7 +221,7 @@ pub fn duration(milliseconds: u64) -> String {
     }
 }
 
-/// Whole percent, rounded down; 100 if `whole` is 0.
+/// Returns `part` as a percentage of `whole`, rounded down; 100 if `whole` is 0.
 pub fn percent(part: u64, whole: u64) -> u64 {
     if whole == 0 {
         return 100;

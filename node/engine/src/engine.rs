@@ -60,9 +60,9 @@ pub use self::pushes::PushReadiness;
 pub use self::trust::signing::SigningReadiness;
 pub use self::views::{PeerView, UpdateClient};
 
-/// Faults after which a session ends. A fault may be an honest mistake.
+/// Number of faults of a peer after which its session is closed. A single fault may be an honest mistake.
 const MAX_FAULTS: u32 = 8;
-/// Interval between two reminders to neighbours with older metadata, before jitter.
+/// Interval between two announcements of the current head to neighbours with older metadata, before jitter.
 const REMIND_INTERVAL_MS: u64 = 30_000;
 /// Interval after which a seed signs its timestamp again. A jitter of 10 % keeps seeds that started together from
 /// signing together.
@@ -77,19 +77,20 @@ pub struct EngineConfig {
     pub repository: Digest,
     /// The ticket with which the node joined; `None` on the seed.
     pub ticket: Option<Ticket>,
-    /// The node owns the repository.
+    /// Whether this node is the seed, which owns the repository.
     pub is_seed: bool,
-    /// The seed shares a bucket with other seeds. All have the same identity, and only the leader signs.
+    /// Whether this seed shares an S3 bucket with other seeds. Such seeds have the same identity, and only the leader
+    /// signs.
     pub has_bucket: bool,
     pub platform: Platform,
     pub agent: String,
-    /// Seed of every random choice.
+    /// Seed of the random number generator that makes every random choice.
     pub random_seed: u64,
-    /// Time that a seed waits for its known peers before it first signs; 0 for no wait.
+    /// Time that a seed waits for newer metadata from its known peers before it first signs; 0 for no wait.
     pub adopt_wait_ms: u64,
     /// Base URLs of HTTP servers that have the repository.
     pub web_seeds: Vec<String>,
-    /// The node installs products that are assigned to it.
+    /// Whether this node installs the products that are assigned to it at the seed.
     pub installs_assigned: bool,
     /// Settings that can change while the node runs.
     pub settings: LiveSettings,
@@ -98,17 +99,18 @@ pub struct EngineConfig {
 /// The state that a node reads from disk when it starts.
 #[expect(missing_debug_implementations, reason = "functions have nothing to show")]
 pub struct RestoredState<'a> {
-    /// Metadata by file name.
+    /// Reads a stored metadata file by its name; `None` if the file is missing.
     pub metadata: &'a dyn Fn(&str) -> Option<Vec<u8>>,
-    /// Small targets by digest.
+    /// Reads a small stored TUF target, such as a channel policy, by its digest; `None` if the file is missing.
     pub target: &'a dyn Fn(&Digest) -> Option<Vec<u8>>,
-    /// Artifacts and their verified pieces. `None`: the store does not know which pieces it has, and must check.
+    /// Stored artifacts, each with its verified pieces. The bitmap is `None` if the store must first check which pieces
+    /// it has.
     pub artifacts: Vec<(Arc<Manifest>, Option<Bitmap>)>,
     /// Subscriptions, each with the state recovered from its install directory.
     pub subscriptions: Vec<(SubscriptionSpec, Recovered)>,
-    /// Peers that were reached before.
+    /// Peers that earlier runs of the node reached, each with its addresses.
     pub peers: Vec<(PeerId, Vec<String>)>,
-    /// Facts retained from earlier metadata.
+    /// Facts remembered from earlier metadata: verified releases, security floors and signing times.
     pub memory: MetadataMemory,
     /// Peers that provably sent corrupt data.
     pub bans: Vec<PeerBan>,
@@ -136,7 +138,7 @@ pub struct Engine {
     rng: SmallRng,
     /// Time of the last tick.
     last_tick: Now,
-    /// Time of the last clock jump. `woke_ms` is that of the last jump caused by a suspend.
+    /// Monotonic time of the last clock jump, whatever its cause. `woke_ms` records only jumps caused by a suspend.
     jumped_ms: u64,
     woke_ms: u64,
     remind_at_ms: u64,
@@ -144,8 +146,9 @@ pub struct Engine {
     resign_requested_ms: Option<u64>,
     resign_after_s: i64,
     startup_sync: StartupSync,
-    /// Received bytes of the wanted artifacts; `None` if nothing is wanted. `progress_ms` is when that last changed,
-    /// and `seek_at_ms` when to connect to a seed because the download has stalled.
+    /// Bytes received so far of the wanted artifacts; `None` if no artifact is wanted. `progress_ms` is the time at
+    /// which this count last changed. `seek_at_ms` is the time at which a stalled download makes the node connect to a
+    /// seed.
     awaited_bytes: Option<u64>,
     progress_ms: u64,
     seek_at_ms: u64,
@@ -153,7 +156,7 @@ pub struct Engine {
     bans: BanList,
     members: Members,
     retention: RetentionState,
-    /// Artifacts that were hashed after a read error, and when each may be hashed again.
+    /// Artifacts that were hashed after a read error, each with the monotonic time from which it may be hashed again.
     checks: BTreeMap<Digest, u64>,
     limited: RateLimitCounts,
     limits: limits::ActiveLimits,
@@ -175,13 +178,13 @@ pub struct Engine {
 /// Counts of neighbours' messages that exceeded a rate limit since the start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RateLimitCounts {
-    /// Heads that were dropped unverified.
+    /// Number of neighbours' heads that were dropped unverified, because of the rate limit.
     pub heads: u64,
-    /// Metadata requests that were refused.
+    /// Number of neighbours' metadata requests that were refused, because of the rate limit.
     pub requests: u64,
 }
 
-/// Draws the time until the timestamp is signed again: about six hours, with jitter.
+/// Returns a random number of seconds, about six hours, after which the seed signs its timestamp again.
 fn resign_after_s(rng: &mut SmallRng) -> i64 {
     rng.random_range(RESIGN_INTERVAL_S - RESIGN_INTERVAL_S / 10..=RESIGN_INTERVAL_S + RESIGN_INTERVAL_S / 10)
 }
@@ -285,7 +288,7 @@ impl Engine {
         Ok((engine, effects))
     }
 
-    /// Resumes the recovered installs, and returns the first effects.
+    /// Resumes the installs that a restart interrupted, and returns the engine's first effects.
     fn resume_installs(&mut self, subscriptions: Vec<(SubscriptionSpec, Recovered)>, now: Now) -> Vec<Effect> {
         for (spec, recovered) in subscriptions {
             let mut subscription = Subscription::restore(spec, recovered, now.mono_ms);

@@ -44,7 +44,7 @@ mod session;
 
 /// Rate at which inbound peers are saved for the next start. Bounds the disk writes that transient connections cause.
 const SAVE_RATE: TokenRate = TokenRate { per_second: 2, burst: 64 };
-/// Cost of saving a neighbour's addresses, in tokens of its peer record limit.
+/// Tokens that saving a neighbour's addresses takes from that neighbour's rate limit for peer records.
 const SAVE_COST: u64 = 16;
 /// Rate of dials to unverified addresses, which only third parties reported. The burst lets a newcomer find its
 /// neighbours at once. Bounds the traffic that false addresses can direct at a victim.
@@ -53,26 +53,29 @@ const UNVERIFIED_DIAL_RATE: TokenRate = TokenRate { per_second: 4, burst: 64 };
 #[cfg(test)]
 mod tests;
 
-/// Most peers remembered. Bounds the memory that peer exchange and transient connections can fill.
+/// Maximum number of peers that are remembered. Bounds the memory that peer exchange and transient connections can
+/// fill.
 const MAX_KNOWN: usize = 1_024;
-/// Most unverified peers that one neighbour may have reported. Bounds its share of [`MAX_KNOWN`], so that invented
-/// peers do not crowd out the reports of others.
+/// Maximum number of known peers that one neighbour has reported and this node has not yet reached. Bounds the
+/// neighbour's share of [`MAX_KNOWN`], so that invented peers do not crowd out the reports of others.
 const MAX_UNVERIFIED: usize = 64;
 /// Time after which a session without a hello is closed.
 const HELLO_DEADLINE_MS: u64 = 10_000;
-/// Failed dials after which a peer is forgotten, unless it is a bootstrap peer.
+/// Number of failed dials after which a peer is forgotten, unless it is a bootstrap peer.
 const MAX_FAILURES: u32 = 12;
-/// Range of the delay before dialling a peer that was reported alone. Such a peer is a newcomer that has learned of
-/// this node too and needs neighbours more. The delay lets it dial first, which avoids simultaneous dials.
+/// Range of the delay before dialling a peer that was the only entry in a peer exchange message. Such a peer is a
+/// newcomer that has learned of this node too, and needs neighbours more. The delay lets the newcomer dial first, which
+/// avoids simultaneous dials.
 const NEWCOMER_DELAY_MS: (u64, u64) = (300, 800);
 
-/// Most neighbours remembered as having reported one peer.
+/// Maximum number of neighbours that are remembered as having reported one peer.
 const MAX_REPORTERS: usize = 4;
 
-/// Most instances (process starts) remembered for one peer id, to detect a duplicate identity.
+/// Maximum number of instances (process starts) that are remembered for one peer id, to detect a duplicate identity.
 const MAX_INSTANCES: usize = 16;
 
-/// A node whose session with the reporter is younger than this counts as a newcomer itself.
+/// Time for which this node counts as a newcomer itself, from the start of its session with the neighbour that reports
+/// a peer.
 const NEWCOMER_PERIOD_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
@@ -82,7 +85,8 @@ struct KnownPeer {
     next_dial_ms: u64,
     /// End of the backoff after a session with too many faults.
     penalty_until_ms: u64,
-    /// Start and end of the backoff after a session was closed because one side had enough neighbours.
+    /// Start and end time of the dial backoff after a session with the peer was closed because one side had enough
+    /// neighbours.
     pruned: Option<(u64, u64)>,
     /// The peer is a bootstrap peer: the ticket names it, or it proved to be a seed.
     is_bootstrap: bool,
@@ -90,13 +94,15 @@ struct KnownPeer {
     role: Option<Standing>,
     /// Time at which the peer last had a session with this node.
     seen_ms: Option<u64>,
-    /// The neighbour that first reported the peer; `None` once it was reached, or if it was discovered otherwise.
+    /// The neighbour that first reported the peer; `None` once this node has reached the peer, or if it discovered the
+    /// peer in another way.
     reported_by: Option<PeerId>,
-    /// Private addresses that the peer advertised although it is seen at a public one. They are valid behind its NAT.
+    /// Private addresses that the peer advertised although it is seen at a public address. They are valid only behind
+    /// the peer's NAT.
     private_addresses: Vec<String>,
-    /// Neighbours that reported the peer, the latest first. They are probably connected to it.
+    /// Neighbours that reported the peer, the latest first. These neighbours are probably connected to the peer.
     reporters: Vec<PeerId>,
-    /// Admission failed at the last dial, on either side.
+    /// Whether the last dial to the peer failed because either side refused to admit the other.
     has_refused: bool,
     /// Another peer that responded at this peer's address at the last dial.
     replaced_by: Option<PeerId>,
@@ -117,7 +123,7 @@ impl KnownPeer {
 #[derive(Debug)]
 pub(crate) struct PeerManager {
     me: PeerId,
-    /// This node has a ticket but no grant yet, so only a seed admits it.
+    /// Whether this node has a ticket but no grant yet, so that only a seed admits it.
     needs_grant: bool,
     sessions: BTreeMap<PeerId, PeerSession>,
     known: BTreeMap<PeerId, KnownPeer>,
@@ -161,10 +167,10 @@ impl PeerManager {
         }
     }
 
-    /// Records a peer's instance, and detects a duplicate identity: if the instance was seen before and another one
-    /// since, two running machines share this peer id. Returns the location of the other machine. Two seeds both keep
-    /// their identity, so both are notified. Any other node takes a new identity when notified, so its instance is
-    /// forgotten.
+    /// Records a peer's instance (the id of its process start), and detects two running machines that share its peer
+    /// id: an earlier instance returns after another was seen. Returns a description of the other machine, or `None` if
+    /// there is no duplicate. A duplicate seed keeps its identity, so its instance stays recorded. Any other duplicate
+    /// takes a new identity when notified, so its instance is forgotten.
     pub(crate) fn detect_duplicate(&mut self, peer: &PeerId, instance: u64) -> Option<String> {
         let (known, session) = (self.known.get_mut(peer)?, self.sessions.get(peer)?);
         let (last, other) = known.instances.last().cloned().unzip();
@@ -190,7 +196,8 @@ impl PeerManager {
         self.degree.rescan();
     }
 
-    /// Clears the backoff of peers that refused this node. Called when it has a new grant, which they may accept.
+    /// Clears the dial backoff of peers that refused this node. Called when this node has a new grant, which those
+    /// peers may accept.
     pub(crate) fn forget_refusals(&mut self) {
         for known in self.known.values_mut() {
             if std::mem::take(&mut known.has_refused) {
@@ -255,8 +262,8 @@ impl PeerManager {
         }
     }
 
-    /// Handles a dial on which admission failed, on either side. An operator usually has to change something first, so
-    /// the backoff is long.
+    /// Handles a dial that failed because either side refused to admit the other. An operator usually has to change
+    /// something first, so the backoff is long.
     pub(crate) fn on_refused(&mut self, peer: &PeerId, refusal: Refusal, now_ms: u64) {
         self.dial_failed(peer, now_ms);
         self.punches.on_refused(peer);
@@ -320,7 +327,8 @@ impl PeerManager {
         self.banned.contains(peer)
     }
 
-    /// The versions of the signed metadata that each peer reports in a session that began at this time or later.
+    /// The metadata versions that each connected peer claims to have. Only sessions that began at `since_ms` or later
+    /// are included.
     pub(crate) fn claimed_versions(&self, since_ms: u64) -> BTreeMap<PeerId, HeadVersions> {
         let sessions = self.sessions.iter().filter(|(_, session)| session.since_ms >= since_ms);
         let hellos = sessions.filter_map(|(peer, session)| Some((peer, session.hello.as_ref()?)));
@@ -352,7 +360,7 @@ impl PeerManager {
         }
     }
 
-    /// Counts a fault. Returns true once the peer has reached `max`.
+    /// Counts a fault in the session with `peer`. Returns true once the session has `max` faults.
     pub(crate) fn count_fault(&mut self, peer: &PeerId, max: u32) -> bool {
         self.sessions.get_mut(peer).is_some_and(|session| {
             session.faults += 1;
@@ -369,12 +377,13 @@ impl PeerManager {
         self.known.iter().filter(|(_, known)| known.seen_ms.is_some()).map(|(peer, _)| peer.clone()).collect()
     }
 
-    /// Peers whose hello was accepted.
+    /// The connected peers whose hello was accepted.
     pub(crate) fn ready(&self) -> Vec<PeerId> {
         self.sessions.iter().filter(|(_, session)| session.hello.is_some()).map(|(peer, _)| peer.clone()).collect()
     }
 
-    /// The ready peers, the most trusted first: seeds, members, guests, and within each role the oldest session first.
+    /// The connected peers whose hello was accepted, the most trusted first: seeds, members, then guests, and within
+    /// each role the oldest session first.
     pub(crate) fn ready_by_trust(&self) -> Vec<PeerId> {
         let mut ready = self.ready();
         ready.sort_by_cached_key(|peer| {
@@ -392,7 +401,7 @@ impl PeerManager {
         self.known.get(peer).is_some_and(|known| known.is_bootstrap)
     }
 
-    /// The membership of a connected peer.
+    /// The proven role and grant of a peer; `None` if the peer is not connected.
     pub(crate) fn member(&self, peer: &PeerId) -> Option<&Member> {
         self.sessions.get(peer).map(|session| &session.member)
     }
@@ -407,8 +416,8 @@ impl PeerManager {
         self.known.get(peer).map(|known| known.addresses.all().cloned().collect()).unwrap_or_default()
     }
 
-    /// A neighbour's addresses, if they changed and may be saved now. Saves are rate limited: each costs a disk write,
-    /// and a fleet that joins at once would wait for them.
+    /// A neighbour's verified addresses, if they have changed and may be saved now; otherwise `None`. Saves are
+    /// rate-limited: each costs a disk write, which would hold up a fleet that joins all at once.
     pub(crate) fn addresses_to_save(&mut self, peer: &PeerId, now_ms: u64) -> Option<Vec<String>> {
         let verified = |known: &KnownPeer| known.addresses.verified().cloned().collect();
         let addresses: Vec<String> = self.known.get(peer).map(verified).unwrap_or_default();

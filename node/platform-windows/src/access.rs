@@ -53,7 +53,8 @@ impl SecurityDescriptor {
         Ok(text.trim_end_matches('\0').to_owned())
     }
 
-    /// Attributes that give a new object this descriptor. Valid as long as `self`.
+    /// Returns the `SECURITY_ATTRIBUTES` that give a new object this descriptor. The result is valid only while `self`
+    /// lives.
     fn attributes(&self) -> SECURITY_ATTRIBUTES {
         let length = size_of::<SECURITY_ATTRIBUTES>();
         SECURITY_ATTRIBUTES {

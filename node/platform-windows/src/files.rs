@@ -1,4 +1,4 @@
-//! File and directory operations that `std` lacks.
+//! Windows file and directory operations that Rust's standard library lacks.
 
 use std::fs::File;
 use std::io;
@@ -31,7 +31,7 @@ pub struct FileIdentity {
     pub changed: i64,
 }
 
-/// Identifies an open file or directory.
+/// Returns the volume, file index, link count and change time of an open file or directory.
 ///
 /// # Errors
 ///

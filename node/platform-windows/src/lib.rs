@@ -51,7 +51,7 @@ fn check(result: BOOL) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Takes ownership of a handle that a call just returned. Null means that the call failed.
+/// Takes ownership of a handle that a Win32 call just returned. A null handle yields the error of that call.
 fn owned(handle: HANDLE) -> io::Result<OwnedHandle> {
     if handle.is_null() {
         return Err(io::Error::last_os_error());

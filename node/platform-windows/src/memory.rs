@@ -6,7 +6,7 @@ use windows_sys::Win32::System::SystemInformation::{GlobalMemoryStatusEx, MEMORY
 
 use crate::check;
 
-/// Bytes of physical memory that are available.
+/// Bytes of physical memory that are available; `None` if Windows cannot be queried.
 pub fn free_memory() -> Option<u64> {
     // SAFETY: the struct is plain data, for which zeros are valid.
     let mut status: MEMORYSTATUSEX = unsafe { zeroed() };

@@ -1,7 +1,7 @@
 //! Finds untrusted users who may change a directory, from its SDDL: `O:` and the owner, then `D:` and access control
 //! entries of six fields. The third field lists the rights, and the last names the trustee (a user or group).
 //!
-//! Windows's own directories let every user add entries, which that user then owns.
+//! Windows's system directories let every user create files and subdirectories, which that user then owns.
 
 use std::io;
 use std::path::Path;
@@ -46,8 +46,8 @@ pub fn untrusted_replacer(path: &Path) -> io::Result<Option<String>> {
     find_untrusted(path, replace_mask(path), |flags| !flags.contains("IO"))
 }
 
-/// The access mask that allows replacing `path`. On most drives but the system drive, all users have the right to
-/// delete the root, but Windows never lets them use it.
+/// Returns the access rights that allow replacing `path`. The right to delete a drive's root is ignored: on most drives
+/// except the system drive all users have it, but Windows never lets them use it.
 fn replace_mask(path: &Path) -> u32 {
     if path.parent().is_some() { REPLACE } else { REPLACE & !DELETE }
 }

@@ -4,11 +4,11 @@
 //! always read, or the node could neither check nor remove the tree. Privileges ([`EntryAttributes::is_privileged`])
 //! apply only if the machine's own configuration allows them.
 
-/// Modification time of entries that have none, such as a single file. It is the same on every machine. 1980-02-01 UTC:
-/// zip tools refuse times before 1980, and this is not before 1980 in any time zone.
+/// Modification time of entries that have none, such as a single-file artifact: 1980-02-01 UTC on every machine. Zip
+/// tools refuse times before 1980, and this date is in 1980 in every time zone.
 pub(crate) const DEFAULT_MTIME: i64 = 318_211_200;
 
-/// setuid and setgid.
+/// The setuid and setgid bits of a file mode.
 const PRIVILEGED_BITS: u32 = 0o6000;
 
 /// The permissions, modification time and capabilities of an entry.
@@ -28,7 +28,7 @@ impl EntryAttributes {
         Self { mode, modified: DEFAULT_MTIME, capabilities: None }
     }
 
-    /// The permissions of an installed file, without those that give privileges.
+    /// The mode that the file gets when installed, without setuid and setgid.
     pub(super) fn file_mode(&self) -> u32 {
         match self.mode & 0o777 {
             // Some programs write archives without any mode.

@@ -1,5 +1,5 @@
-//! The modes and times of directories. These are set last, because filling a directory needs write permission and
-//! changes its time.
+//! The modes and modification times of unpacked directories. Both are set last, because filling a directory needs write
+//! permission and changes its time.
 //!
 //! Directories are identified by inode number, so that long names cost no memory.
 

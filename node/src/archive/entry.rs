@@ -64,7 +64,7 @@ impl RelPath {
         self.0.is_empty()
     }
 
-    /// The directory that holds this entry (empty for the root's own) and the entry's name in it.
+    /// Splits the path into its parent directory (empty at the top level) and its last component.
     pub(crate) fn split(&self) -> (&[u8], &[u8]) {
         match self.0.iter().rposition(|byte| *byte == b'/') {
             Some(slash) => (&self.0[..slash], &self.0[slash + 1..]),
@@ -113,7 +113,7 @@ pub(crate) enum EntryObject {
         /// The link target, verbatim.
         target: Box<[u8]>,
     },
-    /// Another name of an earlier regular file.
+    /// A hard link to an earlier regular file of the archive.
     HardLink {
         /// Path of the earlier file.
         target: RelPath,
@@ -131,7 +131,7 @@ pub(crate) struct ValidEntry {
 #[derive(Debug, Default)]
 pub(crate) struct EntryValidator {
     last: Option<RelPath>,
-    /// The last entry if it is a directory, otherwise its parent.
+    /// Path of the most recently validated entry if that is a directory, otherwise of its parent.
     directory: Box<[u8]>,
     entries: u64,
 }
@@ -146,7 +146,7 @@ impl EntryValidator {
         self.entries
     }
 
-    /// Checks one entry against the rules and against the entries before it.
+    /// Checks one archive entry against the rules for paths and links, and against the order of the earlier entries.
     pub(crate) fn validate(&mut self, path: RelPath, object: EntryObject) -> Result<ValidEntry, EntryError> {
         match self.check(&path, &object) {
             Ok(()) => Ok(ValidEntry { path, object }),
@@ -185,11 +185,11 @@ fn is_at_or_below(path: &[u8], directory: &[u8]) -> bool {
     directory.is_empty() || path.strip_prefix(directory).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
 }
 
-/// An entry that an archive may not contain.
+/// The error for an archive entry that is not allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("entry `{entry}` {problem}")]
 pub struct EntryError {
-    /// The entry's name, printable.
+    /// The entry's name, escaped for printing.
     pub entry: String,
     pub problem: EntryProblem,
 }

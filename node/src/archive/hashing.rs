@@ -12,7 +12,8 @@ use updraft_protocol::digest::{Digest, Hasher};
 
 use super::source::BLOCK_BYTES;
 
-/// Input size up to which starting a thread costs more than it saves.
+/// Maximum input size that is hashed on the calling thread. Up to this size, starting a thread costs more than it
+/// saves.
 const MAX_INLINE_BYTES: usize = 1024 * 1024;
 
 /// Capacity of the hashing thread's queue.

@@ -17,7 +17,8 @@ use super::source::ArtifactFile;
 use super::walk::{EntrySink, walk};
 use super::{ArchiveError, ArchiveProgress, ArtifactInfo};
 
-/// Checks the artifact at `path`. `progress` counts bytes of the file.
+/// Validates the artifact at `path`, and returns its manifest, content digest and lint findings. `progress` counts
+/// bytes of the file.
 ///
 /// # Errors
 ///

@@ -1,4 +1,4 @@
-//! Lints for a tree before it is signed: above all, whether it will run.
+//! Lints for a release's files before they are signed: above all, whether its programs will run.
 //!
 //! Permissions are lost in CI artifacts, and on the way through Windows and FAT. A release without them installs
 //! without error, and then does not start.
@@ -12,7 +12,7 @@ use super::windows::WindowsValidator;
 /// Maximum number of paths that one message lists.
 const MAX_LISTED_PATHS: usize = 3;
 
-/// Bytes of a file that show whether it is a program.
+/// Number of bytes at the start of a file that show whether it is a program.
 pub(super) const HEAD_BYTES: usize = 4;
 
 /// Reads the first bytes of a file, which show whether it is a program.
@@ -32,34 +32,34 @@ pub(crate) struct TreeLints {
     pub(super) skipped: PathSample,
     /// Symbolic links that point out of the tree.
     external_links: PathSample,
-    /// `.git` directories. They hold the history of the source, and often the credentials of a CI system.
+    /// `.git` directories, which hold the history of the source and often the credentials of a CI system.
     git: PathSample,
     top: TopDirectory,
     /// Programs with setuid, setgid or capabilities.
     privileged: PathSample,
     files: u64,
-    /// Files that only the owner may read.
+    /// Number of files that only their owner may read.
     private_files: u64,
     windows: WindowsValidator,
     not_on_windows: Option<EntryError>,
 }
 
-/// The first few paths of a set, and the size of the set.
+/// A count of paths, with the first few as examples for a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PathSample {
     first: Vec<String>,
     count: u64,
 }
 
-/// The directory at the top of a tree that holds everything else.
+/// Tracks whether all entries of a tree lie in a single top-level directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 enum TopDirectory {
-    /// There was no entry yet.
+    /// No entry was seen yet.
     #[default]
     Unknown,
-    /// All entries so far are this directory, or lie in it.
+    /// All entries so far lie in the top-level directory with this name.
     Directory(Box<[u8]>),
-    /// There is more than one entry at the top, or a file.
+    /// The top level holds several entries, or a file.
     Several,
 }
 
@@ -120,7 +120,8 @@ impl TreeLints {
             .then(|| format!("left out, because sockets and fifos belong to a running program: {}", self.skipped))
     }
 
-    /// All other warnings for the publisher.
+    /// Returns the general warnings for the publisher. `missing_executable`, `skipped_warning` and `versioned_top`
+    /// return the remaining findings.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.has_executable && self.non_executable.count > 0 {
@@ -217,14 +218,14 @@ fn escapes_tree(directory: &[u8], target: &[u8]) -> bool {
     target.starts_with(b"/")
 }
 
-/// Whether a file that begins with `head` is run by the system: it is an ELF file or names its interpreter.
+/// Whether a file that begins with the bytes `head` is a program: an ELF file, or a script with a `#!` line.
 pub(crate) fn is_program(head: &[u8]) -> bool {
     head.starts_with(b"\x7fELF") || head.starts_with(b"#!")
 }
 
-/// Whether a file that begins with `head` is started by its name: a program without an extension, or a shell
-/// script. Libraries are ELF files too, and modules of Python or Node.js often begin with `#!`; both need no
-/// permission to run.
+/// Whether a file is a command that needs execute permission: a program without an extension, or a shell script. `head`
+/// is its first bytes. Libraries are ELF files too, and modules of Python or Node.js often begin with `#!`, but neither
+/// needs the permission.
 fn is_command(name: &[u8], head: &[u8]) -> bool {
     if !is_program(head) || name.windows(4).any(|part| part == b".so.") {
         return false;

@@ -31,7 +31,7 @@ use crate::platform::file::{self, FileExt as _};
 /// The fastest zstd level.
 pub const MIN_LEVEL: i32 = 1;
 
-/// The slowest zstd level. Above it, zstd's window would demand over 8 MiB of memory from every node.
+/// The highest allowed zstd level. Above it, zstd's window would demand over 8 MiB of memory from every node.
 pub(crate) const MAX_LEVEL: i32 = 19;
 
 pub(crate) const DEFAULT_LEVEL: i32 = 9;
@@ -70,7 +70,7 @@ pub fn pack(
     pack_with(dir, out, *options, workers(), progress)
 }
 
-/// [`pack`] with a number of workers, which must be at least 1 and has no influence on the bytes.
+/// Like [`pack`], with `workers` compression threads. The number must be at least 1, and does not affect the output.
 pub(super) fn pack_with(
     dir: &Path,
     out: &mut impl Write,
@@ -107,7 +107,7 @@ fn encoder<W: Write>(out: W, level: i32, workers: u32) -> io::Result<Encoder<'st
     Ok(encoder)
 }
 
-/// Writes a canonical archive.
+/// Writes a `tar.zst` archive in Updraft's canonical (reproducible) encoding.
 pub(super) struct ArchiveWriter<'a, W: Write> {
     tar: TarWriter<BufWriter<HashingWriter<Encoder<'static, ManifestWriter<'a, W>>>>>,
     entries: u64,
@@ -122,8 +122,8 @@ impl<'a, W: Write> ArchiveWriter<'a, W> {
         Ok(Self { tar, entries: 0, lints: TreeLints::default() })
     }
 
-    /// Writes the header of `entry`. For a file, `head` is its first bytes, and the caller then writes exactly its size
-    /// of data and calls [`Self::pad`].
+    /// Writes the header of `entry`. For a file, `head` is its first bytes; the caller must then write all of the
+    /// file's data and call [`Self::pad`].
     pub(super) fn header(
         &mut self,
         entry: &ValidEntry,
@@ -135,12 +135,12 @@ impl<'a, W: Write> ArchiveWriter<'a, W> {
         self.tar.header(entry, attributes).map_err(ArchiveError::Output)
     }
 
-    /// Writes data of the file whose header came last.
+    /// Writes content of the file whose header was written last.
     pub(super) fn data(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
         self.tar.data(bytes).map_err(ArchiveError::Output)
     }
 
-    /// Ends a file of `size` bytes.
+    /// Writes the tar padding that follows a file of `size` bytes.
     pub(super) fn pad(&mut self, size: u64) -> Result<(), ArchiveError> {
         self.tar.pad(size).map_err(ArchiveError::Output)
     }

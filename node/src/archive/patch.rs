@@ -29,10 +29,12 @@ use super::source::{ArtifactFile, BLOCK_BYTES, digest, read_some};
 use super::walk::{EntrySink, walk};
 use crate::platform::file::FileExt as _;
 
-/// The path of a single file. Its real name may have the version in it, and is no part of the artifact.
+/// The placeholder path of a single-file artifact in a patch. The file's real name may contain the version, and is not
+/// part of the artifact.
 const SINGLE_FILE: &[u8] = b"file";
 
-/// Maximum number of bytes compared at once, and the memory that this takes. Measured with programs of 10 to 126 MB.
+/// Maximum number of bytes that are compared at once when a patch is made. The memory that this takes
+/// (`MEMORY_PER_BYTE`, `FIXED_MEMORY_BYTES`) was measured with programs of 10 to 126 MB.
 const MAX_COMPARED_BYTES: u64 = 256 << 20;
 const MEMORY_PER_BYTE: u64 = 12;
 const FIXED_MEMORY_BYTES: u64 = 200 << 20;
@@ -54,14 +56,14 @@ pub enum PatchError {
     Unsupported(&'static str),
 }
 
-/// The files of an artifact, one after the other in a temporary file.
+/// The unpacked files of an artifact, concatenated in one temporary file.
 #[derive(Debug)]
 pub struct ArtifactFiles {
     entries: Vec<TreeEntry>,
     /// Offset of each entry's data in `content`.
     starts: Vec<u64>,
     content: File,
-    /// A feature of the artifact that `entries` cannot describe.
+    /// Description of a feature of the artifact that patches cannot represent, if it has one.
     unsupported: Option<&'static str>,
 }
 
@@ -91,7 +93,7 @@ impl ArtifactFiles {
         Ok(files)
     }
 
-    /// Paths of the programs that the patch creator can parse only in part.
+    /// Paths of the executables that the delta encoder can parse only in part.
     pub(crate) fn partly_parsed(&self) -> io::Result<Vec<&str>> {
         let (mut paths, mut bytes) = (Vec::new(), Vec::new());
         for (entry, start) in self.entries.iter().zip(&self.starts) {
@@ -107,8 +109,8 @@ impl ArtifactFiles {
         Ok(paths)
     }
 
-    /// Paths of compressed files of at least `min_bytes` that `old` does not have. A patch cannot make them smaller:
-    /// all of their bytes differ if one byte inside does.
+    /// Paths of compressed files of at least `min_bytes` that are new or changed since `old`. A patch cannot shrink
+    /// such files: all their bytes differ if one uncompressed byte does.
     pub(crate) fn changed_compressed(&self, old: &Self, min_bytes: u64) -> io::Result<Vec<&str>> {
         let known = old.files()?;
         let mut paths = Vec::new();
@@ -169,12 +171,13 @@ fn copy(from: &mut dyn Read, length: u64, to: &mut File) -> io::Result<()> {
     }
 }
 
-/// A buffer for a file of `length` bytes. Most files are small.
+/// Allocates a copy buffer for a file of `length` bytes, no larger than the file, because most files are small.
 fn buffer_for(length: u64) -> Vec<u8> {
     vec![0; usize::try_from(length).unwrap_or(BLOCK_BYTES).min(BLOCK_BYTES)]
 }
 
-/// A reader of one file within the temporary file. It does not stop at the file's end: the caller limits the length.
+/// Reads one file out of the concatenated content of `ArtifactFiles`. Does not stop at that file's end: the caller
+/// limits the length.
 struct SectionReader<'a> {
     content: &'a File,
     start: u64,
@@ -224,8 +227,8 @@ pub fn make_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> Result<Vec<u8>, P
     Ok(old.with_tree(|old| new.with_tree(|new| tree::create(old, new, threads)))?)
 }
 
-/// Writes the artifact that a patch makes to `out`, and returns its pieces. The caller compares them with the signed
-/// ones.
+/// Applies `patch` to `old`, writes the resulting artifact to `out`, and returns its manifest. The caller compares that
+/// with the signed manifest.
 ///
 /// `level` is the zstd level of the artifact, or `None` for a single file. Fails if the files have more than
 /// `max_bytes` in total.
@@ -254,7 +257,7 @@ pub(crate) fn apply_patch(
     }
 }
 
-/// Validates an entry of a patch like one of an archive.
+/// Validates an entry of a patch by the rules for archive entries, and converts it to an archive entry.
 pub(super) fn validate_entry(
     validator: &mut EntryValidator,
     entry: &TreeEntry,
@@ -269,14 +272,14 @@ pub(super) fn validate_entry(
     Ok((valid, EntryAttributes { mode: entry.mode, modified: entry.modified, capabilities: None }))
 }
 
-/// Packs the entries that a patch produces.
+/// Packs the entries that a patch produces into the new artifact.
 struct PatchedArtifact<'a, W: Write> {
     old: &'a ArtifactFiles,
     output: PatchOutput<'a, W>,
-    /// Size of the current file, and how many of its bytes are still to come.
+    /// Size of the file that is being written, in bytes. `left` counts those still to come.
     size: u64,
     left: u64,
-    /// Remaining size limit for all further files.
+    /// Number of bytes that all further files together may still have.
     bytes_left: u64,
 }
 

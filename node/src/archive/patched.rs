@@ -1,4 +1,5 @@
-//! Makes the tree of a release from that of an older one, and a patch. Only what changed is written.
+//! Builds the directory tree of a release from the installed tree of an older release and a patch. Only changed files
+//! are written.
 //!
 //! The new tree is then packed again, because other nodes may need the artifact.
 //!
@@ -24,11 +25,11 @@ use super::staging::{StagingWriter, UnpackedTree, append};
 use super::unpack::require_equal;
 use super::walk::EntrySink as _;
 
-/// An installed tree. Its methods fail for a file that has changed since it was installed.
+/// The installed tree to which a patch is applied. The methods fail for a file that has changed since it was installed.
 pub(crate) trait BaseTree {
     fn open(&self, path: &str) -> io::Result<File>;
 
-    /// Copies the file at `path` to an empty one.
+    /// Copies the tree's file at `path` into the empty file `to`.
     fn copy(&self, path: &str, to: &mut File) -> io::Result<()>;
 }
 
@@ -94,7 +95,7 @@ struct PatchedTree<'a> {
     staging: StagingWriter<'a>,
     validator: EntryValidator,
     writing: Option<PartialFile>,
-    /// Remaining limits for the number of entries and for the bytes of their files.
+    /// Number of entries that may still be written. `bytes_left` is the same limit for the bytes of their files.
     entries_left: u64,
     bytes_left: u64,
 }
@@ -138,7 +139,7 @@ impl TreeSink for PatchedTree<'_> {
 }
 
 impl PatchedTree<'_> {
-    /// Sets mode and time of the last file if it has all its content.
+    /// Sets the mode and modification time of the file that is being written, if its content is complete.
     fn end_file(&mut self) -> io::Result<()> {
         match self.writing.take_if(|writing| writing.left == 0) {
             Some(PartialFile { file, path, attributes, .. }) => Ok(self.staging.complete(&path, &attributes, &file)?),

@@ -20,11 +20,12 @@ use super::tarball::TarWriter;
 use crate::platform::dir::{Dir, is_path_escape};
 use crate::platform::file::{FileKind, FileStat};
 
-/// The digest of each file, and its metadata when it was read, by its path in the tree.
+/// For each file's path in a tree: the file's digest, and its file system metadata when it was hashed.
 pub(crate) type FileDigests = BTreeMap<Vec<u8>, (Digest, FileStat)>;
 
-/// Reads `root`, the directory at `path` into which `entries` were written. Fails if an entry is missing or an extra
-/// one exists. `should_continue` is polled regularly.
+/// Reads back the directory `root` at `path`, into which `entries` were written. Returns the digests of the whole
+/// content and of each file. Fails if an entry is missing or an extra one exists. `should_continue` is polled
+/// regularly.
 pub(super) fn read_back(
     root: &Dir,
     path: &Path,
@@ -73,7 +74,7 @@ struct TreeReader<'a> {
     root: &'a Dir,
     stream: TarWriter<HashingWriter<io::Sink>>,
     files: FileDigests,
-    /// Number of names found in all directories.
+    /// Number of directory entries found so far, in all directories.
     entries_found: usize,
     block: Vec<u8>,
     should_continue: &'a mut dyn FnMut() -> bool,

@@ -16,7 +16,7 @@ use super::lints::PathSample;
 use crate::platform::dir::{Dir, is_path_escape, to_path};
 use crate::platform::file::{FileKind, FileStat};
 
-/// Names that together identify the data directory of a node.
+/// Names of the directory entries that together identify a node's data directory.
 const DATA_DIRECTORY_NAMES: [&[u8]; 4] = [b"artifacts", b"lock", b"metadata", b"state.db"];
 
 /// An entry to pack.
@@ -27,14 +27,14 @@ pub(super) struct PlannedEntry {
     pub(super) stat: FileStat,
 }
 
-/// A tree to pack, in the order of packing.
+/// The validated entries of a directory tree, in the order in which they are packed.
 #[derive(Debug)]
 pub(super) struct PackPlan {
     path: PathBuf,
     root: Dir,
     /// All entries, sorted: the root first, and each directory before its contents.
     pub(super) entries: Vec<PlannedEntry>,
-    /// Paths of sockets and fifos.
+    /// Paths of sockets and fifos, which are not packed.
     pub(super) skipped: PathSample,
     /// Total size of all files.
     pub(super) bytes: u64,
@@ -97,7 +97,7 @@ impl PackPlan {
         Ok(Self { path: path.into(), root, entries, skipped, bytes })
     }
 
-    /// Opens a planned file, and makes sure that it is the one that was listed.
+    /// Opens a file of the plan for reading. Fails if the file has changed since the tree was scanned.
     pub(super) fn open(&self, planned: &PlannedEntry) -> Result<File, ArchiveError> {
         let file = self.root.read(planned.entry.path.as_bytes());
         let file = file.map_err(|error| self.changed_or("open", &planned.entry.path, error))?;
@@ -127,7 +127,7 @@ impl PackPlan {
         ArchiveError::Changed(self.path.join(path.as_path()))
     }
 
-    /// Converts an I/O error. An entry that has disappeared counts as changed.
+    /// Converts an I/O error on `path` to an `ArchiveError`, which is `Changed` if the entry has disappeared.
     fn changed_or(&self, action: &'static str, path: &RelPath, error: io::Error) -> ArchiveError {
         let is_gone = error.kind() == io::ErrorKind::NotFound || is_path_escape(&error);
         if is_gone { self.changed(path) } else { self.error(action, path, error) }
@@ -144,7 +144,7 @@ struct TreeScanner<'a> {
 }
 
 impl TreeScanner<'_> {
-    /// Lists `directory`, whose path is `prefix`, and all below it.
+    /// Recursively lists the entries of `directory`, whose path in the tree is `prefix`.
     fn list(&mut self, directory: &Dir, prefix: &mut Vec<u8>) -> Result<(), ArchiveError> {
         if DATA_DIRECTORY_NAMES.iter().all(|name| directory.stat(name).is_ok()) {
             let name: &[u8] = if prefix.is_empty() { b"." } else { prefix };

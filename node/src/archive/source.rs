@@ -14,7 +14,7 @@ use super::ArchiveError;
 use super::entry::EntryError;
 use crate::platform::file::{FileKind, FileStat, open_nonblocking};
 
-/// Bytes read at a time.
+/// Size of one read from an artifact or a file, in bytes.
 pub(super) const BLOCK_BYTES: usize = 128 * 1024;
 
 impl From<ArchiveError> for io::Error {
@@ -98,7 +98,7 @@ impl<R: Read, F: FnMut(&[u8]) -> io::Result<()>> Read for ObservedReader<R, F> {
     }
 }
 
-/// Hashes the rest of `content`.
+/// Reads `content` to its end, and returns the digest of the bytes.
 pub(crate) fn digest(mut content: impl Read) -> io::Result<Digest> {
     let (mut hasher, mut block) = (Hasher::new(), vec![0; BLOCK_BYTES]);
     loop {

@@ -24,10 +24,11 @@ use crate::platform::dir::{ALLOWS_ALL_NAMES, Dir, to_path};
 use crate::platform::durable::sync_tree;
 use crate::platform::file::{self, FileKind, FileStat, set_mode};
 
-/// Files that were published with setuid, setgid or capabilities, and were installed without.
+/// Summary of the files that were published with setuid, setgid or capabilities, but installed without these
+/// privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DroppedPrivileges {
-    /// Printable path of the first such file.
+    /// Printable path of the first file that was installed without its privileges, if any.
     pub first: Option<String>,
     pub count: u64,
 }
@@ -48,7 +49,7 @@ impl DroppedPrivileges {
     }
 }
 
-/// A staging directory being filled.
+/// Writes the entries of a release into a staging directory.
 pub(crate) struct StagingWriter<'a> {
     path: PathBuf,
     root: Dir,
@@ -65,7 +66,7 @@ pub(crate) struct StagingWriter<'a> {
 /// A completely unpacked tree.
 #[derive(Debug)]
 pub struct UnpackedTree {
-    /// Files that lack privileges.
+    /// Files that were installed without their published setuid, setgid or capabilities.
     pub(crate) unprivileged: DroppedPrivileges,
     pub(crate) record: EntryList,
     /// Digest, length and entry count of the tree, as read back from disk.
@@ -73,8 +74,8 @@ pub struct UnpackedTree {
     pub(crate) files: FileDigests,
 }
 
-/// Appends to a file. Zeros become a hole, so that a sparse file stays sparse. Zeros at the end are written, because
-/// they give the file its length.
+/// Appends `bytes` to `file`. If all are zeros they become a hole, so that a sparse file stays sparse. The last bytes
+/// of the file (`is_end`) are always written, because they give the file its length.
 pub(super) fn append(file: &mut File, bytes: &[u8], is_end: bool) -> io::Result<()> {
     if is_end || bytes.iter().any(|byte| *byte != 0) {
         return file.write_all(bytes);
@@ -107,8 +108,8 @@ impl<'a> StagingWriter<'a> {
         })
     }
 
-    /// Returns once the whole tree is on stable storage and was read again. The caller compares its content with what was
-    /// signed.
+    /// Completes the tree, syncs it to stable storage, and reads it back. The caller compares the returned content with
+    /// the signed metadata.
     pub(super) fn finish(mut self) -> Result<UnpackedTree, ArchiveError> {
         self.complete_directories()?;
         sync_tree(&self.root, self.written.len() as u64)
@@ -124,7 +125,7 @@ impl<'a> StagingWriter<'a> {
         applied.map_err(|error| ArchiveError::io("set modes and times of directories in", &self.path, error))
     }
 
-    /// Makes the directory at `path`, unless it is there.
+    /// Creates the directory at `path`, unless it exists.
     fn directory(&mut self, path: &RelPath, attributes: &EntryAttributes) -> Result<(), ArchiveError> {
         self.make_directory(path, attributes).map_err(|error| self.error("create directory", path, error))
     }
@@ -139,7 +140,7 @@ impl<'a> StagingWriter<'a> {
         self.directories.record(&self.root.dir(path.as_bytes())?, attributes)
     }
 
-    /// Makes a file of `size` bytes.
+    /// Creates the file at `path`, and fills it with `size` bytes from `data`.
     fn file(&mut self, path: &RelPath, attributes: &EntryAttributes, size: u64, data: &mut dyn Read) -> io::Result<()> {
         let mut file = self.create_file(path, attributes)?;
         let mut left = size;
@@ -156,7 +157,7 @@ impl<'a> StagingWriter<'a> {
         Ok(self.complete(path, attributes, &file)?)
     }
 
-    /// Creates the empty file for an entry. Its data follows, and then [`Self::complete`].
+    /// Creates the empty file for an entry. The caller then writes the data and calls [`Self::complete`].
     pub(super) fn create(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> Result<File, ArchiveError> {
         self.begin(entry, attributes)?;
         self.create_file(&entry.path, attributes)
@@ -197,8 +198,8 @@ impl<'a> StagingWriter<'a> {
         file::set_modified(file, attributes.modified).map_err(|error| self.error("set the time of", path, error))
     }
 
-    /// Sets the setuid and setgid bits and the capabilities of a file, or counts them as dropped. Must follow the data,
-    /// because writing clears them.
+    /// Sets the setuid and setgid bits and the capabilities of a file, or counts them as dropped. Call this after
+    /// writing the data, because a write clears these privileges.
     fn set_privileges(
         &mut self,
         path: &RelPath,
@@ -243,7 +244,7 @@ impl<'a> StagingWriter<'a> {
         Ok(())
     }
 
-    /// Makes `path` a file of its own that equals `target`.
+    /// Creates the file at `path` as an independent copy of the file at `target`.
     fn copy(&mut self, path: &RelPath, target: &RelPath) -> Result<(), ArchiveError> {
         let source = self.root.read(target.as_bytes());
         let mut source = source.map_err(|error| self.error("open", target, error))?;

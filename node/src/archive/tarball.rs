@@ -16,19 +16,19 @@ use super::entry::{EntryError, EntryObject, EntryProblem, EntryValidator, MAX_PA
 
 const BLOCK_BYTES: u64 = 512;
 
-/// The pax record of a file's capabilities, as GNU tar and bsdtar write it.
+/// Key of the pax record that holds a file's capabilities, as GNU tar and bsdtar write it.
 const CAPABILITIES: &str = "SCHILY.xattr.security.capability";
 
 const LONG_NAME: &[u8] = b"././@LongLink";
 
 const ZEROS: [u8; 1024] = [0; 1024];
 
-/// Reads entries one after the other. [`Read`] yields the data of the current one.
+/// Reads and validates the entries of a canonical tar stream. [`Read`] yields the data of the current entry.
 #[derive(Debug)]
 pub(super) struct TarReader<R> {
     inner: R,
     validator: EntryValidator,
-    /// Unread bytes of the current entry's data, and of the padding after it.
+    /// Number of unread bytes of the current entry's data. `padding` counts those after the data.
     data_left: u64,
     padding: u64,
     /// The header blocks of the current entry.
@@ -45,7 +45,7 @@ impl<R: Read> TarReader<R> {
         self.validator.entries()
     }
 
-    /// The next entry. None at the end of the stream, which was read to its last byte.
+    /// Reads the next entry. Returns `None` at the end of the stream, after reading its last byte.
     pub(super) fn next(&mut self) -> io::Result<Option<(ValidEntry, EntryAttributes)>> {
         io::copy(self, &mut io::sink())?;
         self.head.clear();
@@ -106,7 +106,7 @@ impl<R: Read> TarReader<R> {
         Ok(valid)
     }
 
-    /// Reads the second block of zeros, and checks that the stream ends there.
+    /// Reads the second of the two zero blocks that end a tar stream, and checks that no data follows.
     fn end<T>(&mut self) -> io::Result<Option<T>> {
         self.read_blocks(BLOCK_BYTES)?;
         if self.head == ZEROS && self.inner.read(&mut [0])? == 0 {
@@ -127,7 +127,7 @@ impl<R: Read> TarReader<R> {
         Ok(bytes.strip_suffix(&[0]).unwrap_or(bytes).into())
     }
 
-    /// Reads `bytes` bytes into `head`. Returns their range in it.
+    /// Appends the next `bytes` bytes of the stream to the buffer `head`, and returns their range in that buffer.
     fn read_blocks(&mut self, bytes: u64) -> io::Result<std::ops::Range<usize>> {
         let at = self.head.len();
         self.head.resize(at + usize::try_from(bytes).map_err(io::Error::other)?, 0);
@@ -157,7 +157,7 @@ fn padding(size: u64) -> u64 {
     size.checked_next_multiple_of(BLOCK_BYTES).unwrap_or(size) - size
 }
 
-/// The one `LENGTH KEY=VALUE\n` record for `value`. Its length counts its own digits.
+/// Encodes the file capabilities `value` as a pax record, `LENGTH KEY=VALUE\n`. `LENGTH` includes its own digits.
 fn pax_record(value: &[u8]) -> Vec<u8> {
     let rest = CAPABILITIES.len() + value.len() + 3;
     let digits = (1..9).find(|digits| (rest + digits).to_string().len() == *digits).unwrap_or_default();
@@ -169,7 +169,7 @@ fn pax_value(record: &[u8]) -> &[u8] {
     value.strip_suffix(b"\n").unwrap_or(value)
 }
 
-/// Writes the canonical encoding of a tree.
+/// Writes a directory tree as a tar stream in Updraft's canonical (reproducible) encoding.
 #[derive(Debug)]
 pub(super) struct TarWriter<W> {
     inner: W,
@@ -180,7 +180,7 @@ impl<W: Write> TarWriter<W> {
         Self { inner }
     }
 
-    /// Writes the header of `entry`. For a file, exactly its size of data and [`Self::pad`] follow.
+    /// Writes the header of `entry`. For a file, the caller must then write all of its data and call [`Self::pad`].
     pub(super) fn header(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> io::Result<()> {
         let (entry_type, mode, size) = match &entry.object {
             // Every user who runs the program must be able to enter the root.
@@ -215,8 +215,8 @@ impl<W: Write> TarWriter<W> {
         self.inner.write_all(header.as_bytes())
     }
 
-    /// Returns the part of `text` that fits into a header field. If that is not all, first writes the whole text as an
-    /// extension record.
+    /// Returns the part of `text` that fits into a header field of `capacity` bytes. If `text` is too long, first
+    /// writes all of it as an extension record of type `long`.
     fn fit<'t>(&mut self, text: &'t [u8], capacity: usize, long: EntryType) -> io::Result<&'t [u8]> {
         // A name that fills the field exactly has no NUL, which some readers trip over.
         if text.len() < capacity {
@@ -238,12 +238,12 @@ impl<W: Write> TarWriter<W> {
         self.pad(size)
     }
 
-    /// Writes data of the file whose header came last.
+    /// Writes content of the file whose header was written last.
     pub(super) fn data(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.inner.write_all(bytes)
     }
 
-    /// Fills up to the block boundary after `size` bytes of data.
+    /// Writes zeros up to the next tar block boundary, after a file of `size` bytes.
     pub(super) fn pad(&mut self, size: u64) -> io::Result<()> {
         self.inner.write_all(&ZEROS[..usize::try_from(padding(size)).map_err(io::Error::other)?])
     }

@@ -14,7 +14,8 @@ use super::hashing::BackgroundHasher;
 use super::source::{ArtifactFile, BLOCK_BYTES, ObservedReader, decode_error};
 use super::tarball::TarReader;
 
-/// The largest zstd window as a power of two, in bytes: that of the slowest level. Bounds memory.
+/// Base-2 logarithm of the largest accepted zstd window in bytes, which is the window of the highest allowed level.
+/// Bounds memory.
 const WINDOW_LOG: u32 = 23;
 
 /// Receives the entries of an artifact, in order.
@@ -24,10 +25,10 @@ pub(crate) trait EntrySink {
     fn accept(&mut self, entry: ValidEntry, attributes: &EntryAttributes, data: &mut dyn Read) -> io::Result<()>;
 }
 
-/// The content of an artifact, as measured by a walk.
+/// Digest, length and entry count of an artifact's content, as found by reading the artifact.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MeasuredContent {
-    /// Digest and length of the uncompressed stream; none where the content is the artifact itself.
+    /// Digest and length of the uncompressed tar stream; `None` for a single-file artifact.
     stream: Option<(Digest, u64)>,
     entries: u64,
 }
@@ -39,8 +40,8 @@ impl MeasuredContent {
     }
 }
 
-/// Walks `artifact` from its first to its last byte, and passes all bytes to `observe`. `file_name` names a single
-/// file. `signed` limits the content; it is `None` while publishing.
+/// Reads the whole `artifact`, and passes each validated entry to `sink` and all raw bytes to `observe`. `file_name` is
+/// the entry name of a single-file artifact. `signed` limits the size of the content, and is `None` while publishing.
 pub(super) fn walk(
     artifact: &ArtifactFile,
     format: ArtifactFormat,

@@ -1,5 +1,5 @@
-//! The restrictions of Windows on entries. They apply both when a release is published for Windows and when a node
-//! there installs it.
+//! The restrictions of Windows on archive entries, checked both when a release is published for Windows and when a
+//! Windows node installs it.
 //!
 //! To Windows, `..\x` is a path that leads out of the install directory, and `C:x` is one on another disk.
 
@@ -13,8 +13,8 @@ use super::entry::{EntryError, EntryObject, EntryProblem, ValidEntry};
 /// Validates the entries of one tree for Windows. Each directory must be followed by its contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct WindowsValidator {
-    /// For each directory on the path to the last entry, its names: case-folded and verbatim. Stored as hashes, because
-    /// there may be millions.
+    /// For each ancestor directory of the latest entry, a map from the case-folded name of each child to its verbatim
+    /// name. Names are stored as hashes, because there may be millions.
     names: Vec<HashMap<u64, u64>>,
 }
 
@@ -42,7 +42,7 @@ impl WindowsValidator {
     }
 }
 
-/// The name as Windows compares it: each letter by itself is made a capital.
+/// Converts a file name to upper case letter by letter, as Windows does to compare names.
 fn case_folded(name: &[u8]) -> String {
     let capital = |letter: char| {
         let mut capitals = letter.to_uppercase();

@@ -18,16 +18,16 @@ use crate::platform::access;
 use crate::publisher::keys::PassphraseProvider;
 use crate::runtime::{RunningNode, start_offline};
 
-/// A response, and whether the node that sent it is offline.
+/// A response of the local API, and whether it came from a temporary offline node.
 #[derive(Debug)]
 pub(crate) struct NodeResponse<R> {
     pub view: R,
-    /// The node was started for this request alone, and has no network.
+    /// Whether the node was started for this request alone, without a network.
     pub is_offline: bool,
 }
 
 impl<R> NodeResponse<R> {
-    /// Prints a note if peers will receive the new metadata only once the seed starts.
+    /// If the seed was not running, prints a note that peers receive the new metadata only once it starts.
     pub(crate) fn note_if_offline(&self, output: &mut Output) {
         if self.is_offline && !output.is_json() {
             output.note("the seed is not running; peers are notified when it starts: updraft seed");

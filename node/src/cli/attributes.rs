@@ -10,14 +10,14 @@ use super::CommandError;
 use crate::common::bounded;
 use crate::platform::access;
 
-/// The signature that Tauri's updater checks.
+/// Key of the attribute that holds the signature for Tauri's updater.
 const TAURI_SIGNATURE: &str = "tauri.signature";
 
 /// Prefix of every file that `tauri signer` writes: "untrusted comment:" in Base64. Other programs write other
 /// signatures to `NAME.sig`.
 const TAURI_SIGNATURE_PREFIX: &str = "dW50cnVzdGVkIGNvbW1lbnQ6";
 
-/// Reads `KEY=VALUE` and `KEY=@FILE`.
+/// Parses `--attribute` values: `KEY=VALUE`, or `KEY=@FILE` to read the value from a file.
 pub(super) fn read(attributes: &[String]) -> Result<BTreeMap<String, String>, CommandError> {
     let mut parsed = BTreeMap::new();
     for attribute in attributes {
@@ -44,7 +44,8 @@ fn read_value(path: &Path) -> Result<String, CommandError> {
     Ok(text.trim().to_owned())
 }
 
-/// Adds the signature that `tauri build` left beside the file, unless another was named.
+/// Adds the signature that `tauri build` wrote to `PATH.sig` to `attributes`, unless they already have a Tauri
+/// signature.
 pub(super) fn add_signature(path: &Path, attributes: &mut BTreeMap<String, String>) {
     let mut signature_path = OsString::from(path);
     signature_path.push(".sig");

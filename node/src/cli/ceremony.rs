@@ -68,7 +68,7 @@ impl KeysFlags {
         }
     }
 
-    /// Modifies the key directory with the rights of its owner.
+    /// Runs `change`, which modifies the key directory, with the rights of the directory's owner.
     pub(crate) fn modify<T: Send>(
         &self,
         global: &GlobalArgs,
@@ -115,11 +115,11 @@ pub(crate) struct SignArgs {
     pub keys: KeysFlags,
 }
 
-/// `updraft root show` and `updraft targets show`.
+/// Output of `updraft root show` and `updraft targets show`.
 #[derive(Debug, Serialize)]
 struct CeremonyView {
     schema: Schema,
-    /// `None` if the file holds only the end of a very long root chain.
+    /// The repository's id; `None` if the ceremony file holds only the end of a very long root chain.
     repository: Option<String>,
     root_version: u64,
     digest: String,
@@ -257,7 +257,8 @@ fn read_merged(files: &[PathBuf]) -> Result<Ceremony, CommandError> {
     Ok(ceremony)
 }
 
-/// Asks for confirmation, then signs with all authorised local keys. Returns false if there is none.
+/// Asks for confirmation, then signs the ceremony with all authorised keys on this machine. Returns false if there is
+/// no such key.
 fn sign_locally(
     ceremony: &mut Ceremony,
     keys: &KeyStore,

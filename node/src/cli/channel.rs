@@ -1,4 +1,5 @@
-//! `updraft channel`, `assign` and `unassign`: the signed policy of channels, at the seed, running or not.
+//! `updraft channel`, `assign` and `unassign`: show and change the signed policy of channels. Changes are made at the
+//! seed, whether it is running or not.
 
 use std::fmt;
 
@@ -72,7 +73,7 @@ pub(crate) enum ChannelCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Roll back all machines to the last known good release, now. The release that they leave is no longer installed
+    /// Roll back all machines to the last known good release, now. No machine installs the abandoned release again
     #[command(name = "rollback", visible_alias = "back")]
     Back {
         #[command(flatten)]
@@ -85,7 +86,7 @@ pub(crate) enum ChannelCommand {
     Pause {
         #[command(flatten)]
         changing: ChannelArgs,
-        /// The reason, which every machine shows
+        /// The reason for the pause, which every machine shows
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
@@ -179,7 +180,7 @@ fn parse_setting<T, E: fmt::Display>(
     if text == keyword { Ok(Setting::Off) } else { parse(text).map(Setting::To).map_err(|error| error.to_string()) }
 }
 
-/// Rolling update groups, separated by commas. The alias makes clap parse the list as one value.
+/// Rolling update groups, separated by commas. The type alias makes clap parse the list as one value.
 type UpdateGroups = Vec<RollingGroup>;
 
 fn parse_groups(text: &str) -> Result<UpdateGroups, String> {

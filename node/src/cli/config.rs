@@ -25,12 +25,12 @@ pub(crate) struct ConfigShowArgs {
     /// The role of the node [default: from the file, or from the data directory]
     #[arg(long, value_name = "seed|peer")]
     pub role: Option<NodeRole>,
-    /// Preview these flags.
+    /// Node flags, to preview their effect on the settings.
     #[command(flatten)]
     pub node: ConfigLayer,
 }
 
-/// `updraft config show --json`.
+/// Output of `updraft config show --json`.
 #[derive(Debug, Serialize)]
 struct ConfigView<'c> {
     schema: Schema,

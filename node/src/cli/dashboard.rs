@@ -49,14 +49,14 @@ struct DashboardUrlView {
     url: String,
 }
 
-/// Handle of a running dashboard server. Dropping it stops the server.
+/// Handle of a running dashboard server. Dropping the handle stops the server.
 pub(super) struct DashboardServer {
     address: SocketAddr,
     codes: watch::Receiver<String>,
     stop: CancellationToken,
 }
 
-/// Serves the page until Ctrl-C.
+/// Serves the dashboard until Ctrl-C.
 pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
     // Fail early if no node is running: the page would be empty.
@@ -89,7 +89,7 @@ impl DashboardServer {
         Ok(Self { address, codes, stop })
     }
 
-    /// Prints the URL, and a new one after each login, until `shutdown` completes.
+    /// Prints the dashboard's one-time login URL, and a new URL after each login, until `shutdown` completes.
     pub(super) async fn print_urls(
         &mut self,
         shutdown: impl Future<Output = ()>,

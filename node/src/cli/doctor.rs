@@ -17,7 +17,7 @@ pub(crate) struct DoctorArgs {
     report: Option<PathBuf>,
 }
 
-/// Runs all checks. The exit code is an error if any finds a problem.
+/// Runs all checks. Returns an error exit code if any check finds a problem.
 pub(crate) fn run(args: &DoctorArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
     let view = examine(&data_dir);

@@ -25,7 +25,7 @@ pub(crate) enum ExitCode {
     NothingToDo = 3,
     /// Bytes or signatures did not verify.
     VerificationFailed = 5,
-    /// A gate is closed.
+    /// A condition for the install (a gate) is not met.
     BlockedByPolicy = 6,
     /// The new release failed and was rolled back.
     RolledBack = 7,
@@ -49,10 +49,11 @@ impl From<ErrorCode> for ExitCode {
     }
 }
 
-/// A command that did not succeed.
+/// The failure of a command: an exit code, a message, and optionally a hint.
 #[derive(Debug)]
 pub(crate) struct CommandError {
-    /// [`ExitCode::Ok`] means that the reader closed stdout, because it needs no more output.
+    /// The exit code. [`ExitCode::Ok`] means that the program reading stdout closed it, because it needs no more
+    /// output.
     code: ExitCode,
     message: String,
     hint: Option<String>,
@@ -89,7 +90,7 @@ impl CommandError {
         self.code
     }
 
-    /// Whether to print nothing, because the reader has closed stdout.
+    /// Whether the error is not printed, because it only means that the program reading stdout has closed it.
     pub(crate) fn is_silent(&self) -> bool {
         self.code == ExitCode::Ok
     }
@@ -144,7 +145,8 @@ impl From<ClientError> for CommandError {
     }
 }
 
-/// Configuration errors recur on every start, so their exit code keeps supervisors from retrying.
+/// Returns the exit code for a failed start. A configuration error recurs on every start, so it gets the code that
+/// keeps supervisors from retrying.
 fn start_exit_code(is_configuration: bool) -> ExitCode {
     if is_configuration { ExitCode::Usage } else { ExitCode::Error }
 }
@@ -163,7 +165,7 @@ impl From<OpenError> for CommandError {
     }
 }
 
-/// The hint for a failure to listen. Only a seed fails on a busy port: peers choose another one.
+/// Returns the hint for a failure to listen on an address. Only a seed fails on a busy port: peers choose another port.
 fn listen_hint(error: &SwarmError) -> String {
     let free_port = match error {
         SwarmError::Listen { address, source } => {
@@ -190,7 +192,7 @@ impl From<StartError> for CommandError {
     }
 }
 
-/// Writing to stdout failed.
+/// Converts a failure to write to stdout.
 impl From<io::Error> for CommandError {
     fn from(error: io::Error) -> Self {
         let code = if error.kind() == io::ErrorKind::BrokenPipe { ExitCode::Ok } else { ExitCode::Error };

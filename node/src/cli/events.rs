@@ -49,7 +49,7 @@ fn reconnect(data_dir: &Path) -> Result<ApiClient, CommandError> {
     }
 }
 
-/// Prints the events of one connection, and keeps `since` at the last one printed.
+/// Prints the events from one connection to the node, and sets `since` to the number of the last printed event.
 fn print_events(
     client: ApiClient,
     follow: bool,

@@ -20,19 +20,19 @@ pub(crate) struct FailoverArgs {
     /// Fail over to this seed: take over as leader from the seed that publishes into this bucket
     #[arg(long, value_name = "s3://NAME", conflicts_with = "bucket")]
     pub take_over: Option<BucketAddress>,
-    /// The leader's file bucket.key; needed once
+    /// The leader's file bucket.key; needed only the first time
     #[arg(long, value_name = "FILE")]
     pub bucket_key: Option<PathBuf>,
 }
 
 impl FailoverArgs {
-    /// Adds the bucket to the flags.
+    /// Returns `flags`, with the bucket of `--take-over` as the `bucket` setting if that flag is given.
     pub(super) fn settings(&self, flags: ConfigLayer) -> ConfigLayer {
         let bucket = self.take_over.clone().map(|address| BucketOrOff(Some(address)));
         ConfigLayer { bucket: bucket.or(flags.bucket), ..flags }
     }
 
-    /// Whether the repository comes from a bucket.
+    /// Whether `--take-over` or `--bucket-key` is given, so that the repository comes from an S3 bucket.
     pub(super) fn is_set(&self) -> bool {
         self.take_over.is_some() || self.bucket_key.is_some()
     }
@@ -44,8 +44,8 @@ impl FailoverArgs {
         text.map(Some).map_err(|error| CommandError::usage(format!("--bucket-key: {}: {error}", path.display())))
     }
 
-    /// Stores the bucket key and, with `--take-over`, makes this seed the leader. A data directory without a
-    /// configuration gets that of the old leader.
+    /// Stores the bucket key and, with `--take-over`, makes this seed the leader. If the data directory has no
+    /// configuration, it gets the old leader's configuration.
     pub(super) async fn run(
         &self,
         key: Option<Zeroizing<String>>,

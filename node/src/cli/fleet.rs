@@ -41,7 +41,7 @@ pub(crate) enum FleetCommand {
     },
 }
 
-/// Maximum characters of labels in the table. `--json` shows all.
+/// Maximum width of the table's column of labels, in characters. `--json` shows all labels.
 const LABELS_WIDTH: usize = 32;
 
 /// Lists the fleet, or runs a subcommand on one machine.

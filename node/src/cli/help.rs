@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-/// Headings of `updraft --help`, each with its commands. A test checks that every command has one.
+/// Headings of `updraft --help`, each with its commands. A test checks that every command has a heading.
 const GROUPS: [(&str, &str); 7] = [
     ("Set up and run", "demo setup init seed peer launch config"),
     ("Publish and roll out", "publish channel assign unassign releases retire mirror"),
@@ -18,12 +18,12 @@ const GROUPS: [(&str, &str); 7] = [
 /// Examples of the most used commands. A line with `## COMMAND` begins a section. A test parses each example.
 const EXAMPLES: &str = include_str!("examples.txt");
 
-/// Adds the groups and the examples to the description of the program.
+/// Adds the command groups and the examples to the `--help` text of `program`.
 pub(super) fn extend(mut program: Command) -> Command {
     let heading = *program.get_styles().get_header();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (title, names) in GROUPS {
-        // A command that has only this group lets clap align and wrap the list.
+        // Render the group as a dummy command, so that clap aligns and wraps the list.
         let listed = |name| Some(Command::new(name).about(program.find_subcommand(name)?.get_about()?.clone()));
         let group = Command::new(title).disable_help_subcommand(true).help_template("{subcommands}");
         let list = group.subcommands(names.split(' ').filter_map(listed)).render_help();

@@ -25,7 +25,7 @@ pub(crate) struct InitArgs {
     pub guests: bool,
 }
 
-/// `updraft init --json`.
+/// Output of `updraft init --json`.
 #[derive(Debug, Serialize)]
 pub(super) struct InitView {
     schema: Schema,

@@ -70,7 +70,8 @@ pub(crate) fn install(args: InstallArgs, global: &GlobalArgs, output: &mut Outpu
     switch_release("installed", &request, global, output)
 }
 
-/// Rolls back to a kept release. The current one is held, or it would be reinstalled at once.
+/// Rolls back to an older release that is still on disk. By default puts a hold on the current version, which would
+/// otherwise be reinstalled at once.
 pub(crate) fn roll_back(
     args: RollbackArgs,
     global: &GlobalArgs,
@@ -107,7 +108,7 @@ pub(crate) fn hold(args: HoldArgs, global: &GlobalArgs, output: &mut Output) -> 
     Ok(ExitCode::Ok)
 }
 
-/// Releases holds.
+/// Removes the holds on a product, or on one of its versions.
 pub(crate) fn unhold(args: UnholdArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let request = ApiRequest::Unhold { product: args.product, version: args.version };
     let view: HoldView = api::call(&global.data_dir()?, &request, output)?;

@@ -89,7 +89,7 @@ pub(crate) struct PassphraseArgs {
     pub keys: KeysFlags,
 }
 
-/// `updraft key list --json`.
+/// Output of `updraft key list --json`.
 #[derive(Debug, Serialize)]
 struct KeyListView {
     schema: Schema,

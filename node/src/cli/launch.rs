@@ -36,13 +36,14 @@ use crate::platform::{link, service, signals};
 
 /// Maximum delay between two starts.
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(60);
-/// Delay after the first failed start. Each further failure doubles it.
+/// Delay before the node is restarted after its first failed start. Each further failure doubles the delay.
 const RESTART_BACKOFF_MS: u64 = 500;
 /// Time that the node gets to stop before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(60);
 /// Shorter grace period for a hung node, which is unlikely to handle the stop request.
 const HUNG_STOP_GRACE: Duration = Duration::from_secs(2);
-/// Uptime and silence are counted in ticks, not by the clock, so that a suspended machine does not count as hung.
+/// Interval of the supervision timer. The node's uptime and unresponsive time are counted in ticks, not by the clock,
+/// so that a suspended machine does not count as hung.
 const TICK: Duration = Duration::from_millis(100);
 /// Interval between liveness probes of a ready node.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +53,7 @@ pub(crate) struct LaunchArgs {
     /// The install directory of the node itself; while it is empty, this program runs as the node
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// The path of the program below `current`
+    /// The path of the program, relative to `current` in the install directory
     #[arg(long, value_name = "PATH", default_value = "updraft")]
     pub program: PathBuf,
     /// Roll back to the previous release after N failed starts
@@ -81,7 +82,7 @@ enum NodeExit {
     /// The node was stopped because the launcher received a stop request.
     Stopped {
         status: io::Result<ExitStatus>,
-        /// The node had responded to a probe.
+        /// Whether the node had responded to a liveness probe.
         is_ready: bool,
     },
     /// The node was terminated because it did not respond for this long.
@@ -117,7 +118,7 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
     })
 }
 
-/// The data directory of the node that these arguments start.
+/// Returns the data directory that a node started with `arguments` will use.
 fn data_dir_of(arguments: &[String], global: &GlobalArgs) -> Result<PathBuf, CommandError> {
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
@@ -143,7 +144,8 @@ fn exec_program(args: &LaunchArgs, root: &Path, launcher: u32) -> CommandError {
     CommandError::error(format!("{} cannot be started: {error}", program.display()))
 }
 
-/// The program to start. Until the first release is installed, that is this executable, which installs it.
+/// Returns the path of the node program to start. Until the first release is installed, that is the launcher's own
+/// executable, which then installs the release.
 fn program(args: &LaunchArgs, root: &Path) -> PathBuf {
     match InstallDir::new(root).current() {
         Some(_) => link::follow(&root.join("current")).join(&args.program),
@@ -151,8 +153,8 @@ fn program(args: &LaunchArgs, root: &Path) -> PathBuf {
     }
 }
 
-/// Removes temporary files left by a launcher that was killed while writing its record. Temporary links belong to the
-/// node.
+/// Removes temporary files left by a launcher that was killed while writing its launch record. Leaves temporary links
+/// alone, because the node creates those.
 fn remove_temp_files(root: &Path) {
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         if atomic::is_temp_name(&entry.file_name()) && entry.file_type().is_ok_and(|kind| kind.is_file()) {
@@ -162,7 +164,7 @@ fn remove_temp_files(root: &Path) {
     }
 }
 
-/// Probes the node in `data_dir` after each `delay`, until it responds. Never returns for `None`.
+/// Probes the node in `data_dir` every `delay`, until it responds. Never returns if `data_dir` is `None`.
 async fn wait_for_response(data_dir: Option<PathBuf>, delay: Duration) {
     let Some(data_dir) = data_dir else { return std::future::pending().await };
     loop {
@@ -189,7 +191,7 @@ struct Launcher<'a> {
     args: &'a LaunchArgs,
     root: PathBuf,
     directory: InstallDir,
-    /// Path of the launch record. The copy in memory is authoritative, because the disk may be full.
+    /// Path of the file that stores `record`. The copy in memory is authoritative, because the disk may be full.
     record_path: PathBuf,
     record: LaunchRecord,
     /// The data directory given to this command, which is passed on to the node.
@@ -271,7 +273,7 @@ impl Launcher<'_> {
         }
     }
 
-    /// Whether `current` points at another release than the one that was started.
+    /// Whether the link `current` now points at another release than the one that was started.
     fn is_replaced(&self) -> bool {
         self.directory.current().is_some_and(|current| current != self.record.release)
     }
@@ -296,7 +298,8 @@ impl Launcher<'_> {
         command
     }
 
-    /// Waits for the node to exit or hang, and records when its start has settled.
+    /// Waits for the node to exit or hang. Sets `settled` once the node has run long enough for its start to count as
+    /// successful.
     async fn supervise(&mut self, mut child: Child, settled: &mut bool) -> NodeExit {
         let [settle_time, ready_timeout, hung_timeout] =
             [self.args.settle_ms, self.args.ready_ms, self.args.hung_ms].map(Duration::from_millis);

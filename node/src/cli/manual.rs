@@ -1,4 +1,4 @@
-//! `updraft man` and `updraft completions`, generated from the description that parses the command line.
+//! `updraft man` and `updraft completions`, both generated from clap's definition of the command line.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub(crate) struct ManArgs {
     dir: Option<PathBuf>,
 }
 
-/// Prints a script for the shell.
+/// Prints the completion script for a shell.
 pub(crate) fn completions(args: &CompletionsArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut description(), "updraft", &mut script);

@@ -47,7 +47,7 @@ pub(crate) fn ticket(
     Ok(ExitCode::Ok)
 }
 
-/// Prints a token alone on stdout, like a ticket.
+/// Prints an access token alone on stdout, so that it can go straight into a file or a variable.
 pub(crate) fn token(request: TokenRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let request = ApiRequest::Token(request);
     let view: TokenView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;

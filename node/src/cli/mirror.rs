@@ -38,8 +38,8 @@ const MAX_TICKET_BYTES: u64 = MAX_TICKET_CHARS as u64 + 2;
 
 /// Interval between polls for new metadata with `--watch`.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for which a cache may serve a replaced timestamp. The next copy removes the files that this timestamp names, so
-/// it waits as long.
+/// Time for which an HTTP cache may still serve replaced timestamp metadata. The next update of the copy waits this
+/// long, because it removes the files that the old timestamp refers to.
 const CACHE_TTL: Duration = Duration::from_secs(60);
 /// Interval between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -77,11 +77,11 @@ struct MirrorView {
     files_written: u64,
     bytes_written: u64,
     files_removed: u64,
-    /// Releases that this node does not have.
+    /// Number of releases that were not copied, because this node does not have them.
     releases_missing: u64,
 }
 
-/// The local node as the source of a copy. The path is its data directory.
+/// The local node as the source for `updraft mirror`. Holds the path of the node's data directory.
 struct NodeSource(PathBuf);
 
 impl MirrorSource for NodeSource {
@@ -164,7 +164,7 @@ struct MirrorUpdater {
     node: NodeSource,
     target: Box<dyn MirrorTarget>,
     filter: MirrorFilter,
-    /// The timestamp of the node when the last copy began.
+    /// The node's TUF timestamp metadata when the last copy began; `None` before the first copy.
     timestamp: Option<Vec<u8>>,
 }
 
@@ -206,7 +206,7 @@ pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) ->
 }
 
 impl MirrorUpdater {
-    /// Updates the copy if the node has new metadata.
+    /// Updates the copy of the repository. Returns `None` if the node has no new metadata.
     async fn update(&mut self, output: &mut Output) -> Result<Option<MirrorReport>, CommandError> {
         let newest = mirror::read_timestamp(&self.node).await.map_err(command_error)?;
         if newest.is_some() && newest == self.timestamp {
@@ -224,7 +224,7 @@ impl MirrorUpdater {
         Ok(Some(copied))
     }
 
-    /// Creates a ticket if the copy needs one and has none.
+    /// Creates and returns a ticket if the copy is for air-gapped machines (`--plain`) and has no ticket yet.
     async fn missing_ticket(&self, output: &mut Output) -> Result<Option<String>, CommandError> {
         if !self.filter.is_plain
             || self.target.get(TICKET_FILE, MAX_TICKET_BYTES).await.map_err(command_error)?.is_some()

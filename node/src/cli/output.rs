@@ -43,15 +43,15 @@ pub(crate) struct Painter {
 pub(crate) enum Style {
     /// No emphasis.
     Plain,
-    /// Headings.
+    /// Style of headings.
     Bold,
-    /// Less important text.
+    /// Style of less important text.
     Dim,
-    /// Success.
+    /// Style of text that reports success.
     Good,
-    /// Needs attention.
+    /// Style of text that needs attention.
     Warn,
-    /// Failure.
+    /// Style of text that reports a failure.
     Bad,
 }
 
@@ -73,7 +73,7 @@ impl Painter {
     }
 }
 
-/// The two streams of a command.
+/// A command's stdout and stderr, with its settings for JSON, colours and prompts.
 pub(crate) struct Output {
     stdout: Box<dyn Write + Send>,
     stderr: Box<dyn Write + Send>,
@@ -91,7 +91,7 @@ impl std::fmt::Debug for Output {
 }
 
 impl Output {
-    /// The process's own streams.
+    /// Creates the output that writes to the process's stdout and stderr.
     pub(crate) fn standard(json: bool, color: ColorChoice) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|value| value == "dumb") || !terminal::has_colors();
@@ -122,7 +122,7 @@ impl Output {
         self.prompts
     }
 
-    /// Colours for stdout.
+    /// The painter that styles text for stdout.
     pub(crate) fn painter(&self) -> Painter {
         self.painter
     }
@@ -143,7 +143,7 @@ impl Output {
         Ok(self.stdout.flush()?)
     }
 
-    /// Writes a value to stdout as one line of JSON. A path that is not UTF-8 is the one value that JSON cannot carry.
+    /// Writes a value to stdout as one line of JSON. Serialisation fails only for a path that is not UTF-8.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), CommandError> {
         let text = serde_json::to_string(value).map_err(|error| {
             CommandError::error(format!("it is done, but the result cannot be written as JSON: {error}"))

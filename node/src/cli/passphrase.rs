@@ -18,7 +18,7 @@ use crate::publisher::keys::PassphraseProvider;
 /// The environment variable that holds a passphrase.
 const PASSPHRASE_VARIABLE: &str = "UPDRAFT_PASSPHRASE";
 
-/// The ways to supply a passphrase without a terminal, for hints.
+/// Text for error hints that names the ways to supply a passphrase without a terminal.
 pub(crate) const NON_INTERACTIVE_HINT: &str = "--passphrase-file FILE or UPDRAFT_PASSPHRASE";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -66,7 +66,7 @@ fn prompt(text: &str) -> Result<Passphrase, String> {
 struct PassphraseSource {
     preset: Option<Passphrase>,
     prompts: bool,
-    /// The passphrase typed for each key, cached because a push signs several times.
+    /// The passphrase typed for each key, cached because publishing from another machine signs several times.
     typed: Mutex<BTreeMap<String, Passphrase>>,
 }
 

@@ -1,4 +1,4 @@
-//! `updraft peer`: run a node that follows products.
+//! `updraft peer`: runs a node that installs or mirrors products.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ pub(crate) struct FollowArgs {
 }
 
 impl FollowArgs {
-    /// Combines these flags with the node's own.
+    /// Combines the ticket and subscription flags with the general node flags `node`, into the settings of a peer.
     pub(super) fn settings(self, node: ConfigLayer, global: &GlobalArgs) -> Result<ConfigLayer, CommandError> {
         let subscriptions: Vec<_> = self.subscribe.into_iter().chain(self.mirror).collect();
         let ticket = self.join.as_deref().map(read_ticket).transpose()?.map(|ticket| TicketText(ticket.to_string()));
@@ -56,7 +56,7 @@ pub(crate) struct PeerArgs {
     /// Create this file when the release of --fetch is verified and written
     #[arg(long, value_name = "FILE", requires = "fetch")]
     pub done_file: Option<PathBuf>,
-    /// The node's own flags.
+    /// Flags for the settings of any node.
     #[command(flatten)]
     pub node: ConfigLayer,
 }

@@ -15,10 +15,10 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 /// Width of the bar in characters.
 const BAR_WIDTH: u64 = 24;
 
-/// Bytes between two lines if the total is unknown.
+/// Bytes transferred between two progress lines, if the total is unknown.
 const STEP_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Shows progress in the form that suits the stream.
+/// Shows progress as a bar on a terminal, and as separate lines on any other stream.
 #[derive(Debug)]
 pub(crate) struct ProgressDisplay {
     live: bool,
@@ -104,7 +104,7 @@ fn line(progress: &RequestProgress) -> String {
     text
 }
 
-/// The share of each source in percent. `None` before the first byte.
+/// Formats the percentage of bytes that came from each source. `None` before the first byte.
 fn sources(progress: &RequestProgress) -> Option<String> {
     let bytes =
         [progress.bytes_from_seed, progress.bytes_from_peers, progress.bytes_from_web_seeds, progress.bytes_reused];

@@ -12,7 +12,7 @@ use crate::control::messages::{ApiRequest, PublishRequest, RetireRequest};
 use crate::control::results::{PublishView, RetireView};
 use crate::platform::access;
 
-/// The variable in which reproducible builds pass the time of their source.
+/// The environment variable in which reproducible builds pass the time of their source code's last change.
 const SOURCE_DATE_EPOCH: &str = "SOURCE_DATE_EPOCH";
 
 #[derive(Debug, Args)]
@@ -69,7 +69,7 @@ impl PublishArgs {
     }
 }
 
-/// The canonical name of a platform, if it differs from the given one.
+/// The canonical name of `platform`; `None` if it already has that name.
 fn canonical_name(platform: &Platform) -> Option<String> {
     let mut parts = platform.as_str().splitn(3, '-');
     let names = (parts.next()?, parts.next()?);
@@ -78,7 +78,8 @@ fn canonical_name(platform: &Platform) -> Option<String> {
     ((system, machine) != names).then(|| format!("{system}-{machine}{format}"))
 }
 
-/// Parses the variable as <https://reproducible-builds.org/specs/source-date-epoch/> specifies.
+/// Parses the value of `SOURCE_DATE_EPOCH` as <https://reproducible-builds.org/specs/source-date-epoch/> specifies.
+/// `None` if it is unset or empty.
 fn source_date_epoch(text: Option<&str>) -> Result<Option<i64>, CommandError> {
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| {

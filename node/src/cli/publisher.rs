@@ -110,7 +110,8 @@ fn key_path(request: &mut ApiRequest) -> Option<&mut PathBuf> {
     }
 }
 
-/// Opens the files that a request names, for a node that may have no right to read them: the release, then the key.
+/// Opens the files that `request` names: first the release, then the key. The open files are passed to the node, which
+/// may have no right to read them.
 fn open_files(data_dir: &Path, request: &mut ApiRequest, output: &mut Output) -> Result<Vec<File>, CommandError> {
     let mut files = Vec::new();
     if let ApiRequest::Publish(request) = request {

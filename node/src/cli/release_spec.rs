@@ -10,7 +10,7 @@ use updraft_protocol::names::{InvalidName, Product, parse_version};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReleaseSpec {
     pub product: Product,
-    /// `None` means the version that the channel offers.
+    /// The version; `None` means the version that the channel offers.
     pub version: Option<Version>,
 }
 

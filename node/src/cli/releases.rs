@@ -38,7 +38,7 @@ fn render(view: &ReleasesView, painter: Painter) -> String {
     table.render(painter)
 }
 
-/// The machines that may install the release: `10 %`, or `10 %, ring=lab`.
+/// Formats which machines may install the release, such as `10 %` or `10 %, ring=lab`.
 fn rollout(row: &ReleaseRow) -> String {
     if row.channels.is_empty() {
         return String::new();

@@ -25,8 +25,8 @@ struct SettingChanges {
 }
 
 impl ConfigReloader {
-    /// Starts listening for reload requests. `config` is the result of `flags` and the file. Must be called inside a
-    /// runtime.
+    /// Starts listening for reload requests. `config` is the configuration that was loaded from `flags` and the file.
+    /// Must be called inside a tokio runtime.
     pub(super) fn listen(flags: ConfigLayer, config: &EffectiveConfig) -> Result<Self, CommandError> {
         // This process may have switched to another user, whose default data directory differs.
         let flags = ConfigLayer { data_dir: Some(config.config.data_dir.clone()), ..flags };

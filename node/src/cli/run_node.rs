@@ -21,16 +21,17 @@ use crate::runtime::failover::{FailoverError, stand_by};
 use crate::runtime::{RunningNode, StartError, start};
 use crate::swarm;
 
-/// Interval between retries: of a start, and of a fetch whose release is not known yet.
+/// Interval between attempts to start a node, or to fetch a release that is not known yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum time that a stopped node needs to free its directory and ports.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
-/// Retry period for a start that must not be retried.
+/// The `retry_for` value with which `launch_or_stand_by` does not retry a failed start.
 pub(super) const NO_RETRY: Duration = Duration::ZERO;
 
-/// Number of threads that serve connections: half of the processors. The others hash, read and write. With one thread
-/// per processor the two kinds compete, and 16 peers on one machine took an eighth more CPU time.
+/// Number of threads that serve connections: half the number of processors. The remaining processors hash, read and
+/// write. With one thread per processor both kinds of work compete, and 16 peers on one machine took an eighth more CPU
+/// time.
 fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
@@ -40,7 +41,7 @@ fn runtime() -> Result<Runtime, CommandError> {
     built.map_err(|error| CommandError::error(format!("the asynchronous runtime cannot start: {error}")))
 }
 
-/// Runs a future on a runtime of its own.
+/// Runs a future to completion on a new tokio runtime.
 pub(super) fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     // Boxing keeps the binary from holding a copy of parts of the runtime for each command.
     runtime()?.block_on(future.boxed_local())
@@ -58,7 +59,7 @@ pub(super) async fn launch(config: NodeConfig) -> Result<RunningNode, CommandErr
     Ok(start(config).await?)
 }
 
-/// Like [`launch`], but a seed stays on standby while another one is the leader. Returns `None` if a stop request
+/// Like [`launch`], but a seed stays on standby while another seed is the leader. Returns `None` if a stop request
 /// arrives meanwhile.
 ///
 /// A failed start is retried for `retry_for`: a node that has just stopped in this process frees its directory and
@@ -110,7 +111,7 @@ pub(super) fn cannot_listen(error: &io::Error) -> CommandError {
     CommandError::error(format!("signals cannot be listened for: {error}"))
 }
 
-/// Fetches one artifact into its output file, then writes the done file. The node keeps running.
+/// Fetches one artifact into its output file, then creates `done_file` to signal completion. The node keeps running.
 async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -> Result<PathBuf, CommandError> {
     loop {
         let (product, version) = (spec.release.product.clone(), spec.release.version.clone());
@@ -133,7 +134,7 @@ async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -
 }
 
 /// Runs a node until a stop request arrives or the node has updated itself, and meanwhile fetches the artifact that
-/// `to_fetch` names. Restarts a node that needs a new identity, and puts a deposed leader on standby.
+/// `to_fetch` names. Restarts a node that needs a new identity, and puts a seed that lost the leadership on standby.
 pub(super) async fn run_until_stopped(
     mut node: RunningNode,
     config: NodeConfig,

@@ -15,7 +15,7 @@ use crate::platform::access;
 pub(crate) struct SeedArgs {
     #[command(flatten)]
     pub take_over: FailoverArgs,
-    /// The node's own flags.
+    /// Flags for the settings of any node.
     #[command(flatten)]
     pub node: ConfigLayer,
 }

@@ -40,7 +40,7 @@ pub(crate) struct SetupSeedArgs {
     pub init: InitArgs,
     #[command(flatten)]
     pub take_over: FailoverArgs,
-    /// The node's own flags.
+    /// Flags for the settings of any node.
     #[command(flatten)]
     pub node: ConfigLayer,
 }
@@ -53,12 +53,12 @@ pub(crate) struct SetupPeerArgs {
     /// service
     #[arg(long)]
     pub assigned: bool,
-    /// The node's own flags.
+    /// Flags for the settings of any node.
     #[command(flatten)]
     pub node: ConfigLayer,
 }
 
-/// `updraft setup --json`.
+/// Output of `updraft setup --json`.
 #[derive(Debug, Serialize)]
 struct SetupView {
     schema: Schema,
@@ -120,7 +120,8 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
     Ok(ExitCode::Ok)
 }
 
-/// Checks that this machine can be set up with the file and `flags`. Returns the configuration and the file's new text.
+/// Checks that this machine can be set up with its configuration file and `flags`. Returns the resulting configuration
+/// and the file's new text.
 fn check(flags: ConfigLayer, unit: &str, output: &mut Output) -> Result<(EffectiveConfig, String), CommandError> {
     service::check_unit(unit).map_err(|reason| {
         CommandError::error(reason)
@@ -137,9 +138,9 @@ fn check(flags: ConfigLayer, unit: &str, output: &mut Output) -> Result<(Effecti
     Ok((config, text))
 }
 
-/// Creates the install directories that the command line names, but not those that only the file names: the file
-/// belongs to the node's user, who must not choose which directories root hands over. An existing directory keeps its
-/// owner.
+/// Creates the install directories that the command line names, and gives them to the node's user. Skips those that
+/// only the configuration file names: that user owns the file, and must not choose which directories root gives away.
+/// An existing directory keeps its owner.
 fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
     let data_dir = &config.config.data_dir;
     let is_named = |key: &str| config.values.iter().any(|row| row.key == key && row.source == SettingSource::Flag);
@@ -160,8 +161,8 @@ fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Creates a directory for the node's user. Uses that user's rights, or root's if no other user can write to a parent
-/// directory and so redirect root.
+/// Creates a directory for the node's user, with that user's rights. Falls back to root's rights only if no other user
+/// can write to a parent directory, and so redirect root to another path.
 fn create_directory(directory: &Path, data_dir: &Path) -> io::Result<()> {
     if access::as_owner(data_dir, || atomic::make_dirs(directory)).is_ok() || find_unsafe_dir(directory)?.is_some() {
         return Ok(());
@@ -187,7 +188,7 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
     let file =
         config::load(ConfigLayer { data_dir, default_role: Some(config.config.role), ..ConfigLayer::default() })?;
     let mut old = match &file.file {
-        // With the rights of its owner, who may have put a link there.
+        // Read with the rights of the data directory's owner, who may have replaced the file by a link.
         Some(path) => access::as_owner(&config.config.data_dir, || std::fs::read_to_string(path))
             .map_err(|error| CommandError::error(format!("cannot read {}: {error}", path.display())))?,
         None => String::new(),
@@ -222,7 +223,8 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
     Ok(as_text(values) + &old + &as_text(tables))
 }
 
-/// The subscriptions of the command line that the file lacks. Existing ones keep their activation settings.
+/// Returns the subscriptions in `flags` that the configuration file lacks; `None` if there are none. Subscriptions in
+/// the file keep their activation settings.
 fn new_subscriptions(flags: &NodeConfig, file: &NodeConfig) -> Option<SettingView> {
     let is_new =
         |one: &&SubscriptionConfig| file.subscriptions.iter().all(|known| known.to_string() != one.to_string());
@@ -230,7 +232,7 @@ fn new_subscriptions(flags: &NodeConfig, file: &NodeConfig) -> Option<SettingVie
     (!new.is_empty()).then(|| SettingView { key: "subscriptions", value: json!(new), source: SettingSource::Flag })
 }
 
-/// Whether two tickets are for one repository. A node cannot change to another.
+/// Whether two tickets belong to the same repository. A node cannot change to another repository.
 fn is_same_repository(before: &str, new: &str) -> bool {
     let repository = |text: &str| text.parse::<Ticket>().map(|ticket| ticket.repository);
     repository(before) == repository(new)

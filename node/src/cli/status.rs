@@ -235,7 +235,8 @@ fn artifacts(rows: &[ArtifactView], budget: Option<u32>, painter: Painter) -> St
     table.render(painter)
 }
 
-/// Formats the copies sent as `1.05 of 1.20: 1.00 first, 0.05 again; 3.00 over HTTP`.
+/// Formats how many copies of an artifact were uploaded, such as `1.05 of 1.20: 1.00 first, 0.05 again; 3.00 over
+/// HTTP`. `budget` is the egress budget, in percent of one copy.
 fn sent(row: &ArtifactView, budget: Option<u32>) -> String {
     let (mut parts, times) = (Vec::new(), |bytes: u64| format_copies(bytes, row.size_bytes));
     if row.bytes_sent > 0 {

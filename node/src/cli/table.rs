@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::output::{Painter, Style, printable};
 
-/// One field of a row.
+/// One cell of a table, with its text, style and alignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cell {
     text: String,
@@ -15,22 +15,22 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// A left-aligned text. An empty one is shown as `-`, so that columns can be counted.
+    /// Creates a left-aligned cell. Empty text is shown as `-`, so that tools such as `awk` can count columns.
     pub(crate) fn new(text: impl AsRef<str>) -> Self {
         let text = printable(text.as_ref());
         let text = if text.is_empty() { "-".to_owned() } else { text };
         Self { text, style: Style::Plain, advice: Vec::new(), right_aligned: false }
     }
 
-    /// A cell with the reason for a state. Messages have the form `reason; advice`, where the advice names a command.
-    /// The advice moves below the table, so that many rows with one reason show it once.
+    /// Creates a cell from a message of the form `reason; advice`, where the advice names a command. The cell shows the
+    /// reason. The advice is printed below the table, once for all rows that share it.
     pub(crate) fn reason(message: &str) -> Self {
         let mut clauses: Vec<&str> = message.split("; ").collect();
         let advice = clauses.extract_if(1.., |clause| clause.contains("`updraft ")).map(printable).collect();
         Self { advice, ..Self::new(clauses.join("; ")) }
     }
 
-    /// A text truncated to `max_chars` characters.
+    /// Creates a cell whose text is truncated to `max_chars` characters.
     pub(crate) fn truncated(text: impl AsRef<str>, max_chars: usize) -> Self {
         let text = text.as_ref();
         match text.char_indices().nth(max_chars) {
@@ -39,7 +39,7 @@ impl Cell {
         }
     }
 
-    /// A right-aligned number.
+    /// Creates a right-aligned cell, for a number.
     pub(crate) fn number(text: impl AsRef<str>) -> Self {
         Self { right_aligned: true, ..Self::new(text) }
     }
@@ -56,7 +56,7 @@ impl Cell {
     }
 }
 
-/// A table that grows by rows.
+/// A plain-text table with a header and aligned columns.
 #[derive(Debug)]
 pub(crate) struct Table {
     header: Vec<Cell>,

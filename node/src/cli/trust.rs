@@ -35,7 +35,8 @@ pub(crate) fn clock(
     Ok(if trusted { ExitCode::Ok } else { ExitCode::BlockedByPolicy })
 }
 
-/// Marks the metadata of the seed, running or not, as the newest.
+/// Declares that a restored seed's metadata is the newest, so that the seed may sign again. Works whether the seed is
+/// running or not.
 pub(crate) fn metadata(
     MetadataCommand::Trust: MetadataCommand,
     global: &GlobalArgs,

@@ -35,7 +35,7 @@ pub(crate) struct AdmissionRequest {
     answer_key: String,
 }
 
-/// An [`AdmissionRequest`] with its signature, as it is sent.
+/// The wire form of an [`AdmissionRequest`]: its JSON text and its signature.
 #[derive(Serialize, Deserialize)]
 struct RequestEnvelope {
     /// The request in JSON, exactly as it was signed.
@@ -46,9 +46,9 @@ struct RequestEnvelope {
 /// A node's response to an [`AdmissionRequest`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct AdmissionResponse {
-    /// A new grant. `None` if the machine's current grant is still good.
+    /// A new membership grant; `None` if the machine's current grant is still valid.
     pub grant: Option<Signed>,
-    /// The encrypted artifact key. `None` if this node has none, or the machine may not have this product.
+    /// The encrypted artifact key. `None` if this node has no such key, or the machine may not download the product.
     key: Option<String>,
 }
 
@@ -65,7 +65,8 @@ fn signed_bytes(repository: &Digest, request: &str) -> Vec<u8> {
 }
 
 impl AdmissionRequest {
-    /// Decodes a request from a URL. `None` unless the machine that it names has signed it.
+    /// Decodes a request from a URL, and verifies its signature. `None` if it is malformed, or not signed by the
+    /// machine that it names.
     pub(crate) fn decode(request: &str, repository: &Digest) -> Option<Self> {
         let envelope = BASE64URL_NOPAD.decode(request.as_bytes()).ok()?;
         let RequestEnvelope { question: text, signature } = serde_json::from_slice(&envelope).ok()?;

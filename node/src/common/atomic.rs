@@ -21,7 +21,7 @@ use crate::platform::file::{self, FileKind, FileStat, create_new, create_public_
 /// Name prefix of every temporary file and link. No state file may have it.
 pub(crate) const TEMP_PREFIX: &str = ".updraft-tmp-";
 
-/// Whether `name` is that of a temporary file made here.
+/// Whether `name` starts with the prefix of Updraft's temporary files.
 pub(crate) fn is_temp_name(name: &std::ffi::OsStr) -> bool {
     name.as_encoded_bytes().starts_with(TEMP_PREFIX.as_bytes())
 }
@@ -98,15 +98,15 @@ fn write_synced(path: &Path, mode: u32, content: impl FnOnce(&Path) -> io::Resul
     persist(temp, path)
 }
 
-/// Makes the entries of `directory` (renames, new names, removals) survive a power cut.
+/// Syncs `directory`, so that the creation, renaming and removal of its entries survive a power cut.
 pub(crate) fn sync_dir(directory: &Path) -> io::Result<()> {
     sync_directory(directory)?;
     emit_step(|| DiskStep::SyncDir(directory.into()));
     Ok(())
 }
 
-/// Creates the directory at `path` and its missing ancestors, open to all users. After `Ok` they survive a power cut,
-/// as do other new names in the synced parent directories.
+/// Creates the directory at `path` and its missing ancestors, accessible to all users. After `Ok` the directories
+/// survive a power cut, as do other new entries of the synced parent directories.
 pub(crate) fn make_dirs(path: &Path) -> io::Result<()> {
     match create_public_dir(path) {
         Ok(()) => {}
@@ -139,8 +139,8 @@ pub(crate) fn make_dir(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a directory and its contents, without following links. A crash may leave a partial tree, so never call this
-/// on a path whose name promises a complete one. The removal is not synced.
+/// Removes a directory and its contents, without following links and without a sync. A crash may leave a partial tree,
+/// so never call this on a path whose name marks the tree as complete.
 pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     let removed = match file::remove_dir_all(path) {
         // Releases may have directories that their own owner may not write in.
@@ -178,7 +178,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     if source == target { Ok(()) } else { sync_dir(source) }
 }
 
-/// Removes the file at `path` and makes that durable. `false` when there was none.
+/// Removes the file at `path`, and syncs its directory. Returns `false` if the file did not exist.
 pub(crate) fn remove(path: &Path) -> io::Result<bool> {
     let removed = remove_unsynced(path)?;
     if removed {
@@ -199,7 +199,8 @@ pub(crate) fn remove_unsynced(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Removes what a crash left in `directory` under temporary names. Only for directories that no other process writes.
+/// Removes the temporary files and directories that a crash left in `directory`. Only for directories that no other
+/// process writes.
 pub(crate) fn remove_leftovers(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

@@ -9,7 +9,7 @@ use ctr::Ctr128BE;
 use ctr::cipher::{KeyIvInit as _, StreamCipher as _, StreamCipherSeek as _};
 use updraft_protocol::members::ArtifactKey;
 
-/// Encrypts or decrypts the bytes of an artifact from `offset` on.
+/// Encrypts or decrypts `bytes` in place. `offset` is their position in the artifact.
 pub(crate) fn apply_keystream(ArtifactKey(key): &ArtifactKey, offset: u64, bytes: &mut [u8]) {
     let mut cipher = Ctr128BE::<Aes256>::new(key.into(), &[0; 16].into());
     cipher.seek(offset);

@@ -31,7 +31,7 @@ struct OpenConnections {
     next_id: u64,
 }
 
-/// The open connections. Clones share them.
+/// A bounded table of open client connections, which evicts one when it is full. Clones share the same table.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionTable {
     capacity: usize,

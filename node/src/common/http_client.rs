@@ -15,17 +15,19 @@ use url::{Host, Url};
 
 use crate::common::lock::lock;
 
-/// A server that takes longer to accept a connection cannot be reached.
+/// Time within which a server must accept a connection, or it counts as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// A server that sends nothing for so long has failed. Some proxies scan a whole file before they send its first byte.
-/// TCP detects a dead server sooner.
+/// Time without data after which a request fails. The timeout is long because some proxies scan a whole file before
+/// they send its first byte. TCP detects a dead server sooner.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
-/// Redirects that are followed: from a name to a nearby server, and once more.
+/// Maximum number of redirects that are followed: enough to get from a general host name to a nearby server, and
+/// onwards.
 const MAX_REDIRECTS: usize = 4;
-/// Delays before the retries of a request that failed temporarily. They are few, because many machines may use one
-/// server.
+/// Delays before the retries of a request that failed temporarily. There are few retries, because many machines may use
+/// one server.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
-/// A server with a longer `Retry-After` has failed: another source may have the file.
+/// Longest `Retry-After` that is waited for. With a longer one the request fails, because another source may have the
+/// file.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 const USER_AGENT: &str = concat!("updraft/", env!("CARGO_PKG_VERSION"));
@@ -48,7 +50,7 @@ pub(crate) static DIRECT_CLIENT: LazyLock<Client> = LazyLock::new(|| {
 pub(crate) struct LazyClient(Mutex<Option<Client>>);
 
 impl LazyClient {
-    /// The client for requests below `base`.
+    /// Returns the HTTP client for URLs below `base`, and builds it on first use.
     pub(crate) fn get(&self, base: &Url) -> Result<Client, String> {
         let mut slot = lock(&self.0);
         if let Some(client) = &*slot {
@@ -78,7 +80,7 @@ fn is_loopback(url: &Url) -> bool {
     }
 }
 
-/// Whether a retry may succeed soon: the server limits the request rate, or something behind it fails.
+/// Whether a retry may soon succeed after this HTTP status: a timeout, rate limiting, or a server error other than 501.
 pub(crate) fn is_temporary(status: StatusCode) -> bool {
     let is_busy = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status);
     is_busy || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
@@ -101,7 +103,7 @@ pub(crate) async fn send(request: RequestBuilder) -> Result<Response, String> {
     request.send().await.map_err(|error| describe_error(&error))
 }
 
-/// Reads a response body of at most `max_bytes`. `name` names it in the error.
+/// Reads a response body of at most `max_bytes`. `name` describes the body in the error message.
 pub(crate) async fn read_body(mut response: Response, name: &str, max_bytes: u64) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| describe_error(&error))? {

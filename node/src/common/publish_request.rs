@@ -82,7 +82,7 @@ pub struct PublishRequest {
     /// The zstd compression level for a directory or an archive
     #[arg(long, value_name = "N", default_value_t = DEFAULT_LEVEL, value_parser = clap::value_parser!(i32).range(i64::from(MIN_LEVEL)..=i64::from(MAX_LEVEL)))]
     pub level: i32,
-    /// Later modification times are clamped to this time, in seconds since 1970.
+    /// Upper limit for the modification times of packed files, in seconds since 1970.
     #[arg(skip)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_date_epoch: Option<i64>,

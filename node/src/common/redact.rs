@@ -1,17 +1,18 @@
 //! Removes secrets from text that may leave the machine: debug logs and bug reports.
 
-/// The text that stands for a secret.
+/// The placeholder that replaces a secret.
 pub(crate) const REDACTED: &str = "[redacted]";
 
-/// Longest word that is kept. A SHA-256 digest has 64 characters; tickets, tokens and keys are longer.
+/// Maximum length of a word that is not redacted. A SHA-256 digest has 64 characters; tickets, tokens and keys are
+/// longer.
 const MAX_WORD_CHARS: usize = 64;
 
 /// The rest of a text after one of these markers may hold a password: the commands of an operator, their output, and
 /// the claim of a ticket as `Debug` prints them, and the output of a command in a message.
 const SECRET_MARKERS: [&str; 5] = [" command: ", " Command(", " output: ", " claim: ", " said: "];
 
-/// Replaces tickets, tokens, commands and their output, and everything in an HTTP URL but its scheme, host and port.
-/// The path of a URL is the secret of a webhook, and may hold the token of a web seed.
+/// Returns `text` with its secrets redacted: tickets, tokens, commands and their output, and everything in an HTTP URL
+/// but its scheme, host and port. The path of a URL is the secret of a webhook, and may hold the token of a web seed.
 pub(crate) fn redact(text: &str) -> String {
     let end = SECRET_MARKERS.iter().filter_map(|marker| Some(text.find(marker)? + marker.len())).min();
     let text = end.map_or_else(|| text.to_owned(), |end| format!("{}{REDACTED}", &text[..end]));

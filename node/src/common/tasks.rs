@@ -1,5 +1,5 @@
-//! Spawns tasks and passes their results. Tasks and values are boxed: tokio generates kilobytes of code for each type,
-//! so all share one.
+//! Spawns tasks and passes their results. Tasks and values are boxed so that they share one type, because tokio
+//! generates kilobytes of code for each type.
 
 use std::any::Any;
 

@@ -1,7 +1,7 @@
 //! The activation, health check and pre-install hook of a subscription, as written in `updraft.toml`.
 //!
-//! Only the configuration file decides which commands run: nothing that a publisher signs, and no flag that other users
-//! can see.
+//! Only the configuration file decides which commands run. Signed metadata cannot name a command, and neither can a
+//! flag, which other users could see.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -24,8 +24,8 @@ const DEFAULT_ACTIVATE_TIMEOUT_MS: u64 = 60 * SECOND_MS;
 const DEFAULT_INTERVAL_MS: u64 = 5 * SECOND_MS;
 const DEFAULT_TIMEOUT_MS: u64 = 5 * SECOND_MS;
 const DEFAULT_PROBATION_MS: u64 = 30 * SECOND_MS;
-/// Default probation of a self-update. It is longer than the settle time of `updraft launch`, so that the launcher
-/// decides while the release is still on probation.
+/// Default probation of a self-update. The probation outlasts the settle time of `updraft launch`, so that the launcher
+/// judges the start while the release is still on probation.
 const DEFAULT_SELF_PROBATION_MS: u64 = 60 * SECOND_MS;
 /// Default time limit of the pre-install hook. A hook that times out defers the install.
 const DEFAULT_HOOK_TIMEOUT_MS: u64 = 10 * SECOND_MS;
@@ -35,18 +35,18 @@ const DEFAULT_DEFERRAL_MS: u64 = 24 * HOUR_MS;
 const MAX_DEFERRAL_MS: u64 = 720 * HOUR_MS;
 const DEFAULT_SUCCESSES: u32 = 1;
 const DEFAULT_FAILURES: u32 = 2;
-/// Minimum of intervals and timeouts, so that a misspelt unit cannot cause a busy loop.
+/// Minimum value of the intervals and timeouts of a subscription, so that a misspelt unit cannot cause a busy loop.
 const MIN_WAIT_MS: u64 = 100;
 /// The longest probation: a week.
 const MAX_PROBATION_MS: u64 = 168 * HOUR_MS;
-/// Maximum of `successes`, `failures` and `max_attempts`.
+/// Maximum value of the settings `successes`, `failures` and `max_attempts`.
 const MAX_COUNT: u32 = 100;
-/// Maximum number of arguments of a command, including the program, and maximum size of each.
+/// Maximum number of arguments of a command, including the program.
 const MAX_ARGS: usize = 64;
 const MAX_ARG_BYTES: usize = 4096;
 
 text_values! {
-    /// The name of a unit, or `self`.
+    /// The name of a service (such as a systemd unit), or `self` for the node itself.
     pub(super) UnitName(String): unit_name, String::from;
     /// The URL of a health check.
     pub(super) HealthUrl(String): health_url, String::from;
@@ -87,7 +87,7 @@ impl TryFrom<Vec<String>> for CommandLine {
     }
 }
 
-/// `health = {...}`.
+/// The health check of a subscription, as written in the configuration file: `health = {...}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HealthTable {
@@ -203,7 +203,7 @@ pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings
     Ok(ActivationSettings { hook, activation, health, max_attempts, allow_setuid: table.allow_setuid.unwrap_or(false) })
 }
 
-/// Converts activation settings to keys of `[[subscriptions]]`. Empty if none is set.
+/// Converts activation settings to the keys and values of a `[[subscriptions]]` table. Empty if no setting is set.
 pub(super) fn to_table(settings: &ActivationSettings) -> Map<String, Value> {
     let mut keys = Map::new();
     if let Some(PreInstallHook { command, timeout_ms, max_defer_s: at_most_s }) = &settings.hook {

@@ -15,10 +15,11 @@ use crate::platform::service;
 
 /// Placeholder for the name of the product.
 const PLACEHOLDER: &str = "{product}";
-/// Required suffix of the service name. Each product is an instance of one template unit, so it cannot name another
-/// service.
+/// Required suffix of the service name in `[assigned]`. The suffix makes each product an instance of one template unit,
+/// so that a product's name cannot select an unrelated service.
 const SERVICE_SUFFIX: &str = "@{product}.service";
-/// Subscription keys that a template cannot have. A process that `activate` starts could not be stopped on uninstall.
+/// Subscription keys that `[assigned]` must not have. `activate` is among them because a process that it starts could
+/// not be stopped on uninstall.
 const FORBIDDEN_KEYS: [&str; 4] = ["product", "channel", "serve", "activate"];
 
 /// The `[assigned]` table: the subscription template for assigned products.
@@ -57,7 +58,7 @@ impl TryFrom<Map<String, Value>> for AssignedTemplate {
 }
 
 impl AssignedTemplate {
-    /// The directory below which the package installs assigned products.
+    /// The directory below which a node from the Updraft package installs assigned products.
     pub(crate) const PACKAGED_DIR: &str = service::APPS;
 
     fn new(directory: &str, restart: Option<&str>) -> Self {
@@ -69,7 +70,7 @@ impl AssignedTemplate {
         Self(keys)
     }
 
-    /// The template that matches the package's directory and service unit.
+    /// Returns the template that uses the install directory and the service unit of the Updraft package.
     pub(crate) fn packaged() -> Self {
         Self::new(service::APP_DIRECTORY, service::APP_SERVICE)
     }

@@ -8,7 +8,7 @@ use url::Url;
 
 use super::text::{text_or_off, text_values};
 
-/// Maximum length of an address, which bounds every message that shows it.
+/// Maximum length of a bucket address. Bounds the length of messages that show the address.
 const MAX_ADDRESS_BYTES: usize = 1_024;
 
 const EXAMPLE: &str = "s3://updates?region=eu-central-1";
@@ -20,9 +20,9 @@ pub struct BucketAddress {
     pub name: String,
     /// Prefix of all object keys: empty, or a path with a trailing slash.
     pub prefix: String,
-    /// The region. `None` takes it from the environment.
+    /// The S3 region. If `None`, it is taken from the environment.
     pub region: Option<String>,
-    /// The server. `None` takes it from the environment, or else uses AWS.
+    /// The URL of the S3 server. If `None`, it is taken from the environment, or else AWS is used.
     pub endpoint: Option<Url>,
 }
 

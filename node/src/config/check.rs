@@ -10,7 +10,7 @@ use super::{MIN_KEEP_RELEASES, NodeConfig, NodeRole, SubscriptionConfig};
 use crate::engine::io::RateCaps;
 use crate::platform::mounts::DiskLocation;
 
-/// Bounds the cost of evaluating the windows once a second.
+/// Maximum number of configured time windows. Bounds the cost of evaluating them once a second.
 const MAX_WINDOWS: usize = 32;
 /// Minimum of `gone_after`, so that a machine that reconnects after an interruption does not count as gone.
 const MIN_GONE_AFTER_S: i64 = 60;
@@ -65,8 +65,9 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Warnings about settings that have no effect together with the others. `is_set` returns whether a key was set. The
-/// node may remember subscriptions that are not configured, so there is no warning about them.
+/// Returns warnings about settings that have no effect in this configuration. `is_set` returns whether a key was set
+/// explicitly. Missing subscriptions cause no warning, because the node may remember subscriptions that are not
+/// configured.
 pub(super) fn without_effect(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Vec<String> {
     let is_seed = config.role == NodeRole::Seed;
     let (limits, subscriptions) = (&config.settings.limits, &config.subscriptions);
@@ -115,7 +116,7 @@ impl<'a> ResolvedDir<'a> {
         Self { path, location: DiskLocation::of(path).ok() }
     }
 
-    /// Whether the directories are the same or one contains the other, by whatever path.
+    /// Whether the two directories are the same or one contains the other, even if they are reached by different paths.
     fn overlaps(&self, other: &Self) -> bool {
         let locations = self.location.as_ref().zip(other.location.as_ref());
         self.path.starts_with(other.path)

@@ -54,7 +54,8 @@ fn explain(message: &str) -> String {
     format!("{before}unknown key '{shown}'; {advice}")
 }
 
-/// Whether the node has a setting of this name. Parsing an empty key makes serde list all valid ones.
+/// Whether `name` is a top-level key of the configuration file. Gets the valid keys from serde's error message for an
+/// empty key.
 fn is_setting(name: &str) -> bool {
     let refused = toml::from_str::<ConfigLayer>("\"\" = 0").expect_err("every setting has a name");
     refused.message().split('`').skip(3).step_by(2).any(|known| known == name)

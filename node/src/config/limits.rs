@@ -21,7 +21,7 @@ use updraft_protocol::text::quote;
 use super::text::RateLimit;
 use crate::engine::io::{InvalidDays, InvalidOffset, RateCaps, TimeWindow, Weekdays, ZoneOffsets};
 
-/// Name of the default time zone, which is this machine's.
+/// The `time_zone` value that means this machine's own time zone, which is the default.
 pub(crate) const LOCAL: &str = "local";
 /// Unix time from which a zone's transitions are loaded: 2026-01-01.
 const TRANSITIONS_FROM_S: i64 = 1_767_225_600;
@@ -34,7 +34,7 @@ const MIN_BUDGET_PERCENT: u32 = 100;
 /// The largest egress budget: 10,000 copies.
 const MAX_BUDGET_PERCENT: u32 = 1_000_000;
 
-/// One `[[limit_windows]]`.
+/// One `[[limit_windows]]` table: a time window with lower rate limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "LimitTable", into = "LimitTable")]
 pub(crate) struct LimitWindow(pub TimeWindow);
@@ -69,7 +69,7 @@ impl From<LimitWindow> for LimitTable {
     }
 }
 
-/// One `[[maintenance_windows]]`.
+/// One `[[maintenance_windows]]` table: a time window in which installs may begin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "HoursTable", into = "HoursTable")]
 pub(crate) struct MaintenanceWindow(pub TimeWindow);
@@ -100,7 +100,8 @@ fn days(text: Option<String>) -> Result<Weekdays, InvalidDays> {
     text.map_or(Ok(Weekdays::DAILY), |text| text.parse())
 }
 
-/// Parses an egress budget into percent of one copy of each artifact. Returns `None` for `off`.
+/// Parses an egress budget, given as a number of copies of each artifact, into percent: `1.2` becomes 120. Returns
+/// `None` for `off`.
 pub(crate) fn parse_budget(text: &str) -> Result<Option<u32>, String> {
     let invalid = || {
         format!(
@@ -150,7 +151,7 @@ pub(super) fn resolve_zone(name: &str) -> Result<ZoneOffsets, String> {
     ZoneOffsets::new(name, zone.to_offset(from).seconds(), transitions).map_err(damaged)
 }
 
-/// Checks that the machine knows its own time zone. Needed only if windows depend on it.
+/// Checks that the machine knows its own time zone. Needed only if configured time windows use local time.
 pub(super) fn require_local() -> Result<(), String> {
     let explain = |reason: jiff::Error| {
         format!(

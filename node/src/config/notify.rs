@@ -50,7 +50,7 @@ impl From<NotifyTarget> for NotifyTable {
     }
 }
 
-/// Omits the path of a URL, which is the webhook's secret.
+/// Shows only a command's program or a webhook's origin. The path of the URL is the webhook's secret.
 impl fmt::Display for NotifyTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -58,7 +58,7 @@ pub(crate) struct ConfigLayer {
     /// Labels of this machine, for canary stages, rolling updates and assignments, such as site=berlin,ring=lab
     #[arg(long, value_name = "KEY=VALUE,...", value_parser = text::parse_labels)]
     pub labels: Option<Labels>,
-    /// At a seed: machines that did not connect for this long are not counted.
+    /// At a seed: time without a connection after which a machine is no longer counted as part of the fleet.
     #[arg(skip)]
     pub gone_after: Option<DurationMs>,
     /// Listen for peers on this multiaddress; repeatable [default: TCP and QUIC on port 4880, IPv4 and IPv6]
@@ -116,7 +116,7 @@ pub(crate) struct ConfigLayer {
     /// Do not apply rate limits to peers and HTTP clients on the local network
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub lan_exempt: Option<bool>,
-    /// The time zone of all windows.
+    /// The time zone of `limit_windows` and `maintenance_windows`.
     #[arg(skip)]
     pub time_zone: Option<ZoneName>,
     /// Times at which lower rate limits apply.
@@ -133,7 +133,7 @@ pub(crate) struct ConfigLayer {
     /// Times at which installs may begin.
     #[arg(skip)]
     pub maintenance_windows: Option<Vec<MaintenanceWindow>>,
-    /// The targets of alarms.
+    /// The commands and webhooks that receive alarms.
     #[arg(skip)]
     pub notify: Option<Vec<NotifyTarget>>,
     /// Products that the node installs or mirrors.

@@ -23,7 +23,7 @@ pub struct SubscriptionConfig {
     /// Settings for activating a release and checking its health.
     pub settings: ActivationSettings,
     pub shared: Shared,
-    /// The HTTP server offers the files of the installed release.
+    /// Whether the node's HTTP server offers the files of the installed release.
     pub serve: bool,
     /// The platforms whose builds a mirror holds.
     pub platforms: MirrorPlatforms,
@@ -33,7 +33,7 @@ pub struct SubscriptionConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "platforms is a list such as [\"windows-x86_64\"], or \"all\"")]
 pub enum MirrorPlatforms {
-    /// The node's own platform, which is the default without the key.
+    /// Only the node's own platform. The default if the subscription has no `platforms` key.
     #[default]
     Own,
     Some(Vec<Platform>),
@@ -41,7 +41,7 @@ pub enum MirrorPlatforms {
     All(AllKeyword),
 }
 
-/// The word `all`.
+/// The keyword `"all"` as a value of a subscription's `platforms` key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AllKeyword {
@@ -49,7 +49,7 @@ pub enum AllKeyword {
 }
 
 impl MirrorPlatforms {
-    /// The builds that the engine follows for these platforms, each in its own subscription.
+    /// Converts these platforms to the engine's build selections. The engine gets one subscription for each.
     pub(crate) fn builds(&self) -> Vec<Builds> {
         match self {
             Self::Own => vec![Builds::Own],
@@ -155,7 +155,7 @@ impl SubscriptionConfig {
                 "'{text}' names no directory; write PRODUCT[:CHANNEL]=DIR, or mirror it: --mirror PRODUCT[:CHANNEL]"
             ));
         };
-        // The working directory may not be UTF-8, which the journal requires.
+        // The journal stores paths as UTF-8, and the working directory may not be valid UTF-8.
         let absolute = std::path::absolute(directory).ok().filter(|path| path.to_str().is_some());
         let relative = || format!("the directory '{directory}' cannot be made absolute; write it from the root");
         Ok(Self { directory: Some(absolute.ok_or_else(relative)?), ..Self::parse_mirror(names)? })

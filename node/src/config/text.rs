@@ -10,7 +10,8 @@ use updraft_protocol::units::{duration_ms_text, parse_duration_ms, parse_rate, p
 use super::address::{check_dialable, check_listen, parse_socket_or_off};
 use super::limits::{parse_budget, resolve_zone};
 
-/// `Name(value): parse, print` makes a type that clap and serde read with `parse`, and that `config show` prints.
+/// Defines setting types that have a text form. Each entry `Name(value): parse, print` becomes a newtype that clap and
+/// serde read with `parse`, and that `config show` prints with `print`.
 macro_rules! text_values {
     ($($(#[$doc:meta])* $vis:vis $name:ident($value:ty): $parse:expr, $print:expr;)+) => { $(
         $(#[$doc])*
@@ -42,15 +43,15 @@ text_values! {
     pub(crate) ListenAddress(String): check_listen, String::from;
     /// A multiaddress at which others reach this node.
     pub(crate) ExternalAddress(String): check_dialable, String::from;
-    /// `ADDRESS:PORT` or `off`.
+    /// A socket address, written as `ADDRESS:PORT`. `None` is written as `off`.
     pub(crate) SocketOrOff(Option<SocketAddr>): parse_socket_or_off, text_or_off;
     /// A join ticket.
     pub(crate) TicketText(String): parse_ticket, String::from;
-    /// `20GiB` or `off`.
+    /// A size limit in bytes, written like `20GiB`. `None` means no limit, and is written as `off`.
     pub(crate) SizeLimit(Option<u64>): parse_size, size_text;
-    /// `5MiB/s` or `off`.
+    /// A rate limit in bytes per second, written like `5MiB/s`. `None` means no limit, and is written as `off`.
     pub(crate) RateLimit(Option<u64>): parse_rate, rate_text;
-    /// `500ms` or `5m`.
+    /// A duration in milliseconds, written like `500ms` or `5m`.
     pub(crate) DurationMs(u64): parse_duration_ms, duration_ms_text;
     /// The name of a site: a group of machines that are close in the network.
     pub(crate) SiteName(String): parse_site, String::from;
@@ -80,7 +81,8 @@ fn parse_zone(text: &str) -> Result<String, String> {
     resolve_zone(text).map(|_| text.to_owned())
 }
 
-/// The egress budget, in percent of one copy of each artifact. Written as `1.2`, `2` or `off`.
+/// Limit on how much of each artifact a node uploads, in percent of the artifact's size. Written as a number of copies,
+/// such as `1.2` for 120 %, or as `off` for no limit (`None`).
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "NumberOrText")]
 pub(crate) struct EgressBudget(pub Option<u32>);

@@ -20,7 +20,7 @@ pub struct ChannelRequest {
     pub dry_run: bool,
 }
 
-/// `updraft channel show`.
+/// Response to `updraft channel show`: the policies of channels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelsView {
     pub schema: Schema,
@@ -31,18 +31,19 @@ pub struct ChannelsView {
 pub struct ChannelRow {
     pub product: Product,
     pub channel: Channel,
-    /// The signed policy. Fields with their defaults are absent.
+    /// The channel's signed policy. Fields that have their default value are left out of the JSON.
     #[serde(flatten)]
     pub policy: ChannelPolicy,
     /// The share of nodes that may install now, if the channel is not paused.
     pub rollout_percent: u8,
     /// The security floor: nodes install nothing older.
     pub floor: Option<Version>,
-    /// Counts of install outcomes. Only on a seed.
+    /// Counts of the install outcomes that nodes have reported. `None` unless the responding node is a seed.
     pub outcomes: Option<InstallTally>,
 }
 
-/// `updraft assign`, `unassign`, `channel set`, `promote`, `back`, `pause`, `resume` and `yank`.
+/// Response to a change of a channel's policy: `updraft assign`, `unassign`, `channel set`, `promote`, `back`, `pause`,
+/// `resume` and `yank`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelChangeView {
     pub schema: Schema,

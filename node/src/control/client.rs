@@ -15,7 +15,7 @@ use crate::platform::{access, local};
 use super::messages::{ApiRequest, ErrorBody, ErrorCode, ResponseLine};
 use super::{MAX_REPLY_BYTES, routes, server};
 
-/// Time without a line after which the node counts as hung: three heartbeats.
+/// Time without a response line after which the client considers the node hung. Equals three heartbeat intervals.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3 * server::HEARTBEAT_INTERVAL.as_secs());
 
 /// Error from a request to the local API.
@@ -31,7 +31,7 @@ pub enum ClientError {
     Refused(ErrorBody),
     #[error("the node on {socket} went away before it answered ({source})")]
     Interrupted { socket: PathBuf, source: io::Error },
-    /// The node sends no heartbeats.
+    /// The node sent nothing, not even a heartbeat, within the timeout.
     #[error("the node on {socket} has not answered for {} s", SILENCE_TIMEOUT.as_secs())]
     TimedOut { socket: PathBuf },
     #[error("the node answered something that this updraft cannot read: {0}")]
@@ -140,7 +140,7 @@ impl ResponseStream {
         }
     }
 
-    /// Waits for the result, and skips all lines before it.
+    /// Waits for the request's final result and decodes it. Skips progress, events and heartbeats.
     ///
     /// # Errors
     ///

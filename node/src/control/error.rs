@@ -9,7 +9,7 @@ use super::messages::ResponseLine;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct ErrorBody {
-    /// Decides the exit code of a command.
+    /// The kind of failure, which determines the command's exit code.
     pub code: ErrorCode,
     pub message: String,
     pub hint: Option<String>,
@@ -35,7 +35,7 @@ pub enum ErrorCode {
     Usage,
     NothingToDo,
     VerificationFailed,
-    /// A gate is closed.
+    /// A gate (a condition for the install) is closed.
     BlockedByPolicy,
     /// The new release failed and was rolled back.
     RolledBack,

@@ -99,7 +99,7 @@ fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     T::deserialize(word)
 }
 
-/// `updraft fleet`.
+/// Response to `updraft fleet`: a summary of the machines, and one page of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetView {
     pub schema: Schema,
@@ -107,7 +107,7 @@ pub struct FleetView {
     /// The role of the responding node. A peer knows only itself.
     pub role: NodeRole,
     pub nodes_known: u64,
-    /// The number of nodes that match the query. `nodes` is one page of them.
+    /// The number of nodes that match the query. The field `nodes` holds one page of the matches.
     pub nodes_matching: u64,
     /// The number of nodes in each state. Each node counts once.
     pub states: BTreeMap<MachineState, u64>,
@@ -116,7 +116,7 @@ pub struct FleetView {
     pub nodes: Vec<FleetNode>,
 }
 
-/// The nodes that follow a channel.
+/// Summary of the nodes that follow one channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetChannel {
     pub product: Product,
@@ -125,7 +125,8 @@ pub struct FleetChannel {
     pub counts: Vec<CountRow>,
     /// The reasons why nodes are outdated: at most 20, the most urgent first.
     pub reasons: Vec<ReasonRow>,
-    /// The number of current nodes that had installed the release by each time.
+    /// Install progress over time: each entry is a time, and the number of up-to-date nodes that had installed the
+    /// release by then.
     pub installed: Vec<(UtcTime, u64)>,
 }
 
@@ -139,15 +140,15 @@ pub struct CountRow {
     pub nodes: u64,
 }
 
-/// A group of nodes with the same blocker.
+/// A group of nodes whose update is prevented by the same blocker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReasonRow {
     pub state: MachineState,
     pub gate: Option<GateName>,
-    /// The reason, if all of these nodes report the same one.
+    /// The reason that the nodes of the group report. `None` unless all report the same reason.
     pub reason: Option<String>,
     pub nodes: u64,
-    /// The times at which the gate opens for the first and the last of these nodes.
+    /// The earliest time at which the gate opens for a node of the group. `opens_last` is the latest such time.
     pub opens_first: Option<UtcTime>,
     pub opens_last: Option<UtcTime>,
 }
@@ -166,16 +167,17 @@ pub struct FleetNode {
     pub labels: Labels,
     /// The version of Updraft that the node runs.
     pub agent: Option<Label>,
-    /// The name of the ticket that the node enrolled with. `None` if unknown here.
+    /// The name of the ticket that the node enrolled with. `None` if the responding node does not know it.
     pub ticket: Option<Label>,
-    /// Expiry of that ticket. From then on, the machine gets no updates.
+    /// Expiry of the ticket that the node enrolled with. From then on, the machine gets no updates.
     pub ticket_until: Option<UtcTime>,
     pub connected: bool,
     pub first_seen: UtcTime,
     pub last_seen: UtcTime,
     /// The most urgent state among the node's products. `None` if nothing is installed.
     pub state: Option<MachineState>,
-    /// The time since which the node's reports count for an automatic halt. `None` if they do not count yet.
+    /// The time since which the node's failure reports count towards the automatic halt of a rollout. `None` if they do
+    /// not count yet.
     pub may_vote_since: Option<UtcTime>,
     pub products: Vec<FleetProduct>,
 }
@@ -188,7 +190,7 @@ pub struct FleetProduct {
     /// The node's status for the release that its channel offers.
     #[serde(flatten)]
     pub now: MachineStatus,
-    /// The last install.
+    /// The node's report on its most recent install of the product.
     pub last: Option<InstallReport>,
 }
 

@@ -12,29 +12,30 @@ use super::views::Schema;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DiskView {
     pub artifacts_bytes: u64,
-    /// Unpacked releases.
+    /// Bytes used by unpacked releases.
     pub releases_bytes: u64,
-    /// Files that programs or people wrote into releases that have since been removed.
+    /// Bytes used by files that programs or people wrote into a release, and that were kept when the release was
+    /// removed.
     pub kept_bytes: u64,
-    /// Files that are being written, and leftovers of interrupted steps.
+    /// Bytes used by files that are being written, and by leftovers of interrupted steps.
     pub unfinished_bytes: u64,
-    /// The database, signed metadata and keys.
+    /// Bytes used by the database, signed metadata and keys.
     pub other_bytes: u64,
 }
 
-/// `updraft gc`.
+/// Response to `updraft gc`: the artifacts and unpacked releases that were removed or retained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcView {
     pub schema: Schema,
     pub dry_run: bool,
     pub bytes_freed: u64,
     pub cache_bytes: u64,
-    /// The size above which a mirror removes old releases.
+    /// The cache size in bytes above which a mirror removes old releases. `None` means no limit.
     pub cache_limit_bytes: Option<u64>,
     pub artifacts: Vec<GcArtifact>,
     /// The contents of the install directories.
     pub trees: Vec<GcTree>,
-    /// The disk usage that remains.
+    /// The disk usage after the garbage collection.
     pub disk: DiskView,
     /// Files that could not be read or removed.
     pub warnings: Vec<String>,
@@ -50,24 +51,25 @@ pub struct GcArtifact {
     pub platform: Option<Platform>,
     /// Bytes on the disk.
     pub size_bytes: u64,
-    /// Whether the artifact is removed.
+    /// Whether garbage collection removes the artifact, or would remove it in a dry run.
     pub goes: bool,
     pub reason: String,
 }
 
-/// An unpacked release, or its remains.
+/// A directory tree in an install directory, as `updraft gc` lists it: an unpacked release, or files left over from
+/// one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcTree {
     pub directory: PathBuf,
     pub product: Product,
-    /// The subdirectory: `releases`, `kept` or `staging`.
+    /// The subdirectory of the install directory that holds the tree: `releases`, `kept` or `staging`.
     pub place: String,
-    /// The tree's name in that subdirectory.
+    /// The name of the tree's directory inside `place`.
     pub name: String,
     pub size_bytes: u64,
-    /// Whether the tree is removed.
+    /// Whether garbage collection removes the tree, or would remove it in a dry run.
     pub goes: bool,
     pub reason: String,
-    /// A process that uses the tree.
+    /// The id of a process that uses the tree, if there is one.
     pub pid: Option<u32>,
 }

@@ -43,50 +43,51 @@ pub enum ApiRequest {
     /// Fetches and verifies an artifact without installing it. Returns `ApiResponse::Fetch`.
     Fetch {
         product: Product,
-        /// Defaults to the version that the node would install.
+        /// The version to fetch. Defaults to the version that the node would install.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
-        /// Defaults to the node's own platform.
+        /// The platform of the build to fetch. Defaults to the node's own platform.
         #[serde(default)]
         platform: Option<Platform>,
-        /// Path for a copy of the artifact. The store keeps its own.
+        /// Path to which the artifact is copied. The artifact also stays in the node's store.
         #[serde(default)]
         output: Option<PathBuf>,
     },
     /// Installs a release. Returns `ApiResponse::Install`.
     Install {
         product: Product,
-        /// Defaults to the version that the channel offers.
+        /// The version to install. Defaults to the version that the channel offers.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
-        /// Skip waiting for the staged rollout, maintenance windows, the pre-install hook and a turn in a rolling
-        /// update. With or without `now`, the request ends a quarantine, and a hold on this version.
+        /// Install without waiting for the staged rollout, maintenance windows, the pre-install hook or a turn in a
+        /// rolling update. Whatever this flag says, an install request ends a quarantine, and a hold on the requested
+        /// version.
         #[serde(default)]
         now: bool,
     },
     /// Rolls back to a release that is still on the disk. Returns `ApiResponse::Install`.
     Rollback {
         product: Product,
-        /// Defaults to the previous version.
+        /// The version to roll back to. Defaults to the previous version.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         to: Option<Version>,
-        /// Hold the current version, so that it is not installed again.
+        /// Put a hold on the version that is rolled back, so that it is not installed again.
         #[serde(default = "yes")]
         hold: bool,
     },
     /// Blocks installs of one version, or of every update. Returns `ApiResponse::Hold`.
     Hold {
         product: Product,
-        /// `None` blocks every update.
+        /// The version to hold. `None` blocks every update.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
-        /// At most `MAX_REASON_BYTES`.
+        /// The operator's reason for the hold, at most `MAX_REASON_BYTES` long.
         reason: String,
     },
-    /// Releases holds. Returns `ApiResponse::Hold`.
+    /// Removes the hold on one version, or all holds of a product. Returns `ApiResponse::Hold`.
     Unhold {
         product: Product,
-        /// `None` releases all holds.
+        /// The version whose hold is removed. `None` removes all holds.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         version: Option<Version>,
     },
@@ -107,7 +108,7 @@ pub enum ApiRequest {
     },
     /// Creates a join ticket. Returns `ApiResponse::Ticket`.
     Ticket(TicketRequest),
-    /// Revokes machines and tickets. On a seed, or with a key. Returns `ApiResponse::Revoke`.
+    /// Revokes machines and tickets. Needs a seed, or a key of the role `members`. Returns `ApiResponse::Revoke`.
     Revoke(RevokeRequest),
     /// Creates a token. Only on a seed. Returns `ApiResponse::Token`.
     Token(TokenRequest),
@@ -115,11 +116,13 @@ pub enum ApiRequest {
     Guests { admitted: bool },
     /// Lifts the ban of a peer. Returns `ApiResponse::Peers`.
     Unban { peer: String },
-    /// Marks the clock as trusted, although signed metadata is from the future. Returns `ApiResponse::Status`.
+    /// Tells the node to trust its clock, even though signed metadata is dated later than the clock shows. Returns
+    /// `ApiResponse::Status`.
     TrustClock {},
-    /// Confirms to a restored seed that no newer metadata was signed. Returns `ApiResponse::Status`.
+    /// Confirms to a seed that was restored from a backup that no newer metadata was signed since. Returns
+    /// `ApiResponse::Status`.
     TrustMetadata {},
-    /// Sends a test alarm to each `[[notify]]`. Returns `ApiResponse::TestAlarm`.
+    /// Sends a test alarm to each `[[notify]]` target in the configuration. Returns `ApiResponse::TestAlarm`.
     TestAlarm {},
     /// Removes releases that are not needed. Returns `ApiResponse::Gc`.
     Gc {
@@ -129,7 +132,7 @@ pub enum ApiRequest {
     },
     /// Verifies every file of an installed release. Returns `ApiResponse::Verify`.
     Verify { product: Product },
-    /// Signs a release with the publisher's key and submits it to the seed, wherever this node is. Returns
+    /// Signs a release with the publisher's key and submits it to the seed. Works on any node. Returns
     /// `ApiResponse::Publish`.
     Publish(Box<PublishRequest>),
     /// Lists channel policies. Returns `ApiResponse::Channels`.
@@ -147,13 +150,13 @@ pub enum ApiRequest {
     Fleet(FleetRequest),
     /// Removes a node that no longer exists from the inventory. Only on a seed. Returns `ApiResponse::Fleet`.
     ForgetNode {
-        /// The peer id, its last characters, or the name.
+        /// The node to remove: its peer id, the last characters of that id, or its name.
         node: String,
     },
     /// Ends a machine's turn in a rolling update, so that others can install. Only on a seed. Returns
     /// `ApiResponse::Fleet`.
     EndTurn {
-        /// The peer id, its last characters, or the name.
+        /// The machine whose turn ends: its peer id, the last characters of that id, or its name.
         node: String,
     },
     /// Applies metadata that the holders of offline keys have signed. Only on a seed. Returns `ApiResponse::Apply`.
@@ -249,14 +252,14 @@ pub(crate) enum ApiResponse {
     Fleet(FleetView),
     Retire(RetireView),
     TestAlarm(TestAlarmView),
-    /// There is nothing to return.
+    /// The request succeeded and has no data to return.
     Done {},
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestProgress {
     pub phase: ProgressPhase,
-    /// Detail on the current wait or task.
+    /// A description of what the node is doing or waiting for.
     pub text: Option<String>,
     /// Bytes completed in this phase.
     pub bytes_done: u64,
@@ -264,13 +267,13 @@ pub struct RequestProgress {
     pub bytes_from_seed: u64,
     pub bytes_from_peers: u64,
     pub bytes_from_web_seeds: u64,
-    /// Bytes that were on the disk already.
+    /// Bytes that were already on the disk, and so were not fetched.
     pub bytes_reused: u64,
     pub rate_bytes_per_second: u64,
 }
 
 impl RequestProgress {
-    /// Progress of work without network traffic.
+    /// Creates a progress report for work without network traffic.
     pub(crate) fn local(phase: ProgressPhase, bytes_done: u64, bytes_total: Option<u64>) -> Self {
         Self {
             phase,
@@ -303,7 +306,7 @@ pub enum ProgressPhase {
     /// Submitting a release to the seed for acceptance.
     Pushing,
     Uploading,
-    /// A phase that only newer nodes know.
+    /// An unknown phase, sent by a node that is newer than this program.
     #[serde(other, rename = "working")]
     Other,
 }
@@ -315,14 +318,14 @@ pub struct EventView {
     /// Sequence number, which increases with each event, also across restarts.
     pub seq: u64,
     pub at: UtcTime,
-    /// Such as `head_verified` or `installed`.
+    /// The kind of event, such as `head_verified` or `installed`.
     pub kind: String,
     pub product: Option<Product>,
     pub version: Option<String>,
     pub peer: Option<String>,
     /// The event as a sentence.
     pub text: String,
-    /// Further values, depending on the kind.
+    /// Further values of the event. The keys depend on `kind`.
     pub fields: serde_json::Map<String, serde_json::Value>,
 }
 

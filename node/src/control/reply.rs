@@ -41,31 +41,31 @@ impl ReplyChannel {
     }
 }
 
-/// The runtime's end of the queue.
+/// The sending end of one client's response queue, held by the runtime.
 #[derive(Debug)]
 pub(crate) struct ReplySender {
     shared: Arc<ReplyChannel>,
 }
 
-/// The connection's end of the queue.
+/// The receiving end of one client's response queue, held by the task that serves the connection.
 #[derive(Debug)]
 pub(crate) struct ReplyReceiver {
     shared: Arc<ReplyChannel>,
 }
 
-/// Creates a queue.
+/// Creates the response queue for one client, and returns its two ends.
 pub(crate) fn channel() -> (ReplySender, ReplyReceiver) {
     let shared = Arc::new(ReplyChannel::default());
     (ReplySender { shared: Arc::clone(&shared) }, ReplyReceiver { shared })
 }
 
 impl ReplySender {
-    /// Replaces progress that was not sent yet.
+    /// Queues a progress report. It replaces an earlier report that has not been sent yet.
     pub(crate) fn progress(&self, progress: RequestProgress) {
         self.shared.update(|queue| queue.progress = Some(progress));
     }
 
-    /// Queues an event. If there are too many, the oldest of the most frequent kind is dropped and counted.
+    /// Queues an event. If the queue is full, the oldest event of the most frequent kind is dropped and counted.
     pub(crate) fn event(&self, event: EventView) {
         self.shared.update(|queue| {
             queue.events.push_back(event);

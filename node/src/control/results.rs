@@ -12,7 +12,7 @@ use updraft_protocol::tuf::RoleName;
 
 use super::views::Schema;
 
-/// `updraft fetch`.
+/// Response to `updraft fetch`: the artifact that was fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchView {
     pub schema: Schema,
@@ -25,7 +25,7 @@ pub struct FetchView {
     pub size_bytes: u64,
 }
 
-/// `updraft install` and `updraft rollback`.
+/// Response to `updraft install` and `updraft rollback`: the versions before and after.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstallView {
     pub schema: Schema,
@@ -35,7 +35,7 @@ pub struct InstallView {
     pub to: String,
 }
 
-/// `updraft verify`.
+/// Response to `updraft verify`: the state of the files of each install of a product.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VerifyView {
     pub schema: Schema,
@@ -47,15 +47,15 @@ pub(crate) struct VerifyView {
 pub(crate) struct VerifyRow {
     pub directory: PathBuf,
     pub version: String,
-    /// Files that are missing or damaged.
+    /// A description of the files that are missing or damaged. `None` if there are none.
     pub damage: Option<String>,
-    /// Files of the release that were modified after the install.
+    /// A description of the release's files that were modified after the install. `None` if there are none.
     pub changed: Option<String>,
-    /// Files that were added after the install.
+    /// A description of the files that were added after the install. `None` if there are none.
     pub foreign: Option<String>,
 }
 
-/// `updraft notify test`.
+/// Response to `updraft notify test`: the targets that accepted the test alarm, and those that failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TestAlarmView {
     pub schema: Schema,
@@ -64,7 +64,7 @@ pub(crate) struct TestAlarmView {
     pub failed: Vec<String>,
 }
 
-/// `updraft hold` and `updraft unhold`.
+/// Response to `updraft hold` and `updraft unhold`: the holds on a product.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HoldView {
     pub schema: Schema,
@@ -76,12 +76,12 @@ pub(crate) struct HoldView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HoldRow {
     pub directory: PathBuf,
-    /// `None` if every update is held.
+    /// The held version. `None` if every update is held.
     pub version: Option<String>,
     pub reason: String,
 }
 
-/// `updraft ticket`.
+/// Response to `updraft ticket`: a join ticket and its details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TicketView {
     pub schema: Schema,
@@ -92,11 +92,11 @@ pub struct TicketView {
     pub fingerprint: String,
     pub repository: Digest,
     pub addresses: Vec<String>,
-    /// There are addresses, and none of them is valid in other networks.
+    /// Whether the ticket has addresses, and all of them are private: machines in other networks cannot use them.
     pub private: bool,
 }
 
-/// `updraft revoke`.
+/// Response to `updraft revoke`: the machines and tickets that were revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RevokeView {
     pub schema: Schema,
@@ -116,11 +116,12 @@ pub(crate) struct RevokedMachine {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClosedTicket {
     pub name: Label,
-    /// The replacement ticket, with the same limits. `None` if none is needed, or this node cannot create it.
+    /// The replacement ticket, with the same limits. `None` if no replacement is needed, or this node cannot create
+    /// one.
     pub new_ticket: Option<String>,
 }
 
-/// `updraft token`.
+/// Response to `updraft token`: a new access token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TokenView {
     pub schema: Schema,
@@ -128,15 +129,15 @@ pub(crate) struct TokenView {
     pub token: String,
 }
 
-/// `updraft guests`.
+/// Response to `updraft guests`: whether the repository admits guests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GuestsView {
     pub schema: Schema,
-    /// Everybody may fetch, without a ticket.
+    /// Whether guests are admitted: everybody may fetch, without a ticket.
     pub admitted: bool,
 }
 
-/// `updraft publish`.
+/// Response to `updraft publish`: the release that was published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishView {
     pub schema: Schema,
@@ -144,9 +145,10 @@ pub struct PublishView {
     pub version: String,
     pub platform: Platform,
     pub channel: Channel,
-    /// The stages of the rollout. `None` if all machines get the release now, or none yet.
+    /// The stages of the rollout, as text. `None` if there are no stages: either all machines get the release now, or
+    /// no machine gets it yet.
     pub rollout: Option<String>,
-    /// The path in the repository.
+    /// The artifact's target path in the TUF repository.
     pub target: String,
     pub format: String,
     pub sha256: Digest,
@@ -170,7 +172,7 @@ pub struct PatchRow {
     pub size_bytes: u64,
 }
 
-/// `updraft retire`.
+/// Response to `updraft retire`: the versions that were removed from the release list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetireView {
     pub schema: Schema,
@@ -183,7 +185,7 @@ pub(crate) struct RetireView {
     pub timestamp_version: Option<u64>,
 }
 
-/// `updraft root apply` and `updraft targets apply`.
+/// Response to `updraft root apply` and `updraft targets apply`: the roles whose new metadata was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ApplyView {
     pub schema: Schema,

@@ -47,12 +47,12 @@ pub(crate) const ROUTES: [(&str, &str); 28] = [
 /// The path prefix before the name of a request.
 const PREFIX: &str = "/v1/";
 
-/// Whether a path names a file of the repository, as the HTTP server also serves it.
+/// Whether a URL path names a file of the repository. The node's HTTP server uses the same paths.
 pub(super) fn is_file(path: &str) -> bool {
     ["/metadata/", "/targets/", "/sealed/"].iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// Characters that are invalid in a path or would end it, and are percent-encoded.
+/// Characters that are percent-encoded in a URL path, because they are invalid there or would end the path.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#').add(b'"').add(b'<').add(b'>');
 
 /// The media type of a response that is streamed line by line.
@@ -90,7 +90,8 @@ pub fn decode(method: &str, target: &str, body: &[u8]) -> Result<ApiRequest, Api
     })
 }
 
-/// Reads `fields` as if they came as `{name: fields}`, which is how serde reads an enum.
+/// Deserialises the request called `name` from its `fields`. Wraps them as `{name: fields}`, the form in which serde
+/// reads an enum.
 fn decode_fields<'de, D: Deserializer<'de>>(name: &str, fields: D) -> Result<ApiRequest, D::Error> {
     struct Fields<D>(D);
     impl<'de, D: Deserializer<'de>> IntoDeserializer<'de, D::Error> for Fields<D> {
@@ -104,8 +105,8 @@ fn decode_fields<'de, D: Deserializer<'de>>(name: &str, fields: D) -> Result<Api
     ApiRequest::deserialize(MapAccessDeserializer::new(named))
 }
 
-/// Encodes a request, headers included. HTTP/1.0 has no chunked encoding and ends the response by closing the
-/// connection, so the client can read it line by line.
+/// Encodes a request as HTTP/1.0, headers included. That version has no chunked encoding and ends the response by
+/// closing the connection, so the client can read the response line by line.
 ///
 /// # Errors
 ///

@@ -39,13 +39,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the runtime to accept a request into its queue, after which the client gets a "busy" error.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time without a line after which a heartbeat is sent.
+/// Time without a response line after which the node sends the client a heartbeat.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time for a client to read anything. Long, because a paused terminal is not an error.
+/// Time for which a client may read nothing before its connection is closed. Long, because a paused terminal is not an
+/// error.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Time to send the reason to a client whose connection the node closes.
+/// Timeout for telling a client why the node closes its connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Wait after a failed accept, so that a lack of descriptors does not become a busy loop.
@@ -78,8 +79,8 @@ impl ApiServer {
         ControlListener::bind(data_dir).map(Self).map_err(failed)
     }
 
-    /// Serves clients until `shutdown` and sends their requests to `calls`. Then removes the socket. `repository`
-    /// handles requests for files of the repository.
+    /// Serves clients until `shutdown`, then removes the socket. API requests are sent to `calls`. The router
+    /// `repository` handles requests for files of the repository.
     pub(crate) async fn run(mut self, calls: mpsc::Sender<ApiCall>, repository: Router, shutdown: CancellationToken) {
         let slots = ConnectionTable::new(MAX_CLIENTS);
         let clients = TaskTracker::new();

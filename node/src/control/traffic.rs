@@ -7,7 +7,7 @@ use updraft_protocol::time::UtcTime;
 
 use crate::engine::transfer::limits::EffectiveLimit;
 
-/// Formats `bytes` as copies of `size_bytes`, such as `1.05`, rounded down.
+/// Formats `bytes` as a multiple of `size_bytes`, rounded down to two decimals: `1.05` means 1.05 copies.
 pub(crate) fn format_copies(bytes: u64, size_bytes: u64) -> String {
     let hundredths = u128::from(bytes) * 100 / u128::from(size_bytes.max(1));
     format!("{}.{:02}", hundredths / 100, hundredths % 100)
@@ -18,21 +18,21 @@ pub(crate) fn format_copies(bytes: u64, size_bytes: u64) -> String {
 pub struct LimitsView {
     pub upload: EffectiveLimit,
     pub download: EffectiveLimit,
-    /// The limits do not apply to peers in the local network.
+    /// Whether peers in the local network are exempt from the rate limits.
     pub lan_exempt: bool,
-    /// Maximum copies of an artifact that this node sends, in percent of one. `None` means no limit.
+    /// Limit on how much of each artifact this node uploads, in percent of the artifact's size. `None` means no limit.
     pub egress_budget_percent: Option<u32>,
 }
 
 /// Traffic since the node started. The counters cover block payloads unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TrafficView {
-    /// Bytes received, without `bytes_unsolicited`. Each byte is also counted as duplicate, rejected or from a source,
-    /// once its piece is complete.
+    /// Bytes of blocks received, excluding `bytes_unsolicited`. Once its piece is complete, each byte is also counted
+    /// in `bytes_duplicate`, `bytes_rejected` or one of the `bytes_from_*` fields.
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub bytes_out_http: u64,
-    /// Bytes that this node already had, or had requested from another peer by then.
+    /// Bytes received that this node already had, or had meanwhile requested from another peer.
     pub bytes_duplicate: u64,
     /// Bytes of corrupt pieces.
     pub bytes_rejected: u64,
@@ -45,14 +45,14 @@ pub struct TrafficView {
     pub bytes_reused: u64,
     /// Bytes that arrived without a request, and were dropped.
     pub bytes_unsolicited: u64,
-    /// Bytes sent as the first copy of a piece.
+    /// The part of `bytes_out` that this node uploaded for the first time, without repeated uploads of a piece.
     pub bytes_out_first: u64,
     pub bytes_control_in: u64,
     pub bytes_control_out: u64,
-    /// Everything but blocks: control, metadata, framing, encryption.
+    /// Bytes received other than block payloads: control messages, metadata, framing and encryption.
     pub bytes_overhead_in: u64,
     pub bytes_overhead_out: u64,
-    /// All bytes of TCP connections. QUIC is not counted.
+    /// All bytes received on TCP connections. QUIC is not counted.
     pub bytes_wire_in: u64,
     pub bytes_wire_out: u64,
 }
@@ -70,7 +70,7 @@ pub struct LifetimeView {
     pub bytes_out_overhead: u64,
     /// Traffic by release: at most 32, the newest last.
     pub releases: Vec<ReleaseTraffic>,
-    /// Traffic of older releases and other files.
+    /// The combined traffic of everything that `releases` does not list: older releases and other files.
     pub others: TrafficTotals,
 }
 
@@ -100,9 +100,9 @@ pub struct ReleaseTraffic {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TrafficTotals {
-    /// Machines that began to install the release. Only a seed knows this.
+    /// The number of machines that began to install the release. Only a seed knows this number.
     pub installs: u64,
-    /// The bytes of one full download for each of those machines.
+    /// Bytes that the machines counted in `installs` would need if each downloaded the release in full.
     pub bytes_needed: u64,
     /// Bytes that this node has sent, including over HTTP.
     pub bytes_sent: u64,
@@ -112,7 +112,7 @@ pub struct TrafficTotals {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactView {
     pub sha256: Digest,
-    /// None if no release in the current metadata uses the artifact.
+    /// The product that the artifact belongs to. `None` if no release in the current metadata uses the artifact.
     pub product: Option<Product>,
     pub version: Option<String>,
     pub platform: Option<Platform>,
@@ -130,16 +130,16 @@ pub struct ArtifactView {
     pub bytes_from_web_seeds: u64,
     /// Bytes that were already on the disk, and so were not fetched.
     pub bytes_reused: u64,
-    /// Bytes that this node already had, or had requested from another peer by then.
+    /// Bytes received that this node already had, or had meanwhile requested from another peer.
     pub bytes_duplicate: u64,
     /// Bytes of corrupt pieces.
     pub bytes_rejected: u64,
     /// Bytes sent over HTTP, which `bytes_sent` does not include.
     pub bytes_sent_http: u64,
     pub bytes_sent: u64,
-    /// Bytes sent as the first copy of a piece.
+    /// The part of `bytes_sent` that this node uploaded for the first time, without repeated uploads of a piece.
     pub bytes_sent_first: u64,
-    /// The artifact's sources: at most 16, the largest first.
+    /// The peers and web seeds that the artifact was downloaded from: at most 16, sorted by bytes, the most first.
     pub sources: Vec<SourceRow>,
 }
 

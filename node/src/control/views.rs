@@ -25,7 +25,7 @@ use crate::engine::io::{HistoryRow, PeerBan};
 pub(crate) use crate::engine::peers::reachability::Reachability;
 use crate::engine::transfer::fetch::LinkView;
 
-/// The version of the JSON format. It is written as 1, and nothing else can be read.
+/// The version of the JSON format. Serialises as 1, and fails to deserialise from any other value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Schema;
 
@@ -46,21 +46,22 @@ impl<'de> Deserialize<'de> for Schema {
     }
 }
 
-/// Deserialises an unknown variant as the default: a self-updating node may be newer than the packaged command.
+/// Deserialises an enum, and returns its default for an unknown variant. A node that updates itself may be newer than
+/// the packaged command that reads its response.
 fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializer: D) -> Result<T, D::Error> {
     serde_json::Value::deserialize(deserializer).map(|word| serde_json::from_value(word).unwrap_or_default())
 }
 
-/// `updraft status`.
+/// Response to `updraft status`: the overall state of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusView {
     pub schema: Schema,
     pub role: NodeRole,
     #[serde(deserialize_with = "if_known")]
     pub standing: Standing,
-    /// The reason why a seed does not admit this node.
+    /// The reason why a seed refuses to admit this node. `None` if the node is not refused.
     pub refused: Option<Refusal>,
-    /// On a seed: an alarm that another seed runs with the same keys, with advice.
+    /// The text of an alarm, with advice, if this node is a seed and another seed runs with the same keys.
     pub second_seed: Option<String>,
     pub peer_id: String,
     /// The name of the machine.
@@ -79,12 +80,13 @@ pub struct StatusView {
     /// Problems that an operator should solve, in sentences.
     pub warnings: Vec<String>,
     pub clock: Option<ClockView>,
-    /// The state of signing. Only on a seed.
+    /// Whether the seed can sign metadata. `None` on a peer.
     pub signing: Option<SigningView>,
     pub limits: LimitsView,
     /// Disk usage. `None` shortly after the start.
     pub disk: Option<DiskView>,
-    /// At most 32: first those that are being fetched, then those with the most traffic.
+    /// Traffic by artifact, for at most 32 artifacts: first those that are being fetched, then those with the most
+    /// traffic.
     pub artifacts: Vec<ArtifactView>,
     pub web_seeds: Vec<WebSeedView>,
 }
@@ -94,13 +96,13 @@ pub struct StatusView {
 pub struct ReachabilityView {
     #[serde(deserialize_with = "if_known")]
     pub state: Reachability,
-    /// The node's public address, as a seed observes it. `null` if the node has this address itself.
+    /// The node's public address, as a seed observes it. `None` if that address is the node's own, without NAT.
     pub outer_address: Option<String>,
-    /// With `map_port`: where the router forwards a port to the node.
+    /// The public address from which the router forwards a port to the node. Only with the setting `map_port`.
     pub forwarded_address: Option<String>,
-    /// With `map_port`: why the router forwards none.
+    /// The reason why the router forwards no port to the node. Only with the setting `map_port`.
     pub forwarding_error: Option<String>,
-    /// Hole punching attempts that led to a session.
+    /// The number of hole punching attempts that led to a session.
     pub introductions_connected: u64,
     pub introductions_failed: u64,
 }
@@ -108,7 +110,7 @@ pub struct ReachabilityView {
 /// The clock of the machine, compared with the times in signed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockView {
-    /// While the clock is not trusted, nothing is installed and a seed does not sign.
+    /// Whether the clock is trusted. While it is not, nothing is installed and a seed does not sign.
     pub trusted: bool,
     pub now: UtcTime,
     pub not_before: UtcTime,
@@ -127,23 +129,25 @@ pub struct SigningView {
 #[serde(rename_all = "snake_case")]
 pub enum SigningState {
     Ready,
-    /// The seed first queries its peers for newer metadata.
+    /// The seed does not sign yet, because it is still querying its peers for newer metadata.
     Waiting,
-    /// The operator must act: the clock is wrong, or the seed was restored and no peer has responded.
+    /// The seed refuses to sign until the operator acts: the clock is wrong, or the seed was restored from a backup and
+    /// no peer has responded.
     Refused,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryView {
-    /// SHA-256 of the signed part of root version 1.
+    /// The repository's id: the SHA-256 of the signed part of root version 1.
     pub id: Digest,
     /// The repository's fingerprint, for people to compare with the seed's.
     pub fingerprint: String,
     pub root_version: u64,
-    /// Everybody may fetch, without a ticket.
+    /// Whether guests are admitted: everybody may fetch, without a ticket.
     pub admits_guests: bool,
     pub head: Option<HeadView>,
-    /// Proof that keys of the repository were stolen. Nothing is installed until they are replaced.
+    /// Pairs of validly signed metadata files that contradict each other. Such a pair proves that keys of the
+    /// repository were stolen, so nothing is installed until the keys are replaced.
     pub equivocations: Vec<EquivocationView>,
 }
 
@@ -164,7 +168,7 @@ pub struct HeadView {
     pub signed_at: UtcTime,
     /// Expiry of the metadata, after which nothing is installed.
     pub expires_at: UtcTime,
-    /// The metadata has not expired, and the clock is trusted.
+    /// Whether the metadata is fresh: it has not expired, and the clock is trusted.
     pub fresh: bool,
     pub age_ms: u64,
 }
@@ -176,7 +180,7 @@ pub struct SubscriptionView {
     pub platform: Platform,
     /// The install directory. `None` for a mirror.
     pub directory: Option<PathBuf>,
-    /// The installed version or, for a mirror, the version that is complete.
+    /// The installed version or, for a mirror, the version that is completely downloaded.
     pub installed: Option<String>,
     /// The version that this node may install.
     pub offered: Option<String>,
@@ -184,7 +188,7 @@ pub struct SubscriptionView {
     pub state: InstallState,
     pub reason: Option<String>,
     pub progress: Option<TransferProgress>,
-    /// The gates, only if the request sets `explain`.
+    /// The conditions for an install, each with its verdict. `None` unless the request sets `explain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gates: Option<Vec<GateView>>,
 }
@@ -196,7 +200,7 @@ pub struct TransferProgress {
     pub bytes_from_seed: u64,
     pub bytes_from_peers: u64,
     pub bytes_from_web_seeds: u64,
-    /// Bytes that were on the disk already.
+    /// Bytes that were already on the disk, and so were not fetched.
     pub bytes_reused: u64,
     pub rate_bytes_per_second: u64,
 }
@@ -204,7 +208,7 @@ pub struct TransferProgress {
 /// A condition for an install.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateView {
-    /// Such as `rollout`, `window` or `machine`.
+    /// The name of the gate, such as `rollout`, `window` or `machine`.
     pub gate: String,
     #[serde(deserialize_with = "if_known")]
     pub verdict: GateVerdict,
@@ -216,14 +220,14 @@ pub struct GateView {
 #[serde(rename_all = "snake_case")]
 pub enum GateVerdict {
     Open,
-    /// The gate opens later.
+    /// The gate is closed now, and will open without an operator's action.
     Waiting,
     /// The gate is closed until an operator changes something.
     #[default]
     Closed,
 }
 
-/// `updraft peers`.
+/// Response to `updraft peers`: the connected and the banned peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeersView {
     pub schema: Schema,
@@ -238,7 +242,7 @@ pub struct PeerRow {
     /// The address of the connection, then the listen addresses that the peer advertises.
     pub addresses: Vec<String>,
     pub outbound: bool,
-    /// The connection was made by hole punching, because both peers are behind routers.
+    /// Whether the connection was made by hole punching, because both peers are behind routers.
     pub introduced: bool,
     #[serde(deserialize_with = "if_known")]
     pub standing: Standing,
@@ -249,13 +253,13 @@ pub struct PeerRow {
     pub link: LinkView,
     pub bytes_control_in: u64,
     pub bytes_control_out: u64,
-    /// The peer is in the local network, and rate limits do not apply.
+    /// Whether the peer is exempt from rate limits, because it is in the local network.
     pub lan_exempt: bool,
     /// The peer's score. Negative if the peer misbehaved.
     pub score: i64,
 }
 
-/// `updraft releases`.
+/// Response to `updraft releases`: the releases that the node knows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleasesView {
     pub schema: Schema,
@@ -273,11 +277,13 @@ pub struct ReleaseRow {
     pub content_bytes: u64,
     pub format: String,
     pub sha256: Digest,
-    /// The percentage of nodes that may install the release now: the largest, if its channels differ.
+    /// The percentage of nodes that may install the release now. If the release is in several channels, the largest of
+    /// their percentages.
     pub rollout_percent: u8,
-    /// Labels whose nodes may also install the release now.
+    /// Rollout stages by label: nodes with one of these labels may install the release now, whatever `rollout_percent`
+    /// says.
     pub rollout_labels: Vec<LabelStage>,
-    /// Nodes do not wait for their maintenance window.
+    /// Whether the release is critical: nodes install it without waiting for their maintenance window.
     pub critical: bool,
     /// Verified bytes that are on this node.
     pub bytes_local: u64,
@@ -286,7 +292,7 @@ pub struct ReleaseRow {
     pub notes: Option<String>,
 }
 
-/// `updraft history`.
+/// Response to `updraft history`: entries of the node's history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryView {
     pub schema: Schema,

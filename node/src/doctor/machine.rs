@@ -10,7 +10,7 @@ use crate::installer::InstallDir;
 use crate::notifier;
 use crate::platform::{access, file, service};
 
-/// Free bytes below which the disk gets a warning, and below which nothing can be published.
+/// Free disk space, in bytes, below which the doctor warns. Below `FULL_DISK_BYTES`, nothing can be published.
 const LOW_DISK_BYTES: u64 = 1 << 30;
 const FULL_DISK_BYTES: u64 = 64 << 20;
 
@@ -38,7 +38,7 @@ pub(super) fn limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Checks that the units that start releases exist.
+/// Checks that the service units which the subscriptions use to start their releases exist.
 pub(super) fn units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
     for activation in subscriptions.into_iter().filter_map(|subscription| subscription.settings.activation) {

@@ -11,10 +11,11 @@ use crate::config::{ConfigError, NodeRole};
 use crate::control::client::ApiClient;
 use crate::control::messages::{ApiRequest, ResponseLine};
 
-/// Entries of the history in a report.
+/// Maximum number of history entries in a report.
 const HISTORY_ENTRIES: u32 = 200;
 
-/// Collects the report. A part that cannot be read, as at a stopped node, holds the error instead.
+/// Collects the report as JSON. A section that cannot be read, for example because the node is stopped, holds the error
+/// instead.
 pub(crate) fn collect(data_dir: &Path, role: NodeRole, doctor: &DoctorView) -> Value {
     let call = |request| ApiClient::connect(data_dir)?.send(&request);
     let response = |request| or_error(call(request).and_then(super::super::control::client::ResponseStream::finish));
@@ -56,7 +57,8 @@ fn or_error(part: Result<Value, impl ToString>) -> Value {
     part.unwrap_or_else(|error| json!({ "error": error.to_string() }))
 }
 
-/// Redacts every text in `value`, which is stored under `key`. Of a command only the program stays.
+/// Redacts secrets from every string in `value`, the JSON value of the field `key`. In a command line, all arguments
+/// are redacted and only the program stays.
 fn remove_secrets(key: &str, value: &mut Value) {
     match value {
         Value::Array(words) if matches!(key, "command" | "activate") => {

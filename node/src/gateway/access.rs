@@ -23,17 +23,17 @@ use super::{ClientAddr, ServedRepository, SharedRepository, UpdateQuery, error_r
 const PROXY_HEADERS: [&str; 6] =
     ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
-/// The `WWW-Authenticate` challenge: apt, Docker and curl send a password only after one.
+/// The `WWW-Authenticate` challenge. apt, Docker and curl send a password only after they have received a challenge.
 const BASIC_CHALLENGE: &str = "Basic realm=\"updraft\"";
 
 const NEEDS_TOKEN: &str = "this needs a valid token: make one at the seed (updraft token NAME), and send it as the password or in the URL (/token/TOKEN/...)";
 
-/// The sender of a request and its credentials. An anonymous caller has none of them.
+/// The sender of an HTTP request, with its credentials. The default value is an anonymous caller.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HttpCaller {
-    /// A program of this machine.
+    /// Whether the caller is a program on this machine.
     pub(super) is_local: bool,
-    /// The repository admits guests, and so everybody is one.
+    /// Whether the caller counts as a guest. Every caller does if the repository admits guests.
     is_guest: bool,
     /// The claims of the caller's token.
     pub(super) claims: Option<Terms>,
@@ -54,13 +54,13 @@ impl HttpCaller {
         }
     }
 
-    /// The prefix of paths in URLs for this caller: a program that is given its token in the URL cannot send it
-    /// otherwise.
+    /// Returns the path prefix for URLs that are sent to this caller: `/token/TOKEN` if the caller's token came in the
+    /// URL, else empty. Such a caller has no other way to send its token.
     pub(super) fn url_prefix(&self) -> String {
         self.path_token.as_ref().map(|token| format!("/token/{token}")).unwrap_or_default()
     }
 
-    /// The status and the reason with which this caller is denied `uri`, if it is.
+    /// Returns the HTTP status and the reason if this caller may not access `uri`. `None` if access is allowed.
     fn denial(&self, uri: &Uri) -> Option<(StatusCode, String)> {
         // Fleet metrics are not for guests.
         let is_for_guests = uri.path() != "/metrics";
@@ -77,14 +77,16 @@ impl HttpCaller {
     }
 }
 
-/// Whether everybody may read a path. Mirrors have this content too; it reveals names, versions, sizes and notes.
+/// Whether everybody may read a URL path. Mirrors serve the same content, which reveals names, versions, sizes and
+/// release notes.
 fn is_public_path(path: &str) -> bool {
     let prefixes = ["/metadata/", "/targets/channels/", "/sealed/", "/members/"];
     path == "/healthz" || prefixes.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// Whether a proxy sent a request. nginx adds no header unless it is configured to. Before 1.29.7 it speaks HTTP/1.0,
-/// but later versions look like a program of this machine: an operator has to configure one of the headers.
+/// Whether a request came through a reverse proxy. nginx adds no header unless it is configured to. Before 1.29.7 it is
+/// recognised by its use of HTTP/1.0. Later versions look like a program on this machine, so the operator has to
+/// configure one of `PROXY_HEADERS`.
 fn is_proxied(request: &Request) -> bool {
     let headers = request.headers();
     request.version() < Version::HTTP_11
@@ -92,7 +94,7 @@ fn is_proxied(request: &Request) -> bool {
         || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
-/// The product that a request is for. A token that is limited to some products is denied if this is `None`.
+/// Returns the product that a request is for. If that is `None`, a token that is limited to some products is denied.
 fn product_of(uri: &Uri) -> Option<Product> {
     if uri.path() == "/update" {
         return match UpdateQuery::parse(uri.query()?).ok()? {
@@ -143,7 +145,7 @@ fn normalise_path(uri: &mut Uri) {
     }
 }
 
-/// Removes `/token/TOKEN` from the beginning of a path.
+/// Removes the prefix `/token/TOKEN` from the path of `uri`, and returns the token if it can be parsed.
 fn take_token(uri: &mut Uri) -> Option<Signed> {
     let (token, path) = uri.path().strip_prefix("/token/")?.split_once('/')?;
     let (token, rest) = (token.parse().ok(), with_path(uri, &format!("/{path}"))?);

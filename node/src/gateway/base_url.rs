@@ -3,11 +3,11 @@
 use axum::http::{HeaderMap, header};
 use url::Url;
 
-/// Names of this machine.
+/// The loopback host names, as they appear in a `Host` header.
 const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
-/// Whether the `Host` header names this machine. Defends against DNS rebinding, in which a web page points its own name
-/// here.
+/// Whether the `Host` header is a loopback name. Defends against DNS rebinding, in which a web page makes its own
+/// domain resolve to this machine.
 pub(crate) fn has_local_host(headers: &HeaderMap) -> bool {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
@@ -15,9 +15,9 @@ pub(crate) fn has_local_host(headers: &HeaderMap) -> bool {
     LOCAL_HOSTS.iter().any(|local| local.eq_ignore_ascii_case(name))
 }
 
-/// The URL of this server without a trailing slash: the configured one, else that in the request's headers, which a
-/// proxy may have forwarded. `None` if they have no valid host. Forged headers harm only their sender: responses that
-/// contain the URL are never cached.
+/// Returns the URL of this server without a trailing slash: `configured` if it is set, else the URL from the request's
+/// `Host` or `X-Forwarded-*` headers. `None` if the headers have no valid host. Forged headers harm only their sender,
+/// because responses that contain the URL are never cached.
 pub(super) fn base_url(configured: Option<&str>, headers: &HeaderMap) -> Option<String> {
     if let Some(url) = configured {
         return Some(url.to_owned());

@@ -12,14 +12,16 @@ pub(crate) fn http_date(time: UtcTime) -> Option<String> {
     Some(time.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string())
 }
 
-/// Whether `If-Match` or `If-Unmodified-Since` names another body, so that the response is 412.
+/// Whether the request's `If-Match` or `If-Unmodified-Since` does not match the body's `etag` or `date`, so that the
+/// response is 412.
 pub(crate) fn precondition_fails(headers: &HeaderMap, etag: &str, date: Option<&str>) -> bool {
     let since = header::IF_UNMODIFIED_SINCE;
     let has_other_date = || date.is_some() && headers.contains_key(&since) && !date_matches(headers, &since, date);
     lists_etag(headers, &header::IF_MATCH, |listed| listed == etag).map_or_else(has_other_date, |is_match| !is_match)
 }
 
-/// Whether the client already has this body, so that the response is 304.
+/// Whether the request's `If-None-Match` or `If-Modified-Since` shows that the client already has the body, so that the
+/// response is 304.
 pub(crate) fn is_not_modified(headers: &HeaderMap, etag: &str, date: Option<&str>) -> bool {
     // Weak comparison (13.1.2): a proxy may have weakened the tag on its way.
     let is_tag = |listed: &str| listed.strip_prefix("W/").unwrap_or(listed) == etag;

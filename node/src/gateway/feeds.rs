@@ -63,7 +63,7 @@ struct FeedRequest<'a> {
     base: String,
     product: Product,
     channel: Channel,
-    /// The URL below the product.
+    /// The part of the URL path after `/feeds/KIND/PRODUCT/`.
     path: String,
     parameters: Vec<(String, String)>,
     headers: HeaderMap,
@@ -93,7 +93,8 @@ fn product_and_channel(text: &str) -> Result<(Product, Channel), FeedError> {
     Ok((product.parse().map_err(FeedError::bad_request)?, channel.parse().map_err(FeedError::bad_request)?))
 }
 
-/// The URL at which the caller reaches this server, with the token that came in its URL.
+/// Returns the base URL at which the caller reaches this server. Includes `/token/TOKEN` if the caller's token came in
+/// the URL.
 fn caller_base_url(
     repository: &dyn ServedRepository,
     caller: &HttpCaller,
@@ -122,13 +123,13 @@ fn into_offer(response: UpdateResponse) -> Result<Option<UpdateOffer>, FeedError
 }
 
 impl FeedRequest<'_> {
-    /// A parameter of the query that is not empty.
+    /// Returns the first non-empty value of the query parameter `name`.
     fn parameter(&self, name: &str) -> Option<String> {
         let (_, value) = self.parameters.iter().find(|(key, value)| key == name && !value.is_empty())?;
         Some(value.clone())
     }
 
-    /// The release that the caller may have, with an absolute URL; `None` if there is nothing newer.
+    /// Finds the release to offer to the caller, with an absolute download URL. `None` if there is nothing newer.
     fn find_update(
         &self,
         version: Option<Version>,
@@ -155,8 +156,8 @@ fn no_update() -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// The platforms whose builds suit a program, the best first. Clients have different names for one architecture. A
-/// format tells apart several files for one platform, as in `linux-x86_64-appimage`.
+/// Returns the platforms whose builds suit a client, the best first. Accepts the different names that clients use for
+/// one architecture. `format` selects among several files for one platform, as in `linux-x86_64-appimage`.
 fn platforms(system: &str, arch: &str, format: Option<&str>) -> Result<Vec<Platform>, FeedError> {
     let (system, arch) = normalise_platform(system, arch);
     let plain = format!("{system}-{arch}");

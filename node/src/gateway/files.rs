@@ -34,8 +34,8 @@ pub(super) const IMMUTABLE_PRIVATE: &str = "private, max-age=31536000, immutable
 /// `Cache-Control` for a name whose content changes: revalidated each time, with 304 if it is unchanged.
 pub(super) const REVALIDATE: &str = "no-cache";
 
-/// Content security policy that gives the pages of a release an origin of their own: their scripts cannot read this
-/// node's other responses.
+/// Content security policy that gives the web pages in a release an origin of their own, so that their scripts cannot
+/// read this node's other responses.
 const SANDBOX: &str = "sandbox allow-downloads allow-forms allow-popups allow-scripts";
 
 pub(super) async fn metadata(State(repository): State<SharedRepository>, request: Parts) -> Response {
@@ -66,7 +66,8 @@ pub(super) async fn metadata(State(repository): State<SharedRepository>, request
     }
 }
 
-/// Metadata that is being sent. Hundreds of slow readers of one file cost its bytes once.
+/// The metadata files that are being sent. Responses with the same content share one buffer, so hundreds of slow
+/// readers of a file need its memory only once.
 static IN_FLIGHT: Mutex<Vec<Weak<[u8]>>> = Mutex::new(Vec::new());
 
 fn intern(bytes: Vec<u8>) -> Bytes {
@@ -81,7 +82,8 @@ fn intern(bytes: Vec<u8>) -> Bytes {
     Bytes::from_owner(file)
 }
 
-/// `/targets/...` and `/sealed/...` under consistent-snapshot names, and `/releases/...` under those that publishers gave.
+/// Serves `/targets/...` and `/sealed/...` by consistent-snapshot name, and `/releases/...` by the file name that the
+/// publisher gave.
 pub(super) async fn artifact(
     State(repository): State<SharedRepository>,
     client: Extension<ClientAddr>,
@@ -99,7 +101,7 @@ pub(super) async fn artifact(
     }
 }
 
-/// `/sites/PRODUCT/PATH`: a file of an installed release.
+/// Serves `/sites/PRODUCT/PATH`: a file of an installed release.
 pub(super) async fn site(
     State(repository): State<SharedRepository>,
     client: Extension<ClientAddr>,
@@ -178,7 +180,7 @@ pub(super) async fn send(
 /// Streams a target's file to a client.
 struct TargetReader {
     target: TargetFile,
-    /// The segments that follow `range`.
+    /// The segments of the body that remain to be sent after `range`.
     segments: BodySegments,
     range: Range<u64>,
     repository: SharedRepository,
@@ -202,14 +204,15 @@ impl TargetReader {
         Ok(reader)
     }
 
-    /// Waits for the upload limit. Returns how many bytes may be sent.
+    /// Waits until the upload limit allows the next chunk. Returns how many bytes may be sent.
     async fn acquire(&mut self) -> io::Result<usize> {
         let remaining = self.range.end - self.range.start;
         let length = usize::try_from(remaining).map_or(CHUNK_BYTES, |remaining| remaining.min(CHUNK_BYTES));
         self.repository.throttle().acquire(self.client, length).await
     }
 
-    /// Reads the next bytes, and fails unless they are those of the verified file.
+    /// Reads the next `length` bytes of the file. Fails if they are corrupt, or if the file has changed since it was
+    /// verified.
     fn read_chunk(&mut self, length: usize) -> io::Result<Bytes> {
         let (start, sha256) = (self.range.start, &self.target.sha256);
         let end = start + length as u64;
@@ -256,7 +259,8 @@ impl TargetReader {
     }
 }
 
-/// The path behind `prefix`, percent-decoded once; `None` where no repository could have it.
+/// Strips `prefix` from a URL path and percent-decodes the rest once. `None` if the prefix is missing, or the result is
+/// not a valid path in a repository.
 pub fn decode_path(path: &str, prefix: &str) -> Option<String> {
     let path = percent_decode_str(path.strip_prefix(prefix)?).decode_utf8().ok()?;
     let is_valid = path.len() <= 2 * MAX_TARGET_PATH_BYTES
@@ -265,8 +269,8 @@ pub fn decode_path(path: &str, prefix: &str) -> Option<String> {
     is_valid.then(|| path.into_owned())
 }
 
-/// The media type of a file, according to IANA, Debian or the maker of the format: `types.txt` has a line for each
-/// extension. Windows and browsers open an installer only if the type is right.
+/// Returns the media type for a file's extension. The types in `types.txt` come from IANA, Debian or the maker of the
+/// format. Windows and browsers open an installer only if its type is right.
 fn content_type(path: &str) -> &'static str {
     let extension = path.rsplit_once('.').map_or("", |(_, extension)| extension);
     let mut known = include_str!("types.txt").lines().filter_map(|line| line.split_once(' '));
@@ -282,7 +286,7 @@ fn not_found(what: &str) -> Response {
 /// The properties of a body that are known before it is read.
 struct BodyMeta {
     length: u64,
-    /// The digest that identifies exactly these bytes: the entity tag.
+    /// The digest of the body as it is sent. Used as the entity tag.
     sha256: Digest,
     last_modified: Option<UtcTime>,
     mime_type: &'static str,
@@ -294,7 +298,7 @@ type ResponseBuilder = axum::http::response::Builder;
 enum ResponsePlan {
     /// A complete response without the file's content: 304, 412 or 416.
     Complete(Box<Response>),
-    /// These bytes, under these headers.
+    /// A response with file content: the status, the segments of the body, and a builder with the headers.
     Send(StatusCode, BodySegments, ResponseBuilder),
 }
 

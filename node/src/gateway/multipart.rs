@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use updraft_protocol::digest::Digest;
 
-/// A part of a body.
+/// A segment of a response body: literal text, or a byte range of the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BodySegment {
-    /// Text around the parts.
+    /// Literal text between the byte ranges: multipart boundaries and part headers.
     Text(String),
     Bytes(Range<u64>),
 }
@@ -22,7 +22,7 @@ pub(crate) struct MultipartBody {
     /// The content type of the file.
     pub mime_type: &'static str,
     pub length: u64,
-    /// The file's hash. It is the boundary between parts, because the file cannot contain it.
+    /// The file's hash. Used as the multipart boundary, because a file cannot contain its own hash.
     pub sha256: Digest,
 }
 
@@ -32,7 +32,7 @@ impl MultipartBody {
         format!("multipart/byteranges; boundary={}", self.sha256)
     }
 
-    /// The body for these ranges.
+    /// Returns the segments of the multipart body that holds `ranges`.
     pub(crate) fn segments(self, ranges: Vec<Range<u64>>) -> BodySegments {
         let parts = ranges
             .into_iter()

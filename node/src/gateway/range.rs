@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-/// Ranges in one request. Bounds the memory and the headers that a request costs.
+/// Maximum number of ranges in one request. Bounds the memory and the part headers that a request costs.
 const MAX_RANGES: usize = 1_000;
 
 /// The part of a body that a `Range` header selects.
@@ -14,9 +14,10 @@ pub enum RangeSelection {
     /// The whole body. The header is ignored (RFC 9110 §14.2) for an empty body, another unit, unordered or too many
     /// ranges, or invalid syntax.
     Whole,
-    /// These bytes: at least one range, ascending; none is empty, overlaps another or goes beyond the end.
+    /// One or more byte ranges, in ascending order. No range is empty, overlaps another or goes beyond the end of the
+    /// body.
     Parts(Vec<Range<u64>>),
-    /// Bytes that are not there: 416.
+    /// The requested ranges lie beyond the end of the body. The response is 416.
     Unsatisfiable,
 }
 
@@ -44,7 +45,8 @@ pub fn parse(header: &str, length: u64) -> RangeSelection {
     if parts.is_empty() { RangeSelection::Unsatisfiable } else { RangeSelection::Parts(parts) }
 }
 
-/// The bytes that `FIRST-LAST`, `FIRST-` or `-SUFFIX` means; an empty range where they are beyond the end.
+/// Parses one range, `FIRST-LAST`, `FIRST-` or `-SUFFIX`, for a body of `length` bytes. Returns an empty range if it
+/// lies beyond the end, and `None` if it is invalid.
 fn parse_spec(spec: &str, length: u64) -> Option<Range<u64>> {
     let (first, last) = spec.trim_matches([' ', '\t']).split_once('-')?;
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -61,7 +63,8 @@ fn parse_spec(spec: &str, length: u64) -> Option<Range<u64>> {
     Some(range)
 }
 
-/// The value of `digits`; `None` if there are none. A number beyond 64 bits saturates, which is beyond every body.
+/// Parses decimal digits; `None` for an empty string. A number that overflows becomes `u64::MAX`, which is beyond the
+/// end of any body.
 fn number(digits: &str) -> Option<u64> {
     (!digits.is_empty()).then(|| digits.parse().unwrap_or(u64::MAX))
 }

@@ -25,14 +25,15 @@ use super::{ClientAddr, ServedRepository, SharedRepository, TargetFile, json, ru
 use crate::common::lock::lock;
 use crate::platform::file::FileExt as _;
 
-/// Bytes of `index.json` and of a manifest: what registries accept.
+/// Maximum size of `index.json` and of an OCI manifest, in bytes. Other registries have the same limit.
 const MAX_MANIFEST_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Entries in [`SUBJECTS`]. Bounds memory: the cache is cleared when it is full.
+/// Maximum number of entries in the cache [`SUBJECTS`]. Bounds memory: the cache is cleared when it is full.
 const MAX_SUBJECTS: usize = 65_536;
 
-/// Cache of the image to which each manifest is attached, if any. A digest always names the same bytes, so a request
-/// for the signatures of one image need not read the manifests of all.
+/// Cache from the digest of an OCI manifest to its subject: the image that the manifest is attached to, if any. A
+/// digest always names the same bytes, so entries stay valid. With the cache, a request for one image's signatures need
+/// not read every manifest.
 static SUBJECTS: Mutex<BTreeMap<Digest, Option<Digest>>> = Mutex::new(BTreeMap::new());
 
 /// Annotations that name an image: the tag or `REPOSITORY:TAG`, and the full name that containerd and Docker add.
@@ -60,15 +61,15 @@ struct OciDescriptor {
 }
 
 impl OciDescriptor {
-    /// The repositories and tags of an image. Of `registry.example.org/shop:2.0.0`, the tag is `2.0.0`; a name without a
-    /// repository is the tag.
+    /// Returns the `(repository, tag)` pairs from the image's name annotations. `registry.example.org/shop:2.0.0` has
+    /// the tag `2.0.0`. A name without a repository is taken as a tag.
     fn names(&self) -> impl Iterator<Item = (&str, &str)> {
         let names = NAME_ANNOTATIONS.iter().filter_map(|key| self.annotations.get(*key));
         names.map(|name| name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or(("", name)))
     }
 }
 
-/// The name of images in requests: `PRODUCT[/REPOSITORY]`.
+/// An image name in a registry request: `PRODUCT[/REPOSITORY]`.
 #[derive(Debug, PartialEq, Eq)]
 struct ImageName {
     product: String,
@@ -99,7 +100,8 @@ impl ImageName {
         self.repository.is_empty() || host.is_some_and(|host| host.is_empty() || host.ends_with('/'))
     }
 
-    /// The images by their tags. A tag is left out if several repositories have different images with it.
+    /// Lists the tag and digest of each image in `index` that has this name. A tag is left out if it is ambiguous:
+    /// several repositories use it for different images.
     fn images<'a>(&self, index: &'a OciIndex) -> Vec<(&'a str, Digest)> {
         let mut found: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
         for image in &index.manifests {
@@ -115,12 +117,12 @@ impl ImageName {
         found.into_iter().filter_map(|(tag, images)| Some((tag, only(images)?))).collect()
     }
 
-    /// The image with a tag.
+    /// Returns the digest of the image in `index` that has this name and `tag`.
     fn tagged(&self, index: &OciIndex, tag: &str) -> Option<Digest> {
         self.images(index).into_iter().find(|(known, _)| *known == tag).map(|(_, image)| image)
     }
 
-    /// All tags with an image.
+    /// Lists the valid tags of the images with this name. `None` if there are none.
     fn tags(&self, source: &dyn ServedRepository) -> Option<Vec<String>> {
         let index = self.index(source)?;
         let tags = self.images(&index).into_iter().map(|(tag, _)| tag).filter(|tag| is_tag(tag));
@@ -197,7 +199,7 @@ impl RegistryRequest {
     }
 }
 
-/// Whether a registry may have this tag. skopeo refuses a whole list with another.
+/// Whether `text` is a valid OCI tag. skopeo rejects a whole tag list if one tag is invalid.
 fn is_tag(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     (1..=128).contains(&text.len()) && text.chars().all(is_allowed) && !text.starts_with(['.', '-'])
@@ -240,7 +242,8 @@ fn with_api_version(mut response: Response) -> Response {
     response
 }
 
-/// An error with a code of the specification. Without one, clients report a broken registry.
+/// Builds an error response with an error code of the OCI distribution specification. Without such a code, clients
+/// report a broken registry.
 fn error(status: StatusCode, code: &str, message: &str) -> Response {
     let error = json!({ "code": code, "message": message });
     json(status, &json!({ "errors": [error] }))
@@ -279,7 +282,7 @@ pub(super) async fn handle(
     response
 }
 
-/// `/v2/NAME/tags/list?n=COUNT&last=TAG`
+/// Handles `/v2/NAME/tags/list?n=COUNT&last=TAG`: lists the tags of an image name.
 async fn tags(repository: SharedRepository, name: String, query: &str) -> Response {
     let requested = name.clone();
     let found = run_blocking(move || ImageName::parse(&requested).tags(&*repository)).await;
@@ -292,7 +295,8 @@ async fn tags(repository: SharedRepository, name: String, query: &str) -> Respon
     response
 }
 
-/// The tags after `last`, at most `n` of them, and the query for those that follow.
+/// Paginates `tags` by the query parameters `last` and `n`. Returns at most `n` tags after `last`, and the query for
+/// the next page if there is one.
 fn page(mut tags: Vec<String>, query: &str) -> (Vec<String>, Option<String>) {
     let parameters = query_pairs(query).unwrap_or_default();
     let value = |name: &str| parameters.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
@@ -304,7 +308,7 @@ fn page(mut tags: Vec<String>, query: &str) -> (Vec<String>, Option<String>) {
     (tags, next)
 }
 
-/// `/v2/NAME/referrers/DIGEST`
+/// Handles `/v2/NAME/referrers/DIGEST`: lists the manifests that are attached to an image, such as signatures.
 async fn referrers(repository: SharedRepository, name: String, image: String) -> Response {
     match run_blocking(move || ImageName::parse(&name).referrers(&*repository, &image)).await {
         Some(index) => {

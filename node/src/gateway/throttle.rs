@@ -18,27 +18,32 @@ use crate::engine::io::addresses::is_local;
 use crate::engine::io::token_bucket::{TokenBucket, TokenRate};
 use crate::engine::transfer::limits::HttpLimit;
 
-/// The smallest chunk: at 16 KiB/s a single client receives one every second.
+/// Minimum size of a chunk that is sent to a client, in bytes. At a limit of 16 KiB/s, a single client receives one
+/// chunk every second.
 const MIN_CHUNK_BYTES: usize = 16 * 1024;
-/// The burst size, and the chunk size for one client, are the bytes per second divided by these.
+/// The burst size is the upload limit, in bytes per second, divided by this number. `CHUNK_DIVISOR` gives the size of
+/// one client's chunk in the same way.
 const BURST_DIVISOR: u64 = 20;
 const CHUNK_DIVISOR: u64 = 64;
-/// Targets with a byte count of their own. Bounds the memory for repositories with very many targets.
+/// Maximum number of targets whose sent bytes are counted separately. Bounds the memory for repositories with very many
+/// targets.
 const MAX_TARGETS: usize = 1_024;
 /// Interval at which a waiting client checks whether the limit has changed.
 const LIMIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The client address of a local command, whose bytes never leave this machine.
+/// The placeholder client address of an `updraft` command on this machine. Bytes sent to such a command never leave the
+/// machine.
 pub(super) const LOCAL_COMMAND: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// The upload limit that HTTP clients share.
 #[derive(Debug)]
 pub(crate) struct UploadThrottle {
     started: Instant,
-    /// Held by the client that waits for the limit. Other clients queue behind it in order of arrival.
+    /// Lock held by the one client that is waiting for the rate limiter. Other clients queue behind it in order of
+    /// arrival.
     queue: tokio::sync::Mutex<()>,
     limiter: Mutex<HttpRateLimiter>,
-    /// Bytes sent.
+    /// Total bytes of targets sent over HTTP.
     sent: Counter,
     /// Bytes sent, by target.
     by_target: Mutex<BTreeMap<Digest, u64>>,
@@ -81,7 +86,7 @@ impl UploadThrottle {
         limiter.limit = limit;
     }
 
-    /// The cap that applies to a client, in bytes per second.
+    /// Returns the upload limit for a client, in bytes per second. `None` if the client is not limited.
     fn cap(&self, client: IpAddr) -> Option<u64> {
         lock(&self.limiter).cap(client)
     }
@@ -91,7 +96,8 @@ impl UploadThrottle {
         self.cap(client) == Some(0)
     }
 
-    /// Waits until up to `max_bytes` may be sent to a client. Returns how many may. Fails while uploads are paused.
+    /// Waits until the upload limit allows a chunk for a client. Returns the chunk's size, at most `max_bytes`. Fails
+    /// while uploads are paused.
     pub(super) async fn acquire(&self, client: IpAddr, max_bytes: usize) -> io::Result<usize> {
         if self.cap(client).is_none() {
             return Ok(max_bytes);
@@ -126,7 +132,7 @@ impl UploadThrottle {
         self.sent.inc_by(bytes);
     }
 
-    /// Bytes sent since the start.
+    /// Total bytes sent over HTTP since the node started.
     pub(crate) fn sent(&self) -> u64 {
         self.sent.get()
     }
@@ -136,13 +142,13 @@ impl UploadThrottle {
         self.sent.clone()
     }
 
-    /// Bytes of one target sent since the start.
+    /// Bytes of one target sent over HTTP since the node started.
     pub(crate) fn sent_of(&self, target: &Digest) -> u64 {
         let by_target = lock(&self.by_target);
         by_target.get(target).copied().unwrap_or_default()
     }
 
-    /// Bytes that count against the limit since the last call.
+    /// Returns the bytes that were counted against the upload limit since the previous call, and resets that count.
     pub(crate) fn take_unreported(&self) -> u64 {
         self.unreported.swap(0, Ordering::Relaxed)
     }
@@ -155,7 +161,8 @@ impl HttpRateLimiter {
         (client != LOCAL_COMMAND && !self.limit.exempt_next_to.as_ref().is_some_and(is_exempt)).then_some(cap)
     }
 
-    /// Takes a chunk of at most `max_bytes` for a client. Else returns when to retry; `None` while uploads are paused.
+    /// Takes tokens for a chunk of at most `max_bytes`, and returns the chunk's size. If there are too few tokens, the
+    /// error holds the time at which to retry, in milliseconds, or `None` while uploads are paused.
     fn take(&mut self, client: IpAddr, max_bytes: usize, now_ms: u64) -> Result<usize, Option<u64>> {
         let Some((cap, bucket)) = self.cap(client).zip(self.bucket.as_mut()) else { return Ok(max_bytes) };
         let chunk = usize::try_from(cap / CHUNK_DIVISOR).unwrap_or(max_bytes).max(MIN_CHUNK_BYTES).min(max_bytes);

@@ -23,10 +23,10 @@ use url::form_urlencoded;
 use super::access::HttpCaller;
 use super::{SharedRepository, error_response, json, run_blocking};
 
-/// Bytes of a query. Bounds what is decoded for an untrusted caller.
+/// Maximum size of a URL query, in bytes. Bounds the decoding work for an untrusted caller.
 const MAX_QUERY_BYTES: usize = 2048;
 
-/// Bytes of a caller's id. Bounds what is hashed for an untrusted caller.
+/// Maximum size of a caller's id, in bytes. Bounds the hashing work for an untrusted caller.
 pub(super) const MAX_CALLER_BYTES: usize = 128;
 
 pub(super) const UNKNOWN_PRODUCT: &str = "there is no such product here";
@@ -41,13 +41,14 @@ pub enum UpdateQuery {
     /// A release that is newer than the caller's.
     Newer {
         product: Product,
-        /// The version that the caller runs. Some update clients do not send it: they get no release with a `min_from`.
+        /// The version that the caller runs. `None` for update clients that do not send it: they are offered no release
+        /// that requires a minimum installed version (`min_from`).
         version: Option<Version>,
         channel: Channel,
         /// The platforms whose builds suit the caller, the best first.
         platforms: Vec<Platform>,
-        /// The id that determines the caller's rollout percentile. Without it, a peer uses its own percentile, and a
-        /// seed offers only releases at 100 %.
+        /// The caller's id, which determines its rollout percentile. Without an id, a peer uses its own percentile, and
+        /// a seed offers only releases that are rolled out to 100 %.
         caller: Option<String>,
     },
 }
@@ -55,11 +56,11 @@ pub enum UpdateQuery {
 /// The repository's response to an [`UpdateQuery`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum UpdateResponse {
-    /// There is something newer.
+    /// A newer release that the caller may install.
     Offer(UpdateOffer),
     /// The response to [`UpdateQuery::Newest`].
     Newest(Vec<UpdateOffer>),
-    /// There is nothing newer that this caller may have.
+    /// No newer release is available to this caller.
     NoUpdate,
     /// The product has no build for this platform.
     NoBuild,
@@ -67,9 +68,10 @@ pub(crate) enum UpdateResponse {
     UnknownProduct,
     /// No such channel of that product.
     UnknownChannel,
-    /// There is something newer, and this node has no release of the product for this platform: another may.
+    /// A newer release exists, but this node stores no release of the product for this platform. Another node may have
+    /// it.
     NotHere,
-    /// There may be something newer, and this node cannot offer it now, for this reason.
+    /// A newer release may exist, but this node cannot offer it now. The string gives the reason.
     OutOfDate(String),
 }
 
@@ -83,9 +85,9 @@ pub(crate) struct UpdateOffer {
     pub url: String,
     /// SHA-256 of the artifact.
     pub sha256: Digest,
-    /// Bytes of the artifact.
+    /// Size of the artifact, in bytes.
     pub length: u64,
-    /// Release notes, where there are short ones.
+    /// The release notes, if the release has notes that are short enough to be included.
     pub notes: Option<String>,
     /// The target's path in the TUF repository.
     pub target: String,
@@ -133,7 +135,7 @@ fn message(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-/// The values of `names` in a query, decoded once.
+/// Returns the percent-decoded value of each of `names` in a URL query. Fails if one of them is empty or repeated.
 fn parameters<const N: usize>(query: &str, names: [&str; N]) -> Result<[Option<String>; N], String> {
     let mut values = [const { None }; N];
     for (name, value) in query_pairs(query)? {
@@ -148,8 +150,8 @@ fn parameters<const N: usize>(query: &str, names: [&str; N]) -> Result<[Option<S
     Ok(values)
 }
 
-/// The names and values in a query, decoded once. A `+` is kept: it separates a version's build metadata, and no other
-/// value here may hold a space.
+/// Splits a URL query into percent-decoded names and values. A `+` is not decoded as a space: it separates a version's
+/// build metadata, and no value may hold a space.
 pub(super) fn query_pairs(query: &str) -> Result<Vec<(String, String)>, String> {
     if query.len() > MAX_QUERY_BYTES {
         return Err(format!("the query is longer than {MAX_QUERY_BYTES} bytes"));

@@ -11,7 +11,7 @@ use crate::platform::left_running::{self, RunningProcess};
 use crate::platform::link;
 use crate::platform::service;
 
-/// The environment variable that names the install directory to every command that is started for it.
+/// The environment variable that passes the install directory to every command that the node runs for a release.
 const DIRECTORY_VARIABLE: &str = "UPDRAFT_DIRECTORY";
 
 /// Runs a command in `directory`, with environment variables that describe a release.
@@ -32,8 +32,8 @@ async fn run_for_release(
     run(&CommandSpec { command, directory, variables: &variables, timeout }).await
 }
 
-/// Runs the pre-install hook, which decides whether the target of `current` in `root` may be replaced now. `subject`
-/// describes the new release.
+/// Runs the pre-install hook, which decides whether the current release in the install directory `root` may be replaced
+/// now. `subject` describes the new release.
 pub(crate) async fn run_pre_install_hook(root: &Path, hook: &PreInstallHook, subject: &HookContext) -> CommandOutcome {
     let current = root.join("current");
     // A release that replaces another product has no `current` yet.
@@ -79,7 +79,7 @@ pub(crate) async fn activate(
     (result, outcome.output)
 }
 
-/// Stops the service that was started in `root`. The error is a message for people.
+/// Stops the service that `activation` started for the install directory `root`. The error is a message for people.
 pub(crate) async fn stop(root: &Path, activation: &Activation) -> Result<(), String> {
     match &activation.starter {
         StartMethod::Unit(unit) => service::stop(unit, root, Duration::from_millis(activation.timeout_ms)).await,
@@ -88,7 +88,7 @@ pub(crate) async fn stop(root: &Path, activation: &Activation) -> Result<(), Str
     }
 }
 
-/// Whether a command is the machine's own, and no part of the release that it starts.
+/// Whether the program of `command` belongs to the system, and not to a release in the install directory `root`.
 fn is_system_command(command: &[String], root: &Path) -> bool {
     let program = command.first().map(Path::new);
     program.is_some_and(|program| {
@@ -102,8 +102,8 @@ pub(crate) fn left_running(root: &Path) -> Vec<RunningProcess> {
     left_running::left_running(root, DIRECTORY_VARIABLE)
 }
 
-/// Whether this process is what `activation` starts from `current` in `root`, and so proves by running that
-/// it was started.
+/// Whether this very process is the program that `activation` starts from the link `current` in `root`. If so, the fact
+/// that it runs proves that the activation started it.
 pub(crate) fn started_this_process(root: &Path, activation: &Activation) -> bool {
     match &activation.starter {
         StartMethod::Unit(unit) => service::runs_in(unit),

@@ -19,27 +19,28 @@ use crate::platform::file::{FileStat, bytes_below};
 use crate::platform::in_use::in_use;
 use crate::platform::{link, mounts};
 
-/// Prefix of the names below `staging/` of trees that are being removed. No transaction is named like this.
+/// Name prefix of the directories in `staging/` that hold releases being removed. No transaction's name has this
+/// prefix.
 pub(super) const REMOVAL_PREFIX: &str = "leaving-";
 
 /// The reason for retaining a release tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RetainReason {
-    /// `current` points at the tree.
+    /// The link `current` points at the release.
     Current,
-    /// The release is installed, was so before, or is being installed.
+    /// The caller asked to keep the release: it is installed, was installed before, or is being installed.
     Kept,
-    /// The tree is among the newest of the others, of which some are retained.
+    /// The release is not needed, but is new enough to be retained to reach the minimum number of releases.
     Spare,
     /// The process with this id uses the tree.
     Running(u32),
-    /// This mount point lies in the tree: removing the tree would remove its content.
+    /// This mount point lies inside the release's directory, so removing the release would delete the mounted content.
     Mounted(PathBuf),
-    /// The use of the tree cannot be determined, for this reason.
+    /// The release may be in use: the check failed with this error message.
     Unknown(String),
 }
 
-/// A tree below `releases/`.
+/// An unpacked release in `releases/`, with the decision whether garbage collection retains it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReleaseTree {
     pub name: String,
@@ -48,8 +49,9 @@ pub(crate) struct ReleaseTree {
 }
 
 impl InstallDir {
-    /// Lists every tree below `releases/`, newest first, with the reason for retaining it. Retained are those named in
-    /// `keep`, the target of `current`, those in use, and the newest of the others until there are `at_least`.
+    /// Lists every release in `releases/`, newest first, with the reason for retaining it. Retains the releases named
+    /// in `keep` and the target of the link `current`, then the newest of the rest until there are `at_least`. Releases
+    /// in use are retained as well.
     pub(crate) fn plan_retention(&self, keep: &[String], at_least: u32) -> Result<Vec<ReleaseTree>, InstallError> {
         let current = self.current();
         let names = newest_first(&self.releases())?;
@@ -78,7 +80,8 @@ impl InstallDir {
         Ok(trees)
     }
 
-    /// The process or the mount that uses a tree. An error in `used` means that this is unknown.
+    /// Returns the reason to retain the release `name` if a process or a mount uses it. `used` holds the process id for
+    /// each release in use, and all mount points. If `used` is an error, the release may be in use, and is retained.
     fn in_use_reason(
         &self,
         name: &str,
@@ -112,8 +115,8 @@ impl InstallDir {
         outcome.and(self.remove_temp_links()).and(self.prune_kept(KEPT_RELEASES))
     }
 
-    /// Removes the temporary links of interrupted switches. Temporary files stay: a launcher keeps its record here, and
-    /// may be writing it now.
+    /// Removes the temporary links that interrupted switches of `current` left in the install directory. Temporary
+    /// files stay: `updraft launch` may be writing its record through one right now.
     fn remove_temp_links(&self) -> Result<(), InstallError> {
         let links = entries_of_type(&self.root, fs::FileType::is_symlink)?;
         for name in links.iter().filter(|name| atomic::is_temp_name(OsStr::new(name))) {
@@ -123,8 +126,8 @@ impl InstallDir {
         Ok(())
     }
 
-    /// Removes `releases/<name>`, atomically as seen from `releases/`. A tree in the image below an overlay stays: it
-    /// cannot be moved, and removing it would free nothing.
+    /// Removes `releases/<name>`, which disappears from `releases/` atomically. A release in the lower layer of an
+    /// overlay file system stays: it cannot be moved, and removing it would free no space.
     pub(super) fn remove_release(&self, name: &str) -> Result<(), InstallError> {
         let tree = self.releases().join(name);
         let moved = self.staging(&format!("{REMOVAL_PREFIX}{name}"));
@@ -143,9 +146,9 @@ impl InstallDir {
         }
     }
 
-    /// Removes a tree that was moved out of `releases/<name>`. Files that a program or a person wrote into it become
-    /// `kept/<name>`. A directory of another user cannot be moved out of its parent. So the files of the release are
-    /// removed, and the rest is moved as a whole.
+    /// Deletes the release `name` after it was moved from `releases/` to `staging/`. Files that a program or a person
+    /// wrote into it are preserved as `kept/<name>`. A subdirectory that another user owns cannot be moved out of its
+    /// parent. So the release's own files are deleted first, and the rest is moved as a whole.
     fn finish_removal(&self, name: &str) -> Result<(), InstallError> {
         let (staging, moved) = (self.root.join("staging"), format!("{REMOVAL_PREFIX}{name}"));
         let path = staging.join(&moved);
@@ -167,13 +170,14 @@ impl InstallDir {
         Self::remove_tree(&path)
     }
 
-    /// Bytes of the files at and below a path in this directory. Unreadable entries count as zero.
+    /// Returns the total size in bytes of the files at and below `path`, which is relative to the install directory.
+    /// Unreadable entries count as zero.
     pub(crate) fn disk_usage(&self, path: &str) -> u64 {
         bytes_below(&self.root.join(path))
     }
 
-    /// Frees space for an update: removes all but the running release and the files written into the last removed one.
-    /// Trees in use stay.
+    /// Frees disk space for an update. Removes all releases except the current one and those in use. In `kept/`,
+    /// retains only the files of the most recently removed release.
     pub(super) fn reclaim_space(&self) {
         // Without `current`, the running release is unknown.
         if self.current().is_some() {
@@ -196,8 +200,8 @@ impl InstallDir {
     }
 }
 
-/// The names of the subdirectories of `directory`, the newest first. The order is by ctime: a release brings its own
-/// modification time, and only the inode shows when it was moved here.
+/// The names of the subdirectories of `directory`, the newest first. Sorted by ctime, which shows when a subdirectory
+/// was moved there. The modification time does not, because it comes from the release's archive.
 pub(super) fn newest_first(directory: &Path) -> Result<Vec<String>, InstallError> {
     let with_ctime = |name: String| Some((FileStat::at(&directory.join(&name)).ok()?.changed_ns, name));
     let mut aged: Vec<_> = directories(directory)?.into_iter().filter_map(with_ctime).collect();

@@ -17,7 +17,7 @@ use crate::engine::install::Shared;
 use crate::engine::io::{TreeDamage, TreeInspection};
 use crate::platform::dir::{self, Dir};
 
-/// Paths that a message names. Further ones are only counted.
+/// Maximum number of paths that a message lists. Further paths are only counted.
 const MAX_NAMED_PATHS: usize = 4;
 
 fn summarise_paths(paths: &[Vec<u8>]) -> String {
@@ -40,7 +40,7 @@ pub(super) fn make_dirs(path: &Path) -> io::Result<()> {
     if path.is_dir() { Ok(()) } else { atomic::make_dirs(path) }
 }
 
-/// The version in the name of a tree.
+/// Parses the version from the name of a release's directory, `VERSION-HASH8`.
 fn version_of(name: &str) -> Option<semver::Version> {
     name.rsplit_once('-')?.0.parse().ok()
 }
@@ -68,7 +68,7 @@ impl InstallDir {
         written().map_err(InstallError::io("write", &path))
     }
 
-    /// Removes the listings of trees that are not there any more.
+    /// Removes the file listings of releases whose directories no longer exist.
     pub(super) fn prune_listings(&self) {
         for entry in fs::read_dir(self.root.join("listings")).into_iter().flatten().flatten() {
             let name = entry.file_name();
@@ -81,7 +81,8 @@ impl InstallDir {
         }
     }
 
-    /// Accepts the changes to the current release so far as a part of it: its activation made them.
+    /// Accepts the changes made so far to the current release's files, so that they are never repaired. The release's
+    /// own activation made these changes.
     pub(crate) fn accept_changes(&self) {
         let accept = || {
             let name = self.current()?;
@@ -98,7 +99,8 @@ impl InstallDir {
         let _ = accept();
     }
 
-    /// Compares an installed tree with its listing. With `every_file`, also reads files that look untouched.
+    /// Compares the files of the installed release `name` with the listing that was made when it was unpacked. With
+    /// `every_file`, also reads files that look untouched.
     pub(crate) fn inspect(&self, name: &str, every_file: bool) -> TreeInspection {
         let started = Instant::now();
         let found = self.inspect_tree(name, every_file).unwrap_or_else(|error| {
@@ -137,7 +139,7 @@ impl InstallDir {
         Ok(TreeInspection { damage: damage(&differences), changed, foreign, duration_ms: 0 })
     }
 
-    /// Fails if a tree that was just unpacked is not as it was then.
+    /// Fails if the files of the newly unpacked release `name` have changed since it was unpacked.
     pub(crate) fn require_unchanged(&self, name: &str) -> Result<(), InstallError> {
         let current = self.current();
         if current.as_deref() == Some(name) {
@@ -155,13 +157,13 @@ impl InstallDir {
         }
     }
 
-    /// Whether `name` is the release that is installed here. Then its tree is repaired and never replaced: programs
-    /// write there.
+    /// Whether `name` is the installed release: its directory exists, and the link `current` points at no other
+    /// release. Such a directory is repaired and never replaced, because programs write into it.
     pub(super) fn is_installed(&self, name: &str) -> bool {
         self.has_release(name) && self.current().is_none_or(|current| current == name)
     }
 
-    /// Whether a tree needs no repair.
+    /// Whether the release `name` has no missing or damaged files. False if its listing cannot be read.
     pub(super) fn is_intact(&self, name: &str) -> Result<bool, InstallError> {
         let path = self.releases().join(name);
         let Some(mut listing) = self.listing(name) else { return Ok(false) };
@@ -189,8 +191,8 @@ impl InstallDir {
         Self::remove_tree(staging)
     }
 
-    /// Creates and writes the listing of the tree in `staging` that becomes `name`. `files` has the digests from
-    /// unpacking.
+    /// Creates and writes the file listing for the release that is unpacked in `staging` and will become
+    /// `releases/<name>`. `files` has the digests from unpacking.
     pub(super) fn create_listing(
         &self,
         staging: &Path,
@@ -203,8 +205,8 @@ impl InstallDir {
         self.write_listing(name, &listing).map(|()| listing)
     }
 
-    /// The paths in the tree of `name` that were added or changed since it was unpacked. Without a listing, that is all
-    /// of them.
+    /// Returns the paths in `tree`, the directory of the release `name`, that were added or changed since it was
+    /// unpacked. If the release has no listing, every path counts as added.
     pub(super) fn written_paths(&self, name: &str, tree: &Dir) -> io::Result<BTreeSet<Vec<u8>>> {
         let mut listing = self.listing(name).unwrap_or_default();
         // The links at shared paths are listed. A program may have replaced one.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::common::http_client::{DIRECT_CLIENT, describe_error};
 use crate::platform::command::CommandOutcome;
 
-/// Gets `url` within `timeout`.
+/// Sends a GET request to `url` as a health check. The check passes if a 2xx status arrives within `timeout`.
 pub(super) async fn get(url: &str, timeout: Duration) -> CommandOutcome {
     let result = match DIRECT_CLIENT.get(url).timeout(timeout).send().await {
         Ok(response) if response.status().is_success() => Ok(()),

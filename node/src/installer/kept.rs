@@ -14,13 +14,14 @@ use super::{InstallDir, InstallError, tree_ops};
 use crate::platform::access;
 use crate::platform::dir::{self, Dir};
 
-/// Removed releases whose written files are retained.
+/// Number of removed releases for which `kept/` retains the files that programs or people wrote into them.
 pub(crate) const KEPT_RELEASES: usize = 5;
 
-/// Numbered copies of one name that may be kept; a further one is an error.
+/// Maximum number of entries in `kept/` with the same name, told apart by a numeric suffix. One more is an error.
 const MAX_COPIES: u32 = 1_000;
 
-/// The release that an entry of `kept/` came from. From a release's second entry on, the name ends in a number.
+/// Returns the name of the release that the entry `name` of `kept/` came from. Strips the numeric suffix that a
+/// release's second and later entries have.
 fn release_of(name: &str) -> &str {
     match name.rsplit_once('.') {
         Some((release, number)) if number.parse::<u32>().is_ok() => release,
@@ -28,14 +29,16 @@ fn release_of(name: &str) -> &str {
     }
 }
 
-/// A free name: `path`, or `path` with a number appended.
+/// Returns a path that does not exist in `root`: `path` itself, or `path` with a numeric suffix. `None` if all are
+/// taken.
 pub(super) fn unused_name(root: &Dir, path: &[u8]) -> Option<Vec<u8>> {
     let numbered = (2..=MAX_COPIES).map(|number| [path, format!(".{number}").as_bytes()].concat());
     iter::once(path.to_owned()).chain(numbered).find(|name| root.stat(name).is_err())
 }
 
 impl InstallDir {
-    /// Has `put` move something to `path` below `kept/`. Nothing there is replaced.
+    /// Moves an entry to `path` below `kept/`, and returns its new location. The callback `put` performs the move. If
+    /// `path` is taken, a numeric suffix is added, so nothing is replaced.
     pub(super) fn move_to_kept(
         &self,
         path: &[u8],
@@ -53,9 +56,9 @@ impl InstallDir {
         Ok(kept.join(dir::to_path(&new)))
     }
 
-    /// The names below `kept/`, the newest first, and whether each is retained. The entries of the last `limit`
-    /// releases are. A failing release is retried and leaves an entry each time, so only its last `limit` entries are
-    /// retained.
+    /// Lists the entries of `kept/`, the newest first, each with whether it is retained. Entries of the `limit` most
+    /// recently removed releases are retained, at most `limit` for each release: a failing release is retried and
+    /// leaves an entry each time.
     pub(crate) fn list_kept(&self, limit: usize) -> Result<Vec<(String, bool)>, InstallError> {
         let mut releases = BTreeMap::<String, usize>::new();
         let names = newest_first(&self.root.join("kept"))?.into_iter().map(|name| {
@@ -67,7 +70,7 @@ impl InstallDir {
         Ok(names.collect())
     }
 
-    /// Removes the entries of `kept/`, except those of the last `limit` releases.
+    /// Removes the entries of `kept/`, except those of the `limit` most recently removed releases.
     pub(super) fn prune_kept(&self, limit: usize) -> Result<(), InstallError> {
         let (mut foreign, mut outcome) = (Vec::new(), Ok(()));
         for (name, _) in self.list_kept(limit)?.into_iter().filter(|(_, is_retained)| !is_retained) {

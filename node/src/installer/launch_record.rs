@@ -9,22 +9,23 @@ use serde::{Deserialize, Serialize};
 use crate::common::{atomic, bounded};
 
 pub(crate) const RECORD_NAME: &str = "launch.json";
-/// Bytes of the record that are read. Bounds what a damaged file costs.
+/// Maximum size of `launch.json`, in bytes. Bounds the cost of reading a damaged file.
 const MAX_RECORD_BYTES: u64 = 64 * 1024;
 
-/// The launcher's state from start to start. Releases are named as below `releases/`.
+/// The state that `updraft launch` keeps between starts of the node. A release is identified by the name of its
+/// directory in `releases/`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LaunchRecord {
-    /// The release that was started last; empty: the launcher's own copy of the program.
+    /// The release that was started most recently. Empty if the launcher started its own copy of the program instead.
     pub release: String,
-    /// Consecutive failed starts of that release, including the one in progress.
+    /// The number of consecutive failed starts of `release`. A start in progress counts as failed.
     pub failed: u32,
-    /// The last known good release: the one that stayed up last.
+    /// The last known good release: the most recent release that kept running after its start.
     pub good: Option<String>,
     /// The known good release before `good`.
     pub before: Option<String>,
-    /// The last start that failed.
+    /// The most recent failed start, with its reason.
     pub failure: Option<LaunchFailure>,
 }
 
@@ -36,8 +37,8 @@ pub(crate) struct LaunchFailure {
 }
 
 impl LaunchRecord {
-    /// The record of an install directory. A file that is missing or damaged is an empty record: not to start
-    /// would be worse.
+    /// Reads the record from `path`. A missing or damaged file gives an empty record, because refusing to start the
+    /// node would be worse.
     pub(crate) fn read(path: &Path) -> Self {
         let bytes = bounded::read(path, MAX_RECORD_BYTES).ok();
         bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
@@ -64,15 +65,15 @@ impl LaunchRecord {
         self.failed = 0;
     }
 
-    /// The rollback target, if the release that `current` points at failed `tries` times. Empty: the launcher's own
-    /// copy of the program, if no release ever stayed up.
+    /// Returns the release to roll back to, if the current release has failed `tries` starts. An empty name means the
+    /// launcher's own copy of the program, which is used if no release ever kept running.
     pub(crate) fn rollback_target(&self, tries: u32, exists: impl Fn(&str) -> bool) -> Option<String> {
         let target = self.good.clone().unwrap_or_default();
         Some(target)
             .filter(|target| self.failed >= tries && *target != self.release && (target.is_empty() || exists(target)))
     }
 
-    /// Records that the release that was started last stayed up.
+    /// Records that the most recently started release kept running, which makes it the last known good release.
     pub(crate) fn start_succeeded(&mut self) {
         self.failed = 0;
         if !self.release.is_empty() && self.good.as_deref() != Some(&self.release) {
@@ -80,7 +81,7 @@ impl LaunchRecord {
         }
     }
 
-    /// Stops counting the last start as failed.
+    /// Takes the most recent start out of the count of failed starts.
     pub(crate) fn discount_start(&mut self) {
         self.failed = self.failed.saturating_sub(1);
     }

@@ -19,16 +19,17 @@ use crate::engine::install::Shared;
 use crate::platform::dir::{Dir, is_path_escape};
 use crate::platform::file::{FileKind, FileStat};
 
-/// Times that a file is restored. If a program removes it again after that, it stays removed.
+/// Maximum number of times that a missing file is restored. If a program removes the file once more, it stays removed.
 const MAX_RESTORES: u8 = 3;
 
-/// Links that are followed to one file, as on Linux. Bounds link loops.
+/// Maximum number of symbolic links that are followed to resolve one path, as on Linux. Bounds link loops.
 const MAX_LINKS: usize = 40;
 
-/// Bytes that are escaped in the paths of a listing, beside those that are not ASCII.
+/// ASCII bytes that are percent-encoded in the paths of a listing. Non-ASCII bytes are always encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// Python writes these beside the modules that it loads, and writes them again if they are missing.
+/// The name of Python's bytecode cache directories. Python creates them beside the modules that it loads, and recreates
+/// them if they are missing.
 const PYTHON_CACHE: &[u8] = b"__pycache__";
 
 /// The files, links and directories of a release, by their path below its tree.
@@ -41,7 +42,7 @@ struct ListingEntry {
     /// The number of times that the entry was restored.
     #[serde(default, skip_serializing_if = "is_zero")]
     restored: u8,
-    /// Set during a comparison, once the entry is found in the tree.
+    /// Whether the comparison in progress has found this entry on the disk.
     #[serde(skip)]
     is_there: bool,
 }
@@ -68,8 +69,8 @@ pub(super) struct ListedStamp {
     changed_ns: i64,
 }
 
-/// The differences between a tree and its listing. Paths are relative to the tree; a directory's content is not named
-/// separately.
+/// The differences between a release's directory and its listing. Paths are relative to that directory. If a whole
+/// subdirectory differs, its entries are not listed separately.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TreeDiff {
     /// Listed entries that are gone.
@@ -78,11 +79,13 @@ pub(super) struct TreeDiff {
     pub(super) damaged: Vec<Vec<u8>>,
     /// Listed entries that somebody changed.
     pub(super) changed: Vec<Vec<u8>>,
-    /// As `changed`, but the activation made the change, and makes it again in the next release.
+    /// Listed entries that the release's activation changed. The activation will make the same change in the next
+    /// release.
     pub(super) accepted: Vec<Vec<u8>>,
-    /// Entries that are not listed.
+    /// Entries that exist on the disk but are not in the listing.
     pub(super) foreign: Vec<Vec<u8>>,
-    /// Stamps of files that were only touched were updated, so the listing should be written again.
+    /// Whether the comparison updated the recorded times of files whose content is unchanged. If so, the listing should
+    /// be written again.
     pub(super) refreshed: bool,
 }
 
@@ -90,7 +93,7 @@ pub(super) struct TreeDiff {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ListingLookup {
     Absent,
-    /// This file, at this path of the tree.
+    /// A regular file of the release. `path` is its location after following links.
     File {
         path: Vec<u8>,
         sha256: Digest,
@@ -127,7 +130,7 @@ impl ListedStamp {
         Self { size_bytes: stat.size, modified_ns: bounded(stat.modified_ns), changed_ns: bounded(stat.changed_ns) }
     }
 
-    /// The file's own date, which its release brought.
+    /// The file's modification time, as the release's archive set it.
     pub(super) fn date(self) -> UtcTime {
         UtcTime::from_unix(self.modified_ns.div_euclid(1_000_000_000))
     }
@@ -154,13 +157,13 @@ impl WalkEntry<'_> {
         digest(self.parent.read(self.name)?)
     }
 
-    /// Whether the entry has changed since `stat` was read.
+    /// Whether the entry has changed on the disk since its field `stat` was read.
     fn is_being_written(&self) -> bool {
         !self.parent.stat(self.name).is_ok_and(|now| now == self.stat)
     }
 }
 
-/// An error about a file that is not the release's.
+/// Builds the error for a file that differs from what the release contained.
 pub(super) fn changed_error(path: &str) -> io::Error {
     io::Error::other(format!("{path} is not as the release brought it"))
 }
@@ -197,7 +200,8 @@ impl ListingEntry {
         Self { what: object, restored: 0, is_there: false }
     }
 
-    /// Compares this entry with what was found. With `every_file`, reads the file even if it looks untouched.
+    /// Compares this listed entry with `found`, the entry on the disk. With `every_file`, reads the file even if it
+    /// looks untouched.
     fn state(&mut self, found: &WalkEntry<'_>, every_file: bool) -> io::Result<EntryState> {
         match (&mut self.what, found.stat.kind) {
             (ListedObject::Directory, FileKind::Directory) => Ok(EntryState::Same),
@@ -239,8 +243,8 @@ impl ListingEntry {
 }
 
 impl TreeListing {
-    /// Lists a tree that was just unpacked. Its `files` are listed as they were read then, even if they have changed
-    /// since.
+    /// Builds the listing of a release that was just unpacked to `tree`. `files` gives each file's digest and status
+    /// from unpacking, which are recorded even if the file has changed since.
     pub(super) fn of<'a>(
         tree: &Dir,
         files: impl Iterator<Item = (&'a Vec<u8>, &'a (Digest, FileStat))>,
@@ -259,7 +263,8 @@ impl TreeListing {
         Ok(Self(entries))
     }
 
-    /// Compares `tree` with the listing, except for shared paths. With `every_file`, reads all files.
+    /// Compares the directory `tree` with the listing, and skips the paths that link to `DIR/shared`. With
+    /// `every_file`, also reads files that look untouched.
     pub(super) fn compare(&mut self, tree: &Dir, shared: &Shared, every_file: bool) -> io::Result<TreeDiff> {
         let mut diff = TreeDiff::default();
         walk(tree, &mut Vec::new(), &mut |found| {
@@ -326,7 +331,7 @@ impl TreeListing {
         ListingLookup::Other
     }
 
-    /// Opens a file that the release brought. One that was changed is an error.
+    /// Opens a file of the release in `tree`. Fails if the file is not listed, or has changed since it was unpacked.
     pub(super) fn open(&self, tree: &Dir, path: &str) -> io::Result<(File, ListedStamp)> {
         let Some(ListedObject::File { sha256, stamp, .. }) = self.0.get(&key(path.as_bytes())).map(|entry| &entry.what)
         else {
@@ -343,8 +348,8 @@ impl TreeListing {
         Ok((file, now))
     }
 
-    /// Accepts the differences, so that they are never restored: they were made before the release counted as
-    /// installed.
+    /// Accepts the missing and changed entries in `diff`, so that they are never restored. These changes were made
+    /// before the release counted as installed.
     pub(super) fn accept(&mut self, diff: &TreeDiff) {
         for path in diff.missing.iter().chain(&diff.changed) {
             if let Some(entry) = self.0.get_mut(&key(path)) {
@@ -360,7 +365,8 @@ impl TreeListing {
             .is_some_and(|entry| matches!(&entry.what, ListedObject::Link { target } if *target == text))
     }
 
-    /// Whether a link lies below `path` whose target is what `text` returns for the link's path.
+    /// Whether the listing has a link below `path` with the expected target. `text` returns the expected target for a
+    /// link's path.
     pub(super) fn has_link_below(&self, path: &[u8], text: impl Fn(&[u8]) -> Vec<u8>) -> bool {
         let below = format!("{}/", key(path));
         let names = self.0.keys().filter(|name| name.starts_with(&below));

@@ -16,7 +16,8 @@ use crate::engine::io::PatchStep;
 use crate::platform::dir::Dir;
 use crate::platform::file::FileStat;
 
-/// The installed tree, as the base of a patch. Files that its program changed are refused.
+/// The installed release's directory, as the base that a patch is applied to. Reading a file that was changed since the
+/// install fails.
 struct PatchBaseTree {
     tree: Dir,
     listing: TreeListing,
@@ -39,7 +40,8 @@ impl InstallDir {
         self.root.join("listings").join(format!("{name}.record"))
     }
 
-    /// Records the entries of a release's artifact.
+    /// Saves the list of entries in the artifact of the release `name`. The list is needed to patch or repack that
+    /// release. A failure is only logged.
     pub(super) fn write_record(&self, name: &str, record: &EntryList) {
         let written = serde_json::to_vec(record).map_err(io::Error::from);
         if let Err(error) = written.and_then(|bytes| atomic::write_unsynced(&self.record_path(name), &bytes, 0o644)) {
@@ -48,7 +50,8 @@ impl InstallDir {
         }
     }
 
-    /// As [`Self::stage`], from the tree that `current` points at and the file `patch`.
+    /// Stages a release like [`Self::stage`], but builds it from the current release and the file `patch` instead of a
+    /// full artifact.
     ///
     /// # Errors
     ///
@@ -73,14 +76,16 @@ impl InstallDir {
         })
     }
 
-    /// Packs the tree of this name as its artifact was packed, at a zstd level. Fails if a file was changed.
+    /// Packs the installed release `name` into `out` in the same way as its artifact was packed, at the zstd `level`.
+    /// Fails if a file was changed.
     pub(crate) fn pack(&self, name: &str, level: u8, out: &mut impl io::Write) -> Result<Manifest, PatchError> {
         let failed = |cause| ArchiveError::Io { action: "pack", path: self.releases().join(name), cause };
         let (tree, record) = self.open_tree(name).map_err(failed)?;
         archive::repack(&tree, record, level, out)
     }
 
-    /// The tree of `release`, if `current` points at it and its listing and record can be read.
+    /// Opens `release` as the base of a patch, and returns its directory, its artifact's entry list and its directory
+    /// name. Fails unless it is the current release and its listing and entry list can be read.
     fn patch_base(&self, release: &Release) -> io::Result<(PatchBaseTree, EntryList, String)> {
         let name = self.current().filter(|name| *name == release_dir(release)).ok_or(io::ErrorKind::NotFound)?;
         let (tree, record) = self.open_tree(&name)?;

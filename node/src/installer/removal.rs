@@ -8,7 +8,7 @@ use super::{InstallDir, InstallError};
 use crate::common::atomic;
 use crate::platform::link;
 
-/// The directories with files that no release brought.
+/// The subdirectories of an install directory that hold user data: files that came from no release.
 const USER_DATA_DIRS: [&str; 2] = ["shared", "kept"];
 
 impl InstallDir {
@@ -22,7 +22,7 @@ impl InstallDir {
         }
     }
 
-    /// Removes every release. Returns the directories whose files stay.
+    /// Removes the link `current` and every release. Returns the directories that remain because they hold user data.
     pub(crate) fn uninstall(&self) -> Result<Vec<PathBuf>, InstallError> {
         // Moves the program's latest files to the shared directory first.
         self.current().map_or(Ok(()), |current| self.share(&current))?;

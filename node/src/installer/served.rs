@@ -26,11 +26,11 @@ use crate::platform::file::FileStat;
 #[derive(Debug)]
 pub(crate) struct ServedDir {
     install_dir: InstallDir,
-    /// Listings that were read, by the names of their trees.
+    /// Cache of file listings, by the name of the release's directory.
     trees: Mutex<BTreeMap<String, Arc<ServedTree>>>,
 }
 
-/// A file as its release brought it.
+/// An open file of an installed release, verified to have the content that was published.
 #[derive(Debug)]
 pub(crate) struct ReleasedFile {
     /// Opened for reading.
@@ -47,14 +47,15 @@ pub(crate) struct ReleasedFile {
 
 #[derive(Debug)]
 struct ServedTree {
-    /// The status of the listing's file, which shows when that is rewritten.
+    /// The status of the listing's file when it was read. A different status means that the listing was rewritten.
     listing_stat: FileStat,
     listing: TreeListing,
-    /// Files whose stamp changed since the install: the new stamp, and whether they still have their content.
+    /// Cache for files whose size or times changed since the install. By path: the new size and times, and whether the
+    /// content is still the original.
     checked: Mutex<BTreeMap<Vec<u8>, (ListedStamp, bool)>>,
 }
 
-/// The version in the name of a tree, `VERSION-HASH8`.
+/// Parses the version from the name of a release's directory, `VERSION-HASH8`.
 fn version(tree: &str) -> Option<Version> {
     tree.rsplit_once('-')?.0.parse().ok()
 }
@@ -65,7 +66,8 @@ impl ServedDir {
         Self { install_dir: InstallDir::new(root), trees: Mutex::default() }
     }
 
-    /// Opens the file that the current release has at `path`, or else the newest release before it that has one.
+    /// Opens the file at `path` in the current release. If that release has no such file, uses the newest earlier
+    /// release that has one.
     pub(crate) fn open(&self, path: &str) -> Option<ReleasedFile> {
         // Read before the release: a file of the old release must never have the date of the new one.
         let switched = FileStat::at(&self.install_dir.current_link()).ok()?.modified_seconds();
@@ -82,8 +84,8 @@ impl ServedDir {
         Some(ReleasedFile { last_modified, ..file })
     }
 
-    /// Whether every different file that a release here has at `path` is older. If not, as after a rollback, the file's
-    /// own date would keep clients from taking it.
+    /// Whether `file` has a later date than every different file at `path` in the releases on the disk. If not, as
+    /// after a rollback, clients that compare dates would ignore the file if it were sent with its own date.
     fn is_newest(&self, path: &str, file: &ReleasedFile) -> bool {
         let is_older = |name: &String| match self.tree(name).map(|tree| tree.listing.find(path)) {
             Some(ListingLookup::File { sha256, stamp, .. }) => {
@@ -94,8 +96,8 @@ impl ServedDir {
         self.install_dir.release_names().unwrap_or_default().iter().all(is_older)
     }
 
-    /// The releases that are older than the current one, newest first. Newer ones failed or are not started yet: their
-    /// feeds must not be offered.
+    /// Lists the releases on the disk that are older than `current`, newest first. Newer releases have failed or are
+    /// not started yet, so their files, such as update feeds, must not be served.
     fn earlier_releases(&self, current: &str) -> Vec<String> {
         let Some(current) = version(current) else { return Vec::new() };
         let names = self.install_dir.release_names().unwrap_or_default().into_iter();
@@ -105,7 +107,7 @@ impl ServedDir {
         earlier.into_iter().map(|(_, name)| name).collect()
     }
 
-    /// The cached listing of a tree. It is read again after it was rewritten.
+    /// Returns the listing of the release `name` from the cache. Reads the listing's file again if it was rewritten.
     fn tree(&self, name: &str) -> Option<Arc<ServedTree>> {
         let listing_stat = FileStat::at(&self.install_dir.listing_path(name)).ok()?;
         let mut trees = lock(&self.trees);
@@ -137,7 +139,8 @@ impl ServedDir {
 }
 
 impl ServedTree {
-    /// Whether a file has the content that was signed. It is read once if it was touched since the install.
+    /// Whether `file` still has the signed content `sha256`. If its times differ from `installed`, the file is hashed
+    /// once and the result is cached.
     fn is_unchanged(&self, path: &[u8], file: &mut File, sha256: &Digest, installed: ListedStamp) -> io::Result<bool> {
         let checked = || lock(&self.checked);
         let now = ListedStamp::of(&FileStat::of(file)?);

@@ -17,18 +17,19 @@ use crate::platform::access;
 use crate::platform::dir::Dir;
 use crate::platform::file::{FileKind, FileStat};
 
-/// The directory of shared content, below the install directory.
+/// The subdirectory of the install directory that holds the files that all releases have in common.
 const SHARED_DIR: &str = "shared";
 /// The temporary name of an entry that is being copied to the shared directory.
 const TEMP_COPY: &[u8] = b".updraft-tmp-copy";
 
-/// The target of the link at a shared path: from its directory up to the install directory, and down again.
+/// Returns the relative target of the link that a release has at `path`. The target is the same path below
+/// `DIR/shared`.
 fn link_target(path: &[u8]) -> Vec<u8> {
     let up = "../".repeat(path.split(|byte| *byte == b'/').count() + 1);
     [up.as_bytes(), SHARED_DIR.as_bytes(), b"/", path].concat()
 }
 
-/// Whether something is at `path`. A path that another user hides counts as existing.
+/// Whether an entry exists at `path`. If permission to check is denied, the entry counts as existing.
 fn exists(root: &Dir, path: &[u8]) -> io::Result<bool> {
     match root.stat(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -37,17 +38,19 @@ fn exists(root: &Dir, path: &[u8]) -> io::Result<bool> {
     }
 }
 
-/// Whether the link at a shared path is in `root`.
+/// Whether `path` in the release directory `root` is the link to its counterpart in `DIR/shared`.
 fn is_linked(root: &Dir, path: &[u8]) -> bool {
     root.read_link(path).is_ok_and(|found| found == link_target(path))
 }
 
-/// Whether the link is at `path`, or at an ancestor that was shared as a whole before.
+/// Whether `path` or one of its ancestors is a link to `DIR/shared`. An ancestor is such a link if it was configured as
+/// a shared path earlier.
 fn is_under_link(root: &Dir, path: &[u8]) -> bool {
     tree_ops::ancestors(path).chain([path]).any(|path| is_linked(root, path))
 }
 
-/// Whether the file of a release was saved after the shared one. `is_running`: the release is the current one.
+/// Whether a release's `own` file was saved later than its counterpart in `DIR/shared`. `is_running` says whether that
+/// release is the current one.
 fn is_later(own: Option<FileStat>, shared: Option<FileStat>, is_running: bool) -> bool {
     // The dates in a release come from another clock, and may lie in the future.
     let saved = |found: FileStat| found.modified_ns.min(found.changed_ns);
@@ -58,14 +61,14 @@ fn is_later(own: Option<FileStat>, shared: Option<FileStat>, is_running: bool) -
 }
 
 impl InstallDir {
-    /// Sets the paths that the releases share.
+    /// Sets the paths whose content is stored once in `DIR/shared`, and linked from every release.
     #[must_use]
     pub(crate) fn with_shared(self, shared: Shared) -> Self {
         Self { shared, ..self }
     }
 
-    /// Puts links at the shared paths of `releases/<name>`, if it is there. What was there moves to `DIR/shared`, or is
-    /// kept.
+    /// Replaces each shared path in `releases/<name>` with a link into `DIR/shared`. The replaced content moves to
+    /// `DIR/shared` or to `DIR/kept`. Does nothing if the release does not exist.
     pub(super) fn share(&self, name: &str) -> Result<(), InstallError> {
         if self.shared.is_empty() || !self.has_release(name) {
             return Ok(());
@@ -95,8 +98,8 @@ impl InstallDir {
         shared
     }
 
-    /// As [`Self::share`], for a release that was just unpacked to `tree`. Its own content is removed where shared
-    /// content exists.
+    /// Replaces each shared path with a link into `DIR/shared`, in a release that was just unpacked to `tree`. If
+    /// `DIR/shared` already has content for a path, the release's own content is removed.
     pub(super) fn share_new(&self, tree: &Path, name: &str) -> Result<(), InstallError> {
         if self.shared.is_empty() { Ok(()) } else { self.link_shared(tree, name, &|_| true, true) }
     }
@@ -202,8 +205,9 @@ impl InstallDir {
         tree.sync_parent(path)
     }
 
-    /// Whether the release's entry at `path` replaces the shared one. Of two directories, only an empty one is
-    /// replaced: others are merged.
+    /// Whether the release's entry at `path` should replace its counterpart in `store`, the directory `DIR/shared`. If
+    /// both are directories, the counterpart is replaced only if it is empty. Directories that both belong to the
+    /// program are merged instead.
     fn replaces_shared(&self, tree: &Dir, store: &Dir, path: &[u8], name: &str, is_newest: bool) -> io::Result<bool> {
         if is_newest && tree.dir(path).is_ok() && store.read_link(path).is_ok() {
             // Replacing an operator's link would hide its target.
@@ -230,8 +234,8 @@ impl InstallDir {
         Ok(is_written && store.remove_dir(path).is_ok())
     }
 
-    /// Merges a directory of a release into the shared one: moves each entry that is missing or older there. At every
-    /// step the running program finds all entries, through links.
+    /// Merges the release's directory at `path` into its counterpart in `store`, the directory `DIR/shared`. Moves each
+    /// entry that is missing or older in `store`. Links keep all entries visible to the running program at every step.
     fn merge_dirs(
         &self,
         tree: &Dir,
@@ -265,7 +269,8 @@ impl InstallDir {
         Ok(())
     }
 
-    /// Moves the shared entry to `kept/<name>/shared`, because the release `name` replaces it.
+    /// Moves the entry at `path` from `DIR/shared` to `kept/<name>/shared`, because a file of the release `name`
+    /// replaces it.
     fn keep_shared(&self, store: &Dir, path: &[u8], name: &str) -> io::Result<()> {
         let kept_path = [name.as_bytes(), SHARED_DIR.as_bytes(), path].join(&b'/');
         let kept = self.move_to_kept(&kept_path, |kept, new| store.rename(path, kept, new))?;
@@ -274,8 +279,8 @@ impl InstallDir {
     }
 }
 
-/// Explains why `path` cannot be shared at `to`, and what to do. Usually a directory belongs to the program's user.
-/// `from` is the path in a release that is in use.
+/// Builds the message that explains why `path` cannot be moved to `to` in `DIR/shared`, and what to do. The usual cause
+/// is a directory that belongs to the program's user. `from` is the path's location in a release that is in use.
 fn explain_failure(path: &SharedPath, from: Option<&Path>, to: &Path, error: &io::Error) -> String {
     let parent = to.parent().unwrap_or(to);
     let how = match from.filter(|from| fs::symlink_metadata(from).is_ok()) {

@@ -12,7 +12,7 @@ use crate::platform::in_use::in_use;
 
 /// Free bytes that must remain after unpacking.
 const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
-/// Bytes that an entry may cost beside its content.
+/// Estimated disk space that a file, link or directory needs in addition to its content, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 4096;
 
 impl InstallDir {
@@ -28,7 +28,7 @@ impl InstallDir {
         }
     }
 
-    /// Fails if a process runs from the tree of this name: a running release is not replaced.
+    /// Fails if a process runs from `releases/<release_dir>`, because a running release must not be replaced.
     pub(super) fn check_unused(&self, release_dir: &str) -> Result<(), InstallError> {
         if !self.has_release(release_dir) {
             return Ok(());
@@ -61,7 +61,8 @@ impl InstallDir {
         })
     }
 
-    /// As [`Self::stage`], with `unpack` to put the release into a directory.
+    /// Stages a release like [`Self::stage`], but calls `unpack` to write the release's files into the staging
+    /// directory.
     pub(super) fn stage_with(
         &self,
         transaction: &str,
@@ -85,7 +86,8 @@ impl InstallDir {
         Ok(unpacked.unprivileged.warning())
     }
 
-    /// Makes the tree at `staging` `releases/<name>`. If that is installed already, it is only repaired.
+    /// Moves the unpacked release from `staging` to `releases/<name>`. If that release is already installed, it is
+    /// repaired from `staging` instead.
     pub(super) fn commit_staged(&self, staging: &Path, name: &str, files: &FileDigests) -> Result<(), InstallError> {
         // If somebody removed the link, its former target was in use all the same.
         self.share(&self.current().unwrap_or_else(|| name.to_owned()))?;

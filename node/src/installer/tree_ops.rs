@@ -20,14 +20,16 @@ pub(super) fn create_parents(root: &Dir, path: &[u8]) -> io::Result<()> {
     ancestors(path).try_for_each(|directory| root.create_dir(directory, 0o755).map(drop))
 }
 
-/// Opens those of `path` and its ancestors that are directories without write permission for their owner. Opens no
-/// others: Windows keeps the name of a removed directory while it is open.
+/// Opens the read-only directories among `path` and its ancestors, that is, those without write permission for their
+/// owner. Keeps no other directory open, because Windows does not free the name of a removed directory while it is
+/// open.
 pub(super) fn read_only_dirs(root: &Dir, path: &[u8]) -> Vec<Dir> {
     let directories = ancestors(path).chain([path]).filter_map(|path| root.dir(path).ok());
     directories.filter(|found| FileStat::of(found.file()).is_ok_and(|stat| stat.mode & OWNER_WRITE == 0)).collect()
 }
 
-/// Runs `work` while the owner has write permission in these directories. Releases may have read-only ones.
+/// Runs `work` with the owner's write permission temporarily added to `directories`. Releases may contain read-only
+/// directories.
 pub(super) fn with_writable<T>(directories: &[Dir], work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let mut read_only = Vec::new();
     for directory in directories {
@@ -42,7 +44,7 @@ pub(super) fn with_writable<T>(directories: &[Dir], work: impl FnOnce() -> io::R
     result
 }
 
-/// Moves what is at `path` in a tree to the same path in another.
+/// Moves the entry at `path` in the directory `from` to the same path in the directory `to`.
 pub(super) fn move_entry(path: &[u8], from: &Dir, to: &Dir) -> io::Result<()> {
     let mut changing = Vec::new();
     if let Some(end) = path.iter().rposition(|byte| *byte == b'/') {
@@ -54,7 +56,7 @@ pub(super) fn move_entry(path: &[u8], from: &Dir, to: &Dir) -> io::Result<()> {
     to.sync_parent(path)
 }
 
-/// Copies what is at `path` in a tree to `new` in another, which may be on another disk.
+/// Copies the entry at `path` in the directory `from` to `new` in the directory `to`, which may be on another disk.
 pub(super) fn copy(from: &Dir, path: &[u8], to: &Dir, new: &[u8]) -> io::Result<()> {
     let stat = from.stat(path)?;
     let mode = stat.mode & 0o777;
@@ -78,8 +80,8 @@ pub(super) fn copy(from: &Dir, path: &[u8], to: &Dir, new: &[u8]) -> io::Result<
     }
 }
 
-/// Removes the entry at `path` in a tree, if there is one. An ancestor in the release may be a link, which could lead
-/// anywhere.
+/// Removes the entry at `path` in `tree` recursively, if it exists. Follows no link: an ancestor of `path` may be a
+/// link that leads anywhere.
 pub(super) fn remove(tree: &Dir, path: &[u8]) -> io::Result<()> {
     match tree.dir(path) {
         Ok(directory) => {

@@ -35,19 +35,19 @@ const SIGNATURE_TTL: Duration = Duration::from_secs(3_600);
 /// Delays between attempts to send a request.
 const RETRY_DELAYS: [Duration; 4] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5), Duration::from_secs(10)];
-/// Size of one part of a multipart upload. Stores accept no smaller parts, and a slow link sends this much before the
-/// store times out.
+/// Size of one part of a multipart upload, in bytes. Object stores accept no smaller parts, and even a slow link can
+/// send a part of this size before the store times out.
 const PART_BYTES: u64 = 5 * 1024 * 1024;
-/// Most parts in a multipart upload.
+/// Maximum number of parts in a multipart upload.
 const MAX_PARTS: u64 = 10_000;
-/// Size limit of a response that is not a file. A listing has a thousand names.
+/// Maximum size of a response other than a file's content, in bytes. One page of a bucket listing has a thousand names.
 const MAX_RESPONSE_BYTES: u64 = 8 * 1024 * 1024;
-/// Size limit of a file that is written conditionally.
+/// Maximum size of a file that is written by compare-and-swap (`Bucket::replace`), in bytes.
 const MAX_REPLACED_BYTES: u64 = 1024 * 1024 * 1024;
 /// An `ETag` that no file has.
 const BOGUS_ETAG: &str = "\"00000000000000000000000000000000\"";
 
-/// `Cache-Control` of the timestamp, the only file that changes. Caches may serve it for a minute.
+/// `Cache-Control` of `timestamp.json`, the only file of a mirror that changes. Caches may serve it for a minute.
 const CACHE_MUTABLE: &str = "public, max-age=60";
 const CACHE_IMMUTABLE: &str = "public, max-age=31536000, immutable";
 
@@ -78,7 +78,7 @@ pub(crate) struct BucketObject {
 #[derive(Debug)]
 pub(crate) struct Bucket {
     address: BucketAddress,
-    /// Signs requests.
+    /// The S3 client's description of the bucket, used to build presigned URLs.
     s3: rusty_s3::Bucket,
     data_dir: PathBuf,
     client: LazyClient,
@@ -119,7 +119,7 @@ fn error_code(body: &[u8]) -> String {
     code.map_or("", |(code, _)| code).chars().filter(char::is_ascii_alphanumeric).take(80).collect()
 }
 
-/// Returns a response body with the XML namespace of AWS. Google uses another one for listings.
+/// Returns an XML response body as text, with Google's namespace for listings replaced by that of AWS.
 fn normalise_xml(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     text.replacen("http://doc.s3.amazonaws.com/2006-03-01", "http://s3.amazonaws.com/doc/2006-03-01/", 1)
@@ -220,7 +220,8 @@ impl Bucket {
         Err(BucketError::Refused(format!("{} refuses a request ({status} {code}): {advice}", self.address)))
     }
 
-    /// Sends a request once. Boxed, so that the binary does not have this code for each kind of request.
+    /// Sends a request once, without retries. The future is boxed, so that its code is not duplicated for each kind of
+    /// request.
     fn send_once<'a>(&'a self, request: &'a BucketRequest) -> BoxFuture<'a, Result<BucketResponse, BucketError>> {
         Box::pin(async move {
             let response = self.send(request).await;
@@ -279,11 +280,13 @@ impl Bucket {
         Ok(request.with(CACHE_CONTROL, cache_control(path)))
     }
 
-    /// Compare-and-swap: replaces a file that still has the `ETag` `expected`, or creates one that does not exist
-    /// (`None`). Returns the new `ETag`; `None` if another writer came first (RFC 9110 §13.1).
+    /// Writes a file by compare-and-swap (RFC 9110 §13.1). Replaces the file only if its `ETag` is still `expected`; if
+    /// `expected` is `None`, creates the file only if it does not exist. Returns the new `ETag`, or `None` if another
+    /// writer came first.
     ///
-    /// Without a response, the file's contents show whether it was written. So this waits for as long as the store is
-    /// unreachable. An earlier request that arrives late changes nothing: its precondition no longer holds.
+    /// If the write gets no response, the file is read back to see whether it was written. So the call waits for as
+    /// long as the store is unreachable. An earlier request that arrives late changes nothing: its precondition no
+    /// longer holds.
     pub(crate) async fn replace(
         &self,
         path: &str,
@@ -313,7 +316,8 @@ impl Bucket {
         }
     }
 
-    /// Refuses a store that ignores conditional writes: two seeds could sign conflicting metadata there.
+    /// Tests conditional writes on the file `path`, and fails if the store ignores the conditions. In such a store, two
+    /// seeds could sign conflicting metadata.
     pub(crate) async fn require_conditions(&self, path: &str) -> Result<(), BucketError> {
         let bytes = Bytes::from_static(b"Updraft tests here whether the store respects conditions.\n");
         self.send_retrying(&self.put_request(path, &bytes)?).await?;
@@ -388,7 +392,7 @@ struct PartReader {
 }
 
 impl PartReader {
-    /// Whether more bytes follow. If so, the next ones are in `left_over`.
+    /// Whether the stream has more bytes. If so, `left_over` holds the next bytes afterwards.
     async fn has_more(&mut self) -> io::Result<bool> {
         while self.left_over.is_empty() {
             match self.content.try_next().await? {

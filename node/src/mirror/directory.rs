@@ -16,17 +16,17 @@ use crate::platform::access;
 use crate::platform::dir::Dir;
 use crate::platform::file::{FileStat, create_new, set_mode};
 
-/// Bytes written between two syncs of a file. A USB stick needs minutes for what the page cache accepts at once, which
-/// would hide the real progress.
+/// Number of bytes written between two syncs of a file. Without syncs, the page cache would accept at once what a USB
+/// stick needs minutes to write, and the progress display would be wrong.
 const SYNC_BYTES: u64 = 32 * 1024 * 1024;
-/// Bytes that are read at a time.
+/// Size of one read from a file, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A mirror directory. Only one command writes to it at a time. Its methods block on the disk.
 #[derive(Debug)]
 pub(crate) struct MirrorDirectory {
     root: PathBuf,
-    /// The open directory, locked where the system can do that.
+    /// The open mirror directory, which holds a file lock if the system supports that.
     lock: Dir,
 }
 
@@ -59,8 +59,8 @@ async fn digest(mut content: ByteStream) -> io::Result<Digest> {
 }
 
 impl MirrorDirectory {
-    /// Opens an existing directory. It is never created here: a copy meant for an unmounted stick would fill another
-    /// disk.
+    /// Opens and locks an existing mirror directory. A missing directory is not created: a copy meant for an unmounted
+    /// USB stick would fill another disk.
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         let lock = Dir::open(root).map_err(|error| explain("use", root, &error))?;
         if matches!(lock.file().try_lock(), Err(TryLockError::WouldBlock)) {
@@ -70,7 +70,8 @@ impl MirrorDirectory {
         Ok(Self { root: root.to_owned(), lock })
     }
 
-    /// Resolves a path in the mirror. The path holds names from metadata, so path traversal is refused.
+    /// Converts a path in the mirror to a path on the disk. Refuses path traversal, because the path holds names from
+    /// metadata. Also fails if the directory is no longer mounted.
     fn resolve(&self, path: &str) -> io::Result<PathBuf> {
         let now = Dir::open(&self.root).and_then(|root| FileStat::of(root.file()));
         if now.map_err(|error| explain("use", &self.root, &error))?.id != FileStat::of(self.lock.file())?.id {
@@ -82,8 +83,8 @@ impl MirrorDirectory {
         Err(io::Error::other(format!("the repository has a file that no directory can have: {path}")))
     }
 
-    /// Reads all releases and removes damaged ones, so that the next copy writes them again. Returns how many were
-    /// removed.
+    /// Compares the mirror's release files with those of `from`, and removes damaged files so that the next copy writes
+    /// them again. Returns how many were removed.
     pub(crate) async fn remove_damaged(&self, from: &dyn MirrorSource) -> io::Result<u64> {
         let mut removed = 0;
         for prefix in ["targets", "sealed"] {

@@ -10,7 +10,7 @@ use updraft_protocol::tuf::{ExpiryCheck, RoleName, TrustedMetadata, TufError, re
 
 use crate::engine::transfer::web_seeds::target_path;
 
-/// The only file that is ever replaced.
+/// The path of the timestamp metadata, the only file of a mirror that is ever replaced.
 pub(super) const TIMESTAMP: &str = "metadata/timestamp.json";
 pub(super) const FIRST_ROOT: &str = "metadata/1.root.json";
 
@@ -19,7 +19,7 @@ pub(super) const FIRST_ROOT: &str = "metadata/1.root.json";
 pub(crate) struct MetadataSet {
     pub(crate) trusted: TrustedMetadata,
     pub(crate) timestamp: Vec<u8>,
-    /// All other files, by path: roles, the snapshot, and roots.
+    /// The path and content of every metadata file except the timestamp: roles, the snapshot, and roots.
     pub(crate) files: Vec<(String, Vec<u8>)>,
 }
 
@@ -35,8 +35,9 @@ fn invalid(error: TufError) -> io::Error {
 }
 
 impl MetadataSet {
-    /// Reads the newest set. `get` takes a path and a size limit. Returns `None` if there is no complete set, or if it
-    /// was replaced meanwhile. A set that does not verify is [`io::ErrorKind::InvalidData`]; expiry is ignored.
+    /// Reads and verifies the newest metadata set. `get` fetches a file, given its path and a size limit. Returns
+    /// `None` if there is no complete set, or if it was replaced during the read. Fails with
+    /// [`io::ErrorKind::InvalidData`] if the set does not verify; expiry is ignored.
     pub(crate) async fn read<F>(get: impl Fn(String, u64) -> F) -> io::Result<Option<Self>>
     where
         F: Future<Output = io::Result<Option<Vec<u8>>>>,
@@ -72,7 +73,7 @@ impl MetadataSet {
         Ok(Some(Self { trusted, timestamp, files }))
     }
 
-    /// The channel files that the set lists.
+    /// Returns the channel policy files that this metadata set lists.
     pub(super) fn channel_files(&self) -> Vec<ChannelFile> {
         let targets = self.trusted.targets_below("channels/").into_iter();
         let files = targets.filter(|(path, ..)| Channel::from_path(path).is_ok()).filter_map(|(path, target, _)| {

@@ -17,7 +17,7 @@ use super::access;
 use super::process::{ProcessGroup, describe_exit, resolve_program, was_terminated};
 use super::service::NOTIFY_VARIABLE;
 
-/// Bytes that are kept from the end of the output.
+/// Maximum size of a command's captured output, in bytes. Only the end of the output is kept.
 pub(crate) const MAX_OUTPUT_BYTES: usize = 4096;
 /// Grace period between TERM and KILL.
 const KILL_GRACE: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ pub(crate) struct CommandSpec<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CommandOutcome {
     pub result: Result<(), String>,
-    /// The tail of the output.
+    /// The last bytes of the command's standard output and standard error.
     pub output: String,
     pub was_started: bool,
 }
@@ -76,7 +76,8 @@ impl OutputTail {
     }
 }
 
-/// Reads from a pipe, and sets it to `None` at its end. A closed pipe is pending for ever.
+/// Reads from `pipe` into `buffer`, and returns the number of bytes. At the end of the stream, sets `pipe` to `None`.
+/// If `pipe` is already `None`, never completes.
 async fn read_some(pipe: &mut Option<impl AsyncRead + Unpin>, buffer: &mut [u8]) -> usize {
     let Some(open) = pipe else { return std::future::pending().await };
     let count = open.read(buffer).await.unwrap_or(0);
@@ -94,7 +95,7 @@ struct CommandOutput {
 }
 
 impl CommandOutput {
-    /// Reads the next output. Cancel safe.
+    /// Waits for output on either pipe, and appends it to the tail. Cancel safe.
     async fn read_next(&mut self) {
         let (mut out, mut err) = ([0; 1024], [0; 1024]);
         tokio::select! {
@@ -132,7 +133,7 @@ async fn spawn(
     }
 }
 
-/// Runs a command to its end, or to its deadline.
+/// Runs a command until it exits, or kills it when its timeout expires.
 pub(crate) async fn run(spec: &CommandSpec<'_>) -> CommandOutcome {
     let Some((program, arguments)) = spec.command.split_first() else {
         return CommandOutcome::failed("there is no command");

@@ -7,9 +7,9 @@ use std::path::Path;
 
 pub(super) const NS_PER_SECOND: i128 = 1_000_000_000;
 
-/// Bytes written to a large file at a time. Linux caches what is written at once in one run of memory. Long runs are rare,
-/// and a virtual machine gets them anew from its host: a GiB took it 1.1 s in parts of 1 MiB, and 0.35 s in these. Smaller
-/// ones cost more calls: 0.5 s in parts of 16 KiB.
+/// Size of one write to a large file, in bytes. Linux caches each write in contiguous memory. Large contiguous areas
+/// are rare, and a virtual machine has to get them from its host. Measured there, writing 1 GiB took 1.1 s in chunks of
+/// 1 MiB, and 0.35 s in chunks of this size. Smaller chunks cost more system calls: 0.5 s in chunks of 16 KiB.
 pub(crate) const WRITE_CHUNK_BYTES: usize = 64 * 1024;
 
 /// The type of a file system entry.
@@ -19,7 +19,7 @@ pub(crate) enum FileKind {
     Directory,
     /// A symbolic link.
     Link,
-    /// Anything else, as a sentence would call it: `a socket`.
+    /// Any other type, with a description for messages, such as `a socket`.
     Other(&'static str),
 }
 
@@ -28,17 +28,18 @@ impl FileKind {
     pub(crate) const SOCKET: Self = Self::Other("a socket");
 }
 
-/// The status of a file system entry, as `stat` gives it. Every write changes it.
+/// The status of a file system entry, as `stat` returns it. Every write to the entry changes its status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileStat {
     pub(crate) kind: FileKind,
     /// Permission bits, with setuid, setgid and sticky.
     pub(crate) mode: u32,
-    /// Bytes of a file.
+    /// Size of the file, in bytes.
     pub(crate) size: u64,
     /// The time of the last change of the content (mtime), in nanoseconds since 1970.
     pub(crate) modified_ns: i128,
-    /// The time of the last change of any kind, a rename included (ctime). It cannot be set.
+    /// The time of the last change of any kind, a rename included (ctime), in nanoseconds since 1970. Programs cannot
+    /// set this time.
     pub(crate) changed_ns: i128,
     /// The device and inode numbers, which all hard links of a file share.
     pub(crate) id: (u64, u64),
@@ -61,8 +62,8 @@ pub(crate) struct FreeSpace {
     pub(crate) inodes: Option<u64>,
 }
 
-/// Bytes of the file at `path`, or of all files below it. Unreadable entries count as zero, and a file with several
-/// hard links counts once.
+/// Returns the size in bytes of the file at `path`, or the total size of all files below it. Unreadable entries count
+/// as zero, and a file with several hard links counts once.
 pub(crate) fn bytes_below(path: &Path) -> u64 {
     let (mut bytes, mut pending, mut linked) = (0_u64, vec![path.to_owned()], HashSet::new());
     while let Some(path) = pending.pop() {

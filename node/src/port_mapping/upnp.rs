@@ -20,14 +20,15 @@ const SSDP_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 255
 /// Timeout of a search. Devices may wait for a second before they respond.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// A description of a router has some kilobytes.
+/// Maximum size of a router's response, in bytes. A device description has only a few kilobytes.
 const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
-/// WAN connections of a router that are tried. Bounds what an endless description costs.
+/// Maximum number of a router's WAN connection services that are tried. Bounds the cost of a description that lists
+/// very many.
 const MAX_CONNECTIONS: usize = 8;
-/// Ports that are tried, if others have taken them.
+/// Maximum number of external ports that are tried, if other mappings have taken them.
 const MAX_PORTS: usize = 8;
 
-/// Error codes of the specification of `WANIPConnection`.
+/// The UPnP error code for an external port that is already mapped, from the `WANIPConnection` specification.
 const MAPPING_CONFLICT: &str = "718";
 const ONLY_PERMANENT_LEASES: &str = "725";
 
@@ -46,15 +47,16 @@ impl UpnpError {
     }
 }
 
-/// The text of the first element with this name. The responses are too simple, and too often malformed, for an XML
-/// parser.
+/// Returns the text of the first XML element called `name`. No XML parser is used: routers' responses are simple, and
+/// often malformed.
 fn element_text<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let (_, element) = xml.split_once(&format!("<{name}"))?;
     let (_, text) = element.split_once('>')?;
     Some(text.split('<').next()?.trim())
 }
 
-/// Sends a request to the router, whatever host the URL names. Returns whether it succeeded, and the body.
+/// Sends an HTTP request to `router`, whatever host `url` names. `action` is the name and body of a SOAP action to
+/// post. Returns whether the status was a success, and the response body.
 async fn request(router: Ipv4Addr, url: &Url, action: Option<(&str, String)>) -> Result<(bool, String), String> {
     let mut url = url.clone();
     url.set_ip_host(router.into()).map_err(|()| format!("'{}' is not a URL of the router", quote(url.as_str())))?;

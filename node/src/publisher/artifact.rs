@@ -49,18 +49,18 @@ pub(super) struct BuiltArtifact {
     pub(super) warnings: Vec<String>,
     /// Hashes that other update clients need.
     pub(super) hashes: BTreeMap<String, String>,
-    /// The reason why the release will not run, if there is one.
+    /// The reason why the release's programs will not run on its machines, if such a problem was found.
     run_problem: Option<String>,
 }
 
 impl BuiltArtifact {
-    /// A directory that was packed.
+    /// Creates the artifact for a directory that was packed into `temp`.
     pub(super) fn tree(temp: NamedTempFile, packed: ArtifactInfo, id: &ReleaseId) -> Result<Self, PublishError> {
         let name = format!("{}-{}-{}.tar.zst", id.product, id.version, id.platform);
         Ok(Self::new(temp, packed, ArtifactFormat::TarZst, name.parse().map_err(PublishError::FileName)?, Vec::new()))
     }
 
-    /// The file that was copied to `temp`.
+    /// Creates the artifact for a single file or archive that was copied to `temp`.
     pub(super) fn file(
         mut temp: NamedTempFile,
         request: &PublishRequest,
@@ -110,8 +110,9 @@ impl BuiltArtifact {
         Self { temp, packed, format, name, warnings, hashes: BTreeMap::new(), run_problem }
     }
 
-    /// Refuses a release that its machines cannot store, and one that takes working programs away from them. A first
-    /// release, or one after another without programs, only gets a warning: perhaps something else starts its content.
+    /// Refuses a release whose files its machines cannot store, or that lacks working programs although the previous
+    /// release had some. If there is no previous release, or that had no programs either, only adds a warning: another
+    /// program may start the content.
     pub(super) fn validate(
         mut self,
         request: &PublishRequest,
@@ -135,7 +136,7 @@ impl BuiltArtifact {
     }
 }
 
-/// The release that a channel pointed to until now, unless it is a single file.
+/// The release that a channel pointed to before this publication. Not used for releases that are a single file.
 struct PreviousRelease {
     version: Version,
     survey: TreeLints,
@@ -155,8 +156,9 @@ impl PreviousRelease {
     }
 }
 
-/// Whether an archive is published as it is, for an update client other than Updraft. That is so if it has a signature,
-/// or is for a system whose programs mostly bring their own updater.
+/// Whether an archive is published unchanged as a single file, for an update client other than Updraft. True if the
+/// request says so, has attributes such as a signature, or is for macOS or Windows, where most programs bring their own
+/// updater.
 fn is_published_as_file(request: &PublishRequest) -> bool {
     let is_for_others = request.platform.as_str().starts_with("macos-") || is_for_windows(request);
     request.as_file || !request.attributes.is_empty() || is_for_others
@@ -166,7 +168,8 @@ fn is_for_windows(request: &PublishRequest) -> bool {
     request.platform.as_str().starts_with("windows-")
 }
 
-/// The name under which a single file is installed, with `-` for forbidden characters.
+/// Returns the name under which a single file is installed, with forbidden characters replaced by `-`, and warnings for
+/// the publisher.
 fn sanitise_name(name: &str) -> Result<(FileName, Vec<String>), PublishError> {
     let error = match name.parse() {
         Ok(plain) => return Ok((plain, Vec::new())),
@@ -179,7 +182,7 @@ fn sanitise_name(name: &str) -> Result<(FileName, Vec<String>), PublishError> {
     Ok((plain, vec![warning]))
 }
 
-/// The only directory in `path`, if there is nothing beside it.
+/// Returns the single subdirectory of `path`. Fails unless that subdirectory is the only entry.
 pub(super) fn top_directory(path: &Path) -> Result<PathBuf, PublishError> {
     let failed = |source| PublishError::Source { path: path.to_owned(), source };
     let mut entries = std::fs::read_dir(path).map_err(failed)?;

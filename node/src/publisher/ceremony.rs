@@ -1,8 +1,8 @@
-//! Changes of who may sign what: from an operator's request to a ceremony, and from a finished ceremony
-//! to the next signed set.
+//! Changes to the repository's keys, roles and products. Turns an operator's request into a ceremony file for the key
+//! holders to sign, and a finished ceremony into the next metadata set.
 //!
-//! Pure: the trusted metadata and the time come in. A change that cannot be undone without the keys of every holder is
-//! refused here, before anybody signs it.
+//! The module does no I/O: the trusted metadata and the time are passed in. A change that cannot be undone without the
+//! keys of every holder is refused before anybody signs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::engine::publish::draft::is_online;
 use crate::engine::publish::draft::{DraftError, KeySource, MetadataDraft, ROOT_DAYS, releases_delegation};
 use crate::engine::publish::signed::SignedMetadata;
 
-/// Characters of a key id that are enough to name it, where no other begins with them.
+/// Minimum length of a key id prefix that identifies a key. The prefix must also be unique.
 const MIN_PREFIX_CHARS: usize = 8;
 
 /// A failure to draft or apply a change.
@@ -52,7 +52,7 @@ pub(crate) enum ChangeError {
     /// The ceremony cannot be made or is not finished.
     #[error(transparent)]
     Ceremony(#[from] CeremonyError),
-    /// The set cannot be signed.
+    /// The next metadata set cannot be signed.
     #[error(transparent)]
     Draft(#[from] DraftError),
     #[error(
@@ -74,7 +74,7 @@ pub(crate) struct KeyChange {
     pub add: Vec<PublicKey>,
     /// Ids, or id prefixes, of keys that may no longer sign.
     pub remove: Vec<String>,
-    /// Signatures needed from now on.
+    /// The new number of signatures that the role needs. `None` leaves the threshold unchanged.
     pub threshold: Option<u64>,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct KeyChange {
 #[derive(Debug, Clone)]
 pub(crate) struct ProductKeys {
     pub product: Product,
-    /// Keys that may sign its releases.
+    /// The keys that may sign the product's releases.
     pub keys: Vec<PublicKey>,
 }
 
@@ -96,9 +96,9 @@ pub(crate) struct TrustChange {
     pub add_products: Vec<ProductKeys>,
     /// Products to remove from the repository.
     pub remove_products: Vec<Product>,
-    /// The lowest versions that may be installed.
+    /// New security floors: for each product, the lowest version that may be installed.
     pub floors: Vec<(Product, Version)>,
-    /// Days that the new metadata is valid.
+    /// Validity of the new metadata, in days. `None` means `ROOT_DAYS`.
     pub expires_days: Option<i64>,
 }
 
@@ -134,7 +134,7 @@ fn apply_key_change(
     Ok((keys.into_iter().map(|(_, key)| key).collect(), change.threshold.unwrap_or(signers.threshold)))
 }
 
-/// The parts of a repository that a change edits, copied when they are first touched.
+/// Working copies of the metadata that a change edits. Each role's metadata is copied from `trusted` on first use.
 struct MetadataEditor<'a> {
     trusted: &'a TrustedMetadata,
     root: Option<Root>,
@@ -214,7 +214,7 @@ impl MetadataEditor<'_> {
     }
 }
 
-/// Drafts a ceremony that applies `change` to the trusted metadata. `roots` is the whole chain.
+/// Drafts a ceremony that applies `change` to the trusted metadata. `roots` holds every version of the root metadata.
 pub(crate) fn draft(
     trusted: &TrustedMetadata,
     roots: Vec<Vec<u8>>,
@@ -242,7 +242,8 @@ pub(crate) fn draft(
     Ok(Ceremony::new(trusted, roots, edits, expires, &is_online)?)
 }
 
-/// The change that replaces a role's keys `remove`, or its only key, with `new`.
+/// Builds the change that rotates a key of `role`: adds `new`, and removes the keys named in `remove`. If `remove` is
+/// empty, removes the role's only key.
 pub(crate) fn rotation(
     trusted: &TrustedMetadata,
     role: &RoleName,
@@ -260,7 +261,7 @@ pub(crate) fn rotation(
     Ok(change)
 }
 
-/// The change that takes a key from every role that lists it.
+/// Builds the change that removes a key from every role that lists it. `text` is the key's id, or a prefix of the id.
 pub(crate) fn revocation(trusted: &TrustedMetadata, text: &str) -> Result<TrustChange, ChangeError> {
     let mut all = RoleSigners { threshold: 1, keys: Vec::new() };
     let mut by_role = Vec::new();
@@ -279,7 +280,7 @@ pub(crate) fn revocation(trusted: &TrustedMetadata, text: &str) -> Result<TrustC
     Ok(change)
 }
 
-/// Applies a finished ceremony: returns the next signed set, with the online roles signed by the seed.
+/// Applies a finished ceremony. Returns the next metadata set, with the online roles signed by the seed.
 pub(crate) fn apply(
     ceremony: &Ceremony,
     view: &CatalogView,

@@ -29,10 +29,11 @@ mod zip;
 use self::compression::TarCompression;
 pub(super) use self::detect::{DetectedFormat, ForeignFormat, detect};
 
-/// Bytes of headers that a library may keep in memory: names, and where the data of sparse files is.
+/// Maximum size of the archive headers that a library may keep in memory, in bytes. Headers hold the names of entries
+/// and the data offsets of sparse files.
 const MAX_INDEX_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Unpacks the archive at `path` into `directory`, which is empty. `progress` counts bytes of the archive.
+/// Unpacks the archive at `path` into the empty `directory`. `progress` receives the number of archive bytes read.
 pub(super) fn unpack(
     path: &Path,
     archive: ForeignFormat,
@@ -70,14 +71,16 @@ struct ForeignUnpacker<'a> {
     file: &'a File,
     root: Dir,
     staging: StagingWriter<'a>,
-    /// Bytes that all further files may have: a sparse file of a few bytes can claim any size.
+    /// Total size that the remaining files may still have, in bytes. The limit is needed because a sparse file of a few
+    /// bytes can claim any size.
     bytes_left: u64,
     bytes_total: u64,
     progress: &'a mut dyn FnMut(&ArchiveProgress),
 }
 
 impl ForeignUnpacker<'_> {
-    /// Adds an entry. It replaces an earlier one of that name, unless that is a directory.
+    /// Unpacks one entry of the archive. The entry replaces an earlier one with the same path, unless the earlier one
+    /// is a directory.
     fn add_entry(
         &mut self,
         raw: &[u8],
@@ -121,7 +124,7 @@ impl ForeignUnpacker<'_> {
         Ok(())
     }
 
-    /// Makes the directories above `path` that the archive did not list before.
+    /// Creates the parent directories of `path` that no earlier entry of the archive has created.
     fn make_parents(&mut self, path: &RelPath) -> Result<(), ArchiveError> {
         let parent = path.split().0;
         if parent.is_empty() {
@@ -143,7 +146,8 @@ impl ForeignUnpacker<'_> {
         }
     }
 
-    /// A hard link to `target`. Another name of a symbolic link becomes one, too.
+    /// Builds the entry for a hard link to `target`. If `target` is a symbolic link, the entry is a copy of that
+    /// symbolic link.
     fn hard_link(&self, target: RelPath) -> EntryObject {
         match self.root.read_link(target.as_bytes()) {
             Ok(link) => EntryObject::Symlink { target: link.into() },
@@ -171,7 +175,8 @@ fn normalise_path(raw: &[u8]) -> Result<RelPath, EntryError> {
     RelPath::parse(&path).map_err(|error| EntryError::new(raw, error.problem))
 }
 
-/// Yields exactly as many bytes as the archive says; more or fewer is corrupt.
+/// A reader that yields exactly the size that the archive declares for an entry. More or fewer bytes are reported as
+/// corruption.
 struct ExactReader<'a> {
     inner: &'a mut dyn Read,
     left: u64,

@@ -1,9 +1,9 @@
 //! The private keys of a repository on disk, found by key id: every `*.pem` of one directory, mode
 //! 0600, each with its public half beside it.
 //!
-//! File names are labels for people. Signed metadata alone decides which key may sign what; a role is signed with those
-//! of its keys that are here. A key that is not here is offline: what it signs cannot be changed on this machine, and
-//! that is the point of taking it away.
+//! File names are only labels for people. The signed metadata alone decides which key may sign what, and a role is
+//! signed with those of its keys that are in the directory. Any other key is offline: by design, this machine cannot
+//! change the metadata that an offline key signs.
 
 use std::fmt;
 use std::fs;
@@ -22,10 +22,10 @@ use crate::platform::{access, file};
 
 mod transfer;
 
-/// Key files that are read from one directory. Bounds the work that a wrong directory causes. Nobody removes the
-/// replaced keys of a seed: one for each role every week makes a thousand in five years.
+/// Maximum number of key files read from one directory. Bounds the work if the wrong directory is named. The limit is
+/// high because a seed's replaced keys are never removed: weekly rotation of each role leaves a thousand in five years.
 const MAX_KEY_FILES: usize = 10_000;
-/// Bytes of the longest label.
+/// Maximum length of a key's label, in bytes.
 const MAX_LABEL_BYTES: usize = 128;
 
 /// A failure to use or create a key.
@@ -42,9 +42,9 @@ pub enum KeysError {
     Missing {
         role: RoleName,
         threshold: u64,
-        /// The role's keys that are here: label and key id.
+        /// The role's keys that are on this machine, each as its label and key id.
         here: Vec<String>,
-        /// The role's keys that are not.
+        /// The ids of the role's keys that are not on this machine.
         missing: Vec<KeyId>,
     },
     /// The key needs a passphrase, and there is no terminal to ask on.
@@ -53,20 +53,20 @@ pub enum KeysError {
         short_id(keyid)
     )]
     Locked {
-        /// The key's file.
+        /// The key's label: its file name without `.pem`.
         label: String,
         keyid: KeyId,
     },
     #[error("the key {label} is encrypted: {reason}")]
     Passphrase {
-        /// The key's file.
+        /// The key's label: its file name without `.pem`.
         label: String,
         reason: String,
     },
     /// The file is not a key.
     #[error("{}: {source}", path.display())]
     Malformed { path: PathBuf, source: KeyFileError },
-    /// The private key is not the one that the public file beside it says.
+    /// The private key does not match the `.pub` file beside it.
     #[error("{} holds another key than the .pub file beside it says; remove the .pub file if the key is the right one", .0.display())]
     Mismatch(PathBuf),
     #[error("{} exists, and keys are never overwritten; choose another name", .0.display())]
@@ -77,14 +77,14 @@ pub enum KeysError {
     Label(String),
     #[error("{} holds more than {MAX_KEY_FILES} keys; name a directory of keys alone", .0.display())]
     TooMany(PathBuf),
-    /// The file system refused.
+    /// A file system operation on `path` failed.
     #[error("{}: {}", path.display(), access::explain(path, source))]
     Io { path: PathBuf, source: io::Error },
     #[error("the system's random source failed: {0}")]
     Random(getrandom::Error),
 }
 
-/// A key id as people compare it.
+/// Shortens a key id to its first 16 characters, for people to compare.
 pub(crate) fn short_id(keyid: &KeyId) -> String {
     keyid.as_str().chars().take(16).flat_map(char::escape_debug).collect()
 }
@@ -104,7 +104,7 @@ fn missing_key_advice(role: &RoleName) -> String {
 
 /// A source of passphrases: a file, the environment, a person at a terminal.
 pub(crate) trait PassphraseProvider: fmt::Debug + Send + Sync {
-    /// The passphrase of the key `label`, or why there is none.
+    /// Returns the passphrase of the key `label`. The error explains why no passphrase is available.
     fn passphrase(&self, label: &str) -> Result<Passphrase, String>;
 }
 
@@ -118,9 +118,9 @@ pub(crate) struct KeyEntry {
     pub public: Option<PublicKey>,
     /// Whether the key needs a passphrase.
     pub encrypted: bool,
-    /// Others than the owner may read the file.
+    /// Whether users other than the owner may read the key file.
     pub exposed: bool,
-    /// The reason why the key cannot be used.
+    /// The reason why the key cannot be used; `None` if it is usable.
     pub problem: Option<String>,
 }
 
@@ -148,13 +148,13 @@ fn is_label(label: &str) -> bool {
         && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-%~".contains(&byte))
 }
 
-/// Reads a small file whose bytes are wiped when dropped.
+/// Reads a private key file into a string that is zeroed when dropped.
 fn read_private(path: &Path) -> Result<Zeroizing<String>, KeysError> {
     let failed = |source| KeysError::Io { path: path.to_owned(), source };
     read_private_from(access::open_named(path).map_err(failed)?, path)
 }
 
-/// As [`read_private`], from an open file; `path` is for messages.
+/// Reads an open private key file into a string that is zeroed when dropped. `path` is used only in error messages.
 pub(super) fn read_private_from(file: fs::File, path: &Path) -> Result<Zeroizing<String>, KeysError> {
     let failed = |source| KeysError::Io { path: path.to_owned(), source };
     // Allocates everything at once: a buffer that grew would leave copies behind.
@@ -198,7 +198,7 @@ pub(crate) fn read_public(path: &Path) -> Result<PublicKey, KeysError> {
     key_file::parse_public(&bytes).map_err(|source| KeysError::Malformed { path: path.to_owned(), source })
 }
 
-/// Random bytes of the system, wiped when dropped.
+/// Returns `N` random bytes from the operating system. They are zeroed when dropped.
 fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, KeysError> {
     let mut bytes = Zeroizing::new([0; N]);
     getrandom::fill(bytes.as_mut()).map_err(KeysError::Random)?;
@@ -206,12 +206,12 @@ fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, KeysError> {
 }
 
 impl KeyStore {
-    /// The keys of the repository in `data_dir`.
+    /// Returns the key store of the data directory `data_dir`, which is its subdirectory `keys`.
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self::at(data_dir.join("keys"))
     }
 
-    /// The keys in `directory` itself.
+    /// Returns the key store whose key files are directly in `directory`.
     pub(crate) fn at(directory: PathBuf) -> Self {
         Self { directory, passphrases: None }
     }
@@ -226,7 +226,7 @@ impl KeyStore {
         &self.directory
     }
 
-    /// The file of the key `label`.
+    /// The path of the private key file for `label`.
     pub(crate) fn path(&self, label: &str) -> PathBuf {
         self.directory.join(format!("{label}.pem"))
     }
@@ -235,7 +235,7 @@ impl KeyStore {
         self.directory.join(format!("{label}.pub"))
     }
 
-    /// Every key that is here, by label. A directory that does not exist holds none.
+    /// Lists all keys in the key store, sorted by label. The list is empty if the directory does not exist.
     pub(crate) fn list(&self) -> Result<Vec<KeyEntry>, KeysError> {
         let failed = |source| KeysError::Io { path: self.directory.clone(), source };
         let entries = match fs::read_dir(&self.directory) {
@@ -286,7 +286,7 @@ impl KeyStore {
         Ok(self.read_entry(label.to_owned()))
     }
 
-    /// The private half of a key; asks for its passphrase if it has one.
+    /// Reads the private key of `entry`, and asks for its passphrase if it is encrypted.
     pub(crate) fn open(&self, entry: &KeyEntry) -> Result<SigningKey, KeysError> {
         let pem = read_private(&entry.path)?;
         let key = decode_private(&pem, &entry.path, (&entry.label, entry.id()), self.passphrases.as_ref())?;
@@ -296,15 +296,15 @@ impl KeyStore {
         }
     }
 
-    /// Makes a key; an existing one is an error.
+    /// Generates a key and stores it under `label`. Fails if a key with that label exists.
     pub(crate) fn generate(&self, label: &str, passphrase: Option<&Passphrase>) -> Result<SigningKey, KeysError> {
         let key = SigningKey::from_seed(*random::<32>()?);
         self.put(label, &key, passphrase)?;
         Ok(key)
     }
 
-    /// The key of this name, generated if it is missing. It may exist because an earlier run was killed before it used
-    /// the key.
+    /// Returns the key `label`, and generates it if it is missing. The key may exist already if an earlier run was
+    /// killed before using it.
     pub(crate) fn get_or_generate(&self, label: &str) -> Result<SigningKey, KeysError> {
         match self.get(label) {
             Ok(entry) => self.open(&entry),
@@ -313,12 +313,12 @@ impl KeyStore {
         }
     }
 
-    /// Stores a key under a name that is free.
+    /// Stores a key under `label`. Fails if a key with that label exists.
     pub(crate) fn put(&self, label: &str, key: &SigningKey, passphrase: Option<&Passphrase>) -> Result<(), KeysError> {
         self.put_file(label, &encode(key, passphrase, &self.path(label))?, &key.public())
     }
 
-    /// Rewrites the file of a key, with another passphrase or none.
+    /// Rewrites the file of the key `label`, encrypted with `passphrase`, or unencrypted if that is `None`.
     pub(crate) fn replace(
         &self,
         label: &str,
@@ -328,7 +328,7 @@ impl KeyStore {
         self.write(label, &encode(key, passphrase, &self.path(label))?, &key.public())
     }
 
-    /// Stores a private key file as it is, under a name that is free.
+    /// Stores the text of a private key file unchanged under `label`. Fails if a key with that label exists.
     fn put_file(&self, label: &str, pem: &str, public: &PublicKey) -> Result<(), KeysError> {
         if !is_label(label) {
             return Err(KeysError::Label(label.to_owned()));
@@ -348,7 +348,7 @@ impl KeyStore {
         atomic::write(&path, pem.as_bytes(), 0o600).map_err(io)
     }
 
-    /// Removes a key and its public half.
+    /// Removes a private key file and its `.pub` file.
     pub(crate) fn remove(&self, entry: &KeyEntry) -> Result<(), KeysError> {
         for path in [entry.path.clone(), self.public_path(&entry.label)] {
             atomic::remove(&path).map_err(|source| KeysError::Io { path, source })?;
@@ -356,7 +356,7 @@ impl KeyStore {
         Ok(())
     }
 
-    /// The keys here that `signers` lists, those without a passphrase first.
+    /// Returns the stored keys that `signers` lists, unencrypted keys first.
     fn matching(&self, signers: &RoleSigners) -> Result<Vec<(KeyId, KeyEntry)>, KeysError> {
         let mut found: Vec<(KeyId, KeyEntry)> = Vec::new();
         for entry in self.list()?.into_iter().filter(|entry| entry.problem.is_none()) {
@@ -372,25 +372,25 @@ impl KeyStore {
         Ok(found)
     }
 
-    /// Whether enough of the keys that `signers` lists are here, and can be opened.
+    /// Whether the key store has enough usable keys to reach the threshold of `signers`.
     pub(crate) fn can_sign(&self, signers: &RoleSigners) -> bool {
         let usable = |(_, entry): &(KeyId, KeyEntry)| !entry.encrypted || self.passphrases.is_some();
         let count = self.matching(signers).map_or(0, |found| found.iter().filter(|found| usable(found)).count());
         u64::try_from(count).is_ok_and(|count| count >= signers.threshold)
     }
 
-    /// Every key here that `signers` lists and that can be opened; asks for passphrases.
+    /// Reads all stored private keys that `signers` lists, and asks for passphrases where needed.
     pub(crate) fn open_all(&self, signers: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
         self.matching(signers)?.iter().map(|(_, entry)| self.open(entry)).collect()
     }
 
-    /// Every key here that `signers` lists and that needs no passphrase.
+    /// Reads the stored private keys that `signers` lists and that need no passphrase.
     pub(crate) fn open_unencrypted(&self, signers: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
         let matching = self.matching(signers)?;
         matching.iter().filter(|(_, entry)| !entry.encrypted).map(|(_, entry)| self.open(entry)).collect()
     }
 
-    /// Keys of offline roles that are still on this machine: the role and the key's label.
+    /// Lists the keys of offline roles that are still on this machine, each as its role and label.
     pub(crate) fn local_offline_keys(&self, trusted: &TrustedMetadata) -> Result<Vec<(RoleName, String)>, KeysError> {
         let here = self.list()?;
         let mut found = Vec::new();
@@ -419,13 +419,14 @@ impl KeyStore {
         Ok(())
     }
 
-    /// Decrypts as many of the keys that `authorised` lists as must sign `role`.
+    /// Reads as many private keys as the threshold of `role` requires, and decrypts them if needed. `authorised` lists
+    /// the role's keys.
     pub(crate) fn unlock(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
         self.choose(role, authorised)?.iter().map(|entry| self.open(entry)).collect()
     }
 }
 
-/// A private key as the text of its file.
+/// Encodes a private key as the text of a PEM file, encrypted if `passphrase` is given.
 fn encode(key: &SigningKey, passphrase: Option<&Passphrase>, path: &Path) -> Result<Zeroizing<String>, KeysError> {
     let malformed = |source| KeysError::Malformed { path: path.to_owned(), source };
     match passphrase {
@@ -435,7 +436,8 @@ fn encode(key: &SigningKey, passphrase: Option<&Passphrase>, path: &Path) -> Res
 }
 
 impl KeyStore {
-    /// Fails, naming the missing keys, if too few keys of `role` are here. Asks for no passphrase.
+    /// Checks that the key store has enough keys to sign `role`, without asking for a passphrase. The error names the
+    /// missing keys.
     pub(crate) fn require(&self, role: &RoleName, authorised: &RoleSigners) -> Result<(), KeysError> {
         self.choose(role, authorised).map(|_| ())
     }

@@ -15,7 +15,7 @@ use crate::common::lock::lock;
 #[derive(Debug, Clone)]
 pub(crate) struct MembersKeys {
     keys: KeyStore,
-    /// The keys of the role, and those of them whose private half is here.
+    /// The public keys of the role `members`, and the matching private keys that are on this machine.
     cache: Arc<Mutex<(Vec<PublicKey>, Vec<SigningKey>)>>,
 }
 
@@ -24,7 +24,8 @@ impl MembersKeys {
         Self { keys, cache: Arc::default() }
     }
 
-    /// The private halves of the role's keys that are here: at least one, or an error that says what is missing.
+    /// Returns the private keys on this machine that match the public keys in `role`. If there are none, the error
+    /// names the missing keys.
     pub(crate) fn signing_keys(&self, role: &[PublicKey]) -> Result<Vec<SigningKey>, KeysError> {
         let mut cache = lock(&self.cache);
         // A missing key may have been imported meanwhile.

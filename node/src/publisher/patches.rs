@@ -1,6 +1,7 @@
 //! Makes binary patches from earlier releases to one that is about to be signed.
 //!
-//! Each patch is applied at once. It is published only if it makes the very artifact, and if it is much smaller.
+//! Each patch is applied at once as a test. A patch is published only if it reproduces the artifact exactly and is much
+//! smaller than the artifact.
 
 use std::io::{self, Cursor, Write as _};
 use std::sync::Arc;
@@ -18,9 +19,10 @@ use crate::engine::publish::pushed::PreparedPatch;
 use crate::platform::machine;
 use crate::store::Store;
 
-/// A patch of this many percent of the artifact, or more, saves too little for the work that nodes have with it.
+/// Size limit of a patch, as a percentage of the artifact's size. A patch of this size or more saves too little to be
+/// worth applying.
 const MAX_PERCENT: u64 = 60;
-/// Bytes that a patch must save at least.
+/// Minimum number of bytes that a patch must save, compared with the whole artifact.
 const MIN_SAVED_BYTES: u64 = 64 * 1024;
 
 /// The reason why no patch can be made from a version.
@@ -43,13 +45,14 @@ impl From<ArchiveError> for PatchFailure {
 }
 
 impl PreparedRelease {
-    /// Whether there can be patches to this release, and whether they would save much.
+    /// Whether the release is large enough for a patch to save the minimum number of bytes.
     pub(crate) fn may_have_patches(&self) -> bool {
         self.release.length >= MIN_SAVED_BYTES
     }
 
-    /// Makes patches from each of these releases whose artifact is here. `requested` are the versions that the
-    /// publisher named. Calls `begin` before each. Never fails: nodes without a patch fetch the whole artifact.
+    /// Makes a patch from each release in `bases` whose artifact is in the store. `requested` lists the versions that
+    /// the publisher named. Calls `begin` before each patch. Never fails: nodes without a patch fetch the whole
+    /// artifact.
     pub(crate) fn make_patches(
         &mut self,
         bases: &[Arc<Release>],
@@ -128,7 +131,7 @@ impl PreparedRelease {
     }
 }
 
-/// The files of a release that the store holds.
+/// Reads the files of a release from its artifact in the store.
 fn read_contents(release: &Release, store: &Store) -> Result<ArtifactFiles, PatchFailure> {
     let content = store.temp_file().map_err(PublishError::Temporary)?.into_file();
     let stored = store.get(&release.artifact).ok_or(ArchiveError::NotAFile(release.path.clone().into()))?;

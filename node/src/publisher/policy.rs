@@ -11,12 +11,12 @@ use crate::engine::publish::draft::MetadataDraft;
 use crate::engine::publish::policy::Changed;
 use crate::engine::publish::signed::SignedMetadata;
 
-/// Whether the targets keys are here, which a security floor is signed with.
+/// Whether this machine can sign the `targets` role, which is needed to raise a security floor.
 pub(crate) fn can_raise_floors(view: &CatalogView, keys: &KeyStore, now: UtcTime) -> bool {
     MetadataDraft::of(view, now).signers(&RoleName::targets()).is_ok_and(|signers| keys.can_sign(&signers))
 }
 
-/// Signs the set in which a channel has its next policy.
+/// Signs the next metadata set, which contains the channel's changed policy.
 pub(crate) fn sign(
     changed: &Changed,
     product: &Product,

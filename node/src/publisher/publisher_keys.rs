@@ -20,11 +20,11 @@ use crate::platform::access;
 pub(crate) enum PublisherKeys {
     /// Every key of a directory.
     Directory(KeyStore),
-    /// One key and no other.
+    /// A single key file.
     Single(KeyFile),
 }
 
-/// A private key that was read from a file, once: the file may be a pipe.
+/// The contents of a private key file. The file is read only once, because it may be a pipe.
 #[derive(Clone)]
 pub(crate) struct KeyFile {
     path: PathBuf,
@@ -39,8 +39,8 @@ impl fmt::Debug for KeyFile {
 }
 
 impl PublisherKeys {
-    /// The keys at `path`: a directory, or a file with one private key. A directory that does not exist holds none.
-    /// `opened` is that file if the client opened it.
+    /// Loads the keys at `path`, which is a directory or a single private key file. A directory that does not exist
+    /// counts as empty. `opened` is the key file, if the client has opened it.
     pub(crate) fn at(path: &Path, opened: Option<File>) -> Result<Self, KeysError> {
         let file = match opened {
             Some(file) => file,
@@ -61,7 +61,8 @@ impl PublisherKeys {
         }
     }
 
-    /// The public half of the key for a product that is new: the one that was named, or else one that is made.
+    /// Returns the public key to which a new product is delegated. With a single key file, this is that key. With a
+    /// directory, this is the product's key, which is generated if missing.
     pub(crate) fn new_product_key(&self, product: &Product) -> Result<PublicKey, KeysError> {
         let keys = match self {
             Self::Directory(keys) => keys,
@@ -70,7 +71,8 @@ impl PublisherKeys {
         Ok(keys.get_or_generate(&RoleName::releases(product).file_stem())?.public())
     }
 
-    /// Fails, naming the missing keys, if too few keys of `role` are here and that is known without a passphrase.
+    /// Checks that a key directory has enough keys to sign `role`; the error names the missing keys. A single key file
+    /// always passes, because checking it could need a passphrase.
     pub(crate) fn require(&self, role: &RoleName, authorised: &RoleSigners) -> Result<(), KeysError> {
         match self {
             Self::Directory(keys) => keys.require(role, authorised),
@@ -86,7 +88,8 @@ impl PublisherKeys {
         }
     }
 
-    /// Decrypts as many of the keys that `authorised` lists as must sign `role`.
+    /// Reads as many private keys as the threshold of `role` requires, and decrypts them if needed. `authorised` lists
+    /// the role's keys.
     pub(crate) fn unlock(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeysError> {
         let file = match self {
             Self::Directory(keys) => return keys.unlock(role, authorised),

@@ -1,7 +1,7 @@
 //! The handle through which tasks use the event loop.
 //!
-//! Work that waits for a disk, a person or another machine runs in its own task. When it needs the engine, it sends a
-//! step here, and the loop runs that step between two inputs.
+//! Work that waits for a disk, a person or another machine runs in its own task. When such a task needs the engine, it
+//! sends a closure (a step) to the event loop, which runs the step between two inputs.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
@@ -25,7 +25,7 @@ pub(super) type LoopStep = Box<dyn for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<
 /// The result of polling the node: the outcome, or the progress so far.
 pub(super) type PollResult<T> = ControlFlow<Result<T, ErrorBody>, RequestProgress>;
 
-/// The loop has ended, or is about to.
+/// The error returned when the event loop has ended or is about to end.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NodeStopping;
 
@@ -40,11 +40,11 @@ impl From<NodeStopping> for ErrorBody {
 pub(super) struct EventLoop {
     steps: mpsc::Sender<LoopStep>,
     pub(super) storage: NodeStorage,
-    /// The lease, at a seed that shares a bucket.
+    /// The leader lease; `None` unless this node is a seed that shares a bucket.
     pub(super) lease: Option<Arc<LeaderLease>>,
     /// Serialises changes of the signed metadata.
     pub(super) signing: Arc<Mutex<()>>,
-    /// Held by the release that is being pushed: the engine pushes one at a time.
+    /// Locked while a release is being pushed to the seed, because the engine pushes one release at a time.
     pub(super) pushing: Arc<Mutex<()>>,
     /// Wakes waiting clients when a download completes.
     pub(super) fetched: Arc<Notify>,
@@ -62,7 +62,7 @@ impl EventLoop {
         self.storage.ticket.is_none()
     }
 
-    /// Runs a step on the loop and waits for its result.
+    /// Runs `step` on the event loop and waits for its result.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         step: impl for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<'a, T> + Send + 'static,
@@ -73,7 +73,7 @@ impl EventLoop {
         result.await.ok_or(NodeStopping)
     }
 
-    /// Runs a synchronous step on the loop and waits for its result.
+    /// Runs the synchronous closure `query` on the event loop and waits for its result.
     pub(super) async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&mut Runtime) -> T + Send + 'static,
@@ -81,12 +81,13 @@ impl EventLoop {
         self.run(move |runtime| Box::pin(std::future::ready(query(runtime)))).await
     }
 
-    /// Passes an input to the loop.
+    /// Passes an input to the engine, through the event loop.
     pub(super) async fn input(&self, input: Input) -> Result<(), NodeStopping> {
         self.run(move |runtime| Box::pin(runtime.input(input))).await
     }
 
-    /// Runs blocking work that takes minutes on its own thread. Stops waiting for it once the loop has ended.
+    /// Runs blocking work that may take minutes on its own thread. Returns `NodeStopping` without waiting further if
+    /// the event loop ends first.
     pub(super) async fn long_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -97,7 +98,8 @@ impl EventLoop {
         }
     }
 
-    /// Polls until there is an outcome or the client disconnects, and reports the progress to the client.
+    /// Calls `poll` on the event loop repeatedly, until it yields an outcome or the client disconnects. Reports the
+    /// progress to the client meanwhile.
     pub(super) async fn poll_until_done<T: Send + 'static>(
         &self,
         client: &ReplySender,
@@ -115,7 +117,8 @@ impl EventLoop {
     }
 }
 
-/// As [`blocking`](crate::common::tasks::blocking), for work that takes minutes. A node that stops does not wait for its end.
+/// Runs blocking work that may take minutes on its own thread. Unlike with
+/// [`blocking`](crate::common::tasks::blocking), a stopping node does not wait for the work to end.
 async fn long_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (send, done) = boxed_oneshot::<T>();
     let thread = std::thread::spawn(move || send(work()));

@@ -5,8 +5,8 @@
 //! other seed has done so since. A seed renews the lease before it publishes anything (fencing). So a deposed leader
 //! finds out before anybody sees what it signed, and two seeds never publish conflicting metadata.
 //!
-//! A backup contains the set that is about to be published. If the leader dies then, its successor publishes the same
-//! bytes.
+//! A backup contains the metadata set that is about to be published. If the leader dies before publishing it, the next
+//! leader publishes the same bytes.
 
 use std::fmt;
 use std::io;
@@ -51,7 +51,8 @@ mod tests;
 
 /// Path of the backup in the bucket.
 const BACKUP_PATH: &str = "seed/backup";
-/// Directory of the backup's archives: the current one, and the previous one, which a seed may be about to read.
+/// The bucket directory for backup archives (snapshots of the database rows). It holds the current archive and the
+/// previous one, which another seed may be about to read.
 const ARCHIVES_DIR: &str = "seed/archives";
 const MAX_BACKUP_BYTES: u64 = 1024 * 1024 * 1024;
 /// Interval between two backups, which show a standby that the leader is alive.
@@ -79,7 +80,7 @@ pub enum FailoverError {
 }
 
 impl FailoverError {
-    /// Whether another start would fail in the same way.
+    /// Whether the error is caused by the configuration, so that another start would fail in the same way.
     pub(super) fn is_configuration(&self) -> bool {
         match self {
             Self::Refused(_) | Self::NotLeader(_) => true,
@@ -120,7 +121,7 @@ struct BackupWriter {
     data_dir: PathBuf,
     id: u64,
     name: String,
-    /// The last archive.
+    /// The most recent database snapshot, which backups build on; `None` until one is written.
     archive: Arc<std::sync::Mutex<Option<Arc<BackupArchive>>>>,
 }
 
@@ -156,11 +157,11 @@ pub(super) struct LeaderLease {
     last_backup: Mutex<LastBackup>,
     /// Held while the repository is copied to the bucket.
     sync_lock: Mutex<()>,
-    /// The bucket serves the last set that was signed.
+    /// Whether the bucket serves the most recently signed metadata set.
     is_synced: AtomicBool,
     /// The previous leader, if the failover has not been reported yet.
     predecessor: Option<LeaderInfo>,
-    /// Requests the next backup early.
+    /// Notified to make the leader write its next backup before the heartbeat is due.
     backup_due: Notify,
     lost: CancellationToken,
     stop: CancellationToken,
@@ -183,12 +184,13 @@ impl LeaderLease {
         self.bucket.last_error().borrow().clone()
     }
 
-    /// Renews the lease by writing a backup. After `Ok`, any successor knows everything that this seed knows.
+    /// Renews the lease by writing a backup. After `Ok`, any later leader starts with all of this seed's current state.
     pub(super) async fn renew(&self) -> Result<(), FailoverError> {
         self.write_backup(None).await
     }
 
-    /// Writes a backup with `signed`, which is about to be published, or else with the last set.
+    /// Writes a backup that contains `signed`, the metadata set about to be published. With `None`, the backup contains
+    /// the same metadata set as the previous backup.
     async fn write_backup(&self, signed: Option<&Arc<SignedSet>>) -> Result<(), FailoverError> {
         let mut last = self.last_backup.lock().await;
         let mut signed = Arc::clone(signed.unwrap_or(&last.signed));
@@ -217,8 +219,8 @@ impl LeaderLease {
         }
     }
 
-    /// Publishes a set. After `Ok` it is committed: any successor continues from it. If the bucket cannot serve it yet,
-    /// a background task catches up.
+    /// Publishes a metadata set to the bucket. After `Ok` the set is committed: any later leader continues from it. If
+    /// the upload is incomplete, a background task finishes it.
     pub(super) async fn publish(&self, signed: &Arc<SignedSet>, client: Option<&ReplySender>) -> Result<(), SignError> {
         let publication = BucketUpload::new(self, signed, false);
         let progress = Arc::default();
@@ -288,7 +290,7 @@ impl LeaderLease {
         }
     }
 
-    /// Requests an early backup, so that a successor knows the machine that just joined.
+    /// Requests an early backup after a machine has joined, so that any later leader knows the machine.
     pub(super) fn on_machine_joined(&self) {
         self.backup_due.notify_one();
     }
@@ -302,7 +304,8 @@ impl LeaderLease {
         }
     }
 
-    /// Writes the rows that grow with the fleet to an archive, so that backups hold only the changes since.
+    /// Uploads a snapshot (archive) of the database rows that grow with the fleet, so that later backups hold only the
+    /// changes since that snapshot.
     async fn write_archive(&self) -> io::Result<()> {
         let before = self.bucket.list(ARCHIVES_DIR).await?;
         let writer = self.writer.clone();
@@ -320,7 +323,7 @@ impl LeaderLease {
         Ok(())
     }
 
-    /// Uploads the files of the last set that the bucket lacks, and retries after failures.
+    /// Keeps uploading the files of the latest metadata set that the bucket lacks, and retries after failures.
     async fn sync_loop(&self) {
         while !self.lost.is_cancelled() {
             if !self.is_synced.swap(true, Ordering::Relaxed) {
@@ -335,8 +338,8 @@ impl LeaderLease {
         }
     }
 
-    /// Sends `input` to the event loop once a backup has been written, so that any successor has the state that it
-    /// confirms.
+    /// Sends `input` to the event loop once a backup has been written, so that any later leader has the state that
+    /// `input` confirms.
     pub(super) async fn send_after_backup(self: Arc<Self>, input: Input, to: mpsc::Sender<Input>) {
         while self.renew().await.is_err() {
             if self.lost.is_cancelled() || self.stop.is_cancelled() {
@@ -348,7 +351,8 @@ impl LeaderLease {
         let _ = to.send(input).await;
     }
 
-    /// Whether a failover, or this seed's own backup, explains signs of a second seed, so that no alarm is needed.
+    /// Whether signs of a second seed are harmless, so that no alarm is needed. They are harmless if another seed has
+    /// taken over, or if the head version `head` is no newer than this seed's own backup.
     pub(super) async fn explains_second_seed(&self, head: Option<u64>) -> bool {
         match self.renew().await {
             Ok(()) => {

@@ -1,4 +1,5 @@
-//! The runtime's side of installs: a thread for each install directory, the journal, and the programs that it started.
+//! The runtime's side of installs: a thread for each install directory, the journal, and the programs that installs
+//! started.
 
 pub(super) mod assigned;
 pub(super) mod directories;

@@ -1,4 +1,4 @@
-//! Changes of the signed metadata: releases, channels and keys. Each ends in [`signing`].
+//! Changes of the signed metadata: releases, channels and keys. Every change goes through [`signing`].
 
 pub(crate) mod ceremony;
 pub(super) mod channel;

@@ -1,9 +1,9 @@
 //! One artifact on disk: a preallocated data file, its manifest, and which pieces are held.
 //!
 //! An artifact must never claim a piece whose bytes are not the signed ones. In memory, a piece counts as held once all
-//! its leaves, hashed on their way to the file, match the manifest (`pieces` makes this safe with many writers). On
-//! disk, a bit is written only after its data was synced. So a `kill -9` or a power cut loses only the pieces since the
-//! last checkpoint.
+//! its leaves (16 KiB hash units), hashed on their way to the file, match the manifest (`pieces` makes this safe with
+//! many writers). On disk, a bit is written only after its data was synced. So a `kill -9` or a power cut loses only
+//! the pieces since the last checkpoint.
 //!
 //! All methods block. Many threads may write and read blocks of one artifact at once.
 
@@ -35,9 +35,9 @@ use crate::platform::file::{self, FileExt as _};
 
 mod verify;
 
-/// Verified bytes after which a checkpoint is due: a 32nd of the artifact within these bounds. The
-/// lower one keeps small artifacts from syncing at every piece, the upper one bounds what a crash
-/// costs.
+/// Bounds for the number of verified bytes after which a checkpoint is due; within them, the number is 1/32 of the
+/// artifact. The lower bound keeps small artifacts from syncing at every piece. The upper bound limits the loss in a
+/// crash.
 const CHECKPOINT_BYTES: Range<u64> = (4 << 20)..(64 << 20);
 
 #[derive(Debug)]
@@ -48,11 +48,11 @@ struct ArtifactState {
     unsaved_bytes: u64,
     /// The data file, open for writing while pieces are missing.
     writer: Option<Arc<File>>,
-    /// Counts how often the disk lost writes.
+    /// Number of times that the disk has lost writes to this artifact.
     losses: u64,
 }
 
-/// The state that survives a crash.
+/// The pieces of an artifact as of the last checkpoint, which survive a crash.
 #[derive(Debug)]
 struct SavedPieces {
     /// Pieces whose data was synced.
@@ -77,13 +77,14 @@ pub(crate) struct ArtifactHandle {
     scanning: Mutex<()>,
     /// Locked for the length of a checkpoint.
     saved: Mutex<SavedPieces>,
-    /// Whether the artifact was removed. Held for reading by every operation that touches the disk,
-    /// so that a handle to a removed artifact never writes to its successor.
+    /// Whether the artifact was removed. Every operation that touches the disk holds the read lock, so that a handle to
+    /// a removed artifact never writes to a new artifact in the same directory.
     removed: RwLock<bool>,
     shared: Arc<StoreResources>,
 }
 
-/// A claim on leaves that this thread may write. Released on drop if the write did not finish.
+/// A thread's exclusive right to write some leaves (16 KiB hash units) of a piece. Released on drop if the write did
+/// not finish.
 struct WriteGuard<'a> {
     artifact: &'a ArtifactHandle,
     piece: PieceIndex,
@@ -106,8 +107,8 @@ fn leaf_offset(leaf: usize) -> usize {
 }
 
 impl ArtifactHandle {
-    /// The artifact in `directory`, of which `have` is on disk. `recoverable`: the data file may
-    /// hold more than that.
+    /// Creates the handle of the artifact in `directory`. `have` lists the verified pieces on disk. `recoverable` means
+    /// that the data file may hold more pieces than `have` lists.
     pub(super) fn new(
         manifest: Manifest,
         directory: PathBuf,
@@ -171,21 +172,21 @@ impl ArtifactHandle {
         lock(&self.state).pieces.have.get(piece).then_some(piece)
     }
 
-    /// Bytes of verified pieces.
+    /// The total size of the verified pieces, in bytes.
     pub(crate) fn bytes_done(&self) -> u64 {
         let have = self.have();
         let held = have.iter().filter_map(|piece| self.manifest.index(piece));
         held.map(|piece| u64::from(self.manifest.length_of(piece))).sum()
     }
 
-    /// Whether the store lost track of this artifact's pieces (a corrupt bitmap or manifest) while its data file may
-    /// still hold them. [`ArtifactHandle::recover`] finds them.
+    /// Whether the data file may hold valid pieces that the store lost track of, because the bitmap or the manifest was
+    /// corrupt. [`ArtifactHandle::recover`] finds those pieces.
     pub(crate) fn is_recoverable(&self) -> bool {
         self.recoverable.load(Ordering::Relaxed) && !self.is_complete()
     }
 
-    /// Fills `buffer` with `block`, which may span pieces. Each must be held, and is hashed again unless it was
-    /// verified recently. Fails with [`StoreError::CorruptPiece`] if one no longer matches.
+    /// Reads `block`, which may span pieces, into `buffer`. Each piece must be held, and is hashed again unless it was
+    /// verified recently. Fails with [`StoreError::CorruptPiece`] if a piece no longer matches its hash.
     pub(crate) fn read_block(&self, block: BlockRange, buffer: &mut [u8]) -> Result<(), StoreError> {
         let _present = self.ensure_present()?;
         let range = block.offset..block.offset.saturating_add(u64::from(block.length));
@@ -193,8 +194,8 @@ impl ArtifactHandle {
         self.read_at(buffer, block.offset).map_err(StoreError::io("read", &self.data))
     }
 
-    /// Like [`Self::read_block`], but waits for neither the disk nor another thread. Returns `false` if it would have
-    /// to; `buffer` is then unspecified.
+    /// Reads a block like [`Self::read_block`], but only if that needs no waiting for the disk or another thread.
+    /// Otherwise returns `false`, and the contents of `buffer` are unspecified.
     pub(crate) fn read_cached(&self, block: BlockRange, buffer: &mut [u8]) -> bool {
         let range = block.offset..block.offset.saturating_add(u64::from(block.length));
         let Ok(removed) = self.removed.try_read() else { return false };
@@ -202,7 +203,8 @@ impl ArtifactHandle {
         !*removed && self.held_in(&range).is_ok_and(|pieces| self.were_verified_recently(pieces)) && read().is_ok()
     }
 
-    /// Stores one block that `from` sent: inside one piece, whole leaves (the artifact's last may be short).
+    /// Stores one block that the peer `from` sent. The block must lie inside one piece and consist of whole leaves (16
+    /// KiB hash units); only the artifact's last leaf may be shorter.
     ///
     /// The digests of its leaves are kept until the piece is whole: a few KiB for each piece in progress,
     /// at most [`MAX_OPEN_PIECES`](super::pieces::MAX_OPEN_PIECES) pieces. Waits while another thread writes some of the same leaves.
@@ -240,15 +242,15 @@ impl ArtifactHandle {
 
     /// Makes every verified piece survive a crash: syncs the data, then replaces the bitmap.
     ///
-    /// Where syncing fails, the system may have dropped written data: all pieces since the last
-    /// checkpoint are forgotten ([`StoreError::LostWrites`]).
+    /// If the sync fails, the system may have dropped written data, so all pieces since the last checkpoint are
+    /// forgotten ([`StoreError::LostWrites`]).
     pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
         let _present = self.ensure_present()?;
         self.save(&mut lock(&self.saved), &[])
     }
 
-    /// Runs `remove` while no operation touches the disk; the artifact counts as removed once it
-    /// succeeded. Waits for operations under way.
+    /// Waits for disk operations in progress, then runs `remove` while new ones are locked out. If `remove` succeeds,
+    /// the artifact counts as removed.
     pub(super) fn remove_with(&self, remove: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut removed = self.removed.write().unwrap_or_else(PoisonError::into_inner);
         self.shared.readers.close(self.id);
@@ -271,7 +273,8 @@ impl ArtifactHandle {
         self.manifest.length_of(piece).div_ceil(LEAF_BYTES) as usize
     }
 
-    /// The leaves of a block of `length` bytes: whole ones, of one piece.
+    /// Returns the leaves (16 KiB hash units) that a block of `length` bytes covers. Fails unless the block consists of
+    /// whole leaves of one piece.
     fn leaves_of(&self, block: BlockRange, length: usize) -> Result<LeafRange, StoreError> {
         let leaf = u64::from(LEAF_BYTES);
         let leaves = || {
@@ -330,7 +333,7 @@ impl ArtifactHandle {
         Ok((result, culprits))
     }
 
-    /// Whether [`ArtifactHandle::checkpoint_if_due`] has anything to do, or to wait for.
+    /// Whether [`ArtifactHandle::checkpoint_if_due`] would make a checkpoint, or wait for one in progress.
     pub(crate) fn is_checkpoint_due(&self) -> bool {
         // Backpressure: writers wait while a checkpoint is under way on a slow disk. Otherwise, the faster the network
         // is than the disk, the more a crash would lose.
@@ -356,7 +359,7 @@ impl ArtifactHandle {
         state.pieces.have.is_full() || state.unsaved_bytes >= threshold / divisor
     }
 
-    /// Saves all verified pieces except the `corrupt` ones.
+    /// Makes a checkpoint of all verified pieces except the `corrupt` ones.
     fn save(&self, saved: &mut SavedPieces, corrupt: &[PieceIndex]) -> Result<(), StoreError> {
         // Taken before the sync: a piece verified during it may not be covered by it.
         let (mut pieces, unsaved_bytes) = {
@@ -406,7 +409,7 @@ impl ArtifactHandle {
         write().map_err(StoreError::io("write", &file))
     }
 
-    /// The file to write to.
+    /// Returns the data file open for writing, and opens it on first use.
     fn writer(&self) -> io::Result<Arc<File>> {
         let mut state = lock(&self.state);
         if let Some(file) = &state.writer {

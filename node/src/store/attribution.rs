@@ -11,11 +11,11 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::PieceIndex;
 use updraft_protocol::peer::PeerId;
 
-/// Maximum number of corrupt pieces kept; the oldest is dropped first. Each takes 56 bytes for each of at most 256
-/// leaves, under 1 MiB in all.
+/// Maximum number of corrupt pieces whose leaf digests are kept; the oldest piece is dropped first. A piece has at most
+/// 256 leaves of 56 bytes each, so the total is under 1 MiB.
 const MAX_CORRUPT_PIECES: usize = 64;
 
-/// A leaf on disk: its digest, and its sender if known.
+/// The digest of a leaf (16 KiB hash unit) that was written to disk, and the peer that sent it, if known.
 pub(super) type ReceivedLeaf = (Digest, Option<PeerId>);
 
 /// The corrupt pieces of one artifact with their leaves, oldest first. One piece may occur several times.
@@ -23,7 +23,8 @@ pub(super) type ReceivedLeaf = (Digest, Option<PeerId>);
 pub(super) struct CorruptPieces(VecDeque<(PieceIndex, Vec<ReceivedLeaf>)>);
 
 impl CorruptPieces {
-    /// Records a corrupt piece. Returns its sender if one peer sent all of it, otherwise no peer yet.
+    /// Records a corrupt piece. Returns the sender if one peer sent the whole piece. Otherwise returns an empty list,
+    /// because the culprit is not known yet.
     pub(super) fn on_rejected(&mut self, piece: PieceIndex, leaves: Vec<ReceivedLeaf>) -> Vec<PeerId> {
         if leaves.iter().all(|(_, from)| *from == leaves[0].1) {
             return leaves.into_iter().filter_map(|(_, from)| from).take(1).collect();

@@ -25,7 +25,7 @@ pub enum StoreError {
         /// The directory in which the space is needed.
         path: PathBuf,
         needed: u64,
-        /// Free space that this process may use.
+        /// Free space that this process may use, in bytes.
         available: u64,
     },
     /// A file system operation failed.
@@ -45,7 +45,7 @@ pub enum StoreError {
     /// The range is not a valid block. A written block must consist of whole leaves of one piece.
     #[error("artifact {artifact} has no block of {length} bytes at {offset}")]
     InvalidBlock { artifact: Digest, offset: u64, length: u64 },
-    /// A read of bytes that were not verified.
+    /// A read was requested from a piece that has not been downloaded and verified.
     #[error("piece {piece} of artifact {artifact} is not held")]
     NotHeld { artifact: Digest, piece: u32 },
     /// A verified piece no longer matches its hash: the disk corrupted it, or another process wrote to the file.
@@ -65,7 +65,7 @@ pub enum StoreError {
     DigestMismatch { expected: Digest, found: Digest },
     #[error("'{name}' is not a metadata file name ([A-Za-z0-9._%+-], at most 255 bytes, not starting with a dot)")]
     InvalidName {
-        /// The name, shortened.
+        /// The invalid name, truncated for the message.
         name: String,
     },
 }

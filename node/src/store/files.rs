@@ -22,7 +22,8 @@ pub(super) fn write_all_at(file: &File, bytes: &[u8], mut offset: u64) -> io::Re
     Ok(())
 }
 
-/// Makes a new private file at `path`, and reserves its disk space: a full disk shows at the start, not at the last piece.
+/// Creates a private file at `path`, and reserves `length` bytes for it, so that a full disk is noticed before the
+/// download and not at its last piece.
 pub(super) fn create_data(path: &Path, length: u64) -> Result<(), StoreError> {
     let directory = path.parent().unwrap_or(path);
     let available = file::free_space(directory).map_or(u64::MAX, |space| space.bytes);
@@ -40,8 +41,7 @@ pub(super) fn create_data(path: &Path, length: u64) -> Result<(), StoreError> {
     create().map_err(StoreError::io("create", path))
 }
 
-/// The bytes of the file at `path`, `None` when there is none. Reads at most `limit` bytes: a longer
-/// file is the error `FileTooLarge`.
+/// Reads the file at `path`; `None` if it does not exist. A file longer than `limit` bytes fails with `FileTooLarge`.
 pub(super) fn read_bounded(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
     match bounded::read(path, limit) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -49,12 +49,13 @@ pub(super) fn read_bounded(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>
     }
 }
 
-/// An LRU cache of files open for reading, keyed by the id of their owner. The least recently used is first.
+/// An LRU cache of files open for reading, keyed by the id of the artifact handle that owns each file. The least
+/// recently used file is first.
 #[derive(Debug, Default)]
 pub(super) struct OpenFileCache(Mutex<Vec<(u64, Arc<File>)>>);
 
 impl OpenFileCache {
-    /// The file of `owner`, opened at `path` unless it is cached.
+    /// Returns the cached file of the artifact handle `owner`, or opens `path` and caches that file.
     pub(super) fn get(&self, owner: u64, path: &Path) -> io::Result<Arc<File>> {
         let mut open = lock(&self.0);
         if let Some(at) = open.iter().rposition(|(id, _)| *id == owner) {
@@ -71,7 +72,7 @@ impl OpenFileCache {
         Ok(file)
     }
 
-    /// Closes the file of `owner`.
+    /// Closes the cached file of the artifact handle `owner`.
     pub(super) fn close(&self, owner: u64) {
         lock(&self.0).retain(|(id, _)| *id != owner);
     }

@@ -1,4 +1,4 @@
-//! The file `have`: which pieces of an artifact are on disk, by the last checkpoint.
+//! The file `have`, which lists the pieces of an artifact that were on disk at the last checkpoint.
 //!
 //! Layout: magic, SHA-256 of the manifest it belongs to, piece count (big-endian `u32`), bitmap, SHA-256 of everything
 //! before. Any other file is ignored: a bit is never taken from bytes that may be corrupt or belong to another
@@ -19,7 +19,7 @@ pub(super) const MAX_HAVE_BYTES: u64 = (HEADER_BYTES + DIGEST_BYTES) as u64 + (M
 /// A decoded `have` file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HaveFile {
-    /// Digest of the manifest whose pieces these are.
+    /// Digest of the manifest to which the piece bitmap belongs.
     pub(super) manifest: Digest,
     pub(super) pieces: Bitmap,
 }

@@ -97,7 +97,8 @@ impl LoadedArtifacts {
         ));
     }
 
-    /// Adds an artifact with a good manifest. If its other files contradict that, nothing is claimed.
+    /// Adds an artifact whose manifest is valid. If its `have` file or data file does not match the manifest, all its
+    /// pieces count as missing.
     fn add(&mut self, manifest: Manifest, directory: PathBuf, have: Option<HaveFile>, shared: &Arc<StoreResources>) {
         let (count, length) = (manifest.piece_count(), manifest.length());
         let found = fs::metadata(directory.join("data")).map_or(0, |data| data.len());

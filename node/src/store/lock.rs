@@ -13,13 +13,13 @@ use super::error::StoreError;
 use crate::common::bounded;
 use crate::platform::file::open_private;
 
-/// Bytes of the lock file that are read for a process id.
+/// Maximum number of bytes read from the lock file to find its owner's process id.
 const MAX_PID_BYTES: u64 = 16;
 /// Time to wait for the lock. A killed node holds it until its last thread has ended.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Holds the lock until dropped.
+/// The lock on a data directory, held until this value is dropped.
 #[derive(Debug)]
 pub(super) struct DirectoryLock {
     file: File,

@@ -45,7 +45,8 @@ impl MetadataDir {
         &self.directory
     }
 
-    /// The path of the file `name`: `3.root.json`, `timestamp.json`, `role%2Fname.json`.
+    /// Returns the path of the metadata file `name`, such as `3.root.json`, `timestamp.json` or `role%2Fname.json`.
+    /// Fails if the name is invalid.
     pub(super) fn file(&self, name: &str) -> Result<PathBuf, StoreError> {
         if is_valid_name(name) {
             Ok(self.directory.join(name))
@@ -65,13 +66,14 @@ impl MetadataDir {
         written.map_err(StoreError::io("write", &path))
     }
 
-    /// The bytes of the file `name`, `None` when there is none. A file over `max_bytes` is an error, and is not read in full.
+    /// Reads the metadata file `name`; `None` if it does not exist. A file over `max_bytes` is an error, and is not
+    /// read in full.
     pub(crate) fn get(&self, name: &str, max_bytes: u64) -> Result<Option<Vec<u8>>, StoreError> {
         let path = self.file(name)?;
         files::read_bounded(&path, max_bytes).map_err(StoreError::io("read", &path))
     }
 
-    /// Removes the file `name`, of which there is a newer version. `false` when there was none.
+    /// Removes the outdated metadata file `name`. Returns `false` if the file did not exist.
     pub(crate) fn remove(&self, name: &str) -> Result<bool, StoreError> {
         let path = self.file(name)?;
         atomic::remove_unsynced(&path).map_err(StoreError::io("remove", &path))

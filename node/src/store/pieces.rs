@@ -16,19 +16,19 @@ use updraft_protocol::peer::PeerId;
 
 use super::attribution::{CorruptPieces, ReceivedLeaf};
 
-/// Maximum number of unfinished pieces of one artifact. Bounds leaf digests in memory: at most 256 leaves of 56 bytes
-/// for each piece, 59 MB in all.
+/// Maximum number of unfinished pieces of one artifact. Bounds the memory for leaf digests: a piece has at most 256
+/// leaves of 56 bytes each, so the total is 59 MB.
 pub(crate) const MAX_OPEN_PIECES: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum LeafState {
     Absent,
     Writing,
-    /// On disk, but discarded if its piece turns out to be corrupt.
+    /// The leaf is on disk. It is discarded if its piece turns out to be corrupt.
     Written(ReceivedLeaf),
 }
 
-/// A range of leaves of one piece.
+/// A range of leaves (16 KiB hash units) within one piece.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LeafRange {
     pub(super) piece: PieceIndex,
@@ -42,9 +42,9 @@ pub(super) struct LeafRange {
 pub(super) enum ClaimResult {
     /// The writer has exclusive access to these runs of leaves until it finishes or releases them.
     Granted(Vec<Range<usize>>),
-    /// Another writer holds some of these leaves. Retry when a write has ended.
+    /// Another writer has claimed some of the requested leaves. Retry when a write has ended.
     Wait,
-    /// All these leaves are already written.
+    /// All requested leaves are already written.
     Duplicate,
     /// Too many pieces are unfinished.
     Full,
@@ -53,7 +53,7 @@ pub(super) enum ClaimResult {
 /// The outcome of a finished write.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PieceOutcome {
-    /// The piece still lacks leaves. `attempt` counts how often it was rejected before.
+    /// The piece is still incomplete. `attempt` is the number of times that the piece was rejected before.
     Stored { attempt: u32 },
     /// The piece is complete and matches the manifest.
     Verified,
@@ -68,13 +68,14 @@ pub(super) struct PieceTracker {
     pub(super) have: Bitmap,
     open: HashMap<PieceIndex, Vec<LeafState>>,
     max_open: usize,
-    /// Number of rejections of each piece that had any. This is the number of its current attempt.
+    /// Number of times that each piece was rejected as corrupt, which also numbers its current attempt. Pieces without
+    /// rejections have no entry.
     rejections: HashMap<PieceIndex, u32>,
     corrupt: CorruptPieces,
 }
 
 impl PieceTracker {
-    /// Starts with the verified pieces `have`.
+    /// Creates a tracker in which the pieces in `have` are already verified.
     pub(super) fn new(have: Bitmap) -> Self {
         let (open, rejections, corrupt) = (HashMap::new(), HashMap::new(), CorruptPieces::default());
         Self { have, open, max_open: MAX_OPEN_PIECES, rejections, corrupt }
@@ -119,8 +120,8 @@ impl PieceTracker {
         }
     }
 
-    /// Records that claimed leaves are on disk; `digests` are theirs, in order. Also returns the peers that this proves
-    /// to have sent corrupt data.
+    /// Records that the claimed leaves in `runs` are on disk; `digests` has one digest for each leaf, in order. Returns
+    /// the piece's state, and the peers that are now proven to have sent corrupt data.
     pub(super) fn finish_write(
         &mut self,
         manifest: &Manifest,
@@ -149,7 +150,8 @@ impl PieceTracker {
         (PieceOutcome::Verified, self.corrupt.on_verified(piece, &leaves))
     }
 
-    /// Forgets everything but `saved`: the disk lost what was written since.
+    /// Forgets all pieces and leaves except the pieces in `saved`, after the disk has lost the writes since the last
+    /// checkpoint.
     pub(super) fn revert_to(&mut self, saved: &Bitmap) {
         self.open.retain(|_, slots| {
             for slot in slots.iter_mut().filter(|slot| **slot != LeafState::Writing) {
@@ -167,7 +169,7 @@ mod tests {
     use super::*;
     use updraft_protocol::manifest::ManifestBuilder;
 
-    /// 17 MiB: pieces of 32 KiB, two leaves each.
+    /// Builds 17 MiB of test data and its manifest. Each piece has 32 KiB, which is two leaves.
     fn manifest() -> (Manifest, Vec<u8>) {
         let bytes: Vec<u8> =
             (0..17u32 << 20).map(|at| u8::try_from((at / 1000 + at) % 251).expect("below 256")).collect();

@@ -8,11 +8,11 @@
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-/// The lowest `user_version` that this version refuses to open. A later version that must break the additive rule sets
-/// this number or a higher one, so that this version does not damage the file.
+/// The lowest database `user_version` that this version of Updraft refuses to open. A later version with a migration
+/// that is not purely additive must set this number or a higher one, so that older versions do not damage the file.
 pub(super) const INCOMPATIBLE_VERSION: i64 = 1_000;
 
-/// Migration `n` takes a database from `user_version` `n` to `n + 1`.
+/// The schema migrations, as SQL. Migration `n` takes a database from `user_version` `n` to `n + 1`.
 pub(super) const MIGRATIONS: &[&str] = &["
 CREATE TABLE facts (
     key TEXT NOT NULL PRIMARY KEY,

@@ -1,6 +1,6 @@
-//! The last set that a seed signed, in one file.
+//! The metadata set that a seed signed last, stored in one file.
 //!
-//! A signed set has five files or more, and each would need two syncs. So the whole set is first written to the file
+//! A metadata set has five files or more, and each would need two syncs. So the whole set is first written to the file
 //! `signed`, which makes it durable with two syncs in all. The individual files are unsynced copies: if a crash loses
 //! them, the next start recreates them.
 //!
@@ -18,23 +18,24 @@ use crate::common::atomic;
 
 const SIGNED: &str = "signed";
 
-/// The files of a set: metadata by name, small targets by digest. The timestamp comes last: a reader without a lock finds
-/// one whole set, the old or the new.
+/// The files of one signed metadata set: metadata files keyed by name, and small targets keyed by digest. The timestamp
+/// sorts last, so a reader without a lock finds one complete set, either the old or the new.
 pub(crate) type SignedSet = BTreeMap<String, String>;
 
-/// Whether a metadata directory was copied since the last signing, as by restoring a backup. Sets signed after the copy
-/// was made are then unknown here. Also `true` if the file `signed` is damaged.
+/// Whether a metadata directory was copied since the last signing, as by restoring a backup. A copy lacks any metadata
+/// that was signed after it was made. Also `true` if the file `signed` is damaged.
 pub(crate) fn is_copy(directory: &Path) -> bool {
     atomic::is_copy(&directory.join(SIGNED)).unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound)
 }
 
 impl MetadataDir {
-    /// Records the set that was signed here last.
+    /// Writes `set` to the file `signed`, as the metadata set that this seed signed last.
     pub(crate) fn record_signed(&self, set: &SignedSet) -> Result<(), StoreError> {
         self.write_signed(set, atomic::write_with_birth)
     }
 
-    /// Records that the current set was signed elsewhere. A copy stays marked as one, because a newer set may exist.
+    /// Records that the current metadata set was signed by another seed. A directory that is a copy stays marked as a
+    /// copy, because newer metadata may exist.
     pub(crate) fn mark_foreign(&self) -> Result<(), StoreError> {
         let write = if is_copy(self.path()) { atomic::write } else { atomic::write_with_birth };
         self.write_signed(&SignedSet::new(), write)
@@ -48,7 +49,7 @@ impl MetadataDir {
         write(&path, &bytes, 0o600).map_err(failed)
     }
 
-    /// Marks this directory as a copy: sets signed after the stored one are unknown.
+    /// Marks this directory as a copy, which means that newer metadata than the stored set may have been signed.
     pub(crate) fn mark_copy(&self) -> Result<(), StoreError> {
         self.write_signed(&self.read_signed(), atomic::write)
     }
@@ -58,7 +59,8 @@ impl MetadataDir {
         self.record_signed(&self.read_signed())
     }
 
-    /// The set that was signed here last. Empty if the file is damaged; only the set's individual files remain then.
+    /// Reads the metadata set that this seed signed last. The result is empty if the file `signed` is damaged; only the
+    /// individual metadata files remain then.
     fn read_signed(&self) -> SignedSet {
         let bytes = fs::read(self.path().join(SIGNED)).unwrap_or_default();
         let (_birth, set) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap_or(0));
@@ -67,19 +69,19 @@ impl MetadataDir {
 }
 
 impl Store {
-    /// Saves a set that was signed here. After `Ok` it survives a power cut.
+    /// Saves a metadata set that this seed has signed. After `Ok`, the set survives a power cut.
     pub(crate) fn save_signed(&self, metadata: &MetadataDir, set: &SignedSet) -> Result<(), StoreError> {
         metadata.record_signed(set)?;
         self.copy_signed(metadata, set)
     }
 
-    /// Recreates the files of the last signed set that a crash lost.
+    /// Recreates any files of the last signed metadata set that a crash lost.
     pub(crate) fn restore_signed(&self, metadata: &MetadataDir) -> Result<(), StoreError> {
         self.copy_signed(metadata, &metadata.read_signed())
     }
 
-    /// Returns a repository whose files are stored here. On the way, removes sets without files: the signing process
-    /// was killed before it published them.
+    /// Removes the metadata directories that have no first root, because their creator was killed before it published
+    /// anything. Stops at the first repository that has a root and returns its id; `None` if there is none.
     pub(crate) fn clear_unpublished(&self) -> Result<Option<Digest>, StoreError> {
         let metadata = self.inner.root.join("metadata");
         let failed = StoreError::io("clear", &metadata);

@@ -58,13 +58,13 @@ pub enum StateError {
     Damaged { path: PathBuf },
     #[error("the state database '{}' was written by a later version of Updraft, and this one would damage it; install the later version again: nothing is lost", .path.display())]
     NewerVersion { path: PathBuf },
-    /// Locking fails, or another process has the file open.
+    /// The database cannot be locked: file locks do not work, or another process has the file open.
     #[error("the state database '{}' is locked: another program has it open, or the file system has no working locks, as NFS without its lock service; use a data directory on a local disk", .path.display())]
     Locked { path: PathBuf },
-    /// A statement failed.
+    /// An SQL statement failed.
     #[error("the state database failed: {0}")]
     Database(#[from] rusqlite::Error),
-    /// A path that the database cannot hold.
+    /// A directory path cannot be stored, because it is not absolute or not valid UTF-8.
     #[error("'{}' cannot be stored: a directory must be absolute and valid UTF-8", .path.display())]
     InvalidPath { path: PathBuf },
 }
@@ -111,7 +111,7 @@ impl StateDb {
         Ok(Self { connection: Arc::new(Mutex::new(connection)) })
     }
 
-    /// Like [`Self::open`], but moves a damaged database aside and creates a new one.
+    /// Opens the database like [`Self::open`], but moves a damaged file aside and creates a new database.
     pub(crate) fn open_or_replace(path: &Path) -> Result<Self, StateError> {
         match Self::open(path) {
             Ok(state) if state.is_damaged() => {}

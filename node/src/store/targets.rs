@@ -12,7 +12,8 @@ use updraft_protocol::digest::Digest;
 use super::error::StoreError;
 use super::metadata::MetadataDir;
 
-/// Maximum size of a small target. Bounds memory while one is read; anything larger is an artifact.
+/// Maximum size of a small TUF target, in bytes. Bounds the memory for reading one; larger files are stored as
+/// artifacts.
 pub(crate) const MAX_TARGET_BYTES: u64 = 1024 * 1024;
 
 /// The directory of small targets, each named by its digest.
@@ -38,7 +39,8 @@ impl TargetStore {
         (Digest::of(&bytes) == *sha256).then_some(bytes)
     }
 
-    /// Removes the files that are not in `named`, except the `spare` newest of them. Returns the number removed.
+    /// Removes the files that are not in `named`, but keeps the newest `spare` of those files. Returns the number of
+    /// files removed.
     pub(crate) fn prune(&self, named: &BTreeSet<Digest>, spare: usize) -> Result<usize, StoreError> {
         let is_old = |name: &String| name.parse().is_ok_and(|digest: Digest| !named.contains(&digest));
         let modified = |name: &String| fs::metadata(self.0.path().join(name)).and_then(|found| found.modified()).ok();

@@ -16,7 +16,7 @@ use crate::engine::io::addresses::ip_of;
 use crate::engine::io::scope::{AddressScope, is_shared_with, scope_of, scope_of_ip};
 use crate::platform::network::is_internal;
 
-/// The remote end of a connection, without its peer id.
+/// Returns the remote address of a connection, without its peer id.
 pub(super) fn address_of(endpoint: &ConnectedPoint) -> String {
     split_peer(endpoint.get_remote_address().clone()).0.to_string()
 }
@@ -26,7 +26,7 @@ pub(super) fn address_of(endpoint: &ConnectedPoint) -> String {
 pub(super) struct AnnouncedAddresses {
     /// External addresses, from the operator or the router.
     pub(super) external: BTreeSet<String>,
-    /// Listen addresses, each with whether it also identifies this machine to remote peers.
+    /// The listen addresses, each with `true` if it is also meaningful to peers beyond this machine and link.
     pub(super) listening: BTreeMap<String, bool>,
 }
 
@@ -51,7 +51,7 @@ fn is_local(remote: &Multiaddr) -> bool {
     scope_of(&remote.to_string()) <= AddressScope::Link
 }
 
-/// Whether `address` can be dialled, and means the same machine to the remote at `remote` as here.
+/// Whether `address` can be dialled, and refers to the same machine for the peer at `remote` as for this node.
 fn is_meaningful_to(address: &Multiaddr, remote: &Multiaddr) -> bool {
     let is_group = |ip: IpAddr| ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST;
     let address = address.to_string();
@@ -87,8 +87,8 @@ pub(super) fn split_peer(mut address: Multiaddr) -> (Multiaddr, Option<PeerId>) 
     }
 }
 
-/// The addresses that `peer` at `remote` announced, if they can be dialled from here: without the peer id, and no
-/// more than a peer may have.
+/// Selects the addresses that this node can dial from those that `peer`, connected from `remote`, has announced. The
+/// addresses are returned without the peer id, and their number is limited.
 pub(super) fn dialable(peer: &PeerId, announced: &[Multiaddr], remote: &Multiaddr) -> Vec<String> {
     let mut kept: Vec<Multiaddr> = Vec::new();
     for address in announced {
@@ -109,7 +109,7 @@ pub(super) fn dialable(peer: &PeerId, announced: &[Multiaddr], remote: &Multiadd
     kept.iter().chain(&translated).map(ToString::to_string).collect()
 }
 
-/// The IP address at the head of an address.
+/// Returns the IP address with which a multiaddress begins, if any.
 pub(super) fn ip(address: &Multiaddr) -> Option<IpAddr> {
     match address.iter().next()? {
         Protocol::Ip4(ip) => Some(ip.into()),
@@ -118,11 +118,11 @@ pub(super) fn ip(address: &Multiaddr) -> Option<IpAddr> {
     }
 }
 
-/// Addresses for a peer that knows only its private ones: a machine in a cloud, in a container or behind a forwarded
-/// port can be reached at the address from which its packets come.
+/// Derives public addresses for a peer that announces only private ones. A machine in a cloud, in a container or behind
+/// a forwarded port can be reached at the IP address from which its packets come.
 ///
-/// Peers are not asked which address they observed. The dialled node uses what it observes itself, so that no number of
-/// peers can invent an address. Only the port is taken from the peer.
+/// Peers are not asked which address they observed. The dialled node uses the IP address that it observes itself, so
+/// that no number of peers can invent an address. Only the port is taken from the announcement.
 fn nat_translated(announced: &[Multiaddr], remote: &Multiaddr) -> Vec<Multiaddr> {
     let Some(seen) = ip(remote).filter(|_| !is_local(remote)) else { return Vec::new() };
     if announced.iter().any(|address| ip(address) == Some(seen)) {

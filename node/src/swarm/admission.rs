@@ -28,7 +28,7 @@ use super::addresses::split_peer;
 use super::{KeyLookup, translate};
 use crate::common::lock::lock;
 
-/// A failure to connect. Its source is a refusal if a node was reached and either side refused admission.
+/// A failure to connect. If a node was reached and either side refused admission, the error's source is that refusal.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(super) struct ConnectError {
@@ -37,7 +37,7 @@ pub(super) struct ConnectError {
     pub(super) refusal: Option<Refusal>,
 }
 
-/// The refusal among the causes of an error.
+/// Finds an admission refusal in an error's chain of sources.
 pub(super) fn refusal(error: &(dyn Error + 'static)) -> Option<Refusal> {
     error.downcast_ref::<Refusal>().copied().or_else(|| refusal(error.source()?))
 }
@@ -68,8 +68,8 @@ impl AdmissionControl {
         self.admitted.get(peer)
     }
 
-    /// Passes a connection on if both ends admit each other. As the server, calls `on_admit` before it sends its
-    /// positive response.
+    /// Runs the admission handshake on a new connection, and returns the connection if both ends admit each other. As
+    /// the server, calls `on_admit` before sending the positive response.
     pub(super) async fn admit<M>(
         self,
         (peer, muxer): (PeerId, M),
@@ -141,7 +141,7 @@ impl AdmissionControl {
         }
     }
 
-    /// Returns the current policy, once there is one.
+    /// Waits until the engine has set an admission policy, and returns the current one.
     async fn policy(&self) -> Arc<Door> {
         let mut policies = self.policy.subscribe();
         let policy = policies.wait_for(Option::is_some).await.map(|policy| Option::clone(&policy));
@@ -161,7 +161,7 @@ fn refused(refusal: Refusal) -> io::Error {
 
 type PollStream = fn(Pin<&mut StreamMuxerBox>, &mut Context<'_>) -> Poll<io::Result<SubstreamBox>>;
 
-/// The next stream that is opened, or an error when the connection ends.
+/// Waits for the next stream that `poll_stream` yields. Fails if the connection ends first.
 pub(super) async fn next_stream(muxer: &mut StreamMuxerBox, poll_stream: PollStream) -> io::Result<SubstreamBox> {
     poll_fn(|cx| {
         // Some muxers report the end of the connection only here, others only below.
@@ -171,7 +171,7 @@ pub(super) async fn next_stream(muxer: &mut StreamMuxerBox, poll_stream: PollStr
     .await
 }
 
-/// Sends the only message of this end of a stream.
+/// Sends one length-prefixed JSON message, and closes the stream for writing.
 async fn send_message<T: Serialize>(stream: &mut SubstreamBox, message: &T) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;
     let length = u32::try_from(json.len()).map_err(io::Error::other)?;

@@ -7,10 +7,10 @@ use libp2p::{PeerId, allow_block_list, mdns};
 use super::half_open::MAX_HALF_OPEN;
 use super::{SwarmConfig, SwarmError, inbound_limit, meta, streams};
 
-/// Outbound connections beyond `max_peers`: those that are about to be replaced.
+/// Number of outbound connections allowed beyond `max_peers`, for connections that are about to be replaced.
 const EXTRA_OUTBOUND: u32 = 16;
-/// Inbound connections beyond `max_peers`: transient connections of new nodes, which stay for a moment to learn of
-/// other peers. At half a second each, about two hundred nodes can join a fleet in one second.
+/// Number of inbound connections allowed beyond `max_peers`, for new nodes that connect briefly to learn of other
+/// peers. At half a second each, about two hundred nodes can join a fleet in one second.
 const MAX_TRANSIENT: u32 = 128;
 
 /// The maximum number of connections of a node with `max_peers`: inbound, outbound and half-open.
@@ -21,7 +21,7 @@ pub(super) fn max_connections(max_peers: usize) -> u32 {
         .saturating_add(EXTRA_OUTBOUND + MAX_TRANSIENT + MAX_HALF_OPEN)
 }
 
-/// All behaviours. Those that refuse connections come first.
+/// All libp2p behaviours of a node. The behaviours that refuse connections come first.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     pub(super) banned: allow_block_list::Behaviour<allow_block_list::BlockedPeers>,
@@ -29,8 +29,8 @@ pub(super) struct Behaviour {
     pub(super) streams: streams::SessionBehaviour,
     pub(super) meta: meta::MetaBehaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
-    /// An mDNS behaviour uses either IPv4 or IPv6. The one for IPv6 uses only the machine's first network, as libp2p
-    /// does not choose an interface.
+    /// mDNS discovery over IPv6; one mDNS behaviour handles only one IP version. This one uses only the machine's first
+    /// network, because libp2p does not choose an interface.
     mdns_v6: Toggle<mdns::tokio::Behaviour>,
 }
 

@@ -16,20 +16,21 @@ use crate::common::lock::lock;
 
 /// Total size of all block buffers of a node: 64 MiB.
 pub(super) const BUDGET_BYTES: usize = 64 * 1024 * 1024;
-/// Unit of the budget: one leaf, which is the smallest block except for the last of an artifact.
+/// Size of the unit in which buffer memory is counted, in bytes. A unit is one hash tree leaf, which is the smallest
+/// block except at the end of an artifact.
 const UNIT_BYTES: usize = LEAF_BYTES as usize;
-/// Units reserved for each direction: 16 MiB.
+/// Buffer memory reserved for each transfer direction, in units of `UNIT_BYTES`: 16 MiB.
 const RESERVED_UNITS: usize = BUDGET_BYTES / UNIT_BYTES / 4;
-/// Units that both directions share, first come, first served: 32 MiB.
+/// Buffer memory that both transfer directions share, first come, first served, in units of `UNIT_BYTES`: 32 MiB.
 const SHARED_UNITS: usize = BUDGET_BYTES / UNIT_BYTES - 2 * RESERVED_UNITS;
-/// Units available to outgoing blocks.
+/// Buffer memory available to outgoing blocks, in units of `UNIT_BYTES`.
 const OUT_UNITS: usize = RESERVED_UNITS + SHARED_UNITS;
-/// Unused buffers kept for the next block instead of going back to the allocator.
+/// Maximum number of unused buffers that are kept for reuse instead of being freed.
 const MAX_CACHED: usize = 8;
-/// Smallest buffer that is worth caching.
+/// Size of the smallest buffer that is worth keeping for reuse, in bytes.
 const MIN_CACHED_BYTES: usize = 64 * 1024;
-/// Alignment of blocks. Some processors copy at a thirtieth of their speed if the target lies up to 31 bytes further in
-/// its page than the source, and files and most large buffers are page-aligned.
+/// Alignment of block buffers, in bytes. Some processors copy 30 times slower if the target's offset in its page is up
+/// to 31 bytes greater than the source's. Files and most large buffers are page-aligned.
 const PAGE_BYTES: usize = 4 * 1024;
 
 /// The direction of a block transfer.
@@ -44,8 +45,8 @@ pub(super) enum BlockDirection {
 /// The node's pool of block buffers.
 #[derive(Debug)]
 pub(super) struct BufferPool {
-    /// Maximum size of an outgoing buffer once half of the outgoing budget is in use. So up to some five hundred peers
-    /// that do not read still leave capacity for others.
+    /// Maximum size of an outgoing buffer once half of the memory for outgoing blocks is in use. With this limit, some
+    /// five hundred peers that do not read still leave capacity for others.
     congested_bytes: usize,
     reserved_in: Arc<Semaphore>,
     reserved_out: Arc<Semaphore>,
@@ -76,8 +77,8 @@ impl BufferPool {
         }
     }
 
-    /// Returns memory for `bytes`, and little more, because the budget counts it. The memory holds whatever its last
-    /// user left.
+    /// Returns a new or reused buffer of at least `bytes`. The buffer is not much larger, because the memory budget
+    /// counts only `bytes`. A reused buffer is not cleared.
     fn take(&self, bytes: usize) -> Vec<u8> {
         if bytes >= MIN_CACHED_BYTES {
             let mut unused = lock(&self.unused);
@@ -100,7 +101,7 @@ impl BufferPool {
     }
 }
 
-/// The share of the pool that one direction of one session may use.
+/// The share of the buffer pool that one direction of one session may use.
 #[derive(Debug, Clone)]
 pub(super) struct BufferQuota {
     pool: Arc<BufferPool>,
@@ -110,7 +111,8 @@ pub(super) struct BufferQuota {
 }
 
 impl BufferQuota {
-    /// Creates a quota of at most `max_bytes` at a time. One block is always granted while the reserve has capacity.
+    /// Creates a quota that grants at most `max_bytes` of buffers at a time. One buffer is always granted while the
+    /// memory reserved for `direction` has capacity.
     pub(super) fn new(pool: &Arc<BufferPool>, direction: BlockDirection, max_bytes: usize) -> Self {
         let limit = Arc::new(Semaphore::new(max_bytes / UNIT_BYTES));
         Self { pool: Arc::clone(pool), direction, first: Arc::new(Semaphore::new(1)), limit }

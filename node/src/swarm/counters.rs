@@ -14,9 +14,9 @@ use crate::common::lock::lock;
 
 /// Protocol overhead in one direction: bytes on the wire that belong to no block.
 ///
-/// The overhead is wire bytes minus block bytes, and bytes that were read but not yet parsed inflate that difference.
-/// Its minimum since the last report is the best estimate, and the reported value never decreases. Bytes that were
-/// still unsent when a connection broke are missing from it.
+/// The overhead is wire bytes minus block bytes. Bytes that were read but not yet parsed inflate that difference, so
+/// its minimum since the last report is the best estimate. The reported value never decreases. Bytes that were still
+/// unsent when a connection broke are missing from the overhead.
 #[derive(Debug)]
 struct OverheadCounter {
     blocks: AtomicU64,
@@ -44,7 +44,7 @@ impl OverheadCounter {
     }
 }
 
-/// Bytes moved since the node started. Shared by every session and connection.
+/// Counters of the bytes sent and received since the node started. Shared by every session and connection.
 #[derive(Debug, Default)]
 pub(crate) struct SwarmCounters {
     tcp_in: AtomicU64,
@@ -54,7 +54,7 @@ pub(crate) struct SwarmCounters {
     control_in: AtomicU64,
     control_out: AtomicU64,
     unsolicited_in: AtomicU64,
-    /// Control frames read and written, by session.
+    /// Bytes of control frames in each peer's current session, as `[read, written]`.
     by_session: Mutex<BTreeMap<PeerId, [u64; 2]>>,
 }
 
@@ -94,7 +94,7 @@ impl SwarmCounters {
         self.unsolicited_in.load(Ordering::Relaxed)
     }
 
-    /// Bytes of control frames read from a peer and written to it in this session.
+    /// Returns the bytes of control frames in the current session with `peer`, as `[read, written]`.
     pub(crate) fn control_of(&self, peer: &PeerId) -> [u64; 2] {
         lock(&self.by_session).get(peer).copied().unwrap_or_default()
     }
@@ -155,7 +155,8 @@ impl<S> CountedStream<S> {
     }
 }
 
-/// Adds what an I/O call moved. A length always fits: the widest pointer here has 64 bits.
+/// Adds the byte count of a completed read or write to `counter`. The count always fits, because `usize` has at most 64
+/// bits on supported platforms.
 fn add(counter: &AtomicU64, result: &Poll<io::Result<usize>>) {
     if let Poll::Ready(Ok(bytes)) = result {
         counter.fetch_add(u64::try_from(*bytes).unwrap_or(u64::MAX), Ordering::Relaxed);

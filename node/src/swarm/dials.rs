@@ -23,7 +23,8 @@ use crate::engine::io::SwarmInput;
 
 /// Head start of one group of addresses before the next group is dialled too.
 const FALLBACK_DELAY: Duration = Duration::from_millis(1500);
-/// Maximum number of dials in progress. The engine starts far fewer; this bounds the table whatever it does.
+/// Maximum number of dials in progress. The engine starts far fewer; the limit bounds the table even if the engine
+/// misbehaves.
 const MAX_ATTEMPTS: usize = 256;
 
 /// The state of one `Dial` effect.
@@ -34,7 +35,8 @@ struct DialAttempt {
     from_listening_port: bool,
     /// The addresses as the engine gave them.
     addresses: Vec<String>,
-    /// Groups of addresses that are dialled one after another, and the latest time for the next group.
+    /// The remaining groups of addresses, dialled one after another. The next group is dialled at `fallback_at` at the
+    /// latest.
     fallbacks: VecDeque<Vec<Multiaddr>>,
     fallback_at: Instant,
     /// Dials that have no outcome yet, and the addresses of each.
@@ -60,18 +62,18 @@ pub(super) struct DialTable {
     /// Bootstrap peers, which must observe an address at which others can reach this node.
     bootstrap: HashSet<PeerId>,
     attempts: Vec<DialAttempt>,
-    /// Hole-punching dials that this node leads, each with its fallback dial.
+    /// The hole-punching dials in which this node is the initiator, each with the dial to try if it fails.
     hole_punches: HashMap<ConnectionId, DialOpts>,
 }
 
-/// A dial from the listening port. The peer sees the address that the router of this node gave to that port.
+/// Builds a dial from the listening port, so that the peer sees the address to which this node's router maps that port.
 pub(super) fn to_peer(peer: PeerId, addresses: Vec<Multiaddr>) -> WithPeerIdWithAddresses {
     DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses)
 }
 
-/// Builds a dial from an ephemeral port. With the listening port, two nodes that dial each other would meet in a TCP
-/// simultaneous open, in which both act as the dialler and the handshake fails. Otherwise the dial blocks the hole
-/// punch that follows: the kernel does not connect the same two ports twice.
+/// Builds the options of a dial, by default from an ephemeral port. From the listening port, two nodes that dial each
+/// other would meet in a TCP simultaneous open, in which both act as the dialler and the handshake fails. Such a dial
+/// would also block a later hole punch, because the kernel does not connect the same two ports twice.
 ///
 /// Bootstrap peers are dialled from the listening port. They do not dial at the same moment, and they can be a
 /// rendezvous peer for this node only if they observe that port. The driver redials other public peers from that port
@@ -103,8 +105,8 @@ impl DialTable {
         Self { bootstrap, ..Self::default() }
     }
 
-    /// Builds a hole-punching dial: the peer dials at the same moment. Both use their listening ports, and one of them
-    /// takes the listener's role.
+    /// Builds a hole-punching dial, made while the peer dials this node. Both nodes use their listening ports. The node
+    /// for which `leads` is false takes the listener's role.
     ///
     /// If no firewall drops the peer's dial, it may arrive first. Then the kernel does not connect the same two ports
     /// again, and the leading side needs another port.
@@ -124,7 +126,8 @@ impl DialTable {
         self.attempts.iter().any(|attempt| attempt.peer == *peer)
     }
 
-    /// Starts a dial, unless one to the same peer is under way: the outcome of that one counts for both.
+    /// Starts a dial. If a dial to the same peer is under way, starts nothing, and the outcome of the existing dial
+    /// counts for both.
     pub(super) fn start(&mut self, peer: PeerId, addresses: Vec<String>, now: Instant) -> DialStep {
         if self.is_dialling(&peer) {
             return DialStep::default();
@@ -197,7 +200,8 @@ impl DialTable {
         }
     }
 
-    /// Forgets the dial to a peer whose session is up, by this dial or another way. No outcome is reported.
+    /// Forgets the dial to a peer once a session with that peer is up, on any connection. No outcome is reported to the
+    /// engine.
     pub(super) fn on_session_up(&mut self, peer: &PeerId) {
         self.attempts.retain(|attempt| attempt.peer != *peer);
     }
@@ -209,8 +213,8 @@ impl DialTable {
         }
     }
 
-    /// Records that a node was reached but admission was refused, by either side. Its other addresses would give the
-    /// same result and are skipped.
+    /// Records that a node was reached but either side refused admission. The node's other addresses would give the
+    /// same result, and are skipped.
     pub(super) fn on_refused(&mut self, connection: ConnectionId, refusal: Refusal) {
         if let Some(attempt) = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection)) {
             attempt.refusal = Some(refusal);

@@ -26,7 +26,7 @@ type BoxedTransport = Boxed<PeerConnection>;
 
 /// Time limit for resolving a name. The C library can wait longer for nameservers that do not respond.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// IP addresses of one name that are dialled. Bounds what a nameserver can cause.
+/// Maximum number of IP addresses dialled for one DNS name. Bounds the dials that a nameserver can cause.
 const MAX_DIALS: usize = 8;
 /// Delay before the next IP address of a name is dialled, if no earlier one has connected (as in Happy Eyeballs, RFC
 /// 8305).
@@ -37,7 +37,7 @@ const NEXT_DIAL_DELAY: Duration = Duration::from_millis(500);
 struct DnsName {
     position: usize,
     text: String,
-    /// `/dns4` takes IPv4 addresses only, and `/dns6` IPv6.
+    /// Whether IPv4 addresses are accepted. `/dns4` accepts only IPv4, and `/dns6` only IPv6.
     wants_v4: bool,
     wants_v6: bool,
 }
@@ -86,7 +86,7 @@ impl DnsTransport {
     }
 }
 
-/// Dials every IP address of a name, each a little later than the one before. The first connection counts.
+/// Resolves a DNS name and dials its IP addresses with staggered starts. Returns the first connection that succeeds.
 async fn dial_name(
     inner: Arc<Mutex<BoxedTransport>>,
     address: Multiaddr,

@@ -42,8 +42,8 @@ const MAX_EFFECT_BATCH: usize = 64;
 /// Interval between retries to redial a peer from the listening port, and to listen on an address that this machine
 /// lacks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Period in which a peer is redialled from the listening port. The kernel may need a minute until it connects the same
-/// two ports again.
+/// Time after connecting during which this node tries to redial a peer from the listening port. The kernel may need a
+/// minute until it connects the same two ports again.
 const REDIAL_PERIOD: Duration = Duration::from_secs(120);
 /// Delay of the dial timer while no dial has a deadline.
 const IDLE_DELAY: Duration = Duration::from_secs(3600);
@@ -54,7 +54,7 @@ struct SessionEnd {
     connection: ConnectionId,
 }
 
-/// The state of the task.
+/// The state of the task that owns libp2p.
 pub(super) struct SwarmDriver {
     swarm: Swarm<Behaviour>,
     own_addresses: OwnAddresses,
@@ -65,7 +65,7 @@ pub(super) struct SwarmDriver {
     sessions: SessionTable,
     tasks: JoinSet<SessionEnd>,
     announced: AnnouncedAddresses,
-    /// Open connections.
+    /// The open connections, each with its peer, its endpoint and the time at which it was established.
     endpoints: HashMap<ConnectionId, (PeerId, ConnectedPoint, Instant)>,
     dials: DialTable,
     meta: meta::MetaRequestTable,
@@ -98,8 +98,8 @@ impl SwarmDriver {
         }
     }
 
-    /// Runs until it is stopped, or the runtime's ends of both channels are gone. Listens on the `absent` addresses as soon as
-    /// this machine has them.
+    /// Runs the network task until it is stopped, or the runtime has dropped its ends of the effect and input channels.
+    /// Listens on the `absent` addresses as soon as this machine has them.
     pub(super) async fn run(mut self, mut absent: Vec<Multiaddr>) {
         let inputs = self.context.inputs.clone();
         let mut retry = tokio::time::interval(RETRY_INTERVAL);
@@ -162,7 +162,8 @@ impl SwarmDriver {
 
     // --- effects ---
 
-    /// Applies an effect and those queued behind it: polling libp2p in between would cost more than most of them.
+    /// Applies the effect `first` and a batch of the effects queued behind it. Polling libp2p between effects would
+    /// cost more than most effects do.
     fn apply_all(&mut self, first: SwarmEffect) {
         self.apply(first);
         for _ in 1..MAX_EFFECT_BATCH {
@@ -215,7 +216,7 @@ impl SwarmDriver {
         }
     }
 
-    /// Calls `act` with the libp2p form of a peer id, if it has one.
+    /// Converts a peer id to libp2p's type and calls `act` with it. An invalid id is only logged.
     fn with_peer(&mut self, peer: &peer::PeerId, act: impl FnOnce(&mut Self, PeerId)) {
         if let Some(peer) = translate::peer_from_protocol(peer) {
             act(self, peer);

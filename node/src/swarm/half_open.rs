@@ -27,7 +27,7 @@ pub(super) const MAX_HALF_OPEN: u32 = 256;
 /// the sessions. Excess connections wait in the kernel's accept queue.
 const ACCEPT_RATE: TokenRate = TokenRate { per_second: 400, burst: 400 };
 
-/// Delays connections beyond a rate.
+/// A rate limiter for accepting inbound connections.
 struct AcceptLimiter {
     started: Instant,
     bucket: TokenBucket,
@@ -49,7 +49,7 @@ impl AcceptLimiter {
         Poll::Ready(())
     }
 
-    /// Counts a connection. The next one waits if there were too many.
+    /// Counts an accepted connection, and delays the next one if the rate is exceeded.
     fn count(&mut self) {
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.bucket.charge(1, now_ms);
@@ -104,7 +104,8 @@ impl<O: Send + 'static> Transport for HalfOpenLimit<O> {
     }
 }
 
-/// Sets a connection up, unless a newer one evicts it meanwhile.
+/// Runs the handshake `upgrade` of an inbound connection. Fails if a newer connection evicts this one from its slot
+/// meanwhile.
 async fn set_up<O>(slot: ConnectionSlot, upgrade: impl Future<Output = io::Result<O>>) -> io::Result<O> {
     tokio::select! {
         result = upgrade => result,

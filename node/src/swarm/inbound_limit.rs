@@ -5,7 +5,8 @@
 //! machines can take all the slots: a guest can be anybody, and one ticket admits many. Outbound connections are the
 //! engine's own choice and need no limit here. [`super::half_open`] limits half-open connections.
 //!
-//! libp2p's connection limits know no networks, refuse the newest, and remember every peer that ever came.
+//! libp2p's own connection limits are not used: they ignore network prefixes, refuse the newest connection, and
+//! remember every peer that ever connected.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::convert::Infallible;
@@ -28,9 +29,9 @@ use crate::engine::io::eviction::NetworkPrefixes;
 struct InboundConnection {
     peer: PeerId,
     networks: NetworkPrefixes,
-    /// Eviction order within one network, lowest first: connections without a session, oldest first, then those with a
-    /// session. The order among sessions is random, so that neither the first nor the last to come can keep all the
-    /// slots.
+    /// Eviction order within one network, lowest first. Connections without a session (`false`) are evicted first,
+    /// oldest first. Connections with a session (`true`) follow in random order, so that neither the earliest nor the
+    /// latest peers can keep all the slots.
     order: (bool, u64),
 }
 

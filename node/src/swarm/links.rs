@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use super::streams::OPEN_TIMEOUT;
 
-/// Time for the dialler of a surplus connection to close it. A dialler that does not close it knows of no other
-/// session.
+/// Time that the dialler of a surplus connection has to close it. If the connection stays open, the dialler evidently
+/// knows of no other session.
 pub(super) const SURPLUS_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,11 +47,11 @@ struct PeerLink {
     connection: ConnectionId,
     endpoint: ConnectedPoint,
     phase: LinkPhase,
-    /// The connection is closed unless it leaves its phase by this time.
+    /// The deadline for leaving the current `phase`, after which the connection is closed.
     deadline: Instant,
 }
 
-/// Whether this side dialled, and from this kind of port.
+/// Whether this node dialled the connection, and did so from the kind of port that `port` names.
 pub(super) fn is_dialled_from(endpoint: &ConnectedPoint, port: PortUse) -> bool {
     matches!(endpoint, ConnectedPoint::Dialer { port_use, .. } if *port_use == port)
 }
@@ -131,7 +131,7 @@ impl PeerLinks {
         self.links.iter().any(|link| link.phase == LinkPhase::Opening)
     }
 
-    /// Returns the next action. Call it until there is none.
+    /// Returns the next action on this peer's connections. Call repeatedly until the result is `None`.
     pub(super) fn next_action(&mut self, now: Instant) -> Option<LinkAction> {
         let (chooser, session, opening) = (self.chooser, self.has_session(), self.is_opening());
         self.links.iter_mut().find_map(|link| {

@@ -18,7 +18,7 @@ use libp2p::{Multiaddr, tcp};
 type TcpTransport = tcp::tokio::Transport;
 type TcpOutput = <TcpTransport as Transport>::Output;
 
-/// A TCP transport that enforces [`PortUse::Reuse`].
+/// A TCP transport on which a dial with [`PortUse::Reuse`] fails if it cannot use the listening port.
 pub(super) struct StrictPortReuse {
     inner: TcpTransport,
     /// The ports on which this node listens. If there are none, a dial may use any port.

@@ -19,19 +19,20 @@ use self::codec::{MetaCodec, ResponsePayload};
 use super::translate;
 use crate::engine::io::SwarmInput;
 
-/// Time from the request to the last byte of the response.
+/// Timeout for a metadata request, up to the last byte of its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of open requests with one peer, in each direction. There is no global limit, which hostile peers
 /// could exhaust; the connection limit bounds the total.
 pub(super) const MAX_OPEN_PER_PEER: usize = 64;
-/// Total size of the distinct responses that are being sent. One response gets at most half of what is left, so that a
-/// small one always fits. A request whose response does not fit is refused: retrying later is cheap.
+/// Maximum total size of the distinct responses being sent, in bytes. One response may use at most half of the
+/// remainder, so that a small response always fits. A request whose response does not fit is refused: retrying later is
+/// cheap.
 const MAX_SENDING_BYTES: usize = 48 * 1024 * 1024;
 
 /// The libp2p behaviour for metadata requests.
 pub(super) type MetaBehaviour = Behaviour<MetaCodec>;
 
-/// A behaviour with this module's bounds.
+/// Creates the libp2p behaviour for metadata requests, with their timeout and stream limit.
 pub(super) fn behaviour() -> MetaBehaviour {
     let config =
         Config::default().with_request_timeout(REQUEST_TIMEOUT).with_max_concurrent_streams(2 * MAX_OPEN_PER_PEER);
@@ -52,7 +53,7 @@ pub(super) struct MetaRequestTable {
     outbound: HashMap<OutboundRequestId, (PeerId, u64)>,
     inbound: HashMap<u64, InboundMetaRequest>,
     next_channel: u64,
-    /// The distinct responses that are being sent.
+    /// The encoded responses that are being sent. Identical responses are stored once.
     responses: Vec<Arc<Vec<u8>>>,
 }
 
@@ -91,7 +92,8 @@ impl MetaRequestTable {
         let _ = requests.send_response(inbound.channel, ResponsePayload::Sent(message));
     }
 
-    /// Keeps one copy of a response for as long as it is being sent. `None` if it exceeds the budget.
+    /// Returns a shared copy of an encoded response, so that identical responses are in memory only once. Returns
+    /// `None` if the response does not fit in `MAX_SENDING_BYTES`.
     fn share(&mut self, message: Vec<u8>) -> Option<Arc<Vec<u8>>> {
         self.responses.retain(|response| Arc::strong_count(response) > 1);
         if let Some(same) = self.responses.iter().find(|response| ***response == message) {

@@ -24,8 +24,8 @@ use super::stream_limit::{LimitedStream, StreamLimiter};
 use super::windows::{WindowBudget, WindowShare};
 use super::write_coalescer::{self, WriteCoalescer, WriteFlusher};
 
-/// The largest frame. Other streams wait while it is sent, and yamux queues ten for each stream. 256 KiB would not
-/// save CPU, and the [`WriteCoalescer`] does not copy frames of this length.
+/// Maximum size of a yamux frame, in bytes. Other streams wait while a frame is sent, and yamux queues ten frames for
+/// each stream. 256 KiB would not save CPU, and the [`WriteCoalescer`] does not copy frames of the maximum size.
 const MAX_FRAME_BYTES: usize = write_coalescer::MAX_BYTES;
 /// Time to send queued data when a connection is closed. Without it, a remote that reads almost nothing would keep the
 /// connection and its slot for hours.
@@ -33,7 +33,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial receive window of every yamux stream.
 const INITIAL_WINDOW_BYTES: usize = 256 * 1024;
 
-/// The upgrade from a secured connection to streams.
+/// The libp2p upgrade that multiplexes an encrypted connection with yamux.
 #[derive(Debug, Clone)]
 pub(super) struct YamuxUpgrade {
     max_streams: usize,
@@ -100,12 +100,13 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 /// polls a connection, which costs too much for every packet.
 #[derive(Debug)]
 pub(super) struct YamuxMuxer {
-    /// The driver task. Ends with the connection or with this value. Dropped before the other fields, whose drop would
-    /// make it close the connection.
+    /// The task that drives the connection. The task ends with the connection, or when this handle is dropped. Declared
+    /// first so that it is dropped first: dropping the other fields would make the task close the connection.
     driver: Fuse<AbortOnDropHandle<ConnectionError>>,
     /// Streams that the remote opened.
     inbound: mpsc::Receiver<LimitedStream<Stream>>,
-    /// Carries open-stream requests to the driver, one at a time. Once it is dropped, the driver closes the connection.
+    /// Carries requests to open a stream to the driver task, one at a time. Dropping this sender makes the driver close
+    /// the connection.
     requests: Option<mpsc::Sender<oneshot::Sender<Stream>>>,
     opening: Option<oneshot::Receiver<Stream>>,
     /// The timer for [`CLOSE_TIMEOUT`].
@@ -117,19 +118,20 @@ pub(super) struct YamuxMuxer {
 /// Drives the I/O of one yamux connection.
 struct YamuxDriver<C> {
     connection: Connection<WriteCoalescer<C>>,
-    /// Sends what `connection` has written.
+    /// Flushes the data that `connection` has written to the socket.
     flusher: WriteFlusher<C>,
     inbound: mpsc::Sender<LimitedStream<Stream>>,
     requests: mpsc::Receiver<oneshot::Sender<Stream>>,
     /// An open-stream request for which yamux has no capacity yet.
     request: Option<oneshot::Sender<Stream>>,
-    /// The share of the budget up to which the connection's windows may grow.
+    /// This connection's share of the node's budget for receive windows.
     _share: WindowShare,
     limiter: StreamLimiter,
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> YamuxDriver<C> {
-    /// Sends and receives what is possible now. Returns why the connection has ended, once it has.
+    /// Sends and receives as much as is possible without waiting. Returns `Ready` with the reason once the connection
+    /// has ended.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionError> {
         loop {
             if self.request.is_none() {
@@ -206,7 +208,8 @@ impl YamuxMuxer {
     }
 }
 
-/// Only [`YamuxMuxer::poll`] reports the end: it knows the reason, and libp2p always calls it.
+/// Only [`YamuxMuxer::poll`] reports the end of the connection: that method knows the reason, and libp2p always calls
+/// it.
 impl StreamMuxer for YamuxMuxer {
     type Substream = LimitedStream<Stream>;
     type Error = ConnectionError;

@@ -16,12 +16,12 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::common::lock::lock;
 
-/// The machine's addresses that have connections.
+/// The local IP addresses that connections use, each with a token that is cancelled when the machine loses the address.
 #[derive(Debug, Clone, Default)]
 pub(super) struct OwnAddresses(Arc<Mutex<HashMap<IpAddr, Arc<CancellationToken>>>>);
 
 impl OwnAddresses {
-    /// Makes `stream` fail as soon as `address` is lost.
+    /// Wraps `stream` so that it fails as soon as this machine loses the local `address`.
     pub(super) fn bind<S>(&self, address: IpAddr, stream: S) -> AddressBound<S> {
         let mut tokens = lock(&self.0);
         // A machine can have millions of addresses, such as those of 127.0.0.0/8. Only those in use are kept.

@@ -1,6 +1,6 @@
 //! Support for stream wrappers that change only the read side.
 
-/// Passes everything that is written on to the field `inner`.
+/// Implements `AsyncWrite` for a stream wrapper by forwarding every call to its field `inner`.
 macro_rules! write_to_inner {
     ($name:ident) => {
         impl<S: futures::AsyncWrite + Unpin> futures::AsyncWrite for $name<S> {

@@ -14,7 +14,7 @@ use futures::{AsyncRead, ready};
 const MIN_BYTES: usize = 4 * 1024;
 /// Buffer size of a fast connection. Bounds what reading ahead costs for each connection.
 const MAX_BYTES: usize = 256 * 1024;
-/// Reads in a row that needed less than a quarter of the buffer, after which it is halved.
+/// Number of consecutive reads that fill less than a quarter of the buffer, after which the buffer is halved.
 const MAX_SMALL_READS: u32 = 16;
 
 /// A byte stream with an adaptive read buffer.
@@ -32,7 +32,7 @@ impl<S> ReadAhead<S> {
         Self { inner, buffer: Vec::new(), start: 0, end: 0, small_reads: 0 }
     }
 
-    /// Adapts the buffer, which is empty, to what the last read brought.
+    /// Grows or shrinks the empty buffer, according to the size of the last read.
     fn adapt(&mut self) {
         let size = self.buffer.len();
         if self.end == size {

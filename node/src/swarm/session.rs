@@ -48,11 +48,11 @@ use super::counters::SwarmCounters;
 use crate::common::lock::lock;
 use crate::engine::io::SwarmInput;
 
-/// Bytes of blocks that one session receives and stores at once.
+/// Maximum total size of the blocks that one session receives and stores at once, in bytes.
 const MAX_IN_BYTES: usize = 4 * MAX_BLOCK_BYTES as usize;
-/// Bytes of blocks that one session reads and sends at once.
+/// Maximum total size of the blocks that one session reads and sends at once, in bytes.
 const MAX_OUT_BYTES: usize = 2 * upload::PART_BYTES;
-/// A control message that makes no progress for this long ends the session.
+/// Timeout for a control message that makes no progress. The session ends when it expires.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for one block, however slow the peer is: the block holds memory that others may wait for. Requests to a
 /// slow peer are for small blocks.
@@ -61,16 +61,16 @@ const BLOCK_TIMEOUT: Duration = Duration::from_secs(120);
 /// which TCP keep-alive ([`super::transport`]) cannot show. Each frame wakes yamux at both ends, which then measures
 /// the round trip: some ten packets.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(300);
-/// A keep-alive gets a reply only if nothing was sent for this long. Bounds how many replies a peer can cause, and
-/// prevents replies to replies.
+/// Minimum time since this node last sent anything before it replies to a keep-alive. Bounds how many replies a peer
+/// can cause, and prevents replies to replies.
 const MIN_REPLY_INTERVAL: Duration = Duration::from_secs(30);
-/// The empty frame.
+/// A keep-alive: a control frame with an empty body.
 const KEEP_ALIVE_FRAME: [u8; 4] = 0u32.to_be_bytes();
-/// A peer that was silent on both streams for this long is gone: two keep-alives are missing. Its outstanding blocks
-/// are requested from others long before.
+/// Time of silence on both streams after which a peer counts as gone; two keep-alives have been missed by then. Blocks
+/// requested from that peer are requested from others much earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(750);
-/// Time at the end of a session to send queued messages, such as the reason, and as long again for the peer to read
-/// them.
+/// Time allowed at the end of a session for sending queued messages, such as the reason for closing. The peer gets the
+/// same time again to read them.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// The resources that all sessions of a node share.
@@ -98,7 +98,7 @@ pub(super) struct QueueFull;
 #[derive(Debug)]
 pub(super) struct SessionHandle {
     peer: PeerId,
-    /// The session runs over TCP, so its bytes are also in the wire counters.
+    /// Whether the session runs over TCP, in which case the TCP byte counters include its traffic.
     over_tcp: bool,
     outbox: ControlOutbox,
     requests: Mutex<BlockRequests>,
@@ -132,31 +132,32 @@ impl SessionHandle {
         })
     }
 
-    /// Ends the session; the first reason counts. Queued messages are still sent.
+    /// Ends the session. If called several times, the first `reason` is kept. Queued messages are still sent.
     pub(super) fn stop(&self, reason: impl Into<String>) {
         let _ = self.reason.set(reason.into());
         self.stop.cancel();
     }
 
-    /// Bytes of messages that wait to be sent.
+    /// The total size of the control messages that wait to be sent, in bytes.
     pub(super) fn queued_bytes(&self) -> usize {
         self.outbox.bytes()
     }
 
-    /// Ends the session of a peer that does not read, at once.
+    /// Ends the session at once and discards its queued messages, because the peer does not read them.
     pub(super) fn abort(&self) {
         self.outbox.discard();
         self.stop("the peer does not read its control messages");
     }
 
-    /// Queues a message. A peer that does not read its messages loses the session.
+    /// Queues a control message for the peer. Ends the session if the queue is full, which means that the peer does not
+    /// read.
     pub(super) fn send_control(&self, message: &ControlMessage) {
         if self.outbox.push(message.to_frame()).is_err() {
             self.stop("the peer does not read its control messages");
         }
     }
 
-    /// Requests a block and expects it from now on.
+    /// Requests a block from the peer, and records the request so that the block is accepted on arrival.
     pub(super) fn request(&self, handle: u32, artifact: Digest, block: BlockRange) -> Result<(), QueueFull> {
         lock(&self.requests).insert(handle, block, artifact)?;
         self.send_control(&ControlMessage::Request { handle, block });
@@ -180,12 +181,12 @@ impl SessionHandle {
         Ok(())
     }
 
-    /// Takes a block out of the queue, if it is still there.
+    /// Removes a block from the upload queue, if it is still queued.
     pub(super) fn drop_block(&self, handle: u32, block: BlockRange) {
         lock(&self.uploads).retain(|upload| upload.handle != handle || upload.block != block);
     }
 
-    /// Whether the session is ending or has ended. True before the engine is notified.
+    /// Whether the session is ending or has ended. Becomes `true` before the engine is notified of the end.
     pub(super) fn is_over(&self) -> bool {
         self.stop.is_cancelled()
     }
@@ -207,8 +208,8 @@ impl SessionHandle {
         self.sent_ms.store(self.elapsed_ms(), Ordering::Relaxed);
     }
 
-    /// Replies to a keep-alive, unless something was sent a moment ago. Then the next keep-alives of both ends are due
-    /// together, and a peer with a shorter timeout than this node gets its reply in time.
+    /// Replies to a keep-alive, unless this node sent something a moment ago. Replying aligns the next keep-alives of
+    /// both ends, and keeps a peer with a shorter timeout from closing the session.
     fn reply_to_keep_alive(&self) {
         let silent_ms = self.elapsed_ms().saturating_sub(self.sent_ms.load(Ordering::Relaxed));
         if Duration::from_millis(silent_ms) < MIN_REPLY_INTERVAL {
@@ -232,7 +233,8 @@ impl SessionHandle {
 pub(super) struct SessionOrigin {
     pub(super) endpoint: ConnectedPoint,
     pub(super) member: Member,
-    /// The peer's earlier session, that has yet to report its end.
+    /// A token that is cancelled once the peer's previous session has reported its end; `None` if no such report is
+    /// outstanding.
     pub(super) previous: Option<CancellationToken>,
 }
 
@@ -311,7 +313,7 @@ where
     reason
 }
 
-/// Returns the reason of the first of three loops to end.
+/// Runs a session's three loops until one of them ends, and returns that loop's reason.
 async fn first_to_end(
     send: impl Future<Output = CloseReason>,
     downloads: impl Future<Output = CloseReason>,

@@ -18,19 +18,19 @@ use super::session::{QueuedBytes, SessionHandle};
 use crate::common::lock::lock;
 use crate::engine::io::SwarmEffect;
 
-/// Maximum of queued control bytes in all sessions together.
+/// Maximum total size, in bytes, of the control frames queued in all sessions.
 const MAX_QUEUED_BYTES: usize = 32 * 1024 * 1024;
 
 #[derive(Debug)]
 struct ActiveSession {
     handle: Arc<SessionHandle>,
     connection: ConnectionId,
-    /// The engine has sent `Hello` in this session. Effects before that were meant for an earlier session, whose
-    /// handles do not carry over.
+    /// Whether the engine has sent `Hello` in this session. Effects before `Hello` were meant for an earlier session,
+    /// whose artifact handles do not carry over.
     greeted: bool,
 }
 
-/// The sessions by peer. Clones share them.
+/// The active sessions, by peer. Clones share the same table.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SessionTable {
     active: Arc<Mutex<HashMap<PeerId, ActiveSession>>>,
@@ -43,7 +43,8 @@ fn greeted<'a>(sessions: &'a HashMap<PeerId, ActiveSession>, peer: &PeerId) -> O
 }
 
 impl SessionTable {
-    /// Registers a new session. Stops the peer's earlier session, if any, and returns a token for its end too.
+    /// Registers a new session and returns its handle. If the peer has an earlier session, stops that one and also
+    /// returns a token that signals its end.
     pub(super) fn begin(
         &self,
         peer: PeerId,
@@ -72,7 +73,8 @@ impl SessionTable {
         lock(&self.active).get(peer).is_some_and(|active| !active.handle.is_over())
     }
 
-    /// Ends a peer's session once the last messages are sent. Returns its connection.
+    /// Ends a peer's session once the queued messages are sent. Returns the session's connection, or `None` if the peer
+    /// has no session.
     pub(super) fn stop(&self, peer: &PeerId, reason: &str) -> Option<ConnectionId> {
         lock(&self.active).get(peer).map(|active| {
             active.handle.stop(reason);
@@ -90,7 +92,8 @@ impl SessionTable {
         lock(&self.active).values().for_each(|active| active.handle.stop(reason));
     }
 
-    /// Applies an effect that is for a session, if the engine knows that session. Returns any other effect.
+    /// Applies an effect that is addressed to a session, if the engine knows that session. Effects of other kinds are
+    /// returned, for the swarm driver.
     fn apply(&self, effect: SwarmEffect) -> Option<SwarmEffect> {
         let mut sessions = lock(&self.active);
         match effect {
@@ -145,8 +148,8 @@ impl SessionTable {
     }
 }
 
-/// Sends effects to the network shell. Bounded: a send waits while the shell is behind, but never for an input to be
-/// taken.
+/// Sends the engine's effects to the network layer. The channel is bounded: a send waits while the network layer is
+/// behind, but never waits for the engine to take an input.
 #[derive(Debug, Clone)]
 pub(crate) struct SwarmSender {
     pub(super) driver: mpsc::Sender<SwarmEffect>,
@@ -154,7 +157,7 @@ pub(crate) struct SwarmSender {
 }
 
 impl SwarmSender {
-    /// Sends an effect to its session or to the driver. Fails if the shell has stopped.
+    /// Sends an effect to its session or to the swarm driver. Fails if the driver has stopped.
     pub(crate) async fn send(&self, effect: SwarmEffect) -> Result<(), SendError<()>> {
         match self.sessions.apply(effect) {
             Some(other) => self.driver.send(other).await.map_err(|_| SendError(())),

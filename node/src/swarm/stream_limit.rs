@@ -14,16 +14,19 @@ use std::task::{Context, Poll};
 use futures::AsyncRead;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Streams of a node that is not yet admitted: one for the handshake.
+/// Number of streams that a remote may open before it is admitted: one, for the handshake.
 const HANDSHAKE_STREAMS: usize = 1;
-/// Streams reserved for every connection: the session's two, and two for metadata requests.
+/// Number of inbound streams reserved for each connection: two for the session, and two for metadata requests.
 const RESERVED_STREAMS: usize = 4;
-/// Further streams of all connections together: 64 MiB of initial windows, for a burst of requests from many new nodes.
+/// Number of inbound streams that all connections share, beyond their reserved ones. Allows a burst of requests from
+/// many new nodes, at a cost of 64 MiB of initial yamux windows.
 const SHARED_STREAMS: usize = 256;
-/// Shared streams that one connection may use: as many as a neighbour may have open requests.
+/// Maximum number of the shared streams that one connection may use. Equals a neighbour's limit of open metadata
+/// requests.
 const STREAM_QUOTA: usize = super::meta::MAX_OPEN_PER_PEER;
 
-/// Stream permits of one connection, or the template for new connections. Starts with the limit before admission.
+/// Limits the inbound streams of one connection, or serves as the template for new connections. Allows only the
+/// handshake stream until the remote is admitted.
 #[derive(Debug, Clone)]
 pub(super) struct StreamLimiter {
     reserved: Arc<Semaphore>,
@@ -31,7 +34,8 @@ pub(super) struct StreamLimiter {
     shared: Arc<Semaphore>,
 }
 
-/// A reserved permit, or a permit each of the connection's quota and of the shared budget.
+/// The permission for one inbound stream. Either one reserved permit, or two permits: one from the connection's quota
+/// and one from the shared budget.
 type StreamPermit = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 impl Default for StreamLimiter {
@@ -53,7 +57,7 @@ impl StreamLimiter {
         self.quota.add_permits(STREAM_QUOTA);
     }
 
-    /// Attaches a permit to an inbound stream, for as long as it lives. `None` if no permit is left.
+    /// Wraps an inbound stream with a permit, which is held until the stream is dropped. `None` if no permit is left.
     pub(super) fn try_accept<S>(&self, stream: S) -> Option<LimitedStream<S>> {
         let take = |permits: &Arc<Semaphore>| Arc::clone(permits).try_acquire_owned().ok();
         let reserved = take(&self.reserved).map(|permit| (permit, None));

@@ -29,7 +29,7 @@ use updraft_protocol::transfer::{CONTROL_PROTOCOL, DATA_PROTOCOL};
 
 use super::links::{LinkAction, PeerLinks};
 
-/// Time for a new connection to carry a session, after which it is closed.
+/// Time within which a new connection must carry a session. Otherwise the connection is closed.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The two open streams of a session.
@@ -48,7 +48,7 @@ pub(super) enum SessionEvent {
     Closing { connection: ConnectionId, reason: String },
 }
 
-/// Opens sessions' streams.
+/// The libp2p behaviour that opens the control stream and the data stream of each session.
 #[derive(Debug)]
 pub(super) struct SessionBehaviour {
     local: PeerId,
@@ -71,7 +71,7 @@ impl SessionBehaviour {
         }
     }
 
-    /// Closes the connections to `peer`, except one that still sends the reason.
+    /// Closes all connections to `peer` except `keep`, which is still sending the reason for the disconnect.
     pub(super) fn close_others(&mut self, peer: PeerId, keep: Option<ConnectionId>) {
         if let Some(links) = self.peers.get_mut(&peer) {
             links.fail_others(keep, "this node ended the session");
@@ -130,7 +130,7 @@ impl SessionBehaviour {
         self.wake();
     }
 
-    /// Waits for the next deadline of any peer; true when one has passed.
+    /// Polls the timer for the earliest deadline of any peer. Returns `true` once that deadline has passed.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(next) = self.peers.values().filter_map(PeerLinks::next_deadline).min() else {
             self.timer = None;
@@ -240,7 +240,7 @@ pub(super) enum StreamKind {
     Data,
 }
 
-/// The protocol of a stream. There is nothing to do once both ends agree on it.
+/// The libp2p upgrade of a session stream. Only negotiates the protocol name, with no further handshake.
 type StreamUpgrade = ReadyUpgrade<StreamProtocol>;
 
 impl StreamKind {
@@ -259,12 +259,12 @@ impl StreamKind {
 /// Opens or accepts a session's streams on one connection.
 #[derive(Debug)]
 pub(super) struct SessionHandler {
-    /// This side opens the streams, and drops those that the remote opens.
+    /// Whether this node opens the session's streams. If so, it drops streams that the remote opens.
     chooser: bool,
     to_open: VecDeque<StreamKind>,
     control: Option<Stream>,
     data: Option<Stream>,
-    /// The streams were passed on, or failed. A connection gets only one attempt.
+    /// Whether the streams were handed to the behaviour or failed to open. A connection gets only one attempt.
     done: bool,
     event: Option<HandlerEvent>,
 }
@@ -312,7 +312,7 @@ impl ConnectionHandler for SessionHandler {
         SubstreamProtocol::new(SelectUpgrade::new(StreamKind::Control.protocol(), StreamKind::Data.protocol()), ())
     }
 
-    /// The behaviour decides when a connection ends, not its idleness.
+    /// Always `true`: an idle connection stays open until the behaviour closes it.
     fn connection_keep_alive(&self) -> bool {
         true
     }

@@ -56,7 +56,7 @@ pub(super) enum TlsError {
     Certificates(usize),
 }
 
-/// The upgrade: this node's certificate, and how to check the remote's.
+/// The libp2p security upgrade for TLS. Holds this node's certificate and the verifier of the remote's certificate.
 #[derive(Clone)]
 pub(super) struct TlsUpgrade {
     client: Arc<ClientConfig>,
@@ -109,7 +109,8 @@ impl TlsUpgrade {
     }
 }
 
-/// TLS 1.3 ciphers, the fastest of this machine first.
+/// Returns a crypto provider with the TLS 1.3 ciphers, fastest first: AES-GCM if `aes_instructions` is set, else
+/// `ChaCha20`.
 pub(super) fn provider(aes_instructions: bool) -> CryptoProvider {
     let aes = [cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_AES_256_GCM_SHA384];
     let chacha = [cipher_suite::TLS13_CHACHA20_POLY1305_SHA256];
@@ -118,7 +119,7 @@ pub(super) fn provider(aes_instructions: bool) -> CryptoProvider {
     CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() }
 }
 
-/// Whether AES-GCM (its cipher and its checksum) runs in hardware here.
+/// Whether this processor has instructions for AES-GCM, both for its cipher and for its checksum.
 fn has_aes_instructions() -> bool {
     #[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
     return std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq");

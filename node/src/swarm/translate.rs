@@ -16,7 +16,7 @@ use super::admission;
 use super::links::is_dialled_from;
 use crate::engine::io::{DiscoverySource, SwarmInput};
 
-/// Maximum length of an error message. Errors nest, and some quote the remote.
+/// Maximum length of an error message, in bytes. Needed because errors nest, and some quote the remote.
 const MAX_REASON_BYTES: usize = 512;
 
 /// Converts libp2p's peer id to the type that every other layer uses.
@@ -29,8 +29,8 @@ pub(super) fn peer_from_protocol(peer: &peer::PeerId) -> Option<PeerId> {
     PeerId::from_bytes(peer.as_bytes()).ok()
 }
 
-/// Peers found on the local link, each with its addresses. Expiry is ignored, because sessions show which peers are
-/// connected.
+/// Converts an mDNS event to one input for each discovered peer, with its addresses. Expiry events are ignored, because
+/// sessions show which peers are connected.
 pub(super) fn mdns(event: mdns::Event, own: &PeerId) -> Vec<SwarmInput> {
     let mdns::Event::Discovered(found) = event else { return Vec::new() };
     let mut peers: BTreeMap<PeerId, Vec<Multiaddr>> = BTreeMap::new();
@@ -49,8 +49,8 @@ pub(super) fn mdns(event: mdns::Event, own: &PeerId) -> Vec<SwarmInput> {
         .collect()
 }
 
-/// Converts a peer's address announcement: its own addresses, and the address at which it observes this node's
-/// listening port.
+/// Converts a peer's address announcement to inputs for the engine. `own` lists the peer's addresses. `seen_at` is the
+/// address at which the peer observes this node's listening port.
 pub(super) fn address_inputs(
     peer: peer::PeerId,
     own: &[String],
@@ -99,12 +99,13 @@ pub(super) fn refusal(error: &DialError) -> Option<Refusal> {
     errors.iter().find_map(|(_, error)| admission::refusal(error))
 }
 
-/// An address without the peer id that libp2p appends.
+/// Returns `address` without the peer id that libp2p appends.
 fn without_peer(address: &Multiaddr) -> Multiaddr {
     split_peer(address.clone()).0
 }
 
-/// An error and its causes, without repetitions: some errors print their cause themselves, others print nothing.
+/// Formats an error and its causes as one text, without repetitions: some errors print their cause themselves, others
+/// do not.
 pub(super) fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

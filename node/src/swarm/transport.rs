@@ -25,23 +25,24 @@ use super::read_ahead::ReadAhead;
 use super::{muxer, tls};
 use crate::platform::network;
 
-/// Time from the first packet to the end of admission. Bounds half-open connections.
+/// Timeout for a new connection, from its first packet to the end of admission. Bounds half-open connections.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Streams that one connection may have open at once: a session's two, and 64 metadata requests each
-/// way. Bounds the windows a remote can make us keep.
+/// Maximum number of open streams on one connection. Covers the session's two, and 64 metadata requests each way.
+/// Bounds the receive windows that a remote can make this node keep.
 const MAX_STREAMS: usize = 256;
 const _: () = assert!(
     MAX_STREAMS <= 256,
     "yamux holds back a stream while 256 are unanswered, and with one held back a connection does not close"
 );
-/// Bytes that all QUIC connections together may make a node buffer. Each gets the same share, because QUIC windows are
-/// fixed, unlike those of [`super::windows`]. With 64 peers that is 100 ms at 40 Mbit/s.
+/// Maximum number of bytes that all QUIC connections together may make a node buffer. Each connection gets the same
+/// share, because QUIC windows are fixed, unlike those of [`super::windows`]. With 64 peers, a share holds 100 ms of
+/// data at 40 Mbit/s.
 const QUIC_BUDGET_BYTES: u32 = 256 * 1024 * 1024;
 
-/// An idle QUIC connection sends a keep-alive after this time, because many routers forget a UDP mapping after 30 s. A
-/// neighbour with a shorter timeout than [`QUIC_IDLE_TIMEOUT`] sends its own more often.
+/// Idle time after which a QUIC connection sends a keep-alive, because many routers forget a UDP mapping after 30 s. A
+/// neighbour with a shorter timeout than [`QUIC_IDLE_TIMEOUT`] sends its keep-alives more often.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// A QUIC connection on which nothing arrived for this long is lost. Two keep-alives may be lost before that.
+/// Time without an incoming packet after which a QUIC connection counts as lost. Tolerates two lost keep-alives.
 const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const _: () = assert!(QUIC_KEEP_ALIVE.as_secs() < 30 && QUIC_IDLE_TIMEOUT.as_secs() >= 3 * QUIC_KEEP_ALIVE.as_secs());
 
@@ -50,11 +51,11 @@ const _: () = assert!(QUIC_KEEP_ALIVE.as_secs() < 30 && QUIC_IDLE_TIMEOUT.as_sec
 const PROBE_DELAY: Duration = Duration::from_secs(30);
 /// Interval between TCP keep-alive probes that get no reply.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// Number of probes without a reply after which the connection is lost.
+/// Number of TCP keep-alive probes without a reply after which the connection counts as lost.
 const MAX_PROBES: u32 = 3;
-/// A connection whose sent data stays unacknowledged for this long is lost: as long as all the probes take. By default
-/// the kernel retries for a quarter of an hour. A neighbour whose disk takes no block for this long is disconnected
-/// too, and connects again.
+/// Time after which a TCP connection with unacknowledged data counts as lost. Equals the time that all keep-alive
+/// probes take; by default the kernel retries for a quarter of an hour. A neighbour whose disk accepts no block for
+/// this long is disconnected too, and connects again.
 const ACK_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Makes the kernel detect a dead peer, with TCP keep-alive and [`ACK_TIMEOUT`].
@@ -67,7 +68,7 @@ fn enable_keep_alive(socket: &tokio::net::TcpStream) {
     }
 }
 
-/// Builds the transports of a node with at most `connections`, ready to dial and listen.
+/// Builds a node's transports, ready to dial and listen. `connections` is the node's maximum number of connections.
 pub(super) fn build(
     keypair: &identity::Keypair,
     connections: u32,

@@ -8,16 +8,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Bytes that all connections together may be granted beyond the initial windows.
+/// Total size, in bytes, by which the yamux receive windows of all connections may grow beyond their initial size.
 const BUDGET_BYTES: usize = 128 * 1024 * 1024;
-/// A new connection gets the remaining budget divided by this. The first gets 16 MiB: 1 Gbit/s at 130 ms.
+/// Divisor of the remaining window budget that gives a new connection's share. The first connection gets 16 MiB, enough
+/// for 1 Gbit/s at 130 ms.
 const SHARE_DIVISOR: usize = 8;
 
-/// The budget. Clones share it.
+/// The bytes that remain for the yamux receive windows of new connections. Clones share the same counter.
 #[derive(Debug, Clone)]
 pub(super) struct WindowBudget(Arc<AtomicUsize>);
 
-/// A connection's share of the budget. Released when dropped.
+/// One connection's share of the `WindowBudget`. Returned to the budget when dropped.
 #[derive(Debug)]
 pub(super) struct WindowShare {
     left: Arc<AtomicUsize>,

@@ -14,15 +14,16 @@ use futures::{AsyncRead, AsyncWrite, ready};
 
 use crate::common::lock::lock;
 
-/// Maximum of buffered bytes, which is also what TLS takes at once. Bounds the memory of a connection.
+/// Maximum number of buffered bytes, which is also the most that TLS accepts in one write. Bounds the memory of a
+/// connection.
 pub(super) const MAX_BYTES: usize = 64 * 1024;
-/// Offset of the first byte in the buffer, which avoids slow copies (see [`super::buffers`]): frames are copied here
-/// behind their headers of 12 bytes, and from here behind the 5 of TLS.
+/// Offset at which data starts in the write buffer, chosen to avoid slow copies (see [`super::buffers`]). Frames are
+/// copied into the buffer behind a 12-byte yamux header, and out of it behind a 5-byte TLS header.
 const START_OFFSET: usize = 64;
-/// With fewer bytes in front of a frame, TLS would copy it to an offset where copying is slow. Such a frame is buffered
-/// first.
+/// Minimum number of buffered bytes in front of a frame that bypasses the buffer. With fewer, TLS would copy the frame
+/// to an offset where copying is slow, so the frame is buffered first.
 const MIN_PREFIX_BYTES: usize = 32;
-/// Capacity that an idle connection keeps.
+/// Capacity, in bytes, that the write buffer of an idle connection keeps.
 const IDLE_BYTES: usize = 4 * 1024;
 
 #[derive(Debug)]
@@ -63,11 +64,11 @@ impl<S: AsyncWrite + Unpin> BufferedSocket<S> {
     }
 }
 
-/// The socket that yamux gets, which buffers its writes. The socket closes when yamux drops this value.
+/// A socket wrapper for yamux that buffers small writes. The socket closes when yamux drops this value.
 #[derive(Debug)]
 pub(super) struct WriteCoalescer<S>(Arc<Mutex<BufferedSocket<S>>>);
 
-/// Sends what the [`WriteCoalescer`] has collected.
+/// A handle that flushes the buffer of a [`WriteCoalescer`] to its socket.
 #[derive(Debug)]
 pub(super) struct WriteFlusher<S>(Weak<Mutex<BufferedSocket<S>>>);
 
@@ -82,7 +83,8 @@ impl<S> WriteCoalescer<S> {
 }
 
 impl<S: AsyncWrite + Unpin> WriteFlusher<S> {
-    /// Sends what the socket takes now; the task is woken for the rest. Does nothing if yamux has dropped the connection.
+    /// Writes as many buffered bytes as the socket accepts now; the task is woken when it accepts more. Does nothing if
+    /// yamux has dropped the connection.
     pub(super) fn flush(&self, cx: &mut Context<'_>) -> io::Result<()> {
         let Some(shared) = self.0.upgrade() else { return Ok(()) };
         let mut buffered = lock(&shared);
@@ -124,7 +126,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteCoalescer<S> {
         Poll::Ready(Ok(taken))
     }
 
-    /// Does nothing: yamux flushes every frame, and [`WriteFlusher::flush`] sends them all.
+    /// Does nothing, because yamux flushes after every frame. [`WriteFlusher::flush`] sends the buffered frames
+    /// together.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

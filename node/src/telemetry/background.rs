@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of queued lines. Bounds the memory that a hung reader can cost to a few megabytes.
 const MAX_QUEUED_LINES: usize = 1024;
-/// Interval between attempts to add a barrier to a full queue.
+/// Interval between attempts to add a `WriterCommand::Barrier` to a full queue.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 enum WriterCommand {
-    /// Bytes for the stream with this index.
+    /// Write these bytes to the stream with this index.
     Write(usize, Vec<u8>),
-    /// A sender that is dropped once everything before it is written.
+    /// Signal that all earlier commands are done, by dropping this sender.
     Barrier(SyncSender<()>),
 }
 
@@ -40,7 +40,7 @@ impl BackgroundWriter {
         std::array::from_fn(|stream| Self { stream, commands: commands.clone(), lost: lost.clone() })
     }
 
-    /// Waits until everything is written, but no longer than `limit`.
+    /// Waits until all queued output is written, but no longer than `limit`.
     pub(crate) fn wait_until_written(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
         let (done, written) = sync_channel(0);

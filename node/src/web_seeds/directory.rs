@@ -46,7 +46,7 @@ impl WebSeedClient {
         self.url(path).to_file_path().map_err(|()| NO_COPY.to_owned())
     }
 
-    /// A whole file; `None` if the copy does not have it.
+    /// Reads a whole file from the directory; `None` if the directory does not have the file.
     pub(super) async fn read_file(&self, path: &str, max_bytes: u64) -> Result<Option<Vec<u8>>, String> {
         let found = read_from(self.local_path(path)?, move |file| bounded::read_open(file, max_bytes)).await?;
         if found.is_none() && tokio::fs::metadata(self.local_path("metadata")?).await.is_err() {
@@ -55,7 +55,7 @@ impl WebSeedClient {
         Ok(found)
     }
 
-    /// Reads blocks one by one, and removes them from `run`.
+    /// Reads the blocks in `run` from the directory, one by one, and removes each from `run`.
     pub(super) async fn read_blocks(&self, run: &mut VecDeque<WebBlockRequest>) -> Result<(), String> {
         while let Some(WebBlockRequest { path, block, .. }) = run.front() {
             let block = *block;

@@ -35,11 +35,11 @@ pub(crate) enum WebFileRequest {
     Path { path: String, max_bytes: u64 },
 }
 
-/// The head that was assembled last, and the entity tag of its timestamp. It is reused only if the node trusts this
-/// timestamp or a newer one: otherwise a cache may have hidden a newer root.
+/// The head that was last assembled from a web seed, with the `ETag` of its timestamp. Reused only if the node trusts
+/// this timestamp or a newer one: otherwise an HTTP cache may have hidden a newer root.
 #[derive(Debug, Clone)]
 pub(super) struct CachedHead {
-    /// The root version for which the head shows whether a newer root exists.
+    /// The node's root version when the head was assembled. The head shows whether a newer root than this exists.
     root_version: u64,
     timestamp_version: u64,
     etag: HeaderValue,
@@ -54,7 +54,8 @@ struct WebFileResponse {
     body: Vec<u8>,
 }
 
-/// The versions of a timestamp, and of the snapshot that it names.
+/// Parses the version of a timestamp file, and the version of the snapshot that it names. `None` if the file is
+/// malformed.
 fn versions(timestamp: &[u8]) -> Option<(u64, u64)> {
     let timestamp: serde_json::Value = serde_json::from_slice(timestamp).ok()?;
     let signed = timestamp.get("signed")?;
@@ -62,7 +63,7 @@ fn versions(timestamp: &[u8]) -> Option<(u64, u64)> {
     Some((signed.get("version")?.as_u64()?, snapshot.get("version")?.as_u64()?))
 }
 
-/// The part of a metadata file that identifies it.
+/// A metadata file, parsed only as far as its version.
 #[derive(Deserialize)]
 struct VersionedFile {
     signed: SignedVersion,
@@ -73,8 +74,8 @@ struct SignedVersion {
     version: u64,
 }
 
-/// Whether `bytes` are the file at `path`, whose name begins with its SHA-256 or its version. Some hosts respond with a
-/// web page if they have no file.
+/// Whether `bytes` match the file name in `path`, which begins with the file's SHA-256 or version. Some hosts respond
+/// with a web page if they lack a file.
 fn matches_name(path: &str, bytes: &[u8]) -> bool {
     let id = path.rsplit('/').next().and_then(|name| name.split('.').next()).unwrap_or_default();
     let version =
@@ -128,7 +129,7 @@ impl WebSeedClient {
         Ok(WebFileResponse { status, etag, body })
     }
 
-    /// The message for a file that was not served.
+    /// The error message for a file that the web seed did not serve.
     fn missing_reason(&self, path: &str, status: StatusCode) -> String {
         if self.is_directory() {
             format!("the copy there lacks {path}; `updraft mirror` completes it")
@@ -137,7 +138,7 @@ impl WebSeedClient {
         }
     }
 
-    /// A file below the base URL, or why there is none.
+    /// Fetches the file at `path` below the base URL. The response holds the file, or says why it is unavailable.
     async fn fetch_path(&self, path: &str, max_bytes: u64) -> Result<MetaResponse, String> {
         let WebFileResponse { status, body, .. } = self.get(path, max_bytes, HeaderMap::new()).await?;
         if status == StatusCode::OK {

@@ -22,8 +22,8 @@ use crate::common::http_client::{self, LazyClient, read_body};
 use crate::common::tasks::blocking;
 use crate::engine::io::Input;
 
-/// Verified keys that are cached for one server. The cache is cleared when it is full: each key costs one piece to
-/// verify again.
+/// Maximum number of verified keys cached for one web seed. A full cache is cleared; verifying a key again costs the
+/// download of one piece.
 const MAX_VERIFIED_KEYS: usize = 256;
 
 const NO_KEY: &str = "the artifact is encrypted there, and no peer has sent its key; if this machine can only make HTTP requests, name the HTTP server of the seed, too (--web-seed URL)";
@@ -32,14 +32,15 @@ const WRONG_KEY: &str = "the artifact is encrypted there with another key than t
 /// The verified keys for one server, by artifact.
 pub(super) type VerifiedKeys = Mutex<BTreeMap<Digest, ArtifactKey>>;
 
-/// The body with which a node refuses to admit a machine.
+/// The body of the HTTP response with which a node refuses to admit a machine.
 #[derive(Deserialize)]
 struct RefusalBody {
     error: String,
 }
 
 impl WebSeedClient {
-    /// The key with which this server has an artifact; `None` if it is not encrypted.
+    /// Returns the key that decrypts the artifact of `wanted` on this web seed; `None` if the artifact is not
+    /// encrypted.
     pub(super) async fn key_of(&self, wanted: &WebBlockRequest) -> Result<Option<ArtifactKey>, String> {
         let (artifact, Some(length)) = (wanted.artifact, wanted.first_piece) else { return Ok(None) };
         let mut verified = self.verified_keys.lock().await;
@@ -65,13 +66,13 @@ impl WebSeedClient {
         Ok(Some(key))
     }
 
-    /// The received key, if any, that decrypts the first piece.
+    /// Returns the received key that decrypts `piece`, the first piece of `artifact`; `None` if no received key does.
     async fn matching_key(&self, artifact: Digest, piece: &Arc<[u8]>) -> Option<ArtifactKey> {
         let (backend, piece) = (Arc::clone(&self.backend), Arc::clone(piece));
         blocking(move || backend.matching_key(&artifact, &piece)).await
     }
 
-    /// Requests the key from each server that may be a seed.
+    /// Requests the key of `artifact` from each HTTP web seed in turn, since any of them may be a seed.
     async fn request_key(&self, artifact: Digest) -> Result<(), String> {
         let mut reason = NO_KEY.to_owned();
         for server in &*self.servers {
@@ -84,8 +85,8 @@ impl WebSeedClient {
         Err(reason)
     }
 
-    /// Proves this machine's membership to the node at `server`, to get the key. `None` if no node responds there, as
-    /// at a mirror.
+    /// Requests the key of `artifact` from `server`, with proof of this machine's membership. `None` if no Updraft node
+    /// responds at `server`, as with a static mirror.
     async fn request_key_from(&self, server: &Url, artifact: Digest) -> Option<Result<(), String>> {
         let request = self.backend.key_request(&artifact)?;
         let url = server.join(&format!("members/{}", request.request)).ok()?;

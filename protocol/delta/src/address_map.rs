@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 use crate::copies::CopyOp;
 use crate::region::{ImageMap, MAX_REGIONS};
 
-/// Old addresses from `start` to `end` moved by `shift` (modulo 2^32).
+/// A range of old addresses, `start..end`, that moved by `shift` (modulo 2^32).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct MovedRange {
     start: u32,
@@ -20,18 +20,19 @@ struct MovedRange {
 /// Translates old addresses to new ones.
 #[derive(Debug)]
 pub(crate) struct AddressMap {
-    /// Sorted and disjoint.
+    /// The moved ranges, sorted and disjoint.
     intervals: Vec<MovedRange>,
-    /// For each `1 << slot_bits` addresses from the first on: the first interval that ends after their start.
+    /// Lookup index into `intervals`. Each slot covers `1 << slot_bits` addresses, counted from the lowest one, and
+    /// holds the first interval that ends after the slot's start.
     slots: Vec<u32>,
     slot_bits: u32,
 }
 
-/// Bounds the index to 2 MiB.
+/// Maximum number of slots in the lookup index of an `AddressMap`. Bounds the index to 2 MiB.
 const MAX_SLOTS: u32 = 1 << 19;
 
-/// Maximum number of extra ranges from cutting copies at region ends; later ones are dropped. Only a malformed patch
-/// has more. Without this limit, it could have billions.
+/// Maximum number of extra ranges that result from cutting copies at region ends. Further ranges are dropped. Only a
+/// malformed patch has more, and it could have billions.
 const MAX_CUTS: usize = 4 * MAX_REGIONS;
 
 impl AddressMap {
@@ -82,8 +83,8 @@ impl AddressMap {
         Self { intervals, slots, slot_bits }
     }
 
-    /// The shift of an address, and whether the address itself was copied. If not, it gets the shift of the range
-    /// before it.
+    /// Returns how far an old address moved, and whether it lies in a copied range. An address outside all ranges gets
+    /// the shift of the preceding range.
     pub(crate) fn shift(&self, address: u32) -> (u32, bool) {
         let Some(first) = self.intervals.first() else { return (0, false) };
         let slot = (address.saturating_sub(first.start) >> self.slot_bits) as usize;
@@ -98,7 +99,7 @@ impl AddressMap {
     }
 }
 
-/// Removes overlaps: of all intervals at an address, the longest wins.
+/// Returns `intervals` without overlaps. Where several cover an address, the longest wins.
 fn disjoint(mut intervals: Vec<MovedRange>) -> Vec<MovedRange> {
     intervals.sort_unstable();
     let mut result: Vec<MovedRange> = Vec::with_capacity(intervals.len());

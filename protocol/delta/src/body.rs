@@ -24,37 +24,39 @@ use crate::references::{AddressRef, CHUNK_BYTES, FieldKind, MAX_REFERENCES, MAX_
 use crate::region::{ImageMap, ImageRegion, REGION_KINDS, RegionKind};
 use crate::translate::{AddressTranslator, CopiedRange, FieldSite};
 
-/// Number of new bytes before a window that are kept as context.
+/// Number of bytes of the new image, just before a window, that are kept as context for predictions.
 const LOOKBACK: usize = 4;
 
-/// The new bytes of a window, preceded by the lookback bytes. Until they are corrected, they are the predicted ones.
+/// Buffer for one window of the new image, preceded by `LOOKBACK` bytes of context. Holds the predicted bytes until
+/// they are corrected.
 type NewBytes = [u8; LOOKBACK + MAX_WINDOW_BYTES];
 
-/// A window that differs from its prediction. Indices count from its first byte.
+/// A window (a run of about 32 copied bytes) whose new content differs from the prediction. Indices count from the
+/// window's first byte.
 struct WrongWindow<'a> {
     kind: RegionKind,
     /// Position in the old image.
     position: u32,
-    /// Offset of the window from the origin of its references.
+    /// Offset of the window in its chunk, from whose start the offsets of `references` count.
     start: usize,
     length: usize,
     near: NearBytes<'a>,
     references: &'a [AddressRef],
-    /// The predicted shift of each reference's target.
+    /// For each reference, the predicted distance by which its target moved.
     shifts: &'a [u32; MAX_REFERENCES],
     site: FieldSite<'a>,
-    /// The actual new bytes. Only the creator knows them.
+    /// The window's actual bytes in the new image. Known only when a patch is created.
     new: &'a [u8; MAX_WINDOW_BYTES],
 }
 
-/// Codes the new image.
+/// Encodes or decodes the bytes of the new image, as corrected copies and insertions.
 pub(crate) struct BodyCoder<'a, 'b, C> {
     pub(crate) coder: &'a mut C,
     pub(crate) old: &'a mut OldReader<'b>,
     pub(crate) images: (&'a ImageMap, &'a ImageMap),
     pub(crate) translator: AddressTranslator<'a>,
     models: BodyModels,
-    /// The last new bytes.
+    /// The most recently written bytes of the new image.
     lookback: [u8; LOOKBACK],
     buffers: ChunkBuffers,
     /// Buffer for inserted bytes.
@@ -69,12 +71,14 @@ struct ChunkBuffers {
     bytes: Vec<u8>,
 }
 
-/// The adaptive models of the body.
+/// The adaptive probability models with which `BodyCoder` codes the new image.
 struct BodyModels {
-    /// Predicts whether a window is wrong. Context: the kind, whether it has references, and the last 6 outcomes.
+    /// Predicts whether a window differs from its prediction. Context: the region kind, whether the window has
+    /// references, and the last 6 outcomes.
     wrong: Vec<BitModel>,
     wrong_history: usize,
-    /// Predicts whether all bytes outside references are right. Context: the kind.
+    /// Predicts whether all bytes of a window outside its references were predicted correctly. Context: the region
+    /// kind.
     rest_right: [BitModel; REGION_KINDS],
     references: references::ReferenceModel,
     bytes: bytes::CorrectionModel,
@@ -100,7 +104,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         Self { coder, old, images, translator, models, lookback: [0; LOOKBACK], buffers, inserted }
     }
 
-    /// Codes all new bytes.
+    /// Encodes or decodes the whole new image, following `copies`.
     pub(crate) fn code(&mut self, copies: &[CopyOp]) -> Result<(), DeltaError> {
         let (old_image, new_image) = self.images;
         let (mut old_hint, mut new_hint) = (0, 0);
@@ -129,7 +133,8 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         Ok(())
     }
 
-    /// Copies the next windows, with at most `limit` bytes. Returns how many bytes they have.
+    /// Codes the next chunk of a copy, at most `limit` bytes, from the old position `from` to the new position `to`.
+    /// Returns the number of bytes coded.
     fn code_windows(
         &mut self,
         old: &ImageRegion,
@@ -186,7 +191,8 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         Ok(start as u32)
     }
 
-    /// Rewrites the references that begin before `end`. Returns their number.
+    /// Writes the predicted values of the references that begin before `end` into `bytes`. Returns the number of these
+    /// references.
     fn predict(
         &self,
         references: &[AddressRef],
@@ -206,7 +212,8 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         count
     }
 
-    /// The new content from `ahead` bytes after the last written one. Zeros for the applier.
+    /// Returns `length` bytes of the new image, starting `ahead` bytes after the last written byte. Returns zeros when
+    /// a patch is applied.
     fn peek(&self, ahead: usize, length: usize) -> [u8; MAX_WINDOW_BYTES] {
         let mut new = [0; MAX_WINDOW_BYTES];
         if C::KNOWS_NEW {
@@ -244,7 +251,8 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         }
     }
 
-    /// Passes the final values of number fields to the translator. `start` is the offset of their window.
+    /// Reports the final values of a window's `FieldKind::Number` fields to the translator, which learns from them.
+    /// `start` is the window's offset in its chunk.
     fn learn_numbers(&mut self, references: &[AddressRef], start: usize, bytes: &NewBytes) {
         for reference in references.iter().filter(|reference| reference.field == FieldKind::Number) {
             let at = LOOKBACK + reference.at() - start;
@@ -263,19 +271,20 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         self.coder.write(bytes)
     }
 
-    /// Codes bytes without a model.
+    /// Codes `bytes` verbatim in the data stream, without a probability model.
     fn code_raw(&mut self, bytes: &mut [u8]) {
         self.coder.bytes(SideStream::Data, bytes);
     }
 }
 
 impl WrongWindow<'_> {
-    /// The index of a reference in the window.
+    /// The index of a reference's first byte within the window.
     fn index_of(&self, reference: AddressRef) -> usize {
         reference.at() - self.start
     }
 
-    /// Whether the bytes selected by `mask` equal the actual new ones. Valid only for the creator.
+    /// Whether the predicted `bytes` equal the actual new bytes at every index set in `mask`. Valid only when a patch
+    /// is created.
     fn is_right(&self, mask: u64, bytes: &NewBytes) -> bool {
         set_bits(mask).all(|at| self.new[at] == bytes[LOOKBACK + at])
     }

@@ -15,7 +15,7 @@
 
 use crate::DeltaError;
 
-/// The streams of whole bytes beside the coded bits. Each is compressed with LZMA.
+/// One of the byte streams that a patch stores beside the range-coded bits. Each stream is compressed with LZMA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SideStream {
     /// New bytes that are not code.
@@ -28,39 +28,41 @@ pub(crate) enum SideStream {
 
 pub(crate) const STREAM_COUNT: usize = 3;
 
-/// One end of the coded stream.
+/// The encoder or the decoder of a patch, so that creating and applying run the same code. The encoder stores each
+/// given value and returns it. The decoder ignores the given value and returns the stored one.
 pub(crate) trait PatchCoder {
-    /// Whether this end knows the new content. Only the creator does, so only it compares with that content.
+    /// Whether this coder knows the new content: `true` for the encoder, `false` for the decoder.
     const KNOWS_NEW: bool;
 
-    /// Codes a bit that is one with probability `one` / 65536, which is neither 0 nor 1.
+    /// Codes and returns a bit. `one` / 65536 is the probability that the bit is set, and must be neither 0 nor 1.
     fn bit(&mut self, bit: bool, one: u32) -> bool;
 
     /// Codes the lowest `count` bits of a number, without a model. Returns only these bits.
     fn raw_bits(&mut self, number: u64, count: usize) -> u64;
 
-    /// Codes whole bytes.
+    /// Writes `bytes` to `stream` when encoding, or fills `bytes` from `stream` when decoding.
     fn bytes(&mut self, stream: SideStream, bytes: &mut [u8]);
 
-    /// Like `bytes`, for a small fixed number of bytes.
+    /// Codes and returns a small fixed number of bytes in `stream`.
     fn array<const N: usize>(&mut self, stream: SideStream, bytes: [u8; N]) -> [u8; N];
 
-    /// Fills `bytes` with the new content from `ahead` bytes after the last written one. Does nothing for the applier.
+    /// Fills `bytes` with the new content that starts `ahead` bytes after the last written byte. Does nothing when
+    /// decoding.
     fn peek(&self, ahead: usize, bytes: &mut [u8]);
 
     /// Outputs the next bytes of the new content.
     fn write(&mut self, bytes: &[u8]) -> Result<(), DeltaError>;
 
-    /// Codes an address.
+    /// Codes and returns an address in the stream of addresses.
     fn address(&mut self, address: u32) -> u32 {
         u32::from_be_bytes(self.array(SideStream::Addresses, address.to_be_bytes()))
     }
 }
 
-/// Both ends renormalise `range` when it falls below this value.
+/// The width of the range coder's interval below which encoder and decoder renormalise it.
 const MIN_RANGE: u64 = 1 << 32;
 
-/// The part of `range` that means "one".
+/// The share of `range` that encodes a set bit, whose probability is `one` / 65536.
 fn part(range: u64, one: u32) -> u64 {
     (range >> 16) * u64::from(one)
 }
@@ -68,7 +70,7 @@ fn part(range: u64, one: u32) -> u64 {
 /// Maximum number of raw bits coded between two renormalisations. More would exhaust `range`.
 const MAX_RAW_BITS: usize = 16;
 
-/// The creator's end.
+/// The `PatchCoder` that creates a patch: a range encoder and the side streams.
 #[derive(Debug)]
 pub(crate) struct PatchEncoder<'a> {
     /// Lower bound of the current interval, `low..low + range`: the 64 bits that follow those in `bits`.
@@ -106,7 +108,7 @@ impl<'a> PatchEncoder<'a> {
         }
     }
 
-    /// The coded bits, and the streams.
+    /// Finishes encoding. Returns the range-coded bits and the uncompressed side streams.
     pub(crate) fn finish(mut self) -> (Vec<u8>, [Vec<u8>; STREAM_COUNT]) {
         debug_assert!(self.new.is_empty(), "all new content is coded");
         // This many bytes, followed by zeros, make a number in the range. The decoder reads zeros after the end.
@@ -165,11 +167,11 @@ impl PatchCoder for PatchEncoder<'_> {
     }
 }
 
-/// The range decoder. It reads from `next`, which returns big-endian words of 4 bytes.
+/// The range decoder. Its methods read input from a closure `next`, which returns big-endian words of 4 bytes.
 #[derive(Debug)]
 pub(crate) struct RangeDecoder {
     range: u64,
-    /// The next 64 bits, counted from the encoder's `low`.
+    /// The next 64 bits of input, minus the lower bound of the current interval.
     value: u64,
 }
 

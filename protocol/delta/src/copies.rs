@@ -30,13 +30,15 @@ impl CopyOp {
     }
 }
 
-/// Maximum number of copies in an image. Bounds the memory of the applier: 5 MiB here, 13 MiB in the address map.
+/// Maximum number of copies in an image. Bounds the memory for applying a patch: 5 MiB for the list of copies, and 13
+/// MiB for the address map.
 pub(crate) const MAX_COPIES: usize = 400_000;
 
 /// Number of remembered distances between old and new positions. Most copies continue at one of them.
 const RECENT_DISTANCES: usize = 8;
 
-/// Codes copies that make exactly `new_length` bytes from an old image of `old_length` bytes.
+/// Encodes or decodes the list of copies, which must make exactly `new_length` bytes from an old image of `old_length`
+/// bytes.
 pub(crate) fn code_copies(
     coder: &mut impl PatchCoder,
     copies: &mut Vec<CopyOp>,
@@ -66,7 +68,7 @@ pub(crate) fn code_copies(
     Ok(())
 }
 
-/// Codes one copy after the other.
+/// The models and the history with which a list of copies is encoded or decoded.
 struct CopyCoder {
     lengths: NumberModel,
     inserts: NumberModel,
@@ -125,7 +127,8 @@ impl CopyCoder {
         CopyOp { from: u32::try_from(from).unwrap_or(u32::MAX), length: fit(length), insert: fit(insert) }
     }
 
-    /// Codes a jump from the end of the last copy. Functions begin at multiples of 16, so the lowest bits are modelled.
+    /// Codes and returns `jump`, the distance in the old image from the end of the previous copy to the next one.
+    /// Functions begin at multiples of 16, so the lowest 4 bits have a model of their own.
     fn code_jump(&mut self, coder: &mut impl PatchCoder, jump: i64, position: i64) -> i64 {
         let aligned = usize::from(position % 16 == 0) + 2 * usize::from(self.last_end % 16 == 0);
         let low = code_tree(coder, &mut self.low_bits[aligned], jump as u64, 4);

@@ -1,4 +1,4 @@
-//! The applier's end of the coded stream.
+//! The decoder, which reads a patch when it is applied.
 
 use std::cell::RefCell;
 use std::io::{self, Write};
@@ -9,10 +9,11 @@ use crate::header::ImageHeader;
 use crate::old::ReadSeek;
 use crate::streams::{LzmaReader, PatchPart};
 
-/// New content is buffered until it reaches this size.
+/// Size, in bytes, at which buffered new content is written out.
 const FLUSH_BYTES: usize = 64 << 10;
 
-/// Reads the parts of an image from the patch, and writes the new content.
+/// The `PatchCoder` that applies a patch: reads the coded bits and side streams of one image, and writes the new
+/// content.
 pub(crate) struct PatchDecoder<'a> {
     bits: RangeDecoder,
     part: PatchPart<'a>,
@@ -25,7 +26,7 @@ pub(crate) struct PatchDecoder<'a> {
 }
 
 impl<'a> PatchDecoder<'a> {
-    /// Creates a decoder for the parts that begin at `position` in the patch.
+    /// Creates a decoder for one image, whose coded bits and side streams begin at `position` in the patch.
     pub(crate) fn new(
         patch: &'a RefCell<dyn ReadSeek + 'a>,
         position: u64,
@@ -55,7 +56,8 @@ impl<'a> PatchDecoder<'a> {
         Ok(())
     }
 
-    /// Checks that there are no more bits and no more bytes in the streams, and that the new content is the right one.
+    /// Flushes the new content. Checks that it has the BLAKE3 hash `hash`, and that no coded bits or stream bytes are
+    /// left over.
     pub(crate) fn finish(mut self, hash: &[u8; 32]) -> Result<(), DeltaError> {
         self.flush()?;
         if !self.part.is_exhausted() || !self.streams.iter().all(LzmaReader::is_exhausted) {

@@ -11,17 +11,18 @@ mod pe;
 
 use crate::region::{ImageRegion, MAX_REGIONS, RegionKind};
 
-/// A section with the addresses that the file gives it.
+/// A section of an executable, with the load address that the executable states.
 #[derive(Clone, Debug, Default)]
 struct Section {
     name: String,
-    /// Position in the file, or none if it has no bytes there.
+    /// Offset in the file; `None` if the section has no bytes in the file.
     position: Option<u64>,
     length: u64,
     /// Load address, or `None` if the section is not loaded.
     address: Option<u64>,
     kind: RegionKind,
-    /// As in [`RegionKind`], with addresses of the file. Parameter 0 of pointers comes later.
+    /// The parameters of the [`RegionKind`], with addresses as the executable states them. Parameter 0 of a pointer
+    /// section is filled in later.
     parameters: [u64; 6],
 }
 
@@ -57,7 +58,7 @@ impl LeReader<'_> {
         u64::from_le_bytes(self.array(at))
     }
 
-    /// Text that ends with a zero, or after `max` bytes.
+    /// Reads the NUL-terminated text at offset `at`, at most `max` bytes long.
     fn text(self, at: u64, max: usize) -> String {
         let rest = usize::try_from(at).ok().and_then(|at| self.0.get(at..)).unwrap_or_default();
         let text = rest[..rest.len().min(max)].split(|&byte| byte == 0).next().unwrap_or_default();
@@ -65,7 +66,7 @@ impl LeReader<'_> {
     }
 }
 
-/// The sections of a program, and whether all of it was parsed.
+/// Parses the sections of an executable. The flag is `false` if some tables were not found.
 fn sections(file: &[u8]) -> (Vec<Section>, bool) {
     let bytes = LeReader(file);
     let mut sections = if file.starts_with(b"\x7fELF\x02\x01") {
@@ -84,13 +85,13 @@ fn sections(file: &[u8]) -> (Vec<Section>, bool) {
     (sections, is_parsed)
 }
 
-/// Whether all tables of the programs in `file` were found. `false` for a Go program with missing tables, probably from
-/// a new version of Go. Its patches are larger than they could be.
+/// Whether all tables of the executables in `file` were found. `false` for a Go program with missing tables, probably
+/// from a new version of Go. Patches of such a program are larger than they could be.
 pub fn is_fully_parsed(file: &[u8]) -> bool {
     programs(file).into_iter().all(|(_, program)| sections(program).1)
 }
 
-/// The executables in a file, each with its position: a universal one of macOS has one for each kind of processor.
+/// The executables in `file`, each with its offset. A macOS universal binary has one for each processor architecture.
 fn programs(file: &[u8]) -> Vec<(u32, &[u8])> {
     const MAX_PROGRAMS: u32 = 8;
     let number = |at: usize| file.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes));
@@ -106,11 +107,11 @@ fn programs(file: &[u8]) -> Vec<(u32, &[u8])> {
     (0..number(4)).filter_map(program).collect()
 }
 
-/// Addresses begin here, so that 0 means "none".
+/// The lowest address in an image. Above zero, so that address 0 can mean "not loaded".
 const FIRST_ADDRESS: u64 = 0x1000;
 const PAGE: u64 = 0x1000;
 
-/// The regions of an image that is made of `files`, each with its position.
+/// Finds the regions of an image. `files` lists the image's files, each with its position in the image.
 pub(crate) fn regions(files: &[(u32, &[u8])]) -> Vec<ImageRegion> {
     let mut regions = Vec::new();
     let mut next_address = FIRST_ADDRESS;
@@ -135,7 +136,7 @@ pub(crate) fn regions(files: &[(u32, &[u8])]) -> Vec<ImageRegion> {
     regions
 }
 
-/// The region of a section in an image whose addresses are `shift` higher.
+/// Converts a section to a region of the image, and adds `shift` to its addresses.
 fn to_region(section: &Section, position: u32, shift: u64) -> ImageRegion {
     let mut parameters = section.parameters;
     // These parameters are addresses, too.

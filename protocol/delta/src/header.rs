@@ -5,23 +5,25 @@ use std::io::Read;
 use crate::DeltaError;
 use crate::coder::STREAM_COUNT;
 
-/// Positions in images have 31 bits. In practice, [`crate::image`] makes smaller images.
+/// Maximum size of an image, in bytes: positions in images have 31 bits. In practice, [`crate::image`] makes smaller
+/// images.
 pub(crate) const MAX_IMAGE_BYTES: u64 = 1 << 31;
 
-/// The lengths that a reader must know before it allocates, and the expected hash.
+/// The header of one image in a patch: the lengths that a reader needs before it allocates, and the hash of the new
+/// content.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ImageHeader {
     pub(crate) old_length: u64,
     pub(crate) new_length: u64,
     pub(crate) bits_length: u64,
-    /// For each stream: its length, and how long it is when compressed.
+    /// The uncompressed and the compressed length of each side stream, in bytes.
     pub(crate) streams: [(u64, u64); STREAM_COUNT],
     /// BLAKE3 hash of the new content.
     pub(crate) new_hash: [u8; 32],
 }
 
 impl ImageHeader {
-    /// All numbers, in the order in which they are stored.
+    /// The header's numeric fields, in the order in which they are stored.
     fn numbers(&mut self) -> [&mut u64; 9] {
         let [data, code, addresses] = &mut self.streams;
         [

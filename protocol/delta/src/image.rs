@@ -17,7 +17,8 @@ use crate::region::{ImageMap, ImageRegion, RegionKind, code_regions};
 use crate::streams::{LzmaProperties, compress, dictionary_size};
 use crate::translate::AddressTranslator;
 
-/// The regions and copies of an image. The creator computes them, and the applier decodes them.
+/// The regions of the old and the new image, and the copies between them. Computed when a patch is created, and decoded
+/// when it is applied.
 #[derive(Default)]
 pub(crate) struct ImageLayout {
     pub(crate) old_regions: Vec<ImageRegion>,
@@ -25,7 +26,7 @@ pub(crate) struct ImageLayout {
     pub(crate) copies: Vec<CopyOp>,
 }
 
-/// Codes a whole image. The creator passes its layout, the applier an empty one.
+/// Encodes or decodes a whole image. `layout` is the computed layout when encoding, and empty when decoding.
 fn code(
     coder: &mut impl PatchCoder,
     old: &mut OldReader,
@@ -42,14 +43,14 @@ fn code(
     BodyCoder::new(coder, old, (&old_image, &new_image), AddressTranslator::new(&map)).code(&layout.copies)
 }
 
-/// Content with the files that it is made of, each with its position.
+/// The bytes of an image (files that are patched together), and each of its files with its position in the image.
 #[derive(Clone, Copy)]
 pub(crate) struct ImageContent<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) files: &'a [(u32, &'a [u8])],
 }
 
-/// Appends an image to a patch.
+/// Encodes the image `new` as a difference from `old`, and appends the result to `patch`.
 pub(crate) fn create(
     old: ImageContent<'_>,
     new: ImageContent<'_>,
@@ -94,7 +95,7 @@ pub(crate) fn create_with_regions(
     Ok(())
 }
 
-/// Compresses each stream. Returns its length, too.
+/// Compresses each side stream. Returns the uncompressed length and the compressed bytes of each.
 fn compress_all(streams: [(Vec<u8>, LzmaProperties); STREAM_COUNT], jobs: usize) -> io::Result<Vec<(usize, Vec<u8>)>> {
     let compress = |(bytes, settings): (Vec<u8>, LzmaProperties)| -> io::Result<_> {
         Ok((bytes.len(), compress(&bytes, settings)?))
@@ -108,8 +109,8 @@ fn compress_all(streams: [(Vec<u8>, LzmaProperties); STREAM_COUNT], jobs: usize)
     })
 }
 
-/// Writes the new content of an image. `patch` must be positioned after the header, and is left after the image's
-/// parts.
+/// Decodes one image and writes its new content to `new`. `patch` must be positioned after the image's header, and is
+/// left at the end of the image's data.
 pub(crate) fn apply(
     old: &mut dyn ReadSeek,
     header: &ImageHeader,

@@ -39,10 +39,11 @@ pub(crate) fn find_copies(old: (&[u8], &ImageMap), new: (&[u8], &ImageMap), thre
     prune::prune(&old, &new, copies)
 }
 
-/// The replacement for references.
+/// The value that replaces each reference before two images are compared, so that moved addresses do not hide equal
+/// code.
 enum ReferenceMask<'a> {
     Zeros,
-    /// A hash of the target, after the map has translated it.
+    /// A hash of the reference's target address. The map, if given, first translates the address from old to new.
     Targets(Option<&'a AddressMap>),
 }
 
@@ -67,7 +68,7 @@ impl ReferenceMask<'_> {
     }
 }
 
-/// The bytes of an image with its references replaced.
+/// Returns a copy of an image's bytes in which each reference is replaced as `mask` specifies.
 fn mask(bytes: &[u8], image: &ImageMap, mask: &ReferenceMask) -> Vec<u8> {
     let mut masked = bytes.to_vec();
     let mut source = Cursor::new(bytes);
@@ -94,8 +95,8 @@ fn mask(bytes: &[u8], image: &ImageMap, mask: &ReferenceMask) -> Vec<u8> {
     masked
 }
 
-/// New content is compared in slices of at most this size, several at a time. Their number does not depend on the
-/// number of threads, so that the patch does not, either.
+/// Maximum size, in bytes, of the slices of new content that are matched in parallel. The size is fixed, so that the
+/// patch does not depend on the number of threads.
 const SLICE_BYTES: usize = 4 << 20;
 
 fn compare(old: &[u8], new: &[u8], threads: usize) -> Vec<CopyOp> {

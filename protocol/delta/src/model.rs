@@ -8,12 +8,12 @@ use std::array::from_fn;
 
 use crate::coder::PatchCoder;
 
-/// The probability that a bit is one, in 1/4096, with the number of observations in the lowest 4 bits. The first
-/// observations change it most.
+/// An adaptive estimate of the probability that a bit is set. The upper 12 bits hold the probability in 1/4096, the
+/// lowest 4 bits the number of observations. Early observations change the estimate most.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BitModel(u16);
 
-/// 65536 / (n + 1.6): how far a probability moves that was seen `n` times.
+/// The learning rate of a `BitModel` after `n` observations, in 1/65536: 65536 / (n + 1.6).
 const LEARNING_RATE: [i32; 16] = {
     let mut table = [0; 16];
     let mut seen = 0;
@@ -42,8 +42,8 @@ impl BitModel {
     }
 }
 
-/// A model for numbers of any size, as in Elias gamma coding: first how many bits follow the highest one, then these
-/// bits.
+/// A probability model for numbers of any size. As in Elias gamma coding, it first codes how many bits follow the
+/// highest set bit, and then those bits.
 #[derive(Debug)]
 pub(crate) struct NumberModel {
     counts: Vec<[BitModel; 1 << Self::COUNT_BITS]>,
@@ -53,10 +53,10 @@ pub(crate) struct NumberModel {
 impl NumberModel {
     const MAX_DIGITS: usize = 40;
     const COUNT_BITS: u32 = 6;
-    /// Number of leading bits that are modelled. The others are noise.
+    /// Number of leading bits of a number that are predicted. The lower bits are noise, and are coded raw.
     const MODELLED_BITS: usize = 3;
 
-    /// Creates a model with `contexts` contexts. Each learns its own sizes.
+    /// Creates a model with `contexts` contexts. Each context learns its own distribution of bit lengths.
     pub(crate) fn new(contexts: usize) -> Self {
         let counts = vec![[BitModel::NEW; 1 << Self::COUNT_BITS]; contexts];
         Self { counts, digits: [[BitModel::NEW; 1 << Self::MODELLED_BITS]; Self::MAX_DIGITS + 1] }
@@ -80,8 +80,8 @@ impl NumberModel {
     }
 }
 
-/// Codes the lowest `count` bits of a number, each predicted from those before it. `bits` has one more [`BitModel`]
-/// than there are prefixes.
+/// Codes and returns the lowest `count` bits of `number`, each predicted from the higher ones. `bits` is a binary tree
+/// of [`BitModel`]s with at least `1 << count` entries; index 0 is unused.
 pub(crate) fn code_tree(coder: &mut impl PatchCoder, bits: &mut [BitModel], number: u64, count: usize) -> u64 {
     let mut prefix = 1;
     for index in (0..count).rev() {
@@ -91,7 +91,7 @@ pub(crate) fn code_tree(coder: &mut impl PatchCoder, bits: &mut [BitModel], numb
     (prefix ^ 1 << count) as u64
 }
 
-/// 65536 / (1 + e^-x) for x = -8 to 8 in steps of a quarter.
+/// Samples of the logistic function 65536 / (1 + e^-x), for x = -8 to 8 in steps of a quarter.
 const LOGISTIC: [u16; 65] = [
     22, 28, 36, 47, 60, 77, 98, 126, 162, 208, 267, 342, 439, 562, 720, 922, 1179, 1506, 1921, 2446, 3108, 3938, 4971,
     6249, 7812, 9702, 11955, 14595, 17625, 21025, 24743, 28693, 32768, 36843, 40793, 44511, 47911, 50941, 53581, 55834,
@@ -99,7 +99,8 @@ const LOGISTIC: [u16; 65] = [
     65374, 65410, 65438, 65459, 65476, 65489, 65500, 65508, 65514,
 ];
 
-/// Turns a weight of evidence (-2048 to 2047, in 1/256) into a probability, by straight lines between the points.
+/// Table that maps a logit (-2048 to 2047, in 1/256) to a probability in 1/65536. Interpolates linearly between the
+/// samples in `LOGISTIC`.
 const SQUASH: [u16; 4096] = {
     let mut table = [0; 4096];
     let mut at = 0;
@@ -111,7 +112,7 @@ const SQUASH: [u16; 4096] = {
     table
 };
 
-/// The inverse: the evidence for each probability in 1/4096.
+/// Table that maps a probability in 1/4096 to its logit. The inverse of `SQUASH`.
 const STRETCH: [i16; 4096] = {
     let mut table = [0; 4096];
     let (mut probability, mut evidence) = (0, 0);
@@ -128,12 +129,13 @@ const STRETCH: [i16; 4096] = {
 /// Number of predictions that a mixer combines.
 pub(crate) const MIXER_INPUTS: usize = 2;
 
-/// A logistic mixer: the weight of each input, in 1/16384. Stronger evidence changes a weight faster.
+/// A logistic mixer, which combines several predictions of one bit. Holds the weight of each input, in 1/16384. A more
+/// confident input changes its weight faster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BitMixer([i32; MIXER_INPUTS]);
 
 impl BitMixer {
-    /// The initial weights, whose sum is a little over 1.
+    /// A mixer with the initial weights, whose sum is a little over 1.
     pub(crate) const NEW: Self = Self([10_000; MIXER_INPUTS]);
     /// The largest weight, 8. Without a bound, a million well predicted bits would overflow the sums.
     const MAX: i32 = 1 << 17;
@@ -162,7 +164,8 @@ impl BitMixer {
     }
 }
 
-/// The model of half a byte: a [`BitModel`] for each prefix. Aligned, because they are read together.
+/// The probability model of half a byte: a [`BitModel`] for each prefix of its bits. Aligned in memory, because these
+/// models are read together.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(32))]
 struct NibbleModel([BitModel; 16]);
@@ -209,14 +212,15 @@ impl ByteModel {
         value as u8
     }
 
-    /// The index of the model for half a byte. `prefix` is the preceding half, after a leading one.
+    /// The hash table index of the `NibbleModel` for `context`. `prefix` is a set bit, followed by the bits of the byte
+    /// that are already coded.
     fn slot(context: u32, prefix: usize) -> usize {
         let hash = (u64::from(context) | (prefix as u64) << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         ((hash ^ hash >> 32).wrapping_mul(0xD6E8_FEB8_6659_FD93) >> (64 - Self::HASH_BITS)) as usize
     }
 }
 
-/// Mixes two numbers into one that selects a model.
+/// Hashes two numbers into one, from which a model's table index is taken.
 pub(crate) fn hash(a: u32, b: u32) -> u32 {
     (a.wrapping_mul(0x9E37_79B1) ^ b).wrapping_mul(0x85EB_CA6B) ^ a >> 15
 }

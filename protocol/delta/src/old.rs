@@ -9,13 +9,14 @@ pub trait ReadSeek: Read + Seek {}
 
 impl<T: Read + Seek> ReadSeek for T {}
 
-/// Size of a cache block. Small, because copies jump around.
+/// Size of a block in the cache of old content, in bytes. Small, because copies jump around.
 const BLOCK_BYTES: u32 = 1 << 14;
 
-/// The applier's memory budget for cached old content and LZMA dictionaries.
+/// Memory budget, in bytes, for cached old content and LZMA dictionaries while a patch is applied.
 pub(crate) const MEMORY_BYTES: usize = 32 << 20;
 
-/// Old bytes around a position: 40 before it, and the requested number after it.
+/// A view of the old bytes around a base position: 40 bytes before it, and the requested number after it. Indices count
+/// from the base position.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NearBytes<'a>(&'a [u8]);
 
@@ -29,7 +30,7 @@ impl<'a> NearBytes<'a> {
         Self(bytes)
     }
 
-    /// The view around the position `count` bytes later.
+    /// Returns the view with its base position advanced by `count` bytes.
     pub(crate) fn after(self, count: usize) -> Self {
         Self(&self.0[count..])
     }
@@ -39,41 +40,42 @@ impl<'a> NearBytes<'a> {
         &self.0[Self::BEFORE + index - back..][..count]
     }
 
-    /// The byte at `index`, counted from the position.
+    /// The byte at `index`, counted from the view's base position.
     pub(crate) fn byte(self, index: usize) -> u8 {
         self.0[Self::BEFORE + index]
     }
 
-    /// 32 bits at `index`.
+    /// The little-endian `u32` at `index`.
     pub(crate) fn word(self, index: usize) -> u32 {
         self.word_before(index, 0)
     }
 
-    /// 32 bits that begin `back` bytes before `index`.
+    /// The little-endian `u32` that begins `back` bytes before `index`.
     pub(crate) fn word_before(self, index: usize, back: usize) -> u32 {
         let at = Self::BEFORE + index - back;
         u32::from_le_bytes(self.0[at..at + 4].try_into().expect("4 bytes"))
     }
 
-    /// 64 bits at `index`.
+    /// The little-endian `u64` at `index`.
     pub(crate) fn long(self, index: usize) -> u64 {
         self.long_before(index, 0)
     }
 
-    /// 64 bits that begin `back` bytes before `index`.
+    /// The little-endian `u64` that begins `back` bytes before `index`.
     pub(crate) fn long_before(self, index: usize, back: usize) -> u64 {
         let at = Self::BEFORE + index - back;
         u64::from_le_bytes(self.0[at..at + 8].try_into().expect("8 bytes"))
     }
 }
 
-/// Old content with a cache. Bytes outside are zero.
+/// A caching reader of the old content. Bytes outside the content read as zero.
 pub(crate) struct OldReader<'a> {
     source: &'a mut dyn ReadSeek,
     length: u32,
-    /// Each block holds the bytes around it, too, so that nothing has to be read from two blocks.
+    /// The cached blocks, each with its block number. A block includes a margin on both sides, so that no read spans
+    /// two blocks.
     blocks: Vec<(u32, Vec<u8>)>,
-    /// Number and slot of the last block read. Usually the next read needs the same one.
+    /// Block number and cache slot of the most recently read block. The next read usually needs the same block.
     last: (u32, usize),
     error: Option<io::Error>,
 }
@@ -87,19 +89,20 @@ impl<'a> OldReader<'a> {
         Self { source, length, blocks, last: (u32::MAX, 0), error: None }
     }
 
-    /// Returns the first error of the source, if any. Failed reads returned zeros.
+    /// Takes the first read error of the source, if any. Failed reads have returned zeros instead of an error.
     pub(crate) fn check(&mut self) -> io::Result<()> {
         self.error.take().map_or(Ok(()), Err)
     }
 
-    /// Reads the bytes around a position, for [`NearBytes::new`]: at most [`CHUNK_BYTES`] from it on.
+    /// Fills `near` with the bytes around `position`, for [`NearBytes::new`]: `count` bytes, at most [`CHUNK_BYTES`],
+    /// and a margin on both sides.
     pub(crate) fn read_near(&mut self, position: u32, count: usize, near: &mut Vec<u8>) {
         let (block, at) = self.block(position);
         near.clear();
         near.extend_from_slice(&block[at - NearBytes::BEFORE..at + count.min(CHUNK_BYTES) + NearBytes::AFTER]);
     }
 
-    /// 32 bits at any position.
+    /// Reads the little-endian `u32` at `position`; 0 beyond the end.
     pub(crate) fn word(&mut self, position: u32) -> u32 {
         if position >= self.length {
             return 0;
@@ -108,7 +111,7 @@ impl<'a> OldReader<'a> {
         u32::from_le_bytes(block[at..at + 4].try_into().expect("4 bytes"))
     }
 
-    /// The block of a position, and where in it the position is.
+    /// Returns the cache block that contains `position`, and the index of `position` in that block.
     fn block(&mut self, position: u32) -> (&[u8], usize) {
         let number = position / BLOCK_BYTES;
         if self.last.0 != number {

@@ -18,32 +18,32 @@ use crate::region::{ImageMap, ImageRegion, RegionKind, RegionParameters};
 pub(crate) use aarch64::{ArmInstruction, RegisterPages};
 pub(crate) use x86::expects_reference;
 
-/// The encoding of a reference.
+/// The way in which a reference (a field that holds an address) encodes its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldKind {
-    /// 32 bits, counted from their end: x86-64.
+    /// An x86-64 displacement: 32 bits, relative to the end of the field.
     Relative,
-    /// 64 bits. Adding parameter 0 gives the address in the image.
+    /// A pointer of 64 bits. Adding the region's parameter 0 gives the address in the image.
     Pointer,
-    /// 32 bits, counted from the address in this parameter.
+    /// An offset of 32 bits, relative to the address in the region parameter with this index.
     Offset(u8),
-    /// 32 bits, counted from the field.
+    /// An offset of 32 bits, relative to the field's own address.
     FromHere,
-    /// 32 bits, counted from the field backwards.
+    /// A distance of 32 bits, counted backwards from the field's own address.
     Back,
-    /// 26 bits, in instructions.
+    /// An `AArch64` branch offset of 26 bits, counted in instructions.
     Branch26,
-    /// 19 bits, in instructions.
+    /// An `AArch64` branch offset of 19 bits, counted in instructions.
     Branch19,
-    /// 14 bits, in instructions.
+    /// An `AArch64` branch offset of 14 bits, counted in instructions.
     Branch14,
-    /// `ADRP`: 21 bits, in pages.
+    /// The offset of an `AArch64` `ADRP` instruction: 21 bits, counted in pages of 4 KiB.
     Page,
-    /// The address within the page, in units of 1, 2, 4, 8 or 16 bytes.
+    /// An `AArch64` offset within a page, in units of 1, 2, 4, 8 or 16 bytes.
     PageOffset(u8),
-    /// Not an address: a number that changes like similar numbers.
+    /// A plain number that is not an address. Predicted to change as much as similar numbers did.
     Number,
-    /// Not an address: the length of the object at the target.
+    /// The length of the object at the target address, such as a function.
     Length,
 }
 
@@ -80,7 +80,7 @@ impl FieldKind {
         !matches!(self, FieldKind::Number | FieldKind::Length)
     }
 
-    /// The bits that encode the target. The others belong to the instruction.
+    /// The mask of the field's bits that encode the target. The other bits belong to the instruction.
     pub(crate) fn mask(self) -> u64 {
         match self {
             FieldKind::Pointer => u64::MAX,
@@ -93,7 +93,7 @@ impl FieldKind {
         }
     }
 
-    /// Encodes a reference from the address `site` to `target` into `value`.
+    /// Returns the field `value` with its target replaced by `target`. `site` is the field's own address.
     pub(crate) fn write(self, value: u64, target: u32, site: u32, parameters: &RegionParameters) -> u64 {
         let distance = target.wrapping_sub(site);
         let bits = match self {
@@ -114,8 +114,8 @@ impl FieldKind {
         value & !self.mask() | bits & self.mask()
     }
 
-    /// Decodes the target of a reference at the address `site`. The estimate `near` supplies the bits that `value`
-    /// lacks.
+    /// Decodes the target address from the field `value`, whose own address is `site`. The estimated target `near`
+    /// supplies the bits that `value` lacks.
     pub(crate) fn read(self, value: u64, site: u32, parameters: &RegionParameters, near: u32) -> u32 {
         let word = value as u32;
         // The signed number of `bits` bits from `low` on.
@@ -139,7 +139,7 @@ impl FieldKind {
     }
 }
 
-/// A reference in old bytes.
+/// A reference: a field in the old image that encodes an address, and so changes when its target moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AddressRef {
     at: u16,
@@ -153,7 +153,7 @@ impl AddressRef {
         Self { at: at as u16, field, target }
     }
 
-    /// Offset of the field from the start of the search.
+    /// Offset of the field from the start of the searched chunk, in bytes.
     pub(crate) fn at(self) -> usize {
         self.at.into()
     }
@@ -163,20 +163,20 @@ impl AddressRef {
     }
 }
 
-/// References are searched for in chunks of this many bytes. The last one may end later. This is not part of the
-/// format.
+/// Size, in bytes, of the chunks that are searched for references. A chunk's last reference may end beyond the chunk.
+/// This size is not part of the patch format.
 pub(crate) const CHUNK_BYTES: usize = 512;
 
 /// Old bytes are copied in windows of this many bytes. A window is extended to the end of its last reference.
 pub(crate) const WINDOW_BYTES: usize = 32;
 
-/// The longest window: a pointer begins at its last byte.
+/// Maximum size of a window, in bytes. Reached when a pointer begins at the window's last regular byte.
 pub(crate) const MAX_WINDOW_BYTES: usize = WINDOW_BYTES + 8;
 
 /// Maximum number of references that begin in a window, since each has at least 4 bytes.
 pub(crate) const MAX_REFERENCES: usize = 8;
 
-/// A chunk of an image, to be searched.
+/// A chunk of an image that is searched for references.
 struct SearchChunk<'a> {
     image: &'a ImageMap,
     region: &'a ImageRegion,
@@ -194,7 +194,7 @@ impl SearchChunk<'_> {
         self.region.address_of(self.position).wrapping_add(index as u32)
     }
 
-    /// The first index at a multiple of `alignment` in the region.
+    /// The first index in the chunk whose offset in the region is a multiple of `alignment`.
     fn aligned(&self, alignment: u32) -> usize {
         ((alignment - (self.position - self.region.position) % alignment) % alignment) as usize
     }
@@ -203,7 +203,8 @@ impl SearchChunk<'_> {
 /// Size of the longest record that is inspected as a whole: an ELF symbol.
 const MAX_RECORD_BYTES: usize = 24;
 
-/// Finds the references in the chunk at `position`, of which the next `limit` bytes belong together.
+/// Appends the references in the chunk at `position` to `found`. No reference extends more than `limit` bytes beyond
+/// `position`.
 pub(crate) fn find(
     image: &ImageMap,
     region: &ImageRegion,

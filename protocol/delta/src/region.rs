@@ -25,19 +25,21 @@ pub(crate) enum RegionKind {
     X86,
     /// `AArch64` machine code.
     Aarch64,
-    /// Aligned addresses of 64 bits. Adding parameter 0 gives an address of the image.
+    /// Aligned pointers of 64 bits. Adding the region's parameter 0 to a pointer gives an address in the image.
     Pointers,
     /// `.eh_frame`: how to unwind the stack.
     Unwind,
-    /// Numbers of 32 bits. Even ones count from the address in parameter 0, odd ones from parameter 1.
+    /// Offsets of 32 bits. Those at even indices are relative to the address in the region's parameter 0, those at odd
+    /// indices to parameter 1.
     Offsets,
-    /// Go's description of each function. Parameters 0 to 3: addresses that its numbers count from (code, names,
-    /// program counter tables, function data). Parameter 4: position of the table of functions. 5: its entries.
+    /// Go's description of each function. Region parameters 0 to 3 are the base addresses of its offsets: code, names,
+    /// program counter tables and function data. Parameter 4 is the position of the table of functions, and parameter 5
+    /// its number of entries.
     GoFunctions,
-    /// ELF symbols. Parameter 0 as for pointers.
+    /// An ELF symbol table. Adding the region's parameter 0 to a symbol's value gives an address in the image.
     Symbols,
-    /// Pointers and numbers of 32 bits. Parameter 0 as for pointers. Numbers below parameter 2 count from the address
-    /// in parameter 1, others below parameter 4 count from parameter 3.
+    /// Pointers mixed with offsets of 32 bits. The region's parameter 0 is added to pointers. Offsets below parameter 2
+    /// are relative to the address in parameter 1; other offsets below parameter 4 are relative to parameter 3.
     Mixed,
 }
 
@@ -56,7 +58,7 @@ impl RegionKind {
         RegionKind::Mixed,
     ];
 
-    /// Number of parameters of this kind.
+    /// Number of `RegionParameters` that a region of this kind uses.
     fn parameter_count(self) -> usize {
         match self {
             RegionKind::Plain | RegionKind::X86 | RegionKind::Aarch64 | RegionKind::Unwind => 0,
@@ -68,10 +70,10 @@ impl RegionKind {
     }
 }
 
-/// Numbers that a kind needs. See [`RegionKind`].
+/// The base addresses and bounds of a region, whose meaning depends on its [`RegionKind`].
 pub(crate) type RegionParameters = [u64; 6];
 
-/// A part of an image, or memory without bytes in it.
+/// A range of an image with one kind of content, or a range of memory that has no bytes in the image (`.bss`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ImageRegion {
     /// Position in the image. Memory without bytes (`.bss`) has the position [`ImageRegion::NO_BYTES`].
@@ -100,8 +102,8 @@ impl ImageRegion {
     }
 }
 
-/// Maximum number of regions in an image. Bounds the memory of the applier: 4 MiB for both images, with the gaps
-/// between regions.
+/// Maximum number of regions in an image. Bounds the memory for applying a patch: 4 MiB for the regions of both images,
+/// including the gaps between them.
 pub(crate) const MAX_REGIONS: usize = 1 << 14;
 
 /// An image as a list of regions that covers all its bytes.
@@ -109,14 +111,15 @@ pub(crate) const MAX_REGIONS: usize = 1 << 14;
 pub(crate) struct ImageMap {
     /// Regions with bytes, sorted by position, without gaps.
     regions: Vec<ImageRegion>,
-    /// Memory without bytes.
+    /// Regions that occupy memory but have no bytes in the image, such as `.bss`.
     memory: Vec<ImageRegion>,
     /// One bit for each 4 KiB of addresses, set if something is loaded there.
     pages: Vec<u64>,
 }
 
 impl ImageMap {
-    /// Regions that overlap an earlier one, or the end of the image, are left out. Gaps become plain regions.
+    /// Builds the map of an image of `length` bytes. Regions that overlap an earlier one, or the end of the image, are
+    /// left out. Gaps become plain regions.
     pub(crate) fn new(list: Vec<ImageRegion>, length: u32) -> Self {
         let (mut with_bytes, memory): (Vec<ImageRegion>, Vec<ImageRegion>) =
             list.into_iter().partition(ImageRegion::has_bytes);
@@ -158,7 +161,7 @@ impl ImageMap {
         pages
     }
 
-    /// Whether something is loaded near this address.
+    /// Whether any region is loaded in the 4 KiB page of `address`.
     pub(crate) fn is_loaded(&self, address: u32) -> bool {
         self.pages.get((address >> 18) as usize).is_some_and(|pages| pages >> (address >> 12 & 63) & 1 == 1)
     }
@@ -171,7 +174,8 @@ impl ImageMap {
         &self.memory
     }
 
-    /// The region of a position. `hint` caches its index, because the next lookup usually hits the same region.
+    /// The region that contains `position`. `hint` caches the region's index, because the next lookup usually hits the
+    /// same region.
     pub(crate) fn region_at(&self, position: u32, hint: &mut usize) -> &ImageRegion {
         let hinted = &self.regions[*hint];
         if position < hinted.position || position >= hinted.end() {

@@ -10,11 +10,12 @@ use liblzma::stream::{Action, Error, Filters, LzmaOptions, Status, Stream as Lzm
 
 use crate::old::ReadSeek;
 
-/// Bounds the memory of the applier: three dictionaries of 8 MiB.
+/// Maximum size of an LZMA dictionary, in bytes. Bounds the memory for applying a patch, which needs three
+/// dictionaries.
 const MAX_DICTIONARY_BYTES: u64 = 8 << 20;
 
-/// The best compression takes a second for a megabyte. Streams with more bytes than this get a faster one: they are new
-/// content, and no patch makes that small.
+/// Stream size, in bytes, above which a faster LZMA preset is used. The best preset takes a second per megabyte, and
+/// such a stream is new content that no patch makes small.
 const LARGE_STREAM_BYTES: u64 = 8 << 20;
 
 /// The LZMA dictionary size for a stream of `length` bytes.
@@ -56,7 +57,7 @@ impl LzmaProperties {
     }
 }
 
-/// Compresses a stream. An empty one has no bytes.
+/// Compresses a stream with LZMA. An empty stream gives an empty result.
 pub(crate) fn compress(bytes: &[u8], settings: LzmaProperties) -> io::Result<Vec<u8>> {
     if bytes.is_empty() {
         return Ok(Vec::new());
@@ -72,7 +73,7 @@ pub(crate) fn compress(bytes: &[u8], settings: LzmaProperties) -> io::Result<Vec
     }
 }
 
-/// A part of the patch, read from its beginning to its end.
+/// A buffered sequential reader of one byte range of the patch.
 pub(crate) struct PatchPart<'a> {
     patch: &'a RefCell<dyn ReadSeek + 'a>,
     position: u64,
@@ -153,7 +154,7 @@ impl<'a> LzmaReader<'a> {
         Ok(Self { part, lzma, left: length, buffer: Vec::new(), used: 0 })
     }
 
-    /// The next bytes, if they are in memory.
+    /// Takes the next `N` bytes if they are already decompressed; else returns `None`.
     pub(crate) fn take_buffered<const N: usize>(&mut self) -> Option<[u8; N]> {
         let next = self.buffer[self.used..].first_chunk().copied()?;
         self.used += N;

@@ -7,11 +7,13 @@ use crate::address_map::AddressMap;
 use crate::references::{AddressRef, FieldKind};
 use crate::region::RegionParameters;
 
-/// A cache of shifts by address. It never grows: a new entry may replace another one.
+/// A fixed-size cache of shifts (the distances by which addresses moved), by old address. A new entry may replace
+/// another one.
 #[derive(Debug)]
 struct ShiftCache {
     entries: Vec<(u32, u32)>,
-    /// One bit for each hash that was ever stored. It stays in the processor's cache, and the table does not.
+    /// A Bloom filter of the addresses that were ever stored. Unlike `entries`, it is small enough to stay in the
+    /// processor's cache.
     stored: Vec<u64>,
 }
 
@@ -44,7 +46,7 @@ impl ShiftCache {
     }
 }
 
-/// The predicted value of a field, and the shift that it comes from.
+/// The predicted new value of a reference, and the predicted distance (shift) by which its target moved.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FieldPrediction {
     pub(crate) value: u64,
@@ -59,13 +61,13 @@ pub(crate) struct FieldSite<'a> {
 }
 
 impl FieldSite<'_> {
-    /// The site `count` bytes later.
+    /// Returns the site with its address advanced by `count` bytes.
     pub(crate) fn after(self, count: usize) -> Self {
         Self { address: self.address.wrapping_add(count as u32), ..self }
     }
 }
 
-/// Old addresses that were copied together.
+/// A range of old addresses that one copy moves to a new address.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CopiedRange {
     pub(crate) start: u32,
@@ -74,17 +76,17 @@ pub(crate) struct CopiedRange {
     pub(crate) new_start: u32,
 }
 
-/// Predicts references, and learns from corrections.
+/// Predicts the new value of each reference of the old image, and learns from mispredictions.
 #[derive(Debug)]
 pub(crate) struct AddressTranslator<'a> {
     map: &'a AddressMap,
     /// The range being copied. Jumps inside it stay right, so most references need no lookup.
     pub(crate) copied: CopiedRange,
-    /// Corrected shifts, by address.
+    /// The actual shifts of mispredicted targets, by old address.
     learned: ShiftCache,
-    /// By 128 bytes of addresses: the last correction among them.
+    /// The most recently corrected shift in each range of 128 old addresses.
     nearby: ShiftCache,
-    /// The last numbers, and how much each of them changed.
+    /// The most recent `FieldKind::Number` values: each old value, and how much it changed.
     numbers: [(u32, u32); 32],
     next_number: usize,
 }
@@ -126,7 +128,8 @@ impl<'a> AddressTranslator<'a> {
         }
     }
 
-    /// The second prediction for the shift of `target`, if there is one.
+    /// Returns a second guess for how far `target` moved, after the guess `first` was wrong. `None` if there is no
+    /// different guess.
     pub(crate) fn other_shift(&self, target: u32, first: u32) -> Option<u32> {
         let mapped = self.map.shift(target).0;
         let nearby = || self.nearby.get(target >> 7).filter(|&shift| shift != first);
@@ -139,7 +142,8 @@ impl<'a> AddressTranslator<'a> {
         self.nearby.set(target >> 7, shift);
     }
 
-    /// Predicts the change of a number from the nearest recent one: similar numbers change alike.
+    /// Predicts how much `number` changes, from the recent number that is closest in value: similar numbers change
+    /// alike.
     fn number_shift(&self, number: u32) -> u32 {
         if number == 0 || number == u32::MAX {
             return 0;

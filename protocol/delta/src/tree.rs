@@ -31,13 +31,13 @@ use split::SplitWriter;
 
 pub use crate::old::ReadSeek;
 
-/// The first bytes of a patch. The last one is the version of the format.
+/// The magic bytes at the start of a patch. The last byte is the version of the format.
 const MAGIC: [u8; 4] = *b"udt\x03";
 
-/// Maximum size of a list of files, which is held in memory. Enough for some 200,000 files.
+/// Maximum size of a list of files, in bytes. The list is held in memory. Enough for some 200,000 files.
 const MAX_LISTING_BYTES: u64 = 24 << 20;
 
-/// Files begin at multiples of this in an image, so that aligned contents stay aligned.
+/// Alignment of each file within an image, in bytes, so that aligned contents stay aligned.
 const ALIGNMENT: u64 = 16;
 
 /// A file, directory or link.
@@ -76,10 +76,10 @@ pub enum EntryKind {
     },
 }
 
-/// A tree that can be read.
+/// A directory tree to read from: its entries, and a function that opens its files.
 #[derive(Clone, Copy)]
 pub struct SourceTree<'a> {
-    /// The entries, in any order. The creator and the applier must have the same list of the old tree.
+    /// The entries, in any order. The old tree must have the same list when a patch is created and when it is applied.
     pub entries: &'a [TreeEntry],
     /// Opens the file with this index among the entries.
     pub open: &'a dyn Fn(usize) -> io::Result<Box<dyn ReadSeek + 'a>>,
@@ -91,7 +91,7 @@ impl std::fmt::Debug for SourceTree<'_> {
     }
 }
 
-/// Receives a new tree.
+/// Receives the entries and file contents of the new tree while a patch is applied.
 ///
 /// Paths and links come from the patch. Before you write them to a disk, refuse those that lead out of the tree.
 pub trait TreeSink {
@@ -103,7 +103,7 @@ pub trait TreeSink {
     /// Any error aborts [`apply`].
     fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()>;
 
-    /// Receives the next bytes of the last entry.
+    /// Receives the next content bytes of the file most recently passed to `entry`.
     ///
     /// # Errors
     ///
@@ -147,7 +147,8 @@ pub fn create(old: SourceTree<'_>, new: SourceTree<'_>, threads: usize) -> Resul
     Ok(patch)
 }
 
-/// Determines the source of each new file, and distributes the changed ones over images.
+/// Determines the source of each new file, and distributes the changed files over images (groups of files that are
+/// patched together).
 fn plan(old: SourceTree<'_>, new: SourceTree<'_>) -> io::Result<(Vec<FileSource>, Vec<ImagePlan>)> {
     let (old_hashes, new_hashes) = (hashes(old)?, hashes(new)?);
     let by_hash: BTreeMap<[u8; 32], usize> = old_hashes.iter().rev().map(|(&index, &hash)| (hash, index)).collect();
@@ -171,7 +172,7 @@ fn plan(old: SourceTree<'_>, new: SourceTree<'_>) -> io::Result<(Vec<FileSource>
     Ok((sources, pairs::plan_images(old.entries, new.entries, &changed, &gone)))
 }
 
-/// The hash of each file, by its index.
+/// Computes the BLAKE3 hash of each file in `tree`, by entry index.
 fn hashes(tree: SourceTree<'_>) -> io::Result<BTreeMap<usize, [u8; 32]>> {
     let mut hashes = BTreeMap::new();
     for (index, entry) in tree.entries.iter().enumerate() {
@@ -189,8 +190,8 @@ fn hashes(tree: SourceTree<'_>) -> io::Result<BTreeMap<usize, [u8; 32]>> {
 
 /// Applies a patch to `old`, and passes the resulting tree to `new`.
 ///
-/// Needs less than 64 MiB of memory beside the lists of files. The result is right if there is no error, and if `old`
-/// has the content that the creator saw: files that are the same as before are not read.
+/// Needs less than 64 MiB of memory beside the lists of files. Unchanged files are neither read nor verified. So a
+/// successful result is right only if `old` has the content from which the patch was created.
 ///
 /// # Errors
 ///
@@ -224,7 +225,7 @@ pub fn apply(old: SourceTree<'_>, mut patch: impl Read + Seek, new: &mut dyn Tre
     split.finish().map_err(DeltaError::Write)
 }
 
-/// Checks that no bytes are left. Without this check, a wrong number of images would give a shorter result.
+/// Checks that `patch` has no bytes left. Without this check, a wrong number of images would give a shorter result.
 fn ensure_end(mut patch: impl Read) -> Result<(), DeltaError> {
     if patch.read(&mut [0])? == 0 { Ok(()) } else { Err(DeltaError::Damaged("it has more bytes than it needs")) }
 }

@@ -15,14 +15,15 @@ use crate::tuf::{FileMeta, Role, RoleName, Snapshot, Timestamp, TopRole, Trusted
 
 use super::wire::Head;
 
-/// Two published files, each validly signed under one root, that contradict each other.
+/// Proof of equivocation: two published metadata files, each validly signed under the same root, that contradict each
+/// other.
 ///
-/// For the timestamp role, the files are two timestamps: one version with two contents, a history that omits the other
-/// timestamp, or two contents for one version of the snapshot. For the snapshot role, they are two heads whose
-/// snapshots list two contents for one version of a role.
+/// For the timestamp role, the files are two timestamps. They have one version but different contents, or the history
+/// in one omits the other, or they state different contents for one snapshot version. For the snapshot role, the files
+/// are two heads whose snapshots list different contents for one version of a role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
-    /// The role whose key signed both.
+    /// The role whose key signed both files.
     pub role: RoleName,
     /// The exact bytes of the file that sorts first.
     pub one: Vec<u8>,
@@ -35,13 +36,13 @@ pub struct Evidence {
 pub enum EvidenceError {
     #[error("the evidence is malformed: {0}")]
     Malformed(String),
-    /// Only the timestamp and the snapshot show what was published.
+    /// The files belong to a role other than timestamp or snapshot. Only those two roles show what was published.
     #[error("files of {0} are no evidence: nothing shows that both were published")]
     Unpublished(RoleName),
     /// One of the files is not signed as the trusted metadata requires.
     #[error(transparent)]
     Metadata(#[from] TufError),
-    /// One of the heads is not validly signed under the root trusted here.
+    /// One of the heads is not validly signed under this node's trusted root.
     #[error("a head in the evidence is not validly signed")]
     Head,
     #[error("the two {0} files do not contradict each other")]
@@ -52,7 +53,7 @@ pub enum EvidenceError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EvidenceSummary {
     pub role: RoleName,
-    /// The two versions, equal or not.
+    /// The versions of the two contradicting files, which may be equal.
     pub versions: (u64, u64),
     /// The digests of the two signed parts.
     pub digests: (Digest, Digest),
@@ -79,8 +80,8 @@ impl Evidence {
         Self::new(RoleName::timestamp(), one.bytes(), other.bytes())
     }
 
-    /// Builds evidence from a published head and the trusted one, if their snapshots list two contents for one version
-    /// of a role.
+    /// Builds evidence from a received head (`timestamp` and `snapshot`) and the trusted head. `None` unless their
+    /// snapshots list different contents for one version of a role.
     pub(super) fn of_snapshots(
         trusted: &TrustedMetadata,
         timestamp: &[u8],
@@ -131,7 +132,7 @@ impl Evidence {
         Ok(EvidenceSummary { role: self.role.clone(), versions: (one.version(), other.version()), digests })
     }
 
-    /// The evidence as bytes.
+    /// Encodes the evidence as protobuf.
     pub fn encode(&self) -> Vec<u8> {
         WireEvidence { role: self.role.as_str().to_owned(), one: self.one.clone(), other: self.other.clone() }
             .encode_to_vec()

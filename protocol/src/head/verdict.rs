@@ -17,7 +17,7 @@ use super::wire::{Head, HeadError, InlineFile};
 pub enum HeadVerdict {
     /// The head is verified and newer than the trusted metadata: store it.
     Accept(Box<AcceptedHead>),
-    /// The head is of no use here, but its sender may be honest.
+    /// The head is of no use to this node, but its sender may be honest.
     Ignore(IgnoreReason),
     /// The head is invalid for every receiver: penalise the sender.
     Reject(RejectReason),
@@ -33,15 +33,15 @@ pub struct AcceptedHead {
     pub trusted: TrustedMetadata,
     /// The inline targets, by path, each as the new metadata signs it.
     pub targets: Vec<(String, Vec<u8>)>,
-    /// The root version that the sender stated. It is not signed, so a higher version is a reason to request roots, not
-    /// to penalise a peer.
+    /// The root version that the sender stated. This number is not signed, so a higher version is a reason to request
+    /// roots, not to penalise a peer.
     pub root_version: u64,
 }
 
 /// Reasons to ignore a head whose sender may be honest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IgnoreReason {
-    /// The head is trusted already.
+    /// The head is the one that this node already trusts.
     Same,
     /// The head is older than the trusted one: respond with the newer head.
     Older { timestamp_version: u64 },
@@ -55,8 +55,9 @@ pub enum IgnoreReason {
         /// The version that the sender claims.
         version: u64,
     },
-    /// The timestamp is newer, but rolls back metadata that is trusted here (TUF 5.4.3, 5.5.5). A node that holds less
-    /// cannot detect that, so the sender may be honest. The repository was restored from a backup, or is under attack.
+    /// The timestamp is newer, but rolls back metadata that this node trusts (TUF 5.4.3, 5.5.5). The repository was
+    /// restored from a backup, or is under attack. The sender may be honest: a node that holds less metadata cannot
+    /// detect the rollback.
     Rollback(TufError),
 }
 
@@ -68,8 +69,8 @@ pub enum RejectReason {
     /// The timestamp or snapshot is not a canonical envelope.
     #[error("the head's {role} is not a canonical envelope")]
     NotCanonical { role: RoleName },
-    /// The role does not have exactly the threshold of signatures, each valid and by one of its keys, under the root
-    /// that the sender claims to share.
+    /// The role's metadata does not have exactly the threshold number of signatures, each valid and by one of the
+    /// role's keys. The sender claims to have the same root as this node.
     #[error("the head's {role} is not exactly signed by its role's keys")]
     Signatures { role: RoleName },
     #[error("the head is inconsistent: {0}")]
@@ -78,8 +79,8 @@ pub enum RejectReason {
     InlineTarget { path: String },
 }
 
-/// Evaluates a received head against `trusted`, at the time that `expiry` gives. Changes nothing: the new state is in
-/// the verdict.
+/// Evaluates the received head `payload` against `trusted`, and checks expiry as `expiry` specifies. Changes nothing:
+/// an accepting verdict carries the new state.
 pub fn evaluate(payload: &[u8], trusted: &TrustedMetadata, expiry: ExpiryCheck) -> HeadVerdict {
     match accept(payload, trusted, expiry) {
         Ok(accepted) => HeadVerdict::Accept(Box::new(accepted)),
@@ -136,8 +137,8 @@ fn check_newer(
     Ok(())
 }
 
-/// Applies the inline roles, parents before children whatever their order in the head. A role whose delegator is not
-/// loaded yet is skipped: the snapshot pins its bytes, so it cannot be junk.
+/// Applies the roles that a head carries inline to `next`, delegators first, whatever their order in the head. A role
+/// whose delegator is not loaded yet is skipped: the snapshot pins its bytes, so it cannot be junk.
 fn apply_roles(
     next: &mut TrustedMetadata,
     snapshot: &Verified<Snapshot>,
@@ -198,8 +199,8 @@ fn verify_targets(next: &TrustedMetadata, inlines: Vec<InlineFile>) -> Result<Ve
     Ok(targets)
 }
 
-/// The verdict on invalid signatures: a forgery if the sender has the same root, else possibly the effect of another
-/// root.
+/// Returns the verdict on a head with invalid signatures. If the sender's `root_version` is the trusted one, the head
+/// is a forgery and is rejected. Otherwise the other root may be the cause, and the head is ignored.
 fn signature_verdict(role: RoleName, root_version: u64, trusted: &TrustedMetadata) -> HeadVerdict {
     match root_version.cmp(&trusted.root().version) {
         Ordering::Greater => HeadVerdict::Ignore(IgnoreReason::NewerRoot { version: root_version }),

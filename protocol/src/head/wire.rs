@@ -19,16 +19,17 @@ pub enum HeadError {
     NotCanonical,
 }
 
-/// The newest timestamp and snapshot, exact bytes, and files that belong to them.
+/// The message that nodes gossip: the exact bytes of the newest timestamp and snapshot, and small files that belong to
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
     /// The version of the sender's trusted root. Only a hint, because it is not signed.
     pub root_version: u64,
-    /// The timestamp, a canonical envelope.
+    /// The timestamp metadata file, as a signed envelope in canonical JSON.
     pub timestamp: Vec<u8>,
-    /// The snapshot, a canonical envelope.
+    /// The snapshot metadata file, as a signed envelope in canonical JSON.
     pub snapshot: Vec<u8>,
-    /// Files that spare receivers a request.
+    /// Small files that are included so that receivers need not request them.
     pub inlines: Vec<InlineFile>,
 }
 
@@ -123,7 +124,7 @@ impl InlineFile {
         }
     }
 
-    /// The kind and name of the file, which must be unique within a head.
+    /// The file's key, which must be unique within a head: whether the file is a role, and its name or path.
     fn key(&self) -> (bool, &str) {
         match self {
             Self::Role { name, .. } => (true, name.as_str()),
@@ -174,9 +175,9 @@ impl Head {
     /// Builds the head of `trusted`, with as many of `inlines`, given in order of priority, as fit into
     /// [`FULL_HEAD_BYTES`].
     ///
-    /// Returns `None` if the snapshot that the timestamp names is not loaded, either of the two is not signed in the
-    /// exact form that a head carries, or they alone are too large. A file that receivers would refuse (a role that the
-    /// snapshot does not pin by hash, or a duplicate name) is left out.
+    /// Returns `None` in three cases: the snapshot that the timestamp names is not loaded; the timestamp or snapshot is
+    /// not signed in the exact form that a head requires; or these two alone are too large. An inline file that
+    /// receivers would refuse (a role that the snapshot does not pin by hash, or a duplicate name) is left out.
     pub fn from_trusted(trusted: &TrustedMetadata, inlines: impl IntoIterator<Item = InlineFile>) -> Option<Self> {
         let snapshot = trusted.snapshot().filter(|_| trusted.missing_snapshot().is_none())?;
         let (timestamp_form, snapshot_form) = trusted.head_form()?;

@@ -15,7 +15,8 @@ const ORDER: [u8; 32] = [
     0xad, 0xa7, 0x17, 0x9e, 0x84, 0xf3, 0xb9, 0xca, 0xc2, 0xfc, 0x63, 0x25, 0x51,
 ];
 
-/// The low-s form of a signature, in DER. `None` if the bytes are not a DER signature.
+/// Converts an ECDSA signature to its low-s form, in DER: of `(r, s)` and `(r, n - s)`, the one with the smaller `s`.
+/// `None` if the bytes are not a DER signature.
 pub(super) fn normalise(signature: &[u8]) -> Option<Vec<u8>> {
     let [r, s] = two_integers(signature).ok()?;
     let (r, s) = (padded(&r)?, padded(&s)?);
@@ -23,7 +24,7 @@ pub(super) fn normalise(signature: &[u8]) -> Option<Vec<u8>> {
     [UintRef::new(&r).ok()?, UintRef::new(&s.min(mirrored)).ok()?].to_der().ok()
 }
 
-/// Left-pads an integer with zeros to 32 bytes. `None` if it is zero or longer.
+/// Left-pads a big-endian integer with zeros to 32 bytes. `None` if the integer is zero or longer than 32 bytes.
 fn padded(number: &[u8]) -> Option<[u8; 32]> {
     let mut padded = [0; 32];
     let start = padded.len().checked_sub(number.len())?;
@@ -31,7 +32,7 @@ fn padded(number: &[u8]) -> Option<[u8; 32]> {
     (padded != [0; 32]).then_some(padded)
 }
 
-/// `n - s`, for an `s` below `n`.
+/// Computes `n - s`, where `n` is the order of P-256. `None` if `s` exceeds `n`.
 fn order_minus(s: &[u8; 32]) -> Option<[u8; 32]> {
     let mut difference = [0; 32];
     let mut borrowed = false;

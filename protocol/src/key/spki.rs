@@ -13,21 +13,21 @@ use ed25519_dalek::pkcs8::spki::der::{self, Decode as _, Reader as _, SliceReade
 
 use crate::limits::MAX_PUBLIC_KEY_BYTES;
 
-/// RFC 5480, 2.1.1.
+/// The object identifier of an elliptic curve public key (RFC 5480, 2.1.1).
 const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
-/// RFC 5480, 2.1.1.1: the curve P-256, also called prime256v1.
+/// The object identifier of the curve P-256, also called prime256v1 (RFC 5480, 2.1.1.1).
 const SECP256R1: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
-/// RFC 3279, 2.3.1.
+/// The object identifier of an RSA public key (RFC 3279, 2.3.1).
 const RSA_ENCRYPTION: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 
-/// Bytes of an uncompressed point on P-256: a 4, and two coordinates.
+/// Size of an uncompressed point on P-256, in bytes: the tag byte 4, and two coordinates.
 pub(super) const POINT_BYTES: usize = 65;
 
-/// Bits of the smallest RSA modulus that may sign (TUF 4.2: "All RSA keys MUST be at least 2048 bits").
+/// Minimum size of an RSA modulus, in bits (TUF 4.2: "All RSA keys MUST be at least 2048 bits").
 const MIN_MODULUS_BITS: usize = 2048;
-/// Bits of the largest RSA modulus. Bounds the cost of verifying a signature.
+/// Maximum size of an RSA modulus, in bits. Bounds the cost of verifying a signature.
 const MAX_MODULUS_BITS: usize = 8192;
-/// Bits of the largest public exponent. Bounds the cost of verifying a signature.
+/// Maximum size of an RSA public exponent, in bits. Bounds the cost of verifying a signature.
 const MAX_EXPONENT_BITS: usize = 33;
 
 /// The modulus and the exponent of an RSA key, big-endian without leading zeros.
@@ -37,7 +37,8 @@ pub(super) struct RsaComponents {
     pub(super) exponent: Vec<u8>,
 }
 
-/// The point of a P-256 key, uncompressed. Whether it lies on the curve is checked with each signature.
+/// Parses a P-256 public key in PEM into its uncompressed point. Whether the point lies on the curve is checked later,
+/// with each signature.
 pub(super) fn p256(pem: &str) -> Option<[u8; POINT_BYTES]> {
     let der = unwrap_pem(pem)?;
     let info = SubjectPublicKeyInfoRef::from_der(&der).ok()?;
@@ -47,7 +48,7 @@ pub(super) fn p256(pem: &str) -> Option<[u8; POINT_BYTES]> {
     (point[0] == 4).then_some(point)
 }
 
-/// The modulus and exponent of an RSA key of 2048 to 8192 bits.
+/// Parses an RSA public key in PEM into its modulus and exponent. `None` unless it is a valid key of 2048 to 8192 bits.
 pub(super) fn rsa(pem: &str) -> Option<RsaComponents> {
     let der = unwrap_pem(pem)?;
     let info = SubjectPublicKeyInfoRef::from_der(&der).ok()?;
@@ -67,8 +68,8 @@ pub(super) fn rsa(pem: &str) -> Option<RsaComponents> {
     fits.then_some(numbers)
 }
 
-/// A sequence of two positive integers, big-endian without leading zeros: an RSA key (RFC 8017, A.1.1) or an ECDSA
-/// signature (RFC 3279, 2.2.3).
+/// Parses a DER sequence of two positive integers: an RSA key (RFC 8017, A.1.1) or an ECDSA signature (RFC 3279,
+/// 2.2.3). Returns both as big-endian bytes without leading zeros.
 pub(super) fn two_integers(der: &[u8]) -> Result<[Vec<u8>; 2], der::Error> {
     let mut reader = SliceReader::new(der)?;
     let numbers = reader.sequence(|numbers| {

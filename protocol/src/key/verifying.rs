@@ -9,7 +9,7 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1, RSA_PSS_2048_8192_SHA256, RsaPubli
 use super::spki::{self, POINT_BYTES, RsaComponents};
 use super::{SignatureScheme, low_s};
 
-/// A key that this version can verify with.
+/// A decoded public key of a supported signature scheme.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum VerifyingKey {
     Ed25519(Box<ed25519_dalek::VerifyingKey>),
@@ -51,7 +51,8 @@ impl VerifyingKey {
         }
     }
 
-    /// The canonical one among the equivalent forms of a valid signature.
+    /// Returns the canonical form of a valid signature, which may have several equivalent forms. `None` for a malformed
+    /// ECDSA signature.
     pub(super) fn canonical_signature(&self, signature: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::P256(_) => low_s::normalise(signature),

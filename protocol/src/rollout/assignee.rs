@@ -6,10 +6,11 @@ use std::str::FromStr;
 use crate::node_status::{Label, Labels, parse_label};
 use crate::text::quote;
 
-/// The word for every machine.
+/// The text form of `Assignee::All`.
 const ALL: &str = "all";
 
-/// Machines that install a product although their own settings do not name it. In JSON it is its text.
+/// The machines to which a product is assigned: they install it although their own settings do not name it. In JSON, a
+/// string such as `site=berlin` or `all`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Assignee {
     /// The machines with this label key and value.

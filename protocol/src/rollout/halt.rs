@@ -3,19 +3,21 @@
 
 use super::PolicyError;
 
-/// Minimum of `silence_s`: an install and its probation take time.
+/// Minimum of `HaltThreshold::silence_s`, in seconds, because an install and its probation take time.
 const MIN_SILENCE_S: u64 = 60;
-/// Maximum of `silence_s`: a later halt would be of no use.
+/// Maximum of `HaltThreshold::silence_s`, in seconds. A later halt would be of no use.
 const MAX_SILENCE_S: u64 = 30 * 86_400;
 
 /// The failure rate at which a rollout is halted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct HaltThreshold {
-    /// Percentage of failures among the nodes that finished or fell silent, 1 to 100.
+    /// Percentage of failed nodes at which the rollout halts, 1 to 100. Counted among the nodes that finished the
+    /// install or stopped reporting.
     pub failures_percent: u8,
     /// Number of nodes that must have finished before a halt; at least 1.
     pub min_reports: u32,
-    /// Seconds after which a node that began an install and reported no outcome counts as failed. `None`: never.
+    /// Seconds after which a node that began an install and reported no outcome counts as failed. With `None`, such a
+    /// node never counts as failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silence_s: Option<u64>,
 }

@@ -29,11 +29,11 @@ enum StageTime {
     At(UtcTime),
 }
 
-/// A rollout whose times may still be relative. In JSON it is its text.
+/// The stages of a rollout, whose times may still be relative. In JSON, a string such as `ring=lab@now,10@+1d,100@+3d`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RolloutSchedule(Vec<(StageSelector, StageTime)>);
 
-/// A text that is not a valid rollout.
+/// Error for a text that is not a valid rollout schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSchedule {
     /// A stage that cannot be read.

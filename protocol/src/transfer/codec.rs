@@ -13,9 +13,9 @@ use crate::limits::{
 };
 use crate::node_status::{ClosedGate, NodeStatus};
 
-/// Maximum size of a human-readable text.
+/// Maximum size of a human-readable text in a control message, in bytes.
 const MAX_TEXT_BYTES: usize = 256;
-/// Maximum size of the name of a gate.
+/// Maximum length of the name of a gate, in bytes.
 const MAX_GATE_BYTES: usize = 32;
 
 /// A control message as protobuf, not validated yet. The field numbers never change.
@@ -27,7 +27,7 @@ struct WireControl {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum WireBody {
-    /// Every other message.
+    /// Any message that has no protobuf variant of its own, encoded as JSON.
     #[prost(string, tag = "1")]
     Json(String),
     #[prost(message, tag = "2")]
@@ -136,7 +136,7 @@ impl ControlMessage {
         })
     }
 
-    /// The body length that a frame header announces, checked before any of it is buffered.
+    /// Decodes the body length from a frame header, and checks the length before any of the body is buffered.
     ///
     /// # Errors
     ///

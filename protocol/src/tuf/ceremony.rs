@@ -42,7 +42,7 @@ use drafts::{CeremonyDraft, DraftContent, add_affected_roles, check_not_locked_o
 pub use changes::CeremonyChange;
 pub use signatures::{FinishedCeremony, Quorum};
 
-/// Drafts of one ceremony. Bounds the signature checks that one file causes.
+/// Maximum number of drafts in one ceremony. Bounds the signature checks that one file causes.
 const MAX_DRAFTS: usize = 256;
 
 /// Errors of creating, reading, signing or finishing a ceremony.
@@ -56,7 +56,7 @@ pub enum CeremonyError {
     /// The roots or the metadata that the change builds on do not verify.
     #[error("the ceremony file was altered or mixed up: what it builds on does not verify ({0})")]
     Base(TufError),
-    /// A draft that cannot be the next version of its base.
+    /// A draft is not a valid next version of the metadata that it replaces.
     #[error("the draft of {role} cannot be signed: {reason}")]
     Draft { role: RoleName, reason: String },
     /// A signature that is not valid, or by a key that may not sign.
@@ -75,7 +75,7 @@ pub enum CeremonyError {
     LockedOut {
         role: RoleName,
         threshold: u64,
-        /// Keys that this version can verify with.
+        /// Number of the role's keys that this version of Updraft can verify with.
         usable: usize,
     },
     #[error("nothing changes: there is nothing to sign")]
@@ -132,8 +132,8 @@ fn verify_chain(roots: &[Vec<u8>]) -> Result<TrustedMetadata, CeremonyError> {
 
 impl Ceremony {
     /// Creates a ceremony that applies `edits` to `trusted`. `roots` is the whole chain of exact root files, oldest
-    /// first. Roles that get new keys are drafted too, unchanged but for their version and `expires`, unless
-    /// `is_online` says that the seed signs them.
+    /// first. A role that gets new keys is also drafted, with only its version and `expires` changed. The exception is
+    /// a role that the seed signs, for which `is_online` returns `true`.
     ///
     /// # Errors
     ///
@@ -235,8 +235,8 @@ impl Ceremony {
         Err(CeremonyError::Draft { role: draft.role.clone(), reason })
     }
 
-    /// Refuses every signature that is invalid, unauthorised or not canonically encoded, since it would only cause a
-    /// failure later.
+    /// Checks that every signature on `draft` is valid, authorised and canonically encoded. A bad signature would
+    /// otherwise cause a failure later.
     fn check_signatures(&self, draft: &CeremonyDraft) -> Result<(), CeremonyError> {
         let authorised = self.signers(draft)?;
         for signature in draft.envelope.signatures() {
@@ -268,8 +268,8 @@ impl Ceremony {
         drafted.or_else(|| self.bases.get(&RoleName::targets()).map(|base| &**base))
     }
 
-    /// The keys that must sign a draft, each set with the role and version that authorises it. A root needs the old and
-    /// the new keys (TUF 5.3.4).
+    /// The key sets that must sign `draft`, each with the name and version of the role that authorises it. A root needs
+    /// both the old and the new keys (TUF 5.3.4).
     fn signers(&self, draft: &CeremonyDraft) -> Result<Vec<(RoleName, u64, RoleSigners)>, CeremonyError> {
         let old = self.chain.root();
         match (&draft.content, TopRole::of(&draft.role)) {
@@ -348,8 +348,8 @@ impl Ceremony {
         })
     }
 
-    /// A drafted role that no longer fits `trusted`, because its metadata or its signers have changed since the draft
-    /// was made. Changes to other roles do no harm.
+    /// Returns a drafted role whose metadata or signers in `trusted` have changed since the draft was made; `None` if
+    /// all drafts still apply. Changes to other roles do no harm.
     pub fn outdated_role(&self, trusted: &TrustedMetadata) -> Option<RoleName> {
         let is_drafted = |role: &RoleName| self.drafts.iter().any(|draft| draft.role == *role);
         let is_outdated = |draft: &&CeremonyDraft| {

@@ -17,7 +17,7 @@ use super::threshold::RoleAuthority;
 /// The delegations of one targets role, in order of priority.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct Delegations {
-    /// The key table.
+    /// The public keys of the delegated roles, by key id.
     pub keys: KeyTable,
     /// The delegated roles, highest priority first.
     #[serde(default)]
@@ -33,9 +33,9 @@ pub struct DelegatedRole {
     pub name: RoleName,
     /// The role's key ids in [`Delegations::keys`].
     pub keyids: Vec<KeyId>,
-    /// Signatures by distinct keys that are needed; at least 1.
+    /// Number of distinct keys that must sign the role; at least 1.
     pub threshold: u64,
-    /// Whether the search for a matching path ends here, found or not.
+    /// Whether the search for a path that this delegation covers ends at this role, even if the role lacks the target.
     pub terminating: bool,
     /// Path patterns; `*` and `?` stand for characters other than `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -49,7 +49,8 @@ pub struct DelegatedRole {
 }
 
 impl DelegatedRole {
-    /// A delegation by path patterns, not terminating, whose keys [`Delegations::with_role`] sets.
+    /// Creates a non-terminating delegation of the path patterns `paths`. It has no keys until
+    /// [`Delegations::with_role`] sets them.
     pub fn new(name: RoleName, paths: &[&str]) -> Self {
         let paths = Some(paths.iter().map(|&path| path.to_owned()).collect());
         let (keyids, other) = (Vec::new(), BTreeMap::new());
@@ -126,7 +127,8 @@ impl Delegations {
     }
 }
 
-/// TUF 4.5 `PATHPATTERN`: shell-style, segment by segment, so that no wildcard crosses a `/`.
+/// Whether `path` matches the shell-style `pattern` (TUF 4.5 `PATHPATTERN`). Matches segment by segment, so that no
+/// wildcard crosses a `/`.
 fn path_matches(pattern: &str, path: &str) -> bool {
     let mut patterns = pattern.split('/');
     let mut segments = path.split('/');
@@ -139,8 +141,8 @@ fn path_matches(pattern: &str, path: &str) -> bool {
     }
 }
 
-/// Matches one segment. On a mismatch the last `*` takes one more character: an earlier `*` never
-/// needs another try, so the time is at most the product of both lengths.
+/// Whether one path segment matches one segment of a pattern. On a mismatch, only the most recent `*` takes one more
+/// character. So the time is at most the product of both lengths.
 fn segment_matches(pattern: &str, segment: &str) -> bool {
     let pattern: Vec<char> = pattern.chars().collect();
     let text: Vec<char> = segment.chars().collect();
@@ -179,8 +181,8 @@ fn segment_matches(pattern: &str, segment: &str) -> bool {
     pattern[p..].iter().all(|rest| *rest == '*')
 }
 
-/// Matches one character against the class that starts after its `[`. Returns whether it matches, and the length of the
-/// class including its `]`. `None` if no `]` closes the class.
+/// Matches `character` against a character class such as `[a-z]`; `class` starts after the `[`. Returns whether it
+/// matches, and the length of the class including its `]`. `None` if no `]` closes the class.
 fn class_matches(class: &[char], character: char) -> Option<(bool, usize)> {
     let negated = class.first() == Some(&'!');
     let start = usize::from(negated);

@@ -37,7 +37,7 @@ impl Signature {
     }
 }
 
-/// A parsed envelope whose signatures have not been verified.
+/// A parsed TUF metadata file, `{"signatures": [...], "signed": {...}}`, whose signatures have not been verified.
 #[derive(Debug, Clone)]
 pub(super) struct Envelope {
     role: RoleName,
@@ -106,7 +106,7 @@ impl Envelope {
         Digest::of(&self.message)
     }
 
-    /// The exact bytes, and the value that was canonicalised.
+    /// Returns the file's exact bytes, and its parsed `signed` object, whose canonical form the signatures cover.
     pub(super) fn into_parts(self) -> (Vec<u8>, Map<String, Value>) {
         (self.bytes, self.signed)
     }
@@ -123,8 +123,8 @@ impl Envelope {
     }
 }
 
-/// The canonical envelope of `signatures`, sorted by key id, over the signed part `message`, which
-/// is canonical JSON already.
+/// Encodes a metadata file in canonical JSON, with `signatures` sorted by key id. `message` is the signed part, which
+/// must already be canonical JSON.
 pub(super) fn encode(signatures: &[Signature], message: &[u8]) -> Vec<u8> {
     let mut sorted: Vec<&Signature> = signatures.iter().collect();
     sorted.sort_by(|a, b| a.keyid.cmp(&b.keyid));

@@ -18,7 +18,7 @@ pub enum TufError {
     #[error("{role} metadata has {valid} valid signatures; its role asks for {threshold}")]
     Signatures {
         role: RoleName,
-        /// Valid signatures by distinct keys of the role.
+        /// Number of the role's distinct keys that made a valid signature.
         valid: usize,
         threshold: u64,
     },
@@ -44,7 +44,7 @@ pub enum TufError {
     #[error("{role} metadata has {found} bytes; {expected} are signed")]
     Length {
         role: RoleName,
-        /// The length signed.
+        /// The length in bytes that the signed metadata states.
         expected: u64,
         found: u64,
     },
@@ -55,11 +55,11 @@ pub enum TufError {
     /// Metadata past its expiry: a freeze attack (TUF 5.3.10, 5.4.4, 5.5.6, 5.6.5).
     #[error("{role} metadata expired at {since}; it must be signed anew")]
     Expired { role: RoleName, since: UtcTime },
-    /// A step taken before the one it builds on.
+    /// A role was checked before the role that it depends on was trusted.
     #[error("{role} metadata cannot be checked before {needs} metadata is trusted")]
     OutOfOrder {
         role: RoleName,
-        /// The role that has to come first.
+        /// The role that must be trusted first.
         needs: RoleName,
     },
     /// The snapshot lists no such role.

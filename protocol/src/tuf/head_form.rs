@@ -19,8 +19,8 @@ use super::verified::Verified;
 pub(crate) enum HeadFormError {
     /// The envelope, or a valid signature in it, is not in its canonical form.
     NotCanonical(RoleName),
-    /// The role does not have exactly the threshold of signatures, each valid and by one of its trusted keys. The
-    /// sender may have another root.
+    /// The metadata does not have exactly the threshold number of signatures, each valid and by one of the role's
+    /// trusted keys. The sender may have another root.
     Signatures(RoleName),
     /// The metadata is invalid under any root.
     Metadata(TufError),
@@ -36,7 +36,8 @@ impl From<TufError> for HeadFormError {
 }
 
 impl TrustedMetadata {
-    /// Timestamp and snapshot in the form that a head carries, if they can be brought into it.
+    /// Encodes the trusted timestamp and snapshot as a head requires: canonical, with exactly the threshold number of
+    /// signatures. `None` if either is missing or has too few valid signatures.
     pub(crate) fn head_form(&self) -> Option<(Vec<u8>, Vec<u8>)> {
         let timestamp = self.exact_form(self.timestamp.as_ref()?, TopRole::Timestamp)?;
         Some((timestamp, self.exact_form(self.snapshot.as_ref()?, TopRole::Snapshot)?))
@@ -57,13 +58,15 @@ impl TrustedMetadata {
         exact.ok_or_else(|| HeadFormError::NotCanonical(role.name()))
     }
 
-    /// Reads one top-level role that is validly signed under the root trusted here, in any form.
+    /// Parses one top-level role and verifies its signatures under the trusted root. The encoding need not be
+    /// canonical.
     pub(crate) fn read_signed<T: Role>(&self, role: TopRole, bytes: &[u8]) -> Result<Verified<T>, TufError> {
         Verified::check(Envelope::parse(&role.name(), bytes, T::MAX_BYTES)?, &self.root.authority(role))
     }
 
-    /// Reads a targets role that is validly signed, in any form, by the keys that a trusted delegator authorises. Also
-    /// returns that delegator and the digest of its metadata. Neither the snapshot nor the expiry is checked.
+    /// Parses a targets role and verifies its signatures with the keys that a trusted delegator authorises. Also
+    /// returns that delegator's name and the digest of its metadata. The encoding need not be canonical, and neither
+    /// the snapshot nor the expiry is checked.
     pub(super) fn read_role_signed(
         &self,
         role: &RoleName,

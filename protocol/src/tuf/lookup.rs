@@ -16,7 +16,7 @@ use super::trusted::TrustedMetadata;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoleRequest {
     pub role: RoleName,
-    /// The version that the snapshot (for the snapshot: the timestamp) lists.
+    /// The version to fetch, as the snapshot lists it. For the snapshot itself, as the timestamp lists it.
     pub version: u64,
     /// Maximum number of bytes to read.
     pub max_length: u64,
@@ -44,9 +44,9 @@ pub enum TargetResolution {
 /// Whether the trusted metadata may still be acted upon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Freshness {
-    /// Valid until the first of root, timestamp, snapshot and targets expires.
+    /// No top-level role (root, timestamp, snapshot or targets) has expired.
     Fresh {
-        /// The earliest expiry.
+        /// The time at which the first top-level role expires.
         until: UtcTime,
     },
     /// A top-level role has expired.
@@ -55,7 +55,7 @@ pub enum Freshness {
         role: RoleName,
         since: UtcTime,
     },
-    /// A top-level role is not loaded, or the snapshot is not the one that the timestamp names. A newer state exists,
+    /// A top-level role is not loaded, or the snapshot is not the one that the timestamp names. Newer metadata exists,
     /// which an attacker may be withholding.
     Incomplete { missing: RoleName },
 }
@@ -107,8 +107,8 @@ impl TrustedMetadata {
 
     /// Looks up a target path in preorder (TUF 5.6.7).
     ///
-    /// The search ends at a role that the snapshot does not list, or that is not signed as its delegator requires. Its
-    /// targets are unknown, so no role of lower priority may stand in for it.
+    /// The search ends at a role that the snapshot does not list, or that is not signed as its delegator requires. That
+    /// role's targets are unknown, so no role of lower priority may supply the target instead.
     pub fn resolve(&self, path: &str) -> TargetResolution {
         match self.find(path) {
             BorrowedResolution::Found(role, target) => {
@@ -164,8 +164,9 @@ impl TrustedMetadata {
         BorrowedResolution::NotFound
     }
 
-    /// Every target of the loaded roles that [`TrustedMetadata::resolve`] finds by its path: inside its
-    /// role's delegation and not shadowed by a role before it. Ordered by role, then path.
+    /// Lists the path, entry and role of every target that [`TrustedMetadata::resolve`] finds in the loaded roles.
+    /// Targets outside their role's delegation, or shadowed by a role of higher priority, are left out. Ordered by
+    /// role, then path.
     pub fn all_targets(&self) -> Vec<(&str, &TargetInfo, RoleName)> {
         self.targets_below("")
     }
@@ -215,8 +216,8 @@ impl TrustedMetadata {
         fresh_until(first, now)
     }
 
-    /// Like [`TrustedMetadata::freshness`], but also expired if `role` itself, or every chain of delegations to it, has
-    /// expired.
+    /// Like [`TrustedMetadata::freshness`], but also reports expiry if `role` itself has expired, or every chain of
+    /// delegations to `role` has.
     pub fn role_freshness(&self, role: &RoleName, now: UtcTime) -> Freshness {
         let top = self.freshness(now);
         let Freshness::Fresh { until } = top else {
@@ -229,7 +230,8 @@ impl TrustedMetadata {
         }
     }
 
-    /// The earliest expiry on the longest-lived chain of delegations to `role`, and the role that has this expiry.
+    /// Returns the time until which some chain of delegations to `role` stays unexpired, and the role in that chain
+    /// that expires at this time.
     fn role_expiry(&self, role: &RoleName) -> Option<(UtcTime, RoleName)> {
         // A widest-path search from the role upwards: there may be many roles, and few of them lead to it.
         let top = RoleName::targets();

@@ -23,7 +23,7 @@ use super::error::TufError;
 /// Public keys by key id (TUF 4.3 and 4.5 `keys`).
 pub type KeyTable = BTreeMap<KeyId, PublicKey>;
 
-/// A text that cannot name a role.
+/// Error for a role name that is empty or too long.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a role name has {found} bytes; 1 to {MAX_ROLE_NAME_BYTES} are allowed")]
 pub struct InvalidRoleName {
@@ -58,7 +58,7 @@ impl RoleName {
         Self("channels".to_owned())
     }
 
-    /// `members`, the online role whose keys sign membership of the repository ([`crate::members`]).
+    /// The role `members`: the online role whose keys sign the grants of the repository's members ([`crate::members`]).
     pub fn members() -> Self {
         Self("members".to_owned())
     }
@@ -129,7 +129,7 @@ impl fmt::Debug for RoleName {
 pub struct RoleKeys {
     /// Key ids in the root's key table.
     pub keyids: Vec<KeyId>,
-    /// Signatures by distinct keys that are needed; at least 1.
+    /// Number of distinct keys that must sign the role; at least 1.
     pub threshold: u64,
     /// Fields that this version does not know.
     #[serde(flatten)]
@@ -235,15 +235,16 @@ pub struct FileMeta {
     pub other: BTreeMap<String, Value>,
 }
 
-/// Refuses an empty `hashes` field. TUF 4.4: "a dictionary that specifies one or more hashes". To state none, the field
-/// is left out: an empty one would disable the check where its reader expects one.
+/// Deserialises the field `hashes`, and refuses an empty one (TUF 4.4: "a dictionary that specifies one or more
+/// hashes"). An empty field would disable the hash check where a reader expects one. Metadata without hashes must omit
+/// the field.
 fn stated_hashes<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<Hashes, D::Error> {
     let hashes = <Hashes as serde::Deserialize>::deserialize(reader)?;
     if hashes.is_empty() { Err(serde::de::Error::custom("the field 'hashes' states no hash")) } else { Ok(hashes) }
 }
 
 impl FileMeta {
-    /// Describes the file of these exact bytes at `version`, length and SHA-256 included.
+    /// Creates the entry for a metadata file from its `version` and exact `bytes`, with its length and SHA-256.
     pub fn of(version: u64, bytes: &[u8]) -> Self {
         let hashes = Hashes::of_sha256(Digest::of(bytes));
         Self { version, length: u64::try_from(bytes.len()).ok(), hashes, other: BTreeMap::new() }
@@ -264,7 +265,7 @@ impl FileMeta {
         self.hashes.check(bytes).is_ok()
     }
 
-    /// Whether two files of one name and version are stated to have different contents.
+    /// Whether two entries for the same file state the same version but different SHA-256 hashes.
     pub fn contradict(one: &Self, other: &Self) -> bool {
         one.version == other.version && one.sha256().zip(other.sha256()).is_some_and(|(one, other)| one != other)
     }
@@ -307,7 +308,7 @@ impl TargetInfo {
         Self { length, hashes: Hashes::of_sha256(sha256), custom: None, other: BTreeMap::new() }
     }
 
-    /// The target of these exact bytes.
+    /// Creates the entry for a target with the content `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self::new(u64::try_from(bytes.len()).unwrap_or(u64::MAX), Digest::of(bytes))
     }

@@ -81,7 +81,7 @@ pub struct Root {
     pub expires: UtcTime,
     /// Whether file names carry a version or hash prefix.
     pub consistent_snapshot: bool,
-    /// The key table.
+    /// The public keys of the top-level roles, by key id.
     pub keys: KeyTable,
     /// The keys and threshold of each top-level role.
     pub roles: RootRoles,
@@ -103,7 +103,7 @@ pub struct RootRoles {
 }
 
 impl Root {
-    /// A root without keys: give each role its own with [`Root::with_role`].
+    /// Creates a root without keys. Add the keys of each role with [`Root::with_role`].
     pub fn new(version: u64, expires: UtcTime) -> Self {
         let no_keys = || RoleKeys::new(Vec::new(), 1);
         let (root, timestamp, snapshot, targets) = (no_keys(), no_keys(), no_keys(), no_keys());
@@ -179,7 +179,7 @@ impl SignedPart for Root {
     }
 }
 
-/// Timestamp metadata (TUF 4.6), and three signed fields of Updraft's.
+/// Timestamp metadata (TUF 4.6), extended by Updraft with `signed_at`, `prev_sha256` and `ancestors`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timestamp {
     /// The version, counted from 1.
@@ -206,7 +206,7 @@ impl Timestamp {
         Self { version, expires, snapshot, signed_at: None, prev_sha256: None, ancestors, other }
     }
 
-    /// Chains this timestamp to `before` and its ancestors.
+    /// Returns this timestamp linked to its predecessor `before`, by setting `prev_sha256` and `ancestors`.
     #[must_use]
     pub fn following(mut self, before: &Verified<Self>) -> Self {
         self.prev_sha256 = Some(before.signed_digest());
@@ -215,8 +215,8 @@ impl Timestamp {
         self
     }
 
-    /// The digest of the signed part that this timestamp states for the earlier `version`, if it
-    /// reaches back that far.
+    /// The digest that this timestamp records for the earlier timestamp with `version`. `None` if its history does not
+    /// include that version.
     pub fn ancestor(&self, version: u64) -> Option<Digest> {
         match self.version.checked_sub(version)? {
             0 => None,
@@ -225,8 +225,8 @@ impl Timestamp {
         }
     }
 
-    /// Whether two validly signed timestamps prove equivocation: one version with two contents, a history that omits
-    /// the other timestamp, or two contents for one version of the snapshot.
+    /// Whether two validly signed timestamps prove equivocation. They do if they have one version but different
+    /// contents, if the history in one omits the other, or if they state different contents for one snapshot version.
     pub fn contradicts(one: &Verified<Self>, other: &Verified<Self>) -> bool {
         if FileMeta::contradict(&one.snapshot, &other.snapshot) {
             return true;
@@ -243,7 +243,8 @@ impl Timestamp {
 struct TimestampFiles {
     #[serde(rename = "snapshot.json")]
     snapshot: FileMeta,
-    /// Not read. A flattened field is also what keeps an array from passing for an object.
+    /// Unknown fields, which are not read. A flattened field also stops serde from accepting a JSON array in place of
+    /// an object.
     #[serde(flatten)]
     other: BTreeMap<String, Value>,
 }
@@ -327,7 +328,7 @@ impl SignedPart for Snapshot {
     }
 }
 
-/// Targets metadata (TUF 4.5), top-level or delegated, and the security floors of Updraft's.
+/// Targets metadata (TUF 4.5), top-level or delegated, extended by Updraft with security floors and guest access.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Targets {
     /// The version, counted from 1.
@@ -361,8 +362,8 @@ struct UpdraftFields {
     security_floor: BTreeMap<Product, String>,
     #[serde(default, skip_serializing_if = "is_default")]
     admits_guests: bool,
-    /// Fields that this version does not know; [`Targets::other`] keeps them under the same name. A
-    /// flattened field is also what keeps an array from passing for an object.
+    /// Fields that this version does not know; [`Targets::other`] keeps them under the key `updraft`. A flattened field
+    /// also stops serde from accepting a JSON array in place of an object.
     #[serde(flatten)]
     other: BTreeMap<String, Value>,
 }

@@ -14,7 +14,7 @@ use super::error::TufError;
 use super::part::RoleName;
 use super::signed_part::Role;
 
-/// Signs `role` with `keys`: the exact bytes of its metadata file.
+/// Signs `role` with `keys`, and returns the exact bytes of its metadata file.
 ///
 /// A head may carry only envelopes with exactly the threshold of signatures, so sign timestamp and snapshot with that
 /// many keys, not with all.

@@ -14,11 +14,11 @@ use crate::time::UtcTime;
 /// The version of the specification that new metadata states.
 const SPEC_VERSION: &str = "1.0.34";
 
-/// Metadata of one of the four kinds. Sealed.
+/// The metadata of a TUF role: root, timestamp, snapshot or targets. This trait is sealed.
 pub trait Role: SignedPart + Clone {
     /// The `_type` that the signed part states.
     const TYPE: &'static str;
-    /// Maximum size of the metadata file.
+    /// Maximum size of the metadata file, in bytes.
     const MAX_BYTES: u64;
 
     /// The version, counted from 1.
@@ -28,16 +28,17 @@ pub trait Role: SignedPart + Clone {
     fn expires(&self) -> UtcTime;
 }
 
-/// Conversion between a role and its signed JSON value. Not nameable outside, which seals [`Role`].
+/// Conversion between a role and its signed JSON value. Other crates cannot name this trait, which seals [`Role`].
 pub trait SignedPart: Sized {
-    /// Reads the signed part; the caller has verified its signatures. Only this module tree can make
-    /// the argument.
+    /// Parses a role from its signed part, whose signatures the caller has verified. Only the `tuf` module can
+    /// construct `SignedFields`.
     fn from_signed(fields: SignedFields) -> Result<Self, String>;
 
     fn to_signed(&self) -> Map<String, Value>;
 }
 
-/// The fields of a signed part, taken one by one; what remains is kept as unknown.
+/// The JSON fields of a role's signed part. Parsing removes the known fields one by one, and the rest are kept as
+/// unknown fields.
 #[derive(Debug)]
 pub struct SignedFields(Map<String, Value>);
 

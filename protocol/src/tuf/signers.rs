@@ -12,10 +12,10 @@ use super::threshold::RoleAuthority;
 use super::trusted::TrustedMetadata;
 use super::verified::Verified;
 
-/// The keys of one role, each once, and how many of them must sign.
+/// The distinct keys that may sign one role, and how many of them must sign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoleSigners {
-    /// Signatures by distinct keys that are needed.
+    /// Number of distinct keys that must sign the role.
     pub threshold: u64,
     /// The keys that may sign, in the order of their key ids.
     pub keys: Vec<(KeyId, PublicKey)>,
@@ -52,7 +52,7 @@ impl Delegations {
 }
 
 impl TopRole {
-    /// The role of this name; `None` for delegated ones.
+    /// The top-level role called `name`; `None` for a delegated role.
     pub fn of(name: &RoleName) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name() == *name)
     }
@@ -68,7 +68,7 @@ impl TrustedMetadata {
         }
     }
 
-    /// The keys that sign membership of the repository ([`crate::members`]).
+    /// The keys of the role `members`, which sign the grants of the repository's members ([`crate::members`]).
     pub fn members_keys(&self) -> Vec<PublicKey> {
         let signers = self.signers(&RoleName::members());
         signers.into_iter().flat_map(|signers| signers.keys).map(|(_, key)| key).collect()

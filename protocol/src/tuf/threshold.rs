@@ -71,8 +71,8 @@ pub(super) fn check(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Resul
     }
 }
 
-/// Checks that the envelope has exactly `threshold` signatures, each valid, by a distinct key of the role, and under
-/// the first id of that key. Another id would give a second encoding of the same signature.
+/// Checks that the envelope has exactly `threshold` signatures, each valid and by a distinct key of the role. A key
+/// that has several ids must sign under the first: another id would give a second encoding of the same signature.
 pub(super) fn check_exact(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Result<(), TufError> {
     let keys = authority.distinct_keys();
     let is_listed = |signature: &Signature| keys.iter().any(|(keyid, _)| **keyid == signature.keyid);
@@ -94,8 +94,8 @@ pub(super) fn has_canonical_signatures(envelope: &Envelope, authority: &RoleAuth
     })
 }
 
-/// The canonical envelope with the first `threshold` valid signatures, in the order of their key ids, each in its
-/// canonical form. `None` if too few are valid.
+/// Re-encodes `envelope` canonically with only its first `threshold` valid signatures, in the order of their key ids,
+/// each in canonical form. `None` if too few signatures are valid.
 pub(super) fn exact_form(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Option<Vec<u8>> {
     let needed = usize::try_from(authority.threshold).ok()?;
     let mut signatures: Vec<Signature> = Vec::new();

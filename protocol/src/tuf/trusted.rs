@@ -32,17 +32,17 @@ pub fn repository_id(first_root: &[u8]) -> Result<Digest, TufError> {
     Ok(parse_first_root(first_root)?.signed_digest())
 }
 
-/// Whether a step checks expiry.
+/// Whether an update of the trusted metadata checks expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpiryCheck {
     /// For received metadata: refuse it if it has expired at this time.
     Enforce(UtcTime),
-    /// For a node's own files at start. Expired metadata still protects against rollback attacks, and a snapshot that
-    /// the timestamp has superseded is kept for that purpose alone.
+    /// Do not check expiry: for a node's own stored files at start. Expired metadata still protects against rollback
+    /// attacks, and a snapshot that the timestamp has superseded is kept for that purpose alone.
     Deferred,
 }
 
-/// Whether a step changed the trusted metadata.
+/// Whether an update changed the trusted metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum MetadataChange {
@@ -110,7 +110,7 @@ pub(super) fn check_version(role: &RoleName, expected: u64, found: u64) -> Resul
 }
 
 impl TrustedMetadata {
-    /// Starts from the first root of `repository`.
+    /// Creates trusted metadata from `bytes`, the first root of the repository with the id `repository`.
     ///
     /// # Errors
     ///
@@ -123,7 +123,7 @@ impl TrustedMetadata {
         Ok(Self { repository: Some(*repository), ..Self::of_root(root) })
     }
 
-    /// Starts from any root that the caller trusts, as plain TUF clients do (TUF 5.2).
+    /// Creates trusted metadata from any root that the caller trusts, as plain TUF clients do (TUF 5.2).
     ///
     /// # Errors
     ///
@@ -138,7 +138,7 @@ impl TrustedMetadata {
         Self { repository: None, timestamp_keys_since, root, timestamp: None, snapshot: None, roles: Arc::default() }
     }
 
-    /// The repository id, if trust started from the first root.
+    /// The repository id; `None` unless this metadata was created with `from_first_root`.
     pub fn repository(&self) -> Option<Digest> {
         self.repository
     }
@@ -162,7 +162,7 @@ impl TrustedMetadata {
         (self.root().version, self.timestamp().map_or(0, |timestamp| timestamp.version))
     }
 
-    /// The newest snapshot loaded. [`TrustedMetadata::missing_snapshot`] tells whether a newer one is named.
+    /// The newest loaded snapshot. [`TrustedMetadata::missing_snapshot`] shows whether the timestamp names a newer one.
     pub fn snapshot(&self) -> Option<&Verified<Snapshot>> {
         self.snapshot.as_ref()
     }
@@ -368,8 +368,9 @@ impl TrustedMetadata {
         self.roles = Arc::new(kept);
     }
 
-    /// The digest of the trusted snapshot, if it lists exactly the file of `loaded`. While no snapshot is trusted,
-    /// roles are kept for the next one to confirm.
+    /// Returns the digest of the trusted snapshot if it lists exactly the file of `loaded`, else `None`. While no
+    /// snapshot is trusted, returns the digest recorded in `loaded`, so that the role is kept until the next snapshot
+    /// confirms it.
     fn listing_snapshot(&self, role: &RoleName, loaded: &LoadedRole) -> Option<Digest> {
         let Some(snapshot) = &self.snapshot else {
             return Some(loaded.listed_by);
@@ -383,10 +384,10 @@ impl TrustedMetadata {
     }
 }
 
-/// TUF 5.5.5: "The version number of the targets metadata file(s) listed in the trusted snapshot
-/// metadata file MUST be less than or equal to the version in the new snapshot metadata file ...
-/// any targets metadata filename that was listed in the trusted snapshot metadata file, if any, MUST
-/// continue to be listed in the new snapshot metadata file."
+/// Checks the snapshot `new` for a rollback from `old`. TUF 5.5.5: "The version number of the targets metadata file(s)
+/// listed in the trusted snapshot metadata file MUST be less than or equal to the version in the new snapshot metadata
+/// file ... any targets metadata filename that was listed in the trusted snapshot metadata file, if any, MUST continue
+/// to be listed in the new snapshot metadata file."
 fn check_snapshot_rollback(old: &Snapshot, new: &Snapshot) -> Result<(), TufError> {
     check_rollback(&RoleName::snapshot(), old.version, new.version)?;
     for (file, old_meta) in &old.meta {

@@ -32,7 +32,8 @@ impl<T> Verified<T> {
         &self.0.bytes
     }
 
-    /// SHA-256 of the canonical signed part, the same for every envelope around it.
+    /// SHA-256 of the metadata's signed part in canonical JSON. Does not depend on the signatures or on the file's
+    /// formatting.
     pub fn signed_digest(&self) -> Digest {
         self.0.signed_digest
     }
@@ -50,8 +51,8 @@ impl<T: Role> Verified<T> {
         Self::parse_unchecked(envelope)
     }
 
-    /// Verifies an envelope that must carry exactly the threshold of signatures, each in its canonical form. `Ok(None)`
-    /// if they are valid but one is not canonical.
+    /// Verifies an envelope that must carry exactly the threshold number of signatures, each in its canonical form.
+    /// `Ok(None)` if all signatures are valid but one is not canonical.
     pub(super) fn check_exact(envelope: Envelope, authority: &RoleAuthority<'_>) -> Result<Option<Self>, TufError> {
         threshold::check_exact(&envelope, authority)?;
         if !threshold::has_canonical_signatures(&envelope, authority) {
@@ -60,7 +61,7 @@ impl<T: Role> Verified<T> {
         Self::parse_unchecked(envelope).map(Some)
     }
 
-    /// Whether the same bytes are also signed as `authority` requires.
+    /// Whether this metadata also has the signatures that `authority` requires.
     pub(super) fn is_signed_by(&self, authority: &RoleAuthority<'_>) -> bool {
         self.envelope().is_ok_and(|envelope| threshold::check(&envelope, authority).is_ok())
     }
@@ -90,9 +91,9 @@ impl Verified<Root> {
         Ok(candidate)
     }
 
-    /// TUF 5.3.4: "Version N+1 of the root metadata file MUST have been signed by: (1) a threshold of
-    /// keys specified in the trusted root metadata file (version N), and (2) a threshold of keys
-    /// specified in the new root metadata file being validated (version N+1)."
+    /// Verifies `envelope` as the root that follows this one. TUF 5.3.4: "Version N+1 of the root metadata file MUST
+    /// have been signed by: (1) a threshold of keys specified in the trusted root metadata file (version N), and (2) a
+    /// threshold of keys specified in the new root metadata file being validated (version N+1)."
     pub(super) fn successor(&self, envelope: &Envelope) -> Result<Self, TufError> {
         threshold::check(envelope, &self.authority(TopRole::Root))?;
         Self::self_signed(envelope)

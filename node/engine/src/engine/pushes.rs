@@ -20,18 +20,18 @@ use crate::publish::patch_bases::patch_bases;
 use crate::publish::push_rule;
 use crate::transfer::fetch::PieceScheduler;
 
-/// Delay after which a publisher may retry a seed that is not ready.
+/// Delay after which a publisher may repeat its push to a seed that was not ready.
 const NOT_READY_RETRY_MS: u32 = 2_000;
 
 /// The facts that decide whether this node may begin a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PushReadiness {
     pub peers: usize,
-    /// Connected peers that are seeds.
+    /// Number of connected peers that are seeds.
     pub seeds: usize,
-    /// This node's metadata is complete.
+    /// Whether this node's metadata is complete.
     pub is_complete: bool,
-    /// A seed has announced newer metadata.
+    /// Whether a seed has announced newer metadata than this node has.
     pub is_behind: bool,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct PushState {
     pub(super) incoming: IncomingPushes,
     pub(super) outgoing: Option<OutgoingPush>,
     next_id: u64,
-    /// Manifests that were requested for pushes, by artifact.
+    /// Manifests that were requested from pushing peers, by the digest of their artifact.
     manifests: BTreeMap<Digest, MetaFile>,
 }
 
@@ -57,7 +57,7 @@ impl PushState {
     }
 }
 
-/// The bit that marks the id of a request made for a push.
+/// The bit that is set in the id of every request that belongs to a push.
 const PUSH_ID_BIT: u64 = 1 << 63;
 
 fn next_id(counter: &mut u64) -> u64 {
@@ -69,7 +69,8 @@ fn verified_bytes(fetch: &PieceScheduler, artifact: &Digest) -> (u64, bool) {
     (fetch.view(artifact).map_or(0, |view| view.bytes_done), fetch.is_complete(artifact))
 }
 
-/// Bytes received, verified or not. They show progress long before a large piece is complete.
+/// The received bytes of an artifact, verified or not, which show progress long before a large piece is complete. The
+/// flag (complete) is always false.
 fn received_bytes(fetch: &PieceScheduler, artifact: &Digest) -> (u64, bool) {
     let counts = fetch.view(artifact).map(|view| view.counts).unwrap_or_default();
     (counts.received(), false)
@@ -84,8 +85,8 @@ impl Engine {
         self.drain_push_actions(now);
     }
 
-    /// The files that pushes need although no metadata names them yet. An artifact that a patch reconstructs is not
-    /// downloaded.
+    /// The artifacts and patches to download for incoming pushes, which no metadata lists yet. An artifact that can be
+    /// reconstructed from a patch is left out.
     pub(super) fn pushed_downloads(&mut self, view: &CatalogView, now: Now) -> Vec<DownloadTarget> {
         let incoming = &self.pushes.incoming;
         for (release, patches) in incoming.releases() {
@@ -187,7 +188,8 @@ impl Engine {
 
     // ---- the publisher's side ---------------------------------------------------------------
 
-    /// Whether a push may begin: a seed is connected, and has no newer metadata to build on.
+    /// Returns the facts that decide whether a push may begin. A seed must be connected, and must have no newer
+    /// metadata than this node.
     pub fn push_readiness(&self) -> PushReadiness {
         let hellos =
             || self.peers.sessions().iter().filter_map(|(peer, session)| Some((peer, session.hello.as_ref()?)));
@@ -199,19 +201,20 @@ impl Engine {
         PushReadiness { peers: hellos().count(), seeds: seeds.clone().count(), is_complete, is_behind }
     }
 
-    /// Pushes a role to every connected seed, replacing any previous push.
+    /// Starts to push signed role metadata to every connected seed. Replaces any previous push.
     pub(super) fn begin_push(&mut self, pushed: PushedRole, now: Now) {
         self.pushes.outgoing = Some(OutgoingPush::new(pushed, now.mono_ms));
         self.pushes_tick(now);
     }
 
-    /// The status of the outgoing push; `None` if there is none.
+    /// The status of this node's outgoing push; `None` if no push is in progress.
     pub fn push_status(&self, now: Now) -> Option<PushView> {
         let outgoing = self.pushes.outgoing.as_ref()?;
         Some(outgoing.view(self.catalog.view().map(AsRef::as_ref), now.mono_ms))
     }
 
-    /// The pushed role, for a seed that requests it.
+    /// The bytes of the role metadata that this node is pushing, if `file` names it and `peer` is a seed that received
+    /// the push.
     pub(super) fn pushed_role(&self, peer: &PeerId, file: &MetaFile) -> Option<Vec<u8>> {
         let MetaFile::Role { name, version } = file else { return None };
         let outgoing = self.pushes.outgoing.as_ref()?;

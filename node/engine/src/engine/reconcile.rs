@@ -17,7 +17,7 @@ use crate::metadata::catalog::{CatalogView, DownloadTarget};
 use crate::transfer::wanted::DownloadAction;
 
 impl Engine {
-    /// Handles the result of a step that the installer shell took in `directory`.
+    /// Handles the result of an install step that the installer ran in `directory`.
     pub(super) fn step_ended(&mut self, directory: &str, response: InstallResponse, now: Now) {
         if let InstallResponse::Removed { result } = response {
             return self.on_removed(directory, result, now);
@@ -42,7 +42,8 @@ impl Engine {
         }
     }
 
-    /// Plans every subscription, and wants exactly the artifacts that the plans need. Idempotent.
+    /// Decides what each subscription should install, and downloads exactly the artifacts that those installs need.
+    /// Idempotent.
     pub(super) fn reconcile(&mut self, now: Now) {
         for file in self.catalog.needed_files() {
             self.requests.add(file, None);
@@ -75,7 +76,8 @@ impl Engine {
         self.notify_complete(&complete);
     }
 
-    /// Gives a mirror of all platforms a subscription for each platform that has builds of its own.
+    /// Adds a subscription for each platform that has builds of its own, for products that this node mirrors for all
+    /// platforms.
     fn subscribe_platforms(&mut self, view: &CatalogView, now: Now) {
         let own = &self.config.platform;
         let all = self.subscriptions.iter().map(|s| &s.spec).filter(|spec| spec.builds == Builds::All);
@@ -98,7 +100,7 @@ impl Engine {
         }
     }
 
-    /// Plans every subscription. Returns the releases to prefetch before their install.
+    /// Decides what each subscription should install. Returns the releases to download ahead of their install.
     fn plan_all(&mut self, view: &CatalogView, now: Now) -> Vec<Arc<Release>> {
         let mut prefetch = Vec::new();
         let (takes_turns, turn) = (self.update_groups(view), self.own_turn(now));
@@ -178,7 +180,7 @@ impl Engine {
     }
 }
 
-/// Whole seconds until a monotonic time.
+/// Seconds from `now_ms` until the monotonic time `at_ms`, rounded up; 0 if that time has passed.
 pub(super) fn seconds_until(at_ms: u64, now_ms: u64) -> i64 {
     i64::try_from(at_ms.saturating_sub(now_ms).div_ceil(1_000)).unwrap_or(i64::MAX)
 }

@@ -25,11 +25,11 @@ use crate::transfer::wanted::DownloadStage;
 pub struct PeerView {
     pub peer: PeerId,
     pub session: PeerSession,
-    /// Dialable addresses.
+    /// Multiaddresses at which the peer can be dialled.
     pub addresses: Vec<String>,
     /// Transfer statistics of the session.
     pub link: LinkView,
-    /// The peer is exempt from bandwidth limits.
+    /// Whether the peer is exempt from bandwidth limits, because it is on the local network.
     pub lan_exempt: bool,
 }
 
@@ -43,17 +43,17 @@ impl Engine {
         &self.config.platform
     }
 
-    /// The current trusted metadata.
+    /// The current trusted metadata; `None` until the node has the root that its ticket pins.
     pub fn catalog(&self) -> Option<&Arc<CatalogView>> {
         self.catalog.view()
     }
 
-    /// The newest root's version; 0 while there is none.
+    /// The version of the newest trusted root; 0 if the node has no root yet.
     pub fn root_version(&self) -> u64 {
         self.catalog.root_version()
     }
 
-    /// The newest head.
+    /// The newest complete head, encoded as it is sent to neighbours; `None` if the node has no head yet.
     pub fn head(&self) -> Option<&Vec<u8>> {
         self.catalog.head()
     }
@@ -62,7 +62,7 @@ impl Engine {
         &self.subscriptions
     }
 
-    /// All live sessions.
+    /// A view of each connected peer, with its session and transfer statistics.
     pub fn peer_views(&self) -> Vec<PeerView> {
         self.peers
             .sessions()
@@ -93,17 +93,18 @@ impl Engine {
         self.limited
     }
 
-    /// Live sessions whose hello was accepted.
+    /// The number of connected peers whose hello was accepted.
     pub fn connected_peers(&self) -> usize {
         self.peers.ready().len()
     }
 
-    /// The reachability of this node, and its external address behind a router.
+    /// Whether other networks can reach this node, and its public address if it is behind a NAT.
     pub fn reachability(&self) -> (Reachability, Option<&str>) {
         self.peers.reachability()
     }
 
-    /// The external address of this node's port mapping, or why there is none. `None` if no mapping was requested.
+    /// The external address of this node's port mapping, or the reason why the mapping failed. `None` if no mapping was
+    /// requested.
     pub fn port_mapping(&self) -> Option<Result<&str, &str>> {
         self.peers.port_mapping()
     }
@@ -123,7 +124,7 @@ impl Engine {
         self.peers.ready().into_iter().collect()
     }
 
-    /// All transfers, and the bytes of each.
+    /// The piece scheduler, which holds all transfers and their byte counts.
     pub fn fetch(&self) -> &PieceScheduler {
         &self.fetch
     }
@@ -138,12 +139,12 @@ impl Engine {
         self.limits.current()
     }
 
-    /// Whether every piece of an artifact is here and verified.
+    /// Whether every piece of an artifact is stored on this node and verified.
     pub fn has_artifact(&self, artifact: &Digest) -> bool {
         self.fetch.is_complete(artifact)
     }
 
-    /// The reason why a wanted artifact is not downloading; `None` while it is, or if it is not wanted.
+    /// The reason why a wanted artifact is not downloading; `None` if the artifact is downloading or is not wanted.
     pub fn waiting_for(&self, artifact: &Digest) -> Option<String> {
         if let Some(step) = self.patches.active(artifact) {
             let is_applying = self.patches.is_applying(artifact);
@@ -226,7 +227,7 @@ impl Engine {
         }
     }
 
-    /// Seconds since the head was signed.
+    /// Seconds since the current head was signed; `None` if there is no head, or it states no signing time.
     pub fn head_age_s(&self, now: Now) -> Option<i64> {
         let signed_at = self.catalog.view()?.trusted.timestamp()?.signed_at?;
         Some(now.wall.seconds_since(signed_at))
@@ -241,6 +242,6 @@ pub struct UpdateClient<'a> {
     /// The platform that the client runs on.
     pub platform: &'a Platform,
     pub version: Option<&'a semver::Version>,
-    /// Determines the client's rollout percentile.
+    /// The client's identifier, which determines its rollout percentile; `None` if the client sent no identifier.
     pub id: Option<&'a [u8]>,
 }

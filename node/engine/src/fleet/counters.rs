@@ -22,15 +22,15 @@ use crate::metadata::catalog::CatalogView;
 /// A product and one of its channels.
 pub(crate) type ChannelKey = (Product, Channel);
 
-/// The status by which the machines that follow a channel are grouped.
+/// A status that several machines on a channel share. Machines are counted in one group for each distinct status.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StatusGroup {
     pub state: MachineState,
     pub gate: Option<GateName>,
-    /// The reason, only if an operator must act. The reasons of waiting machines all differ, and would split the
-    /// groups.
+    /// The reason that the machines reported, if an operator must act; otherwise `None`. The reasons of waiting
+    /// machines all differ, and would split the groups.
     pub reason: Option<String>,
-    /// Time at which the gate opens by itself.
+    /// Time at which the closed gate opens by itself, if that is known.
     pub opens_at: Option<UtcTime>,
     pub runs: Option<Version>,
 }
@@ -45,12 +45,12 @@ struct ChannelRules {
 /// Counters of the machines that follow a channel.
 #[derive(Debug, Default)]
 pub struct ChannelCount {
-    /// `None` if the channel does not exist.
+    /// The channel's policy and the builds that count for it; `None` if the channel does not exist.
     rules: Option<ChannelRules>,
     pub groups: BTreeMap<Arc<StatusGroup>, u64>,
-    /// The machines that run the current release, counted by install time.
+    /// The number of machines that run the channel's current release, by the time at which they installed it.
     pub installed: BTreeMap<UtcTime, u64>,
-    /// The reported install results of the release.
+    /// The install results that machines reported for the channel's current release.
     tally: InstallTally,
 }
 
@@ -63,7 +63,7 @@ struct ChannelShare {
     tally: InstallTally,
 }
 
-/// A machine as it was counted.
+/// One machine's contribution to the fleet counters, kept so that it can be subtracted before a recount.
 #[derive(Debug)]
 struct CountedMachine {
     state: Option<MachineState>,
@@ -76,13 +76,13 @@ pub struct FleetCounters {
     /// The metadata against which the machines were counted.
     view: Option<Arc<CatalogView>>,
     machines: BTreeMap<PeerId, CountedMachine>,
-    /// Machines by state. Each counts once, with the most urgent state of its products.
+    /// The number of machines in each state. Each machine counts once, with the most urgent state among its products.
     pub states: BTreeMap<MachineState, u64>,
-    /// All channels, including those without machines.
+    /// The counters of every channel, including channels that no machine follows.
     pub channels: BTreeMap<Arc<ChannelKey>, ChannelCount>,
 }
 
-/// Increments or decrements a counter, and drops it at zero.
+/// Increments the count of `key` if `is_added`, and otherwise decrements it. Removes the entry at zero.
 fn adjust<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
     let before = counts.get(&key).copied().unwrap_or(0);
     let after = if is_added { before + 1 } else { before.saturating_sub(1) };
@@ -131,8 +131,8 @@ impl FleetCounters {
         true
     }
 
-    /// Counts a machine in its current state, or removes it if `node` is `None`. For `listening_since`, see
-    /// [`TallyQuery`].
+    /// Updates the counters with a machine's current state, or removes the machine from them if `node` is `None`.
+    /// `listening_since` is the time since which the seed has been able to receive reports (see [`TallyQuery`]).
     pub(crate) fn count(
         &mut self,
         peer: &PeerId,

@@ -17,10 +17,10 @@ const MAX_DEVICES: usize = 1_024;
 /// Time without a poll after which a device may be evicted for a new one. With earlier eviction, more than
 /// [`MAX_DEVICES`] devices would displace each other, and install the same release again and again.
 const IDLE_TTL_S: i64 = 24 * 60 * 60;
-/// Ended installs that are remembered for one device.
+/// Maximum number of finished installs that are remembered for one device.
 const MAX_ENDED_INSTALLS: usize = 16;
 
-/// Whether a new device can be tracked.
+/// Whether `records` can take one more device, in a free slot or by evicting an idle device.
 pub fn has_capacity(records: &BTreeMap<DeviceKey, DeviceRecord>, now: UtcTime) -> bool {
     records.len() < MAX_DEVICES || evictable(records, now).is_some()
 }
@@ -31,7 +31,8 @@ fn evictable(records: &BTreeMap<DeviceKey, DeviceRecord>, now: UtcTime) -> Optio
     record.seen.is_none_or(|seen| now.seconds_since(seen) >= IDLE_TTL_S).then_some(device)
 }
 
-/// Whether a device's poll should be passed to the engine. Most are not, because each causes a disk write.
+/// Whether a device's last-seen time is so old that its poll should be passed to the engine. Most polls are not passed
+/// on, because each causes a disk write.
 pub fn needs_refresh(record: &DeviceRecord, now: UtcTime) -> bool {
     record.seen.is_none_or(|seen| now.seconds_since(seen) >= IDLE_TTL_S / 2)
 }
@@ -49,14 +50,14 @@ impl DeviceRegistry {
         &self.0
     }
 
-    /// Records that a known device polled for an update. Returns its record.
+    /// Records that a device polled for an update. Returns the device's record, or `None` if the device is unknown.
     pub(crate) fn touch(&mut self, device: &DeviceKey, now: UtcTime) -> Option<&DeviceRecord> {
         let record = self.0.get_mut(device)?;
         record.seen = Some(now);
         Some(record)
     }
 
-    /// Evicts an idle device if the registry is too full for `device`. Returns the evicted one.
+    /// Evicts an idle device if the registry has no free slot for `device`. Returns the evicted device, if any.
     pub(crate) fn evict_for(&mut self, device: &DeviceKey, now: UtcTime) -> Option<DeviceKey> {
         if self.0.contains_key(device) || self.0.len() < MAX_DEVICES {
             return None;
@@ -66,7 +67,7 @@ impl DeviceRegistry {
         Some(gone)
     }
 
-    /// Applies a report. Returns the record of the device if it changed.
+    /// Applies a device's install report. Returns the device's record if it changed.
     pub(crate) fn apply(&mut self, report: &DeviceReport, now: UtcTime) -> Option<&DeviceRecord> {
         let DeviceReport { device, version, artifact, outcome, text } = report;
         if !self.0.contains_key(device) && self.0.len() >= MAX_DEVICES {
@@ -93,9 +94,9 @@ impl DeviceRegistry {
         Some(record)
     }
 
-    /// The devices' results, as reported to a seed. Devices that follow the same channel share one vote: the newest
-    /// release that any of them tried counts, and one failure makes it a failure. The running version is taken from the
-    /// same device.
+    /// The install results of all devices, merged into one record for each channel, as reported to a seed. The record
+    /// is that of the device that tried the newest release, and a failure of that release outweighs a success. So the
+    /// devices on a channel share one vote in an automatic halt.
     pub(crate) fn products(&self) -> BTreeMap<(Product, Channel), ProductRecord> {
         let mut products: BTreeMap<_, ProductRecord> = BTreeMap::new();
         for (device, record) in &self.0 {

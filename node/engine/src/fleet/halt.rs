@@ -23,34 +23,35 @@ use crate::metadata::catalog::CatalogView;
 /// The results of installs of a release, as nodes have reported them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct InstallTally {
-    /// Nodes that run the release.
+    /// Number of nodes that run the release.
     pub installed: u64,
-    /// Nodes where the install failed or was rolled back.
+    /// Number of nodes on which the install failed or was rolled back.
     pub failed: u64,
-    /// Nodes that have started to install.
+    /// Number of nodes that have begun the install and not yet reported its end.
     pub pending: u64,
-    /// Results that count for the automatic halt. A node that does not report in time counts as failed.
+    /// Number of install results that count towards an automatic halt (votes). A node that does not report in time
+    /// counts as failed.
     pub votes: u64,
-    /// Votes that are failures.
+    /// Number of failures among the results that count towards an automatic halt.
     pub votes_failed: u64,
-    /// Failed votes of nodes that did not report in time.
+    /// The part of `votes_failed` that comes from nodes that did not report in time.
     #[serde(skip)]
     pub votes_silent: u64,
 }
 
-/// The artifacts whose installs count for a release: its own builds, and those of the releases that older nodes must
-/// install on the way there.
+/// The artifacts whose installs count towards halting a release: its own builds, and the builds of intermediate
+/// releases that older nodes must install first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CountedBuilds {
     /// Builds of the release itself.
     pub own: BTreeSet<Digest>,
-    /// Builds of intermediate releases, each with the builds that it leads to. The rollout reaches an intermediate
-    /// build when it reaches one of those.
+    /// Builds of intermediate releases, each with the builds of the final release that it leads to. An intermediate
+    /// build counts as rolled out to a node once such a final build is.
     pub intermediate: BTreeMap<Digest, BTreeSet<Digest>>,
 }
 
 impl CountedBuilds {
-    /// The builds that count for the release that a channel points to.
+    /// Collects the builds whose installs count towards halting `target`, the version that the channel points to.
     pub fn of(view: &CatalogView, (product, channel): &(Product, Channel), target: &Version) -> Self {
         let offered = || view.releases_of(product).iter().filter(|release| release.channels.contains(channel));
         let targets: Vec<&Arc<Release>> = offered().filter(|release| release.id.version == *target).collect();
@@ -79,19 +80,20 @@ impl CountedBuilds {
     }
 }
 
-/// The release to tally: the one that a channel points to.
+/// The inputs for counting the install results of a channel's current release.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TallyQuery<'a> {
     pub(super) followed: &'a (Product, Channel),
     pub(super) policy: &'a ChannelPolicy,
     /// The artifacts whose installs count for the release.
     pub(super) builds: &'a CountedBuilds,
-    /// Time since which the seed has been able to receive reports. `None` if it cannot, so that silence proves nothing.
+    /// Time since which the seed has been able to receive reports. `None` if it cannot receive any now, so that a
+    /// node's silence proves nothing.
     pub(super) listening_since: Option<UtcTime>,
 }
 
 impl InstallTally {
-    /// Adds or subtracts the tally of one node.
+    /// Adds the tally of one node to this tally if `is_added`, and otherwise subtracts it.
     pub(super) fn adjust(&mut self, one: &Self, is_added: bool) {
         for (sum, one) in [
             (&mut self.installed, one.installed),
@@ -106,8 +108,8 @@ impl InstallTally {
     }
 }
 
-/// The tally of one node: whether it runs the release, and the result of installing any of its builds. Reports on other
-/// channels, or from before the channel pointed to the release, do not count.
+/// The tally of one node: whether it runs the channel's current release, and how its install of that release ended.
+/// Reports on other channels, or from before the channel pointed to the release, do not count.
 pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> InstallTally {
     let TallyQuery { followed, policy, builds, listening_since } = query;
     let Some(record) = node.product(followed) else { return InstallTally::default() };
@@ -137,8 +139,9 @@ pub(super) fn count(query: TallyQuery<'_>, peer: &PeerId, node: &NodeRecord, now
     tally
 }
 
-/// Whether the release failed on this node; `None` while that is undecided. Silence counts from the time at which the
-/// release could have broken the node.
+/// Whether the install in the report `last` counts as failed; `None` while that is undecided. An install that began and
+/// was never reported as ended fails after the policy's `silence_s`, counted from its start or from `listening_since`,
+/// whichever is later.
 fn has_failed(
     policy: &ChannelPolicy,
     last: &InstallReport,
@@ -162,17 +165,18 @@ fn has_vote(node: &NodeRecord, policy: &ChannelPolicy, last: &InstallReport) -> 
     was_known && !is_forgiven(policy, last)
 }
 
-/// Whether a later resume of the channel has forgiven a failure. Earlier successes still count beside new failures.
+/// Whether an unsuccessful install no longer counts, because the channel was resumed after it. Successful installs from
+/// before the resume still count.
 pub(crate) fn is_forgiven(policy: &ChannelPolicy, last: &InstallReport) -> bool {
     last.outcome != InstallOutcome::Installed && policy.resumed_at.is_some_and(|resumed_at| last.at <= resumed_at)
 }
 
-/// A halt threshold that applies to every channel besides its own: a release that failed on every machine must not
-/// reach new ones.
+/// The halt threshold that applies to every channel in addition to the configured threshold. A release that failed on
+/// every machine so far must not reach more machines.
 pub const FAILED_EVERYWHERE: HaltThreshold = HaltThreshold { failures_percent: 100, min_reports: 3, silence_s: None };
 
-/// The reason to halt the channel; `None` if it continues. The reason contains only numbers, because it is public,
-/// while the reports of nodes are only for their seed.
+/// Decides whether a channel must halt. Returns the reason, or `None` if the rollout continues. The reason contains
+/// only numbers, because it is public, while the reports of nodes are only for their seed.
 pub fn evaluate(policy: &ChannelPolicy, tally: &InstallTally) -> Option<String> {
     let version = policy.version.as_ref().filter(|_| !policy.paused)?;
     let limits = [policy.halt, Some(FAILED_EVERYWHERE)];

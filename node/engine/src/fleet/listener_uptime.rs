@@ -13,7 +13,7 @@ pub(crate) struct ListenerUptime {
 }
 
 impl ListenerUptime {
-    /// Notes whether any node is connected. Called regularly.
+    /// Updates the time since which the seed has been connected to some node without a break. Called regularly.
     pub(crate) fn update(&mut self, has_sessions: bool, now: Now) {
         let is_continuous = self.last.is_some_and(|last| now.follows(last));
         self.last = Some(now);
@@ -24,7 +24,8 @@ impl ListenerUptime {
         };
     }
 
-    /// The time since which reports could be received without a break; `None` if they cannot.
+    /// The time since which the seed has been able to receive reports without a break; `None` if it cannot receive any
+    /// now.
     pub(crate) fn since(&self) -> Option<UtcTime> {
         self.since
     }

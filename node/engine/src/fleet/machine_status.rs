@@ -14,10 +14,10 @@ use updraft_protocol::time::UtcTime;
 use crate::install::gates::{GateName, OpenedBy};
 use crate::io::NodeRecord;
 
-/// The pseudo gate name that a node reports while all gates are open and the release is downloading.
+/// The value that a node reports in place of a gate name while all gates are open and the release is downloading.
 pub(crate) const DOWNLOADING: &str = "downloading";
 
-/// Time within which a working machine should have been seen again: all connect to their seed once a day.
+/// Longest time for which a working machine stays unseen, in seconds. Every machine connects to its seed once a day.
 pub(crate) const MAX_UNSEEN_S: i64 = 25 * 60 * 60;
 
 /// The state of a machine, in one word. States in which a person must act come first.
@@ -30,11 +30,11 @@ pub enum MachineState {
     Blocked,
     /// The machine did not connect for a long time.
     Gone,
-    /// The machine runs another release, and has reported no reason.
+    /// The machine does not run its channel's current release, and has reported no reason.
     Behind,
     /// The machine is not connected, and its last report is stale.
     Offline,
-    /// A gate is closed and opens by itself.
+    /// A gate is closed, and will open without anyone's action.
     Waiting,
     /// The release is being downloaded or installed.
     Installing,
@@ -48,11 +48,11 @@ updraft_protocol::display_as_in_json!(MachineState);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineStatus<T = String> {
     pub state: MachineState,
-    /// The gate that is closed.
+    /// The closed gate that keeps the machine from installing, if any.
     pub gate: Option<GateName>,
-    /// The reason, as the machine reported it.
+    /// The reason for the state, as the machine reported it; `None` if there is no reason.
     pub reason: Option<T>,
-    /// Time at which the gate opens by itself.
+    /// Time at which the closed gate opens by itself, if that is known.
     pub opens_at: Option<UtcTime>,
     /// The party that can open the gate; `None` if no action is needed.
     pub opened_by: Option<OpenedBy>,
@@ -62,7 +62,7 @@ pub struct MachineStatus<T = String> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MachinePresence {
     Connected,
-    /// The machine is not connected.
+    /// The machine is not connected now, but was seen too recently to count as gone.
     Away,
     /// The machine has not connected for a long time.
     Gone,

@@ -20,15 +20,16 @@ use crate::io::NodeRecord;
 /// Time for which a machine stays listed after its membership ended while it was away, so that operators can still look
 /// it up.
 const RETENTION_PERIOD_S: i64 = DAY_S;
-/// Newcomers that get a vote each day, however small the fleet is.
+/// Number of new machines a day that get a vote in automatic halts, however small the fleet is.
 const MIN_NEW_VOTERS_A_DAY: usize = 16;
-/// A large fleet instead gets one new voter a day for this many existing voters.
+/// Number of existing voters for which one new machine a day gets a vote in automatic halts. Applies if that allows
+/// more than `MIN_NEW_VOTERS_A_DAY`.
 const VOTERS_PER_NEW_VOTER: usize = 10;
 const DAY_S: i64 = 86_400;
 const HOUR_S: i64 = 3_600;
 /// Interval between two writes of the time at which a node was last seen.
 const SAVE_SEEN_INTERVAL_S: i64 = 300;
-/// Unchanged machines that are counted again in each round, because their reports become stale with time.
+/// Number of unchanged machines that are counted again in each round, because their reports become stale with time.
 const RECOUNT_BATCH: usize = 1_024;
 
 /// An install attempt that a machine has reported for the first time, or with a new outcome.
@@ -36,7 +37,7 @@ const RECOUNT_BATCH: usize = 1_024;
 pub(crate) struct ReportedAttempt {
     pub(crate) product: Product,
     pub(crate) attempt: InstallReport,
-    /// The attempt concerns another artifact than the previous one known to this seed.
+    /// Whether the attempt is for a different artifact than the machine's previously reported attempt.
     pub(crate) is_new_artifact: bool,
 }
 
@@ -61,28 +62,31 @@ pub(crate) struct NodeRegistry {
     /// The ticket claims of the machines that enrolled here. The map is shared with the admission policy, and copied on
     /// write.
     terms: Arc<BTreeMap<PeerId, Terms>>,
-    /// Nodes that have a vote.
+    /// Number of nodes that have a vote in automatic halts.
     voters: usize,
-    /// The times at which the votes of the last day were granted, oldest first.
+    /// The times at which nodes got their vote in automatic halts during the last day, oldest first.
     recent_votes: VecDeque<UtcTime>,
     dirty: DirtyNodes,
     forgotten: BTreeSet<PeerId>,
-    /// The last node of the previous recount round.
+    /// The node after which the next round-robin recount continues; `None` to start with the first node.
     cursor: Option<PeerId>,
     /// The last-seen time of each node, as saved on disk.
     saved_seen: BTreeMap<PeerId, UtcTime>,
     /// This seed's clock at the last update, to notice that it was set back.
     latest: Option<UtcTime>,
-    /// A lower bound on the last-seen times of all machines that could go missing.
+    /// A lower bound on the last-seen times of all machines that could be reported as missing. Saves a scan of all
+    /// machines while the bound is recent.
     oldest_seen: Option<UtcTime>,
 }
 
-/// Whether a machine is expected to come back: it follows a product, and is not here for one job only.
+/// Whether a machine is a lasting part of the fleet: it follows a product, and its ticket is not for a temporary
+/// membership.
 fn is_resident(node: &NodeRecord) -> bool {
     !node.products.is_empty() && node.terms.as_ref().is_none_or(|terms| terms.member_for_s.is_none())
 }
 
-/// Whether a machine has left for good, according to the claims of its ticket.
+/// Whether a machine has left the fleet for good: its membership has expired, and it has been away for
+/// `RETENTION_PERIOD_S`.
 fn has_left(node: &NodeRecord, now: UtcTime) -> bool {
     let away_s = now.seconds_since(node.last_seen);
     let is_expired =
@@ -105,8 +109,8 @@ impl NodeRegistry {
         self.latest = Some(now);
     }
 
-    /// Clamps future times to `now` after the clock was corrected. Votes granted at such times would never count, and
-    /// would use up the quota for new ones.
+    /// Sets all recorded times that lie in the future to `now`, after the clock was corrected. A vote in automatic
+    /// halts that was granted at a future time would never count, and would use up the daily quota.
     fn clamp_future_times(&mut self, now: UtcTime) {
         self.oldest_seen = None;
         for (peer, node) in &mut self.nodes {
@@ -122,8 +126,8 @@ impl NodeRegistry {
         }
     }
 
-    /// Records which nodes are connected. Today's free votes go to those of them that follow a product, in the order in
-    /// which they were first seen. Machines that have left for good are forgotten.
+    /// Records which nodes are connected, and forgets machines that have left for good. Connected nodes that follow a
+    /// product get a vote in automatic halts while the daily quota lasts, the longest-known first.
     pub(crate) fn update(&mut self, connected: &[PeerId], now: UtcTime) {
         let latest = self.latest.replace(now);
         if latest.is_some_and(|latest| now < latest) {
@@ -151,7 +155,8 @@ impl NodeRegistry {
         }
     }
 
-    /// Grants a resident node its vote, if today's quota allows.
+    /// Gives a node its vote in automatic halts, if the node is a lasting part of the fleet and the daily quota allows
+    /// it.
     fn grant_vote(&mut self, peer: &PeerId, now: UtcTime) {
         let is_free = self.free_votes(now) > 0;
         let waits = |node: &&mut NodeRecord| node.may_vote_since.is_none() && is_resident(node);
@@ -163,7 +168,7 @@ impl NodeRegistry {
         }
     }
 
-    /// The number of votes that may still be granted today.
+    /// The number of nodes that may still get a vote in automatic halts today.
     fn free_votes(&mut self, now: UtcTime) -> usize {
         while self.recent_votes.front().is_some_and(|since| now.seconds_since(*since) >= DAY_S) {
             self.recent_votes.pop_front();
@@ -210,7 +215,7 @@ impl NodeRegistry {
         }
     }
 
-    /// Removes a node; false if it is not known.
+    /// Removes a node from the registry. Returns false if the node is unknown.
     pub(crate) fn forget(&mut self, peer: &PeerId) -> bool {
         let Some(node) = self.nodes.remove(peer) else { return false };
         self.voters = self.voters.saturating_sub(usize::from(node.may_vote_since.is_some()));
@@ -250,7 +255,8 @@ impl NodeRegistry {
         attempts
     }
 
-    /// Resident nodes that have not connected for `gone_after_s`. Each is returned only once.
+    /// Returns the lasting nodes of the fleet that have not connected for `gone_after_s` seconds, and marks them so
+    /// that each is returned only once.
     pub(crate) fn take_missing(&mut self, gone_after_s: i64, now: UtcTime) -> Vec<PeerId> {
         let is_gone = |seen: UtcTime| now.seconds_since(seen) >= gone_after_s;
         if self.oldest_seen.is_some_and(|seen| !is_gone(seen)) {
@@ -275,7 +281,8 @@ impl NodeRegistry {
         self.dirty.uncounted.insert(peer.clone());
     }
 
-    /// The nodes to count: those that changed since the last call, and a batch of others in round-robin order.
+    /// Takes the nodes whose fleet counters must be updated: all nodes that changed since the last call, and a batch of
+    /// others in round-robin order.
     pub(crate) fn take_uncounted(&mut self) -> BTreeSet<PeerId> {
         let mut uncounted = std::mem::take(&mut self.dirty.uncounted);
         let next = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
@@ -287,7 +294,7 @@ impl NodeRegistry {
         uncounted
     }
 
-    /// The changes since the last call: at most `limit` records to save, and the nodes to delete.
+    /// Takes the changes since the last call: at most `limit` node records to save, and the nodes to delete.
     pub(crate) fn take_changes(&mut self, limit: usize) -> (Vec<(PeerId, NodeRecord)>, Vec<PeerId>) {
         let peers: Vec<PeerId> = self.dirty.unsaved.iter().take(limit).cloned().collect();
         let mut kept = Vec::new();
@@ -303,7 +310,8 @@ impl NodeRegistry {
         (kept, gone.into_iter().filter(|peer| !self.nodes.contains_key(peer)).collect())
     }
 
-    /// Everything that is not saved yet, including when each node was last seen.
+    /// Takes all unsaved changes, including every newer last-seen time: the node records to save, and the nodes to
+    /// delete.
     pub(crate) fn take_all(&mut self) -> (Vec<(PeerId, NodeRecord)>, Vec<PeerId>) {
         let seen = self.nodes.iter().filter(|(peer, node)| self.saved_seen.get(*peer) != Some(&node.last_seen));
         self.dirty.unsaved.extend(seen.map(|(peer, _)| peer.clone()));

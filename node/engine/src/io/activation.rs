@@ -6,9 +6,9 @@
 pub struct ActivationSettings {
     /// The pre-install hook, run before a release replaces the running one.
     pub hook: Option<PreInstallHook>,
-    /// The way to start a release; `None` starts nothing.
+    /// The way to start a release after its install; `None` if the node does not start it.
     pub activation: Option<Activation>,
-    /// The health check; `None` for none.
+    /// The health check of a new release; `None` if releases are not checked.
     pub health: Option<HealthPolicy>,
     /// Maximum number of starts of one release before it is given up.
     pub max_attempts: u32,
@@ -26,12 +26,14 @@ impl Default for ActivationSettings {
 }
 
 impl ActivationSettings {
-    /// Whether anything can fail after the switch.
+    /// Whether an install can still fail after `current` points at the new release, because an activation or a health
+    /// check is configured.
     pub fn can_fail(&self) -> bool {
         self.activation.is_some() || self.health.is_some()
     }
 
-    /// Whether a release was started too often.
+    /// Whether `attempts` starts of a release exceed `max_attempts`. Always false without an activation or a health
+    /// check.
     pub(crate) fn is_exhausted(&self, attempts: u32) -> bool {
         self.can_fail() && attempts > self.max_attempts
     }
@@ -57,9 +59,9 @@ pub struct Activation {
 /// The mechanism that starts a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartMethod {
-    /// A restart of this systemd unit.
+    /// Restart the systemd unit with this name.
     Unit(String),
-    /// This command with its arguments.
+    /// Run this command, given as a program and its arguments.
     Command(Vec<String>),
     /// A self-update: the node exits, and its supervisor starts it again from `current`.
     Node,
@@ -73,9 +75,9 @@ pub struct HealthPolicy {
     pub interval_ms: u64,
     /// Timeout of one check.
     pub timeout_ms: u64,
-    /// Consecutive checks that must succeed.
+    /// Number of consecutive health checks that must succeed.
     pub successes: u32,
-    /// Consecutive checks that must fail before a release that worked is given up.
+    /// Number of consecutive health checks that must fail before a release that worked is given up.
     pub failures: u32,
     /// Length of the probation (soak time).
     pub probation_ms: u64,

@@ -6,10 +6,11 @@
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::collections::BTreeSet;
 
-/// Maximum number of own addresses. Bounds what short-lived interfaces leave behind.
+/// Maximum number of listen addresses that a node remembers. Bounds the stale entries that short-lived network
+/// interfaces leave behind.
 pub(crate) const MAX_OWN_ADDRESSES: usize = 64;
 
-/// The IP address that a multiaddress begins with.
+/// The IP address that a multiaddress begins with; `None` if it begins with something else, such as a DNS name.
 pub fn ip_of(address: &str) -> Option<IpAddr> {
     let mut parts = address.strip_prefix('/')?.split('/');
     let ip = match (parts.next()?, parts.next()?) {
@@ -28,8 +29,8 @@ pub(crate) fn is_tcp(address: &str) -> bool {
     address.split('/').any(|part| part == "tcp")
 }
 
-/// Whether an own address identifies a local network. A loopback or link-local one does not: all such addresses are
-/// local anyway.
+/// Whether the listen address `own` shows which local subnet this node is in. False for a loopback or link-local
+/// address, because all such addresses count as local anyway.
 pub fn identifies_network(own: IpAddr) -> bool {
     match own {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local()),
@@ -67,13 +68,15 @@ pub fn is_near(address: &str, own: &BTreeSet<IpAddr>) -> bool {
     }
 }
 
-/// A site rarely has more than a /16 of the large private networks. In 192.168.0.0/16, every /24 may be another site.
+/// Whether the IPv4 address `ip` is at the same site as `own`: in the same /24, or in the same /16 of a large private
+/// network. A site rarely has more than a /16. In 192.168.0.0/16, every /24 may be another site.
 fn is_site_v4(own: IpAddr, ip: Ipv4Addr) -> bool {
     let large = |ip: Ipv4Addr| ip.is_private() && ip.octets()[0] != 192;
     is_subnet_v4(own, ip) || matches!(own, IpAddr::V4(own) if large(ip) && own.octets()[..2] == ip.octets()[..2])
 }
 
-/// The first 48 bits of a unique local address identify one site (RFC 4193 §3.2).
+/// Whether the IPv6 address `ip` is at the same site as `own`: in the same subnet, or in the same /48 of unique local
+/// addresses (RFC 4193 §3.2).
 fn is_site_v6(own: IpAddr, ip: Ipv6Addr) -> bool {
     is_subnet_v6(own, ip)
         || matches!(own, IpAddr::V6(own) if ip.is_unique_local() && own.octets()[..6] == ip.octets()[..6])
@@ -87,12 +90,12 @@ fn is_local_v6(ip: Ipv6Addr) -> bool {
     ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local()
 }
 
-/// Assumes a /24: the size of an IPv4 subnet is unknown, and smaller ones are rare.
+/// Whether `ip` is in the same /24 as `own`. The real size of an IPv4 subnet is unknown, and smaller subnets are rare.
 fn is_subnet_v4(own: IpAddr, ip: Ipv4Addr) -> bool {
     matches!(own, IpAddr::V4(own) if own.octets()[..3] == ip.octets()[..3])
 }
 
-/// An IPv6 subnet is a /64 (RFC 4291 §2.5.1).
+/// Whether `ip` is in the same IPv6 subnet as `own`, which is a /64 (RFC 4291 §2.5.1).
 fn is_subnet_v6(own: IpAddr, ip: Ipv6Addr) -> bool {
     matches!(own, IpAddr::V6(own) if own.octets()[..8] == ip.octets()[..8])
 }

@@ -14,14 +14,14 @@ use super::{InstalledRelease, PushedRole};
 /// A command of an operator. If it is refused, the only effect is [`super::Effect::Refused`].
 #[derive(Debug, Clone)]
 pub enum OperatorCommand {
-    /// Download an artifact, installed or not.
+    /// Download the artifact of a release, whether or not the release gets installed.
     Fetch(Arc<Release>),
-    /// Install the offered release now, even if it failed here before.
+    /// Install the offered release now, even if it failed on this machine before.
     Install {
         product: Product,
-        /// Refuse if another version is offered.
+        /// The expected version. The command is refused if another version is offered. `None` accepts any version.
         version: Option<Version>,
-        /// Do not wait for the rollout or for maintenance.
+        /// Whether to install without waiting for the staged rollout or a maintenance window.
         skip_rollout: bool,
         /// The id under which a subscription reports the result of this command.
         request_id: u64,
@@ -29,27 +29,27 @@ pub enum OperatorCommand {
     /// Roll back to an earlier release.
     RollBack {
         product: Product,
-        /// The version to roll back to; `None` for the previous one.
+        /// The version to roll back to; `None` for the previously installed version.
         to: Option<Version>,
-        /// Hold the version that is rolled back, so that it is not installed again.
+        /// Whether to put a hold on the version that is replaced, so that it is not installed again.
         hold: bool,
-        /// The releases that each install directory still has.
+        /// The releases that are still on disk, by install directory.
         kept: BTreeMap<String, Vec<InstalledRelease>>,
         /// The id under which a subscription reports the result of this command.
         request_id: u64,
     },
-    /// Keep a version from being installed; `None` for all versions.
+    /// Keep a version of a product from being installed. If `version` is `None`, hold all versions.
     Hold {
         product: Product,
         version: Option<Version>,
         reason: String,
     },
-    /// End a hold; `None` for all holds of the product.
+    /// Lift the hold on a version. If `version` is `None`, lift all holds of the product.
     Unhold {
         product: Product,
         version: Option<Version>,
     },
-    /// Trust the clock, although it is behind the time of a signature.
+    /// Trust this machine's clock, although it is behind the signing time of verified metadata.
     TrustClock,
     /// Confirm that no metadata newer than this node's was ever signed.
     TrustMetadata,
@@ -64,6 +64,6 @@ pub enum OperatorCommand {
     /// Push a signed role to the seeds, replacing any previous push.
     Push(Box<PushedRole>),
     EndPush,
-    /// Remove an artifact that was pushed, if no product here needs it.
+    /// Remove an artifact that was pushed, unless a product on this node needs it.
     DropPushed(Digest),
 }

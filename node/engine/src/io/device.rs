@@ -28,21 +28,21 @@ pub enum DeviceInput {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceReport {
     pub device: DeviceKey,
-    /// The version of the release, and its artifact.
+    /// The version of the release that the device reports on. `artifact` is the digest of that release.
     pub version: Version,
     pub artifact: Digest,
     /// The progress or result of the install.
     pub outcome: InstallOutcome,
-    /// The device's own message.
+    /// The message that the device sent with its report.
     pub text: String,
 }
 
 /// A node's stored record of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRecord {
-    /// The version that the device installed last.
+    /// The version that the device installed last; `None` if it has reported no successful install.
     pub runs: Option<Version>,
-    /// Versions whose install ended, the latest last.
+    /// Versions whose install on the device has finished, in the order in which they finished.
     pub ended: Vec<Version>,
     /// The device's last install attempt.
     #[serde(default, deserialize_with = "if_understood")]

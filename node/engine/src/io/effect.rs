@@ -22,49 +22,49 @@ use super::{
 /// An item to write to disk. Items are saved in order; a crash between any two does no harm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SaveItem {
-    /// Metadata, by file name.
+    /// A TUF metadata file, saved under its file name.
     Metadata {
         /// File name, for example `7.snapshot.json`.
         name: String,
-        /// Exact bytes, as signed.
+        /// The contents of the file, byte for byte as signed.
         bytes: Vec<u8>,
     },
-    /// A small target.
+    /// A small TUF target, such as a channel policy, saved under its digest.
     Target {
         /// The digest under which the target is stored.
         sha256: Digest,
-        /// Exact bytes.
+        /// The contents of the target file.
         bytes: Vec<u8>,
     },
-    /// Facts that the following metadata establishes permanently.
+    /// Facts to remember permanently, taken from the metadata that is saved after this item.
     Memory(LearnedFacts),
-    /// Marks this directory as the original rather than a restored copy: it holds the newest signed metadata.
+    /// A mark that the data directory is the original and not a restored copy, so it holds the newest signed metadata.
     Original,
 }
 
-/// Anything a node decides to do.
+/// An action that the engine has decided on, and that the runtime carries out.
 #[derive(Debug, Clone)]
 pub enum Effect {
-    /// For the network shell.
+    /// An instruction for the network layer.
     Swarm(SwarmEffect),
-    /// For the thread that writes files and the database.
+    /// An instruction for the thread that writes files and the database.
     Store(StoreEffect),
     /// Respond to a metadata request with a file from the store.
     RespondFromStore {
-        /// From [`super::SwarmInput::MetaRequested`].
+        /// Identifies the stream to respond on, as given in [`super::SwarmInput::MetaRequested`].
         channel: u64,
         file: MetaFile,
     },
-    /// Write the install journal before anything that follows.
+    /// Write this entry to the install journal before any following effect is applied.
     Journal(Box<JournalEntry>),
-    /// For the installer shell.
+    /// Run one install step in the install directory `directory`.
     Install { directory: String, effect: InstallEffect },
-    /// Resolve the install directory and state of a product assigned to this machine. `Engine::on_subscribed` takes the
-    /// response.
+    /// Look up the install directory and state of a product that is assigned to this machine. The runtime passes the
+    /// result to `Engine::on_subscribed`.
     Subscribe { product: Product, channel: Channel },
     /// Save a change of a hold before any following effect begins.
     Hold(HoldChange),
-    /// For a pushed release.
+    /// A step that the runtime takes for a release that is pushed to this seed.
     Push(PushEffect),
     /// Halt a rollout by signing a pause, unless the channel points to another version by now.
     Halt {
@@ -72,19 +72,20 @@ pub enum Effect {
         channel: Channel,
         /// The version that failed.
         version: Version,
-        /// The public reason.
+        /// The reason for the halt, which is published in the channel's policy.
         reason: String,
     },
     /// Sign the head again before it gets stale. Only on a seed.
     Resign,
-    /// Sign a grant and send it to the machine. This seed's own grant is returned as [`super::Input::Granted`].
+    /// Sign a grant and send it to the machine `peer`. A grant for this seed itself comes back as
+    /// [`super::Input::Granted`].
     Grant { peer: PeerId, grant: Grant },
     /// Restart with a new identity, because another running machine has this node's key.
     RenewIdentity,
     /// Raise an alarm about another seed with the same keys, unless that seed is the leader by now. `head` is the
-    /// version that it signed.
+    /// version of the head that the other seed signed, if any.
     DuplicateSeed { alarm: NodeEvent, head: Option<u64> },
-    /// A command of the operator is refused. The only effect of that command.
+    /// Report that an operator's command is refused. Such a command has no other effect.
     Refused(CommandRefusal),
     /// Emit an event to the operator.
     Event(NodeEvent),
@@ -102,23 +103,24 @@ pub enum StoreEffect {
     /// Check the stored pieces of an artifact after a read error. The response is `ArtifactChecked` if pieces are lost.
     Check {
         artifact: Digest,
-        /// The pieces that count as held.
+        /// The pieces that the engine believes to be in the store.
         have: Bitmap,
-        /// Hash all of them, too.
+        /// Whether the store must also verify the hash of every such piece.
         hash: bool,
     },
     /// Reconstruct the artifact of a release from a patch. The response is `Patched`.
     Patch {
         step: PatchStep,
-        /// The install directory of the release, and the name of its tree below `releases/`, which may not exist yet.
+        /// The install directory of the release, and the name of the release's unpacked tree below `releases/`. The
+        /// tree may not exist yet.
         tree: Option<(String, String)>,
     },
     /// Save the addresses at which a peer was reached.
     SavePeer {
         peer: PeerId,
-        /// Dialable addresses.
+        /// Multiaddresses at which the peer can be dialled.
         addresses: Vec<String>,
-        /// The peers connected now, which must not be evicted for this one.
+        /// The peers that are connected now. Their saved records must not be evicted to make space for the new record.
         connected: Vec<PeerId>,
     },
     SaveBan(PeerBan),
@@ -139,9 +141,10 @@ pub enum StoreEffect {
     Unpin {
         artifact: Digest,
     },
-    /// Remove small files that no metadata names any more, except the most recent of them.
+    /// Remove the small files (channel policies and release notes) that no metadata lists any more, except the most
+    /// recent such files.
     PruneSmallFiles {
-        /// The files that metadata still names.
+        /// Digests of the small files that metadata still lists.
         named: BTreeSet<Digest>,
     },
     /// Replace the stored membership record.
@@ -150,7 +153,7 @@ pub enum StoreEffect {
     SaveTurn {
         peer: PeerId,
         turn: Option<TurnRecord>,
-        /// Sequence number of the change.
+        /// Sequence number of the change, which `Input::TurnSaved` returns.
         number: u64,
     },
     SaveDevice(DeviceKey, DeviceRecord),
@@ -167,9 +170,9 @@ pub enum StoreEffect {
 /// A node's stored state of membership in the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MembershipRecord {
-    /// The node's own grant.
+    /// This node's own grant; `None` if it has no grant.
     pub grant: Option<Signed>,
-    /// All revocations.
+    /// All signed revocations of machines and tickets that this node knows.
     pub revoked: Vec<Signed>,
     /// On a seed: the machine that has used each single-use ticket.
     pub used: BTreeMap<u64, PeerId>,
@@ -197,18 +200,18 @@ pub struct PeerBan {
     /// End of the ban.
     #[serde(rename = "until")]
     pub ends_at: UtcTime,
-    /// Number of bans of this peer, including this one.
+    /// Number of times that the peer has been banned, including the current ban.
     pub offences: u32,
 }
 
 /// Facts from new metadata that must reach the disk before the metadata itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LearnedFacts {
-    /// Releases seen for the first time: target path, SHA-256 of the signed entry.
+    /// Releases seen for the first time, each as its target path and the SHA-256 of its signed entry.
     pub targets: Vec<(String, Digest)>,
-    /// Floors that are new or higher.
+    /// Security floors that are new, or higher than the remembered ones.
     pub floors: Vec<(Product, SecurityFloor)>,
-    /// Signing time of the newest head with a plausible date.
+    /// Signing time of the newest head with a plausible date; `None` if there is no new time to save.
     pub signed_at: Option<UtcTime>,
 }
 
@@ -219,12 +222,12 @@ impl LearnedFacts {
     }
 }
 
-/// A security floor and where it comes from.
+/// A product's security floor, and the version of the root under which it was signed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecurityFloor {
-    /// No version below may be installed.
+    /// The lowest version of the product that may be installed.
     pub version: Version,
-    /// The root under whose targets key the floor was signed. The floor lapses once a later root removes that key. That
-    /// is how a floor is lowered on purpose, and no online key can do it.
+    /// Version of the root whose targets key signed the floor. The floor lapses once a later root removes that key.
+    /// This is the way to lower a floor on purpose, and no online key can do it.
     pub root_version: u64,
 }

@@ -21,7 +21,7 @@ pub struct NodeEvent {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryRow {
     pub at: UtcTime,
-    /// An [`EventKind`], or one that only later versions know.
+    /// The name of an [`EventKind`], or of a kind that only later versions of Updraft know.
     pub kind: String,
     pub product: Option<Product>,
     pub version: Option<Version>,
@@ -35,7 +35,7 @@ pub struct HistoryRow {
 pub enum EventKind {
     PeerConnected,
     PeerDisconnected,
-    /// Two running machines have the identity of a peer.
+    /// Two running machines use the same peer id.
     IdentityShared,
     /// A peer misbehaved, and was banned or disconnected.
     PeerBlamed,
@@ -48,12 +48,12 @@ pub enum EventKind {
     FetchComplete,
     /// A download cannot continue.
     FetchStopped,
-    /// A release was unpacked and made durable.
+    /// A release was unpacked and flushed to disk.
     Staged,
     Installed,
     /// The node rolled back to the previous release.
     RolledBack,
-    /// A release failed here for good: it is quarantined.
+    /// The install of a release failed on this machine, and the release is quarantined.
     InstallFailed,
     /// An install cannot continue now, and is retried.
     InstallPostponed,
@@ -63,28 +63,28 @@ pub enum EventKind {
     InstallDamaged,
     /// Files were changed in or added to an installed release, and the next update does not carry them over.
     FilesLeftBehind,
-    /// An operator held a product or a version, or lifted that.
+    /// An operator set or lifted a hold on a product or a version.
     HoldChanged,
     /// The output of a configured command: an activation, or a health check that failed.
     CommandOutput,
     Published,
-    /// Old releases left a product's list.
+    /// Old releases were removed from a product's list of releases.
     ReleasesRetired,
     /// Key holders changed who may sign, or renewed what they signed.
     KeysChanged,
     /// Proof was found that a key of the repository signed two contradicting files.
     Equivocation,
-    /// The key that had equivocated was replaced.
+    /// A key that had signed two contradicting files (equivocation) was replaced.
     EquivocationCleared,
-    /// A release that was pushed to this seed is not published.
+    /// This seed refused to publish a release that was pushed to it.
     PushRefused,
     /// A problem that needs an operator's attention.
     Alarm,
     /// A release differs from how it was first signed, and is refused.
     ReleaseAltered,
-    /// Signed metadata lowers a security floor; the higher one stays in effect.
+    /// Signed metadata tried to lower a security floor. The higher floor stays in effect.
     FloorHeld,
-    /// The clock is wrong beyond doubt; nothing is installed or signed by it.
+    /// This machine's clock is certainly wrong, so the node neither installs nor signs.
     ClockUntrusted,
     /// The clock is trusted again.
     ClockTrusted,
@@ -94,33 +94,33 @@ pub enum EventKind {
     MetadataFresh,
     /// A seed adopted a newer head from its peers.
     HeadAdopted,
-    /// Peers claimed a newer head, and none of them delivered it.
+    /// Peers claimed to have a newer head, but no peer delivered it.
     HeadWithheld,
     /// A seed signs without having reached any of the peers that it knew.
     PeersUnreachable,
     /// A seed runs in a restored copy of its data directory, and signs nothing until a peer has responded.
     MetadataDistrusted,
-    /// A peer that had been banned may come back.
+    /// A peer's ban has ended, so the peer may connect again.
     PeerUnbanned,
     /// A bandwidth limit changed, because a time window opened or closed.
     LimitChanged,
-    /// The policy of a channel was changed here.
+    /// The policy of a channel was changed on this node.
     ChannelChanged,
     /// The seed halted a rollout, because too many nodes reported failure.
     ChannelHalted,
-    /// A machine of the fleet is the first to report that this release failed.
+    /// A machine of the fleet is the first to report that a release failed.
     ReleaseFailed,
     /// Machines of the fleet do not connect any more.
     MachinesGone,
     /// Signed metadata expires soon, and must be renewed.
     ExpiresSoon,
-    /// A web seed does not deliver.
+    /// A request to a web seed failed.
     WebSeedFailed,
     /// A machine enrolled with a ticket.
     MemberJoined,
     /// A machine or a ticket was revoked.
     MemberRevoked,
-    /// Guests are admitted from now on, or not any more.
+    /// The admission of guests was turned on or off.
     GuestsChanged,
     /// A seed refuses to admit this node.
     Refused,

@@ -18,10 +18,11 @@ const V6_SITE_BITS: u32 = 48;
 /// Prefix length of an IPv6 subnet. One machine can use all addresses in it (RFC 4291 §2.5.1).
 const V6_SUBNET_BITS: u32 = 64;
 
-/// The network prefixes of a remote address, the widest first. Both are unspecified if there is no address.
+/// The network prefixes of a remote address, the widest first: the /24 and the address for IPv4, the /48 and the /64
+/// for IPv6. Both are the unspecified address if the remote address is unknown.
 pub type NetworkPrefixes = [IpAddr; 2];
 
-/// The networks that an address belongs to.
+/// The two network prefixes that `ip` belongs to, the widest first.
 pub fn networks(ip: Option<IpAddr>) -> NetworkPrefixes {
     let v6 = |bits: u128, kept: u32| IpAddr::V6((bits >> (128 - kept) << (128 - kept)).into());
     match ip.map(|ip| ip.to_canonical()) {
@@ -34,8 +35,9 @@ pub fn networks(ip: Option<IpAddr>) -> NetworkPrefixes {
     }
 }
 
-/// Chooses the entry to evict: in the largest group, the one with the lowest `I` value. That is a time of last use, or
-/// any other measure of an entry's worth. `None` if there are no entries.
+/// Chooses the entry that a full table evicts. Each entry is a key, its nested groups (the widest first), and its worth
+/// `I`, such as the time of its last use. Returns the key of the entry with the lowest worth in the largest group;
+/// `None` if there are no entries.
 pub fn to_evict<K, G: Ord + Copy, I: Ord, const LEVELS: usize>(
     entries: impl IntoIterator<Item = (K, [G; LEVELS], I)>,
 ) -> Option<K> {

@@ -17,8 +17,9 @@ use super::{
     StepFailure, SwarmInput, TurnRecord,
 };
 
-/// A longer gap between two clock readings means that the process or the machine was suspended. A larger drift between
-/// the two clocks means that one of them was set.
+/// Longest gap between two clock readings, and largest drift between the wall clock and the monotonic clock, that count
+/// as normal. A longer gap means that the process or the machine was suspended. A larger drift means that a clock was
+/// set.
 const MAX_GAP_MS: u64 = 60_000;
 
 /// The time of an input, supplied by the runtime.
@@ -37,13 +38,13 @@ impl Now {
         passed_ms <= MAX_GAP_MS && self.lead_ms(before).unsigned_abs() <= MAX_GAP_MS
     }
 
-    /// Whether the machine was suspended since `before`, which stops its monotonic clock. While the process merely
-    /// waits for a slow disk, both clocks run, and its sessions survive.
+    /// Whether the machine was suspended since `before`: the wall clock ran on while the monotonic clock stood still. A
+    /// process that merely waits for a slow disk does not count, because both clocks run and its sessions survive.
     pub(crate) fn has_slept(self, before: Self) -> bool {
         u64::try_from(self.lead_ms(before)).is_ok_and(|lead_ms| lead_ms > MAX_GAP_MS)
     }
 
-    /// Milliseconds that have passed since `before` by the wall clock, and not by the monotonic one.
+    /// Milliseconds by which the wall clock has advanced more than the monotonic clock since `before`.
     fn lead_ms(self, before: Self) -> i64 {
         let by_mono_ms = i64::try_from(self.mono_ms.saturating_sub(before.mono_ms)).unwrap_or(i64::MAX);
         self.wall.seconds_since(before.wall).saturating_mul(1_000).saturating_sub(by_mono_ms)
@@ -53,7 +54,7 @@ impl Now {
 /// The state that an earlier run of the node saved, besides [`crate::RestoredState`].
 #[derive(Debug, Clone, Default)]
 pub struct SavedState {
-    /// The nodes of the fleet.
+    /// A seed's records of the nodes of its fleet.
     pub nodes: Vec<(PeerId, NodeRecord)>,
     /// The machines whose turn it is to install.
     pub turns: BTreeMap<PeerId, TurnRecord>,
@@ -61,9 +62,10 @@ pub struct SavedState {
     pub devices: Vec<(DeviceKey, DeviceRecord)>,
     /// Artifacts that an operator requested, each with the expiry of its pin.
     pub pins: Vec<(Digest, UtcTime)>,
-    /// Artifacts that the store cannot open because their manifests are damaged, and their bytes.
+    /// Artifacts that the store cannot open because their manifests are damaged, each with its size in bytes.
     pub damaged: Vec<(Digest, u64)>,
-    /// The data directory is a restored copy: newer metadata may have been signed since the copy was made.
+    /// Whether the data directory is a restored copy. If so, newer metadata may have been signed since the copy was
+    /// made.
     pub is_copy: bool,
 }
 
@@ -83,12 +85,12 @@ pub enum Input {
     SentOverHttp(u64),
     /// A poll or a report of a device that takes its updates from this node.
     Device(DeviceInput),
-    /// An event of the network shell.
+    /// An event from the network layer.
     Swarm(SwarmInput),
-    /// This seed has published: its new head, and every new file that the head names.
+    /// This seed has signed new metadata. Holds the new head, and every new file that the head refers to.
     Published {
         head: Vec<u8>,
-        /// Files by name, as a peer would have served them.
+        /// The new metadata files, each with the bytes that a peer would serve for it.
         files: Vec<(MetaFile, Vec<u8>)>,
     },
     /// The store opened an artifact, or could not.
@@ -97,20 +99,20 @@ pub enum Input {
         /// The verified pieces in the store, or an error message.
         result: Result<Bitmap, String>,
     },
-    /// The store's disk lacks this many bytes for a wanted artifact.
+    /// The store needs `bytes` more free disk space for a wanted artifact.
     NoSpace {
         bytes: u64,
     },
-    /// An artifact was packed here. It is retained for a while, even if no metadata names it.
+    /// An artifact was packed on this node. The node retains it for a while, even if no metadata lists it.
     ArtifactPacked(Digest),
-    /// The store holds all of an artifact that was packed here: it can be served.
+    /// An artifact that was packed on this node is now completely in the store, and can be served.
     ArtifactAdded(Arc<Manifest>),
-    /// A stored artifact was found to be changed.
+    /// A stored artifact was found to be modified on disk.
     ArtifactSuspect {
         artifact: Digest,
         reason: String,
     },
-    /// The store has checked an artifact that proved damaged.
+    /// The store has checked an artifact, and found that pieces are lost.
     ArtifactChecked {
         artifact: Digest,
         /// Pieces that the store no longer has.
@@ -119,7 +121,8 @@ pub enum Input {
     /// The response to [`super::StoreEffect::Patch`].
     Patched {
         artifact: Digest,
-        /// The manifest of the reconstructed artifact. A failure of the environment means a lack of disk space.
+        /// The manifest of the reconstructed artifact, or the failure. The cause `FailureCause::Environment` means a
+        /// lack of disk space.
         result: Result<Arc<Manifest>, StepFailure>,
     },
     /// A web seed did not deliver a block. A delivered block is a [`SwarmInput::BlockArrived`] like any other.
@@ -130,12 +133,13 @@ pub enum Input {
         block: BlockRange,
         reason: String,
     },
-    /// The result of port mapping: the multiaddress at which others reach this node, or why there is none.
+    /// The result of requesting a port mapping from the router: this node's external multiaddress, or the reason why
+    /// the request failed.
     PortForwarded(Result<String, String>),
     /// This node's new grant, from a seed that enrolled it over HTTP, or from itself if it is the seed.
     Granted(Signed),
-    /// This seed's HTTP server has admitted a machine. The response is [`super::Effect::Grant`] if the machine gets a
-    /// new grant. A new machine that gets none is rejected after all.
+    /// This seed's HTTP server has admitted a machine. The engine responds with [`super::Effect::Grant`] if the machine
+    /// gets a new grant. A new machine that gets no grant is rejected after all.
     Joined {
         peer: PeerId,
         /// The remote address of the request.
@@ -145,11 +149,11 @@ pub enum Input {
     /// An operator has revoked machines or tickets on this node. Holds the newly signed
     /// [entries](updraft_protocol::members::Revocation).
     Revoked(Vec<Signed>),
-    /// The change of turns with this sequence number is on disk.
+    /// The `StoreEffect::SaveTurn` with this sequence number has reached the disk.
     TurnSaved(u64),
     /// The result of a step that a push waited for.
     Push(PushInput),
-    /// The installer shell has finished a step.
+    /// The installer has finished an install step in `directory`.
     Install {
         directory: String,
         response: InstallResponse,

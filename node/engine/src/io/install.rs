@@ -9,17 +9,17 @@ use updraft_protocol::time::UtcTime;
 
 use super::{Activation, HealthProbe, PatchStep, PreInstallHook};
 
-/// One step of an install, for the installer. After a crash the same step may come again. Some have an
-/// [`InstallResponse`].
+/// One step of an install, for the installer to run. After a crash the same step may be requested again. Some steps are
+/// answered with an [`InstallResponse`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InstallEffect {
-    /// Unpack into `staging/<transaction>` and rename it to `releases/<release_dir>`.
+    /// Unpack a release into `staging/<transaction>`, and rename that directory to `releases/<release_dir>`.
     Stage {
         transaction: String,
         release: Arc<Release>,
-        /// Build the tree from this patch and the tree that `current` points at, instead of from the artifact.
+        /// The patch to apply to a copy of the `current` release; `None` to unpack the artifact instead.
         patch: Option<PatchStep>,
-        /// The destination, below `releases/`.
+        /// The name of the directory to create below `releases/`.
         release_dir: String,
         /// Whether the release's files may get setuid, setgid and capabilities.
         allow_setuid: bool,
@@ -27,18 +27,18 @@ pub enum InstallEffect {
     /// Run the pre-install hook, which decides whether the running release may be replaced now.
     RunHook {
         transaction: String,
-        /// The new release, below `releases/`.
+        /// The name of the new release's directory below `releases/`.
         release_dir: String,
         hook: PreInstallHook,
-        /// The context, with the new version.
+        /// The product and versions to pass to the hook. `version` is that of the new release.
         context: HookContext,
     },
     /// Point `current` at `releases/<release_dir>`.
     Switch {
         transaction: String,
-        /// The new target of `current`, below `releases/`.
+        /// The name of the directory below `releases/` that `current` is to point at.
         release_dir: String,
-        /// The tree was just unpacked, so any change in it since is an error.
+        /// Whether the release was just unpacked, so that any change to its files since then is an error.
         is_new: bool,
     },
     /// Start the release that `current` points at.
@@ -46,31 +46,32 @@ pub enum InstallEffect {
         transaction: String,
         activation: Activation,
         context: HookContext,
-        /// The release was not installed until now, so changes that its activation makes in the tree count as part of
-        /// it.
+        /// Whether the release is being installed, not restarted or rolled back to. If so, changes that its activation
+        /// makes to its files count as part of the release.
         is_first: bool,
     },
     /// Run a health check of the release that `current` points at.
     Check {
         transaction: String,
-        /// Matches the response to this check.
+        /// Sequence number of the health check, which the response repeats.
         number: u32,
         check: HealthProbe,
         timeout_ms: u64,
         context: HookContext,
-        /// As for `Activate`.
+        /// Whether the release is being installed, not restarted or rolled back to. If so, changes that the check makes
+        /// to its files count as part of the release.
         is_first: bool,
     },
-    /// Inspect an installed tree for damage and changes.
+    /// Inspect the files of an installed release for damage and changes.
     Inspect {
-        /// The tree, below `releases/`.
+        /// The name of the release's directory below `releases/`.
         release_dir: String,
     },
-    /// Remove what an attempt left in staging.
+    /// Remove the files that the install attempt `transaction` left in `staging/`.
     Discard { transaction: String },
-    /// Remove all releases except these, and the leftovers of older ones.
+    /// Remove all release directories except those in `keep`, and any leftovers of older releases.
     Collect {
-        /// Names below `releases/` that stay.
+        /// Names of the directories below `releases/` that stay.
         keep: Vec<String>,
     },
     /// Stop the product and remove it, except for files that were written into its directory.
@@ -80,10 +81,10 @@ pub enum InstallEffect {
 /// The result of an [`InstallEffect`].
 #[derive(Debug, Clone)]
 pub enum InstallResponse {
-    /// Unpacking ended.
+    /// The unpacking of a release has finished or failed.
     Staged {
         transaction: String,
-        /// On success, an optional notice about the tree for the operator.
+        /// The result of unpacking. On success it may hold a notice for the operator about the unpacked files.
         result: Result<Option<String>, StepFailure>,
     },
     /// The pre-install hook ended.
@@ -93,7 +94,7 @@ pub enum InstallResponse {
         /// The tail of the hook's output.
         output: String,
     },
-    /// Swapping the link ended.
+    /// The switch of the `current` link to another release has finished or failed.
     Switched { transaction: String, result: Result<(), StepFailure> },
     /// The activation ended.
     Activated {
@@ -104,21 +105,21 @@ pub enum InstallResponse {
     },
     Checked {
         transaction: String,
-        /// The number of the check.
+        /// Sequence number of the health check, as given in `InstallEffect::Check`.
         number: u32,
         result: Result<(), String>,
         /// The tail of the check's output.
         output: String,
     },
-    /// An installed tree was inspected.
+    /// The files of an installed release were inspected.
     Inspected {
-        /// The tree, below `releases/`.
+        /// The name of the release's directory below `releases/`.
         release_dir: String,
         found: TreeInspection,
     },
     /// The removal of the product ended.
     Removed {
-        /// The paths of the files that stay, or an error message.
+        /// The paths of the files that were left in place, or an error message.
         result: Result<Vec<String>, String>,
     },
 }
@@ -135,7 +136,7 @@ pub struct HookContext {
 /// A refusal of the pre-install hook, which defers the install.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookDeferral {
-    /// The hook's reason, or why it gave no response.
+    /// The reason that the hook gave for deferring the install, or the reason why the hook did not respond.
     pub reason: String,
     /// Time since which the hook has deferred this release.
     pub since: UtcTime,
@@ -143,8 +144,8 @@ pub struct HookDeferral {
     pub until: Option<UtcTime>,
 }
 
-/// Sets or lifts a hold on one version, or on all, in an install directory. An operator waits for this change, so it
-/// must not queue behind an unpack; but the effects that follow from it wait for it.
+/// A change that sets or lifts a hold in an install directory, on one version or on all. An operator waits for the
+/// change, so it must not queue behind an unpack. Effects that follow from the change wait until it is saved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoldChange {
     pub directory: String,
@@ -155,23 +156,24 @@ pub struct HoldChange {
     pub reason: Option<String>,
 }
 
-/// Damage to an installed tree.
+/// Damage to the files of an installed release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TreeDamage {
-    /// The release cannot be started from the tree.
+    /// Whether the damage is so severe that the release cannot be started.
     pub is_gone: bool,
     /// A description of the missing or damaged files.
     pub text: String,
 }
 
-/// The result of inspecting an installed tree.
+/// The result of inspecting the files of an installed release.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TreeInspection {
-    /// `None` if no file is missing or corrupt. Deliberate changes are not damage.
+    /// The damage that was found; `None` if no file is missing or corrupt. Deliberate changes are not damage.
     pub damage: Option<TreeDamage>,
-    /// A description of the release's files that were modified.
+    /// A description of the release's files that were modified; `None` if there are no such files.
     pub changed: Option<String>,
-    /// A description of the files in the tree that are not part of the release.
+    /// A description of the files in the release's directory that are not part of the release; `None` if there are no
+    /// such files.
     pub foreign: Option<String>,
     /// Duration of the inspection.
     pub duration_ms: u64,

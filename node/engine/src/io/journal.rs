@@ -13,11 +13,11 @@ use super::EventKind;
 pub struct InstalledRelease {
     pub version: Version,
     pub artifact: Digest,
-    /// The name of the tree below `releases/`.
+    /// The name of the release's directory below `releases/`.
     pub release_dir: String,
 }
 
-/// Whether an attempt is an update or a rollback.
+/// Whether an install attempt is an update or a rollback, and the cause of a rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstallDirection {
@@ -42,35 +42,36 @@ impl InstallDirection {
 pub struct JournalEntry {
     pub directory: String,
     pub product: Product,
-    /// The state that is being entered.
+    /// The state that the install enters with this journal entry.
     pub state: InstallState,
     pub transaction: String,
     /// The release that is being replaced.
     pub from: Option<InstalledRelease>,
     /// The release that is being installed, or rolled back to.
     pub to: Option<InstalledRelease>,
-    /// Starts of `to` that were tried, this one included.
+    /// Number of attempts to start the release `to`, including the current attempt.
     pub attempts: u32,
     pub direction: InstallDirection,
-    /// Milliseconds of probation that are left, in probation. Counted down by elapsed time and not by the
-    /// wall clock, so that setting the clock neither ends nor prolongs it.
+    /// Milliseconds of probation that are left; `None` outside probation. Counted down by elapsed time and not by the
+    /// wall clock, so that setting the clock neither ends nor prolongs the probation.
     pub remaining_ms: Option<u64>,
     /// The reason for the rollback or the failure.
     pub reason: Option<String>,
-    /// The last attempt in this directory, as reported to a seed.
+    /// The last install attempt in the install directory, as reported to a seed.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<InstallReport>,
-    /// The changes that are committed together with this entry.
+    /// The result of the install attempt, if any, which is saved in one database transaction with this entry.
     #[serde(skip)]
     pub outcome: Option<AttemptOutcome>,
 }
 
-/// The result of an attempt, or of a part of it. Written in one transaction with its journal entry.
+/// The result of an install attempt, or of a part of it. Saved in one database transaction with the attempt's journal
+/// entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttemptOutcome {
-    /// `Installed`, `RolledBack` or `InstallFailed`.
+    /// The kind of event to record: `Installed`, `RolledBack` or `InstallFailed`.
     pub kind: EventKind,
-    /// The version that runs now, or the one that failed.
+    /// The version that runs now, or the version that failed to install.
     pub version: Version,
     /// A human-readable description.
     pub text: String,
@@ -80,7 +81,7 @@ pub struct AttemptOutcome {
     pub quarantine: Option<(Digest, String)>,
 }
 
-/// The state of an install. The journal uses the same word for each state as JSON.
+/// The state of an install. The journal and the JSON output use the same name for each state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstallState {
@@ -89,22 +90,22 @@ pub enum InstallState {
     Idle,
     /// The artifact is downloading. Next: `Verified`.
     Fetching,
-    /// Every piece of the artifact, or of a patch to it, is verified. A mirror stays here. Next: `Armed`, or `Fetching`
-    /// if the patch is unusable.
+    /// Every piece of the artifact, or of a patch to it, is verified. A mirror stays in this state. Next: `Armed`, or
+    /// `Fetching` if the patch is unusable.
     Verified,
-    /// Unpacked, verified whole, durable; the switch is journalled. Next: `Switched`, or `RollingBack` when it was tried
-    /// too often.
+    /// The release is unpacked, verified and flushed to disk, and the journal records that `current` is about to be
+    /// switched to it. Next: `Switched`, or `RollingBack` after too many attempts.
     Armed,
-    /// `current` points at the new release, which is being started. Next: `Probation` where a check is set,
-    /// else `Committed`; `RollingBack` when it does not start.
+    /// `current` points at the new release, which is being started. Next: `Probation` if a health check is configured,
+    /// otherwise `Committed`; `RollingBack` if the release does not start.
     Switched,
     /// The new release must prove its health. Next: `Committed`, `RollingBack`.
     Probation,
-    /// Installed. Next: `Fetching` of a newer release.
+    /// The release is installed. Next: `Fetching` of a newer release.
     Committed,
     /// Rolling back to the previous release. Next: `Committed`.
     RollingBack,
-    /// Displayed instead of `Committed` or `Idle` while the offered release is one that failed here.
+    /// The offered release has failed on this machine before. Only displayed, in place of `Committed` or `Idle`.
     Quarantined,
 }
 
@@ -124,7 +125,8 @@ impl InstallState {
         Self::Quarantined,
     ];
 
-    /// Whether the attempt can no longer be superseded by a newer release: it must first commit or roll back.
+    /// Whether an install in this state is past the point of no return: it must commit or roll back before a newer
+    /// release can replace it.
     pub(crate) fn is_committed_to(self) -> bool {
         matches!(self, Self::Armed | Self::Switched | Self::Probation | Self::RollingBack)
     }

@@ -11,7 +11,7 @@ use updraft_protocol::transfer::{BlockRange, ControlMessage};
 /// The response to a request on the metadata protocol, or an error message.
 pub(crate) type MetaResult = Result<MetaResponse, String>;
 
-/// An event that the network shell passes to the engine.
+/// An event that the network layer passes to the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwarmInput {
     /// A local address accepts connections.
@@ -21,13 +21,13 @@ pub enum SwarmInput {
     },
     /// A local address no longer accepts connections.
     ListenerClosed { address: String, reason: String },
-    /// A session with a peer is up: control and data streams are open. Once per peer until
-    /// [`SwarmInput::Disconnected`], however many connections there are.
+    /// A session with a peer has begun: its control and data streams are open. Sent once until
+    /// [`SwarmInput::Disconnected`], however many connections to the peer there are.
     Connected {
         peer: PeerId,
         /// The remote end's multiaddress.
         address: String,
-        /// This node dialled.
+        /// Whether this node dialled the peer.
         outbound: bool,
         /// The peer's role and grant, as proven in the handshake.
         member: Member,
@@ -40,7 +40,7 @@ pub enum SwarmInput {
         /// The addresses that were tried.
         addresses: Vec<String>,
         reason: String,
-        /// Set if a node was reached, but either side refused admission.
+        /// The refusal, if the peer was reached but either side refused to admit the other; otherwise `None`.
         refusal: Option<Refusal>,
     },
     /// A peer was discovered, or announced its own addresses.
@@ -52,8 +52,8 @@ pub enum SwarmInput {
     },
     /// A peer reported the address at which it observes this node's listening port.
     ObservedAt { peer: PeerId, address: String },
-    /// A dial found another peer at an address than the one that was expected. [`SwarmInput::DialFailed`] follows if no
-    /// other address works.
+    /// A dial reached a different peer than expected at an address. [`SwarmInput::DialFailed`] follows if no other
+    /// address works.
     WrongPeer {
         expected: PeerId,
         /// The peer that responded.
@@ -75,11 +75,11 @@ pub enum SwarmInput {
     /// An unwanted block arrived, and was read and dropped.
     BlockUnwanted {
         peer: PeerId,
-        /// The artifact of the block, if it had been requested and was cancelled too late.
+        /// The artifact of the block, if its request was cancelled too late; `None` if the block was never requested.
         cancelled: Option<Digest>,
         block: BlockRange,
     },
-    /// A block was handed to the network, whole.
+    /// A whole block was passed to the network for sending.
     BlockSent { peer: PeerId, artifact: Digest, block: BlockRange },
     /// A block could not be read, so it was not sent.
     BlockUnreadable {
@@ -91,7 +91,7 @@ pub enum SwarmInput {
     },
     /// A peer requests a metadata file.
     MetaRequested {
-        /// Identifies the stream in [`super::SwarmEffect::RespondMeta`].
+        /// Identifies the stream of the request. The engine passes it back in [`super::SwarmEffect::RespondMeta`].
         channel: u64,
         peer: PeerId,
         request: MetaRequest,
@@ -110,7 +110,7 @@ pub enum SwarmInput {
 pub enum DiscoverySource {
     /// Multicast DNS on a local link.
     Mdns,
-    /// The peer announced them itself.
+    /// The peer announced its addresses itself, with libp2p's identify protocol.
     Identify {
         /// The remote end's multiaddress.
         remote: String,
@@ -120,50 +120,50 @@ pub enum DiscoverySource {
 /// The result of storing a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockOutcome {
-    /// Written; its piece is not complete yet.
+    /// The block was written, and its piece is not complete yet.
     Stored {
-        /// Number of earlier rejections of the piece. Outcomes may arrive in another order than the blocks were
-        /// written.
+        /// Number of times that the block's piece was rejected as corrupt before this write. Needed because outcomes
+        /// may arrive in a different order than the blocks were written.
         attempt: u32,
     },
-    /// Written, and the piece is now complete and verified.
+    /// The block was written, and the piece with this index is now complete and verified.
     PieceVerified(u32),
-    /// The piece is complete but corrupt, so its blocks were dropped.
+    /// The piece with this index is complete but corrupt, so its blocks were dropped.
     PieceRejected(u32),
     /// The block was already stored; nothing changed.
     Duplicate,
-    /// The block was already stored, and its whole piece is verified.
+    /// The block was already stored, and the piece with this index is already verified.
     AlreadyVerified(u32),
     /// The write failed.
     Failed(String),
 }
 
-/// An instruction from the engine to the network shell.
+/// An instruction from the engine to the network layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwarmEffect {
     /// Admit nodes by this policy from now on. Open connections stay.
     SetAdmission(Arc<Door>),
     /// Dial a peer at these multiaddresses (concurrently). The response is `Connected` or `DialFailed`.
     Dial {
-        /// Checked against the remote's key.
+        /// The peer to dial. The id is checked against the key of the remote end.
         peer: PeerId,
         /// Multiaddresses, with or without `/p2p/PEER`.
         addresses: Vec<String>,
     },
     /// Punch a hole: from this node's listening port, dial a peer that dials this node at the same moment (TCP
-    /// simultaneous open). The response is `Connected`, or there is none.
+    /// simultaneous open). Success is reported as `Connected`; a failure is not reported.
     HolePunch {
         peer: PeerId,
         /// TCP multiaddresses.
         addresses: Vec<String>,
-        /// This node is the client of the connection, although both dial.
+        /// Whether this node takes the client role in the connection, in which both sides dial.
         is_client: bool,
     },
-    /// Announce to all peers that this node is reachable at an address, or no longer is.
+    /// Announce to all peers that this node is reachable at `address`, or withdraw the address if `is_valid` is false.
     Announce { address: String, is_valid: bool },
     /// End the session and close every connection with a peer.
     Disconnect { peer: PeerId },
-    /// As `Disconnect`, and refuse the peer from now on.
+    /// Close every connection with a peer, and refuse the peer from now on.
     Ban { peer: PeerId },
     /// Admit a banned peer again.
     Unban { peer: PeerId },
@@ -172,24 +172,24 @@ pub enum SwarmEffect {
     /// Request a block, and accept it from that peer until it arrives or is cancelled. The peer may be a web seed.
     Request {
         peer: PeerId,
-        /// Our handle in this session.
+        /// The number (handle) by which this node refers to the artifact in the session.
         handle: u32,
         /// The artifact that the handle identifies.
         artifact: Digest,
         block: BlockRange,
     },
-    /// Cancel a request.
+    /// Cancel the request for a block.
     Cancel {
         /// The peer from which the block was requested.
         peer: PeerId,
-        /// Our handle in this session.
+        /// The number (handle) by which this node refers to the block's artifact in the session.
         handle: u32,
         block: BlockRange,
     },
     /// Read a block from the store and send it.
     SendBlock {
         peer: PeerId,
-        /// The receiver's handle.
+        /// The number (handle) by which the receiver refers to the artifact in the session.
         handle: u32,
         /// The artifact that the handle identifies.
         artifact: Digest,
@@ -199,20 +199,20 @@ pub enum SwarmEffect {
     DropBlock {
         /// The intended recipient.
         peer: PeerId,
-        /// The receiver's handle.
+        /// The number (handle) by which the receiver refers to the block's artifact in the session.
         handle: u32,
         block: BlockRange,
     },
     /// Request a metadata file from a peer.
     RequestMeta {
-        /// Matches the response to this request.
+        /// Identifies the request. The response carries the same id.
         request_id: u64,
         peer: PeerId,
         request: MetaRequest,
     },
     /// Respond to a peer's metadata request.
     RespondMeta {
-        /// From [`super::SwarmInput::MetaRequested`].
+        /// Identifies the stream to respond on, as given in [`super::SwarmInput::MetaRequested`].
         channel: u64,
         response: MetaResponse,
     },

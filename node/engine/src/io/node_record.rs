@@ -13,11 +13,12 @@ pub struct NodeRecord {
     pub last_seen: UtcTime,
     /// The claims of the ticket with which the node enrolled; `None` for a seed.
     pub terms: Option<Terms>,
-    /// `terms` comes only from the node's grant: an operator had removed the node from the list, and it came back.
+    /// Whether `terms` were taken from the node's grant and not from its ticket. This happens when a node reconnects
+    /// after an operator removed it from the list.
     pub is_known_by_grant: bool,
-    /// Time since which the node has a vote in automatic halts; `None` if it has none yet.
+    /// Time since which the node's install results count towards automatic halts; `None` if they do not count yet.
     pub may_vote_since: Option<UtcTime>,
-    /// An alarm was raised that the node is gone.
+    /// Whether the seed has already raised an alarm that the node no longer connects.
     pub is_missed: bool,
     /// The status that the node reported last.
     pub status: NodeStatus,

@@ -12,27 +12,27 @@ use updraft_protocol::units::bytes;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatchStep {
     pub patch: Arc<Patch>,
-    /// The base release.
+    /// The base release, to which the patch is applied.
     pub from: Arc<Release>,
-    /// The wanted release.
+    /// The release that the patch produces.
     pub to: Arc<Release>,
-    /// The patch that reconstructs `from`, if that is not stored either.
+    /// The earlier patch that must first reconstruct the base release `from`; `None` if the base is available.
     pub before: Option<Arc<PatchStep>>,
 }
 
 impl PatchStep {
-    /// This patch, the one before it, and so on.
+    /// Iterates over this patch and the patches that must be applied before it, from the last to the first.
     pub fn chain(&self) -> impl Iterator<Item = &Self> {
         successors(Some(self), |step| step.before.as_deref())
     }
 
-    /// Bytes of all patches of the chain.
+    /// Total size in bytes of this patch and of all patches that must be applied before it.
     pub fn length(&self) -> u64 {
         self.chain().map(|step| step.patch.length).sum()
     }
 }
 
-/// `patch from 1.2.0: 117 KiB instead of 3.9 MiB`, or `chain of 2 patches from ...`.
+/// Formats the patch as `patch from 1.2.0: 117 KiB instead of 3.9 MiB`, or as `chain of 2 patches from ...`.
 impl fmt::Display for PatchStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.chain().count() {

@@ -8,15 +8,15 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::PushRequest;
 use updraft_protocol::release::Release;
 
-/// A signed role that a publisher pushes to the seeds.
+/// A new signed version of a product's TUF role, which a publisher pushes to the seeds.
 #[derive(Debug, Clone)]
 pub struct PushedRole {
     pub push: PushRequest,
-    /// The role: the exact bytes that the push describes.
+    /// The signed role metadata, byte for byte as the push describes it.
     pub file: Vec<u8>,
-    /// The release that is new in it.
+    /// The release that this version of the role adds, if any.
     pub release: Option<Arc<Release>>,
-    /// Patches that are new in it.
+    /// The patches that this version of the role adds.
     pub patches: Vec<Arc<Patch>>,
 }
 
@@ -28,7 +28,7 @@ pub enum PushEffect {
         /// Identifies the push.
         number: u64,
         artifact: Option<Digest>,
-        /// Bytes of all files.
+        /// Total size in bytes of the pushed artifact and patches.
         length: u64,
     },
     /// Sign and save metadata that includes the role unchanged. The response is [`PushInput::Signed`], once that
@@ -39,7 +39,7 @@ pub enum PushEffect {
         /// The publisher, for display.
         peer: PeerId,
         push: PushRequest,
-        /// The role, exact bytes.
+        /// The signed role metadata, byte for byte as pushed.
         file: Vec<u8>,
     },
 }
@@ -47,11 +47,11 @@ pub enum PushEffect {
 /// The result of a [`PushEffect`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PushInput {
-    /// Whether a push may proceed.
+    /// The result of `PushEffect::Admit`, which decides whether the push may proceed.
     Admitted {
         /// Identifies the push.
         number: u64,
-        /// The error is sent to the publisher.
+        /// `Ok` if the push may proceed. Otherwise the reason, which is sent to the publisher.
         result: Result<(), String>,
     },
     Signed {
@@ -65,7 +65,7 @@ pub enum PushInput {
 pub enum SignOutcome {
     /// The metadata is signed, saved and in effect.
     Done,
-    /// Another version of the role came first.
+    /// Another version of the pushed role was published first.
     Overtaken,
     /// Signing failed, for this reason.
     Failed(String),

@@ -11,13 +11,13 @@ use super::addresses::{ip_of, is_near};
 /// The part of the network from which an address can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressScope {
-    /// From the same machine.
+    /// Reachable only from the same machine.
     Machine,
-    /// From the same link.
+    /// Reachable only from the same network link.
     Link,
-    /// From the same private network.
+    /// Reachable only from the same private network.
     Site,
-    /// From anywhere.
+    /// Reachable from anywhere.
     Global,
 }
 
@@ -85,7 +85,8 @@ pub(crate) fn is_plausible(address: &str, remote: &str, own: &BTreeSet<IpAddr>) 
         }
 }
 
-/// Whether two peers that are seen at these addresses can use them to reach each other.
+/// Whether two peers can reach each other at the addresses `one` and `other`: both addresses have the same IP version
+/// and the same scope.
 pub(crate) fn are_in_one_network(one: &str, other: &str) -> bool {
     let is_v4 = |address| ip_of(address).map(|ip| ip.is_ipv4());
     is_v4(one) == is_v4(other) && scope_of(one) == scope_of(other)

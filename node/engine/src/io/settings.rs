@@ -4,11 +4,12 @@ use updraft_protocol::node_status::{Label, Labels};
 
 use super::{TimeWindow, ZoneOffsets};
 
-/// Connections that a node may have by default.
+/// Default for the maximum number of connections of a node.
 const DEFAULT_MAX_PEERS: usize = 64;
-/// Releases of a channel that a mirror keeps by default: the current one and the one before it.
+/// Default number of releases that a mirror keeps of each channel: the current release and the previous release.
 const DEFAULT_KEEP_RELEASES: u32 = 2;
-/// Seconds after which a machine counts as gone by default: a week. Each connects at least once a day.
+/// Default time without a connection after which a machine counts as gone: a week, in seconds. A working machine
+/// connects at least once a day.
 const DEFAULT_GONE_AFTER_S: i64 = 7 * 86_400;
 
 /// Settings that need no restart.
@@ -16,24 +17,24 @@ const DEFAULT_GONE_AFTER_S: i64 = 7 * 86_400;
 pub struct LiveSettings {
     /// Bandwidth limits, and the times at which they apply.
     pub limits: BandwidthLimits,
-    /// Percent of one copy of each artifact that may leave this node; `None` for no limit.
+    /// Limit on the upload of each artifact from this node, in percent of the artifact's size; `None` for no limit.
     pub egress_budget_percent: Option<u32>,
-    /// Bytes of artifacts beyond which a mirror keeps fewer old releases. It always keeps the current release, the one
-    /// before it, and releases that are installed or were requested.
+    /// Total size of stored artifacts above which a mirror keeps fewer old releases; `None` for no limit. A mirror
+    /// always keeps the current and the previous release, and releases that are installed or were requested.
     pub cache_limit_bytes: Option<u64>,
-    /// Releases that a mirror keeps of each channel, at least one.
+    /// Number of releases that a mirror keeps of each channel; at least 1.
     pub keep_releases: u32,
     /// The windows in which installs may begin.
     pub maintenance: MaintenanceSchedule,
-    /// Connections that the node may have.
+    /// Maximum number of connections of the node.
     pub max_peers: usize,
     /// The name of the machine's site, for networks in which addresses do not show which peers are near.
     pub site: Option<String>,
     /// Seconds after which a machine that does not connect counts as gone.
     pub gone_after_s: i64,
-    /// The name of the machine, for the seed.
+    /// The name that the machine reports to the seed, if any.
     pub name: Option<Label>,
-    /// Labels of the machine, for the seed.
+    /// The labels that the machine reports to the seed.
     pub labels: Labels,
 }
 
@@ -70,14 +71,14 @@ pub struct BandwidthLimits {
     pub windows: Vec<TimeWindow>,
     /// The time zone of the windows.
     pub zone: ZoneOffsets,
-    /// Traffic with peers on the local network is neither limited nor counted.
+    /// Whether traffic with peers on the local network is exempt: neither limited nor counted.
     pub lan_exempt: bool,
 }
 
 /// The maintenance windows that an operator configured.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MaintenanceSchedule {
-    /// Hours in which installs may begin; empty: at any time.
+    /// The weekly time windows in which installs may begin. If empty, installs may begin at any time.
     pub windows: Vec<TimeWindow>,
     /// The time zone of the windows.
     pub zone: ZoneOffsets,

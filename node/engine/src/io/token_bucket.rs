@@ -36,7 +36,8 @@ impl TokenRate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TokenBucket {
     rate: TokenRate,
-    /// In millitokens, so that a millisecond at one token a second counts. Negative if overdrawn.
+    /// The available tokens, in millitokens, so that even one millisecond at one token a second counts. Negative if the
+    /// bucket is overdrawn.
     balance: i128,
     filled_ms: u64,
 }
@@ -46,7 +47,7 @@ impl TokenBucket {
         Self { rate, balance: rate.capacity(), filled_ms: now_ms }
     }
 
-    /// Takes `count` tokens. Returns false, and takes none, if there are fewer.
+    /// Takes `count` tokens. Returns false, and takes no token, if the bucket holds fewer than `count`.
     pub fn take(&mut self, count: u64, now_ms: u64) -> bool {
         self.refill(now_ms);
         let left = self.balance - millitokens(count);
@@ -62,8 +63,8 @@ impl TokenBucket {
         self.balance > 0
     }
 
-    /// Takes `count` tokens if the balance is positive, even if that overdraws it. So a large request waits no longer
-    /// than a small one.
+    /// Takes `count` tokens if the balance is positive, even if that makes it negative, so that a large request waits
+    /// no longer than a small request. Returns whether the tokens were taken.
     pub fn overdraw(&mut self, count: u64, now_ms: u64) -> bool {
         let has_tokens = self.has_tokens(now_ms);
         if has_tokens {
@@ -72,7 +73,7 @@ impl TokenBucket {
         has_tokens
     }
 
-    /// Returns `count` unused tokens, up to the capacity.
+    /// Puts `count` unused tokens back into the bucket, up to its capacity.
     pub fn refund(&mut self, count: u64) {
         self.balance = self.balance.saturating_add(millitokens(count)).min(self.rate.capacity());
     }

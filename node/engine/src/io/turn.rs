@@ -15,6 +15,6 @@ pub struct TurnRecord {
     /// The machine's labels at the time of its request, which determine its groups.
     pub labels: Labels,
     pub since: UtcTime,
-    /// An alarm was raised that the machine has not reconnected.
+    /// Whether the seed has already raised an alarm that the machine holds its turn and has not reconnected.
     pub is_missed: bool,
 }

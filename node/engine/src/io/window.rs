@@ -10,23 +10,23 @@ use super::{RateCaps, ZoneOffsets};
 /// Seconds of a day by the wall clock.
 pub(crate) const DAY_S: i64 = 86_400;
 
-/// Horizon of the search for the next change. Windows repeat every week, but one may be skipped when clocks are set
-/// forward, so the search covers two weeks.
+/// Seconds that the search for the next opening or closing of a window looks ahead. Windows repeat every week, but a
+/// window may be skipped when clocks are set forward, so the search covers two weeks.
 pub(crate) const LOOK_AHEAD_S: i64 = 15 * DAY_S;
 
-/// Days as they are written, Monday first.
+/// The names of the weekdays as operators write them, Monday first.
 const NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
-/// 1970-01-01 was a Thursday.
+/// Index of the weekday of 1970-01-01, a Thursday, counted from Monday as 0.
 const FIRST_WEEKDAY: i64 = 3;
-/// Every day of the week.
+/// Bit mask of all seven weekdays.
 const ALL: u8 = 0b111_1111;
 const DAY_MINUTES: u16 = 24 * 60;
 
-/// Days of the week; at least one.
+/// A non-empty set of weekdays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Weekdays(u8);
 
-/// A text that names no days.
+/// The error for a text that is not a valid list of weekdays.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' names no days; write 'daily', or days such as 'mon-fri' or 'mon,wed,sat-sun'")]
 pub struct InvalidDays(String);
@@ -35,7 +35,7 @@ impl Weekdays {
     /// Every day.
     pub const DAILY: Self = Self(ALL);
 
-    /// These days, each shifted to the next day.
+    /// Returns this set with each weekday replaced by the following day.
     fn tomorrow(self) -> Self {
         Self(((self.0 << 1) | (self.0 >> 6)) & ALL)
     }
@@ -95,7 +95,7 @@ impl fmt::Display for Weekdays {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimeOfDay(u16);
 
-/// A text that is not a valid time.
+/// The error for a text that is not a valid time of day.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a valid time; write it as 08:00, from 00:00 to 24:00")]
 pub struct InvalidTimeOfDay(String);
@@ -134,7 +134,7 @@ pub struct TimeWindow {
 /// The reason why a time window is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidWindow {
-    /// The window ends when it begins.
+    /// The window's start and end times are equal, so it is never open.
     #[error("a window from {0} to {0} is never open; for a whole day write from = \"00:00\", to = \"24:00\"")]
     Empty(TimeOfDay),
     #[error("a window cannot begin at 24:00; write 00:00 and the next day")]
@@ -144,7 +144,7 @@ pub enum InvalidWindow {
 }
 
 impl TimeWindow {
-    /// A window with caps from `from` to `to` (exclusive) that begins on `days`.
+    /// Creates a window with bandwidth `caps` that opens at `from` on each of `days`, and closes at `to`.
     ///
     /// # Errors
     ///
@@ -172,7 +172,7 @@ impl TimeWindow {
         Ok(Self { days, from, to, caps: RateCaps::default() })
     }
 
-    /// From 00:00 to 24:00.
+    /// Whether the window lasts the whole day, from 00:00 to 24:00.
     pub(crate) fn is_whole_day(&self) -> bool {
         self.from.0 == 0 && self.to.0 == DAY_MINUTES
     }
@@ -213,7 +213,7 @@ impl TimeWindow {
         [self.from.0, self.to.0 % DAY_MINUTES]
     }
 
-    /// Whether the window is open at `local`, in wall-clock seconds since 1970.
+    /// Whether the window is open at the local time `local`, given in seconds since 1970.
     pub(crate) fn is_open(&self, local: i64) -> bool {
         let weekday = (local.div_euclid(DAY_S) + FIRST_WEEKDAY).rem_euclid(7);
         let today = usize::try_from(weekday).unwrap_or(0);
@@ -232,7 +232,8 @@ impl fmt::Display for TimeWindow {
     }
 }
 
-/// The first time after `now` at which a window opens or closes and `holds` is true, within `LOOK_AHEAD_S`.
+/// The first time after `now` at which a window opens or closes and the predicate `holds` is true; `None` if there is
+/// no such time within `LOOK_AHEAD_S`. All times are Unix seconds.
 pub(crate) fn first_boundary<'a>(
     zone: &ZoneOffsets,
     windows: impl Iterator<Item = &'a TimeWindow>,
@@ -244,7 +245,8 @@ pub(crate) fn first_boundary<'a>(
     std::iter::successors(next(&now), next).find(|at| holds(*at))
 }
 
-/// The first time after `at` at which the wall clock of `zone` shows one of `minutes`, or is set.
+/// The first time after `at` at which the local time of `zone` reaches one of `minutes` (minutes of the day), or its
+/// UTC offset changes. Times are Unix seconds.
 fn next_boundary(zone: &ZoneOffsets, minutes: &[u16], at: i64) -> Option<i64> {
     let local = zone.local(at);
     let into_day = local.rem_euclid(DAY_S);

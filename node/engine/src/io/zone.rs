@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-/// Bounds the size of a zone: two transitions a year for a century.
+/// Maximum number of UTC offset changes that are kept for a time zone: two a year for a century.
 const MAX_TRANSITIONS: usize = 256;
-/// The farthest that a wall clock may be from UTC.
+/// Largest valid offset of a time zone from UTC, in seconds.
 const MAX_OFFSET_S: i32 = 26 * 3_600;
 
-/// The UTC offsets of a time zone, now and later.
+/// A time zone, as its current offset from UTC and the future changes of that offset.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ZoneOffsets {
     name: String,
@@ -16,7 +16,7 @@ pub struct ZoneOffsets {
     transitions: Vec<(i64, i32)>,
 }
 
-/// An offset that no wall clock has.
+/// The error for a UTC offset, in seconds, that no time zone has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no time zone is {0} seconds from UTC")]
 pub struct InvalidOffset(i32);
@@ -52,12 +52,12 @@ impl ZoneOffsets {
         before.checked_sub(1).map_or(self.first_offset_s, |index| self.transitions[index].1)
     }
 
-    /// The local time at `at`, in seconds since 1970 by the wall clock.
+    /// Converts the Unix time `at` to this zone's local time, in seconds since 1970.
     pub(crate) fn local(&self, at: i64) -> i64 {
         at.saturating_add(i64::from(self.offset_s(at)))
     }
 
-    /// The time of the first transition after `at`.
+    /// The Unix time of the first change of the UTC offset after `at`; `None` if no later change is known.
     pub(super) fn next_transition(&self, at: i64) -> Option<i64> {
         self.transitions.get(self.transitions.partition_point(|(from, _)| *from <= at)).map(|(from, _)| *from)
     }

@@ -37,17 +37,17 @@ pub(crate) struct CatalogUpdate {
     pub(crate) save: Vec<SaveItem>,
     /// Files to request from peers.
     pub(crate) wants: Vec<MetaFile>,
-    /// Version of a newer head that passed verification.
+    /// Version of the newer head that passed verification; `None` if no newer head was verified.
     pub(crate) head_verified: Option<u64>,
-    /// The current set was replaced.
+    /// Whether a new metadata set has replaced the current metadata set.
     pub(crate) replaced: bool,
-    /// Version of the sender's root, if that is newer than the local one.
+    /// Version of the root that the sender claims to have, if it is newer than this node's root.
     pub(crate) claimed_root: Option<u64>,
     /// New proof that a key is compromised.
     pub(crate) contradictions: Vec<EvidenceSummary>,
-    /// Roles whose evidence no longer applies.
+    /// Roles whose evidence of equivocation no longer applies, because their key was replaced.
     pub(crate) cleared: Vec<RoleName>,
-    /// Events about altered releases and lowered floors in the new current set.
+    /// Events about altered releases and lowered security floors in the metadata set that has just become current.
     pub(crate) notices: Vec<(EventKind, String)>,
 }
 
@@ -55,7 +55,8 @@ pub(crate) struct CatalogUpdate {
 #[derive(Debug)]
 pub(crate) struct SenderFault {
     pub(crate) reason: String,
-    /// No honest node would have sent the file. If false, the sender may merely be behind.
+    /// Whether the file proves misbehaviour, because no honest node would have sent it. If false, the sender may merely
+    /// have older metadata.
     pub(crate) is_malicious: bool,
 }
 
@@ -66,8 +67,8 @@ impl From<String> for SenderFault {
     }
 }
 
-/// Whether this rejection proves misbehaviour: no node that verifies heads as this one does would have sent the head.
-/// Inconsistent metadata proves nothing, because it may have been signed so, and its sender may know less.
+/// Whether the reason for rejecting a head proves misbehaviour, because no honest node would have sent such a head.
+/// Inconsistent metadata proves nothing: it may have been signed that way, and the sender may know less than this node.
 fn is_malicious(reason: &RejectReason) -> bool {
     match reason {
         RejectReason::Encoding(_)
@@ -91,23 +92,25 @@ struct TicketPin {
 pub(crate) struct Catalog {
     repository: Digest,
     pin: TicketPin,
-    /// The root chain so far, until it reaches the pinned root.
+    /// The chain of roots that a joining node has verified so far; `None` once the chain has reached the root that the
+    /// ticket pins.
     joining: Option<TrustedMetadata>,
     current: Option<Arc<CatalogView>>,
     candidate: Option<TrustedMetadata>,
-    /// The set from before a new root, kept until a set under the new root is complete. Files that the new keys sign
-    /// again need no second download.
+    /// The metadata set from before the last new root, kept until a set under the new root is complete. Files that the
+    /// new keys sign again need no second download.
     previous: Option<TrustedMetadata>,
-    /// Channel files, by digest.
+    /// The contents of the channel policy files, by digest.
     files: BTreeMap<Digest, Arc<Vec<u8>>>,
     head: Option<Vec<u8>>,
     evidence: EvidenceStore,
-    /// Evidence that arrived before there was a root to verify it with.
+    /// Evidence of equivocation that arrived before this node had a root to verify it with.
     unverified: Vec<Evidence>,
     memory: MetadataMemory,
     /// Version of the last root that removed a targets key.
     rotated_at: u64,
-    /// Expired heads are accepted, because a seed signs the next one on top of them.
+    /// Whether expired heads are accepted. A seed needs this, because it signs its next head on top of the last one,
+    /// however old.
     pub(crate) accepts_expired: bool,
 }
 
@@ -119,7 +122,8 @@ fn apply_root(trusted: &mut TrustedMetadata, bytes: &[u8]) -> Result<bool, TufEr
 }
 
 impl Catalog {
-    /// Whether the chain has reached the root that the ticket pins. Fails if it has another root of that version.
+    /// Whether the root chain in `trusted` has reached the root that the ticket pins. Fails if the chain has a
+    /// different root with the pinned version.
     fn meets_pin(&self, trusted: &TrustedMetadata) -> Result<bool, String> {
         let root = trusted.root();
         if root.version < self.pin.root_version {
@@ -133,7 +137,7 @@ impl Catalog {
         Ok(true)
     }
 
-    /// Makes a set current. The facts to remember from it are saved before the set itself.
+    /// Makes the metadata set `trusted` current. The facts to remember from the set are saved before the set itself.
     fn set_current(&mut self, trusted: &TrustedMetadata, now: UtcTime, change: &mut CatalogUpdate) {
         for role in self.evidence.drop_outdated(trusted) {
             change.save.push(self.evidence.save_item(&role));
@@ -163,7 +167,7 @@ impl Catalog {
         self.joining = None;
     }
 
-    /// Replaces the current set, and verifies evidence that was waiting for a root.
+    /// Replaces the current metadata set, and verifies the evidence of equivocation that was waiting for a root.
     fn replace_current(&mut self, trusted: &TrustedMetadata, now: UtcTime, change: &mut CatalogUpdate) {
         self.set_current(trusted, now, change);
         for evidence in std::mem::take(&mut self.unverified) {
@@ -172,8 +176,8 @@ impl Catalog {
         change.replaced = true;
     }
 
-    /// Adds evidence that was found locally or received from a peer. Invalid evidence is no fault: it may be valid
-    /// under the sender's root.
+    /// Adds evidence of equivocation that was found locally or received from a peer. Invalid evidence is not the
+    /// sender's fault, because it may be valid under the sender's root.
     fn add_evidence(&mut self, evidence: &Evidence, change: &mut CatalogUpdate) {
         let Some(view) = &mut self.current else {
             if self.unverified.len() < MAX_EVIDENCE {
@@ -188,7 +192,8 @@ impl Catalog {
         }
     }
 
-    /// Digests of the channel files in memory, both of the current set and of the candidate.
+    /// Digests of the channel policy files in memory, both of the current metadata set and of a newer set that is still
+    /// being fetched.
     pub(crate) fn channel_files(&self) -> impl Iterator<Item = &Digest> {
         self.files.keys()
     }
@@ -197,18 +202,18 @@ impl Catalog {
         &self.evidence
     }
 
-    /// Whether a piece of evidence is new, and so worth fetching.
+    /// Whether the evidence of equivocation with this id is new, and so worth fetching.
     pub(crate) fn wants_evidence(&self, id: &Digest) -> bool {
         self.evidence.wants(id) && self.unverified.iter().all(|evidence| evidence.id() != *id)
     }
 
-    /// The current set; `None` until the pinned root was reached.
+    /// The current metadata set; `None` until the node has the root that its ticket pins.
     pub(crate) fn view(&self) -> Option<&Arc<CatalogView>> {
         self.current.as_ref()
     }
 
-    /// The keys that sign membership, and whether guests are admitted. After a new root, both stay unchanged until a
-    /// set under that root is complete.
+    /// The keys of the `members` role, and whether guests are admitted; `None` if that role is not loaded. After a new
+    /// root, both stay unchanged until a metadata set under that root is complete.
     pub(crate) fn members(&self) -> Option<(Vec<PublicKey>, bool)> {
         let mut sets = self.current.iter().map(|view| &view.trusted).chain(&self.previous);
         let complete = sets.find(|trusted| trusted.role(&RoleName::members()).is_some())?;
@@ -219,12 +224,13 @@ impl Catalog {
         self.current.as_ref()?.trusted.role(&RoleName::targets()).map(|top| top.version)
     }
 
-    /// The facts remembered from this and earlier sets.
+    /// The facts remembered from the current and earlier metadata sets.
     pub(crate) fn memory(&self) -> &MetadataMemory {
         &self.memory
     }
 
-    /// Forgets all signing times, because an operator vouches for the clock. The next head is checked against it again.
+    /// Forgets all signing times, because an operator vouches for the clock. The clock is checked again when the next
+    /// head arrives.
     pub(crate) fn trust_clock(&mut self) {
         self.memory.clock = ClockBounds::default();
         if let Some(view) = &mut self.current {
@@ -247,7 +253,7 @@ impl Catalog {
         current.or(joining).unwrap_or(0)
     }
 
-    /// Version of the newest verified timestamp, even if its set is incomplete.
+    /// Version of the newest verified timestamp, even if its metadata set is incomplete; 0 if there is no timestamp.
     pub(crate) fn timestamp_version(&self) -> u64 {
         self.newest_timestamp().map_or(0, |timestamp| timestamp.version)
     }
@@ -262,8 +268,8 @@ impl Catalog {
         self.newest_timestamp().map(Verified::signed_digest)
     }
 
-    /// Whether this timestamp belongs to another history than the local one (a fork), while there is no evidence
-    /// against the timestamp key yet.
+    /// Whether a peer's timestamp, given by `version` and `sha256`, reveals a fork: this node's history has a different
+    /// timestamp with that version. False if there is already evidence against the timestamp key.
     pub(crate) fn is_new_fork(&self, version: u64, sha256: &Digest) -> bool {
         let Some(mine) = self.newest_timestamp() else { return false };
         let stated = if mine.version == version { Some(mine.signed_digest()) } else { mine.ancestor(version) };
@@ -273,7 +279,7 @@ impl Catalog {
         !known && stated.is_some_and(|stated| stated != *sha256)
     }
 
-    /// Files that must be fetched now.
+    /// The metadata files that this node lacks and must fetch now.
     pub(crate) fn needed_files(&self) -> Vec<MetaFile> {
         let Some(view) = &self.current else {
             return vec![MetaFile::Root { version: self.root_version().saturating_add(1) }];
@@ -300,7 +306,8 @@ impl Catalog {
         roles.chain(files).collect()
     }
 
-    /// Verifies a head, and keeps it as the candidate if it is newer.
+    /// Verifies a head. A newer head becomes the candidate, which replaces the current metadata set once all its files
+    /// have arrived.
     fn on_head(&mut self, payload: &[u8], now: UtcTime, change: &mut CatalogUpdate) -> Result<(), SenderFault> {
         let Some(view) = &self.current else {
             change.wants = self.needed_files();
@@ -346,7 +353,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Handles a requested metadata file.
+    /// Verifies and applies a metadata file that this node requested. Returns the resulting changes.
     ///
     /// # Errors
     ///
@@ -429,7 +436,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Makes the candidate current if it is complete. Otherwise requests its missing files.
+    /// Makes the candidate metadata set current if it is complete. Otherwise requests the files that the candidate
+    /// lacks.
     fn advance(&mut self, now: UtcTime, change: &mut CatalogUpdate) {
         let Some(mut trusted) = self.candidate.take() else { return };
         for known in self.current.iter().map(|view| &view.trusted).chain(&self.previous) {

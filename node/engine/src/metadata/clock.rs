@@ -16,8 +16,8 @@ pub const BUILD_DATE_UNIX: i64 = 1_795_305_600;
 /// than a second; clocks that are set by hand or drift for months differ by minutes.
 pub const MAX_SKEW_S: i64 = 300;
 
-/// Seconds by which a signing time may be ahead of the clock and still be remembered. It exceeds any time zone error
-/// (14 h), and bounds how long a wrong time outlives the head that stated it.
+/// Seconds by which a signing time may be ahead of the local clock and still be remembered. The limit exceeds any time
+/// zone error (14 h), and bounds how long a wrong signing time can affect the node after its head is replaced.
 pub const MAX_AHEAD_S: i64 = 86_400;
 
 /// Signing times against which the wall clock is checked.
@@ -67,7 +67,8 @@ impl ClockBounds {
         }
     }
 
-    /// The earliest time at which the clock is trusted.
+    /// The earliest wall clock reading that is trusted: the release date of this program, or the remembered signing
+    /// time if that is later.
     pub fn floor(&self) -> UtcTime {
         self.remembered.map_or(build_date(), |signed_at| signed_at.max(build_date()))
     }
@@ -85,7 +86,8 @@ impl ClockBounds {
     }
 }
 
-/// Advice for metadata that has expired at `now`. A clock that is ahead makes all metadata look expired.
+/// Advice for an operator whose metadata has expired at `now`. The advice mentions the clock, because a clock that is
+/// ahead makes all metadata look expired.
 pub fn expiry_advice(now: UtcTime) -> String {
     // Leave out the time of day, which differs each time and on each machine.
     let now = now.to_string();
@@ -96,7 +98,7 @@ pub fn expiry_advice(now: UtcTime) -> String {
 }
 
 impl ClockState {
-    /// Whether actions that depend on the time are allowed.
+    /// Whether the clock is trusted, so that actions that depend on the time are allowed.
     pub fn is_trusted(self) -> bool {
         self == Self::Trusted
     }

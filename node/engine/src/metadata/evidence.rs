@@ -12,7 +12,8 @@ use updraft_protocol::tuf::{RoleName, TrustedMetadata};
 
 use crate::io::SaveItem;
 
-/// Most ids of invalid evidence that are remembered, so that peers cannot make this node fetch it again and again.
+/// Maximum number of ids of invalid evidence that are remembered, so that peers cannot make this node fetch the same
+/// evidence again and again.
 const MAX_INVALID: usize = 64;
 
 #[derive(Debug, Clone)]
@@ -23,7 +24,7 @@ struct VerifiedEvidence {
     contradiction: EvidenceSummary,
 }
 
-/// All evidence that is valid under the current metadata.
+/// All evidence of equivocation that is valid under the current metadata.
 #[derive(Debug, Default)]
 pub(crate) struct EvidenceStore {
     by_role: BTreeMap<RoleName, VerifiedEvidence>,
@@ -45,7 +46,8 @@ impl EvidenceStore {
         }
     }
 
-    /// Verifies and stores evidence. Returns the contradiction that it proves, if it is the first against that role.
+    /// Verifies and stores evidence of equivocation. Returns the contradiction that it proves; `None` if the evidence
+    /// is invalid, or there already is evidence against its role.
     pub(crate) fn add(&mut self, evidence: &Evidence, trusted: &TrustedMetadata) -> Option<EvidenceSummary> {
         if self.by_role.contains_key(&evidence.role) {
             return None;
@@ -81,7 +83,7 @@ impl EvidenceStore {
         cleared
     }
 
-    /// The write that persists the evidence about `role`, or its absence.
+    /// Returns the item that saves the evidence against `role` to disk. The file is empty if there is no such evidence.
     pub(crate) fn save_item(&self, role: &RoleName) -> SaveItem {
         let bytes = self.by_role.get(role).and_then(|held| held.bytes.clone()).unwrap_or_default();
         SaveItem::Metadata { name: file_name(role), bytes }
@@ -93,7 +95,7 @@ impl EvidenceStore {
         shareable.map(|held| held.id).take(MAX_EVIDENCE).collect()
     }
 
-    /// The bytes of a piece of evidence.
+    /// The encoded evidence with this id; `None` if it is unknown or too large to relay.
     pub(crate) fn bytes(&self, id: &Digest) -> Option<&Vec<u8>> {
         self.by_role.values().find(|held| held.id == *id)?.bytes.as_ref()
     }
@@ -109,7 +111,7 @@ impl EvidenceStore {
     }
 }
 
-/// The alarm text for operators.
+/// The alarm text that tells operators of a proven contradiction and its consequences.
 pub fn alarm(contradiction: &EvidenceSummary) -> String {
     let role = &contradiction.role;
     format!(

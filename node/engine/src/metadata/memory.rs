@@ -17,40 +17,43 @@ use super::catalog::CatalogView;
 use super::clock::ClockBounds;
 use crate::io::{EventKind, LearnedFacts, SecurityFloor};
 
-/// Most releases that are remembered. Bounds memory (some 40 MB) and disk against a publisher that adds and retires
-/// releases for ever. Further releases are still used, and the node warns that it cannot detect changes to them.
+/// Maximum number of releases that are remembered. Bounds memory (some 40 MB) and disk against a publisher that adds
+/// and retires releases for ever. Further releases are still used, and the node warns that it cannot detect changes to
+/// them.
 pub const MAX_REMEMBERED: usize = 1 << 18;
 
-/// Most events emitted for one set about altered releases, and about lowered floors.
+/// Maximum number of events that one metadata set causes about altered releases, and likewise about lowered security
+/// floors.
 pub(crate) const MAX_EVENTS: usize = 10;
 
-/// The prefix of every target that may never change.
+/// The path prefix of the TUF targets that may never change once they are signed.
 const IMMUTABLE_PREFIX: &str = "releases/";
 
-/// All remembered facts about one repository.
+/// The facts that a node remembers from all metadata that it has verified: releases, security floors and signing times.
 #[derive(Debug, Clone, Default)]
 pub struct MetadataMemory {
-    /// SHA-256 of the signed entry, by target path.
+    /// The SHA-256 of each release's signed entry, by target path.
     pub targets: BTreeMap<String, Digest>,
-    /// The highest floor of each product.
+    /// The highest security floor that was signed for each product.
     pub floors: BTreeMap<Product, SecurityFloor>,
     /// Signing times against which the wall clock is checked.
     pub clock: ClockBounds,
 }
 
-/// Result of comparing a set with the memory: new facts, and refused changes.
+/// The result of comparing a metadata set with the remembered facts: new facts, and refused changes.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryDiff {
     pub(crate) learned: LearnedFacts,
     /// Paths of releases that changed after they were first seen.
     pub(crate) altered: BTreeSet<String>,
-    /// Floors that the set tries to lower: product, remembered floor, floor in the set.
+    /// Security floors that the metadata set tries to lower: the product, the remembered floor, and the floor in the
+    /// set, if any.
     pub(crate) lowered: Vec<(Product, Version, Option<Version>)>,
 }
 
 impl MetadataMemory {
-    /// Whether `target` may be signed at `path`. A known path must keep its entry. A new path must be the first ever
-    /// signed for its version and platform, counting retired releases.
+    /// Whether `target` may be signed at `path`. A known path must keep its entry. A new path is permitted only if no
+    /// release of that version and platform was ever signed, even a retired release.
     pub fn permits(&self, path: &str, target: &TargetInfo) -> bool {
         match self.targets.get(path) {
             Some(known) => *known == target.entry_digest(),
@@ -58,7 +61,7 @@ impl MetadataMemory {
         }
     }
 
-    /// Whether another path was signed for the version and platform of this one.
+    /// Whether a release with the same version and platform as `path` was signed under another path.
     fn is_taken(&self, path: &str) -> bool {
         let Ok((id, _)) = ReleaseId::from_path(path) else { return false };
         let version = Version { build: BuildMetadata::EMPTY, ..id.version.clone() };
@@ -71,8 +74,8 @@ impl MetadataMemory {
             .any(|(other, _)| other.platform == id.platform && same_precedence(&other.version, &id.version))
     }
 
-    /// Compares a set and its `targets` with the memory, and records new facts. `rotated_at` is the version of the last
-    /// root that removed a targets key.
+    /// Compares a metadata set and its `targets` with the remembered facts, records the new facts, and returns the
+    /// differences. `rotated_at` is the version of the last root that removed a targets key.
     pub(crate) fn observe(
         &mut self,
         trusted: &TrustedMetadata,
@@ -131,7 +134,8 @@ impl MetadataMemory {
         }
     }
 
-    /// Removes altered releases from `view`, with the reason, and applies the remembered floors and signing times.
+    /// Applies the remembered security floors and signing times to `view`, and moves the `altered` releases to its
+    /// refused targets.
     pub(crate) fn apply(&self, view: &mut CatalogView, altered: BTreeSet<String>) {
         view.releases.retain(|release| !altered.contains(&release.path));
         view.refused.extend(altered.iter().map(|path| (path.clone(), ALTERED_REASON.to_owned())));
@@ -159,7 +163,8 @@ pub(crate) fn altered_event(path: &str) -> (EventKind, String) {
     (EventKind::ReleaseAltered, format!("a release is refused: {path}: {ALTERED_REASON}"))
 }
 
-/// The event for metadata that lowers a floor, from: product, remembered floor, floor in the set.
+/// The event for metadata that tries to lower a security floor. Takes the product, the remembered floor, and the floor
+/// in the new metadata, if any.
 pub(crate) fn lowered_event((product, floor, signed): &(Product, Version, Option<Version>)) -> (EventKind, String) {
     let stated = signed.as_ref().map_or_else(|| "names none".to_owned(), |signed| format!("says {signed}"));
     let text = format!("the security floor of {product} stays at {floor}, though the signed metadata {stated} now");

@@ -14,18 +14,20 @@ use updraft_protocol::limits::MAX_EVIDENCE;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::peer::PeerId;
 
-/// Time after which a file is requested from a second peer. A deliberately silent neighbour delays an update by this
-/// much.
+/// Time without a response after which a metadata file is requested from a second peer. A deliberately silent neighbour
+/// delays an update by this much.
 const FIRST_TIMEOUT_MS: u64 = 2_000;
-/// Time after which a file is requested from each further peer.
+/// Time without a response after which a metadata file is requested from a third or later peer.
 const NEXT_TIMEOUT_MS: u64 = 5_000;
-/// Backoff after every peer was tried without success.
+/// Backoff before a metadata file is requested again, after every peer was tried without success.
 const ROUND_BACKOFF_MS: u64 = 2_000;
-/// Most open requests for needed files, and likewise for claimed files. Bounds memory and the load on neighbours.
+/// Maximum number of open metadata requests, counted separately for files that verified metadata names and for files
+/// that only a neighbour advertises. Bounds memory and the load on neighbours.
 const MAX_IN_FLIGHT: usize = 16;
-/// Most timed-out requests for one file whose responses are still accepted. The network layer ends each eventually.
+/// Maximum number of timed-out requests for one file whose responses are still accepted. The network layer ends each
+/// request eventually.
 const MAX_LATE: usize = 8;
-/// Most peers remembered as having a file. Bounds the cost of false claims.
+/// Maximum number of peers that are remembered as having a file. Bounds the cost of false claims.
 const MAX_HINTS: usize = 64;
 
 #[derive(Debug, Default)]
@@ -41,14 +43,16 @@ struct PendingFile {
     last: Option<PeerId>,
 }
 
-/// Whether a file is known only from a neighbour's claim.
+/// Whether `file` is of a kind that only a neighbour advertises and no verified metadata names, which is evidence of
+/// equivocation.
 fn is_claimed(file: &MetaFile) -> bool {
     matches!(file, MetaFile::Evidence { .. })
 }
 
 impl PendingFile {
-    /// The peer to try next. `peers` has the most trusted first. A peer that left a request unanswered is chosen only
-    /// if no other is left.
+    /// The peer from which to request the file next. `peers` has the most trusted first. A peer in `silent`, which left
+    /// a request unanswered, is chosen only if no other is left. With `hinted_only`, only peers that claimed to have
+    /// the file qualify.
     fn next_peer(&self, peers: &[PeerId], silent: &BTreeSet<PeerId>, hinted_only: bool) -> Option<PeerId> {
         let among = |is_silent: bool| {
             let fits = move |peer: &&PeerId| silent.contains(*peer) == is_silent && !self.tried.contains(*peer);
@@ -75,7 +79,7 @@ impl PendingFile {
     }
 }
 
-/// The wanted files and the requests for them.
+/// The metadata files that this node wants, and its open requests for them.
 #[derive(Debug, Default)]
 pub(crate) struct MetadataRequests {
     files: BTreeMap<MetaFile, PendingFile>,
@@ -84,7 +88,7 @@ pub(crate) struct MetadataRequests {
     next_id: u64,
 }
 
-/// A request to send.
+/// A request for a metadata file that is due to be sent to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileRequest {
     pub(crate) request_id: u64,
@@ -93,7 +97,8 @@ pub(crate) struct FileRequest {
 }
 
 impl MetadataRequests {
-    /// Adds a file, to be requested from `hint` first. A claimed file is ignored if its neighbour has too many claims.
+    /// Marks a metadata file as wanted, to be requested from the peer `hint` first. A file that only `hint` advertises
+    /// is ignored if that peer has advertised too many.
     pub(crate) fn add(&mut self, file: MetaFile, hint: Option<&PeerId>) {
         if is_claimed(&file) && !hint.is_some_and(|peer| self.may_claim(peer, &file)) {
             return;
@@ -118,8 +123,8 @@ impl MetadataRequests {
         self.files.remove(file);
     }
 
-    /// Records that `peer` lacks a file that need not exist. The file stays wanted only if another claimant is untried
-    /// or has an open request.
+    /// Records that `peer` lacks an optional file. The file stays wanted only if another peer that claimed to have it
+    /// is untried or has an open request.
     pub(crate) fn give_up(&mut self, file: &MetaFile, peer: &PeerId) {
         let Some(want) = self.files.get_mut(file) else { return };
         want.hints.remove(peer);

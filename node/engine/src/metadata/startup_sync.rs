@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use updraft_protocol::peer::PeerId;
 
-/// Number of responses that ends the wait. Heads reach all peers, so this many are not all behind.
+/// Number of peers that must respond before a starting seed stops waiting for newer metadata. Heads reach all peers, so
+/// this many peers are not all behind.
 const QUORUM: usize = 8;
 
-/// Whether a seed still waits for its peers.
+/// The state of a seed's check for newer metadata among its peers, which must end before the seed signs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StartupSync {
     /// The seed may sign.
@@ -23,7 +24,7 @@ pub(crate) enum StartupSync {
     Waiting(SyncWait),
 }
 
-/// State of a seed that waits for its peers.
+/// The state of a seed that waits to learn whether its peers have newer metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SyncWait {
     known: BTreeSet<PeerId>,
@@ -33,14 +34,14 @@ pub(crate) struct SyncWait {
     deadline_ms: u64,
     initial: HeadVersions,
     claimed: HeadVersions,
-    /// The data directory is a restored copy, so a timeout alone does not end the wait.
+    /// Whether the data directory is a restored copy. If so, a timeout alone does not end the wait.
     is_restored: bool,
-    /// Peers that knew at least as much as this seed when they connected, with their versions. A newcomer learns
-    /// everything from this seed and can confirm nothing.
+    /// Peers whose metadata was at least as new as this seed's when they connected, with their versions. Only such
+    /// peers can confirm that nothing newer exists: a newcomer learns everything from this seed.
     informed: BTreeMap<PeerId, HeadVersions>,
 }
 
-/// Versions of the signed metadata that a node holds.
+/// The versions of the root and the timestamp that a node holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct HeadVersions {
     pub(crate) root: u64,
@@ -53,7 +54,7 @@ impl HeadVersions {
     }
 }
 
-/// Outcome of a seed's wait for its peers.
+/// The outcome of a seed's check for newer metadata among its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SyncOutcome {
     /// No peer holds newer metadata.
@@ -81,7 +82,8 @@ impl StartupSync {
         Self::Waiting(SyncWait::new(known, own, wait_ms, now_ms, false))
     }
 
-    /// Marks the data directory as a restored copy: the seed waits until a peer has responded, known before or not.
+    /// Marks the data directory as a restored copy. The seed then waits until some peer has responded, whether or not
+    /// it knew that peer before.
     pub(crate) fn mark_restored(&mut self, own: HeadVersions, wait_ms: u64, now_ms: u64) {
         if let Self::Waiting(waiting) = self {
             waiting.is_restored = true;
@@ -107,7 +109,8 @@ impl StartupSync {
         matches!(self, Self::Waiting(waiting) if waiting.is_restored)
     }
 
-    /// Whether only a peer or the operator can end the wait.
+    /// Whether a seed with a restored data directory has passed its deadline without confirmation, so that only a peer
+    /// or the operator can end its wait.
     pub(crate) fn is_stuck(&self, own: HeadVersions, now_ms: u64) -> bool {
         matches!(self, Self::Waiting(waiting)
             if waiting.is_restored && !waiting.is_confirmed(own) && now_ms >= waiting.deadline_ms)
@@ -134,8 +137,9 @@ impl StartupSync {
         Some(format!("waiting for peers before signing: {responded} of {known} have answered"))
     }
 
-    /// Returns the outcome, once, when the wait has ended. `claims` are the versions that the connected peers report,
-    /// `own` those of the current complete set.
+    /// Ends the wait if it is over, and returns its outcome; `None` while the wait continues, and on later calls.
+    /// `claims` are the metadata versions that the connected peers report, and `own` are those of this seed's complete
+    /// metadata set.
     pub(crate) fn poll(
         &mut self,
         claims: &BTreeMap<PeerId, HeadVersions>,
@@ -166,7 +170,8 @@ impl SyncWait {
         }
     }
 
-    /// Whether some informed peer had nothing newer than this seed has now.
+    /// Whether a peer has confirmed that no newer metadata exists: on connecting it knew at least as much as this seed
+    /// did, and nothing newer than `own`.
     fn is_confirmed(&self, own: HeadVersions) -> bool {
         self.informed.values().any(|versions| !versions.exceed(own))
     }

@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 use updraft_protocol::limits::MAX_PEER_ADDRESSES;
 
-/// Slots in one dial that are reserved for the addresses of each source.
+/// Number of addresses in one dial that are reserved for each `AddressSource`.
 const PER_SOURCE: usize = 4;
 
 /// Source of a peer's address.
@@ -36,7 +36,8 @@ impl PeerAddresses {
         self.0.keys()
     }
 
-    /// Addresses that may be shared with other peers, the peer's own first.
+    /// The addresses that come from the peer itself or from the ticket, in that order. Only these may be shared with
+    /// other peers.
     pub(super) fn verified(&self) -> impl Iterator<Item = &String> {
         self.of(AddressSource::Own).chain(self.of(AddressSource::Ticket))
     }
@@ -55,7 +56,7 @@ impl PeerAddresses {
         self.0.get(address) == Some(&AddressSource::Unverified)
     }
 
-    /// Addresses for one dial, from all sources. If there are too many, a random sample is taken.
+    /// Chooses the addresses for one dial, from all sources. If there are too many, takes a random sample.
     pub(super) fn to_dial(&self, rng: &mut SmallRng) -> Vec<String> {
         let mut chosen: Vec<String> = Vec::new();
         let mut reserved: usize = SOURCES.iter().map(|source| self.count(*source).min(PER_SOURCE)).sum();
@@ -91,8 +92,8 @@ impl PeerAddresses {
         }
     }
 
-    /// Replaces all but the configured addresses with those that the peer advertises, and `at`, where it was reached.
-    /// Returns whether any is new.
+    /// Replaces all addresses except the configured ones with the `addresses` that the peer advertises, plus `at`, the
+    /// address at which it was reached. Returns whether any address is new.
     pub(super) fn set_advertised<'a>(&mut self, own: impl Iterator<Item = &'a String>, at: Option<&'a String>) -> bool {
         let before = std::mem::take(&mut self.0);
         let from_ticket = before.iter().filter(|(_, source)| **source == AddressSource::Ticket);
@@ -101,8 +102,8 @@ impl PeerAddresses {
         self.0.keys().any(|address| !before.contains_key(address))
     }
 
-    /// Adds addresses that third parties reported. Returns whether a new one got a free slot. If none is free, it
-    /// replaces a random unverified address, so that invented addresses cannot keep out the right one.
+    /// Adds addresses that third parties reported. Returns whether a new address got a free slot. Without a free slot,
+    /// a new address replaces a random unverified address, so that invented addresses cannot keep out the right one.
     pub(super) fn add_unverified(&mut self, addresses: &[String], rng: &mut SmallRng) -> bool {
         let mut had_slot = false;
         for address in addresses {

@@ -8,10 +8,10 @@ use updraft_protocol::members::Refusal;
 pub(super) const BASE_BACKOFF_MS: u64 = 1_000;
 /// Longest backoff for urgent dials: to a bootstrap peer, or to any peer while this node has no neighbour.
 pub(super) const URGENT_BACKOFF_MS: u64 = 8_000;
-/// Longest backoff for other dials, and for urgent ones that have failed for minutes.
+/// Longest backoff between two dials to a peer. Urgent dials reach it only after they have failed for minutes.
 pub(super) const MAX_BACKOFF_MS: u64 = 60_000;
-/// Failed dials (some three minutes) after which the backoff of urgent dials grows too. Frequent dials do not help if a
-/// seed is down for a night, and its fleet is large.
+/// Number of failed urgent dials (some three minutes) after which their backoff grows beyond `URGENT_BACKOFF_MS`.
+/// Frequent dials do not help if a seed is down for a night, and its fleet is large.
 const URGENT_ATTEMPTS: u32 = 32;
 /// Range of the backoff for a peer that is probably lost for good: another peer responded at its address and is a
 /// neighbour now, or admission failed on either side.
@@ -20,10 +20,11 @@ pub(super) const LOST_BACKOFF_MS: (u64, u64) = (600_000, 1_200_000);
 const REFUSED_BACKOFF_MS: (u64, u64) = (60_000, 120_000);
 /// Range of the backoff for a seed that refuses because it has just started.
 const NOT_YET_BACKOFF_MS: (u64, u64) = (4_000, 6_000);
-/// Doublings after which the backoff exceeds every bound above.
+/// Maximum number of times that the dial backoff doubles. By then it exceeds `MAX_BACKOFF_MS`.
 const MAX_DOUBLINGS: u32 = 10;
 
-/// Backoff after `failures` failed dials in a row: a random time between half of the bound and all of it.
+/// The backoff after `failures` consecutive failed dials: a random time between 50 % and 100 % of a limit that doubles
+/// with each failure.
 pub(super) fn backoff_ms(failures: u32, is_urgent: bool, rng: &mut SmallRng) -> u64 {
     let max_ms = if is_urgent && failures <= URGENT_ATTEMPTS {
         URGENT_BACKOFF_MS
@@ -36,7 +37,7 @@ pub(super) fn backoff_ms(failures: u32, is_urgent: bool, rng: &mut SmallRng) -> 
     rng.random_range(bound_ms / 2..=bound_ms)
 }
 
-/// Backoff after admission failed.
+/// A random backoff before dialling a peer again, after either side refused to admit the other.
 pub(super) fn refusal_backoff_ms(refusal: Refusal, is_bootstrap: bool, rng: &mut SmallRng) -> u64 {
     let (min_ms, max_ms) = match refusal {
         Refusal::NotYet => NOT_YET_BACKOFF_MS,

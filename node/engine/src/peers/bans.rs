@@ -14,29 +14,30 @@ use updraft_protocol::time::UtcTime;
 
 use crate::io::PeerBan;
 
-/// Most bans remembered. Bounds the memory and disk that a stream of new identities can fill.
+/// Maximum number of bans that are remembered. Bounds the memory and disk that a stream of new identities can fill.
 pub const MAX_BANS: usize = 1_024;
 
-/// Length of the first ban: long enough that a broken peer costs nothing, short enough that one whose disk was replaced
-/// comes back by itself.
+/// Length of a peer's first ban, in seconds. The ban is so long that a broken peer costs nothing, and so short that a
+/// peer whose disk was replaced comes back by itself.
 const FIRST_BAN_S: i64 = 7 * 86_400;
 
-/// Times that a ban doubles: the longest is 16 weeks.
+/// Maximum number of times that the length of a ban doubles for repeated offences. The longest ban is 16 weeks.
 const MAX_DOUBLINGS: u32 = 4;
 
-/// Longest reason for a ban. Bounds the text that a misbehaving peer can get into the database.
+/// Maximum length of the reason for a ban, in bytes. Bounds the text that a misbehaving peer can get into the database.
 const MAX_REASON_BYTES: usize = 256;
 
 /// Result of banning a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NewBan {
     pub(crate) ban: PeerBan,
-    /// A banned peer that was evicted from the full list. The caller must unban it: otherwise it would be refused for
-    /// ever, and fill other lists.
+    /// The banned peer that was evicted from the full ban list, if any. The caller must unban that peer: otherwise it
+    /// would be refused for ever, and fill other lists.
     pub(crate) evicted: Option<PeerId>,
 }
 
-/// All bans. Expired ones are kept, because they make the next ban longer.
+/// All bans by peer, each with whether it is active. Expired bans are kept, because they make the peer's next ban
+/// longer.
 #[derive(Debug, Default)]
 pub(crate) struct BanList(BTreeMap<PeerId, (PeerBan, bool)>);
 
@@ -61,8 +62,8 @@ impl BanList {
         self.0.values().filter(|(_, active)| *active).map(|(ban, _)| ban)
     }
 
-    /// Bans a peer, for longer than the last time. Returns `None` if it is already banned: data that was in flight at
-    /// that time belongs to the same offence, and must not extend the ban.
+    /// Bans a peer, for longer than its previous ban. Returns `None` if the peer is already banned: data that was in
+    /// flight when the ban began belongs to the same offence, and must not extend the ban.
     pub(crate) fn ban(&mut self, peer: &PeerId, reason: &str, now: UtcTime) -> Option<NewBan> {
         let before = self.0.get(peer);
         if before.is_some_and(|(ban, active)| *active && now < ban.ends_at) {
@@ -82,8 +83,8 @@ impl BanList {
         Some(NewBan { ban, evicted })
     }
 
-    /// Activates and expires bans according to `now`. Returns the newly banned and the newly unbanned peers. A ban
-    /// never lasts longer than its length from now, so that one made under a clock that ran ahead ends.
+    /// Activates and expires bans according to `now`. Returns the newly banned and the newly unbanned peers. The end of
+    /// each ban is capped at `now` plus its length, in case the clock was ahead when the ban began.
     pub(crate) fn reconcile(&mut self, now: UtcTime) -> (Vec<PeerId>, Vec<PeerId>) {
         let (mut begun, mut expired) = (Vec::new(), Vec::new());
         for (peer, (ban, active)) in &mut self.0 {

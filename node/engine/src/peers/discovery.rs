@@ -27,9 +27,9 @@ impl PeerManager {
         }
     }
 
-    /// Handles a peer record from peer exchange. `alone` means that the message named only this peer, because it has
-    /// just connected. If this node has reached the peer before, the record counts only after a dial to the peer has
-    /// failed. A guest's record of a member never counts.
+    /// Handles the record of `peer` that the neighbour `from` sent in peer exchange. `alone` is true if the message
+    /// named only `peer`, which has then just connected to `from`. If this node has reached `peer` before, the record
+    /// is used only after a dial has failed. A guest's record of a member is ignored.
     pub(crate) fn on_exchanged_peer(
         &mut self,
         from: &PeerId,
@@ -76,13 +76,14 @@ impl PeerManager {
         }
     }
 
-    /// The addresses that are plausible when a peer at `remote` reports them.
+    /// Filters `addresses` down to those that this node accepts from a peer at `remote`, according to their scope.
     pub(super) fn plausible(&self, addresses: &[String], remote: &str) -> Vec<String> {
         addresses.iter().filter(|address| scope::is_plausible(address, remote, &self.own_ips)).cloned().collect()
     }
 
-    /// Frees a slot for one more known peer, and returns whether there is one. Of the disconnected peers, guests and
-    /// those never reached are evicted first: the one with the most failed dials, else the one seen longest ago.
+    /// Ensures a free slot for one more known peer, and returns false if that is impossible. Of the disconnected peers,
+    /// guests and peers that were never reached are evicted first. Among these, the peer with the most failed dials
+    /// goes, then the peer seen longest ago.
     pub(super) fn free_slot(&mut self) -> bool {
         if self.known.len() < MAX_KNOWN {
             return true;
@@ -95,7 +96,8 @@ impl PeerManager {
         worst.is_some_and(|worst| self.known.remove(&worst).is_some())
     }
 
-    /// Updates a peer's addresses, if it is known or a slot is free. `update` returns whether to dial it at once.
+    /// Applies `update` to a peer's addresses, if the peer is known or there is a slot for it. `update` returns whether
+    /// to dial the peer at once.
     pub(super) fn update_addresses(
         &mut self,
         peer: &PeerId,
@@ -127,9 +129,10 @@ impl PeerManager {
         }
     }
 
-    /// Handles the addresses that a neighbour at `remote` advertises. They replace those that it and others reported
-    /// before. Only its private addresses and those at the IP address where it is seen count as verified: any other may
-    /// belong to a third party. A bootstrap peer is trusted with all, because it may have a new name.
+    /// Handles the addresses that a neighbour at `remote` advertises for itself. They replace all addresses reported
+    /// for it before. Only private addresses and addresses with the IP address of `remote` count as verified, because
+    /// any other may belong to a third party. All addresses of a bootstrap peer are trusted, because it may have a new
+    /// DNS name.
     pub(crate) fn on_identify(&mut self, peer: &PeerId, addresses: &[String], remote: &str) {
         let is_bootstrap = self.is_bootstrap(peer);
         let is_plausible = |address: &&String| {

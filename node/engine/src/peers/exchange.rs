@@ -13,16 +13,20 @@ use updraft_protocol::transfer::{ControlMessage, PeerRecord};
 use super::{KnownPeer, PeerManager, PeerSession};
 use crate::io::{Effect, SwarmEffect, scope};
 
-/// Peer records sent to an inbound peer. A newcomer finds its neighbours among them.
+/// Maximum number of peer records sent to a peer that dialled this node. A newcomer finds its neighbours among these
+/// records.
 const NEWCOMER_RECORDS: usize = 24;
-/// Peer records sent to an outbound peer, which was online before this node, and in a periodic exchange.
+/// Maximum number of peer records sent in a periodic exchange, or to a peer that this node dialled. Such a peer was
+/// online first, and needs few records.
 const ROUTINE_RECORDS: usize = 6;
-/// Neighbours to which a newcomer is advertised, so that earlier peers dial too and are not only dialled.
+/// Number of neighbours to which a newcomer is advertised, so that established peers also dial and are not only
+/// dialled.
 const FANOUT: usize = 4;
-/// Range of the interval between two peer exchange messages, each to one neighbour. They cost an idle node some ten
-/// bytes a second.
+/// Range of the interval between two peer exchange messages, each to one neighbour. These messages cost an idle node
+/// some ten bytes a second.
 const EXCHANGE_INTERVAL_MS: (u64, u64) = (60_000, 120_000);
-/// A peer that was not seen for this long is no longer shared, and its addresses are free for others.
+/// Time without being seen after which a peer is no longer shared in peer exchange, and other peers may claim its
+/// addresses.
 const PEER_TTL_MS: u64 = 1_800_000;
 
 const _: () = assert!(NEWCOMER_RECORDS <= MAX_EXCHANGED_PEERS);
@@ -35,23 +39,24 @@ fn sample<T>(mut from: Vec<T>, max: usize, rng: &mut SmallRng) -> Vec<T> {
 }
 
 impl KnownPeer {
-    /// Whether the peer was seen recently.
+    /// Whether the peer had a session with this node within the last `PEER_TTL_MS`.
     pub(super) fn is_fresh(&self, now_ms: u64) -> bool {
         self.seen_ms.is_some_and(|seen_ms| now_ms.saturating_sub(seen_ms) <= PEER_TTL_MS)
     }
 }
 
 impl PeerManager {
-    /// The record of `about` for the receiver `to`. It never has an address that means another machine there.
+    /// The peer exchange record of the peer `about`, for sending to `to`. Addresses that would mean a different machine
+    /// to `to`, such as loopback addresses, are left out. `None` if no address remains.
     fn record(about: &PeerId, known: &KnownPeer, to: &PeerSession) -> Option<PeerRecord> {
         let shared = known.addresses.verified().filter(|address| scope::is_shared_with(address, &to.address));
         let addresses: Vec<String> = shared.take(MAX_PEER_ADDRESSES).cloned().collect();
         (!addresses.is_empty()).then(|| PeerRecord { peer: about.clone(), addresses })
     }
 
-    /// Chooses the peer records for `to`. Most are neighbours of this node: they are online, and this node can be their
-    /// rendezvous peer. Up to a quarter are other known peers. Without these, an attacker who fills a seed's sessions
-    /// could choose all the peers that newcomers learn of (an eclipse attack).
+    /// Chooses at most `max` peer records to send to `to`. Most describe neighbours of this node, which are online and
+    /// for which this node can be the rendezvous peer. Up to a quarter describe other known peers. Otherwise an
+    /// attacker who fills a seed's sessions could choose all the peers that newcomers learn of (an eclipse attack).
     fn records(&mut self, to: &PeerId, max: usize, now_ms: u64) -> Vec<PeerRecord> {
         let Some(session) = self.sessions.get(to) else { return Vec::new() };
         let is_ready = |peer: &PeerId| self.sessions.get(peer).is_some_and(|session| session.hello.is_some());
@@ -66,8 +71,8 @@ impl PeerManager {
         online.into_iter().chain(offline).filter_map(|(peer, known)| Self::record(peer, known, session)).collect()
     }
 
-    /// Sends peer records to a new neighbour, and advertises it to some others. Its hello and its addresses arrive in
-    /// either order, so this is called for both and does the remaining part.
+    /// Sends peer records to a new neighbour, and advertises that neighbour to some others. Called both when its hello
+    /// arrives and when its addresses do, in either order; each call does the part that is still missing.
     pub(crate) fn advertise(&mut self, newcomer: &PeerId, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(session) = self.sessions.get(newcomer) else { return };
         let (outbound, sent_peers, is_advertised) = (session.outbound, session.sent_peers, session.is_advertised);

@@ -23,27 +23,32 @@ use crate::io::scope::{AddressScope, are_in_one_network, scope_of};
 use crate::io::token_bucket::TokenRate;
 use crate::io::{Effect, SwarmEffect};
 
-/// Rate of introductions that one neighbour may request or send. A seed introduces every newcomer to some peers.
+/// Rate limit on the hole punching introductions that one neighbour may request or send. A seed introduces every
+/// newcomer to some peers.
 pub(super) const INTRODUCTION_RATE: TokenRate = TokenRate { per_second: 2, burst: 32 };
 /// Time after which a pending dial falls back to hole punching. Most reachable peers have responded by then.
 const PUNCH_DELAY_MS: u64 = 200;
-/// Time after which the next rendezvous peer is tried. One that has not responded has no session with the peer.
+/// Time without a response after which the next rendezvous peer is tried. A rendezvous peer that has not responded by
+/// then has no session with the wanted peer.
 const RENDEZVOUS_TIMEOUT_MS: u64 = 1_000;
-/// Time after which a hole punch has failed. Only then can another one to the same peer start.
+/// Time after which a hole punch has failed. Only then can another hole punch to the same peer start.
 const PUNCH_TIMEOUT_MS: u64 = 10_000;
-/// Addresses dialled for one hole punch: the observed one, and the one with the port that the peer listens on.
+/// Maximum number of addresses dialled for one hole punch: the peer's observed address, and the same IP address with
+/// the peer's listening port.
 const MAX_ADDRESSES: usize = 2;
-/// Most concurrent dials to peers that this node did not request. Bounds the dials that others can trigger.
+/// Maximum number of concurrent hole punching dials that other peers initiated. Bounds the dials that others can
+/// trigger.
 const MAX_UNSOLICITED: usize = 16;
 
 /// Counts of this node's hole punches, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HolePunchCounts {
-    /// A session was established.
+    /// Number of hole punches that established a session.
     pub connected: u64,
-    /// Both dialled, and did not reach each other.
+    /// Number of hole punches in which both peers dialled, but did not reach each other.
     pub failed: u64,
-    /// The rendezvous peers that were tried have no session with the peer, or do not know the message.
+    /// Number of hole punches for which no rendezvous peer responded, because it has no session with the wanted peer or
+    /// does not know the message.
     pub unanswered: u64,
 }
 
@@ -51,11 +56,11 @@ pub struct HolePunchCounts {
 struct HolePunch {
     /// Time at which the next rendezvous peer is tried, or the hole punch has failed.
     next_ms: u64,
-    /// Rendezvous peers that were tried.
+    /// The rendezvous peers from which this hole punch has already been requested.
     tried: Vec<PeerId>,
-    /// This node wants the peer. Otherwise the peer wants this node.
+    /// Whether this node initiated the hole punch. If false, the other peer did.
     is_wanted: bool,
-    /// A rendezvous peer sent addresses, and they were dialled.
+    /// Whether this node has dialled the addresses that a rendezvous peer sent.
     is_dialled: bool,
     /// The peer's public IP address. `None` if a failure would prove nothing about this node's NAT.
     remote_ip: Option<IpAddr>,
@@ -64,7 +69,8 @@ struct HolePunch {
 /// This node's hole punches to other peers.
 #[derive(Debug, Default)]
 pub(super) struct HolePunches {
-    /// Attempts by peer. Each begins with an ordinary dial, and most end at once because the peer responds.
+    /// Hole punching attempts in progress, by peer. Each begins with an ordinary dial, and most end at once because the
+    /// peer responds.
     pending: BTreeMap<PeerId, HolePunch>,
     counts: HolePunchCounts,
 }
@@ -76,7 +82,8 @@ impl HolePunches {
         self.pending.entry(peer.clone()).or_insert(punch);
     }
 
-    /// Starts hole punching without delay. Some routers refuse a dial at once.
+    /// Makes the hole punch to `peer` due at once, because the ordinary dial has already failed. Some routers refuse a
+    /// dial immediately.
     pub(super) fn dial_failed(&mut self, peer: &PeerId, now_ms: u64) {
         let waits = |punch: &&mut HolePunch| !punch.is_dialled && punch.tried.is_empty();
         if let Some(punch) = self.pending.get_mut(peer).filter(waits) {
@@ -84,7 +91,7 @@ impl HolePunches {
         }
     }
 
-    /// Ends the attempt after admission failed: the peer was reached.
+    /// Ends the hole punching attempt to a peer that was reached, but where either side refused to admit the other.
     pub(super) fn on_refused(&mut self, peer: &PeerId) {
         self.pending.remove(peer);
     }
@@ -94,7 +101,8 @@ impl HolePunches {
         self.pending.values_mut().for_each(|punch| punch.remote_ip = None);
     }
 
-    /// Ends the attempt because a session is up. If it was hole punched, returns whether this node wanted the peer.
+    /// Ends the hole punching attempt to a peer that is now connected. Returns whether this node initiated the hole
+    /// punch; `None` if the session was established without a hole punch.
     pub(super) fn on_connected(&mut self, peer: &PeerId) -> Option<bool> {
         let punch = self.pending.remove(peer).filter(|punch| punch.is_dialled)?;
         self.counts.connected += 1;
@@ -124,9 +132,10 @@ impl PeerManager {
         }
     }
 
-    /// The next rendezvous peer to try: a bootstrap peer, then a neighbour that reported the peer. Only bootstrap peers
-    /// are trusted if the peer is behind the same NAT. In each group, every new dial starts with the next neighbour. A
-    /// neighbour in the same private network is no help, because it does not see the public address of this node.
+    /// The next neighbour to try as the rendezvous peer for a hole punch to `peer`: first bootstrap peers, then
+    /// neighbours that reported `peer`. Only bootstrap peers are trusted if `peer` is behind the same NAT. Each failed
+    /// dial rotates the order within both groups. A reporting neighbour in this node's private network is skipped,
+    /// because it does not see this node's public address.
     fn next_rendezvous(&self, peer: &PeerId, tried: &[PeerId]) -> Option<PeerId> {
         let known = self.known.get(peer).filter(|known| !known.is_bootstrap)?;
         let is_remote = |reporter: &&PeerId| {
@@ -162,9 +171,9 @@ impl PeerManager {
         }
     }
 
-    /// Addresses at which `to` may reach `peer`, if they may connect: the observed IP address, with the observed port
-    /// or the one that the peer listens on. If both are behind one NAT, that address often leads nowhere, so the
-    /// private addresses come first.
+    /// The addresses that `to` should dial to punch a hole to `peer`; empty if the two may not connect. They are the
+    /// observed IP address of `peer`, with its observed port and with its listening port. If both peers are behind one
+    /// NAT, that IP address often does not work, so the private addresses come first.
     fn punch_targets(&self, peer: &PeerId, to: &PeerId, now_ms: u64) -> Vec<String> {
         let (Some(session), Some(other)) = (self.sessions.get(peer), self.sessions.get(to)) else { return Vec::new() };
         if !session.member.standing.meets(other.member.standing)
@@ -194,7 +203,8 @@ impl PeerManager {
         addresses
     }
 
-    /// Handles an introduction from a rendezvous peer: `peer` dials this node now. This node dials it too, if allowed.
+    /// Handles a hole punching introduction from the rendezvous peer `neighbour`, which says that `peer` is dialling
+    /// this node now. This node dials `peer` too, if its limits allow.
     pub(crate) fn on_introduction(
         &mut self,
         neighbour: &PeerId,

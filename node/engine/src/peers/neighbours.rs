@@ -20,51 +20,56 @@ use super::{KnownPeer, PeerManager, PeerSession};
 use crate::io::addresses::is_near;
 use crate::io::{Effect, SwarmEffect};
 
-/// Target number of outbound sessions. On average a node has as many inbound ones.
+/// Target number of outbound sessions. On average a node has the same number of inbound sessions.
 const TARGET_OUTBOUND: usize = 6;
-/// Outbound sessions that a node keeps however many peers dial it. An attacker that takes every slot by connecting
-/// first must not isolate the node.
+/// Minimum number of outbound sessions, however many peers dial this node. An attacker that takes every slot by
+/// connecting first must not isolate the node.
 const MIN_OUTBOUND: usize = 4;
-/// Below this degree a node dials more peers, after waiting a moment for inbound sessions.
+/// Number of sessions below which a node dials more peers, after waiting a moment for inbound sessions.
 const LOW_DEGREE: usize = 10;
-/// From this degree on, [`MIN_OUTBOUND`] outbound sessions are enough.
+/// Number of sessions from which on [`MIN_OUTBOUND`] outbound sessions are enough.
 const TARGET_DEGREE: usize = 12;
-/// Above this degree a node prunes sessions. Every session costs both ends memory, and a message for each piece.
+/// Number of sessions above which a node closes some. Every session costs both ends memory, and a message for each
+/// piece.
 const HIGH_DEGREE: usize = 16;
-/// A seed prunes above its session limit divided by this. The other slots are for newcomers.
+/// Divisor of a seed's session limit that gives the number of sessions above which the seed closes some. The remaining
+/// slots are for newcomers.
 const SEED_LIMIT_DIVISOR: usize = 2;
-/// Below this degree a node dials even peers that pruned it: it has no choice.
+/// Number of sessions below which a node dials even peers that closed their session with it as surplus.
 const CRITICAL_DEGREE: usize = 3;
-/// Most concurrent dials that are younger than [`DIAL_GRACE_MS`]. Bounds half-open connections, and the dials that one
-/// message about many peers can cause.
+/// Maximum number of concurrent dials that are younger than [`DIAL_GRACE_MS`]. Bounds half-open connections, and the
+/// dials that one message about many peers can cause.
 const MAX_DIALS: usize = 8;
-/// Time after which another peer is dialled instead of one that has not responded, directly or by hole punching.
+/// Time after which a pending dial, direct or by hole punching, stops occupying a dial slot, so that another peer is
+/// dialled.
 const DIAL_GRACE_MS: u64 = 2_000;
 /// Time after which a dial without a result is abandoned.
 const DIAL_DEADLINE_MS: u64 = 30_000;
-/// Delay before retrying peers that the rate limit for unverified addresses held back.
+/// Delay before a dial is tried again that the rate limit on unverified addresses prevented.
 const UNVERIFIED_RETRY_MS: u64 = 500;
-/// Range of the time for which a node with few neighbours waits for inbound sessions.
+/// Range of the time for which a node with few neighbours waits for inbound sessions before it dials more peers.
 const SETTLE_DELAY_MS: (u64, u64) = (1_000, 2_000);
 /// Grace period in which a new neighbour is not pruned: it came to find other peers, and needs time for that.
 const PRUNE_GRACE_MS: u64 = 10_000;
-/// Grace period before pruning while the node is over its session limit: two dials and a round trip.
+/// Grace period in which a new neighbour is not pruned while this node is over its session limit. Long enough for two
+/// dials and a round trip.
 const OVERLOAD_GRACE_MS: u64 = 500;
 /// Grace period before pruning a neighbour that has sent no hello, while the node is over its session limit.
 const NO_HELLO_GRACE_MS: u64 = 2_000;
-/// Oldest sessions that are not pruned under overload. Each wave of newcomers learns of them, or it would not find the
-/// waves before it. They get at most a quarter of the slots.
+/// Number of oldest sessions that are not pruned under overload, at most a quarter of the slots. Each wave of newcomers
+/// learns of these peers, and so finds the earlier waves.
 const PROTECTED_SESSIONS: usize = 4;
 /// Time after a block for which a transfer counts as active, to bridge the gaps between blocks.
 const TRANSFER_GRACE_MS: u64 = 2_000;
-/// Range of the backoff before dialling a pruned peer.
+/// Range of the backoff before dialling a peer whose session either side closed as surplus (pruned).
 const PRUNE_BACKOFF_MS: (u64, u64) = (180_000, 360_000);
-/// Backoff before dialling a pruned peer, for a node below [`CRITICAL_DEGREE`].
+/// Backoff before dialling a pruned peer while this node has fewer than [`CRITICAL_DEGREE`] sessions.
 const CRITICAL_BACKOFF_MS: u64 = 2_000;
-/// Range of the interval between two replacements of a neighbour.
+/// Range of the interval at which a node replaces one neighbour with a newly dialled peer.
 const ROTATE_INTERVAL_MS: (u64, u64) = (300_000, 900_000);
-/// One in this many replacements is a bootstrap peer, if none is a neighbour. Partitions of a fleet that know nothing
-/// of each other meet there. With more, a large fleet would overload the bootstrap peers.
+/// The odds (one in this many) that a neighbour is replaced with a bootstrap peer, if no bootstrap peer is connected.
+/// Partitions of a fleet that know nothing of each other meet at the bootstrap peers. Higher odds would let a large
+/// fleet overload them.
 const BOOTSTRAP_ODDS: u32 = 8;
 
 /// Current use of a session, which decides whether it may be pruned.
@@ -81,17 +86,17 @@ pub(crate) enum SessionUse {
 /// Limits and timers that control the number of neighbours.
 #[derive(Debug)]
 pub(super) struct DegreeControl {
-    /// Degree above which sessions are pruned.
+    /// Number of sessions above which some are pruned.
     high: usize,
     /// Session limit, above which the node is overloaded.
     max: usize,
     /// Time at which a node with few neighbours dials more; `None` while it has enough.
     top_up_at_ms: Option<u64>,
-    /// No peer is due for a dial before this time.
+    /// Earliest time at which any known peer can be due for a dial. The known peers are not scanned before then.
     scan_at_ms: u64,
     /// Time of the next replacement of a neighbour; 0 before the first tick.
     rotate_at_ms: u64,
-    /// The peer that was dialled to replace a neighbour.
+    /// The peer that was dialled to replace a neighbour; `None` if no replacement is in progress.
     replacement: Option<PeerId>,
 }
 
@@ -110,7 +115,8 @@ impl DegreeControl {
 }
 
 impl KnownPeer {
-    /// Earliest time at which the peer may be dialled.
+    /// Earliest time at which the peer may be dialled. `is_critical` means that this node has very few sessions, which
+    /// shortens the backoff after pruning.
     fn due_ms(&self, is_critical: bool) -> u64 {
         let pruned_ms = match self.pruned {
             Some((since_ms, _)) if is_critical => since_ms + CRITICAL_BACKOFF_MS,
@@ -122,7 +128,8 @@ impl KnownPeer {
 }
 
 impl PeerManager {
-    /// Sets the session limit. A seed prunes later, because newcomers dial it first.
+    /// Sets the session limit to `max`. A seed keeps more sessions than a peer before it prunes, because newcomers dial
+    /// the seed first.
     pub(crate) fn set_limits(&mut self, max: usize, is_seed: bool) {
         let max = max.max(1);
         let high = if is_seed { HIGH_DEGREE.max(max / SEED_LIMIT_DIVISOR) } else { HIGH_DEGREE };
@@ -198,7 +205,7 @@ impl PeerManager {
         }
     }
 
-    /// Dials a peer, if it has an address that may be dialled now. Returns whether it has.
+    /// Dials a peer, if it has an address that may be dialled now. Returns whether the dial was started.
     fn dial(&mut self, peer: PeerId, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         let Some(known) = self.known.get(&peer) else { return false };
         let mut addresses = known.addresses.to_dial(&mut self.rng);
@@ -221,9 +228,10 @@ impl PeerManager {
         })
     }
 
-    /// The due peers in dial order, and the time at which the next one is due. Bootstrap peers come first, then those
-    /// with the fewest failures. The first peer that each neighbour reported comes before the second of any, so a long
-    /// list gives a reporter no more weight. Ties are random, or all nodes of a fleet would dial the same few.
+    /// The peers that are due for a dial, in dial order, and the time at which the next other peer becomes due.
+    /// Bootstrap peers come first, then peers with the fewest failures. Reported peers are interleaved by reporter, so
+    /// that a long list gives a reporter no more weight. Ties are broken at random, so that not all nodes of a fleet
+    /// dial the same few peers.
     fn dial_order(&mut self, now_ms: u64) -> (Vec<PeerId>, u64) {
         let mut rng = self.fork_rng();
         let is_critical = self.sessions.len() < CRITICAL_DEGREE;
@@ -319,7 +327,7 @@ impl PeerManager {
         old.map(|(peer, _)| peer).choose(&mut rng).cloned()
     }
 
-    /// Starts the backoff after this node or the peer closed the session because it has enough neighbours.
+    /// Starts the dial backoff for a peer after either side closed the session because it has enough neighbours.
     pub(crate) fn on_pruned(&mut self, peer: &PeerId, now_ms: u64) {
         let until_ms = now_ms + self.rng.random_range(PRUNE_BACKOFF_MS.0..=PRUNE_BACKOFF_MS.1);
         if let Some(known) = self.known.get_mut(peer) {
@@ -327,13 +335,14 @@ impl PeerManager {
         }
     }
 
-    /// Whether the last session with a peer ended with a goodbye.
+    /// Whether the last session with a peer was closed on purpose, with a goodbye message, because either side had
+    /// enough neighbours.
     pub(crate) fn is_pruned(&self, peer: &PeerId) -> bool {
         self.known.get(peer).is_some_and(|known| known.pruned.is_some())
     }
 
-    /// Dials the bootstrap peers unless a seed is a neighbour, because a release can be pushed only to a seed. Returns
-    /// whether any was dialled.
+    /// Dials the bootstrap peers unless a seed is already a neighbour, because a release can be pushed only to a seed.
+    /// Returns whether any peer was dialled.
     pub(crate) fn dial_seeds(&mut self, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         if self.sessions.keys().any(|peer| self.is_seed(peer)) {
             return false;
@@ -348,7 +357,7 @@ impl PeerManager {
         is_any
     }
 
-    /// Every few minutes, dials a new peer. It replaces a neighbour that this node dialled earlier.
+    /// Dials a new peer every few minutes, to replace a neighbour that this node dialled earlier.
     pub(crate) fn rotate(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         let first = self.degree.rotate_at_ms == 0;
         if now_ms < self.degree.rotate_at_ms {

@@ -14,15 +14,15 @@ use crate::io::addresses::{identifies_network, ip_of, is_near};
 use crate::io::scope::{AddressScope, scope_of, scope_of_ip};
 use crate::io::{Effect, SwarmEffect};
 
-/// This node's NAT counts as the cause if hole punches to this many IP addresses failed, and none succeeded. All
-/// failures to one address may be caused by the NAT there.
+/// Number of IP addresses to which hole punching must fail, without any success, before this node's own NAT counts as
+/// the cause. Failures to a single address may be caused by the remote NAT.
 const MAX_FAILED_IPS: usize = 3;
 
 /// Reachability of a node from other networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reachability {
-    /// The node has not met peers of other networks.
+    /// Reachability is unknown, because the node has not yet met peers of other networks.
     #[default]
     Unknown,
     /// Peers of other networks dial the node directly.
@@ -43,10 +43,10 @@ pub(super) struct NatState {
     failed_ips: BTreeSet<IpAddr>,
     /// This node's address as each bootstrap peer observes it.
     observed: BTreeMap<PeerId, String>,
-    /// The external address of the router's port mapping, or the reason why there is none. `None` if none was
-    /// requested.
+    /// The external address of the router's port mapping, or the reason why the mapping failed. `None` if no mapping
+    /// was requested.
     forwarded: Option<Result<String, String>>,
-    /// The mapped address was announced to peers.
+    /// Whether the external address of the port mapping was announced to peers.
     is_announced: bool,
 }
 
@@ -81,8 +81,9 @@ impl PeerManager {
         self.announce_forwarded(effects);
     }
 
-    /// Announces the mapped address, once a peer observes this node at that IP address. Peers trust the addresses that
-    /// a seed advertises, so a malicious router could otherwise make the whole fleet dial a victim.
+    /// Announces the external address of the router's port mapping, once a peer observes this node at that IP address.
+    /// Peers trust the addresses that a seed advertises, so a malicious router could otherwise make the whole fleet
+    /// dial a victim.
     fn announce_forwarded(&mut self, effects: &mut Vec<Effect>) {
         let Some(Ok(address)) = &self.nat.forwarded else { return };
         let is_seen = |ip| self.sessions.values().any(|session| session.observed_ip == Some(ip));
@@ -96,9 +97,9 @@ impl PeerManager {
         self.degree.rescan();
     }
 
-    /// The external address of the router's port mapping, or the reason why there is none. `None` if none was
-    /// requested. The router is trusted until a peer of another network connects, because a seed's first ticket needs
-    /// the address.
+    /// The external address of the router's port mapping, or the reason why it is unusable. `None` if no mapping was
+    /// requested. The router's claim is trusted until a peer of another network connects, because a seed's first ticket
+    /// needs the address.
     pub(crate) fn port_mapping(&self) -> Option<Result<&str, &str>> {
         let sees_public = |session: &PeerSession| {
             session.observed_ip.is_some_and(|ip| ip.is_ipv4() && scope_of_ip(ip) == AddressScope::Global)
@@ -110,7 +111,7 @@ impl PeerManager {
         Some(mapping)
     }
 
-    /// Records a new session with a peer at `address`.
+    /// Records what a new session with a peer at `address` shows about this node's reachability from other networks.
     pub(super) fn record_session(&mut self, address: &str, outbound: bool, is_punched: bool) {
         self.nat.was_punched |= is_punched;
         self.nat.was_dialled |= !outbound && !is_punched && !is_near(address, &self.own_ips);

@@ -11,15 +11,16 @@ use crate::io::token_bucket::{TokenBucket, TokenRate};
 /// Rate at which one neighbour's heads are verified. The burst covers a repository's busiest minute.
 const HEAD_RATE: TokenRate = TokenRate { per_second: 2, burst: 32 };
 
-/// Rate of one neighbour's metadata requests: all of a large repository at once, then 64 a second.
+/// Rate limit on one neighbour's metadata requests. The burst covers all files of a large repository.
 const REQUEST_RATE: TokenRate = TokenRate { per_second: 64, burst: 1_024 };
 
-/// Rate of one neighbour's peer records: four full messages at once, then some as a fleet grows. Each costs a scan of
-/// all known peers.
+/// Rate limit on the peer exchange records from one neighbour. The burst covers four full messages, and the rate a
+/// growing fleet. Each record costs a scan of all known peers.
 const RECORD_RATE: TokenRate = TokenRate { per_second: 16, burst: 256 };
 
-/// Rate at which one neighbour's revocations may be dropped before that counts as its fault. The burst is the most that
-/// an honest peer sends at once. They are dropped if the buffer for revocations that cannot be verified yet is full.
+/// Rate at which one neighbour's revocations may be dropped before that counts as the neighbour's fault. A revocation
+/// is dropped if it cannot be verified yet and the buffer for such revocations is full. The burst is the most that an
+/// honest peer sends at once.
 const REVOCATION_RATE: TokenRate = TokenRate { per_second: 16, burst: 1_024 };
 
 /// Shortest interval between two requests for a root to a peer that claims to have it.
@@ -30,7 +31,7 @@ pub(super) const ROOT_RETRY_MS: u64 = 10_000;
 pub struct PeerSession {
     /// The remote end's multiaddress.
     pub address: String,
-    /// This node dialled the peer because it wanted a session.
+    /// Whether this node initiated the session, by dialling a peer that it wanted as a neighbour.
     pub outbound: bool,
     /// The session was established by hole punching.
     pub is_punched: bool,
@@ -40,7 +41,7 @@ pub struct PeerSession {
     pub since_ms: u64,
     /// The peer's hello; `None` until it arrives.
     pub hello: Option<Hello>,
-    /// Provable faults so far.
+    /// Number of provable faults of the peer in this session.
     pub faults: u32,
     /// Time of the last block sent or received.
     pub(crate) last_block_ms: Option<u64>,
@@ -49,7 +50,7 @@ pub struct PeerSession {
     pub(super) sent_peers: bool,
     /// The peer was advertised to other neighbours.
     pub(super) is_advertised: bool,
-    /// The addresses that were saved for the next start.
+    /// The peer's addresses, as last saved to disk for the next start.
     pub(super) saved: Vec<String>,
     /// Version and time of the last request for a root that the peer claimed to have.
     root_request: Option<(u64, u64)>,
@@ -59,9 +60,9 @@ pub struct PeerSession {
     pub(crate) requests: TokenBucket,
     /// Rate limit for the peer records that the peer sends.
     pub(super) records: TokenBucket,
-    /// Rate limit for the peer's revocations that are dropped.
+    /// Rate limit for revocations from the peer that this node has to drop unverified.
     pub(crate) revocations: TokenBucket,
-    /// Rate limit for introductions that the peer requests or sends.
+    /// Rate limit for the hole punching introductions that the peer requests or sends.
     pub(super) introductions: TokenBucket,
 }
 

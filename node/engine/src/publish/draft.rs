@@ -25,27 +25,28 @@ const DAY_S: i64 = 86_400;
 
 /// Days that a new root is valid.
 pub const ROOT_DAYS: i64 = 365;
-/// Days that new metadata of an offline targets role is valid.
+/// Days for which newly signed metadata of a targets role with offline keys is valid.
 pub const TARGETS_DAYS: i64 = 365;
-/// Days that new metadata of an online delegated role is valid.
+/// Days for which newly signed metadata of a delegated role with online keys is valid.
 const ONLINE_DAYS: i64 = 30;
-/// An online role is signed again when fewer days than this are left.
+/// Remaining days of validity below which the metadata of an online role is signed again.
 const ONLINE_RENEW_DAYS: i64 = 20;
 const SNAPSHOT_DAYS: i64 = 14;
-/// Offline roles whose keys are here nevertheless are signed again when less than a third is left.
+/// Remaining days of validity below which the metadata of an offline role is signed again, if its keys are on this
+/// machine.
 const OFFLINE_RENEW_DAYS: i64 = TARGETS_DAYS / 3;
 
-/// A failure to sign a change.
+/// A failure to sign a change to the repository's metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum DraftError {
-    /// The limits of signed metadata would be broken.
+    /// The change would exceed a limit on signed metadata.
     #[error("the release breaks a limit: {0}")]
     Limit(String),
     #[error(transparent)]
     Keys(#[from] KeySourceError),
     #[error("what was signed does not verify ({0}): the keys on this machine are not this repository's")]
     WrongKeys(TufError),
-    /// Trusted metadata has expired, and its replacement is not signed here.
+    /// Trusted metadata has expired, and must be renewed with keys that are not on this machine.
     #[error(
         "{0}; until it is signed anew nothing that builds on it can be: `updraft root draft --renew --output FILE` (for the root), `updraft targets draft --role ROLE --renew --output FILE`"
     )]
@@ -61,14 +62,15 @@ pub enum DraftError {
         "the {0} metadata has reached the last version that there is: somebody else signed it; replace its key by a new root (updraft key rotate {0}), after which versions start anew"
     )]
     Exhausted(RoleName),
-    /// The snapshot is too large: each node gets it in one message.
+    /// The snapshot would be too large. Each node must be able to receive it in one message.
     #[error(
         "the repository is full: it lists as many products as it can, those among them that were removed. Remove some that are not needed (updraft targets draft --remove-product NAME), and then replace the key of the list (updraft key rotate snapshot)"
     )]
     Full,
 }
 
-/// Whether a running seed signs `role` by itself. The keys of all other roles belong elsewhere.
+/// Whether `role` is an online role, which a running seed signs by itself. The keys of all other roles should be kept
+/// off the seed.
 pub fn is_online(role: &RoleName) -> bool {
     matches!(role.as_str(), "snapshot" | "timestamp" | "channels" | "members")
 }
@@ -78,8 +80,8 @@ pub type KeySourceError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A source of signing keys.
 pub trait KeySource {
-    /// Private keys of `role` that `authorised` lists, exactly as many as must sign it: a head may carry
-    /// no signature too many.
+    /// Returns private keys of `role` that `authorised` lists, exactly as many as the role's threshold, because a head
+    /// may carry no surplus signature.
     ///
     /// # Errors
     ///
@@ -98,7 +100,8 @@ fn sign<T: Role>(
     Ok(sign_role(metadata, &keys.iter().collect::<Vec<_>>()))
 }
 
-/// Makes root 1 for a new repository whose top-level roles have one key each.
+/// Creates and signs version 1 of the root of a new repository. Each top-level role has the one key that `public`
+/// returns for it.
 ///
 /// # Errors
 ///
@@ -129,24 +132,25 @@ pub fn releases_delegation(product: &Product) -> DelegatedRole {
     DelegatedRole::new(RoleName::releases(product), &[&paths[0], &paths[1]])
 }
 
-/// No repository signs so often: versions beyond this come from a fast-forward attack with a stolen key.
+/// Metadata version from which a fast-forward attack with a stolen key is assumed. No repository signs this often.
 const FAST_FORWARD_VERSION: u64 = 1 << 40;
 
-/// The version after `before`, or `before` itself at the maximum. Versions continue across a key rotation, and restart
-/// only after a fast-forward attack.
+/// The metadata version that follows `before`; saturates at the maximum. Versions continue across a key rotation. They
+/// restart at 1 only after a fast-forward attack, and only if `may_restart`.
 fn next_version(before: u64, may_restart: bool) -> u64 {
     if may_restart && before >= FAST_FORWARD_VERSION { 1 } else { before.saturating_add(1) }
 }
 
-/// Metadata that is being changed.
+/// The next version of a repository's metadata, changed in memory until it is signed as one consistent set.
 #[derive(Debug)]
 pub struct MetadataDraft {
-    /// The current metadata. Versions and contents continue from here, whatever a new root drops.
+    /// The metadata from which the draft started. Versions and contents continue from it, even for roles that a new
+    /// root invalidates.
     base: TrustedMetadata,
-    /// The current metadata under the new root, if there is one.
+    /// The metadata from which the draft started, with the draft's new root applied, if it has a new root.
     trusted: TrustedMetadata,
     root: Option<(u64, Vec<u8>)>,
-    /// Roles that were signed elsewhere.
+    /// Role metadata that was signed on other machines, and is included unchanged.
     adopted: BTreeMap<RoleName, Verified<Targets>>,
     changed: BTreeMap<RoleName, Targets>,
     /// Every channel file, changed or not, by path.
@@ -155,7 +159,8 @@ pub struct MetadataDraft {
 }
 
 impl MetadataDraft {
-    /// A draft of a repository that has a root and nothing else. `make_key` makes the keys of the roles of the seed.
+    /// Creates the first draft of a new repository, which has only a root so far. `make_key` creates the key of each
+    /// role that the seed signs.
     ///
     /// # Errors
     ///
@@ -184,12 +189,13 @@ impl MetadataDraft {
         Self { base, trusted, root: None, adopted, changed, channel_files, now }
     }
 
-    /// A draft that starts from the trusted set.
+    /// Creates a draft that starts from the current metadata set `view`.
     pub fn of(view: &CatalogView, now: UtcTime) -> Self {
         Self { channel_files: view.channel_files.clone(), ..Self::from_trusted(&view.trusted, now) }
     }
 
-    /// Adopts metadata that key holders signed elsewhere, and signs the online roles again whose keys it changed.
+    /// Adopts the metadata that key holders signed in a ceremony. Online roles whose keys the ceremony changed are
+    /// signed again.
     ///
     /// # Errors
     ///
@@ -217,7 +223,7 @@ impl MetadataDraft {
         self.root.is_some() && self.trusted.timestamp().is_none()
     }
 
-    /// The next version of a role, to be changed. It expires after so many days.
+    /// Returns the next version of a role's metadata for editing. That version expires after `days` days.
     pub fn edit(&mut self, role: &RoleName, days: i64) -> &mut Targets {
         let expires = self.now.plus_days(days);
         let may_restart = self.may_restart_versions();
@@ -253,7 +259,7 @@ impl MetadataDraft {
         self.edit(&RoleName::targets(), TARGETS_DAYS).security_floor.insert(product.clone(), floor.clone());
     }
 
-    /// Sets whether everybody may fetch, without a ticket.
+    /// Sets whether guests are admitted, which lets everybody download without a ticket.
     pub fn admit_guests(&mut self, admits: bool) {
         self.edit(&RoleName::members(), ONLINE_DAYS).admits_guests = admits;
     }
@@ -269,7 +275,8 @@ impl MetadataDraft {
         self.channel_files.insert(path, Arc::new(bytes));
     }
 
-    /// Renews metadata that expires soon, unchanged but for its expiry, as far as its keys are here.
+    /// Extends the expiry of each role that expires soon and whose keys are on this machine. The contents of the roles
+    /// stay unchanged.
     fn renew(&mut self, keys: &dyn KeySource) -> Result<(), DraftError> {
         for role in self.base.signed_roles() {
             let Some(current) = self.base.role(&role).filter(|_| !self.adopted.contains_key(&role)) else { continue };
@@ -311,8 +318,8 @@ impl MetadataDraft {
         signers.ok_or_else(|| DraftError::WrongKeys(TufError::NotDelegated { role: role.clone() }))
     }
 
-    /// Drops removed products from the snapshot, if all its keys were replaced. While one key stays, nodes take a
-    /// missing role for a rollback attack.
+    /// Drops the roles of removed products from the snapshot, if all snapshot keys were replaced. While an old key
+    /// remains, nodes would treat a missing role as a rollback attack.
     fn drop_removed_products(&self, snapshot: &mut Snapshot) {
         let keys = |trusted: &TrustedMetadata| trusted.root().signers(TopRole::Snapshot).keys;
         let (old, new) = (keys(&self.base), keys(&self.trusted));

@@ -29,34 +29,34 @@ use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
 mod pending;
 
-/// Verified pushes under way at once. Bounds disk space and signatures.
+/// Maximum number of verified pushes in progress at once. Bounds disk space and signatures.
 const MAX_VERIFIED: usize = 8;
-/// Pushes whose roles are being checked at once, one for each peer. This is half of the requests that the network
-/// allows, which leaves the rest for the node's own needs.
+/// Maximum number of pushes whose role metadata is being checked at once; each peer may have one. This is half of the
+/// requests that the network layer allows, which leaves the rest for the node's own needs.
 const MAX_CHECKING: usize = 256;
 /// Minimum interval between two different pushes of one peer.
 const PUSH_INTERVAL_MS: u64 = 1_000;
-/// Time within which a requested role must arrive, or the push loses its slot.
+/// Time within which the requested role metadata of a push must arrive, or the push is dropped.
 const ROLE_TIMEOUT_MS: u64 = 20_000;
-/// Time after which a push that was not repeated may lose its slot.
+/// Time after which a push that its publisher has not repeated may be dropped in favour of another push.
 const IDLE_TIMEOUT_MS: u64 = 15_000;
 /// Time without download progress after which a push is abandoned.
 const STALL_TIMEOUT_MS: u64 = 120_000;
-/// Refusals that are cached, so that a repeated push costs nothing.
+/// Maximum number of cached refusals of pushes. The cache lets a seed refuse a repeated push at no cost.
 const MAX_REFUSALS: usize = 64;
 /// Time for which a refusal is cached. It is short, because the reason may be fixed soon.
 const REFUSAL_TTL_MS: u64 = 30_000;
-/// Delay after which the publisher retries if no slot was free.
+/// Delay after which a publisher should repeat its push if the seed had no free slot for it.
 const RETRY_MS: u32 = 2_000;
 
 /// An action that the engine must take for a push.
 #[derive(Debug, Clone)]
 pub(crate) enum PushAction {
-    /// For the shells.
+    /// Pass this effect on to the runtime.
     Effect(Effect),
     /// Request the pushed role from the peer.
     RequestRole { request_id: u64, peer: PeerId, file: MetaFile, length: u64 },
-    /// Download the file, and request its manifest from the peer first.
+    /// Download a pushed artifact or patch. Its manifest is requested from `peer` first.
     Fetch { download: DownloadTarget, peer: PeerId },
     /// Retain the partial artifact of an abandoned push for a while, for a retry.
     Retain { artifact: Digest },
@@ -78,7 +78,7 @@ pub(crate) struct IncomingPushes {
     actions: Vec<PushAction>,
 }
 
-/// Returns the verified bytes of an artifact in the store, and whether it is complete.
+/// A function that returns the verified bytes of an artifact in the store, and whether the artifact is complete.
 pub(crate) type ProgressFn<'a> = &'a dyn Fn(&Digest) -> (u64, bool);
 
 impl IncomingPushes {
@@ -87,7 +87,7 @@ impl IncomingPushes {
         std::mem::take(&mut self.actions)
     }
 
-    /// Artifacts and patches to download before any signed metadata names them.
+    /// The artifacts and patches of pushes that are to be downloaded, although no signed metadata lists them yet.
     pub(crate) fn wanted(&self) -> impl Iterator<Item = DownloadTarget> {
         self.pending.iter().filter(|pending| pending.stage == IncomingStage::Fetching).flat_map(PendingPush::files)
     }
@@ -110,7 +110,7 @@ impl IncomingPushes {
         release.or_else(|| pending.patches.first().map(|patch| &patch.product))
     }
 
-    /// The peers that push an artifact.
+    /// The peers that are pushing `artifact` to this seed.
     pub(crate) fn pushing_peers(&self, artifact: &Digest) -> Vec<PeerId> {
         let pushed = self.pending.iter().filter(|pending| pending.has(artifact));
         pushed.map(|pending| pending.peer.clone()).collect()
@@ -121,8 +121,8 @@ impl IncomingPushes {
         self.pending.iter().any(|pending| pending.peer == *peer)
     }
 
-    /// The new release, if this push only queries the bases for its patches and its role is verified. Only publishers
-    /// may learn which releases the fleet runs.
+    /// The new release of a verified push that only queries which base releases to make patches from; `None` for any
+    /// other push. Only publishers may learn which releases the fleet runs.
     pub(crate) fn bases_query(&self, peer: &PeerId, push: &PushRequest) -> Option<&Release> {
         let is_query = |pending: &&PendingPush| {
             pending.stage == IncomingStage::Querying && pending.peer == *peer && pending.push == *push
@@ -187,7 +187,7 @@ impl IncomingPushes {
         response
     }
 
-    /// Frees a slot for a push, or returns the reason why there is none.
+    /// Ensures a free slot for a new push. Returns `None` on success, or the reason why the push must wait.
     fn free_slot(&mut self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<String> {
         if let Some(other) = self.competing_push(peer, push, now) {
             return Some(format!(
@@ -219,7 +219,8 @@ impl IncomingPushes {
         None
     }
 
-    /// Frees a slot for a verified push, or returns the reason why there is none.
+    /// Ensures a free slot for a push that has been verified. Returns `None` on success, or the reason why the push
+    /// must wait.
     fn free_verified_slot(&mut self, now: Now) -> Option<String> {
         let verified: Vec<usize> = (0..self.pending.len()).filter(|index| self.pending[*index].is_verified()).collect();
         if verified.len() < MAX_VERIFIED {
@@ -235,7 +236,7 @@ impl IncomingPushes {
         }
     }
 
-    /// Another verified push for the same role, whose publisher is still connected.
+    /// Another peer's verified push of the same role and version with different contents, if that push is still active.
     fn competing_push(&self, peer: &PeerId, push: &PushRequest, now: Now) -> Option<&PendingPush> {
         self.pending.iter().find(|other| {
             let is_same_version = other.push.role == push.role && other.push.version == push.version;
@@ -244,7 +245,8 @@ impl IncomingPushes {
         })
     }
 
-    /// Handles the requested role, or the failure of the request. `terms` are the claims of the publisher's ticket.
+    /// Handles the role metadata that was requested for a push, or the failure of that request. `terms` are the claims
+    /// of the publisher's ticket.
     pub(crate) fn role_arrived(
         &mut self,
         request_id: u64,
@@ -340,7 +342,8 @@ impl IncomingPushes {
         self.actions.extend(missing.map(|download| PushAction::Fetch { download, peer: pending.peer.clone() }));
     }
 
-    /// Handles an artifact or a patch that is complete and verified.
+    /// Handles a pushed artifact or patch that is now complete and verified. A push whose files are all complete is
+    /// signed next.
     pub(crate) fn on_file_complete(&mut self, file: &Digest, progress: ProgressFn<'_>) {
         // One signature is enough: others who push the same file find it published.
         let mut fetching = self.pending.iter_mut().filter(|pending| pending.stage == IncomingStage::Fetching);
@@ -381,8 +384,8 @@ impl IncomingPushes {
         }
     }
 
-    /// Drops the unverified push of a peer that disconnected. A verified one keeps its slot unless another push needs
-    /// it.
+    /// Drops the unverified push of a peer that disconnected. A verified push keeps its slot until another push needs
+    /// the slot.
     pub(crate) fn disconnected(&mut self, peer: &PeerId) {
         self.pending.retain(|pending| pending.peer != *peer || pending.is_verified());
     }

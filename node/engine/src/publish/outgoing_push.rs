@@ -13,7 +13,7 @@ use super::push_rule;
 use crate::io::{MetaResult, PushedRole};
 use crate::metadata::catalog::CatalogView;
 
-/// Interval between two polls of a seed.
+/// Interval at which a publisher repeats its push to a seed, to poll its status.
 const POLL_INTERVAL_MS: u64 = 1_000;
 /// Delay before a failed request to a seed is retried.
 const RETRY_MS: u64 = 2_000;
@@ -25,7 +25,8 @@ const RESPONSE_TIMEOUT_MS: u64 = 20_000;
 /// The status and progress of an outgoing push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PushView {
-    /// The status according to the trusted metadata, or else to a seed; `None` if there is none yet.
+    /// The status of the push according to the trusted metadata, or else to a seed's response; `None` if neither is
+    /// known yet.
     pub status: Option<PushResponse>,
     /// Milliseconds since any seed last responded.
     pub silent_ms: u64,
@@ -41,7 +42,8 @@ struct SeedPoll {
 }
 
 impl SeedPoll {
-    /// Records a failed request. An earlier response other than `Busy` still counts.
+    /// Records that a request to the seed failed, as a `Busy` response with `reason`. Any other kind of earlier
+    /// response is kept.
     fn fail(&mut self, reason: String) {
         if matches!(self.response, None | Some(PushResponse::Busy { .. })) {
             self.response = Some(PushResponse::Busy { reason, retry_after_ms: 0 });
@@ -71,7 +73,8 @@ impl OutgoingPush {
         }
     }
 
-    /// The connected `seeds` to send the push to now, each with a request id from `next_id`.
+    /// Returns those of the connected `seeds` to which the push must be sent now, each with a request id from
+    /// `next_id`.
     pub(crate) fn due_requests(
         &mut self,
         seeds: &[PeerId],
@@ -122,7 +125,8 @@ impl OutgoingPush {
         false
     }
 
-    /// The pushed role, if `peer` is a seed that it was pushed to.
+    /// The bytes of the pushed role metadata, if `name` and `version` match it and `peer` is a seed that it was pushed
+    /// to.
     pub(crate) fn role_file_for(&self, peer: &PeerId, name: &str, version: u64) -> Option<&[u8]> {
         let push = &self.pushed.push;
         let is_pushed = push.role.as_str() == name && push.version == version && self.polls.contains_key(peer);
@@ -135,7 +139,8 @@ impl OutgoingPush {
         PushView { status, silent_ms: now_ms.saturating_sub(self.responded_ms), sent: self.sent }
     }
 
-    /// The result of the push, if this version of the role, or a later one, is published.
+    /// The final result of the push, once the pushed version of the role or a later version is published; `None` until
+    /// then.
     fn final_status(&self, view: &CatalogView) -> Option<PushResponse> {
         let PushedRole { push, release, .. } = &self.pushed;
         let version = push_rule::current_version(view, &push.role);
@@ -153,7 +158,7 @@ impl OutgoingPush {
         Some(if same || listed { published } else { PushResponse::Overtaken { version } })
     }
 
-    /// The most significant response of any seed.
+    /// The most significant of the seeds' responses. Progress ranks above `Busy`, and `Busy` above a refusal.
     fn best_response(&self) -> Option<PushResponse> {
         let rank = |response: &&PushResponse| match response {
             PushResponse::Bases { .. } => (4, 0),

@@ -14,13 +14,13 @@ use updraft_protocol::release::Release;
 use crate::io::NodeRecord;
 use crate::metadata::catalog::CatalogView;
 
-/// Number of patches of one release if the publisher names no bases. Bounds the time that publishing takes, and the
-/// metadata that every node reads.
+/// Maximum number of patches to a new release if the publisher names no base releases. Bounds the time that publishing
+/// takes, and the metadata that every node reads.
 const DEFAULT_PATCHES: usize = 3;
 
-/// The base releases for patches to `new`: the versions that the publisher has `named`, or else those that machines of
-/// the `fleet` run or that a channel points to. Only releases that can update to `new` qualify. The one that most
-/// machines run comes first.
+/// Chooses the base releases from which to make patches to `new`: the versions that the publisher has `named`, or else
+/// versions that machines of the `fleet` run or that a channel points to. Only releases that can update to `new`
+/// qualify. The release that most machines run comes first.
 pub fn patch_bases(
     new: &ReleaseId,
     min_from: Option<&Version>,
@@ -52,9 +52,9 @@ pub fn patch_bases(
     bases.into_iter().take(limit).map(|(_, release)| release.clone()).collect()
 }
 
-/// The patches that nodes need if `versions` are offered, as pairs of base and result artifacts: those that lead to an
-/// offered release, and those that lead to the base of such a patch. Every node reads the list, so all other patches
-/// are dropped.
+/// The patches that stay listed while channels offer `versions`, each as the digests of its base and its result. A
+/// patch stays if it leads to an offered release, or to the base of such a patch. Every node reads the list, so all
+/// other patches are dropped.
 pub fn needed_patches<'a>(
     view: &CatalogView,
     versions: &BTreeSet<&Version>,

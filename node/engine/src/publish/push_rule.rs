@@ -25,7 +25,7 @@ const MAX_GROWTH_BYTES: u64 = 64 * 1024;
 /// The reason why a pushed role is not published.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
-    /// The product is not known, or its role is not the publisher's yet.
+    /// No delegation exists for the pushed role: the product is unknown, or was not yet delegated to the publisher.
     #[error(
         "nothing is delegated to {0}: the product must be added first, where the targets key is (updraft targets draft --add-product)"
     )]
@@ -33,7 +33,7 @@ pub enum RuleError {
     #[error("{role} is at version {current}; {pushed} was pushed, and {next} comes next", next = .current + 1)]
     NotNext {
         role: RoleName,
-        /// The current version; 0 for none.
+        /// The published version of the role; 0 if the role was never published.
         current: u64,
         pushed: u64,
     },
@@ -79,11 +79,12 @@ pub struct ValidatedPush {
     pub release: Option<Arc<Release>>,
     /// Patches to that release.
     pub patches: Vec<Arc<Patch>>,
-    /// Target paths of the releases that leave the list.
+    /// Target paths of the releases that the push retires.
     pub retired: Vec<String>,
 }
 
-/// The existing release with the version of `id`. Build metadata does not make a version different.
+/// The listed release with the same product, version and platform as `id`, if any. Build metadata in the version is
+/// ignored.
 pub fn existing<'a>(view: &'a CatalogView, id: &ReleaseId) -> Option<&'a Arc<Release>> {
     let mut builds = view.releases_of(&id.product).iter().filter(|other| other.id.platform == id.platform);
     builds.find(|other| same_precedence(&other.id.version, &id.version))
@@ -141,8 +142,8 @@ pub fn check_offered(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> R
     }
 }
 
-/// The version that a channel points to. Fails if the version of `id` was yanked there: a build that comes late must not
-/// undo `updraft channel rollback`.
+/// The version that `channel` points to, if any. Fails if the version of `id` was yanked on that channel: a build that
+/// comes late must not undo `updraft channel rollback`.
 fn current_unless_yanked(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> Result<Option<Version>, RuleError> {
     let Some(policy) = view.policy(&id.product, channel)? else { return Ok(None) };
     if policy.yanked.contains(&id.version) {
@@ -157,12 +158,12 @@ pub fn current_version(view: &CatalogView, role: &RoleName) -> u64 {
     listed.map_or(0, |listed| listed.version)
 }
 
-/// The product whose releases `role` signs.
+/// The product whose releases `role` signs; `None` if `role` is not a releases role.
 pub fn product_of(role: &RoleName) -> Option<Product> {
     role.as_str().strip_prefix("releases-")?.parse().ok()
 }
 
-/// Checks a push as far as is possible before its file has arrived.
+/// Checks a push request against the trusted metadata, before the pushed role metadata has arrived.
 ///
 /// # Errors
 ///
@@ -267,9 +268,10 @@ pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTim
     Ok(ValidatedPush { file, release: Some(Arc::new(release)), patches, retired })
 }
 
-/// Refuses a release of a product that the publisher's ticket does not permit, because its files would never arrive.
-/// Also refuses a file that only such products have: a publisher that knows just its hash could have this seed add the
-/// file, and then fetch it from here.
+/// Checks a push against the publisher's ticket. Refuses a release of a product that the ticket does not permit,
+/// because its files would never arrive. Also refuses a file that belongs only to products outside the ticket: a
+/// publisher that knows just its hash could otherwise add the file to its own product, and then download it from this
+/// seed.
 pub(crate) fn check_files(validated: &ValidatedPush, terms: &Terms, view: &CatalogView) -> Result<(), RuleError> {
     let Some(release) = &validated.release else { return Ok(()) };
     if !terms.covers(&release.id.product) {
@@ -284,7 +286,7 @@ pub(crate) fn check_files(validated: &ValidatedPush, terms: &Terms, view: &Catal
     Ok(())
 }
 
-/// Only releases that no node needs may leave the list.
+/// Checks that no node still needs any of the `retired` releases, which the push removes from the list.
 fn check_retired(
     retired: &[String],
     role: &RoleName,

@@ -33,10 +33,10 @@ pub enum PushError {
     /// The push breaks a publishing rule.
     #[error(transparent)]
     Rule(#[from] RuleError),
-    /// The role's keys are not here.
+    /// The signing keys of the role are not available on this machine.
     #[error(transparent)]
     Keys(#[from] KeySourceError),
-    /// The set cannot be signed.
+    /// The new metadata set cannot be signed.
     #[error(transparent)]
     Draft(#[from] DraftError),
     /// The rollout cannot begin now.
@@ -44,7 +44,7 @@ pub enum PushError {
     Rollout(#[from] InvalidSchedule),
 }
 
-/// A patch in the store.
+/// A patch that was made for a new release, and is in the store but not yet signed.
 #[derive(Debug, Clone)]
 pub struct PreparedPatch {
     /// The patch as it will be signed.
@@ -55,7 +55,7 @@ pub struct PreparedPatch {
     pub from: Version,
 }
 
-/// A release that is new in the role, and the channel that is to point to it.
+/// A release to be published, with its patches and the channel that is to point to it.
 #[derive(Debug, Clone, Copy)]
 pub struct NewRelease<'a> {
     pub release: &'a Release,
@@ -71,8 +71,8 @@ fn expires(now: UtcTime) -> UtcTime {
     UtcTime::from_unix((now.unix() / DAY_S + 1 + TARGETS_DAYS) * DAY_S)
 }
 
-/// Signs the next version of a product's role, without the `retired` target paths. The result has passed the seed's own
-/// rule.
+/// Signs the next version of a product's role, which adds the `new` release and omits the `retired` target paths. The
+/// result has passed the same checks that the seed applies to a push.
 ///
 /// # Errors
 ///
@@ -112,7 +112,7 @@ pub fn sign(
     Ok(PushedRole { push, file, release: validated.release, patches: validated.patches })
 }
 
-/// The patches that stay listed with a new release, by the artifacts that each connects.
+/// The patches that stay listed once `new` is published, each as the digests of its base and its result.
 fn retained_patches(new: &NewRelease<'_>, view: &CatalogView) -> BTreeSet<(Digest, Digest)> {
     let product = &new.release.id.product;
     let others = view.channels.iter().filter(|((of, name), _)| of == product && name != new.channel);
@@ -131,8 +131,8 @@ fn retire(role: &mut Targets, paths: &[String]) {
     });
 }
 
-/// Signs the set that includes a pushed role as it is, and points the channel to the release that is new in it. Needs
-/// the online keys alone.
+/// Signs a new metadata set that includes a pushed role unchanged, and points the channel to the role's new release.
+/// Needs only the online keys.
 ///
 /// # Errors
 ///
@@ -159,9 +159,9 @@ pub fn accept(
     Ok((draft.sign(keys)?, validated))
 }
 
-/// The policy of a channel once it points to `version`. If it points there already, another build joins the rollout in
-/// progress, whatever stages its publisher names: the builds of a version may come hours apart, and meanwhile an
-/// operator may have paused the rollout, widened it, or rolled all machines back to this version.
+/// Returns `policy` changed to point to `version`. If the channel already points to `version`, the rollout in progress
+/// continues and `rollout` is ignored. The builds of a version may come hours apart, and meanwhile an operator may have
+/// paused the rollout, widened it, or rolled all machines back to this version.
 fn pointing_to(
     version: &Version,
     rollout: Option<&RolloutSchedule>,

@@ -44,8 +44,8 @@ pub fn needed(view: &CatalogView, product: &Product, new: Option<(&Release, &Cha
     needed
 }
 
-/// The release that nodes install first if they are too old for `target`: the one that accepts the oldest versions, and
-/// of several the newest.
+/// The intermediate release that nodes install first if they are too old to update to `target` directly. Of `steps`,
+/// the release that accepts the oldest versions is chosen, and on a tie the newest release.
 fn step_to<'a>(target: &Release, channel: &Channel, platform: &Platform, steps: &[&'a Release]) -> Option<&'a Release> {
     let from = target.min_from.as_ref()?;
     let leads_there = |release: &&&Release| {
@@ -86,7 +86,7 @@ pub fn retirable(
     listed.iter().filter(can_go).map(|release| release.path.clone()).collect()
 }
 
-/// Every release of the product, oldest version first.
+/// All listed releases of `product` and the `new` release, oldest version first.
 fn listed<'a>(view: &'a CatalogView, product: &Product, new: Option<(&'a Release, &Channel)>) -> Vec<&'a Release> {
     let of_product = view.releases_of(product).iter().map(AsRef::as_ref);
     let mut listed: Vec<&Release> = of_product.chain(new.map(|(release, _)| release)).collect();

@@ -10,19 +10,19 @@ use updraft_protocol::tuf::TrustedMetadata;
 pub struct SignedMetadata {
     /// The head to announce.
     pub head: Vec<u8>,
-    /// The new files, as a peer would request them.
+    /// The new metadata files, each with the name by which a peer requests it.
     pub files: Vec<(MetaFile, Vec<u8>)>,
-    /// The set, verified as peers verify it.
+    /// The whole metadata set, verified in the same way as peers verify it.
     pub trusted: TrustedMetadata,
 }
 
 impl SignedMetadata {
-    /// The version of the timestamp, by which people know the set.
+    /// The version of the timestamp, which identifies the metadata set to operators.
     pub fn version(&self) -> Option<u64> {
         self.trusted.timestamp().map(|timestamp| timestamp.version)
     }
 
-    /// All files of the set, by file name, including the unchanged ones.
+    /// The contents of all files of the metadata set, by file name, including the unchanged files.
     pub fn full_set(&self) -> BTreeMap<String, String> {
         let trusted = &self.trusted;
         let roles = trusted.loaded_roles().filter_map(|name| Some((name, trusted.role(name)?)));

@@ -57,10 +57,10 @@ struct TransferLink {
     class: PeerClass,
     /// The products that the neighbour may receive; empty means all.
     products: BTreeSet<Product>,
-    /// Artifacts by the neighbour's handles for them.
+    /// The artifacts that the neighbour announced, by the number (handle) with which it refers to each.
     handles: BTreeMap<u32, Digest>,
     announced: BTreeSet<Digest>,
-    /// Rate limits do not apply to the neighbour.
+    /// Whether the neighbour is exempt from rate limits, because it is on the local network.
     lan_exempt: bool,
     /// Byte counters of the session.
     view: LinkView,
@@ -68,7 +68,8 @@ struct TransferLink {
     rate_out: rate::RateEstimator,
 }
 
-/// All transfers of a node.
+/// The scheduler of all transfers of a node. It decides which block is requested from which neighbour, and which
+/// neighbour is served next.
 #[derive(Debug)]
 pub struct PieceScheduler {
     me: PeerId,
@@ -78,10 +79,10 @@ pub struct PieceScheduler {
     transfers: BTreeMap<Digest, ArtifactTransfer>,
     links: BTreeMap<PeerId, TransferLink>,
     uploads: UploadScheduler,
-    /// Byte counts of artifacts that were removed.
+    /// Byte counts of artifacts that were removed from the scheduler, kept for the totals.
     removed: ByteCounts,
     limiter: RateLimiter,
-    /// The handle for the next artifact, if it is free.
+    /// The handle to try first for the next artifact. A handle is the number that identifies an artifact in sessions.
     next_handle: u32,
     rng: SmallRng,
 }
@@ -122,13 +123,13 @@ impl PieceScheduler {
         }
     }
 
-    /// Sets the egress budget: how much a seed sends of each artifact, in percent of its length. It sends more only if
-    /// no connected peer has a piece.
+    /// Sets the egress budget: how much a seed uploads of each artifact, in percent of the artifact's size; `None` for
+    /// no limit. The seed exceeds the budget only for a piece that no connected peer has.
     pub fn set_budget(&mut self, percent: Option<u32>) {
         self.budget_percent = percent;
     }
 
-    /// Useful bytes of an artifact, by sender.
+    /// The bytes of an artifact's verified pieces that each peer has sent.
     pub fn sources(&self, artifact: &Digest) -> BTreeMap<PeerId, u64> {
         self.transfers.get(artifact).map(|transfer| transfer.bytes.sources.clone()).unwrap_or_default()
     }
@@ -138,7 +139,8 @@ impl PieceScheduler {
         UplinkState { rate_bytes_per_second, budget_percent: self.budget_percent, now_ms }
     }
 
-    /// Counts a block that was dropped on arrival, because its request was `cancelled` or never existed.
+    /// Counts a block that was dropped on arrival. `cancelled` is the block's artifact if its request was cancelled,
+    /// and `None` if the block was never requested.
     pub(crate) fn block_dropped(&mut self, peer: &PeerId, cancelled: Option<Digest>, block: BlockRange, now_ms: u64) {
         let bytes = u64::from(block.length);
         let Some(artifact) = cancelled else {
@@ -159,8 +161,8 @@ impl PieceScheduler {
         counts.duplicate += bytes;
     }
 
-    /// Adds an artifact of which the store holds the pieces `have`. Returns false if a session's limit of artifacts is
-    /// reached.
+    /// Adds an artifact of which the store holds the pieces `have`. Returns false if the scheduler already has
+    /// `MAX_SESSION_ARTIFACTS` artifacts.
     pub fn add(&mut self, artifact: Digest, manifest: Arc<Manifest>, have: Bitmap) -> bool {
         if self.transfers.contains_key(&artifact) {
             return true;
@@ -191,7 +193,8 @@ impl PieceScheduler {
         }
     }
 
-    /// Marks pieces as lost from the store, and notifies neighbours. Returns `None` if they were already missing.
+    /// Marks the pieces `lost` as missing from the store, and notifies neighbours. Returns `None` if the artifact is
+    /// unknown, or those pieces were already missing.
     pub fn mark_lost(&mut self, artifact: &Digest, lost: &[u32]) -> Option<FetchOutcome> {
         let transfer = self.transfers.get_mut(artifact)?;
         if !transfer.mark_lost(lost) {
@@ -202,7 +205,7 @@ impl PieceScheduler {
         Some(FetchOutcome { effects, ..FetchOutcome::default() })
     }
 
-    /// The verified pieces of an artifact.
+    /// The verified pieces of an artifact; `None` if the scheduler does not have the artifact.
     pub fn have(&self, artifact: &Digest) -> Option<&Bitmap> {
         self.transfers.get(artifact).map(|transfer| &transfer.have)
     }
@@ -269,7 +272,7 @@ impl PieceScheduler {
         outcome
     }
 
-    /// Adds a neighbour after both sides have sent their hello.
+    /// Adds a neighbour after both sides have sent their hello. `seed` is true if the neighbour is a seed.
     pub fn connected(&mut self, peer: &PeerId, seed: bool) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         let link = self.links.entry(peer.clone()).or_default();
@@ -295,7 +298,7 @@ impl PieceScheduler {
         self.refund_cancelled(outcome)
     }
 
-    /// Advances time: late blocks are requested from others, and idle neighbours get requests.
+    /// Runs the periodic work: requests overdue blocks from other neighbours, and sends requests to idle neighbours.
     pub fn tick(&mut self, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         for link in self.links.values_mut() {
@@ -323,8 +326,8 @@ impl PieceScheduler {
         self.refund_cancelled(outcome)
     }
 
-    /// Whether any transfer is active, so that ticks are needed. A pause stops all but transfers that are exempt from
-    /// rate limits.
+    /// Whether any download or upload is active, so that the scheduler needs ticks. While a bandwidth cap is 0, only
+    /// transfers with peers that are exempt from the cap count.
     pub fn is_busy(&self) -> bool {
         let is_open = |cap: Option<u64>| cap != Some(0) || self.links.values().any(|link| link.lan_exempt);
         let is_uploading = || !self.uploads.is_idle() || self.transfers.values().any(ArtifactTransfer::is_revealing);
@@ -387,7 +390,8 @@ fn announcement(peer: &PeerId, link: &TransferLink, transfer: &ArtifactTransfer)
     SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Announce { handle, artifact, wants, have } }
 }
 
-/// Notifies near neighbours at once of pieces that come from other sites, so that they do not fetch them too.
+/// Announces to the neighbours at this node's site which pieces this node is downloading from other sites, so that they
+/// do not download the same pieces.
 fn push_intents(transfer: &mut ArtifactTransfer, now_ms: u64, outcome: &mut FetchOutcome) {
     let handle = transfer.handle;
     for (peer, rank, pieces) in transfer.take_fetch_intents(now_ms) {

@@ -17,18 +17,18 @@ enum TrafficDirection {
     Down,
 }
 
-/// The limit of one direction at one time.
+/// The rate limit that is in effect for uploads or for downloads, with its cause and its end.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct EffectiveLimit {
-    /// 0: paused. None: no limit.
+    /// The limit. 0 pauses the traffic, and `None` means no limit.
     pub bytes_per_second: Option<u64>,
     /// The setting that applies, such as `always` or `window 08:00-18:00 mon-fri`.
     pub why: String,
-    /// Time at which another setting applies.
+    /// Time at which another setting takes over; `None` if no change is ahead.
     pub until: Option<UtcTime>,
 }
 
-/// The limits at one time.
+/// The upload and download rate limits that are in effect at a given time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EffectiveLimits {
     pub upload: EffectiveLimit,
@@ -40,7 +40,8 @@ pub struct EffectiveLimits {
 pub struct HttpLimit {
     /// The cap for all clients together. `None`: no limit; 0: paused.
     pub bytes_per_second: Option<u64>,
-    /// Clients on the local network of a node with these addresses are exempt. `None`: no client is exempt.
+    /// This node's IP addresses: clients in the same local networks are exempt from the limit. `None` if no client is
+    /// exempt.
     pub exempt_next_to: Option<BTreeSet<IpAddr>>,
 }
 
@@ -70,7 +71,8 @@ impl BandwidthLimits {
         EffectiveLimits { upload, download: self.limit(TrafficDirection::Down, now) }
     }
 
-    /// Windows that lower no cap at any time, because a lower one always applies: most likely a mistake.
+    /// Returns the time windows that never have an effect, because a lower limit always applies. Such a window is most
+    /// likely a mistake.
     pub fn redundant_windows(&self) -> Vec<&TimeWindow> {
         let lowers = |window: &TimeWindow, direction| match (window.caps.of(direction), self.always.of(direction)) {
             (Some(cap), Some(always)) => cap < always,
@@ -99,7 +101,8 @@ impl BandwidthLimits {
         self.windows.iter().any(|window| window.caps.of(direction).is_some())
     }
 
-    /// The lowest cap that applies at `at`. Of equal caps, the one that is configured first wins.
+    /// Returns the lowest rate limit that applies at the Unix time `at`, and the setting that it comes from. Of equal
+    /// limits, the first configured wins.
     fn lowest_cap(&self, direction: TrafficDirection, at: i64) -> ActiveCap {
         let local = self.zone.local(at);
         let always = self.always.of(direction).map(|cap| (cap, CapSource::Always));

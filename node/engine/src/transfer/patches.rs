@@ -16,13 +16,14 @@ use super::fetch::PieceScheduler;
 use crate::io::PatchStep;
 use crate::metadata::catalog::CatalogView;
 
-/// Time without a byte of a patch after which the artifact is fetched instead: neighbours may have only the artifact.
+/// Time without progress after which a patch is given up and the full artifact is fetched: neighbours may have only the
+/// artifact.
 const STALL_TIMEOUT_MS: u64 = 60_000;
 
 /// Delay before retrying an artifact that only other nodes need, after the disk lacked free space for it.
 const NO_SPACE_RETRY_MS: u64 = 60_000;
 
-/// Most patches in a chain. Each takes as long as packing a whole release.
+/// Maximum number of patches in a chain. Applying each takes as long as packing a whole release.
 const MAX_CHAIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +36,8 @@ enum PatchState {
     Applied,
     /// The patch is unusable, so the artifact is fetched instead.
     Failed,
-    /// The disk lacks free space for the artifact, which only other nodes need. It is built after this time.
+    /// The disk lacks free space for the artifact, which only other nodes need. Building it is retried after
+    /// `until_ms`.
     Deferred { until_ms: u64 },
 }
 
@@ -45,17 +47,18 @@ impl PatchState {
     }
 }
 
-/// The chosen patches, by the artifact that is wanted.
+/// Chooses and tracks the patch that builds each wanted artifact.
 #[derive(Debug, Default)]
 pub(crate) struct PatchPlanner {
     chosen: BTreeMap<Digest, (PatchStep, PatchState)>,
-    /// The reason why each of these artifacts is fetched in full, though there was an older release.
+    /// For each artifact that is fetched in full although an older release existed, the reason why no patch is used.
     full_reasons: BTreeMap<Digest, String>,
 }
 
 impl PatchPlanner {
-    /// Chooses, once, the patch by which `release` is fetched. Returns `None` if its artifact is stored or is fetched
-    /// in full. `installed` is the artifact of the tree that the release replaces, or already is.
+    /// Chooses the patch by which `release` is fetched; later calls keep the choice. Returns `None` if the release's
+    /// artifact is stored or is fetched in full. `installed` is the artifact of the installed release, which may be
+    /// `release` itself.
     pub(crate) fn choose(
         &mut self,
         release: &Release,
@@ -117,7 +120,8 @@ impl PatchPlanner {
         self.full_reasons.get(artifact).map(String::as_str)
     }
 
-    /// The route to `release` with the fewest bytes still to fetch, if that is by patches.
+    /// Finds the route to `release` with the fewest bytes still to fetch, and returns its last patch. `None` if
+    /// fetching the full artifact is cheapest.
     fn cheapest(
         &self,
         release: &Release,
@@ -185,7 +189,7 @@ impl PatchPlanner {
         matches!(self.chosen.get(artifact), Some((_, PatchState::Deferred { until_ms })) if now_ms < *until_ms)
     }
 
-    /// Whether an active patch needs `artifact` to be built first.
+    /// Whether an active patch applies to `artifact`, which an earlier patch of the chain must build first.
     pub(crate) fn is_base(&self, artifact: &Digest) -> bool {
         let needs = |step: &PatchStep| step.before.as_ref().is_some_and(|before| before.to.artifact == *artifact);
         self.chosen.values().any(|(step, state)| state.is_active() && needs(step))
@@ -199,7 +203,8 @@ impl PatchPlanner {
         self.chosen.values().filter(is_complete).map(|(step, _)| step)
     }
 
-    /// A patch that the store must apply now. One at a time, because each takes memory and a core.
+    /// Returns the next patch that the store must apply, and marks it as being applied. Only one patch is applied at a
+    /// time, because each takes memory and a core.
     pub(crate) fn start_next(
         &mut self,
         fetch: &PieceScheduler,
@@ -240,7 +245,8 @@ impl PatchPlanner {
         Some(failed)
     }
 
-    /// Artifacts whose patch has stalled. Time does not count while `is_idle`, when nothing could arrive.
+    /// Returns the artifacts whose patch download has stalled. `is_idle` is true while nothing can arrive; such time
+    /// does not count.
     pub(crate) fn stalled(&mut self, fetch: &PieceScheduler, is_idle: bool, now_ms: u64) -> Vec<Digest> {
         let mut stalled = Vec::new();
         for (artifact, (step, state)) in &mut self.chosen {
@@ -256,7 +262,7 @@ impl PatchPlanner {
         stalled
     }
 
-    /// Forgets patches to releases that are not `known` any more.
+    /// Forgets inactive patches whose target artifact is no longer `known`.
     pub(crate) fn prune(&mut self, known: impl Fn(&Digest) -> bool) {
         self.chosen.retain(|artifact, (_, state)| state.is_active() || known(artifact));
         self.full_reasons.retain(|artifact, _| known(artifact));
@@ -269,11 +275,12 @@ struct PatchRoute<'a> {
     bytes: u64,
     /// The last patch.
     patch: &'a Arc<Patch>,
-    /// The base of the last patch must be built, too.
+    /// Whether the artifact that the last patch applies to must itself be built by a patch.
     is_chain: bool,
 }
 
-/// The last of the patches that build `artifact`. `None` if there are more than `max`.
+/// Returns the last step of the patch chain in `routes` that builds `artifact`. `None` if the chain has more than `max`
+/// patches.
 fn step_to(
     artifact: &Digest,
     routes: &BTreeMap<Digest, PatchRoute<'_>>,

@@ -23,7 +23,7 @@ pub(crate) enum DownloadStage {
     Fetching,
     /// All pieces are verified.
     Complete,
-    /// The store refused the artifact. It is retried at this time.
+    /// The store refused to open the artifact. Opening is retried at `retry_at_ms`.
     Refused { reason: String, retry_at_ms: u64 },
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct WantedArtifact {
     pub(crate) stage: DownloadStage,
 }
 
-/// Every artifact that is wanted or held.
+/// The download stage and manifest of every artifact that this node wants or holds.
 #[derive(Debug, Default)]
 pub(crate) struct WantedArtifacts {
     map: BTreeMap<Digest, WantedArtifact>,
@@ -70,7 +70,8 @@ impl WantedArtifacts {
         self.map.iter().filter(move |(_, entry)| is_awaited(entry)).map(|(artifact, _)| artifact)
     }
 
-    /// The manifest of a wanted artifact that cannot be downloaded without it.
+    /// Returns the manifest file to request for a wanted artifact. `None` unless the download is waiting for its
+    /// manifest.
     pub(crate) fn missing_manifest(&self, artifact: &Digest) -> Option<MetaFile> {
         let wanted = self.map.get(artifact).filter(|wanted| wanted.stage == DownloadStage::NeedManifest)?;
         let is_missing = !self.manifests.contains_key(artifact);
@@ -104,8 +105,8 @@ impl WantedArtifacts {
         self.opening.contains(artifact)
     }
 
-    /// Marks `download` as wanted, and returns the next action. `held`: the scheduler has all its pieces. `known`: the
-    /// scheduler has a transfer for it.
+    /// Marks `download` as wanted, and returns the next action. `held` is true if this node has all its pieces, and
+    /// `known` if the piece scheduler has a transfer for it.
     pub(crate) fn want(&mut self, download: &DownloadTarget, held: bool, known: bool, now_ms: u64) -> DownloadAction {
         let entry = self
             .map

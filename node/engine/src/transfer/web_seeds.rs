@@ -6,13 +6,14 @@ use updraft_protocol::peer::PeerId;
 
 use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
-/// The peer id that stands for a web seed in the scheduler. No key of a node has such an id.
+/// Returns the pseudo peer id that stands for the web seed at `url` in the piece scheduler. No real node can have such
+/// an id.
 pub fn id_of(url: &str) -> PeerId {
     let bytes = [b"web seed ", &Digest::of(url.as_bytes()).as_bytes()[..]].concat();
     PeerId::from_bytes(&bytes).expect("41 bytes are within the bounds of an id")
 }
 
-/// Path of a target on a web seed, below its base URL.
+/// Path of a TUF target file on a web seed, relative to its base URL.
 pub fn target_path(path: &str, sha256: &Digest) -> String {
     match path.rsplit_once('/') {
         Some((directory, name)) => format!("targets/{directory}/{sha256}.{name}"),
@@ -38,8 +39,8 @@ pub fn encrypted_path(path: &str) -> String {
     path.replacen("targets/", "sealed/", 1)
 }
 
-/// Path of a metadata file on a web seed; `None` for kinds that web seeds do not have. `view` is the current set,
-/// needed because a manifest is stored beside its artifact.
+/// Path of a metadata file on a web seed; `None` for kinds of file that web seeds do not have. `view` is the current
+/// metadata, needed to find a manifest, which is stored beside its artifact.
 pub fn path_of_file(file: &MetaFile, view: Option<&CatalogView>) -> Option<String> {
     match file {
         MetaFile::Root { version } => Some(format!("metadata/{version}.root.json")),

@@ -38,7 +38,8 @@ pub(crate) struct DraftArgs {
     /// Renew the metadata: change only its expiry
     #[arg(long)]
     renew: bool,
-    /// The role that --renew renews, such as releases-PRODUCT [default: the one that the command is named after]
+    /// The role that --renew renews, such as releases-PRODUCT [default: root for `updraft root`, targets for `updraft
+    /// targets`]
     #[arg(long, value_name = "NAME", requires = "renew")]
     role: Option<RoleName>,
     /// Sign with the keys on this machine, and apply the change at once
@@ -64,7 +65,8 @@ fn parse_pair_with<N: FromStr<Err: Display>, V, E: Display>(
 }
 
 impl DraftArgs {
-    /// Builds the change. `--renew` renews `default_role` unless `--role` is given.
+    /// Builds the change of keys and products that the flags describe. `--renew` renews `default_role` unless `--role`
+    /// is given.
     pub(super) fn change(&self, default_role: RoleName, keys: &KeyStore) -> Result<TrustChange, CommandError> {
         let mut change = TrustChange::default();
         for (role, text) in &self.add_keys {

@@ -22,7 +22,7 @@ const KEY_HEADER: &str = "x-updraft-key";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AuthFailure {
-    /// The request names another host, as in DNS rebinding.
+    /// The `Host` header does not name this machine, as in a DNS rebinding attack.
     WrongHost,
     /// Another web page sent the request (cross-site request forgery).
     CrossSite,

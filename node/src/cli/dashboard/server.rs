@@ -25,7 +25,7 @@ use crate::doctor::{self, DoctorFinding};
 use crate::engine::publish::policy::Change;
 use crate::gateway::{error_response, json};
 
-/// Maximum size of a request body, which holds a code or the reason for a pause.
+/// Maximum size of a request body, which holds a login code or the reason for a pause.
 const MAX_BODY_BYTES: usize = 4_096;
 
 /// Time for which all viewers get the same response to the same query. The page polls at this interval.
@@ -40,7 +40,7 @@ pub(super) struct DashboardState {
     pub(super) auth: DashboardAuth,
     /// The node's data directory.
     pub(super) data_dir: PathBuf,
-    /// The page may pause, resume and roll back channels.
+    /// Whether the dashboard may pause, resume and roll back channels.
     pub(super) may_change: bool,
     /// Recent responses of the node, by request target. The lock also makes viewers' queries run one at a time.
     pub(super) cache: Mutex<Vec<(String, Instant, Value)>>,
@@ -88,7 +88,7 @@ fn failure(error: ClientError) -> Response {
     error_response(StatusCode::BAD_GATEWAY, format_args!("{error}{hint}"))
 }
 
-/// The response to `GET /doctor`, which this command computes without the node.
+/// The response to `GET /doctor`, which the dashboard server computes itself instead of querying the node.
 #[derive(Serialize)]
 struct DoctorResponse {
     findings: Vec<DoctorFinding>,

@@ -1,6 +1,6 @@
-//! The nodes and commands of the demo. Each is a separate process of this program.
+//! The nodes and commands of the demo, each of which is a separate `updraft` process.
 //!
-//! Each runs in its own process group, which Ctrl-C does not reach, so the demo stops them itself.
+//! Each process has its own process group, which Ctrl-C does not reach, so the demo stops the processes itself.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -18,9 +18,9 @@ use crate::control::client::ApiClient;
 use crate::control::messages::ApiRequest;
 use crate::platform::process::ProcessGroup;
 
-/// Name of the seed, at which all commands run.
+/// Name of the demo's seed node, at which the demo runs all its commands.
 pub(super) const SEED: &str = "seed";
-/// Time after which a step counts as stuck, however busy the machine is.
+/// Time after which a step of the demo counts as stuck, even on a busy machine.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -96,7 +96,7 @@ impl DemoFleet {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Polls a node until `extract` returns a value for its response.
+    /// Sends `request` to the node `name` repeatedly, until `extract` returns a value for the response.
     pub(super) async fn poll<R: DeserializeOwned + Send + 'static, T>(
         &mut self,
         name: &str,

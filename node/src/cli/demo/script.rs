@@ -23,15 +23,17 @@ const STEPS: [&str; 5] = [
     "The seed is killed, and machines still update each other",
 ];
 
-/// The first machine is the canary, with the label `ring=first`.
+/// Names of the demo's machines. The first is the canary, with the label `ring=first`.
 const MACHINES: [&str; 4] = ["machine-1", "machine-2", "machine-3", "machine-4"];
 const ANY_PORT: &str = "/ip4/127.0.0.1/tcp/0";
 const STATUS: ApiRequest = ApiRequest::Status { explain: false };
 
-/// The demo's software is incompressible random bytes. Most of them stay the same in an update.
+/// Size of the part of the demo's software that stays the same in an update. The software is incompressible random
+/// bytes.
 const PICTURES_BYTES: usize = 16 << 20;
 const PROGRAM_BYTES: usize = 64 << 10;
-/// The activation command is this program's `config check` on these settings: a container may have no other program.
+/// A valid configuration file, shipped in the demo's good releases. The activation command is `updraft config check` on
+/// this file, because a container may have no other program.
 const SETTINGS: &str = "name = \"hello\"\n";
 const BAD_SETTINGS: &str = "nmae = \"hello\"\n";
 
@@ -126,7 +128,8 @@ impl DemoScript<'_> {
         self.command(&format!("publish hello-{version} --product hello --version {version}{options}")).await
     }
 
-    /// Waits until a release runs on these machines, and prints its sources. Returns the bytes that one machine needed.
+    /// Waits until `version` runs on `machines`, and prints where they downloaded it from. Returns the number of bytes
+    /// that one machine needed.
     async fn await_release(&mut self, version: &str, machines: &[&str]) -> Result<u64, CommandError> {
         let published = Instant::now();
         let (mut from_seed, mut from_machines, mut needed) = (0, 0, 0);
@@ -154,7 +157,7 @@ impl DemoScript<'_> {
         Ok(needed)
     }
 
-    /// The canary tries a release that does not start. The other machines never get it.
+    /// Demonstrates a release that does not start: the canary rolls back, and the other machines never get it.
     async fn bad_release(&mut self) -> Result<(), CommandError> {
         self.print("machine-1 is the canary: it gets the next release first. One failure halts the rollout.")?;
         self.command("channel set hello --halt-min-reports 1").await?;
@@ -220,7 +223,7 @@ fn seed_at(address: &str) -> [&str; 7] {
     ["seed", "--name", SEED, "--http", "off", "--listen", address]
 }
 
-/// The configuration file of a machine.
+/// Returns the text of a demo machine's configuration file.
 fn settings(fleet: &DemoFleet, machine: &str, ticket: &str) -> String {
     let ring = if machine == MACHINES[0] { "first" } else { "later" };
     // A JSON string is also a valid TOML string.

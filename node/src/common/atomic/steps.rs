@@ -1,14 +1,14 @@
-//! The seam between crash-safe code and its crash tests.
+//! Hooks through which crash tests observe each change on disk.
 //!
-//! Code that changes install directories or the journal emits each step here once it is done. A node has no listener.
-//! The crash campaign has one: it kills the process after a step of its choice, or records the steps and replays a
-//! prefix of them, as a disk that lost power would have kept it. The campaign cannot test a step that is not emitted,
-//! so new code must emit its steps too.
+//! Code that changes install directories or the journal emits each step once it is done. A production node has no
+//! listener. The crash tests have one: it kills the process after a chosen step, or records the steps and replays a
+//! prefix of them, as a disk that lost power would have kept it. A step that is not emitted cannot be tested, so new
+//! code must emit its steps too.
 
 use std::path::PathBuf;
 use std::sync::{PoisonError, RwLock};
 
-/// A change on disk that was made, or made durable.
+/// A completed file system operation or sync, as reported to crash tests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskStep<'a> {
     /// A directory was made.
@@ -19,9 +19,9 @@ pub enum DiskStep<'a> {
     Append { path: PathBuf, bytes: &'a [u8] },
     /// A symbolic link was made.
     Symlink { path: PathBuf, target: PathBuf },
-    /// A file got another name.
+    /// A hard link `to` was created for the file `from`.
     HardLink { from: PathBuf, to: PathBuf },
-    /// An entry was moved, replacing what had the new name.
+    /// A file or directory was renamed, replacing any existing entry with the new name.
     Rename {
         /// The old name.
         from: PathBuf,
@@ -45,7 +45,8 @@ type StepListener = dyn Fn(&DiskStep<'_>) + Send + Sync;
 
 static LISTENERS: RwLock<Vec<&StepListener>> = RwLock::new(Vec::new());
 
-/// Registers `listener` for all further steps of this process. It is called on the thread that took the step.
+/// Registers `listener` for all further disk steps of this process. The listener is called on the thread that performed
+/// the step.
 pub fn listen(listener: impl Fn(&DiskStep<'_>) + Send + Sync + 'static) {
     LISTENERS.write().unwrap_or_else(PoisonError::into_inner).push(Box::leak(Box::new(listener)));
 }

@@ -14,7 +14,8 @@ use tokio::time::{Instant, Sleep};
 
 use super::ConnectionSlot;
 
-/// Fails a write with `TimedOut` once it has been pending for `timeout`. Records all progress in the connection's slot.
+/// A stream wrapper that fails a write with `TimedOut` once it has been pending for `timeout`. Any progress marks the
+/// connection as active in its `ConnectionSlot`.
 #[derive(Debug)]
 pub(crate) struct StallGuard<S> {
     stream: S,

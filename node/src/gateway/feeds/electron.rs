@@ -11,10 +11,10 @@ use updraft_protocol::names::Platform;
 
 use super::{FeedError, FeedRequest, UpdateOffer, json_response, platforms};
 
-/// Formats for Linux. A feed lists them all.
+/// The package formats that a feed for Linux lists. `None` stands for the platform without a format suffix.
 const FORMATS: [Option<&str>; 5] = [None, Some("appimage"), Some("deb"), Some("rpm"), Some("pacman")];
 
-/// The header that identifies the installation.
+/// The request header in which electron-updater sends the id of the app's installation.
 const CALLER_HEADER: &str = "x-user-staging-id";
 
 pub(super) fn handle(request: &mut FeedRequest<'_>) -> Result<Response, FeedError> {

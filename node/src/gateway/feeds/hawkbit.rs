@@ -24,13 +24,13 @@ use crate::engine::io::DeviceKey;
 use crate::gateway::access::HttpCaller;
 use crate::gateway::{SharedRepository, UpdateOffer, json};
 
-/// Bytes of a report. Clients send the end of their log with it.
+/// Maximum size of a device's report, in bytes. Clients include the end of their log in a report.
 const MAX_REPORT_BYTES: usize = 64 * 1024;
 
 /// Polling interval for a device on this machine, as hours, minutes and seconds. A device begins an install only at its
 /// next poll.
 const LOCAL_POLL_INTERVAL: &str = "00:00:05";
-/// Polling interval for other devices.
+/// Polling interval for a device on another machine, as hours, minutes and seconds.
 const POLL_INTERVAL: &str = "00:05:00";
 
 const DEVICE_ROUTE: &str = "/{followed}/controller/v1/{name}";
@@ -39,7 +39,7 @@ const DEVICE_ROUTE: &str = "/{followed}/controller/v1/{name}";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DeviceFeedback {
     pub device: DeviceKey,
-    /// The deployment, by the [`action_id`] of its release.
+    /// The deployment that the report is about: the [`action_id`] of its release.
     pub action: u32,
     /// The progress or the result of the install.
     pub outcome: InstallOutcome,
@@ -47,7 +47,8 @@ pub(crate) struct DeviceFeedback {
     pub text: String,
 }
 
-/// The id of a release's deployment. Clients read 31 bits, and install no id twice.
+/// Computes hawkBit's action id for the deployment of a release. The id has 31 bits, because clients read no more. A
+/// client never installs the same id twice.
 pub(crate) fn action_id(version: &str, artifact: &Digest) -> u32 {
     let [a, b, c, d, ..] = *Digest::of(format!("{version} {artifact}").as_bytes()).as_bytes();
     u32::from_be_bytes([a & 0x7f, b, c, d])
@@ -62,7 +63,8 @@ pub(in crate::gateway) fn routes() -> Router<SharedRepository> {
         .layer(DefaultBodyLimit::max(MAX_REPORT_BYTES))
 }
 
-/// The device that sent a request. Fails unless the caller's token has the device's name and covers the product.
+/// Identifies the device that sent a request. Fails unless the caller's token has the device's name and covers the
+/// product.
 fn authenticate(caller: &HttpCaller, product: &str, name: String) -> Result<DeviceKey, FeedError> {
     let (product, channel) = product_and_channel(product)?;
     let is_authorised =
@@ -124,7 +126,8 @@ fn render(base: &str, offer: &UpdateOffer) -> Value {
     })
 }
 
-/// The outcome in a report; `None` if the install neither began nor ended.
+/// Parses the install outcome from the `status` of a device's report. `None` if the report says neither that the
+/// install began nor that it ended.
 fn parse_outcome(status: &Value) -> Result<Option<InstallOutcome>, FeedError> {
     let (execution, finished) = (status["execution"].as_str(), status["result"]["finished"].as_str());
     Ok(

@@ -9,7 +9,7 @@ use crate::common::bounded;
 
 /// Path of the credentials file, below the data directory or the user's home.
 const FILE: &str = ".aws/credentials";
-/// Size limit of the credentials file. Bounds the cost of a wrong path.
+/// Maximum size of the credentials file, in bytes. Bounds the cost of reading the wrong file.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 const HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
@@ -32,7 +32,7 @@ pub(super) fn find(data_dir: &Path) -> Result<Credentials, String> {
         .ok_or_else(|| format!("{} has no credentials below [{profile}]: correct it, or {HINT}", path.display()))
 }
 
-/// Parses the section of one profile.
+/// Parses the credentials of `profile` from the text of an AWS credentials file.
 fn parse(text: &str, profile: &str) -> Option<Credentials> {
     let mut lines = text.lines().map(str::trim);
     lines

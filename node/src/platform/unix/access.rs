@@ -17,8 +17,8 @@ pub(crate) use crate::platform::common::is_disk_full;
 /// Timeout for the first byte from a pipe: a command may have to fetch a key from a server.
 const PIPE_TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
 
-/// Opens a file that a person named: a regular file, or a pipe such as `<(command)` of a shell. A pipe that nobody
-/// writes to is an error after a minute.
+/// Opens a file whose path a user gave: a regular file, or a pipe such as a shell's `<(command)`. Fails if nothing is
+/// written to the pipe within a minute.
 pub(crate) fn open_named(path: &Path) -> io::Result<File> {
     let file = open_nonblocking(path)?;
     let kind = file.metadata()?.file_type();
@@ -38,7 +38,7 @@ pub(crate) fn open_named(path: &Path) -> io::Result<File> {
 /// Advice on how to run a command with root's rights.
 pub(crate) const ELEVATION_ADVICE: &str = "put `sudo` before the command";
 
-/// Whether this process may do everything on this machine.
+/// Whether this process runs as root (its effective user id is 0).
 pub(crate) fn is_root() -> bool {
     geteuid().is_root()
 }
@@ -46,9 +46,9 @@ pub(crate) fn is_root() -> bool {
 /// The first bytes of an `SQLite` database.
 const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";
 
-/// The user and group that a node's files belong to. The state database decides: a container may mount a directory of
-/// one user and run as another. But the directory's user may give the database's name to a link, or to any file, such
-/// as the settings that root wrote there.
+/// Returns the user and group that own a node's files. The owner of `state.db` counts, because a container may mount
+/// one user's directory and run as another user. That file must be a real `SQLite` database: the directory's owner
+/// could give its name to a link, or to any other file, such as the settings that root wrote.
 fn owner(data_dir: &Path) -> Option<(Uid, Gid)> {
     let database = || -> io::Result<fs::Metadata> {
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
@@ -61,13 +61,13 @@ fn owner(data_dir: &Path) -> Option<(Uid, Gid)> {
     Some((Uid::from_raw(found.uid()), Gid::from_raw(found.gid())))
 }
 
-/// The user that a node's files belong to, if this process is root's and that user is another.
+/// Returns the name of the user who owns a node's files, if this process runs as root and that user is not root.
 pub(crate) fn other_owner(data_dir: &Path) -> Option<String> {
     let (user, _) = owner(data_dir).filter(|(user, _)| is_root() && !user.is_root())?;
     Some(user_name(user.as_raw()))
 }
 
-/// Gives a file or directory that root made to the user that owns the node's directory.
+/// Changes the owner of `path`, which root created, to the user who owns the node's files in `data_dir`.
 pub(crate) fn give_to_owner(path: &Path, data_dir: &Path) -> io::Result<()> {
     let Some((user, group)) = owner(data_dir) else { return Ok(()) };
     chown(path, Some(user.as_raw()), Some(group.as_raw()))
@@ -75,9 +75,9 @@ pub(crate) fn give_to_owner(path: &Path, data_dir: &Path) -> io::Result<()> {
 
 /// Gives this thread, and those that it starts, the rights of the user that owns the node's directory.
 ///
-/// Root alone can do that; for every other user this changes nothing. Without it the files that a command of root
-/// makes belong to root, and a node that runs as another user cannot read them. Returns the user's name if the
-/// user changed.
+/// Only root can switch users; for every other user the call changes nothing. Without the switch, files that a command
+/// creates as root would belong to root, and a node that runs as another user could not read them. Returns the user's
+/// name if the user changed.
 pub(crate) fn become_owner(data_dir: &Path) -> Option<String> {
     let name = other_owner(data_dir)?;
     let (user, group) = owner(data_dir)?;
@@ -107,7 +107,7 @@ pub(crate) fn as_owner<T: Send>(data_dir: &Path, work: impl FnOnce() -> T + Send
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// `updraft`, or the number of a user that `/etc/passwd` does not list.
+/// Returns the name of the user `uid`, or the number as text if `/etc/passwd` does not list the user.
 fn user_name(uid: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let number = uid.to_string();
@@ -124,7 +124,8 @@ fn user_name(uid: u32) -> String {
 const WRITTEN_BY_NODE: [&str; 8] =
     ["artifacts", "lock", "metadata", "node.key", "state.db", "state.db-shm", "state.db-wal", "targets"];
 
-/// Finds files that only the node writes but that belong to another user. Returns that user and their number.
+/// Finds files in `data_dir` that only the node should write, but that belong to another user. Returns that user's name
+/// and the number of such files.
 pub(crate) fn foreign_files(data_dir: &Path) -> Option<(String, u64)> {
     fn count(path: &Path, owner: u32, found: &mut (u32, u64)) {
         let Ok(metadata) = fs::symlink_metadata(path) else { return };
@@ -145,13 +146,14 @@ pub(crate) fn foreign_files(data_dir: &Path) -> Option<(String, u64)> {
     (found.1 > 0).then(|| (user_name(found.0), found.1))
 }
 
-/// Whether this process may make files in `directory`, or the directory itself; if not, why.
+/// Checks that this process may create files in `directory`, or create the directory itself if it is missing. The error
+/// explains why not.
 pub(crate) fn may_write(directory: &Path) -> Result<(), String> {
     let Some(ancestor) = directory.ancestors().find(|ancestor| ancestor.exists()) else { return Ok(()) };
     check_write(ancestor).map_err(|error| explain(ancestor, &error))
 }
 
-/// Fails where this process may not make files in `directory`.
+/// Checks that this process may create files in `directory`.
 pub(crate) fn check_write(directory: &Path) -> io::Result<()> {
     Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?)
 }
@@ -161,8 +163,8 @@ pub(crate) fn is_noexec(path: &Path) -> bool {
     statvfs(path).is_ok_and(|found| system::has_noexec_flag(found.f_flag))
 }
 
-/// Describes an I/O error on `path`, with its cause and remedy as far as users and file systems explain it. Every
-/// message about a file gets its cause here.
+/// Formats an I/O error on `path`, and adds the cause and a remedy if they lie in permissions or the file system. All
+/// messages about files use this function.
 pub(crate) fn explain(path: &Path, error: &io::Error) -> String {
     let why = match errno(error) {
         Some(Errno::ACCESS) => explain_denial(path),
@@ -176,7 +178,8 @@ pub(crate) fn explain(path: &Path, error: &io::Error) -> String {
     }
 }
 
-/// The error number. If a library has wrapped the error, it is derived from the kind.
+/// Returns the error number (errno) of `error`. If a library has wrapped the error, the number is derived from the
+/// error's kind.
 fn errno(error: &io::Error) -> Option<Errno> {
     Errno::from_io_error(error).or_else(|| match error.kind() {
         io::ErrorKind::StorageFull => Some(Errno::NOSPC),
@@ -222,8 +225,8 @@ fn explanation(errno: Errno) -> Option<&'static str> {
     Some(text)
 }
 
-/// Fewer free inodes than this count as none: a failed operation may need several, and has removed its files again by
-/// now.
+/// A file system with fewer free inodes than this number counts as having run out. The count need not be zero: a failed
+/// operation may have needed several inodes, and has freed its own again.
 const MIN_FREE_INODES: u64 = 16;
 
 /// Explains whether the file system of `path` lacks space or inodes.
@@ -237,7 +240,8 @@ fn explain_no_space(path: &Path) -> &'static str {
     }
 }
 
-/// The file or directory that keeps this process from `path`, its owner and its mode.
+/// Explains a "permission denied" error on `path`: names the file or directory that denies access, with its owner and
+/// mode.
 fn explain_denial(path: &Path) -> Option<String> {
     // To remove or rename a file, one must write in its directory.
     let mut entries = path.ancestors().filter(|entry| entry.exists());

@@ -41,12 +41,12 @@ pub(super) fn mode_and_device(stat: &Stat) -> (u32, u64) {
     (stat.st_mode.into(), stat.st_dev.cast_unsigned().into())
 }
 
-/// macOS cannot read from the page cache alone.
+/// Always fails with `EAGAIN`: macOS cannot read from the page cache alone.
 pub(super) fn read_cached(_: &File, _: &mut [u8], _: u64) -> Result<usize, Errno> {
     Err(Errno::AGAIN)
 }
 
-/// On macOS, all threads of a process have the same user.
+/// Always fails with `ENOSYS`: on macOS, a single thread cannot change its user.
 pub(super) fn become_user(_: Uid, _: Gid) -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }
@@ -59,7 +59,7 @@ pub(super) fn die_with_parent() -> Result<(), Errno> {
     Err(Errno::NOSYS)
 }
 
-/// Does nothing: the system drops the connection by itself, later.
+/// Does nothing: macOS eventually drops a dead connection by itself.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn set_user_timeout(_: &socket2::Socket, _: Duration) -> io::Result<()> {
     Ok(())

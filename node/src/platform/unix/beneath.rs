@@ -15,14 +15,15 @@ use rustix::io::Errno;
 
 use super::system::{PATH, open_beneath};
 
-/// Attempts at `openat2`, which fails with `EAGAIN` if a concurrent rename leaves the kernel unsure.
+/// Maximum number of attempts to call `openat2`. The call fails with `EAGAIN` if a concurrent rename keeps the kernel
+/// from resolving the path safely.
 const MAX_TRIES: u32 = 16;
 
-/// The kernel has no `openat2`, so it is not tried again.
+/// Set once the kernel turns out to lack `openat2`, so that the call is not tried again.
 static WITHOUT_OPENAT2: AtomicBool = AtomicBool::new(false);
 
-/// Opens `path`, one or more names separated by `/`, below `root`. The result is not inherited by other programs.
-/// `ELOOP`, `ENOTDIR` and `EXDEV` mean that the path would escape.
+/// Opens `path`, one or more names separated by `/`, below `root`. Child processes do not inherit the descriptor. The
+/// errors `ELOOP`, `ENOTDIR` and `EXDEV` mean that the path would lead out of `root`.
 pub(super) fn open(root: BorrowedFd<'_>, path: &[u8], flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     if !WITHOUT_OPENAT2.load(Ordering::Relaxed) {

@@ -4,12 +4,12 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The highest limit that is requested. No node needs more, and loops over all descriptors in child processes would
-/// take long.
+/// The highest limit on open descriptors that the node requests. No node needs more, and child processes that loop over
+/// all descriptors would be slow with a higher limit.
 const MAX_DESCRIPTORS: u64 = 65_536;
 
-/// Raises the limit on open descriptors as far as the system allows without privileges, at most to what a node can use.
-/// Returns the limit that is then in effect; a higher limit stays.
+/// Raises the limit on open descriptors as far as the system allows without privileges, at most to `MAX_DESCRIPTORS`.
+/// Never lowers the limit. Returns the limit that is then in effect.
 ///
 /// # Errors
 ///

@@ -18,13 +18,13 @@ use super::file::{FileKind, FileStat, ignore_unsupported, modified_at, sync_entr
 use super::system;
 use crate::common::atomic::steps::{DiskStep, emit_step};
 
-/// Whether a name may have every character but `/`.
+/// Whether a file name on this system may contain every character but `/`.
 pub(crate) const ALLOWS_ALL_NAMES: bool = true;
 
 /// An open directory.
 #[derive(Debug)]
 pub(crate) struct Dir {
-    /// The path at which the directory was opened, for recording steps. It may have been moved since.
+    /// The path at which the directory was opened, used to record `DiskStep`s. The directory may have been moved since.
     path: PathBuf,
     file: File,
     enters_mounts: bool,
@@ -35,7 +35,7 @@ pub(crate) fn is_path_escape(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::LOOP | Errno::NOTDIR | Errno::XDEV))
 }
 
-/// A path below a directory, as `std` takes it.
+/// Converts a relative path from bytes to a `Path`.
 pub(crate) fn to_path(path: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(path))
 }
@@ -56,18 +56,18 @@ impl Dir {
         Ok(Self { path: path.to_owned(), file: fs::open(path, flags, Mode::empty())?.into(), enters_mounts: false })
     }
 
-    /// Lets paths cross mount points below the directory.
+    /// Returns this directory with paths allowed to cross the mount points below it.
     #[must_use]
     pub(crate) fn entering_mounts(self) -> Self {
         Self { enters_mounts: true, ..self }
     }
 
-    /// The directory itself, for its attributes.
+    /// The open handle of the directory, for reading and setting its attributes.
     pub(crate) fn file(&self) -> &File {
         &self.file
     }
 
-    /// Opens a directory.
+    /// Opens the subdirectory at `path`.
     pub(crate) fn dir(&self, path: &[u8]) -> io::Result<Self> {
         let file = self.beneath(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?.into();
         Ok(Self { path: self.path.join(to_path(path)), file, ..*self })
@@ -78,13 +78,13 @@ impl Dir {
         Ok(self.beneath(path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty())?.into())
     }
 
-    /// Makes a file where nothing is, and opens it for writing.
+    /// Creates a new file and opens it for writing. Fails if `path` exists.
     pub(crate) fn create(&self, path: &[u8], mode: u32) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
         Ok(self.beneath(path, flags, system::mode(mode))?.into())
     }
 
-    /// Makes a directory; false where something is already.
+    /// Creates a directory. Returns false if `path` already exists.
     pub(crate) fn create_dir(&self, path: &[u8], mode: u32) -> io::Result<bool> {
         match self.at(path, |parent, name| fs::mkdirat(parent, name, system::mode(mode))) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
@@ -113,7 +113,8 @@ impl Dir {
         self.at(path, |parent, name| ignore_unsupported(fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)))
     }
 
-    /// Gives a file another name, `new` in `to`; false where the file system has no hard links, or no more for this file.
+    /// Creates a hard link to the file at `path`, named `new` in the directory `to`. Returns false if the file system
+    /// has no hard links, or allows no more for this file.
     pub(crate) fn hard_link(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<bool> {
         let link = |from: BorrowedFd<'_>, name: &[u8]| {
             to.at(new, |to, new| match fs::linkat(from, name, to, new, AtFlags::empty()) {
@@ -124,7 +125,8 @@ impl Dir {
         self.at_dir(path, link)
     }
 
-    /// Moves what is at `path` to `new` in `to`, on the same file system. What is there is replaced.
+    /// Moves the entry at `path` to `new` in the directory `to`, on the same file system. An existing entry at `new` is
+    /// replaced.
     pub(crate) fn rename(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<()> {
         self.at_dir(path, |from, name| to.at(new, |to, new| fs::renameat(from, name, to, new)))?;
         emit_step(|| DiskStep::Rename { from: self.path.join(to_path(path)), to: to.path.join(to_path(new)) });
@@ -138,8 +140,9 @@ impl Dir {
         Ok(())
     }
 
-    /// As [`Self::rename`], and leaves a symbolic link. If nothing is at `new`, the link is made there and exchanged with what
-    /// is at `path`, so that `path` always exists. Not every file system can do that.
+    /// Moves the entry at `path` like [`Self::rename`], and leaves a symbolic link to `target` in its place. If `new`
+    /// does not exist, the link is created there and atomically exchanged with the entry, so that `path` always exists.
+    /// Not every file system supports that exchange.
     pub(crate) fn replace_by_link(&self, path: &[u8], to: &Self, new: &[u8], target: &[u8]) -> io::Result<()> {
         match to.symlink(target, new) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -171,7 +174,7 @@ impl Dir {
         Ok(FileStat::from(&stat))
     }
 
-    /// Makes the entries of the directory that `path` lies in survive a power cut.
+    /// Syncs the parent directory of `path`, so that its entries survive a power cut.
     pub(crate) fn sync_parent(&self, path: &[u8]) -> io::Result<()> {
         match path.iter().rposition(|byte| *byte == b'/') {
             None => sync_entries(&self.file),
@@ -179,7 +182,7 @@ impl Dir {
         }
     }
 
-    /// The names in the directory, and what each is.
+    /// Lists the name and type of each entry of the directory.
     pub(crate) fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<(Vec<u8>, FileKind)>> + '_> {
         let entries = fs::Dir::read_from(&self.file)?
             .filter(|entry| !entry.as_ref().is_ok_and(|entry| matches!(entry.file_name().to_bytes(), b"." | b"..")));
@@ -201,7 +204,7 @@ impl Dir {
         }
     }
 
-    /// Calls `act` with the parent directory and the last name of `path`.
+    /// Opens the parent directory of `path`, and calls `act` with that directory and the last component of `path`.
     fn at<T>(&self, path: &[u8], act: impl FnOnce(BorrowedFd<'_>, &[u8]) -> Result<T, Errno>) -> io::Result<T> {
         self.at_dir(path, |parent, name| Ok(act(parent, name)?))
     }

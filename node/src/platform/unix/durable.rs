@@ -21,21 +21,23 @@ use super::file::{FileKind, sync_entries};
 use super::system::sync_disk;
 use crate::common::lock::lock;
 
-/// `f_type` of ext2/3/4, XFS, Btrfs, F2FS, bcachefs, tmpfs and overlayfs.
+/// The file systems on which `syncfs` is known to work, by their `statfs` type: ext2/3/4, XFS, Btrfs, F2FS, bcachefs,
+/// tmpfs and overlayfs.
 const SYNCFS_FILE_SYSTEMS: [u64; 7] =
     [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0xCA45_1A4E, 0x0102_1994, 0x794C_7630];
 
-/// Files up to which a tree is synced file by file, and so does not wait for other programs' data.
+/// Number of files above which a tree is synced with one `syncfs`. A smaller tree is synced file by file, which does
+/// not wait for other programs' data.
 const SYNCFS_THRESHOLD: u64 = 1_000;
 
-/// Depth of nested directories. Bounds the recursion; no archive has more.
+/// Maximum depth of nested directories. Bounds the recursion; no archive is nested deeper.
 const MAX_DEPTH: usize = 128;
 
-/// Files that are synced at the same time.
+/// Number of threads that sync files in parallel.
 const SYNC_THREADS: usize = 16;
 
-/// Returns once every file and directory below and at `root` is on stable storage. `files` is about how
-/// many there are.
+/// Syncs `root` and every file and directory below it to stable storage. `files` is the approximate number of files,
+/// and selects the faster method.
 pub(crate) fn sync_tree(root: &Dir, files: u64) -> io::Result<()> {
     if prefers_syncfs(files) && syncfs_works(root)? {
         return Ok(sync_disk(root.file())?);

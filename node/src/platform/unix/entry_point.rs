@@ -20,12 +20,14 @@ use crate::common::tasks::spawn;
 const FORWARDED_SIGNALS: [Signal; 7] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::WINCH];
 
-/// Runs `program` with the arguments of this process, as a child if this is PID 1. Returns its exit code.
+/// Runs `program` with the arguments of this process, and returns its exit code. If this process is PID 1, the program
+/// runs in a child process.
 pub(crate) fn run(program: fn(Vec<OsString>) -> u8) -> ExitCode {
     run_child().unwrap_or_else(|| program(std::env::args_os().collect()).into())
 }
 
-/// Runs the program as a child. `None` if this process is to run it itself.
+/// If this process is PID 1, runs the program as a child process and returns its exit code. `None` means that the
+/// caller must run the program in this process.
 fn run_child() -> Option<ExitCode> {
     if getpid() != Pid::INIT {
         return None;

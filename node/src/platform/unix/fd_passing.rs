@@ -18,10 +18,10 @@ use tokio::net::UnixStream;
 use super::system::{RECEIVE, SEND};
 use crate::common::lock::lock;
 
-/// Files that one request carries at most: a release and the key that signs it.
+/// Maximum number of open files sent with one request: a release and the key that signs it.
 const MAX_FILES: usize = 2;
 
-/// Bytes of the ancillary data for these files.
+/// Size of the ancillary data (`SCM_RIGHTS`) for `MAX_FILES` descriptors, in bytes.
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(MAX_FILES));
 
 /// Sends the beginning of `bytes` together with `files`. Returns how many bytes were sent.
@@ -40,12 +40,13 @@ pub(crate) fn send(socket: impl AsFd, bytes: &[u8], files: &[File]) -> io::Resul
 pub(crate) struct ReceivedFiles(Arc<Mutex<Vec<File>>>);
 
 impl ReceivedFiles {
-    /// The files so far, in the order in which they were sent.
+    /// Removes and returns the files received so far, in the order in which they were sent.
     pub(crate) fn take(&self) -> Vec<File> {
         std::mem::take(&mut *lock(&self.0))
     }
 
-    /// Receives bytes and adds the files that came with them. Those beyond [`MAX_FILES`] are closed.
+    /// Reads bytes from `socket` into `buffer`, and stores the files that came with them. Files beyond [`MAX_FILES`]
+    /// are closed.
     fn receive(&self, socket: impl AsFd, buffer: &mut [u8]) -> io::Result<usize> {
         let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -61,7 +62,8 @@ impl ReceivedFiles {
     }
 }
 
-/// The node's end of a connection: reading also receives files.
+/// The node's end of a connection to the local API. Reading from the stream also collects the open files that the
+/// client sends.
 #[derive(Debug)]
 pub(crate) struct FileStream {
     pub(super) stream: UnixStream,

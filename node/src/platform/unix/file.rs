@@ -1,4 +1,4 @@
-//! Files, beside what `std` does on every system.
+//! File operations beyond the portable ones of `std`.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
@@ -17,9 +17,9 @@ use super::system;
 use crate::platform::common::NS_PER_SECOND;
 pub(crate) use crate::platform::common::{FileKind, FileStat, FreeSpace, WRITE_CHUNK_BYTES, bytes_below};
 
-/// Moves a file or directory; removes a file; removes a directory and all that is in it, following no link.
+/// Functions of `std` that move or remove files and directories. `remove_dir_all` follows no link.
 pub(crate) use std::fs::{remove_dir_all, remove_file, rename};
-/// Reads and writes at an offset.
+/// Extension trait for reading and writing a file at an offset.
 pub(crate) use std::os::unix::fs::FileExt;
 /// Makes a symbolic link.
 pub(crate) use std::os::unix::fs::symlink;
@@ -77,12 +77,12 @@ pub(crate) fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Makes a file where nothing is, readable by whom `mode` says; the umask still applies.
+/// Creates a new file with the permissions `mode`, less the umask. Fails if `path` exists.
 pub(crate) fn create_new(path: &Path, mode: u32) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path)
 }
 
-/// Makes a directory for its owner alone, and those above it where they are missing.
+/// Creates a directory that only its owner may access, and any missing parents.
 pub(crate) fn create_private_dirs(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
@@ -122,7 +122,8 @@ pub(super) fn modified_at(seconds: i64) -> Timestamps {
     Timestamps { last_access, last_modification: Timespec { tv_sec: seconds, tv_nsec: 0 } }
 }
 
-/// Ignores the errors of file systems that keep no times: a program runs without them.
+/// Ignores the error from setting a file's times on a file system that does not support that. A program runs without
+/// the times.
 pub(super) fn ignore_unsupported(set: Result<(), Errno>) -> Result<(), Errno> {
     match set {
         Err(Errno::PERM | Errno::NOTSUP | Errno::NOSYS | Errno::INVAL) => Ok(()),
@@ -130,12 +131,12 @@ pub(super) fn ignore_unsupported(set: Result<(), Errno>) -> Result<(), Errno> {
     }
 }
 
-/// The extended attribute of a program that gets capabilities when it is run.
+/// The name of the extended attribute that holds a program's Linux file capabilities.
 const CAPABILITIES: &str = "security.capability";
-/// Bytes of that attribute. Linux's longest form has 24.
+/// Maximum size of the `security.capability` attribute, in bytes. The longest form on Linux has 24.
 const MAX_CAPABILITY_BYTES: usize = 64;
 
-/// The capabilities of a file; none where the file system has no such thing.
+/// Reads the Linux capabilities of a file. `None` if the file has none, or the file system does not support them.
 pub(crate) fn capabilities(file: &File) -> io::Result<Option<Box<[u8]>>> {
     let mut value = [0; MAX_CAPABILITY_BYTES];
     match fgetxattr(file, CAPABILITIES, &mut value) {
@@ -145,7 +146,8 @@ pub(crate) fn capabilities(file: &File) -> io::Result<Option<Box<[u8]>>> {
     }
 }
 
-/// Gives a file capabilities. False where it gets none: only root gives them, and not every file system keeps them.
+/// Sets the Linux capabilities of a file. Returns false if that is not possible: only root may set them, and not every
+/// file system stores them.
 pub(crate) fn set_capabilities(file: &File, capabilities: &[u8]) -> io::Result<bool> {
     match fsetxattr(file, CAPABILITIES, capabilities, XattrFlags::empty()) {
         Err(Errno::PERM | Errno::NOTSUP) => Ok(false),
@@ -153,7 +155,7 @@ pub(crate) fn set_capabilities(file: &File, capabilities: &[u8]) -> io::Result<b
     }
 }
 
-/// Whether others than the owner may do anything with a file or directory.
+/// Whether users other than the owner have any permission on a file or directory.
 pub(crate) fn is_exposed(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0)
 }
@@ -163,8 +165,8 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     sync_entries(File::open(path)?)
 }
 
-/// Makes the entries of an open directory survive a power cut. Some network file systems reject the call as invalid:
-/// they write names at once, or when they like.
+/// Syncs an open directory, so that its entries survive a power cut. Some network file systems reject the call as
+/// invalid, which is ignored: they write entries at once, or on their own schedule.
 pub(crate) fn sync_entries(directory: impl AsFd) -> io::Result<()> {
     match fsync(directory) {
         Err(Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
@@ -193,8 +195,8 @@ pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     Ok(FreeSpace { bytes: found.f_bavail.saturating_mul(found.f_frsize), inodes })
 }
 
-/// Reserves the first `length` bytes of a file on its disk. Network file systems and sandboxes that cannot do that fail
-/// in many ways. So only a lack of space is an error.
+/// Preallocates disk space for the first `length` bytes of a file. Only a lack of space is an error, because network
+/// file systems and sandboxes that cannot preallocate fail in many different ways.
 pub(crate) fn reserve(file: &File, length: u64) -> io::Result<()> {
     // macOS would cut a longer file.
     if file.metadata()?.len() >= length {

@@ -22,17 +22,18 @@ use super::mounts::{self, DiskLocation};
 /// The mount point of the kernel's process information.
 pub(super) const PROC: &str = "/proc";
 
-/// Bytes that are read of one process's list of mappings.
+/// Maximum number of bytes read from one file in `/proc`, such as a process's list of memory mappings.
 const MAX_MAPS_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The unit of time in `stat` (`USER_HZ`), on every architecture that Rust supports.
+/// Clock ticks per second in `/proc/PID/stat` (`USER_HZ`). The value is the same on every architecture that Rust
+/// supports.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// Fields of a process's `stat` between the end of its name and the time of its start.
+/// Number of fields in `/proc/PID/stat` between the process's name and its start time.
 const FIELDS_BEFORE_START: usize = 19;
 
-/// Names of the entries of `directory` that a process uses, each with the id of one such process. An error means that
-/// this is unknown. `current` is the link through which programs are started.
+/// Finds the entries of `directory` that a process uses. Returns their names, each with the id of one such process.
+/// After an error, any entry may be in use. `current` is the link through which programs are started.
 pub(crate) fn in_use(directory: &Path, current: &Path) -> io::Result<BTreeMap<String, u32>> {
     in_use_by(Path::new(PROC), directory, current)
 }
@@ -76,12 +77,13 @@ fn in_use_by(processes: &Path, directory: &Path, current: &Path) -> io::Result<B
     Ok(found)
 }
 
-/// Whether a process that is there does not let this user see what it runs.
+/// Whether a process exists, but this user may not see its executable. `process` is its directory in `/proc`.
 fn is_hidden(process: &Path) -> bool {
     fs::read_link(process.join("exe")).is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
 }
 
-/// Whether a process surely began after `link` was made. Nothing is sure where the clock was set since.
+/// Whether a process certainly started after `link` was created. The result is not reliable if the clock has been set
+/// since.
 fn began_after(processes: &Path, process: &Path, link: &Path) -> bool {
     let began = || {
         let uptime = fs::read_to_string(processes.join("uptime")).ok()?;
@@ -119,7 +121,7 @@ fn read_process(process: &Path, note: &mut dyn FnMut(&Path)) {
     }
 }
 
-/// Reads the beginning of a file that the kernel generates.
+/// Reads a file in `/proc`, up to `MAX_MAPS_BYTES`.
 pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     use io::Read as _;
     let mut bytes = Vec::new();
@@ -127,11 +129,13 @@ pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The entry of `directory` that `path` is, or lies in.
+/// Returns the name of the direct entry of `directory` that is `path` or contains it. `None` if `path` is outside
+/// `directory`.
 pub(super) fn entry_of(directory: &Path, path: &Path) -> Option<String> {
     let name = path.strip_prefix(directory).ok()?.components().next()?;
     let name = name.as_os_str().to_str()?;
-    // A removed file is named with this mark; where the entry itself was removed, so is the mark.
+    // The kernel appends " (deleted)" to the path of a removed file. If the entry itself was removed, its name has that
+    // suffix.
     Some(name.strip_suffix(" (deleted)").unwrap_or(name).to_owned())
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::in_use::{PROC, entry_of, read_bounded};
 
-/// Attempts to read the environment of a process while it is empty.
+/// Maximum number of attempts to read a process's environment, which appears empty for a moment during an `exec`.
 const MAX_TRIES: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
@@ -19,12 +19,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(2);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RunningProcess {
     pub pid: u32,
-    /// The tree below `releases/` that its program is in, if it is in one.
+    /// The name of the directory in `releases/` that contains the process's executable, if any.
     pub tree: Option<String>,
 }
 
-/// The processes that were started for the install directory `root` and still run, without this one. `variable` is the
-/// environment variable that names the directory.
+/// Lists the processes that were started for the install directory `root` and still run, except the calling process.
+/// `variable` is the environment variable that names the directory.
 pub(crate) fn left_running(root: &Path, variable: &str) -> Vec<RunningProcess> {
     let mark = [variable.as_bytes(), b"=", root.as_os_str().as_bytes()].concat();
     let releases = fs::canonicalize(root.join("releases")).ok();
@@ -38,7 +38,8 @@ pub(crate) fn left_running(root: &Path, variable: &str) -> Vec<RunningProcess> {
     fs::read_dir(PROC).into_iter().flatten().flatten().filter_map(inspect).collect()
 }
 
-/// The environment of a process. It reads as empty for a moment during an `exec`.
+/// Reads the environment of a process, given its directory in `/proc`. Retries if the result is empty, as it is for a
+/// moment during an `exec`.
 fn environment(process: &Path) -> Vec<u8> {
     for _ in 0..MAX_TRIES {
         let found = read_bounded(&process.join("environ")).unwrap_or_default();

@@ -8,7 +8,7 @@ use super::file::symlink;
 use crate::common::atomic::steps::{DiskStep, emit_step};
 use crate::common::atomic::{parent_of, persist, with_temp_name};
 
-/// Makes `link` lead to `target`, whatever it led to. At every moment it leads to the old target or the new one.
+/// Atomically points the symbolic link `link` at `target`, replacing any earlier link.
 pub(crate) fn replace(link: &Path, target: &Path) -> io::Result<()> {
     let ((), temp) = with_temp_name(parent_of(link), |name| symlink(target, name))?;
     emit_step(|| DiskStep::Symlink { path: temp.to_path_buf(), target: target.into() });
@@ -20,7 +20,7 @@ pub(crate) fn read(link: &Path) -> io::Result<PathBuf> {
     fs::read_link(link)
 }
 
-/// A path at which programs of the release that runs can be started: the link itself.
+/// Returns the directory from which to start the programs of the current release. On Unix, that is `link` itself.
 pub(crate) fn follow(link: &Path) -> PathBuf {
     link.to_owned()
 }
@@ -30,7 +30,7 @@ pub(crate) fn remove(link: &Path) -> io::Result<()> {
     fs::remove_file(link)
 }
 
-/// Checks that such links can be made: creates one at `link`, and removes it.
+/// Checks that the file system supports symbolic links: creates one at `link`, and removes it.
 pub(crate) fn probe(link: &Path) -> io::Result<()> {
     match symlink("current", link) {
         // A link that a crash left is proof enough.

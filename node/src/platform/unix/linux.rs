@@ -14,11 +14,11 @@ use rustix::net::{RecvFlags, SendFlags};
 use rustix::process::{Gid, Signal, Uid, set_parent_process_death_signal};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-/// Opens a path without access to its content.
+/// Flag for `open`: gives a handle to a path without access to its content.
 pub(super) const PATH: OFlags = OFlags::PATH;
-/// A reader that is gone is an error, and no signal.
+/// Flag for `sendmsg`: a closed connection causes an error instead of `SIGPIPE`.
 pub(super) const SEND: SendFlags = SendFlags::NOSIGNAL;
-/// Child processes do not inherit received descriptors.
+/// Flag for `recvmsg`: child processes do not inherit the received descriptors.
 pub(super) const RECEIVE: RecvFlags = RecvFlags::CMSG_CLOEXEC;
 
 /// Opens `path` below `root` in one go: a link, a mount or `..` in it is an error.
@@ -28,12 +28,12 @@ pub(super) fn open_beneath(root: BorrowedFd<'_>, path: &[u8], flags: OFlags, mod
     fs::openat2(root, path, flags, mode, resolve)
 }
 
-/// Syncs all that is written to the disk of a file.
+/// Syncs the whole file system that holds `file` (`syncfs`).
 pub(super) fn sync_disk(file: impl AsFd) -> Result<(), Errno> {
     fs::syncfs(file)
 }
 
-/// Makes a fifo for its owner.
+/// Creates a FIFO that only its owner may read and write.
 pub(super) fn make_fifo(parent: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno> {
     fs::mknodat(parent, name, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)
 }
@@ -68,7 +68,7 @@ pub(crate) fn own_executable() -> PathBuf {
     "/proc/self/exe".into()
 }
 
-/// Has the system kill this process when its parent ends.
+/// Makes the kernel kill this process when its parent exits.
 pub(super) fn die_with_parent() -> Result<(), Errno> {
     // KILL, because the next parent may start at once; a node tolerates being killed at any point.
     set_parent_process_death_signal(Some(Signal::KILL))

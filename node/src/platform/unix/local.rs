@@ -23,17 +23,18 @@ pub(crate) use std::os::unix::net::UnixStream as Connection;
 /// The socket's name in the data directory.
 const SOCKET_NAME: &str = "control.sock";
 
-/// Bytes of a path in a `sockaddr_un`, the final NUL included.
+/// Maximum size of the path in a `sockaddr_un`, in bytes, including the final NUL.
 const SUN_PATH_BYTES: usize = 108;
 
-/// A node that starts, or whose socket somebody removed, makes its socket within this time.
+/// Time for which a client waits for a missing socket to appear. A node that is starting, or whose socket was removed,
+/// creates the socket within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Clients that may wait until the node accepts them.
+/// Maximum number of connections that wait for the node to accept them.
 const BACKLOG: i32 = 128;
 
-/// The control socket of the node in `data_dir`.
+/// The path of the control socket of the node in `data_dir`.
 pub(crate) fn socket_path(data_dir: &Path) -> PathBuf {
     data_dir.join(SOCKET_NAME)
 }
@@ -58,7 +59,7 @@ pub(crate) fn connect(data_dir: &Path, timeout: Duration) -> io::Result<Connecti
     Ok(connection)
 }
 
-/// Whether a node holds the directory.
+/// Whether a running node holds the lock of the data directory.
 pub(crate) fn is_locked(data_dir: &Path) -> bool {
     let Ok(file) = File::open(data_dir.join("lock")) else { return false };
     matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
@@ -79,13 +80,13 @@ impl ControlListener {
         Ok(Self { listener: tokio::net::UnixListener::from_std(listener)?, socket: socket_path(data_dir) })
     }
 
-    /// The next client.
+    /// Waits for the next client, and returns its connection.
     pub(crate) async fn accept(&self) -> io::Result<FileStream> {
         let (stream, _) = self.listener.accept().await?;
         Ok(FileStream { stream, files: ReceivedFiles::default() })
     }
 
-    /// Makes the socket again if somebody removed it. Returns whether that was so.
+    /// Binds the socket again if its file was removed. Returns true if the socket was recreated.
     pub(crate) fn restore(&mut self) -> io::Result<bool> {
         let exists = self.socket.try_exists().unwrap_or(true);
         if let Some(data_dir) = self.socket.parent().filter(|_| !exists) {
@@ -104,9 +105,9 @@ impl ControlListener {
 }
 
 /// Binds the control socket of the node in `data_dir` with mode 0600. Replaces the socket of a node that was killed.
-/// The caller holds the lock of the data directory, so that it cannot be the socket of a running node.
+/// The caller holds the lock of the data directory, so an existing socket cannot belong to a running node.
 ///
-/// The node starts even on a full disk, because this needs no more space than the old socket frees.
+/// Binding needs no more disk space than removing the old socket frees, so the node starts even on a full disk.
 pub(crate) fn bind(data_dir: &Path) -> io::Result<UnixListener> {
     let path = socket_path(data_dir);
     match std::fs::symlink_metadata(&path) {
@@ -128,8 +129,8 @@ pub(crate) fn bind(data_dir: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Makes a socket to which another user can never connect: nobody can before it listens, and its mode is set by then. (To set
-/// the umask instead would affect other threads.)
+/// Creates a listening socket to which no other user can ever connect. The socket's mode is set before it starts
+/// listening. Setting the umask instead would affect other threads.
 fn listen(path: &Path) -> io::Result<UnixListener> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     let bound = with_usable_path(path, |path| socket.bind(&SockAddr::unix(path)?));
@@ -154,7 +155,7 @@ fn explain_bind_error(directory: &Path, error: io::Error) -> io::Error {
     io::Error::other(format!("{error}: {why}"))
 }
 
-/// Calls `action` with a path of `socket` that fits a socket address.
+/// Calls `action` with a path to `socket` that is short enough for a socket address.
 fn with_usable_path<T>(socket: &Path, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     if socket.as_os_str().len() < SUN_PATH_BYTES {
         return action(socket);

@@ -23,8 +23,8 @@ fn persistent_id(file: &Path) -> Option<String> {
     fs::read_to_string(file).ok().filter(|_| is_persistent)
 }
 
-/// Bytes of memory that this program can still get, on the machine and in its control groups. The system ends programs that
-/// take more, and this one may be the seed.
+/// Returns the memory in bytes that this process can still allocate, within the limits of the machine and of its
+/// control groups. The system kills a process that takes more, and this process may be the seed.
 pub(crate) fn free_memory() -> Option<u64> {
     let stats = fs::read_to_string("/proc/meminfo").ok()?;
     let free = stats.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
@@ -54,7 +54,8 @@ fn free_in_groups(groups: &str, mounted: &Path) -> Option<u64> {
     groups.lines().filter_map(free).min()
 }
 
-/// The free memory in one control group, given the names of its limit and usage files and the prefix of its statistics.
+/// Returns the free memory of one control group, in bytes. `limit` and `used` are the names of the group's files with
+/// those values. `prefix` precedes the keys in its `memory.stat`.
 fn free_in_group(group: &Path, [limit, used, prefix]: [&str; 3]) -> Option<u64> {
     let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
     let stats = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
@@ -70,14 +71,15 @@ fn free_in_group(group: &Path, [limit, used, prefix]: [&str; 3]) -> Option<u64> 
 /// The data directory of the packaged service.
 const SERVICE_DATA_DIR: &str = "/var/lib/updraft";
 
-/// A hint for a user who has no node in `data_dir`, on a machine where the service has one.
+/// Returns a hint to use `sudo`, for a user whose own `data_dir` has no node while the system service has a data
+/// directory. `None` in other cases.
 pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);
     (is_own && Path::new(SERVICE_DATA_DIR).exists())
         .then(|| format!("the node of this machine has its data in {SERVICE_DATA_DIR}: {}", access::ELEVATION_ADVICE))
 }
 
-/// `/var/lib/updraft` for root, else `updraft` in the user's data directory (XDG).
+/// The default data directory: `/var/lib/updraft` for root, else `updraft` in the user's XDG data directory.
 pub(crate) fn data_dir() -> Option<PathBuf> {
     if access::is_root() {
         return Some(PathBuf::from(SERVICE_DATA_DIR));

@@ -15,7 +15,7 @@ const MOUNTINFO: &str = "/proc/self/mountinfo";
 #[derive(Debug, PartialEq, Eq)]
 struct MountEntry {
     device: Vec<u8>,
-    /// The directory of the device that is mounted.
+    /// The directory within the device's file system that appears at the mount point.
     root: PathBuf,
     /// The mount point.
     point: PathBuf,
@@ -41,8 +41,9 @@ impl DiskLocation {
         Self { device: mount.device.clone(), path }
     }
 
-    /// This directory as a process with the mount table `list` sees it: the paths at which it appears, and the parts of
-    /// it that are mounted by themselves, as in a container that shows one release.
+    /// Finds this directory in `list`, the mount table of another process. Returns the paths at which that process sees
+    /// the whole directory, and the relative paths of the subdirectories that are mounted separately, as in a container
+    /// that mounts one release.
     pub(super) fn seen_in(&self, list: &[u8]) -> (Vec<PathBuf>, Vec<PathBuf>) {
         let (mut points, mut parts) = (Vec::new(), Vec::new());
         for mount in parse(list).into_iter().filter(|mount| mount.device == self.device) {
@@ -61,7 +62,8 @@ impl DiskLocation {
     }
 }
 
-/// The mount that `path` lies in. Of several at one mount point, the last hides the others.
+/// Returns the mount that contains `path`. If several mounts have the same mount point, the last in `mounts` hides the
+/// others.
 fn covering<'a>(mounts: &'a [MountEntry], path: &Path) -> Option<&'a MountEntry> {
     let covering = mounts.iter().filter(|mount| path.starts_with(&mount.point));
     covering.max_by_key(|mount| mount.point.components().count())
@@ -74,7 +76,7 @@ pub(crate) fn point_of(path: &Path) -> io::Result<PathBuf> {
     Ok(covering(&mounts, &path).map_or(path, |mount| mount.point.clone()))
 }
 
-/// The path without links, as far as it exists.
+/// Resolves the symbolic links in the part of `path` that exists, and appends the rest.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     match (fs::canonicalize(path), path.parent(), path.components().next_back()) {
         (Err(error), Some(parent), Some(last)) if error.kind() == io::ErrorKind::NotFound => {
@@ -96,14 +98,14 @@ pub(crate) fn all() -> io::Result<Vec<PathBuf>> {
     Ok(parse(&fs::read(MOUNTINFO)?).into_iter().map(|mount| mount.point).collect())
 }
 
-/// The first of `points` that is `tree` or lies in it.
+/// Returns the first mount point in `points` that is the directory `tree` or lies inside it.
 pub(crate) fn within<'a>(points: &'a [PathBuf], tree: &Path) -> Option<&'a Path> {
     // The kernel names mount points by the path without links.
     let tree = fs::canonicalize(tree).ok()?;
     points.iter().map(PathBuf::as_path).find(|point| point.starts_with(&tree))
 }
 
-/// Fails where something is mounted in `tree`, which need not exist.
+/// Fails if something is mounted at or below the directory `tree`. A missing directory passes.
 pub(crate) fn require_none(tree: &Path) -> io::Result<()> {
     if fs::symlink_metadata(tree).is_err() {
         return Ok(());
@@ -124,8 +126,8 @@ fn parse(list: &[u8]) -> Vec<MountEntry> {
     list.split(|byte| *byte == b'\n').filter_map(mount).collect()
 }
 
-/// Unescapes a path in a list of the kernel, which writes spaces, tabs, line ends and backslashes as three octal
-/// digits.
+/// Unescapes a path from a table in `/proc`, where the kernel writes spaces, tabs, line ends and backslashes as three
+/// octal digits.
 pub(super) fn unescape_path(text: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -144,7 +146,7 @@ pub(super) fn unescape_path(text: &[u8]) -> PathBuf {
 
 #[cfg(test)]
 impl DiskLocation {
-    /// The line of the kernel's list that shows this directory at `point`.
+    /// Builds a `mountinfo` line that shows this directory mounted at `point`.
     pub(super) fn as_mounted_at(&self, point: &str) -> String {
         let device = String::from_utf8_lossy(&self.device);
         format!("99 1 {} {} {point} rw - ext4 /dev/sda1 rw\n", device, self.path.display())

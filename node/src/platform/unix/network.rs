@@ -12,12 +12,12 @@ use nix::ifaddrs::getifaddrs;
 
 pub(crate) use super::system::set_user_timeout;
 
-/// A route has a gateway (`RTF_GATEWAY`).
+/// The route flag `RTF_GATEWAY`, which is set if the route goes through a gateway.
 const GATEWAY: u32 = 2;
 
 /// The system's routes and interface addresses. A table that cannot be read is empty.
 ///
-/// A new bridge has an address before it has a route.
+/// The addresses are needed as well as the routes, because a new bridge has an address before it has a route.
 #[derive(Debug, Default)]
 struct NetworkTables {
     /// `/proc/net/route`: interface, destination, gateway, flags, ..., mask in the eighth column.
@@ -47,12 +47,12 @@ impl NetworkTables {
         Self { routes_v4: read("route"), routes_v6: read("ipv6_route"), addresses: addresses().collect() }
     }
 
-    /// The interface that has an address.
+    /// Returns the name of the interface that has the address `ip`.
     fn interface(&self, ip: IpAddr) -> Option<&str> {
         self.addresses.iter().find(|(_, own)| *own == ip).map(|(name, _)| name.as_str())
     }
 
-    /// Whether packets leave this machine's networks through an interface.
+    /// Whether `interface` has a route through a gateway, and so leads beyond this machine's own networks.
     fn has_gateway(&self, interface: &str) -> bool {
         let has_gateway = |line: &str, name: usize, flags: usize| {
             let fields: Vec<&str> = line.split_whitespace().collect();
@@ -79,7 +79,7 @@ impl NetworkTables {
     }
 }
 
-/// A bridge to which no network card belongs.
+/// Whether `interface` is a bridge without a physical network card.
 fn is_virtual_bridge(interface: &str) -> bool {
     let directory = Path::new("/sys/class/net").join(interface);
     let Ok(mut ports) = fs::read_dir(directory.join("brif")) else { return false };
@@ -91,12 +91,13 @@ pub(crate) fn is_internal(ip: IpAddr) -> bool {
     NetworkTables::read().is_internal(ip, is_virtual_bridge)
 }
 
-/// Whether an interface has an address. The system may still let programs bind one that has just gone.
+/// Whether any interface of this machine has the address `ip`. A successful bind does not prove that: the system may
+/// still allow binding an address that has just been removed.
 pub(crate) fn has_address(ip: IpAddr) -> bool {
     addresses().any(|(_, own)| own == ip)
 }
 
-/// The router through which packets leave this machine's networks.
+/// Returns the default IPv4 gateway, if there is one.
 pub(crate) fn router() -> Option<Ipv4Addr> {
     NetworkTables::read().router()
 }

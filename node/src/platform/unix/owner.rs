@@ -11,25 +11,26 @@ use std::path::{Component, Path, PathBuf};
 
 use super::access::is_root;
 
-/// Symbolic links on the way to one directory. The kernel follows no more.
+/// Maximum number of symbolic links that are followed to resolve one path. The kernel has the same limit.
 const MAX_LINKS: u32 = 40;
 
-/// Write permission of the group, and of everybody.
+/// The mode bit that lets a file's group write. `WORLD_WRITE` is the bit for all other users.
 const GROUP_WRITE: u32 = 0o020;
 const WORLD_WRITE: u32 = 0o002;
-/// In a sticky directory only the owner of an entry can rename or remove it.
+/// The sticky mode bit. In a directory with this bit, only the owner of an entry can rename or remove it.
 const STICKY: u32 = 0o1000;
 
-/// The owner of files whose user does not exist in this user namespace.
+/// The user id that Linux shows for a file whose owner does not exist in this user namespace.
 const OVERFLOW_UID: u32 = 65_534;
 
-/// A node that runs as root would write where another user can put links in its way.
+/// Error for a directory that another user can change. A node that runs as root must not write there, because that user
+/// could redirect the writes with symbolic links.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{path} {problem}: a node that runs as root installs only where no other user can write; run `{command}`, choose another directory, or run the node as that user"
 )]
 pub struct UnsafeDirectory {
-    /// The directory, or one above it.
+    /// The unsafe directory: the one that was checked, or one of its ancestors.
     path: PathBuf,
     /// The problem: another owner, or write permission for others.
     problem: String,
@@ -42,7 +43,7 @@ pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>
     if is_root() { TrustedOwners::system().find_unsafe(path) } else { Ok(None) }
 }
 
-/// The users who may own the directories on the way.
+/// The ids of the users who may own a directory that root writes in, and its ancestors.
 #[derive(Debug, Clone, Copy)]
 struct TrustedOwners([u32; 2]);
 
@@ -54,7 +55,8 @@ impl TrustedOwners {
         Self([0, if is_namespace { OVERFLOW_UID } else { 0 }])
     }
 
-    /// Follows `path` as the kernel does, as far as it exists.
+    /// Resolves the existing part of `path` as the kernel does, and returns the first directory on the way that another
+    /// user can change.
     fn find_unsafe(self, path: &Path) -> io::Result<Option<UnsafeDirectory>> {
         let mut current = PathBuf::from("/");
         let mut names: Vec<PathBuf> = Vec::new();

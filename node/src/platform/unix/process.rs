@@ -11,20 +11,21 @@ use tokio::process::{Child, Command};
 use super::system::die_with_parent;
 pub(crate) use super::system::own_executable;
 
-/// The program of a command that runs in `directory`. On Unix the system resolves it by itself.
+/// Returns `program` unchanged. On Unix, the system itself resolves a relative program against the command's working
+/// directory.
 pub(crate) fn resolve_program(_: &Path, program: &str) -> PathBuf {
     program.into()
 }
 
-/// A shell exits with this plus the number of the signal that ended its command.
+/// Base of a shell's exit code after a signal ended its command: the code is this value plus the signal's number.
 pub(super) const SHELL_SIGNAL_BASE: i32 = 128;
 
-/// A process and all that it starts. They are killed when this is dropped.
+/// A process group: a child process and its descendants, which are killed when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct ProcessGroup(Option<Pid>);
 
 impl ProcessGroup {
-    /// Starts a command as the first of a group of its own.
+    /// Starts a command as the leader of a new process group.
     pub(crate) fn start(command: &mut Command) -> io::Result<(Child, Self)> {
         let child = command.process_group(0).spawn()?;
         let group = Self(pid_of(&child));
@@ -40,7 +41,7 @@ impl ProcessGroup {
         self.signal(Signal::KILL);
     }
 
-    /// Leaves the processes running when this is dropped.
+    /// Gives up the group without killing it, so that its processes keep running.
     pub(crate) fn detach(mut self) {
         self.0 = None;
     }
@@ -59,7 +60,8 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Whether somebody else ended a process, by a signal to it or to what its shell ran.
+/// Whether an exit status shows that the process was ended from outside by HUP, INT, KILL or TERM. Includes a shell
+/// whose command was ended by such a signal.
 pub(crate) fn was_terminated(status: ExitStatus) -> bool {
     let signal = status.signal().or_else(|| status.code()?.checked_sub(SHELL_SIGNAL_BASE));
     signal.is_some_and(|signal| {
@@ -76,7 +78,7 @@ pub(crate) fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
-/// From now on this process ends when `parent` does, which started it.
+/// Makes this process exit when its parent does. Fails if the process `parent` is no longer its parent.
 pub(crate) fn exit_with_parent(parent: u32) -> io::Result<()> {
     die_with_parent()?;
     if getppid().and_then(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok()) != Some(parent) {

@@ -14,14 +14,15 @@ use tokio::time::Instant;
 use super::system::abstract_address;
 use crate::platform::command::{CommandOutcome, CommandSpec, run};
 
-/// The install directory of products that are assigned to this machine, and the packaged service for each.
+/// Base directory of the products that are assigned to this machine. `APP_DIRECTORY` and `APP_SERVICE` are the patterns
+/// for each product's install directory and packaged service.
 pub(crate) const APPS: &str = "/opt/apps";
 pub(crate) const APP_DIRECTORY: &str = "/opt/apps/{product}";
 pub(crate) const APP_SERVICE: Option<&str> = Some("updraft-app@{product}.service");
 
 /// Timeout of `systemctl` calls that wait for no job.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shortest timeout of a call, however long the previous call took.
+/// Minimum timeout of a `systemctl` call, even if earlier calls have used up the time until the deadline.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prefixes with which `systemctl` reports that systemd was not reached, or accepted no job: the unit is unknown,
@@ -39,9 +40,9 @@ async fn systemctl(arguments: &[&str], directory: &Path, timeout: Duration) -> C
     run(&CommandSpec { command: &command, directory, variables: &[], timeout }).await
 }
 
-/// Restarts a unit and waits for the job's end. If this process runs in that unit, it only requests the restart:
-/// systemd ends this process, `systemctl` included, and continues by itself. The call ends within `timeout`, plus the
-/// seconds that it takes to kill a hung `systemctl`; the caller gives up soon after.
+/// Restarts a unit and waits until systemd's job has finished. If this process runs in that unit, it only requests the
+/// restart: systemd then ends this process and its `systemctl`, and completes the restart by itself. Returns within
+/// `timeout`, plus the seconds that it takes to kill a hung `systemctl`; the caller gives up soon after that.
 pub(crate) async fn restart(unit: &str, directory: &Path, timeout: Duration) -> CommandOutcome {
     let deadline = Instant::now() + timeout;
     let remaining = || deadline.saturating_duration_since(Instant::now()).max(MIN_TIMEOUT);
@@ -70,8 +71,9 @@ pub(crate) async fn stop(unit: &str, directory: &Path, timeout: Duration) -> Res
     }
 }
 
-/// The reason why systemd accepted no job, so that the unit is unchanged. `None` if it accepted one, or if that is
-/// unknown. `systemctl` has one exit status for a refused and a failed job.
+/// Returns the reason if systemd refused a restart, and so left the unit unchanged. `None` if systemd accepted the job,
+/// or if that is unknown. Reads the output, because `systemctl` has the same exit status for a refused and a failed
+/// job.
 pub(crate) fn refusal(outcome: &CommandOutcome) -> Option<String> {
     let reason = outcome.result.as_ref().err()?;
     if !outcome.was_started {
@@ -81,7 +83,7 @@ pub(crate) fn refusal(outcome: &CommandOutcome) -> Option<String> {
     outcome.output.lines().map(str::trim).rfind(is_refusal).map(str::to_owned)
 }
 
-/// Whether a unit is active, and systemd has not had to restart it.
+/// Health check for a unit: passes if the unit is active, and systemd has not had to restart it.
 pub(crate) async fn is_active(unit: &str, directory: &Path, timeout: Duration) -> CommandOutcome {
     let outcome = systemctl(&["show", "--property=ActiveState,NRestarts", "--", unit], directory, timeout).await;
     if outcome.result.is_err() {
@@ -99,8 +101,8 @@ pub(crate) async fn is_active(unit: &str, directory: &Path, timeout: Duration) -
     CommandOutcome::new(result, String::new())
 }
 
-/// Fails if systemd cannot load a unit of this name. Changes nothing. Whether this user may start it shows only in the
-/// attempt.
+/// Checks that systemd can load `unit`, without changing anything. Does not check that this user may start the unit:
+/// only an attempt shows that.
 pub(crate) fn check_unit(unit: &str) -> Result<(), String> {
     let outcome = Command::new("systemctl").args(["show", "--property=LoadState", "--", unit]).output();
     let output = outcome.map_err(|error| format!("'systemctl' cannot be run: {error}"))?;
@@ -112,7 +114,7 @@ pub(crate) fn check_unit(unit: &str) -> Result<(), String> {
     }
 }
 
-/// Whether this process runs in a unit of systemd.
+/// Whether this process runs in the systemd unit `unit`.
 pub(crate) fn runs_in(unit: &str) -> bool {
     std::fs::read_to_string("/proc/self/cgroup").is_ok_and(|groups| cgroup_has_unit(&groups, unit))
 }
@@ -121,7 +123,7 @@ fn cgroup_has_unit(groups: &str, unit: &str) -> bool {
     groups.lines().filter_map(|line| line.splitn(3, ':').nth(2)).any(|path| path.split('/').any(|part| part == unit))
 }
 
-/// The name of a unit, which may be given without its ending.
+/// Validates the name of a systemd unit, and appends `.service` if the name has no suffix.
 pub(crate) fn full_name(text: &str) -> Result<String, String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
     if text.is_empty() || text.len() > 255 || text.starts_with(['-', '.']) || !text.chars().all(allowed) {
@@ -130,13 +132,14 @@ pub(crate) fn full_name(text: &str) -> Result<String, String> {
     Ok(if text.contains('.') { text.to_owned() } else { format!("{text}.service") })
 }
 
-/// Makes the directory in which the node's service keeps its data: the package did that.
+/// Does nothing: on Unix, the package has already created the data directory of the node's service.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn make_data_dir(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts a unit now, and with the machine. An error says what to do, after a change of `configuration`.
+/// Enables a unit at boot, and starts or restarts it now. The error advises what to do after changing the file
+/// `configuration`.
 pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     let systemctl =
         |arguments: &[&str]| Command::new("systemctl").args(arguments).status().is_ok_and(|status| status.success());
@@ -162,7 +165,8 @@ pub(crate) fn notify_ready() {
     }
 }
 
-/// Makes a child process a part of this service: only this process notifies the supervisor.
+/// Prepares `command` to run as a child of this service. Removes `NOTIFY_SOCKET` from its environment, so that only
+/// this process notifies the supervisor.
 pub(crate) fn adopt(command: &mut tokio::process::Command) {
     command.env_remove(NOTIFY_VARIABLE);
 }

@@ -5,7 +5,7 @@ use std::io;
 use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Requests to stop: Ctrl-C and SIGTERM.
+/// Listener for the signals that ask the process to stop: SIGINT (Ctrl-C) and SIGTERM.
 #[derive(Debug)]
 pub(crate) struct StopSignals {
     interrupt: Signal,
@@ -29,7 +29,7 @@ impl StopSignals {
     }
 }
 
-/// Requests to read the configuration again: SIGHUP.
+/// Listener for SIGHUP, which asks the process to reload its configuration.
 #[derive(Debug)]
 pub(crate) struct ReloadSignal(Signal);
 

@@ -4,12 +4,14 @@ use std::io;
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-/// Whether terminals understand colours. One that does not says so in `TERM`.
+/// Whether the terminal supports colours. Always true on Unix, where a terminal without colours is recognised by `TERM`
+/// instead.
 pub(crate) fn has_colors() -> bool {
     true
 }
 
-/// Standard input, without a buffer that would keep what was typed. Echo is off until this is dropped.
+/// Standard input for reading secrets. Echo is off until this value is dropped, and reads are unbuffered, so that no
+/// buffer keeps what was typed.
 pub(crate) struct HiddenInput(Termios);
 
 impl HiddenInput {

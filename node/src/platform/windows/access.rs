@@ -20,7 +20,8 @@ pub(crate) fn is_root() -> bool {
     updraft_platform_windows::is_administrator()
 }
 
-/// The owner of a node's files, if administrators cannot use them as their own. Always `None` on Windows.
+/// Always returns `None`. On Unix, returns the owner of a node's files if root has to act as that user; administrators
+/// need not.
 pub(crate) fn other_owner(_: &Path) -> Option<String> {
     None
 }
@@ -30,12 +31,14 @@ pub(crate) fn give_to_owner(_: &Path, _: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Changes nothing: see [`give_to_owner`].
+/// Does nothing and returns `None`. Windows needs no switch of user, because a new file inherits the ACL of its
+/// directory.
 pub(crate) fn become_owner(_: &Path) -> Option<String> {
     None
 }
 
-/// Runs `work` as the current user: see [`give_to_owner`].
+/// Runs `work` as the current user. Windows needs no switch of user, because a new file inherits the ACL of its
+/// directory.
 pub(crate) fn as_owner<T: Send>(_: &Path, work: impl FnOnce() -> T + Send) -> T {
     work()
 }

@@ -63,18 +63,19 @@ impl Dir {
         if fs::symlink_metadata(path)?.is_dir() { Self::open(path) } else { Err(escape_error()) }
     }
 
-    /// Returns the directory unchanged: on Windows, volumes are mounted behind links.
+    /// Returns the directory unchanged. On Unix, this method lets paths cross mount points; on Windows, mounted volumes
+    /// are behind links, which are never followed.
     #[must_use]
     pub(crate) fn entering_mounts(self) -> Self {
         self
     }
 
-    /// The directory itself, for its attributes.
+    /// The open handle of the directory, for reading and setting its attributes.
     pub(crate) fn file(&self) -> &File {
         &self.file
     }
 
-    /// Opens a directory.
+    /// Opens the subdirectory at `path`.
     pub(crate) fn dir(&self, path: &[u8]) -> io::Result<Self> {
         Self::open_nofollow(&self.pin(path)?.path)
     }

@@ -5,8 +5,8 @@ use std::io;
 use super::dir::Dir;
 use super::file::FileKind;
 
-/// Syncs every file below `root` to stable storage. Names are in the file system's journal, which is written with the
-/// files.
+/// Syncs every file below `root` to stable storage. Directories need no sync: their entries are in the file system's
+/// journal, which is written with the files.
 pub(crate) fn sync_tree(root: &Dir, _: u64) -> io::Result<()> {
     sync_below(root)
 }

@@ -22,7 +22,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The exit code of a node whose configuration is wrong, so that a restart would not help.
 const EXIT_MISCONFIGURED: u8 = 2;
 
-/// The last argument of a process that is to run as a service.
+/// The flag that makes this program run as a Windows service. Must be the last argument.
 pub(super) const SERVICE_FLAG: &str = "--service";
 
 /// Environment variable that passes the service's process id from a launcher to its node.
@@ -31,7 +31,7 @@ const SERVICE_PID_VARIABLE: &str = "UPDRAFT_SERVICE_PROCESS";
 static PROGRAM: OnceLock<fn(Vec<OsString>) -> u8> = OnceLock::new();
 static SERVICE: OnceLock<ServiceStatusHandle> = OnceLock::new();
 
-/// Requests of the service control manager.
+/// Notified when the service control manager requests a stop. `RELOAD` is notified when it requests a reload.
 pub(super) static STOP: Notify = Notify::const_new();
 pub(super) static RELOAD: Notify = Notify::const_new();
 
@@ -77,17 +77,17 @@ fn handle_control(control: ServiceControl) -> ServiceControlHandlerResult {
     ServiceControlHandlerResult::NoError
 }
 
-/// Whether this process is a service, or the node of one.
+/// Whether this process is a Windows service, or a node that a service's launcher started.
 pub(super) fn is_service() -> bool {
     SERVICE.get().is_some() || service_pid().is_some()
 }
 
-/// The process id of the service, if this process is its node.
+/// The process id of the Windows service whose launcher started this node. `None` if no service did.
 pub(super) fn service_pid() -> Option<String> {
     std::env::var(SERVICE_PID_VARIABLE).ok()
 }
 
-/// The event with which a service makes its node reload the configuration.
+/// Opens the named event with which the service of process id `pid` tells its node to reload the configuration.
 pub(super) fn reload_event(pid: &str) -> io::Result<NamedEvent> {
     NamedEvent::open(&format!("updraft-reload-{pid}"))
 }

@@ -18,7 +18,7 @@ const EPOCH: i128 = 116_444_736_000_000_000;
 
 /// ACL of a private directory: full access for `SYSTEM`, administrators and the owner.
 const PRIVATE_SDDL: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)";
-/// ACL of a public directory: as a private one, and all users may read and execute.
+/// ACL of a public directory: full access for `SYSTEM`, administrators and the owner; all users may read and execute.
 const PUBLIC_SDDL: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)(A;OICI;0x1200a9;;;BU)";
 
 /// Time for which an operation is retried while another process holds the file. Virus scanners inspect every new file,
@@ -121,8 +121,8 @@ pub(crate) fn create_private_dirs(path: &Path) -> io::Result<()> {
     find_unsafe_dir(path)?.map_or(Ok(()), |others| Err(io::Error::other(others)))
 }
 
-/// Creates a directory that all users may read and only the owner may write in. Below a safe parent, it inherits the
-/// parent's ACL.
+/// Creates a directory that all users may read and only the owner may write in. If the parent's ACL lets no other user
+/// write, the directory inherits that ACL.
 pub(crate) fn create_public_dir(path: &Path) -> io::Result<()> {
     if path.parent().is_some_and(|parent| matches!(windows::inherited_writer(parent), Ok(None))) {
         fs::create_dir(path)
@@ -208,8 +208,8 @@ pub(crate) fn remove_dir_all(path: &Path) -> io::Result<()> {
     retry_if_busy(|| fs::remove_dir_all(path))
 }
 
-/// Syncs a directory, so that its entries survive a power cut. NTFS journals names in order, so a refused sync is not
-/// an error.
+/// Syncs a directory, so that its entries survive a power cut. A refused sync is not an error, because NTFS journals
+/// changes of directory entries in order.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     let opened = OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);
     if let Err(error) = opened.and_then(|directory| directory.sync_all()) {

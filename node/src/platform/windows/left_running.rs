@@ -12,8 +12,8 @@ pub(crate) struct RunningProcess {
     pub tree: Option<String>,
 }
 
-/// The other processes that run a program of a release in the install directory `root`. The environment of another
-/// process cannot be read on Windows.
+/// Lists the processes, except this one, whose executable is in a release in the install directory `root`. Unlike on
+/// Unix, their environment is not checked, because it cannot be read on Windows.
 pub(crate) fn left_running(root: &Path, _: &str) -> Vec<RunningProcess> {
     let entries = running_entries(&root.join("releases")).unwrap_or_default();
     let others = entries.into_iter().filter(|(_, pid)| *pid != std::process::id());

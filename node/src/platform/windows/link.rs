@@ -17,7 +17,8 @@ use crate::common::atomic::steps::{DiskStep, emit_step};
 use crate::common::atomic::{parent_of, persist, with_temp_name, write};
 use crate::common::bounded;
 
-/// Maximum size of a `current` file, which holds the path of a release.
+/// Maximum size in bytes of `current` when it is a plain file with the path of a release, as on file systems without
+/// junctions.
 const MAX_FILE_BYTES: u64 = 1024;
 
 /// Codes of `winerror.h` for a file system without junctions: invalid function, not supported.

@@ -195,7 +195,7 @@ impl ControlListener {
         Ok(!is_there)
     }
 
-    /// Stops listening, and removes the file.
+    /// Stops listening, and removes the file that holds the pipe's name.
     pub(crate) fn close(self) {
         drop(self.next);
         if let Err(error) = fs::remove_file(&self.file) {

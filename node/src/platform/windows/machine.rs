@@ -38,7 +38,8 @@ pub(crate) fn data_dir() -> Option<PathBuf> {
     data_dir_in(if access::is_root() { SERVICE_DATA_VARIABLE } else { USER_DATA_VARIABLE })
 }
 
-/// A hint for a user who has no node in `data_dir`, on a machine where the service has one.
+/// Returns a hint to run as an administrator, for a user whose own `data_dir` has no node while the system service has
+/// a data directory. `None` in other cases.
 pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
     let service = data_dir_in(SERVICE_DATA_VARIABLE).filter(|service| service.exists())?;
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);

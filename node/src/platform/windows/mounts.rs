@@ -20,7 +20,7 @@ impl DiskLocation {
     }
 }
 
-/// The path without links, as far as it exists.
+/// Resolves the links in the part of `path` that exists, and appends the rest.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     for ancestor in path.ancestors() {
         match fs::canonicalize(ancestor) {
@@ -31,7 +31,7 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
     Err(io::ErrorKind::NotFound.into())
 }
 
-/// The disk that holds `path`, or would hold it.
+/// Returns the root of the drive that holds `path`, or would hold it.
 pub(crate) fn point_of(path: &Path) -> io::Result<PathBuf> {
     let path = resolve(path)?;
     Ok(path.components().take_while(|part| matches!(part, Component::Prefix(_) | Component::RootDir)).collect())
@@ -42,13 +42,13 @@ pub(crate) fn share_disk(one: &Path, other: &Path) -> bool {
     matches!([one, other].map(point_of), [Ok(one), Ok(other)] if one == other)
 }
 
-/// The mount points that removing a directory would empty. None on Windows: a volume in a directory is behind a
-/// junction, which is removed and not followed.
+/// Lists the mount points whose content a recursive removal would delete. Always empty on Windows: a volume in a
+/// directory is behind a junction, which is removed and not followed.
 pub(crate) fn all() -> io::Result<Vec<PathBuf>> {
     Ok(Vec::new())
 }
 
-/// The first of `mounts` that is `tree` or lies in it.
+/// Returns the first mount point in `mounts` that is the directory `tree` or lies inside it.
 pub(crate) fn within<'a>(mounts: &'a [PathBuf], tree: &Path) -> Option<&'a Path> {
     mounts.iter().map(PathBuf::as_path).find(|mount| mount.starts_with(tree))
 }

@@ -9,14 +9,14 @@ use updraft_platform_windows::{untrusted_replacer, untrusted_writer};
 
 use super::access::is_root;
 
-/// A node with the rights of an administrator would write where another user can change things.
+/// Error for a directory that another user can change. A node with administrator rights must not write there.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{path} can be changed by others ({who}): a node that runs as administrator installs only where no other user can write; choose a directory that does not exist yet, or run `takeown /a /f \"{path}\"` and `icacls \"{path}\" /inheritance:r /grant *S-1-5-18:(OI)(CI)F *S-1-5-32-544:(OI)(CI)F *S-1-5-32-545:(OI)(CI)RX`"
 )]
 pub struct UnsafeDirectory {
     path: PathBuf,
-    /// The user or group, as its SID or SDDL alias.
+    /// The user or group that can change the directory, as its SID or SDDL alias.
     who: String,
 }
 

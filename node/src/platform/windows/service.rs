@@ -34,7 +34,8 @@ const NAME: &str = "Updraft";
 const UPDATES_DIR: &str = "updates";
 /// The port on which nodes listen.
 const PORT: u16 = 4880;
-/// The event message file. Its message for `EVENT_ID` consists of the event's text alone.
+/// The message file that the Windows event log uses to display the node's events. Its message for `EVENT_ID` consists
+/// of the event's text alone.
 const EVENT_MESSAGE_FILE: &str = r"%SystemRoot%\System32\EventCreate.exe";
 const EVENT_ID: u32 = 1;
 /// Registry key that registers the node as an event source.
@@ -136,7 +137,7 @@ pub(crate) fn refusal(ended: &CommandOutcome) -> Option<String> {
     ended.result.as_ref().err().filter(|_| !ended.was_started).cloned()
 }
 
-/// Whether a service runs.
+/// Health check for a service: passes if the service is running.
 #[expect(clippy::unused_async, reason = "elsewhere the answer takes its time")]
 pub(crate) async fn is_active(unit: &str, _: &Path, _: Duration) -> CommandOutcome {
     let state = open(unit, ServiceAccess::QUERY_STATUS)
@@ -168,7 +169,8 @@ pub(crate) fn full_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// The node's role in the name of one of its systemd units: `peer` for `updraft-peer.service`.
+/// Extracts the node's role from a unit name in systemd's style: `peer` for `updraft-peer.service`. `None` for other
+/// names.
 fn role(unit: &str) -> Option<&str> {
     unit.strip_prefix("updraft-")?.strip_suffix(".service")
 }

@@ -8,7 +8,8 @@ use tokio::signal::windows::{
 
 use super::entry_point::{RELOAD, STOP, reload_event, service_pid};
 
-/// Stop requests: Ctrl-C, a closed window, system shutdown, and those of the service control manager.
+/// Listener for stop requests: Ctrl-C, a closed console window, system shutdown, and a stop by the service control
+/// manager.
 #[derive(Debug)]
 pub(crate) struct StopSignals {
     interrupt: CtrlC,
@@ -35,7 +36,7 @@ impl StopSignals {
     }
 }
 
-/// Requests to read the configuration again: `sc control Updraft paramchange`.
+/// Listener for requests to reload the configuration, which `sc control Updraft paramchange` sends.
 #[derive(Debug)]
 pub(crate) struct ReloadSignal;
 

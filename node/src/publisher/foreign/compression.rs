@@ -8,11 +8,11 @@ use flate2::bufread::MultiGzDecoder;
 use liblzma::bufread::XzDecoder;
 use liblzma::stream::{CONCATENATED, Stream};
 
-/// Memory that decoding xz may take, in bytes: more than enough for `xz -9` (65 MiB), and a bound on what a header can
-/// demand of a small machine.
+/// Maximum memory for decoding xz, in bytes. The limit is more than enough for `xz -9` (65 MiB), and bounds what a
+/// header can demand of a small machine.
 const XZ_MEMORY_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Largest zstd window as a power of two, in bytes: 128 MiB, what `zstd --ultra -22` and `--long` ask for.
+/// Base-2 logarithm of the largest accepted zstd window: 128 MiB, which `zstd --ultra -22` and `--long` need.
 const ZSTD_WINDOW_LOG: u32 = 27;
 
 /// The compression of a tar stream.
@@ -20,20 +20,21 @@ const ZSTD_WINDOW_LOG: u32 = 27;
 pub(crate) enum TarCompression {
     /// Uncompressed.
     None,
-    /// `.gz`
+    /// gzip (`.gz`).
     Gzip,
-    /// `.xz`
+    /// xz (`.xz`).
     Xz,
-    /// `.zst`
+    /// Zstandard (`.zst`).
     Zstd,
-    /// `.bz2`
+    /// bzip2 (`.bz2`).
     Bzip2,
 }
 
 impl TarCompression {
-    /// The compression of a file that begins with `head`; none if it is no compressed file that we can read.
+    /// Detects the compression from `head`, the first bytes of a file. Returns `None` if they match no supported
+    /// compression.
     pub(super) fn of(head: &[u8]) -> Option<Self> {
-        // zstd files of several threads may begin with a frame that is to be skipped.
+        // A file from multi-threaded zstd may begin with a skippable frame.
         let is_skippable = matches!(head, [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..]);
         let magics: [(&[u8], Self); 4] = [
             (&[0x1F, 0x8B], Self::Gzip),
@@ -45,7 +46,7 @@ impl TarCompression {
         found.or(is_skippable.then_some(Self::Zstd))
     }
 
-    /// The uncompressed stream, to the end of the last of however many members or frames there are.
+    /// Returns a reader that decompresses `input`, including all concatenated members or frames.
     pub(super) fn decoder(self, input: BufReader<&File>) -> io::Result<Box<dyn Read + '_>> {
         Ok(match self {
             Self::None => Box::new(input),

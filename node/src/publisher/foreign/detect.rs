@@ -27,7 +27,8 @@ pub(crate) enum ForeignFormat {
 pub(crate) struct DetectedFormat {
     /// The archive format to unpack; `None` if the file is installed as it is.
     pub(crate) archive: Option<ForeignFormat>,
-    /// A description of a file that would be installed packed, though its user probably wants its content.
+    /// A description of the file's format, if the file would be installed without unpacking although the publisher
+    /// probably wants its contents.
     pub(crate) packed: Option<&'static str>,
 }
 
@@ -35,7 +36,7 @@ pub(crate) struct DetectedFormat {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SniffedFormat {
     Archive(ForeignFormat),
-    /// A packed format that cannot be unpacked here.
+    /// An archive or compression format that Updraft cannot unpack, with its description.
     Packed(&'static str),
     Other,
 }
@@ -73,7 +74,7 @@ enum NameHint {
     Archive,
     /// A tar archive in an unknown compression.
     UnknownTar,
-    /// Another format, which may be an archive too.
+    /// The extension of another format. The file may still be an archive inside.
     Other,
     /// No extension, as in `v1.2.0` and `app-1.2`.
     NoExtension,

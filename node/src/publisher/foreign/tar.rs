@@ -68,7 +68,8 @@ fn unpack_entry<R: io::Read>(
     tree.add_entry(&path, kind, &attributes, entry)
 }
 
-/// Reads what follows the first block of zeros to its end, where decoders compare checksums.
+/// Reads the rest of a tar stream after its first block of zeros, because decoders verify checksums only at the end of
+/// the stream.
 fn read_end(rest: &mut impl io::Read) -> io::Result<()> {
     let mut block = vec![0; BLOCK_BYTES];
     loop {

@@ -49,8 +49,8 @@ fn unpack_entry<R: Read>(file: &mut ZipFile<'_, R>, tree: &mut ForeignUnpacker<'
     tree.add_entry(&name, kind, &attributes, file)
 }
 
-/// The name as `unzip` understands it: names from Windows are in an old code page, and some have backslashes
-/// between directories.
+/// Returns the path of a zip entry as `unzip` decodes it. Paths from Windows are in an old code page, and some use
+/// backslashes as separators.
 fn name_of<R: Read>(file: &ZipFile<'_, R>) -> Vec<u8> {
     match file.name() {
         Ok(name) if file.system() != System::Unix && name.contains('/') => name.as_bytes().to_vec(),
@@ -59,14 +59,15 @@ fn name_of<R: Read>(file: &ZipFile<'_, R>) -> Vec<u8> {
     }
 }
 
-/// The Unix mode with its special bits, which the `zip` crate hides.
+/// Returns the Unix mode of a zip entry, including the setuid, setgid and sticky bits, which the `zip` crate hides.
 fn mode_of<R: Read>(file: &ZipFile<'_, R>) -> u32 {
     let special = if file.system() == System::Dos { 0 } else { (file.external_attributes() >> 16) & 0o7000 };
     file.unix_mode().unwrap_or(0o644) | special
 }
 
-/// The time in UTC that Info-ZIP adds; else the date that every entry has. That has no time zone, and is taken as UTC
-/// so that it is the same everywhere.
+/// Returns the modification time of a zip entry, in seconds since 1970. Prefers the UTC time that Info-ZIP adds. The
+/// fallback is the entry's ordinary date, which has no time zone and is read as UTC so that every machine gets the same
+/// result.
 fn time_of<R: Read>(file: &ZipFile<'_, R>) -> Option<i64> {
     let in_utc = file.extra_data_fields().find_map(|field| match field {
         ExtraField::ExtendedTimestamp(times) => times.mod_time().map(|seconds| i64::from(seconds.cast_signed())),

@@ -10,12 +10,12 @@ use super::{KeyEntry, KeyStore, KeysError, decode_private, read_private, read_pr
 use crate::common::atomic;
 use crate::platform::file::create_new;
 
-/// The public half's file beside a private key's file.
+/// The path of the `.pub` file that belongs to the private key file at `path`.
 fn public_beside(path: &Path) -> PathBuf {
     path.with_extension("pub")
 }
 
-/// Writes a file that must not exist, durably, and reads it back.
+/// Creates a file, syncs it to disk and reads it back as a check. Fails if the file exists.
 fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), KeysError> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::AlreadyExists => KeysError::Exists(path.to_owned()),
@@ -30,8 +30,8 @@ fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), KeysError> {
 }
 
 impl KeyEntry {
-    /// Copies the key to the new file `output`, as it is (an encrypted one stays so), and its public half
-    /// beside it. What was written is read back before this returns.
+    /// Copies the private key file unchanged to the new file `output`, and writes the public key beside it. An
+    /// encrypted key stays encrypted. The copy is read back as a check.
     pub(crate) fn export(&self, output: &Path) -> Result<(), KeysError> {
         let pem = read_private(&self.path)?;
         let public = self.public.as_ref().map(key_file::encode_public);
@@ -53,8 +53,8 @@ impl KeyEntry {
 }
 
 impl KeyStore {
-    /// Imports the key in the open file `key` as it is (an encrypted one stays so), under a name that is free. `file`
-    /// is its path: the public half of an encrypted key may lie beside it.
+    /// Imports the open private key file `key` unchanged, under the unused label `label`. An encrypted key stays
+    /// encrypted. `file` is the path of `key`, used to find the `.pub` file of an encrypted key.
     pub(crate) fn import(&self, key: File, file: &Path, label: &str) -> Result<KeyEntry, KeysError> {
         let malformed = |source| KeysError::Malformed { path: file.to_owned(), source };
         let pem = read_private_from(key, file)?;
@@ -69,8 +69,8 @@ impl KeyStore {
         self.get(label)
     }
 
-    /// Frees `label` for the key `pem`. Another key with that label gets a free name: names are for people, and no key
-    /// may be lost.
+    /// Makes `label` available for the private key `pem`. A different key with that label is renamed to an unused
+    /// label: labels matter only to people, and no key may be lost.
     pub(crate) fn free_label(&self, label: &str, pem: &str) -> Result<(), KeysError> {
         let path = self.path(label);
         if !path.exists() || read_private(&path).is_ok_and(|found| *found == *pem) {

@@ -1,4 +1,4 @@
-//! Admits machines that can only make HTTP requests, under the same admission policy as all others.
+//! Admits machines that can only make HTTP requests, under the same admission policy as other machines.
 
 use std::net::IpAddr;
 
@@ -34,7 +34,7 @@ impl HttpBackend {
         Ok(request.respond(grant, key))
     }
 
-    /// The key of an artifact, if the member may have its product.
+    /// Returns the encryption key of an artifact, if the member is entitled to the artifact's product.
     fn key_for(&self, member: &Member, artifact: &Digest) -> Option<ArtifactKey> {
         let view = self.view()?;
         let is_covered = |product| member.grant.as_ref().is_none_or(|grant| grant.terms.covers(product));
@@ -42,7 +42,7 @@ impl HttpBackend {
         self.storage.artifact_keys.get(artifact).filter(|_| is_entitled)
     }
 
-    /// Registers a member at this seed. Returns its new grant, if one is due.
+    /// Registers a member at this seed. Returns the member's new grant, or `None` if no new grant is due.
     async fn register(&self, peer: &PeerId, address: IpAddr, member: Member) -> Result<Option<Signed>, Refusal> {
         let (peer, is_new) = (peer.clone(), member.is_new);
         let joining =

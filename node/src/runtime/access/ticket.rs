@@ -1,4 +1,4 @@
-//! Issues the credentials with which others are admitted: tickets and tokens.
+//! Issues tickets and tokens, the credentials that admit other machines.
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -22,7 +22,7 @@ use crate::runtime::Runtime;
 use crate::runtime::api::calls::{failure, unverified};
 use crate::runtime::startup::open::wall_clock;
 
-/// The addresses at which other machines can reach this one; all addresses if there are none such.
+/// Selects from `all` the addresses that other machines can reach. If there are none, returns all addresses.
 fn reachable_addresses(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -> Vec<String> {
     let is_wide = |address: &&String| ip_of(address).is_some_and(|ip| identifies_network(ip) && !is_internal(ip));
     let wide: Vec<String> = all.iter().filter(is_wide).cloned().collect();
@@ -30,7 +30,7 @@ fn reachable_addresses(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -
 }
 
 impl Runtime {
-    /// Handles a ticket request. Only a seed issues tickets; a peer returns the one with which it joined.
+    /// Handles a ticket request. A seed issues a ticket; a peer only returns the ticket with which it joined.
     pub(crate) fn issue_ticket(&self, request: &TicketRequest) -> Result<ApiResponse, ErrorBody> {
         let secret = match &self.storage.ticket {
             Some(_) if *request != TicketRequest::default() => {
@@ -65,7 +65,8 @@ impl Runtime {
         Ok(claims)
     }
 
-    /// Builds claims that are valid until the ticket or token of this name is closed or expires.
+    /// Builds the claims for a new ticket or token called `name`. The claims are valid until that ticket or token is
+    /// closed or expires.
     fn new_claims(&self, name: Label, products: &[Product], ttl_s: Option<NonZeroU32>) -> Result<Terms, ErrorBody> {
         let view = self.engine.catalog().ok_or_else(unverified)?;
         let is_unknown = |product: &&Product| view.trusted.signers(&RoleName::releases(product)).is_none();
@@ -89,8 +90,9 @@ impl Runtime {
         if address.contains("/p2p/") { address.to_owned() } else { format!("{address}/p2p/{}", self.peer_id) }
     }
 
-    /// The addresses for a ticket: the configured ones, else those that other machines can reach, else all. The port
-    /// that the router forwards is for other networks: few routers support hairpinning.
+    /// Returns the addresses to put in a ticket: the configured external addresses, or else the listen addresses,
+    /// preferring those that other machines can reach. The router's forwarded address is added for other networks only,
+    /// because few routers support hairpinning.
     fn ticket_addresses(&self) -> Vec<String> {
         if !self.config.external.is_empty() {
             return self.config.external.iter().map(|address| self.with_peer(address)).collect();
@@ -100,8 +102,8 @@ impl Runtime {
         forwarded.into_iter().chain(own).collect()
     }
 
-    /// At a seed: a ticket with `addresses` and `web_seeds`, or with its own where there are none. At a peer: the ticket by
-    /// which it joined, with the root that it trusts now.
+    /// Builds a ticket. A seed uses `addresses` and `web_seeds`, or its own values for an empty list. A peer returns
+    /// the ticket with which it joined, updated to the root that it trusts now.
     pub(crate) fn ticket(&self, addresses: &[String], web_seeds: &[WebSeedUrl], pass: Option<Pass>) -> Option<Ticket> {
         let view = self.engine.catalog()?;
         if let Some(joined) = &self.storage.ticket {

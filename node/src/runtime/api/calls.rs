@@ -38,10 +38,10 @@ use crate::runtime::transfer::delivery::OutputFile;
 use crate::runtime::transfer::traffic;
 use crate::store::state::StateError;
 
-/// The outcome of a request.
+/// The outcome of a local API request: a response or an error.
 pub(crate) type CallResult = Result<ApiResponse, ErrorBody>;
 
-/// The context of one request: the event loop, and the channel to the waiting client.
+/// The context of one local API request: the event loop, and the channel to the waiting client.
 #[derive(Debug, Clone)]
 pub(crate) struct CallHandler {
     pub(crate) event_loop: EventLoop,
@@ -54,7 +54,7 @@ struct PendingInstall {
     product: Product,
     /// The version that was installed before.
     from: Option<String>,
-    /// The number of the operator's request.
+    /// The sequence number of the operator's install or rollback request.
     number: u64,
     is_rollback: bool,
 }
@@ -69,7 +69,7 @@ pub(crate) fn refusal_error(refusal: &CommandRefusal) -> ErrorBody {
     ErrorBody::new(code, refusal.to_string())
 }
 
-/// An error of no special kind.
+/// Builds an API error with the generic code `ErrorCode::Error`.
 pub(crate) fn failure(message: impl std::fmt::Display) -> ErrorBody {
     ErrorBody::new(ErrorCode::Error, message.to_string())
 }
@@ -79,7 +79,7 @@ pub(crate) fn unverified() -> ErrorBody {
     failure("this node has not verified its repository yet").with_hint("`updraft status` shows what it waits for")
 }
 
-/// Serves requests until the node stops.
+/// Serves local API requests until the node stops.
 pub(crate) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<ApiCall>) {
     while let Some(ApiCall { request, files, reply }) = calls.recv().await {
         let handler = CallHandler { event_loop: event_loop.clone(), reply: Arc::new(reply) };
@@ -196,7 +196,7 @@ impl CallHandler {
         handling.await?
     }
 
-    /// Returns the status. At a seed, it includes warnings about the keys on disk.
+    /// Returns the node's status. At a seed, the status includes warnings about the keys on disk.
     async fn status(&self, explain: bool) -> CallResult {
         let querying = self
             .event_loop
@@ -236,7 +236,8 @@ impl CallHandler {
         self.wait_for_install(beginning.await??).await
     }
 
-    /// Sets a hold on one version or on all if `reason` is given, and lifts it otherwise.
+    /// Sets a hold on a product if `reason` is given, and lifts the hold otherwise. A `version` of `None` means all
+    /// versions.
     async fn hold(&self, product: Product, version: Option<Version>, reason: Option<String>) -> CallResult {
         if reason.as_ref().is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
             let body = ErrorBody::new(ErrorCode::Usage, format!("the reason is longer than {MAX_REASON_BYTES} bytes"));
@@ -318,8 +319,8 @@ impl Runtime {
         warnings
     }
 
-    /// Finds the release of `version`, or the one that `platform` would be offered. Without a platform, prefers the
-    /// build for this node and falls back to any.
+    /// Finds the release of `version`, or without a version the release that `platform` would be offered. Without a
+    /// platform, prefers the build for this node and falls back to any build.
     pub(crate) fn find_release(
         &self,
         product: &Product,
@@ -384,7 +385,8 @@ impl Runtime {
         of_product.filter_map(|s| s.spec.directory.clone()).collect()
     }
 
-    /// Handles a hold command and queues each write. The receivers resolve when the writes are done.
+    /// Handles a command that sets or lifts a hold, and queues its database writes. Returns the product's holds, and
+    /// for each write a receiver that resolves when the write is done.
     async fn hold(
         &mut self,
         product: Product,

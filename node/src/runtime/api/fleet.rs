@@ -24,8 +24,8 @@ fn matches_name(peer: &PeerId, name: Option<&Label>, wanted: &str) -> bool {
     name.is_some_and(|name| name.as_str() == wanted) || trust::matches_id(peer, wanted)
 }
 
-/// Picks the one machine that a name means from the candidates `found`. An id takes precedence over a name: a machine
-/// chooses its own name, and could hide another machine by using its id as a name.
+/// Picks the machine that `name` refers to from the candidates in `found`. An id takes precedence over a name: a
+/// machine chooses its own name, and could hide another machine by using that machine's id as its name.
 fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody> {
     if found.iter().any(|peer| trust::matches_id(peer, name)) {
         found.retain(|peer| trust::matches_id(peer, name));
@@ -41,7 +41,7 @@ fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody>
 }
 
 impl Runtime {
-    /// The summary that every fleet response contains, without any machines.
+    /// Builds the fleet summary that every fleet response contains. The list of machines is left empty.
     pub(crate) fn fleet(&mut self) -> FleetView {
         let now = self.now();
         self.engine.count_machines(now);
@@ -83,7 +83,7 @@ impl Runtime {
         unique_match(matching.map(|(peer, _)| peer.clone()).collect(), name)
     }
 
-    /// Finds a machine by name. Fails if it is still connected.
+    /// Finds the machine that an operator wants to forget, by name or id. Fails if the machine is still connected.
     pub(crate) fn machine_to_forget(&self, name: &str) -> Result<PeerId, ErrorBody> {
         let peer = self.find_machine(name)?;
         if self.engine.ready_peers().contains(&peer) {

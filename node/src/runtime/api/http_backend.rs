@@ -36,17 +36,17 @@ use crate::runtime::event_loop::{EventLoop, NodeStopping};
 use crate::runtime::startup::open::{NodeStorage, wall_clock};
 use crate::store::ArtifactHandle;
 
-/// The state that changes while the node runs.
+/// The part of the node's state that the HTTP server reads and that changes while the node runs.
 #[derive(Debug, Default)]
 pub(crate) struct HttpSnapshot {
     pub(crate) view: Option<Arc<CatalogView>>,
-    /// The admission policy.
+    /// The admission policy; `None` until the engine has set one.
     pub(crate) admission: Option<Arc<Door>>,
     pub(crate) devices: BTreeMap<DeviceKey, DeviceRecord>,
     pub(crate) metrics: Arc<Registry>,
 }
 
-/// The node as the HTTP server sees it.
+/// The HTTP server's interface to the node's files and state.
 #[derive(Debug)]
 pub(crate) struct HttpBackend {
     pub(crate) storage: NodeStorage,
@@ -54,13 +54,15 @@ pub(crate) struct HttpBackend {
     targets: PathBuf,
     public_url: Option<String>,
     platform: Platform,
-    /// The id that sets the rollout percentile of anonymous callers: this node's own. A seed has none.
+    /// The id that determines the rollout percentile of anonymous HTTP clients. A peer uses its own id; `None` at a
+    /// seed.
     rollout_id: Option<Vec<u8>>,
-    /// The install directories that are served, by `PRODUCT:CHANNEL`, and the first of each product by its name.
+    /// The install directories that are served over HTTP, keyed by `PRODUCT:CHANNEL`. The first directory of each
+    /// product is also keyed by `PRODUCT` alone.
     sites: BTreeMap<String, Arc<ServedDir>>,
     snapshot: Mutex<HttpSnapshot>,
-    /// Artifacts to check, because they were changed through a hard link or corrupted. Bounded by the number of stored
-    /// artifacts.
+    /// Artifacts that must be verified again, because they were changed through a hard link or corrupted. Bounded by
+    /// the number of stored artifacts.
     suspects: Mutex<BTreeSet<Digest>>,
     throttle: UploadThrottle,
 }
@@ -95,7 +97,7 @@ impl HttpBackend {
         change(&mut lock(&self.snapshot));
     }
 
-    /// Takes the artifacts that must be checked. Each is returned once.
+    /// Removes and returns the artifacts that are queued to be verified again.
     pub(crate) fn take_suspects(&self) -> BTreeSet<Digest> {
         std::mem::take(&mut lock(&self.suspects))
     }
@@ -112,7 +114,7 @@ impl HttpBackend {
         }
     }
 
-    /// Opens an artifact that is complete in the store.
+    /// Opens a stored artifact for serving. Returns `None` if it is missing, incomplete or has changed on disk.
     fn open_stored(&self, sha256: &Digest, length: u64) -> Option<TargetFile> {
         let artifact = self.storage.store.get(sha256).filter(|artifact| artifact.is_complete())?;
         let modified = Some(self.modified(&artifact)?);
@@ -120,7 +122,7 @@ impl HttpBackend {
         Some(TargetFile { file, length, sha256: *sha256, modified, last_modified: None, key: None })
     }
 
-    /// Whether all of a release can be sent now.
+    /// Whether the release's artifact is complete in the store.
     fn is_complete(&self, release: &Release) -> bool {
         self.storage.store.get(&release.artifact).is_some_and(|artifact| artifact.is_complete())
     }
@@ -151,13 +153,13 @@ impl HttpBackend {
         }
     }
 
-    /// Queues an artifact for a check.
+    /// Queues an artifact to be verified again, because it may be corrupt.
     fn mark_suspect(&self, artifact: Digest) {
         lock(&self.suspects).insert(artifact);
     }
 
-    /// Opens the manifest of an artifact, which nodes without peers need. It is not a TUF target: its hash is in the
-    /// description of the release.
+    /// Opens the manifest of an artifact, for nodes that have no peer to get it from. A manifest is not a TUF target:
+    /// its hash is part of the release's metadata.
     fn manifest(&self, view: &CatalogView, directory: &str, hash: &str, name: &str) -> Option<TargetFile> {
         let path = format!("{directory}/{}", name.strip_suffix(MANIFEST_SUFFIX)?);
         let download = view.downloads().find(|download| download.path == path)?;
@@ -177,7 +179,7 @@ impl HttpBackend {
     }
 }
 
-/// The releases of a product that run on one of these platforms.
+/// The releases of `product` that run on at least one of `platforms`.
 fn builds<'a>(view: &'a CatalogView, product: &Product, platforms: &[Platform]) -> Vec<&'a Arc<Release>> {
     let serves = |release: &&Arc<Release>| platforms.iter().any(|platform| release.id.platform.runs_on(platform));
     view.releases_of(product).iter().filter(serves).collect()

@@ -14,10 +14,10 @@ use crate::engine::{Engine, SigningReadiness};
 use crate::runtime::Runtime;
 use crate::runtime::storage::worker::DiskJob;
 
-/// Most refused targets that get a warning of their own.
+/// Maximum number of refused TUF targets that get an individual warning.
 const MAX_WARNED: usize = 20;
 
-/// Shortest suffix of a peer id that is accepted as its name.
+/// Minimum length of a peer id suffix that is accepted in place of the full id, in characters.
 const MIN_PEER_CHARS: usize = 8;
 
 /// Whether `name` is the peer's id, or a suffix of it.
@@ -27,7 +27,7 @@ pub(crate) fn matches_id(peer: &PeerId, name: &str) -> bool {
     is_id && peer.to_string().ends_with(name)
 }
 
-/// Whether the clock is trusted, for `status`.
+/// Describes for `status` whether the node trusts its clock.
 pub(crate) fn clock(engine: &Engine, now: Now) -> ClockView {
     let state = engine.clock(now);
     let reason = (!state.is_trusted()).then(|| state.reason(now.wall));
@@ -78,7 +78,7 @@ pub(crate) fn refused_targets(view: &CatalogView) -> impl Iterator<Item = String
 }
 
 impl Runtime {
-    /// Whether this seed may sign; none at a peer.
+    /// Describes for `status` whether this seed may sign. Returns `None` at a peer.
     pub(crate) fn signing_view(&self) -> Option<SigningView> {
         if self.config.role != NodeRole::Seed {
             return None;

@@ -44,13 +44,13 @@ fn progress(view: &TransferView) -> TransferProgress {
     }
 }
 
-/// The current or past transfer for an artifact: of the artifact itself, or of a patch to it.
+/// The current or past download of an artifact, or of the patch that produces the artifact.
 fn transfer(engine: &Engine, artifact: &Digest) -> Option<TransferView> {
     let step = engine.patch_under_way(artifact).or_else(|| engine.patched_by(artifact));
     engine.fetch().view(step.map_or(artifact, |step| &step.patch.sha256))
 }
 
-/// Progress of an artifact for a client that waits for it.
+/// The download progress of an artifact, as reported to a waiting client.
 pub(crate) fn fetching(engine: &Engine, artifact: &Digest) -> RequestProgress {
     let waiting = engine.waiting_for(artifact);
     let Some(view) = transfer(engine, artifact) else {
@@ -166,7 +166,7 @@ fn equivocation(found: &EvidenceSummary) -> EquivocationView {
     EquivocationView { role, versions: found.versions.into(), sha256: found.digests.into(), text: alarm(found) }
 }
 
-/// The reachability of this node from other peers.
+/// Describes whether and how other peers can reach this node.
 pub(crate) fn reachability(engine: &Engine) -> ReachabilityView {
     let (state, outer_address) = engine.reachability();
     let introductions = engine.hole_punches();

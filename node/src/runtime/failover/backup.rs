@@ -1,4 +1,4 @@
-//! A seed's encrypted backup in its bucket: everything that a successor needs.
+//! A seed's encrypted backup in its bucket: everything that another seed needs to take over.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
@@ -23,15 +23,15 @@ use crate::runtime::startup::open::{NodeStorage, OpenError};
 use crate::store::state::StateDb;
 use crate::store::{SignedSet, Store};
 
-/// Path of the backup key, below the data directory.
+/// Path of the key that encrypts backups, relative to the data directory.
 const KEY_FILE: &str = "bucket.key";
 const NODE_KEY: &str = "node.key";
 const KEYS: &str = "keys";
-/// Size limit of a file in the backup.
+/// Maximum size of a file in the backup, in bytes.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// Associated data of the encryption, so that no other ciphertext passes for a backup.
 const ASSOCIATED_DATA: &[u8] = b"updraft seed backup 1";
-/// The zstd level. Higher levels gain little.
+/// The zstd compression level of backups. Higher levels gain little.
 const COMPRESSION_LEVEL: i32 = 1;
 
 /// The leader that wrote a backup.
@@ -49,22 +49,22 @@ pub struct LeaderInfo {
 pub(super) struct SeedBackup {
     pub(super) repository: Digest,
     pub(super) holder: LeaderInfo,
-    /// The keys and the configuration, by their paths in the data directory.
+    /// The contents of the key files and the configuration file, by their paths in the data directory.
     files: BTreeMap<String, String>,
-    /// All roots, oldest first.
+    /// All versions of the root metadata, oldest first.
     roots: Vec<String>,
-    /// The set that was signed last. Other nodes may not have seen it yet.
+    /// The most recently signed metadata set. Other nodes may not have seen it yet.
     pub(super) signed: SignedSet,
-    /// The path of the archive in the bucket, if there is one.
+    /// The bucket path of the archive (database snapshot) that this backup builds on, if any.
     pub(super) archive: Option<String>,
-    /// Hashes of the archive's rows that are no longer in the database.
+    /// Hashes of the rows that are in the archive (database snapshot) but have since left the database.
     gone: HashSet<u64>,
-    /// The database's rows about the repository that the archive lacks.
+    /// The database rows about the repository that are not in the archive (database snapshot).
     rows: Vec<String>,
 }
 
-/// An earlier snapshot of the database's rows about the repository. The rows grow with the fleet, so backups hold only
-/// the changes since.
+/// A snapshot of the database rows about the repository. The rows grow with the fleet, so backups hold only the changes
+/// since the snapshot.
 #[derive(Debug)]
 pub(super) struct BackupArchive {
     pub(super) path: String,
@@ -72,7 +72,7 @@ pub(super) struct BackupArchive {
 }
 
 impl BackupArchive {
-    /// Reads all rows. Returns the archive and its encrypted bytes.
+    /// Takes a snapshot of all database rows about the repository. Returns the archive and its encrypted bytes.
     pub(super) fn of(storage: &NodeStorage, key: &BackupKey) -> Result<(Self, Vec<u8>), FailoverError> {
         let rows = read_rows(storage)?;
         let bytes = key.encrypt(&rows)?;
@@ -158,7 +158,7 @@ impl SeedBackup {
     }
 
     /// Restores the backup into a data directory. State that belongs to the machine, such as installed software and an
-    /// existing configuration, is left alone. `archived` are the rows of the archive.
+    /// existing configuration, is left alone. `archived` holds the rows of the archive that the backup builds on.
     pub(super) fn restore(&self, data_dir: &Path, archived: &[String]) -> Result<(), FailoverError> {
         let store = Store::open(data_dir).map_err(OpenError::from)?;
         let state = StateDb::open(&store.state_path()).map_err(OpenError::from)?;
@@ -198,7 +198,8 @@ impl SeedBackup {
 pub(super) struct BackupKey(LessSafeKey);
 
 impl BackupKey {
-    /// Reads the key. If `is_first`, there is no backup yet, and a missing key is generated.
+    /// Reads the backup key from `data_dir`. `is_first` means that the bucket has no backup yet; only then is a missing
+    /// key generated.
     pub(super) fn open(data_dir: &Path, is_first: bool) -> Result<Self, FailoverError> {
         let path = data_dir.join(KEY_FILE);
         let text = match bounded::read_text(&path, MAX_FILE_BYTES) {
@@ -266,7 +267,7 @@ pub(super) fn no_randomness(error: getrandom::Error) -> FailoverError {
     FailoverError::Failed(format!("the system's random source failed: {error}"))
 }
 
-/// Whether the seed in this directory has shared a bucket.
+/// Whether `data_dir` has a backup key, which shows that its seed has shared a bucket.
 pub(in crate::runtime) fn has_key(data_dir: &Path) -> bool {
     data_dir.join(KEY_FILE).exists()
 }

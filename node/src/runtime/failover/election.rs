@@ -37,7 +37,7 @@ const PROBE_PATH: &str = "seed/test";
 #[derive(Debug, Clone)]
 enum TakeoverMode {
     Never,
-    /// Automatic failover, if the last backup still has this `ETag`.
+    /// Take over automatically, but only if the leader's last backup still has this `ETag`.
     Standby(String),
     /// The operator has ordered the takeover.
     Forced,
@@ -53,7 +53,7 @@ impl TakeoverMode {
     }
 }
 
-/// The versions of a set's root and timestamp. Higher means newer.
+/// Returns the root version and the timestamp version of a metadata set. Higher means newer.
 pub(super) fn versions(signed: &SignedSet) -> (u64, u64) {
     let roots = signed.keys().filter_map(|name| name.strip_suffix(".root.json")?.parse().ok());
     let timestamp = signed.get("timestamp.json").and_then(|text| serde_json::from_str::<Value>(text).ok());
@@ -61,7 +61,7 @@ pub(super) fn versions(signed: &SignedSet) -> (u64, u64) {
     (roots.max().unwrap_or(0), version.unwrap_or(0))
 }
 
-/// Loads the current set of a data directory.
+/// Loads the current metadata set from a data directory.
 fn signed_set(storage: &NodeStorage) -> Result<SignedSet, OpenError> {
     let read = |name: &str| storage.read_metadata(name);
     let target = |sha256: &Digest| storage.read_target(sha256);
@@ -74,8 +74,8 @@ fn signed_set(storage: &NodeStorage) -> Result<SignedSet, OpenError> {
     Ok(SignedMetadata { head: Vec::new(), files, trusted: view.trusted.clone() }.full_set())
 }
 
-/// Opens a node's data directory, and finds the bucket that it shares if it is a seed. The directory is `None` if
-/// everything must be restored from the bucket.
+/// Opens a node's data directory. Returns the storage, and the bucket's address if the node is a seed that shares a
+/// bucket. The storage is `None` if everything must be restored from the bucket.
 fn open_local(config: &NodeConfig) -> Result<(Option<NodeStorage>, Option<BucketAddress>), OpenError> {
     let storage = match &config.ticket {
         Some(ticket) => NodeStorage::open(&config.data_dir, Some(ticket)),
@@ -112,7 +112,8 @@ fn no_bucket() -> FailoverError {
     FailoverError::Refused("no bucket is named from which this seed could take over: --take-over s3://NAME".to_owned())
 }
 
-/// Imports the key of the bucket's backup. A wrong key changes nothing: the key that is here may be the only copy.
+/// Imports the key that decrypts the bucket's backup. A wrong key is not saved, because it could overwrite the only
+/// copy of the existing key.
 pub(crate) async fn import_key(config: &NodeConfig, text: &str) -> Result<(), FailoverError> {
     let no_key = || FailoverError::Refused("--bucket-key: this is not the file bucket.key of a seed".to_owned());
     let key = BackupKey::parse(text).ok_or_else(no_key)?;
@@ -126,7 +127,7 @@ pub(crate) async fn import_key(config: &NodeConfig, text: &str) -> Result<(), Fa
     save_key(&config.data_dir, text)
 }
 
-/// Makes the seed in this directory the leader, creating the directory if needed. The seed can then be started.
+/// Makes the seed of `config.data_dir` the leader, and creates that directory if needed. The seed can then be started.
 pub(crate) async fn take_over(config: &NodeConfig) -> Result<(), FailoverError> {
     let (_, lease) = Box::pin(acquire(config, TakeoverMode::Forced, &CancellationToken::new())).await?;
     lease.map(drop).ok_or_else(no_bucket)
@@ -211,14 +212,15 @@ async fn acquire(
     }
 }
 
-/// A data directory that is up to date with the bucket.
+/// The state of a seed that has caught up with the bucket and can now try to acquire the lease.
 struct LeaseCandidate {
     writer: BackupWriter,
     signed: SignedSet,
     predecessor: Option<LeaderInfo>,
 }
 
-/// Reads the rows of the archive to which a backup belongs. Blocks on the bucket.
+/// Downloads and decrypts the rows of the archive (database snapshot) that `backup` builds on. Blocks until the bucket
+/// responds.
 fn read_archive(backup: &SeedBackup, key: &BackupKey, bucket: &Bucket) -> Result<Vec<String>, FailoverError> {
     let Some(path) = &backup.archive else { return Ok(Vec::new()) };
     let found = Handle::current().block_on(bucket.read(path, MAX_BACKUP_BYTES))?;
@@ -226,7 +228,7 @@ fn read_archive(backup: &SeedBackup, key: &BackupKey, bucket: &Bucket) -> Result
     key.decrypt(&found.bytes)
 }
 
-/// Brings the directory up to date with the bucket. Blocks on the disk.
+/// Brings the data directory up to date with `found`, the backup in the bucket. Blocks on the disk.
 fn prepare(
     config: &NodeConfig,
     directory: Option<NodeStorage>,

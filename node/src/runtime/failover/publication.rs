@@ -1,7 +1,7 @@
-//! Uploads a signed set to the bucket, in the order in which every mirror is written.
+//! Uploads a signed metadata set to the bucket, in the same order as to any mirror.
 //!
-//! Releases come first. The set goes into the backup before its first metadata file is uploaded. From then on it is
-//! committed.
+//! Releases are uploaded first. The metadata set is written to the backup before its first file is uploaded, and is
+//! committed from then on.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -29,23 +29,25 @@ use crate::mirror::{ByteStream, MirrorSource, MirrorTarget};
 use crate::runtime::startup::open::{NodeStorage, wall_clock};
 use crate::store::SignedSet;
 
-/// The only file that is ever replaced.
+/// The bucket path of the timestamp, the only repository file that is ever replaced.
 const TIMESTAMP: &str = "metadata/timestamp.json";
-/// Database key of the files that no metadata lists any more, and since when.
+/// Database key of the list of bucket files that no metadata names any more, each with the time since when.
 const UNLISTED_KEY: &str = "bucket_left";
-/// Seconds for which an unlisted file stays, because machines may still be downloading it.
+/// Time for which a file stays in the bucket after the metadata stops listing it, in seconds. Machines may still be
+/// downloading the file.
 const RETENTION_S: i64 = 7 * 86_400;
-/// Timeout for writing the timestamp. The change is committed regardless, and is served later.
+/// Timeout for writing the timestamp to the bucket. After a timeout the metadata change is still committed, and the
+/// bucket serves it later.
 const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that are read at a time.
+/// Size of each read from a file that is being uploaded, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 pub(super) struct BucketUpload<'a> {
     lease: &'a LeaderLease,
     signed: &'a Arc<SignedSet>,
-    /// The backup has this set.
+    /// Whether the backup in the bucket contains the metadata set that is being uploaded.
     is_committed: AtomicBool,
-    /// Files that no metadata lists any more.
+    /// Bucket files that no metadata lists any more, each with the time at which that was noticed.
     unlisted: Mutex<BTreeMap<String, UtcTime>>,
 }
 
@@ -54,12 +56,12 @@ impl<'a> BucketUpload<'a> {
         Self { lease, signed, is_committed: is_committed.into(), unlisted: Mutex::default() }
     }
 
-    /// Whether any successor continues from this set.
+    /// Whether the uploaded metadata set is in the backup, so that any later leader continues from it.
     pub(super) fn is_committed(&self) -> bool {
         self.is_committed.load(Ordering::Relaxed)
     }
 
-    /// Removes the files that have been unlisted for long enough.
+    /// Removes from the bucket the files that no metadata has listed for `RETENTION_S` seconds.
     pub(super) async fn prune(&self) -> io::Result<()> {
         let (mut unlisted, state) =
             (std::mem::take(&mut *lock(&self.unlisted)), self.lease.writer.storage.state.clone());
@@ -82,7 +84,7 @@ impl<'a> BucketUpload<'a> {
         Ok(())
     }
 
-    /// Makes the set visible to all readers of the bucket.
+    /// Replaces the timestamp in the bucket, which makes the new metadata set visible to all readers.
     async fn replace_timestamp(&self) -> io::Result<()> {
         let bucket = &self.lease.bucket;
         let bytes = Bytes::from(self.signed.get("timestamp.json").cloned().unwrap_or_default());

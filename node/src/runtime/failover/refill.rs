@@ -1,4 +1,4 @@
-//! After a failover, downloads from the bucket the releases that this seed lists and does not have.
+//! After a failover, downloads from the bucket the artifacts that the metadata lists and this seed's store lacks.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::engine::transfer::web_seeds::{encrypted_path, manifest_path_of, path_
 use crate::runtime::event_loop::EventLoop;
 
 const MAX_BACKOFF: Duration = Duration::from_secs(10 * 60);
-/// Bytes that are fetched at a time.
+/// Size of each download request to the bucket, in bytes.
 const PART_BYTES: u64 = 4 * 1024 * 1024;
 
 impl LeaderLease {

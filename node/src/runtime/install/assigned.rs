@@ -28,8 +28,8 @@ fn resolve(config: &NodeConfig, db: &StateDb, product: &Product, channel: &Chann
     Ok((subscription, Recovered { is_assigned: true, ..recovered }))
 }
 
-/// Loads the products that were assigned to this machine in the node's last run. `own` are the directories that its own
-/// settings name.
+/// Loads the products that were assigned to this machine in the node's last run. `own` lists the install directories of
+/// the node's own settings; an assignment in one of those is forgotten.
 pub(crate) fn load_assigned(
     config: &NodeConfig,
     state: &StateDb,
@@ -86,7 +86,7 @@ impl Runtime {
         })
     }
 
-    /// Warns of labels that no machine has: they may be misspelt.
+    /// Returns a warning for each label in an assignment that no known machine has, because the label may be misspelt.
     pub(crate) fn unknown_labels(&self, change: &Change) -> Vec<String> {
         let Change::Assign { to, .. } = change else { return Vec::new() };
         let is_unknown = |assignee: &&Assignee| {

@@ -35,9 +35,9 @@ use crate::store::ArtifactHandle;
 
 mod pre_install;
 
-/// Most steps queued for one directory. When the queue is full, the sender waits.
+/// Maximum number of jobs queued for one install directory. When the queue is full, the sender waits.
 const QUEUE_CAPACITY: usize = 256;
-/// Most directories that unpack at the same time.
+/// Maximum number of install directories that unpack a release at the same time.
 const MAX_UNPACKING: usize = 1;
 /// Prefix of the database keys that record the mount point of each install directory.
 const MOUNT_KEY_PREFIX: &str = "mounted:";
@@ -51,14 +51,14 @@ pub(crate) enum InstallJob {
     Journal(Box<JournalEntry>),
     /// Apply an effect of the engine.
     Install(InstallEffect),
-    /// Wait for a hold that the disk worker is writing: no later step begins before it is on disk. A node that is
-    /// killed during a rollback must not roll forward again.
+    /// Wait until the disk worker has written a hold, so that no later step begins before the hold is on disk. A node
+    /// that is killed during a rollback must not roll forward again.
     AwaitHold(HoldChange, oneshot::Receiver<PersistResult>),
-    /// An operator wants releases that failed here to be retried.
+    /// Lift the quarantine at an operator's request, so that releases that failed in this directory are retried.
     LiftQuarantine,
     /// List the directory's contents and collect its garbage.
     Collect(GcJob),
-    /// An operator wants every file in the named tree verified.
+    /// Verify every file of the named release tree at an operator's request, and send back the result.
     Verify(String, oneshot::Sender<TreeInspection>),
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct InstallWorkers {
     storage: NodeStorage,
     done: mpsc::Sender<Input>,
     keep_releases: u32,
-    /// The data that the releases of each directory share.
+    /// For each install directory, the settings for data that persists across its releases.
     shared: BTreeMap<PathBuf, Shared>,
     stop: CancellationToken,
     /// Cancelled when the node must exit for another version of itself.
@@ -80,16 +80,16 @@ pub(crate) struct InstallWorkers {
 #[derive(Debug)]
 struct WorkerHandle {
     steps: mpsc::Sender<InstallJob>,
-    /// The error that keeps journal lines off the disk.
+    /// The error that currently prevents journal lines from being written, if any.
     write_error: WriteError,
-    /// The transaction that was abandoned last.
+    /// The id of the most recently abandoned install transaction, if any.
     abandoned: Arc<Mutex<Option<String>>>,
     /// The error of the last garbage collection.
     gc_error: Arc<Mutex<Option<String>>>,
 }
 
 impl InstallWorkers {
-    /// Starts with no threads. The workers send their results to `done`.
+    /// Creates the set of install workers, without starting any thread yet. The workers send their results to `done`.
     pub(crate) fn new(
         storage: &NodeStorage,
         done: &mpsc::Sender<Input>,
@@ -133,19 +133,19 @@ impl InstallWorkers {
         steps
     }
 
-    /// Abandons a transaction, so that its running work ends early.
+    /// Abandons an install transaction in `directory`, so that its running work ends early.
     pub(crate) fn abandon(&self, directory: &str, transaction: &str) {
         if let Some(handle) = self.workers.get(directory) {
             *lock(&handle.abandoned) = Some(transaction.to_owned());
         }
     }
 
-    /// The error that keeps journal lines off the disk, as a sentence.
+    /// The message of an error that prevents journal lines from being written; `None` if no install directory has one.
     pub(crate) fn write_error(&self) -> Option<String> {
         self.workers.values().find_map(|handle| handle.write_error.get())
     }
 
-    /// A sentence for each directory whose garbage could not be removed.
+    /// Returns an error message for each install directory whose last garbage collection failed.
     pub(crate) fn gc_errors(&self) -> impl Iterator<Item = String> {
         let describe = |(directory, handle): (&String, &WorkerHandle)| {
             Some(format!("{directory}: {}", lock(&handle.gc_error).as_ref()?))
@@ -158,7 +158,7 @@ struct InstallWorker {
     storage: NodeStorage,
     directory: String,
     install_dir: InstallDir,
-    /// Lines and holds that are not on disk yet: no step is taken before they are.
+    /// Journal lines and holds that are not on disk yet. No install step runs until they are written.
     pending: PendingWrites,
     abandoned: Arc<Mutex<Option<String>>>,
     gc_error: Arc<Mutex<Option<String>>>,
@@ -167,7 +167,8 @@ struct InstallWorker {
     stop: CancellationToken,
     replaced: CancellationToken,
     unpacking: Arc<Semaphore>,
-    /// The async runtime that awaits operators' commands: they are slow, and this thread has other work.
+    /// The async runtime that waits for operator-defined commands, such as health checks. Those commands are slow, and
+    /// the worker thread has other work.
     tasks: Handle,
 }
 
@@ -225,8 +226,8 @@ impl InstallWorker {
         }
     }
 
-    /// An error text if the directory's file system is not mounted yet. The mount would hide anything written before
-    /// it.
+    /// Returns an error message if the install directory's file system is not mounted yet. Mounting it later would hide
+    /// anything written now.
     fn missing_disk(&self) -> Option<String> {
         let key = format!("{MOUNT_KEY_PREFIX}{}", self.directory);
         let now = mounts::point_of(Path::new(&self.directory)).ok()?.display().to_string();
@@ -246,7 +247,8 @@ impl InstallWorker {
         }
     }
 
-    /// Fails an effect that needs its journal line written first, and reports the reason to the engine.
+    /// Fails an install effect without running it, because its journal line could not be written first. Reports
+    /// `reason` to the engine.
     fn refuse(&self, effect: InstallEffect, reason: String) {
         let result = Err(StepFailure { reason, cause: FailureCause::Environment });
         match effect {
@@ -373,8 +375,8 @@ impl InstallWorker {
         });
     }
 
-    /// Runs an operator's command and sends its result to the engine. A stopping node does not wait for it: the journal
-    /// records that it began.
+    /// Runs an operator-defined command in the background and sends its result to the engine. A stopping node does not
+    /// wait for the command: the journal records that it began.
     fn spawn(&self, command: impl Future<Output = InstallResponse> + Send + 'static) {
         let (done, stop, directory) = (self.done.clone(), self.stop.clone(), self.directory.clone());
         spawn(async move {
@@ -440,8 +442,8 @@ impl InstallWorker {
         })
     }
 
-    /// Reports a lack of space to the engine if the store shares the disk. The engine then removes artifacts that only
-    /// other nodes need.
+    /// Reports a lack of free space to the engine, if the store is on the same disk as the install directory. The
+    /// engine then removes artifacts that only other nodes need.
     fn report_no_space(&self, error: &InstallError) {
         if let Some(bytes) = error.missing_bytes()
             && mounts::share_disk(&self.storage.store.artifacts_path(), Path::new(&self.directory))
@@ -450,8 +452,8 @@ impl InstallWorker {
         }
     }
 
-    /// Waits until no other directory unpacks: two at once take twice the memory, and no less time. Returns `None` if
-    /// the install is cancelled.
+    /// Waits until no other install directory is unpacking: two at once need twice the memory and save no time. Returns
+    /// `None` if the install is cancelled.
     fn unpack_permit(&self, is_cancelled: &impl Fn() -> bool) -> Option<OwnedSemaphorePermit> {
         while !is_cancelled() {
             if let Ok(permit) = self.unpacking.clone().try_acquire_owned() {
@@ -467,8 +469,8 @@ impl InstallWorker {
         self.send(Input::ArtifactChecked { artifact: digest, lost: artifact.have().iter_missing().collect() });
     }
 
-    /// Hashes the pieces again to decide whether the release or the disk is at fault. `written` is the file's
-    /// modification time when it was read.
+    /// Hashes the artifact's pieces again to decide whether `failure` is the fault of the release or of the disk, and
+    /// returns the corrected failure. `written` is the artifact's modification time when it was read.
     fn diagnose(&self, artifact: &ArtifactHandle, written: Option<SystemTime>, failure: StepFailure) -> StepFailure {
         let corrupt = match artifact.verify() {
             Ok(corrupt) if !corrupt.is_empty() => corrupt,
@@ -493,9 +495,9 @@ impl InstallWorker {
     }
 }
 
-/// Accepts the changes that a starter, or a program on probation, has made to its new release: they are no damage. This
-/// happens before the install is reported. Later changes count as somebody else's, even if the release is started
-/// again.
+/// Accepts the changes that the start command, or the program during probation, has made to the files of a new release,
+/// so that they do not count as damage. Runs before the install is reported. Later changes are not accepted, even if
+/// the release is started again.
 async fn accept_changes(dir: InstallDir) {
     blocking(move || dir.accept_changes()).await;
 }

@@ -11,7 +11,7 @@ use crate::installer::{self, InstallDir};
 use crate::runtime::startup::open::NodeStorage;
 use crate::store::state::{DirectoryReleases, StateDb, StateError};
 
-/// The result of a write. The error is a message for people.
+/// The result of a write to disk. The error is a message for people.
 pub(crate) type PersistResult = Result<(), String>;
 
 /// Sets or lifts a hold in the state database.
@@ -62,7 +62,7 @@ pub(crate) fn recover(
     })
 }
 
-/// The releases that once passed probation in a directory and are still on disk.
+/// Returns the releases that once passed probation in `directory` and are still on disk.
 pub(crate) fn kept(state: &StateDb, directory: &Path) -> Result<Vec<InstalledRelease>, StateError> {
     Ok(present(&InstallDir::new(directory), state.releases(directory)?.kept).collect())
 }

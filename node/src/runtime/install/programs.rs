@@ -24,11 +24,11 @@ const KEY_PREFIX: &str = "left-running:";
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ProgramFault {
     Ended,
-    /// A process still runs another release. Holds that release's tree and the process id.
+    /// A process still runs an outdated release. The fields are the name of that release's tree and the process id.
     Outdated(String, u32),
 }
 
-/// The faults found by the last scan, by install directory.
+/// Monitors the programs that installs have started, and keeps the faults of the last scan by install directory.
 #[derive(Debug, Default)]
 pub(crate) struct ProgramMonitor {
     faults: Vec<(String, ProgramFault)>,
@@ -44,7 +44,8 @@ struct WatchedInstall {
 }
 
 impl WatchedInstall {
-    /// `None` if there is nothing to monitor: nothing is installed, or the engine is activating a release.
+    /// Returns the install to monitor for a subscription. Returns `None` if nothing is installed, or the engine is
+    /// activating a release.
     fn of(subscription: &Subscription) -> Option<Self> {
         let directory = subscription.spec.directory.clone()?;
         let current = subscription.installed.as_ref().filter(|_| !subscription.is_busy())?.release_dir.clone();
@@ -68,7 +69,7 @@ impl WatchedInstall {
     }
 }
 
-/// Remembers whether `command` left a program running for the install directory `root`.
+/// Records `command` in the database if it left a program running for the install directory `root`.
 pub(crate) fn remember(storage: &NodeStorage, root: &Path, command: &[String]) {
     // A command that left nothing running is neither remembered nor forgotten: its program may have crashed at once.
     if left_running(root).is_empty() {
@@ -83,14 +84,14 @@ fn key(root: &Path) -> String {
     format!("{KEY_PREFIX}{}", root.display())
 }
 
-/// Whether `command` once left a program running.
+/// Whether the database records that `command` left a program running for the install directory `root`.
 fn is_remembered(storage: &NodeStorage, root: &Path, command: &[String]) -> bool {
     let remembered: Option<Vec<String>> = storage.state.fact(&key(root)).ok().flatten();
     remembered.is_some_and(|remembered| remembered == command)
 }
 
 impl ProgramMonitor {
-    /// Adds the fault of a subscription's program to its view.
+    /// Adds the fault of a subscription's program, if there is one, to the subscription's status `view`.
     pub(crate) fn report(&self, subscription: &Subscription, view: &mut SubscriptionView) {
         let fault = self.faults.iter().find(|(directory, _)| subscription.spec.directory.as_ref() == Some(directory));
         let Some(((_, fault), installed)) = fault.zip(view.installed.as_ref()).filter(|_| !subscription.is_busy())

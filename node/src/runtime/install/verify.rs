@@ -1,4 +1,4 @@
-//! `updraft verify`: each install directory is read by its own thread, in its queue.
+//! `updraft verify`: the files of each install directory are verified by a job on that directory's own thread.
 
 use tokio::sync::oneshot;
 use updraft_protocol::names::Product;

@@ -20,9 +20,10 @@ use crate::runtime::startup::open::wall_clock;
 
 /// Interval between two reminders of expiring metadata.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
-/// Interval between two checks while no metadata expires soon.
+/// Interval between two checks for expiring metadata, while none expires soon.
 const CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
-/// Delay before the first check: a seed that was off for long first renews some metadata by itself.
+/// Delay before the first check for expiring metadata. A seed that was off for a long time first renews some metadata
+/// by itself.
 const INITIAL_DELAY: Duration = Duration::from_secs(300);
 
 /// The uptime at which to check next for expiring metadata.
@@ -35,7 +36,8 @@ impl Default for NextExpiryCheck {
     }
 }
 
-/// Escapes text for a chat, where `<` begins a link or mentions everybody. Machines choose their own names.
+/// Escapes text for a chat service, where `<` begins a link or a mention of everybody. Alarms contain untrusted text,
+/// because machines choose their own names.
 fn escape_for_chat(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
@@ -49,7 +51,7 @@ pub(crate) fn alarm(name: Option<&Label>, event: &messages::EventView) -> AlarmM
 }
 
 impl CallHandler {
-    /// Sends a test alarm to each target once.
+    /// Sends one test alarm to each configured `[[notify]]` target.
     pub(crate) async fn test_alarm(&self) -> CallResult {
         let making = self.event_loop.query(|runtime| {
             let config = &runtime.config;
@@ -106,8 +108,8 @@ impl Runtime {
     /// version that the other seed signed.
     pub(crate) async fn suspect_second_seed(&mut self, alarm: NodeEvent, head: Option<u64>) {
         let Some(lease) = self.event_loop.lease.clone() else { return self.emit(alarm).await };
-        // The other seed may have taken over. Or a peer has read from the bucket a set that this seed is about to
-        // commit.
+        // The other seed may have taken over. Or a peer has read from the bucket a metadata set that this seed is about
+        // to commit.
         let event_loop = self.event_loop.clone();
         spawn(async move {
             if !lease.explains_second_seed(head).await {

@@ -10,11 +10,11 @@ use crate::control::messages::{self, ApiResponse};
 use crate::control::reply::ReplySender;
 use crate::engine::io::{EventKind, NodeEvent, eviction};
 
-/// Most events kept for later queries. When the log is full, the oldest event of the most frequent kind is evicted:
-/// peers that keep reconnecting must not push an alarm out of `updraft events`.
+/// Maximum number of events kept for later queries. When the log is full, the oldest event of the most frequent kind is
+/// evicted: peers that keep reconnecting must not push an alarm out of `updraft events`.
 const MAX_EVENTS: usize = 1_000;
 
-/// Recent events, their followers, and counters for metrics.
+/// The recent events, the clients that follow new events, and event counters for metrics.
 #[derive(Debug)]
 pub(crate) struct EventLog {
     recent: VecDeque<messages::EventView>,
@@ -27,8 +27,8 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    /// Creates an empty log. Numbering begins at the start time in microseconds since 1970, so that a restarted node
-    /// continues above its earlier events, however soon it restarts.
+    /// Creates an empty log. Sequence numbers begin at the start time in microseconds since 1970, so that they keep
+    /// growing across restarts, however quick.
     pub(crate) fn new(started: SystemTime) -> Self {
         let since_1970 = started.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
@@ -75,8 +75,8 @@ impl EventLog {
         message
     }
 
-    /// Sends the events after `since`, and future ones too if `follow` is set. A number that has not been reached yet
-    /// dates from before the clock was set back, so all events count as new.
+    /// Sends a client the events after sequence number `since`, and future events too if `follow` is set. A `since`
+    /// beyond the newest number means that the clock was set back, so all events are sent.
     pub(crate) fn replay(&mut self, reply: Arc<ReplySender>, follow: bool, since: Option<u64>) {
         let since = since.filter(|since| *since <= self.next);
         for event in self.recent.iter().filter(|event| since.is_none_or(|since| event.seq > since)) {

@@ -1,6 +1,6 @@
 //! The node's metrics. This is the only place that names them; `docs/metrics.md` lists them for operators.
 //!
-//! The values are read from the engine once a second, so that a scrape never waits for it.
+//! The values are read from the engine once a second, so that a scrape never waits for the engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,12 +22,12 @@ use crate::gateway::ServedRepository as _;
 use crate::runtime::Runtime;
 use crate::runtime::transfer::traffic;
 
-/// Releases with metrics of their own. Bounds the series that a node gives to a monitoring system.
+/// Maximum number of releases that get their own metrics. Bounds the number of time series that a node exports.
 const MAX_RELEASES: usize = 64;
 
 type MetricLabels = Vec<(&'static str, String)>;
 
-/// One value for each set of labels.
+/// A metric family: one value for each set of metric labels.
 #[derive(Debug)]
 struct LabelledSeries<M>(Vec<(MetricLabels, M)>);
 
@@ -41,12 +41,13 @@ impl<M: EncodeMetric + TypedMetric> EncodeMetric for LabelledSeries<M> {
     }
 }
 
-/// A value for each value of one label.
+/// Builds a series with the single metric label `label`, from pairs of label value and number.
 fn by_label(label: &'static str, values: &[(impl ToString, u64)]) -> Vec<(MetricLabels, u64)> {
     values.iter().map(|(value, number)| (vec![(label, value.to_string())], *number)).collect()
 }
 
-/// Adds `updraft_` to each name, and `_total` to that of a counter.
+/// A builder for the metrics registry. Every name gets the prefix `updraft_`, and counter names also get the suffix
+/// `_total`.
 struct MetricsBuilder(Registry);
 
 impl MetricsBuilder {
@@ -189,8 +190,8 @@ impl Runtime {
         metrics.counters("release_sent_bytes", "Block bytes sent of a current release", sent);
     }
 
-    /// Size and traffic of each release that a channel points to, its artifacts for all platforms together. The traffic
-    /// includes the patches to them.
+    /// Returns the size and traffic of each release that a channel points to, summed over the artifacts of all
+    /// platforms. The traffic includes patches to those artifacts.
     fn current_releases(&self) -> BTreeMap<(String, String), (u64, ByteCounts)> {
         let mut found: BTreeMap<_, (u64, ByteCounts)> = BTreeMap::new();
         let Some(view) = self.engine.catalog() else { return found };

@@ -14,7 +14,8 @@ use crate::common::redact::redact;
 use crate::engine::Engine;
 use crate::engine::io::{Effect, Input, InstallEffect, InstallResponse, Now, OperatorCommand, SwarmEffect, SwarmInput};
 
-/// Bytes after which a value is truncated, so that a metadata file or a large fleet cannot flood the log.
+/// Maximum length of a logged value, in bytes. Longer values are truncated, so that a metadata file or a large fleet
+/// cannot flood the log.
 const MAX_VALUE_BYTES: usize = 600;
 
 /// Passes an input to the engine, and logs it with its effects.
@@ -24,7 +25,7 @@ pub(crate) fn handle(engine: &mut Engine, input: Input, now: Now) -> Vec<Effect>
     }
     let (subject, is_bulk) = subject_of_input(engine, &input);
     let (_span, has_product) = (subject.span().entered(), matches!(subject, LogSubject::Product(_)));
-    // Timers fire many times in a second. Only their effects are news.
+    // Timers fire many times a second, so only their effects are logged.
     if !matches!(input, Input::Tick | Input::SentOverHttp(0)) {
         log("input", &input, is_bulk);
     }
@@ -87,7 +88,8 @@ fn subject_of_input<'a>(engine: &'a Engine, input: &'a Input) -> (LogSubject<'a>
     }
 }
 
-/// Like [`subject_of_input`]. An effect on the network names its peer itself, so it needs no span.
+/// Returns the subject of an effect, and whether the effect is bulk traffic, like [`subject_of_input`]. A network
+/// effect names its peer itself, so it needs no span.
 fn subject_of_effect<'a>(engine: &'a Engine, effect: &'a Effect) -> (LogSubject<'a>, bool) {
     use SwarmEffect::{Cancel, Control, DropBlock, Request, SendBlock};
     match effect {
@@ -115,7 +117,8 @@ fn log(kind: &str, value: &dyn Debug, is_bulk: bool) {
     }
 }
 
-/// The start of a value's `Debug` text, without secrets. `Debug` escapes line breaks in text from other machines.
+/// Formats a value for the log: its `Debug` text, truncated and with secrets redacted. `Debug` escapes line breaks in
+/// text from other machines.
 fn describe(value: &dyn Debug) -> String {
     let mut start = TruncatedText(String::new());
     let end = if write!(start, "{value:?}").is_ok() { "" } else { "…" };
@@ -126,7 +129,7 @@ fn describe(value: &dyn Debug) -> String {
 struct TruncatedText(String);
 
 impl fmt::Write for TruncatedText {
-    /// Takes `text` whole or not at all: [`redact`] would not recognise a part of a secret.
+    /// Appends all of `text`, or fails without appending any: [`redact`] would not recognise a truncated secret.
     fn write_str(&mut self, text: &str) -> fmt::Result {
         (self.0.len() + text.len() <= MAX_VALUE_BYTES).then(|| self.0.push_str(text)).ok_or(fmt::Error)
     }

@@ -48,13 +48,14 @@ fn warning_texts(findings: FindingList) -> Vec<String> {
     warnings.map(|finding| format!("{}; {}", finding.text, finding.hint.unwrap_or_default())).collect()
 }
 
-/// The command whose `show`, `sign` and `apply` people expect for a ceremony file. Both commands accept any file.
+/// Returns the command to suggest for a ceremony file: `updraft root` if the file changes the root, else `updraft
+/// targets`. Both commands accept any ceremony file.
 pub(crate) fn command_for(ceremony: &Ceremony) -> &'static str {
     let changes_root = ceremony.roles().iter().any(|(role, _)| *role == RoleName::root());
     if changes_root { "updraft root" } else { "updraft targets" }
 }
 
-/// Reads a ceremony file, bounded, and checks it.
+/// Reads and validates a ceremony file, up to a size limit.
 pub(crate) fn read(path: &Path) -> Result<Ceremony, ErrorBody> {
     let failed = |error: std::io::Error| {
         let reason = access::explain(path, &error);
@@ -85,7 +86,7 @@ fn refused(error: &ChangeError, ceremony: &Ceremony) -> ErrorBody {
     }
 }
 
-/// Signs the next set, with the ceremony file at `path` applied.
+/// Signs the next metadata set, with the ceremony file at `path` applied.
 pub(crate) fn sign(
     path: &Path,
     view: &CatalogView,

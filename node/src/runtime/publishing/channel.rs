@@ -59,7 +59,7 @@ fn changed_view(
     ChannelChangeView { schema: Schema, channel, changes: changed.changes, warnings, dry_run, timestamp_version }
 }
 
-/// Signs the set in which the channel has its next policy.
+/// Signs the next metadata set, with the requested change to a channel's policy.
 pub(crate) fn sign(
     request: &ChannelRequest,
     view: &CatalogView,
@@ -102,7 +102,7 @@ impl CallHandler {
 }
 
 impl Runtime {
-    /// Lists all channels, or those of the given product and name.
+    /// Lists the channels, filtered by `product` and `channel` where given.
     pub(crate) fn channels(&mut self, product: Option<&Product>, channel: Option<&Channel>) -> CallResult {
         let now = self.now();
         self.engine.count_machines(now);

@@ -13,7 +13,8 @@ use crate::engine::publish::policy::Change;
 use crate::runtime::Runtime;
 
 impl Runtime {
-    /// Halts a channel, unless it points to another version by now or is paused already.
+    /// Halts the rollout of `version` on a channel, unless the channel is already paused or now points to another
+    /// version.
     pub(crate) fn halt(&self, product: Product, channel: Channel, version: Version, reason: String) {
         let event_loop = self.event_loop.clone();
         spawn(async move {

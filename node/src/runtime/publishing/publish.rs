@@ -10,7 +10,7 @@
 //! at the seed, and goes over the network elsewhere.
 //!
 //! A packed artifact stays in the store for a while, so that a repeated command can reuse it. A release counts as
-//! published only once the verified set lists it.
+//! published only once the verified metadata lists it.
 
 use std::fs::File;
 use std::ops::ControlFlow;
@@ -58,7 +58,8 @@ use crate::runtime::startup::open::wall_clock;
 #[cfg(test)]
 mod tests;
 
-/// Timeout for fetching the base releases of patches. Without them, there are no patches.
+/// Timeout for fetching the earlier releases from which patches are made. A release that is not fetched in time gets no
+/// patch.
 const BASES_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) fn publish_error(cause: &PublishError) -> ErrorBody {
@@ -78,8 +79,8 @@ pub(crate) fn rule_error(rule: &RuleError) -> ErrorBody {
     }
 }
 
-/// Refuses a release that cannot be published, whatever its contents. Called before the slow work. `keys` are the
-/// publisher's, and `node_keys` those in the data directory.
+/// Checks, before the slow packing, the conditions for publishing that do not depend on the release's contents. `keys`
+/// are the publisher's keys, and `node_keys` are the keys in the data directory.
 pub(crate) fn check(
     request: &PublishRequest,
     view: &CatalogView,
@@ -97,7 +98,7 @@ pub(crate) fn check(
     }
 }
 
-/// Packs the directory of a publication into `archive`. Returns a warning if files were left out.
+/// Packs the directory that `request` names into `archive`. Returns a warning if files were left out.
 pub(crate) fn pack(
     request: &PublishRequest,
     archive: &mut File,
@@ -119,7 +120,8 @@ pub(crate) struct PublishSession {
 }
 
 impl CallHandler {
-    /// Loads the keys in a directory, or the one in a file. `file` is that file, if the client opened it.
+    /// Loads the publisher's keys from `path`, a directory or a single key file. `file` is the key file, if the client
+    /// has opened it.
     pub(crate) async fn publisher_keys(&self, path: PathBuf, file: Option<File>) -> Result<PublisherKeys, ErrorBody> {
         let keys = blocking(move || PublisherKeys::at(&path, file)).await.map_err(|cause| {
             failure(cause).with_hint("name a private key file in PEM form, or a directory of such files")
@@ -133,7 +135,7 @@ impl CallHandler {
         Ok(PublishSession { event_loop: self.event_loop.clone(), reply: self.reply.clone(), keys })
     }
 
-    /// Publishes a release. The files are those that the request names, if the client opened them.
+    /// Publishes a release. `release` and `key` are the files that the request names, if the client has opened them.
     pub(crate) async fn publish(&self, request: PublishRequest, input: Option<File>, key: Option<File>) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.publish(request, input)).await
@@ -147,14 +149,15 @@ impl CallHandler {
 }
 
 impl Runtime {
-    /// Protects an artifact that was packed here: it may have been in the store before, and due for removal. The
-    /// receiver resolves once pending removals have ended.
+    /// Protects a newly packed artifact from removal: the store may have had the same artifact before, already due for
+    /// removal. The returned receiver resolves once pending removals have ended.
     async fn keep_packed(&mut self, artifact: Digest) -> oneshot::Receiver<PersistResult> {
         self.input(Input::ArtifactPacked(artifact)).await;
         self.barrier().await
     }
 
-    /// Serves a packed artifact. It is removed after a while unless a release names it by then.
+    /// Starts serving a newly packed artifact to peers. The artifact is removed after a while, unless a published
+    /// release refers to it by then.
     async fn serve_packed(&mut self, manifest: &Arc<Manifest>) -> Result<(), ErrorBody> {
         if !self.storage.store.get(manifest.artifact()).is_some_and(|held| held.is_complete()) {
             let body = failure("what was packed is not in the store any more");
@@ -168,7 +171,8 @@ impl Runtime {
         Ok(())
     }
 
-    /// Fetches the base releases that are not in the store. Returns their artifacts.
+    /// Starts fetching the patch base releases that are not in the store. Returns the digests of the artifacts being
+    /// fetched.
     async fn fetch_bases(&mut self, bases: Vec<Arc<Release>>) -> Vec<Digest> {
         let mut fetched = Vec::new();
         for base in bases {
@@ -180,8 +184,8 @@ impl Runtime {
         fetched
     }
 
-    /// Cleans up after a publication: a peer that does not follow the product drops `files`. Returns the rollout
-    /// schedule, and warnings for the publisher.
+    /// Cleans up after a publication: a peer that does not follow the product removes `files` from its store. Returns a
+    /// description of the staged rollout, if any, and warnings for the publisher.
     async fn finish_publish(&mut self, request: &PublishRequest, files: Vec<Digest>) -> (Option<String>, Vec<String>) {
         let is_followed = self.engine.subscriptions().iter().any(|s| s.spec.product == request.product);
         if self.config.role == NodeRole::Peer && !is_followed {
@@ -309,7 +313,8 @@ impl PublishSession {
         self.event_loop.run(move |runtime| Box::pin(async move { runtime.serve_packed(&manifest).await })).await?
     }
 
-    /// The earlier releases from which patches are made, and the artifacts that were fetched for this.
+    /// Returns the earlier releases from which patches are made, and the digests of the artifacts that had to be
+    /// fetched for patching.
     async fn bases(
         &self,
         request: &Arc<PublishRequest>,
@@ -372,7 +377,7 @@ impl PublishSession {
     }
 
     /// Signs the next version of a product's role, and repeats until the seed accepts it. `retired` selects the
-    /// releases that leave the list. Returns the timestamp version and their paths.
+    /// releases to retire. Returns the timestamp version and the target paths of the retired releases.
     async fn sign_and_submit(
         &self,
         product: &Product,
@@ -416,7 +421,8 @@ impl PublishSession {
     }
 }
 
-/// Whether this very release is published. The seed may have completed the push of a publisher that was killed.
+/// Whether the metadata already lists this release with the same artifact. The seed may have completed the push of a
+/// publisher that was killed.
 fn is_listed(release: &Release, view: &CatalogView) -> bool {
     view.releases.iter().any(|listed| listed.path == release.path && listed.artifact == release.artifact)
 }
@@ -464,7 +470,7 @@ fn stages(request: &PublishRequest, view: &CatalogView, now: UtcTime) -> Option<
     (is_offered && !policy.rollout.is_full_at(now)).then(|| rollout_text(&policy.rollout, now))
 }
 
-/// A warning if the release's channel is paused, so that no machine installs it.
+/// Returns a warning if the release's channel is paused, because no machine then installs the release.
 fn pause_warning(request: &PublishRequest, view: &CatalogView) -> Option<String> {
     let (product, channel) = (&request.product, &request.channel);
     let policy = view.channels.get(&(product.clone(), channel.clone())).filter(|policy| policy.paused)?;

@@ -22,7 +22,7 @@ use crate::runtime::api::calls::failure;
 use crate::runtime::startup::open::NodeStorage;
 use crate::runtime::storage::worker::DiskJob;
 
-/// Free space that a pushed artifact must leave: a seed that cannot write cannot sign.
+/// Free disk space that must remain after a pushed artifact is stored, in bytes. A seed that cannot write cannot sign.
 pub(crate) const LEAVE_FREE_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Checks that this seed can sign and has enough free space for a push.
@@ -97,8 +97,8 @@ impl Runtime {
     }
 }
 
-/// Signs the next set with a role exactly as its publisher signed it, here or at `peer`. The response is the set's
-/// timestamp version.
+/// Signs the next metadata set, which includes the role `file` exactly as its publisher signed it. `peer` is the
+/// publisher's node, or `None` for a local publisher. The response is the new timestamp version.
 pub(crate) fn sign(
     peer: Option<&PeerId>,
     push: &PushRequest,

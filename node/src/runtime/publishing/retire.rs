@@ -11,7 +11,7 @@ use crate::engine::publish::retire::{KEPT_VERSIONS, needed, retirable};
 use crate::runtime::api::calls::failure;
 use crate::runtime::startup::open::wall_clock;
 
-/// The target paths that a request names.
+/// Returns the target paths of the releases that `request` selects for retirement.
 pub(crate) fn paths(request: &RetireRequest, view: &CatalogView) -> Result<Vec<String>, ErrorBody> {
     let product = &request.product;
     if request.versions.is_empty() {
@@ -36,7 +36,7 @@ pub(crate) fn paths(request: &RetireRequest, view: &CatalogView) -> Result<Vec<S
     Ok(paths)
 }
 
-/// The versions of these target paths, each once.
+/// Returns the release versions of the target `paths`, without duplicates.
 pub(crate) fn versions(paths: &[String]) -> Vec<String> {
     let ids = paths.iter().filter_map(|path| ReleaseId::from_path(path).ok());
     let mut versions: Vec<String> = ids.map(|(id, _)| id.version.to_string()).collect();
@@ -44,7 +44,7 @@ pub(crate) fn versions(paths: &[String]) -> Vec<String> {
     versions
 }
 
-/// Builds the response for retiring these target paths.
+/// Builds the response to a retire request, from the target `paths` of the retired releases.
 pub(crate) fn retire_view(
     product: &Product,
     paths: &[String],

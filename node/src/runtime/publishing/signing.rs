@@ -4,12 +4,12 @@
 //! wait until this seed may sign ─▶ sign ─▶ write to disk ─▶ commit and notify peers ─▶ history ─▶ response
 //! ```
 //!
-//! Changes are made one at a time, each on top of the previous one: two sets of the same version are what a stolen key
-//! looks like. For the same reason, a set is on disk before any node receives it: after a crash, this seed must not
-//! sign that version again with other contents. The event loop blocks on none of this.
+//! Changes are made one at a time, each on top of the previous one, because two metadata sets with the same version
+//! look like a stolen key. For the same reason, a metadata set is on disk before any node receives it: after a crash,
+//! this seed must not sign that version again with other contents. The event loop blocks on none of these steps.
 //!
-//! A seed that shares a bucket writes the set there first: only then is it certain that no other seed signs the same
-//! version (`failover.rs`).
+//! A seed that shares a bucket writes the metadata set to the bucket first: only then is it certain that no other seed
+//! signs the same version (`failover.rs`).
 
 use std::sync::Arc;
 
@@ -39,13 +39,13 @@ use crate::runtime::storage::worker::DiskJob;
 use crate::runtime::{Runtime, TICK};
 use crate::store::SignedSet;
 
-/// The next signed set, in memory only.
+/// A newly signed metadata set that has not been saved yet, with its history entry and response.
 #[derive(Debug)]
 pub(crate) struct SignedChange<T> {
     pub(crate) signed: SignedMetadata,
     /// The history entry for the change; `None` if only expiry dates changed.
     pub(crate) event: Option<NodeEvent>,
-    /// The response to the request, sent once the set is in effect.
+    /// The response to the request, sent once the new metadata set is in effect.
     pub(crate) response: T,
 }
 
@@ -60,7 +60,8 @@ pub(crate) enum SignError {
     Refused { reason: String, hint: &'static str },
     #[error("{0} was published before with other contents, and every node remembers")]
     Altered(String),
-    /// Signing on top of an older root would make another root of a version that peers hold.
+    /// The seed has the root of this version, but lacks an earlier root of the chain. Signing on top of an older root
+    /// would create a second root with a version that peers already have.
     #[error("this seed signs nothing: it has root {0}, and lacks a root that leads to it")]
     LacksRoot(u64),
     #[error(transparent)]
@@ -108,7 +109,8 @@ impl From<SignError> for ErrorBody {
     }
 }
 
-/// A release that is new in `next` and was signed before with other contents.
+/// Finds a release that `next` adds or changes although it was signed before with other contents. Returns `None` if
+/// there is no such release.
 fn altered_release(before: &TrustedMetadata, next: &TrustedMetadata, memory: &MetadataMemory) -> Option<String> {
     let is_altered = |role: &RoleName| {
         let listed = before.role(role);
@@ -123,7 +125,8 @@ fn altered_release(before: &TrustedMetadata, next: &TrustedMetadata, memory: &Me
 }
 
 impl Runtime {
-    /// The current set, if this node is the seed that signs the next one.
+    /// Returns the current catalog, on which this seed builds the next metadata set. Fails at a peer, or if there is no
+    /// verified repository.
     pub(crate) fn own_catalog(&self) -> Result<&Arc<CatalogView>, SignError> {
         if self.config.role != NodeRole::Seed {
             return Err(SignError::NotASeed);
@@ -131,7 +134,8 @@ impl Runtime {
         self.engine.catalog().ok_or(SignError::NoRepository)
     }
 
-    /// Like [`Self::own_catalog`], but also fails while this seed must not sign until an operator steps in.
+    /// Returns the current catalog like [`Self::own_catalog`], but also fails while signing is blocked until an
+    /// operator steps in.
     pub(crate) fn catalog_to_sign(&self) -> Result<&Arc<CatalogView>, SignError> {
         let view = self.own_catalog()?;
         match self.engine.signing(self.now()) {
@@ -140,11 +144,12 @@ impl Runtime {
         }
     }
 
-    /// Checks that a signed set still follows the current one, and alters no release.
+    /// Checks that the newly `signed` metadata set still directly follows the current one, and alters no published
+    /// release.
     fn check_signed(&self, before: &TrustedMetadata, signed: &TrustedMetadata) -> Result<(), SignError> {
         let view = self.engine.catalog();
         let digest = |trusted: &TrustedMetadata| trusted.timestamp().map(Verified::signed_digest);
-        // A member may have read the set from the bucket, and sent it here.
+        // A member may have read the new metadata set from the bucket, and sent it to this seed.
         let is_current = view.is_some_and(|view| digest(&view.trusted) == digest(signed));
         if !is_current && view.map(|view| view.trusted.versions()) != Some(before.versions()) {
             return Err(SignError::NotAccepted);
@@ -152,7 +157,7 @@ impl Runtime {
         altered_release(before, signed, self.engine.memory()).map_or(Ok(()), |release| Err(SignError::Altered(release)))
     }
 
-    /// Queues a set to be saved, unless it no longer follows the current one.
+    /// Queues a newly signed metadata set for saving. Fails if it no longer directly follows the current metadata set.
     async fn save_signed(
         &mut self,
         before: &TrustedMetadata,
@@ -197,7 +202,7 @@ impl Runtime {
         Ok(())
     }
 
-    /// Signs the current contents again with a later expiry.
+    /// Signs the current metadata again with a later expiry, in the background.
     pub(crate) fn renew(&self) {
         let event_loop = self.event_loop.clone();
         spawn(async move {
@@ -224,8 +229,8 @@ impl Runtime {
 }
 
 impl EventLoop {
-    /// Makes the next set from the current one with `sign`, saves it, commits it and notifies the peers. Changes run
-    /// one at a time, in order of arrival.
+    /// Calls `sign` to make the next metadata set from the current one, then saves and commits the result and notifies
+    /// the peers. Changes run one at a time, in order of arrival.
     pub(crate) async fn sign<T, E>(
         &self,
         client: Option<&ReplySender>,
@@ -259,7 +264,7 @@ impl EventLoop {
         Ok(response)
     }
 
-    /// Saves the next set, commits it and notifies the peers.
+    /// Saves and commits a newly signed metadata set, and notifies the peers.
     async fn publish(
         &self,
         client: Option<&ReplySender>,
@@ -290,8 +295,8 @@ impl EventLoop {
         publishing.await?
     }
 
-    /// Waits until this seed may sign, and returns the current set. A client that disconnects before then cancels the
-    /// change: it may have noticed that it is publishing the wrong files.
+    /// Waits until this seed may sign, and returns the current catalog. If the client disconnects before then, the
+    /// change is cancelled: the publisher may have noticed that the files are wrong.
     async fn wait_to_sign(&self, client: Option<&ReplySender>) -> Result<Arc<CatalogView>, SignError> {
         loop {
             if client.is_some_and(ReplySender::is_closed) {

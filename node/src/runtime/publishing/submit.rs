@@ -23,18 +23,18 @@ use crate::runtime::event_loop::PollResult;
 
 /// Timeout for a seed that is unreachable or silent. It is long enough for a restart.
 const SEED_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for fetching a newer set that a seed claims to have.
+/// Timeout for fetching a newer metadata set that a seed claims to have.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for which a refusal is tolerated, because another seed of the ticket may admit this node.
+/// Time to keep waiting after a seed has refused to admit this node, because another seed in the ticket may admit it.
 const REFUSAL_GRACE: Duration = Duration::from_secs(5);
 
 const TICKET_HINT: &str = "is the seed running, and does the ticket name an address that this machine can reach? `updraft ticket --address MULTIADDR` at the seed prints one";
 
 #[derive(Debug)]
 pub(crate) enum SubmitOutcome {
-    /// The role is in the set with this timestamp version.
+    /// The role was published, in the metadata set with this timestamp version.
     Published(u64),
-    /// The releases to make patches from, if the submission only queried them.
+    /// The artifacts from which to make patches. Returned if the submission was only a query for them.
     Bases(Vec<Digest>),
     /// Another version of the role was published first: sign again on top of it.
     Overtaken,
@@ -72,11 +72,12 @@ fn waiting(phase: ProgressPhase, text: Option<String>) -> RequestProgress {
 }
 
 impl Runtime {
-    /// Polls for the current set. It is ready once a seed is connected and this node has caught up with it.
+    /// Polls for the current catalog, which is ready once a seed is connected and this node has caught up with that
+    /// seed's metadata.
     fn poll_seed(&self, waited: Duration) -> PollResult<Arc<CatalogView>> {
         let readiness = self.engine.push_readiness();
-        // A seed's claim to have a newer set is unverified, so the wait is bounded: the version of the role decides in
-        // the end.
+        // A seed's claim to have newer metadata is unverified, so the wait is bounded: the version of the role decides
+        // in the end.
         let is_current = !readiness.is_behind || waited > CATCH_UP_TIMEOUT;
         if let Some(view) = self.engine.catalog().filter(|_| readiness.is_complete && readiness.seeds > 0 && is_current)
         {
@@ -136,7 +137,7 @@ impl Runtime {
 }
 
 impl PublishSession {
-    /// Waits for a seed that can publish. Returns the set to build on.
+    /// Waits for a seed that can publish. Returns the current catalog, on which the publication builds.
     pub(crate) async fn ready(&self, dry_run: bool) -> Result<Arc<CatalogView>, ErrorBody> {
         if self.event_loop.is_seed() {
             let querying = self.event_loop.query(move |runtime| {

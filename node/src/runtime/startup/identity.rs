@@ -26,7 +26,7 @@ pub enum IdentityError {
     Random(getrandom::Error),
 }
 
-/// A node's identity, and the reason if it is new.
+/// A node's identity, with the reason if it has just replaced an earlier identity.
 #[derive(Debug)]
 pub(crate) struct LoadedIdentity {
     pub identity: SwarmIdentity,
@@ -40,7 +40,7 @@ const IS_COPY: &str = "this directory was copied from another machine";
 const IS_DAMAGED: &str = "node.key was damaged";
 const IS_MISSING: &str = "node.key was missing";
 
-/// The hashed machine id that is stored beside the key, or `-` if there is none.
+/// Returns a hash of this machine's id, which is stored beside the node's key. Returns `-` if the machine has no id.
 fn machine_hash() -> String {
     let Some(id) = machine::id() else { return "-".to_owned() };
     let mut hasher = Hasher::new();
@@ -76,7 +76,7 @@ fn parse(text: &str) -> Option<([u8; 32], &str)> {
     Some((HEXLOWER.decode(seed.as_bytes()).ok()?.try_into().ok()?, made_on))
 }
 
-/// Replaces a node's key after another running machine was found to have the same one.
+/// Replaces the node's key, after another running machine was found to have the same key.
 pub(crate) fn renew(data_dir: &Path) -> Result<LoadedIdentity, IdentityError> {
     let (text, made) = generate(&machine_hash(), Some(IS_COPY))?;
     save(&data_dir.join("node.key"), &text).map(|()| made)

@@ -1,7 +1,7 @@
 //! Reads a node's directory without taking its lock, for read-only commands. The node may be running.
 //!
-//! Metadata files are replaced atomically and the timestamp last, so that a reader finds one whole
-//! set, the old or the new. Nothing here changes them.
+//! Metadata files are replaced atomically and the timestamp last, so that a reader finds one complete metadata set,
+//! either the old or the new. This module changes no metadata file.
 
 use std::fs;
 use std::io;
@@ -25,18 +25,18 @@ use crate::publisher::keys::{KeyEntry, KeyStore};
 use crate::store::state::StateDb;
 use crate::store::{StoreError, is_copy};
 
-/// A repository as a node's directory holds it.
+/// A repository as read from a node's data directory.
 #[derive(Debug, Clone)]
 pub(crate) struct StoredRepository {
     /// The exact files of the root chain, oldest first.
     pub roots: Vec<Vec<u8>>,
-    /// The signed set.
+    /// The catalog of the current signed metadata.
     pub view: Arc<CatalogView>,
-    /// The directory was copied since a seed signed in it last.
+    /// Whether the data directory was copied or restored after a seed last signed in it.
     pub is_copy: bool,
 }
 
-/// Reads the repository in a node's directory; `None` if the directory belongs to none.
+/// Reads the repository in a node's data directory. Returns `None` if the directory has no repository.
 pub(crate) fn read(data_dir: &Path) -> Result<Option<StoredRepository>, OpenError> {
     let metadata = data_dir.join("metadata");
     let entries = match fs::read_dir(&metadata) {
@@ -58,14 +58,14 @@ pub(crate) fn read(data_dir: &Path) -> Result<Option<StoredRepository>, OpenErro
     Ok(Some(StoredRepository { roots, view, is_copy: is_copy(&directory) }))
 }
 
-/// The role of the node in a directory.
+/// Determines whether `data_dir` belongs to a seed or to a peer.
 pub(crate) fn role(data_dir: &Path) -> NodeRole {
     let view = read(data_dir).ok().flatten().map(|found| found.view);
     role_of(view.as_deref(), &KeyStore::new(data_dir))
 }
 
-/// The role of a node with this set and these keys: a seed if it has a key of the repository itself. A machine that
-/// pushes releases has only a product's key.
+/// Determines a node's role from its catalog and keys. The node is a seed if it has a key of the repository itself; a
+/// machine that only pushes releases has just a product's key.
 pub(crate) fn role_of(view: Option<&CatalogView>, keys: &KeyStore) -> NodeRole {
     let Some(view) = view else { return NodeRole::Peer };
     let here: Vec<KeyId> = keys.list().unwrap_or_default().iter().filter_map(KeyEntry::id).collect();
@@ -86,7 +86,7 @@ pub(crate) fn faulty_subscriptions(config: &NodeConfig) -> Vec<String> {
     found.unwrap_or_else(|error| vec![error.to_string()])
 }
 
-/// Like [`read`], but fails if there is no repository.
+/// Reads the repository in a data directory like [`read`], but fails if there is none.
 pub(crate) fn repository(data_dir: &Path) -> Result<StoredRepository, OpenError> {
     read(data_dir)?.ok_or_else(|| OpenError::NoRepository(data_dir.to_owned()))
 }

@@ -55,7 +55,7 @@ pub enum OpenError {
         path: PathBuf,
         repository: String,
     },
-    /// A seed cannot read its newest set. Continuing without it would undo what was signed.
+    /// A seed cannot read its newest metadata set. Continuing without it would undo signed changes.
     #[error(
         "{}: {}; make the node's user the owner of all files there, as root: chown -R USER {}",
         path.display(), access::explain(path, source), data_dir.display()
@@ -79,15 +79,15 @@ impl OpenError {
     }
 }
 
-/// An open data directory. The lock is held as long as this lives.
+/// An open data directory. The directory stays locked as long as this value lives.
 #[derive(Debug, Clone)]
 pub struct NodeStorage {
-    /// The state that must survive restarts and is not a file. Dropped before the store, which has the lock: the next
-    /// process with the lock must not find a database that is still being closed.
+    /// The state database. Declared before `store`, which holds the directory lock, so that it is dropped first: the
+    /// next process to take the lock must not find a database that is still being closed.
     pub state: StateDb,
-    /// The keys that encrypt artifacts for web servers. They also keep the database open.
+    /// The keys that encrypt artifacts for web servers. This field also keeps the state database open.
     pub(crate) artifact_keys: Arc<ArtifactKeys>,
-    /// Artifacts, small targets, metadata files.
+    /// The store of artifacts, small TUF targets and metadata files.
     pub(crate) store: Store,
     /// Private keys, on a seed.
     pub(crate) keys: KeyStore,
@@ -107,8 +107,8 @@ pub(crate) fn warn_on_error(written: Result<(), StateError>) {
     }
 }
 
-/// Whether this is a seed that can continue from its keys and files after losing its database. A seed that shared a
-/// bucket cannot: another seed may be the leader, so it restores from the bucket instead.
+/// Whether `data_dir` belongs to a seed that can continue from its keys and files after losing its database. A seed
+/// that shared a bucket cannot: another seed may be the leader, so it restores from the bucket instead.
 fn needs_no_database(data_dir: &Path) -> bool {
     inspect::role(data_dir) == NodeRole::Seed && !failover::has_key(data_dir)
 }
@@ -125,13 +125,14 @@ fn recover_repository(data_dir: &Path, store: &Store, state: &StateDb) -> Result
     Ok(repository)
 }
 
-/// The wall clock, as signed metadata states time.
+/// Returns the current wall-clock time, in the type that signed metadata uses.
 pub fn wall_clock() -> UtcTime {
     std::time::SystemTime::now().into()
 }
 
 impl NodeStorage {
-    /// Opens the directory of a node. If it belongs to no repository yet, it joins the one of `ticket`.
+    /// Opens a node's data directory. If the directory has no repository yet, the node joins the repository of
+    /// `ticket`.
     ///
     /// # Errors
     ///
@@ -174,7 +175,8 @@ impl NodeStorage {
         Ok(Self { state, artifact_keys, store, keys, members_keys, repository, ticket, metadata })
     }
 
-    /// Opens the directory of an existing node. Creates nothing in any other directory.
+    /// Opens the data directory of an existing node. If `data_dir` is not such a directory, fails without creating
+    /// anything.
     pub(crate) fn open_existing(data_dir: &Path) -> Result<Self, OpenError> {
         if !data_dir.join("state.db").exists() && !needs_no_database(data_dir) {
             return Err(OpenError::NoRepository(data_dir.to_owned()));
@@ -241,7 +243,7 @@ impl NodeStorage {
         }
     }
 
-    /// Reads a small target.
+    /// Reads a small TUF target, such as a channel policy, by its digest. Returns `None` if it is missing or corrupt.
     pub(crate) fn read_target(&self, sha256: &Digest) -> Option<Vec<u8>> {
         self.store.targets().get(sha256)
     }
@@ -265,13 +267,13 @@ impl NodeStorage {
         Ok(())
     }
 
-    /// Whether this is a seed's directory that was restored, or copied elsewhere, since the seed signed in it.
+    /// Whether this is a seed's data directory that was restored or copied after the seed last signed in it.
     pub(crate) fn is_copy(&self) -> bool {
         self.ticket.is_none() && is_copy(self.metadata.path())
     }
 
-    /// Builds a ticket to this repository with these addresses, and as many of these web seeds as fit. A ticket without
-    /// a secret is for guests.
+    /// Builds a ticket to this repository with `addresses`, and as many of `web_seeds` as fit. A ticket without a
+    /// `secret` is for guests.
     pub(crate) fn ticket_for(
         &self,
         view: &CatalogView,

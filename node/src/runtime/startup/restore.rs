@@ -37,8 +37,8 @@ pub(crate) fn spec_of(subscription: &SubscriptionConfig) -> SubscriptionSpec {
     SubscriptionSpec { product, channel, directory, builds: Builds::Own }
 }
 
-/// Restores this node's subscriptions. One that cannot be followed is removed from `config`, and does not stop the
-/// others.
+/// Restores this node's subscriptions. A subscription that cannot be followed is removed from `config`, and does not
+/// affect the others.
 pub(crate) fn subscriptions(
     config: &mut NodeConfig,
     storage: &NodeStorage,
@@ -97,7 +97,7 @@ pub(crate) fn recover(
     journal::recover(state, directory, product, settings).map(Ok)
 }
 
-/// A product that this node does not follow, as `status` shows it.
+/// Builds the `status` entry for a subscription that this node cannot follow.
 pub(crate) fn faulty_view(spec: &SubscriptionSpec, reason: String, config: &NodeConfig) -> SubscriptionView {
     SubscriptionView {
         product: spec.product.clone(),
@@ -132,7 +132,8 @@ impl KnownDirectories {
         Ok(Self(found.map(|(path, product)| (DiskLocation::of(&path).ok(), path, product)).collect()))
     }
 
-    /// The entries of other products for one directory, by whatever path.
+    /// Returns the other products that were installed in `directory`, each with the path under which it was recorded.
+    /// Different paths to the same directory match too.
     fn of_others(&self, directory: &Path, product: &Product) -> Vec<(&Path, &Product)> {
         let location = DiskLocation::of(directory).ok();
         let others = self.0.iter().filter(|(other_location, other, held)| {
@@ -142,8 +143,8 @@ impl KnownDirectories {
     }
 }
 
-/// An error text if another product is installed in the directory. That product's versions, quarantine and last known
-/// good release would mean nothing for this one.
+/// Returns an error message if another product is installed in `directory`. The other product's versions, quarantine
+/// and last known good release would be meaningless for `product`.
 fn occupied(
     state: &StateDb,
     others: &[(&Path, &Product)],
@@ -162,7 +163,7 @@ fn occupied(
     Ok(None)
 }
 
-/// Builds the engine from the state on disk. Returns it with its first effects.
+/// Builds the engine from the state on disk. Returns the engine and its first effects.
 pub(crate) fn restore(
     config: &NodeConfig,
     storage: &NodeStorage,

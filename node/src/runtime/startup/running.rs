@@ -45,7 +45,8 @@ impl RunningNode {
         serde_json::from_value(self.request_with(request, Vec::new(), |_| {}).await?).map_err(calls::failure)
     }
 
-    /// Like [`Self::request`], with open files for the paths in the request, and with progress reports.
+    /// Sends a request like [`Self::request`], but also passes open `files` for the paths in the request, and calls
+    /// `report` with the progress.
     pub(crate) async fn request_with(
         &self,
         request: ApiRequest,
@@ -68,7 +69,7 @@ impl RunningNode {
         }
     }
 
-    /// Sets the source of passphrases for publishers' keys. Only the first call counts.
+    /// Sets the source of passphrases for publishers' keys. Calls after the first are ignored.
     pub(crate) fn set_passphrases(&self, unlock: Arc<dyn PassphraseProvider>) {
         let _ = self.event_loop.unlock.set(unlock);
     }
@@ -94,7 +95,8 @@ impl RunningNode {
         self.renewed.cancelled().await;
     }
 
-    /// Waits until another seed has taken over. This one must be stopped, and can be restarted as a standby.
+    /// Waits until another seed has taken over as leader. This seed must then be stopped, and can be restarted as a
+    /// standby.
     pub(crate) async fn lease_lost(&self) {
         self.deposed.cancelled().await;
     }
@@ -106,7 +108,7 @@ impl RunningNode {
         }
     }
 
-    /// Waits until at least one address accepts connections.
+    /// Waits until the node listens on at least one address, and returns its listen addresses.
     pub async fn listening(&mut self) -> Vec<String> {
         match self.listening.wait_for(|addresses| !addresses.is_empty()).await {
             Ok(addresses) => addresses.clone(),

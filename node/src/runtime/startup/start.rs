@@ -56,7 +56,7 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The node has no identity.
+    /// The node's identity cannot be loaded or created.
     #[error(transparent)]
     Identity(#[from] identity::IdentityError),
     /// The network cannot be used.
@@ -107,8 +107,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     Box::pin(begin(config, true)).await
 }
 
-/// Starts a node for one command. It serves calls of this process and does nothing by itself: it has no network and no
-/// sockets, installs nothing, and signs without querying its peers for newer metadata.
+/// Starts an offline node for one command. The node serves calls from this process and does nothing by itself: it has
+/// no network and no sockets, installs nothing, and signs without querying its peers for newer metadata.
 pub(crate) async fn start_offline(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (notify, map_port, assigned) = (Vec::new(), false, None);
     let config = NodeConfig { ticket: None, http: None, metrics: None, notify, map_port, assigned, ..config };
@@ -126,12 +126,12 @@ struct LoadedNode {
     web_seeds: Vec<WebSeedUrl>,
     engine: Engine,
     effects: Vec<Effect>,
-    /// The assigned products that are installed here.
+    /// The subscriptions of the assigned products that are installed on this machine.
     assigned: Vec<SubscriptionConfig>,
     faulty: Vec<SubscriptionView>,
 }
 
-/// An alarm to raise once the node has started.
+/// Builds the effect that raises an alarm once the node has started.
 fn alarm(product: Option<Product>, text: String) -> Effect {
     Effect::Event(NodeEvent { kind: EventKind::Alarm, product, version: None, peer: None, text })
 }
@@ -241,7 +241,8 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     Ok(RunningNode { peer_id, http, listening, calls, event_loop, stop, replaced, renewed, deposed, task })
 }
 
-/// The role that the data directory has. A node that runs must be configured for it.
+/// Determines whether the data directory belongs to a seed or a peer. Fails if an online node is configured for the
+/// other role.
 fn role(config: &NodeConfig, storage: &NodeStorage, is_online: bool) -> Result<NodeRole, OpenError> {
     let role = if storage.ticket.is_none() { NodeRole::Seed } else { NodeRole::Peer };
     match (config.role, role) {
@@ -261,7 +262,7 @@ async fn load_identity(config: &NodeConfig, storage: &NodeStorage) -> Result<ide
     loading.await
 }
 
-/// The part of the configuration that the network needs.
+/// Builds the network settings from the node's configuration.
 fn network(config: &NodeConfig, storage: &NodeStorage, identity: SwarmIdentity) -> SwarmConfig {
     let members_keys = storage.members_keys.clone();
     SwarmConfig {
@@ -277,7 +278,8 @@ fn network(config: &NodeConfig, storage: &NodeStorage, identity: SwarmIdentity) 
     }
 }
 
-/// Opens the control socket. Commands arrive at the receiver.
+/// Creates the channel for local API calls and returns both ends. An online node also opens the control socket, which
+/// feeds that channel.
 fn serve_commands(
     config: &NodeConfig,
     is_online: bool,

@@ -27,7 +27,7 @@ use crate::runtime::event_loop::NodeStopping;
 use crate::runtime::install::directories::InstallJob;
 use crate::runtime::install::journal::PersistResult;
 
-/// The reason for everything that is removed.
+/// The reason shown for every item that garbage collection removes.
 const NOTHING_NEEDS_IT: &str = "nothing needs it";
 /// The reason shown for an item whose removal failed.
 const NOT_REMOVED: &str = "nothing needs it, but it could not be removed: the node's log says why";
@@ -42,12 +42,12 @@ pub(crate) struct GcJob {
 
 #[derive(Debug)]
 struct GcDirectory {
-    /// The directory's path, as the engine has it.
+    /// The path of the install directory, in the form that the engine uses.
     name: String,
     product: Product,
     /// Names of the release trees to keep.
     keep: Vec<String>,
-    /// The artifact that is being installed or rolled back to. Its tree is kept.
+    /// The artifact that is being installed or rolled back to, if any. The release tree of this artifact is kept.
     target: Option<Digest>,
 }
 
@@ -79,7 +79,7 @@ struct GcRun {
 }
 
 impl CallHandler {
-    /// Scans everything, and removes what nothing needs unless this is a dry run.
+    /// Scans the store and all install directories, and removes unneeded items unless this is a dry run.
     pub(crate) async fn collect_garbage(&self, dry_run: bool) -> CallResult {
         let collecting = self.event_loop.run(move |runtime| Box::pin(runtime.collect_garbage(dry_run)));
         let GcRun { mut artifacts, trees, removed, data_dir, directories, cache_limit_bytes } = collecting.await?;
@@ -152,8 +152,8 @@ impl Runtime {
     }
 }
 
-/// Scans a directory, and collects its garbage unless this is a dry run. `gc_error` receives the reason if something
-/// could not be removed.
+/// Scans an install directory, and collects its garbage unless this is a dry run. `gc_error` receives the reason if an
+/// item could not be removed.
 pub(crate) fn run_job(job: GcJob, install_dir: &InstallDir, keep_releases: u32, gc_error: &Mutex<Option<String>>) {
     let (directory, mut found) = (job.directory, GcReport::default());
     // Sizes are measured before the removal.
@@ -176,7 +176,7 @@ pub(crate) fn run_job(job: GcJob, install_dir: &InstallDir, keep_releases: u32, 
 }
 
 impl GcDirectory {
-    /// Lists everything in the directory that belongs to the node: releases, files that people wrote into removed
+    /// Lists the items in the install directory that the node manages: releases, files that people wrote into removed
     /// releases, and leftovers of interrupted steps.
     fn rows(&self, install_dir: &InstallDir, keep_releases: u32) -> Result<Vec<GcTree>, InstallError> {
         let row = |place: &str, name: String, goes: bool, reason: String, pid: Option<u32>| GcTree {
@@ -207,7 +207,8 @@ impl GcDirectory {
         Ok(rows)
     }
 
-    /// Names of all trees to keep. They include the target's tree, which may exist before anything points at it.
+    /// Returns the names of all release trees to keep. This includes the tree of the release being installed, which may
+    /// exist before any link points at it.
     fn trees_to_keep(&self, directory: &InstallDir) -> Vec<String> {
         let target = self.target.as_ref().map(|artifact| format!("-{}", artifact.short()));
         let names = directory.release_names().unwrap_or_default().into_iter();
@@ -216,7 +217,7 @@ impl GcDirectory {
     }
 }
 
-/// The reason why a release is kept or removed.
+/// Describes why a release is kept, or why it is removed if `stays` is `None`.
 fn reason(stays: Option<&RetainReason>) -> String {
     match stays {
         None => NOTHING_NEEDS_IT.to_owned(),

@@ -17,21 +17,21 @@ use crate::common::lock::lock;
 use crate::runtime::startup::open::NodeStorage;
 use crate::store::state::StateError;
 
-/// Interval between two retries while the worker is idle.
+/// Interval between two retries of pending writes while the worker is idle.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Most pending rows. Install steps wait for their rows, so only operators' requests and peers' messages can fill the
-/// queue.
+/// Maximum number of pending database writes. Install steps wait for their writes, so only operators' requests and
+/// peers' messages can fill the queue.
 const MAX_ROWS: usize = 1024;
 
 type RowWrite = Box<dyn Fn(&NodeStorage) -> Result<(), StateError> + Send>;
 
-/// The error that keeps rows pending, for `status`.
+/// The error that currently prevents pending database writes, shared with `status`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WriteError(Arc<Mutex<Option<String>>>);
 
 impl WriteError {
-    /// The message; `None` if no row is pending.
+    /// Returns the error message; `None` if no write is pending.
     pub(crate) fn get(&self) -> Option<String> {
         lock(&self.0).clone()
     }
@@ -41,7 +41,7 @@ impl WriteError {
     }
 }
 
-/// The queue of rows that are not on disk yet.
+/// The queue of database rows that could not be written yet.
 #[derive(Default)]
 pub(crate) struct PendingWrites {
     rows: RefCell<VecDeque<RowWrite>>,
@@ -51,17 +51,19 @@ pub(crate) struct PendingWrites {
 }
 
 impl PendingWrites {
-    /// A queue that logs and drops a row after a permanent error.
+    /// Creates a queue that logs and drops a row after a permanent error.
     pub(crate) fn lenient(write_error: WriteError) -> Self {
         Self { rows: RefCell::default(), write_error, is_strict: false }
     }
 
-    /// A queue for journal lines, which never drops a failed row: no step runs without its line.
+    /// Creates a queue that never drops a failed row. Used for the journal, because no install step may run without its
+    /// journal line.
     pub(crate) fn strict(write_error: WriteError) -> Self {
         Self { rows: RefCell::default(), write_error, is_strict: true }
     }
 
-    /// Receives the next job, and retries pending rows while there is none.
+    /// Receives the next job from `queue`, and retries pending writes while waiting. Returns `None` once `queue` is
+    /// closed.
     pub(crate) fn next<T>(&self, storage: &NodeStorage, tasks: &Handle, queue: &mut mpsc::Receiver<T>) -> Option<T> {
         while !self.is_empty() {
             match tasks.block_on(async { tokio::time::timeout(RETRY_INTERVAL, queue.recv()).await }) {
@@ -76,12 +78,12 @@ impl PendingWrites {
         self.rows.borrow().is_empty()
     }
 
-    /// The error that keeps rows pending; `None` if every row is on disk.
+    /// Returns the error that prevents pending writes; `None` if every row is on disk.
     pub(crate) fn reason(&self) -> Option<String> {
         if self.is_empty() { None } else { self.write_error.get() }
     }
 
-    /// Writes a row, now or as soon as the disk takes it.
+    /// Writes a database row now, or queues it for retries if the write cannot succeed yet.
     pub(crate) fn write(
         &self,
         storage: &NodeStorage,
@@ -97,7 +99,7 @@ impl PendingWrites {
         self.flush(storage);
     }
 
-    /// Writes pending rows until the disk refuses one.
+    /// Writes the pending rows in order, and stops at the first one that must be retried.
     pub(crate) fn flush(&self, storage: &NodeStorage) {
         let mut rows = self.rows.borrow_mut();
         while let Some(row) = rows.front() {

@@ -25,7 +25,7 @@ impl Runtime {
         });
     }
 
-    /// Sends a peer a metadata file.
+    /// Responds to a peer's request for a metadata file, from memory or from the store.
     pub(crate) async fn respond_from_store(&mut self, channel: u64, file: MetaFile) {
         let response = |found: Option<Vec<u8>>| found.map_or(MetaResponse::NotFound, MetaResponse::File);
         if let Some(bytes) = self.in_memory(&file) {

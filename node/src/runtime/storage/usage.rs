@@ -10,10 +10,11 @@ use crate::platform::file::bytes_below;
 use crate::runtime::Runtime;
 
 const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// The interval after a scan is this multiple of its duration, so large trees cause no more load than small ones.
+/// Ratio of the pause after a disk usage scan to the scan's duration, so that large trees cause no more load than small
+/// ones.
 const INTERVAL_FACTOR: u32 = 500;
 
-/// The last measurement, and the uptime at which the next one is due.
+/// The last measurement of disk usage, and the uptime at which the next measurement is due.
 #[derive(Debug, Default)]
 pub(crate) struct DiskUsage {
     pub(crate) view: Option<DiskView>,
@@ -27,7 +28,7 @@ impl Runtime {
         self.engine.subscriptions().iter().filter_map(directory).collect()
     }
 
-    /// Starts a measurement in the background, if one is due.
+    /// Starts measuring the disk usage in the background, if a measurement is due.
     pub(crate) fn measure_disk(&mut self) {
         if self.started.elapsed() < self.disk.due {
             return;
@@ -48,8 +49,8 @@ impl Runtime {
     }
 }
 
-/// Measures the files of a node and those in its install directories. Shared data belongs to the programs, and is not
-/// counted.
+/// Measures the disk usage of a node's data directory and install directories. Data that persists across releases
+/// belongs to the installed programs, and is not counted.
 pub(crate) fn disk_usage(data_dir: &Path, directories: &[PathBuf]) -> DiskView {
     let in_all = |name: &str| -> u64 { directories.iter().map(|at| InstallDir::new(at).disk_usage(name)).sum() };
     let [all, artifacts] = ["", "artifacts"].map(|name| bytes_below(&data_dir.join(name)));

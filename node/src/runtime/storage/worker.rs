@@ -25,24 +25,24 @@ use crate::runtime::transfer::patches;
 use crate::store::state::{StateDb, StateError};
 use crate::store::{ArtifactHandle, SignedSet, StoreError};
 
-/// Most queued jobs. When the queue is full, the sender waits.
+/// Maximum number of queued disk jobs. When the queue is full, the sender waits.
 const QUEUE_CAPACITY: usize = 256;
 
-/// Versions of metadata files that are kept behind the newest, for clients in the middle of a refresh.
+/// Number of older versions kept of each metadata file, for clients in the middle of a refresh.
 const KEPT_VERSIONS: u64 = 16;
 
-/// Small files that are kept though nothing names them any more, the newest: for clients in the middle of
-/// a refresh, and for files that arrived before the set that names them.
+/// Number of small TUF targets that are kept although no metadata lists them; the newest are kept. Clients in the
+/// middle of a refresh may need them, and a file may arrive before the metadata that lists it.
 const KEPT_SMALL_FILES: usize = 32;
 
-/// Seconds for which a machine counts as newly joined.
+/// Time for which a machine counts as newly joined, in seconds.
 const NEW_MACHINE_S: i64 = 60;
 
 /// A job for the disk worker.
 #[derive(Debug)]
 pub(crate) enum DiskJob {
     Store(StoreEffect),
-    /// An operator vouches for the clock.
+    /// Forget the latest known signing time, because an operator has confirmed that the clock is right.
     ForgetSignedAt,
     History {
         event: NodeEvent,
@@ -51,9 +51,9 @@ pub(crate) enum DiskJob {
     Checkpoint,
     /// Save a single named value for the next start.
     Fact(&'static str, Value),
-    /// Signals that all earlier jobs are done, or why writes are still pending.
+    /// Reply once all earlier jobs are done, or with the reason why writes are still pending.
     Barrier(oneshot::Sender<PersistResult>),
-    /// A hold is set or lifted; the result goes to all who wait for it.
+    /// Set or lift a hold, and send the result to every waiter.
     Hold(HoldChange, Vec<oneshot::Sender<PersistResult>>),
     /// Check that this seed has the free space and the keys for a push.
     AdmitPush {
@@ -62,9 +62,9 @@ pub(crate) enum DiskJob {
         length: u64,
         view: Arc<CatalogView>,
     },
-    /// Save a set that was signed here.
+    /// Save a metadata set that this seed has signed.
     Signed(Arc<SignedSet>, oneshot::Sender<PersistResult>),
-    /// Record the key of an artifact, which a neighbour sent.
+    /// Record the encryption key that a neighbour sent for an artifact.
     ArtifactKey {
         from: PeerId,
         artifact: Digest,
@@ -72,7 +72,8 @@ pub(crate) enum DiskJob {
     },
 }
 
-/// Starts the worker thread. It sends its results to `done`; `write_error` says why writes are pending.
+/// Starts the disk worker's thread and returns its job queue. The worker sends its results to `done`, and records in
+/// `write_error` why writes are pending.
 pub(crate) fn start(
     storage: &NodeStorage,
     lease: Option<Arc<LeaderLease>>,
@@ -95,13 +96,13 @@ pub(crate) fn start(
 struct DiskWorker {
     storage: NodeStorage,
     lease: Option<Arc<LeaderLease>>,
-    /// Rows that could not be written yet.
+    /// Database rows that could not be written yet.
     pending: PendingWrites,
     done: mpsc::Sender<Input>,
 }
 
 impl DiskWorker {
-    /// Writes a row, now or as soon as the disk takes it.
+    /// Writes a database row now, or queues it for retries if the write cannot succeed yet.
     fn write(&self, row: impl Fn(&StateDb) -> Result<(), StateError> + Send + 'static) {
         self.pending.write(&self.storage, move |storage| row(&storage.state));
     }
@@ -245,7 +246,8 @@ impl DiskWorker {
         }
     }
 
-    /// Removes old versions of these files. Roots stay: newcomers walk the whole chain.
+    /// Removes old versions of the metadata files in `names`. Roots are never removed, because new nodes verify the
+    /// whole root chain.
     fn prune<'a>(&self, names: impl Iterator<Item = &'a String>) {
         let Ok(found) = self.storage.metadata.list() else { return };
         for name in names {
@@ -260,7 +262,7 @@ impl DiskWorker {
         }
     }
 
-    /// Removes artifacts. One that cannot be removed now is found unused again at the next start.
+    /// Removes artifacts from the store. If a removal fails, the next start finds the artifact unused again.
     fn remove_artifacts(&self, artifacts: &[Digest]) {
         for artifact in artifacts {
             match self.storage.store.remove(artifact) {
@@ -283,8 +285,8 @@ impl DiskWorker {
     }
 }
 
-/// Reports which pieces of an artifact are lost. Hashing them all takes a while, so the pieces that are known to be lost
-/// are reported before it.
+/// Reports to the engine which of the pieces in `have` the artifact has lost. If `hash` is set, also hashes all pieces;
+/// that is slow, so known losses are reported first.
 fn report_lost_pieces(artifact: &ArtifactHandle, mut have: Bitmap, hash: bool, done: &mpsc::Sender<Input>) {
     let mut report = || {
         // Another check is under way and reports.
@@ -313,7 +315,8 @@ fn versioned(name: &str) -> Option<(u64, &str)> {
     Some((version.parse().ok()?, stem))
 }
 
-/// The manifest and the pieces of every stored artifact. The pieces are `None` if the store has lost track of them.
+/// Returns the manifest and the verified pieces of every stored artifact. The bitmap is `None` if the store has lost
+/// track of which pieces are on disk.
 pub(crate) fn stored_artifacts(storage: &NodeStorage) -> Vec<(Arc<Manifest>, Option<Bitmap>)> {
     let have = |artifact: &ArtifactHandle| (!artifact.is_recoverable()).then(|| artifact.have());
     storage.store.list().iter().map(|artifact| (Arc::new(artifact.manifest().clone()), have(artifact))).collect()

@@ -1,4 +1,4 @@
-//! The keys that encrypt artifacts for web servers, which must not read them.
+//! The keys that encrypt artifacts for web servers, which must not be able to read the artifacts.
 //!
 //! A seed derives all keys from one secret, so that a restored backup of its directory still matches what mirrors have.
 //! A node sends the key to a neighbour before it announces the artifact there. So every machine that may have an
@@ -23,7 +23,7 @@ use crate::runtime::Runtime;
 use crate::runtime::startup::open::{OpenError, warn_on_error};
 use crate::store::state::StateDb;
 
-/// Most keys kept for one artifact, one for each neighbour.
+/// Maximum number of keys kept for one artifact. Each neighbour contributes at most one.
 const MAX_KEYS: usize = 16;
 
 #[derive(Debug)]
@@ -58,12 +58,13 @@ impl ArtifactKeys {
         Ok(Self { state: state.clone(), secret, received: Mutex::new(received.collect()) })
     }
 
-    /// The key of an artifact. `None` if no neighbour has sent one yet.
+    /// Returns the encryption key of an artifact; `None` if no neighbour has sent one yet.
     pub(crate) fn get(&self, artifact: &Digest) -> Option<ArtifactKey> {
         self.all(artifact).into_iter().next()
     }
 
-    /// All keys of an artifact that neighbours have sent. A seed has one.
+    /// Returns all encryption keys that neighbours have sent for an artifact. A seed returns the one key that it
+    /// derives itself.
     pub(crate) fn all(&self, artifact: &Digest) -> Vec<ArtifactKey> {
         if let Some(secret) = &self.secret {
             let key = hmac::sign(secret, artifact.as_bytes());
@@ -72,8 +73,9 @@ impl ArtifactKeys {
         lock(&self.received).get(artifact).into_iter().flatten().map(|(_, key)| *key).collect()
     }
 
-    /// Records a neighbour's key, replacing the one that it sent before. Only its first key for an artifact is written
-    /// to disk: it resends a later one after a restart, and must not be able to wear the disk out. Blocks on the disk.
+    /// Records the key that a neighbour sent for an artifact, replacing that neighbour's earlier key. Only the first
+    /// key is written to disk, so that a neighbour cannot wear the disk out; it resends later keys after a restart.
+    /// Blocks on the disk.
     pub(crate) fn record(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey) {
         if self.secret.is_some() {
             return;
@@ -104,7 +106,8 @@ impl ArtifactKeys {
 }
 
 impl Runtime {
-    /// The message with an artifact's key, if `effect` announces that artifact. It is sent before the announcement.
+    /// Returns the message with an artifact's encryption key, which must be sent before `effect` if `effect` announces
+    /// that artifact. Returns `None` if there is no key to send.
     pub(crate) fn key_before(&self, effect: &SwarmEffect) -> Option<SwarmEffect> {
         let SwarmEffect::Control { peer, message: ControlMessage::Announce { artifact, .. } } = effect else {
             return None;

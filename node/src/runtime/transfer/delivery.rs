@@ -26,24 +26,24 @@ use crate::runtime::api::calls::{CallHandler, CallResult, failure};
 use crate::runtime::api::views;
 use crate::store::{ArtifactHandle, Store};
 
-/// Most attempts to deliver an artifact that another process keeps changing.
+/// Maximum number of attempts to deliver an artifact that another process keeps changing.
 const MAX_TRIES: u32 = 3;
 
-/// Bytes between two reports of a copy's progress.
+/// Number of bytes copied between two progress reports.
 const PART_BYTES: u64 = 8 << 20;
 
-/// The destination of an artifact.
+/// The file to which an operator wants a fetched artifact written.
 #[derive(Debug, Clone)]
 pub(crate) struct OutputFile {
     pub(crate) path: PathBuf,
-    /// The empty file at `path`, if the client created it: this node may lack permission to write there, or see another
-    /// file system.
+    /// The empty file at `path`, if the client has created it. The node itself may lack permission to write to `path`,
+    /// or see another file system.
     pub(crate) file: Option<Arc<File>>,
 }
 
 enum DeliveryOutcome {
     Written(PathBuf),
-    /// These pieces were damaged on the disk.
+    /// The pieces with these indices were damaged on the disk.
     Damaged(Vec<u32>),
 }
 
@@ -63,7 +63,8 @@ impl CallHandler {
         Ok(ApiResponse::Fetch(FetchView { schema: Schema, product, version, platform, path, sha256, size_bytes }))
     }
 
-    /// Fetches an artifact and writes it to `output`. Returns its path.
+    /// Fetches an artifact and writes it to `output`. Returns the output path, or the artifact's path in the store if
+    /// `output` is `None`.
     async fn deliver(&self, release: &Arc<Release>, output: Option<OutputFile>) -> Result<PathBuf, ErrorBody> {
         let (event_loop, artifact) = (&self.event_loop, release.artifact);
         event_loop.input(Input::Operator(OperatorCommand::Fetch(release.clone()))).await?;
@@ -115,7 +116,8 @@ impl Runtime {
     }
 }
 
-/// Writes an artifact to `output`, or returns its path in the store. Blocks on the disk.
+/// Writes an artifact to `output`. Without an `output`, only returns the artifact's path in the store. Blocks on the
+/// disk.
 fn put(
     store: &Store,
     artifact: &Digest,
@@ -154,8 +156,8 @@ fn write_out(artifact: &ArtifactHandle, output: &OutputFile, reply: &ReplySender
     Ok(true)
 }
 
-/// Copies an artifact, in the kernel where possible. Returns `false` if its bytes are not the signed ones, or are
-/// modified meanwhile.
+/// Copies an artifact to the file `to`, in the kernel where possible. Returns `false` if the artifact is corrupt, or is
+/// modified during the copy.
 fn copy(artifact: &ArtifactHandle, mut to: &File, reply: &ReplySender) -> io::Result<bool> {
     let (source, total) = (File::open(artifact.path())?, artifact.manifest().length());
     let before = source.metadata()?.modified()?;

@@ -28,7 +28,8 @@ pub(crate) enum RebuildError {
     Write(#[from] io::Error),
     #[error("{} of disk space are needed, and {} are free", bytes(*.needed), bytes(*.free))]
     Space { needed: u64, free: u64 },
-    /// There is only enough space for the artifact itself, which is downloaded instead.
+    /// The disk has too little free space to apply the patch, but enough for the artifact itself, which is downloaded
+    /// instead.
     #[error("to apply the patch, {} of disk space are needed, and {} are free", bytes(*.needed), bytes(*.free))]
     PatchSpace { needed: u64, free: u64 },
     #[error("the store does not have {0} any more")]
@@ -37,8 +38,8 @@ pub(crate) enum RebuildError {
     DigestMismatch(Digest),
 }
 
-/// A writer that fails beyond the signed length. It also fails once the node is stopping, which would otherwise wait
-/// for the work to end.
+/// A writer that fails once the output exceeds the artifact's signed length. The writer also fails once the node is
+/// stopping, so that shutdown does not wait for the work.
 struct BoundedWriter<'a, W> {
     out: W,
     bytes_left: u64,
@@ -71,9 +72,9 @@ impl From<RebuildError> for StepFailure {
     }
 }
 
-/// Rebuilds the new artifact in the store. Takes seconds to minutes, and some 100 MiB of memory. An error leaves the
-/// store unchanged. `tree` is the install directory of the new release and the name of its tree. `leave_free` is the
-/// disk space to reserve, in bytes.
+/// Rebuilds a release's artifact from a patch, and puts it in the store. Takes seconds to minutes, and some 100 MiB of
+/// memory. An error leaves the store unchanged. `tree` is the install directory and tree name of the new release, if it
+/// is installed. `leave_free` is the disk space to keep free, in bytes.
 pub(crate) fn rebuild(
     step: &PatchStep,
     tree: Option<&(String, String)>,
@@ -107,7 +108,7 @@ pub(crate) fn rebuild(
     put(to, store, is_stopping, |mut out| apply_patch(&old, patch_file, patch.level, to.content.length, &mut out))
 }
 
-/// Stores what `write` writes, if it is the artifact of `release`.
+/// Stores the output of `write`, but only if that output is exactly the artifact of `release`.
 fn put(
     release: &Release,
     store: &Store,

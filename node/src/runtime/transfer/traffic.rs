@@ -15,9 +15,9 @@ pub(crate) use self::lifetime::LifetimeTraffic;
 
 mod lifetime;
 
-/// Most artifacts in a status. Bounds the response of a node with very many releases.
+/// Maximum number of artifacts listed in the status. Bounds the response of a node with very many releases.
 const MAX_ARTIFACTS: usize = 32;
-/// Most senders shown for one artifact.
+/// Maximum number of senders shown for one artifact.
 const MAX_SOURCES: usize = 16;
 
 pub(crate) fn limits(engine: &Engine) -> LimitsView {
@@ -27,7 +27,7 @@ pub(crate) fn limits(engine: &Engine) -> LimitsView {
     LimitsView { upload, download, lan_exempt, egress_budget_percent: settings.egress_budget_percent }
 }
 
-/// The bytes of an artifact that did not have to be downloaded.
+/// The number of bytes of an artifact that did not have to be downloaded.
 fn reused_bytes(engine: &Engine, transfer: &Transfer) -> u64 {
     if let Some(step) = engine.patched_by(&transfer.artifact) {
         return step.to.length.saturating_sub(step.patch.length);
@@ -36,7 +36,7 @@ fn reused_bytes(engine: &Engine, transfer: &Transfer) -> u64 {
     if transfer.active || fetched > 0 { transfer.bytes_done.saturating_sub(fetched) } else { 0 }
 }
 
-/// Bytes since the start, of all artifacts.
+/// Returns the traffic of all artifacts since the node started.
 pub(crate) fn totals(engine: &Engine, counters: &SwarmCounters, http: &UploadThrottle) -> TrafficView {
     let totals = engine.fetch().totals();
     let (control_in, control_out) = (counters.control_in_bytes(), counters.control_out_bytes());
@@ -99,7 +99,7 @@ fn artifact(engine: &Engine, transfer: &Transfer, http: &UploadThrottle) -> Arti
     }
 }
 
-/// Every artifact with any traffic: active transfers first, then by bytes.
+/// Lists every artifact with any traffic: active transfers first, then by bytes transferred, most first.
 pub(crate) fn artifacts(engine: &Engine, http: &UploadThrottle) -> Vec<ArtifactView> {
     let bytes =
         |transfer: &Transfer| transfer.counts.received() + transfer.counts.sent + http.sent_of(&transfer.artifact);

@@ -72,7 +72,7 @@ pub(crate) fn start(
     WebSeedClients::new(seeds, &backend, inputs, stop)
 }
 
-/// The web seeds of the configuration and those that the ticket names, each once.
+/// Merges the web seeds of the configuration and of the ticket, without duplicates.
 pub(crate) fn all(configured: &[WebSeedUrl], ticket: Option<&Ticket>) -> Vec<WebSeedUrl> {
     let mut urls = configured.to_vec();
     for text in ticket.iter().flat_map(|ticket| &ticket.web_seeds) {

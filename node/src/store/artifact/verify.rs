@@ -1,11 +1,11 @@
 //! Reverification of held pieces: one piece before it is sent, unless it was verified recently, and all pieces after a
 //! fault.
 //!
-//! Disks corrupt bits, and other processes may write to the store's files. A neighbour that receives a corrupt piece
-//! bans this node for a week, and so does the next one. So a piece counts as recently verified for a day after it was
-//! hashed, and only while its file is unmodified since it was complete. All pieces share one deadline; after a start,
-//! it is a day after they were saved. The cost is small beside a day's transfers: each piece is hashed once, however
-//! many neighbours receive it.
+//! Disks corrupt bits, and other processes may write to the store's files. Every neighbour that receives a corrupt
+//! piece bans this node for a week. So a piece counts as recently verified for a day after it was hashed, and only
+//! while its file is unmodified since it was complete. All pieces share one deadline; after a start, the deadline is a
+//! day after they were saved. The cost is small beside a day's transfers: each piece is hashed once, however many
+//! neighbours receive it.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -43,7 +43,8 @@ pub(super) struct RecentlyVerified {
 }
 
 impl RecentlyVerified {
-    /// Restores the set for the artifact in `directory`, whose saved pieces are `have`.
+    /// Restores the recently verified pieces of the artifact in `directory` after a start. `have` lists the pieces of
+    /// the last checkpoint.
     pub(super) fn open(directory: &Path, have: &Bitmap) -> Self {
         let (data, now) = (directory.join("data"), Instant::now());
         let written = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
@@ -61,7 +62,8 @@ impl RecentlyVerified {
         Self { pieces, until: now + VERIFIED_TTL, stamp: None }
     }
 
-    /// Records the stamp of the data file, to which the store will write no more.
+    /// Records the modification time and length of the data file once it is complete, so that later writes can be
+    /// detected.
     pub(super) fn on_complete(&mut self, data: &Path) {
         self.stamp = fs::metadata(data).and_then(|metadata| stamp(&metadata)).ok();
     }
@@ -76,8 +78,8 @@ impl RecentlyVerified {
         self.pieces.set(piece);
     }
 
-    /// The pieces that may be sent without hashing. `stamp` is the data file's current stamp, or `None` while it is
-    /// incomplete.
+    /// Returns the pieces that may be sent without hashing them again. `stamp` is the data file's current modification
+    /// time and length, or `None` while the file is incomplete.
     fn current(&mut self, stamp: Option<DataFileStamp>, now: Instant) -> &Bitmap {
         let changed = self.stamp.is_some() && stamp.is_some() && stamp != self.stamp;
         if changed || now >= self.until {
@@ -101,7 +103,7 @@ impl ArtifactHandle {
         self.ensure_verified(self.held_in(range)?)
     }
 
-    /// The pieces in which `range` lies, all of which must be held.
+    /// Returns the indices of the pieces that the byte `range` overlaps. Fails unless all those pieces are held.
     pub(super) fn held_in(&self, range: &Range<u64>) -> Result<RangeInclusive<u32>, StoreError> {
         let pieces = || {
             let last = range.end.checked_sub(1).filter(|last| *last >= range.start)?;
@@ -116,7 +118,7 @@ impl ArtifactHandle {
         }
     }
 
-    /// Hashes those of these pieces that were not hashed recently.
+    /// Hashes each of `pieces` that was not verified recently. A corrupt piece is discarded and causes an error.
     pub(super) fn ensure_verified(&self, pieces: RangeInclusive<u32>) -> Result<(), StoreError> {
         for piece in pieces.filter_map(|piece| self.manifest.index(piece)) {
             if !self.is_intact(piece).map_err(StoreError::io("read", &self.data))? {
@@ -134,7 +136,7 @@ impl ArtifactHandle {
         stamp(&self.shared.readers.get(self.id, &self.data)?.metadata()?).map(Some)
     }
 
-    /// Whether all these pieces may be sent as they are.
+    /// Whether all of `pieces` were verified recently, and so may be sent without hashing them again.
     pub(super) fn were_verified_recently(&self, mut pieces: RangeInclusive<u32>) -> bool {
         let Ok(stamp) = self.complete_stamp() else { return false };
         let mut state = lock(&self.state);
@@ -162,7 +164,7 @@ impl ArtifactHandle {
         Ok(self.manifest.verify_piece(piece, buffer))
     }
 
-    /// Stops claiming the `corrupt` pieces, and saves the others.
+    /// Marks the `corrupt` pieces as missing, and makes a checkpoint of the other pieces.
     fn discard(&self, corrupt: &[PieceIndex]) -> Result<(), StoreError> {
         let mut saved = lock(&self.saved);
         for piece in corrupt {
@@ -177,7 +179,8 @@ impl ArtifactHandle {
         outcome
     }
 
-    /// The verified pieces; `None` during a scan of all pieces, when the set may be incomplete for a moment.
+    /// Returns the verified pieces. Returns `None` during a scan of all pieces, when the bitmap may be incomplete for a
+    /// moment.
     pub(crate) fn have_if_idle(&self) -> Option<Bitmap> {
         match self.scanning.try_lock() {
             Err(TryLockError::WouldBlock) => None,
@@ -185,7 +188,7 @@ impl ArtifactHandle {
         }
     }
 
-    /// Hashes every held piece. Returns the corrupt or unreadable ones, which are no longer held.
+    /// Hashes every held piece. Corrupt or unreadable pieces are marked as missing, and their indices are returned.
     pub(crate) fn verify(&self) -> Result<Vec<u32>, StoreError> {
         let _scanning = lock(&self.scanning);
         let (have, mut buffer, mut corrupt) = (self.have(), Vec::new(), Vec::new());
@@ -201,8 +204,8 @@ impl ArtifactHandle {
         Ok(corrupt.iter().map(|piece| piece.get()).collect())
     }
 
-    /// Hashes every piece that is not held, and holds those whose bytes are in the data file after all. For artifacts that
-    /// are [`ArtifactHandle::is_recoverable`].
+    /// Hashes every missing piece, and marks it as held if the data file has its correct bytes after all. Meant for
+    /// artifacts for which [`ArtifactHandle::is_recoverable`] is true.
     pub(crate) fn recover(&self) -> Result<(), StoreError> {
         let _scanning = lock(&self.scanning);
         let (have, mut buffer) = (self.have(), Vec::new());
@@ -216,7 +219,8 @@ impl ArtifactHandle {
         Ok(())
     }
 
-    /// Holds `piece` if its bytes are on disk. Skips it if a download has written part of it.
+    /// Marks `piece` as held if the data file has its correct bytes. Skips the piece if a download has written part of
+    /// it.
     fn recover_piece(&self, piece: PieceIndex, buffer: &mut Vec<u8>) -> Result<(), StoreError> {
         let in_piece = self.leaves_in(piece);
         let Some(guard) = self.claim(&LeafRange { piece, in_piece, range: 0..in_piece })? else { return Ok(()) };

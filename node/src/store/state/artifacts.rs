@@ -7,17 +7,17 @@ use updraft_protocol::time::UtcTime;
 
 use super::{StateDb, StateError};
 
-/// Key prefixes of pins and of artifact keys.
+/// Database key prefixes of artifact pins and of artifact encryption keys.
 const PINNED: &str = "pinned/";
 const KEYS: &str = "artifact_keys/";
-/// Key of the secret from which a seed derives artifact keys.
+/// Database key of the secret from which a seed derives the encryption keys of artifacts.
 const SECRET: &str = "artifact_secret";
 
-/// The keys of one artifact, each with the neighbour that sent it.
+/// The encryption keys of one artifact, each with the neighbour that sent it.
 type SentKeys = Vec<(PeerId, [u8; 32])>;
 
 impl StateDb {
-    /// Pins an artifact until the given time.
+    /// Pins an artifact, so that the store keeps it until the time `until`.
     pub(crate) fn put_pin(&self, artifact: &Digest, until: UtcTime) -> Result<(), StateError> {
         self.put_fact(&format!("{PINNED}{artifact}"), &until)
     }
@@ -31,7 +31,7 @@ impl StateDb {
         self.facts(PINNED)
     }
 
-    /// Stores the keys of an artifact.
+    /// Stores the encryption keys of an artifact, each with the neighbour that sent it.
     pub(crate) fn put_artifact_keys(&self, artifact: &Digest, keys: &[(PeerId, [u8; 32])]) -> Result<(), StateError> {
         self.put_fact(&format!("{KEYS}{artifact}"), keys)
     }
@@ -40,7 +40,7 @@ impl StateDb {
         self.remove_fact(&format!("{KEYS}{artifact}"))
     }
 
-    /// The keys of all artifacts.
+    /// Loads the encryption keys of all artifacts.
     pub(crate) fn artifact_keys(&self) -> Result<Vec<(Digest, SentKeys)>, StateError> {
         self.facts(KEYS)
     }

@@ -17,7 +17,7 @@ use crate::engine::io::{MembershipRecord, TurnRecord};
 const MEMBERSHIP: &str = "membership";
 const REPOSITORY: &str = "repository";
 const SUBSCRIPTIONS: &str = "subscriptions";
-/// Key prefix of turns.
+/// Database key prefix of the machines' turns in a rolling update.
 const TURN: &str = "turn ";
 
 impl StateDb {
@@ -56,7 +56,8 @@ impl StateDb {
         self.write(|transaction| remove(transaction, key))
     }
 
-    /// The values whose keys begin with `prefix`, each with the rest of its key. Unreadable ones are skipped.
+    /// Returns the entries whose keys begin with `prefix`, each as the rest of its key and its value. Unreadable
+    /// entries are skipped.
     pub(super) fn facts<K: FromStr, T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<(K, T)>, StateError> {
         let read = |(key, value): &(String, String)| Some((key.parse().ok()?, from_json(value).ok()?));
         Ok(self.texts(prefix)?.iter().filter_map(read).collect())
@@ -68,13 +69,14 @@ impl StateDb {
         self.rows(query, [prefix], |row| Ok((row.get(0)?, row.get(1)?)))
     }
 
-    /// Stores which repository this node follows, and the ticket that it joined with; `None` if the repository was
-    /// created here.
+    /// Stores the id of the repository that this node follows, and the ticket with which it joined. `ticket` is `None`
+    /// if this node created the repository.
     pub(crate) fn put_repository(&self, id: &Digest, ticket: Option<&str>) -> Result<(), StateError> {
         self.put_fact(REPOSITORY, &(id, ticket))
     }
 
-    /// The repository and ticket stored by [`Self::put_repository`]. `None` while the node follows none.
+    /// Loads the repository id and ticket stored by [`Self::put_repository`]. Returns `None` if the node follows no
+    /// repository yet.
     pub(crate) fn repository(&self) -> Result<Option<(Digest, Option<String>)>, StateError> {
         self.fact(REPOSITORY)
     }
@@ -88,7 +90,7 @@ impl StateDb {
         Ok(self.fact(MEMBERSHIP)?.unwrap_or_default())
     }
 
-    /// Stores the turn of a machine to install, or removes it with `None`.
+    /// Stores a machine's turn in a rolling update. A `turn` of `None` removes the stored turn.
     pub(crate) fn put_turn(&self, peer: &PeerId, turn: Option<&TurnRecord>) -> Result<(), StateError> {
         let key = format!("{TURN}{peer}");
         turn.map_or_else(|| self.remove_fact(&key), |turn| self.put_fact(&key, turn))
@@ -119,7 +121,7 @@ fn get(connection: &Connection, key: &str) -> rusqlite::Result<Option<String>> {
     query.query_row([key], |row| row.get(0)).optional()
 }
 
-/// Stores a value. An unchanged value is not written again, so that case succeeds on a full disk too.
+/// Stores `value` under `key`. An unchanged value is not written again, so storing it succeeds even on a full disk.
 pub(super) fn put(connection: &Connection, key: &str, value: &str) -> rusqlite::Result<()> {
     let statement = "INSERT INTO facts (key, value) VALUES (?1, ?2)
                      ON CONFLICT (key) DO UPDATE SET value = excluded.value WHERE value <> excluded.value";

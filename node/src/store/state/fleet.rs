@@ -1,11 +1,11 @@
-//! The devices behind this node and, at a seed, the records of the nodes of its fleet.
+//! The records of the devices that update from this node and, at a seed, of the nodes in its fleet.
 
 use updraft_protocol::peer::PeerId;
 
 use super::{StateDb, StateError, facts, to_json};
 use crate::engine::io::{DeviceKey, DeviceRecord, NodeRecord};
 
-/// Key prefixes of nodes and of devices.
+/// Database key prefixes of node records and of device records.
 const NODE: &str = "node ";
 const DEVICE: &str = "device ";
 

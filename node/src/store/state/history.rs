@@ -7,23 +7,24 @@ use updraft_protocol::time::UtcTime;
 use super::{StateDb, StateError, from_json, to_json};
 use crate::engine::io::{HistoryRow, NodeEvent};
 
-/// Maximum number of entries. Bounds the disk use of years of updates, or of a peer that is refused every second.
+/// Maximum number of history entries. Bounds the disk space used by years of updates, or by a peer that is refused
+/// every second.
 pub(crate) const MAX_HISTORY_ROWS: u32 = 10_000;
 
 impl StateDb {
-    /// Appends to the log, and drops the oldest entries beyond [`MAX_HISTORY_ROWS`].
+    /// Appends an event to the history, and drops the oldest entries beyond [`MAX_HISTORY_ROWS`].
     pub(crate) fn append_history(&self, event: &NodeEvent, at: UtcTime) -> Result<(), StateError> {
         self.write(|transaction| append(transaction, event, at))
     }
 
-    /// The last `limit` entries, of one product if named, latest first.
+    /// Returns the last `limit` history entries, latest first. If `product` is given, only its entries count.
     pub(crate) fn history(&self, limit: u32, product: Option<&Product>) -> Result<Vec<HistoryRow>, StateError> {
         let query = "SELECT entry FROM history WHERE ?1 IS NULL OR entry ->> 'product' = ?1 ORDER BY id DESC LIMIT ?2";
         self.rows(query, params![product.map(Product::as_str), limit], |row| from_json(&row.get::<_, String>(0)?))
     }
 }
 
-/// Appends within the transaction that `connection` is in.
+/// Appends an event to the history, within the open transaction of `connection`.
 pub(super) fn append(connection: &Connection, event: &NodeEvent, at: UtcTime) -> rusqlite::Result<()> {
     let NodeEvent { kind, product, version, text, .. } = event.clone();
     let entry = HistoryRow { at, kind: kind.to_string(), product, version, text };

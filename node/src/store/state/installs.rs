@@ -16,20 +16,22 @@ use updraft_protocol::time::UtcTime;
 use super::{StateDb, StateError, facts, history, to_json};
 use crate::engine::io::{AttemptOutcome, EventKind, InstalledRelease, JournalEntry, NodeEvent};
 
-/// Key prefixes that the path of an install directory follows.
+/// Database key prefixes. The full key is the prefix followed by the path of an install directory.
 const JOURNAL: &str = "journal ";
 const RELEASES: &str = "releases ";
 const ASSIGNED: &str = "assigned ";
-/// Key prefix of holds. They are stored by product, so that they stay when its directory moves.
+/// Database key prefix of holds. Holds are stored by product, so that they survive a move of the product's install
+/// directory.
 const HOLDS: &str = "holds ";
 
-/// Maximum number of kept releases, and of quarantined artifacts, for one directory. Bounds the row.
+/// Maximum number of kept releases, and of quarantined artifacts, for one install directory. Bounds the size of the
+/// database row.
 const MAX_KEPT: usize = 1_000;
 
 /// The holds on a product: each a version (`None` for every version) and a reason.
 type HoldList = Vec<(Option<Version>, String)>;
 
-/// The key for a directory; only absolute UTF-8 paths have one.
+/// Builds the database key for an install directory. Fails unless the path is absolute and valid UTF-8.
 fn key(prefix: &str, directory: &Path) -> Result<String, StateError> {
     let text = directory.to_str().filter(|_| directory.is_absolute());
     text.map(|text| format!("{prefix}{text}")).ok_or_else(|| StateError::InvalidPath { path: directory.to_owned() })
@@ -48,7 +50,7 @@ pub struct DirectoryReleases {
     /// Releases that were installed and proved healthy, latest first: the candidates for a rollback by an operator.
     /// Their trees may no longer be on disk.
     pub kept: Vec<InstalledRelease>,
-    /// Artifacts that failed here, each with the reason.
+    /// The artifacts whose install failed in this directory, each with the reason.
     pub quarantine: BTreeMap<Digest, String>,
 }
 
@@ -93,7 +95,8 @@ impl StateDb {
         })
     }
 
-    /// The last journal entry for `directory`. `None` also if it names a state that only later versions know.
+    /// Returns the last journal entry for `directory`. Returns `None` if there is none, or if the entry has a state
+    /// that only later versions of Updraft know.
     ///
     /// # Errors
     ///
@@ -114,7 +117,8 @@ impl StateDb {
         Ok(found.map(|(directory, entry)| (directory, entry.product)).collect())
     }
 
-    /// The releases of `directory`; none if nothing was ever installed there.
+    /// Returns the releases of the install directory `directory`. The result is empty if nothing was ever installed in
+    /// it.
     ///
     /// # Errors
     ///
@@ -132,7 +136,7 @@ impl StateDb {
         })
     }
 
-    /// Lets everything that failed in `directory` be installed again.
+    /// Clears the quarantine of `directory`, so that releases that failed in it can be installed again.
     pub(crate) fn lift_quarantine(&self, directory: &Path) -> Result<(), StateError> {
         self.update_fact(&key(RELEASES, directory)?, |releases: &mut DirectoryReleases| releases.quarantine.clear())
     }
@@ -151,7 +155,8 @@ impl StateDb {
         self.facts(ASSIGNED)
     }
 
-    /// Holds `version` of `product`, or every version; the latest reason counts.
+    /// Stores a hold on `version` of `product`, or on every version if `version` is `None`. A repeated hold replaces
+    /// the earlier reason.
     pub(crate) fn put_hold(&self, product: &Product, version: Option<&Version>, text: &str) -> Result<(), StateError> {
         self.update_fact(&holds_key(product), |holds: &mut HoldList| {
             holds.retain(|(held, _)| held.as_ref() != version);
@@ -160,7 +165,7 @@ impl StateDb {
         })
     }
 
-    /// Lifts the hold on `version`, or every hold on `product`.
+    /// Lifts the hold on `version` of `product`, or all holds on the product if `version` is `None`.
     pub(crate) fn lift_hold(&self, product: &Product, version: Option<&Version>) -> Result<(), StateError> {
         self.update_fact(&holds_key(product), |holds: &mut HoldList| {
             holds.retain(|(held, _)| version.is_some() && held.as_ref() != version);

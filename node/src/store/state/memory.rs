@@ -13,12 +13,13 @@ use crate::engine::io::{LearnedFacts, SecurityFloor};
 use crate::engine::metadata::clock::ClockBounds;
 use crate::engine::metadata::memory::MetadataMemory;
 
-/// Key of the latest plausible signing time.
+/// Database key of the latest plausible time at which metadata was signed.
 const SIGNED_AT: &str = "signed_at";
 const FLOORS: &str = "floors";
 
 impl StateDb {
-    /// Loads all permanent facts.
+    /// Loads the permanent facts learned from signed metadata: known targets, security floors and the latest signing
+    /// time.
     pub(crate) fn memory(&self) -> Result<MetadataMemory, StateError> {
         let query = "SELECT path, entry FROM seen_targets";
         let targets =
@@ -28,7 +29,8 @@ impl StateDb {
         Ok(MetadataMemory { targets: targets.into_iter().collect(), floors, clock })
     }
 
-    /// Stores the facts from a verified set, in one transaction. A known target stays as it is.
+    /// Stores the facts learned from a verified metadata set, in one transaction. The entry of a target that is already
+    /// known is not changed.
     pub(crate) fn learn(&self, learned: &LearnedFacts) -> Result<(), StateError> {
         self.write(|transaction| {
             let mut statement = transaction.prepare_cached(
@@ -44,7 +46,7 @@ impl StateDb {
         })
     }
 
-    /// Forgets the latest time of signing: an operator vouches for the clock.
+    /// Forgets the latest known signing time, after an operator has confirmed that the clock is right.
     pub(crate) fn forget_signed_at(&self) -> Result<(), StateError> {
         self.remove_fact(SIGNED_AT)
     }

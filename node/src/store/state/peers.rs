@@ -33,7 +33,8 @@ impl StateDb {
         Ok(self.fact(KNOWN_PEERS)?.unwrap_or_default())
     }
 
-    /// Adds a ban, or replaces that of the same peer. Beyond [`MAX_BANS`], the bans that end first are dropped.
+    /// Adds a ban, or replaces the existing ban of the same peer. Beyond [`MAX_BANS`], the bans that end first are
+    /// dropped.
     pub(crate) fn put_ban(&self, ban: &PeerBan) -> Result<(), StateError> {
         self.update_fact(BANS, |bans: &mut Vec<PeerBan>| {
             bans.retain(|other| other.peer != ban.peer);
@@ -43,12 +44,12 @@ impl StateDb {
         })
     }
 
-    /// Forgets a ban and the offences behind it.
+    /// Removes a peer's ban, together with its count of offences.
     pub(crate) fn remove_ban(&self, peer: &PeerId) -> Result<(), StateError> {
         self.update_fact(BANS, |bans: &mut Vec<PeerBan>| bans.retain(|ban| ban.peer != *peer))
     }
 
-    /// All bans, including expired ones, which make the next ban longer.
+    /// Returns all bans. Expired bans are included, because they make a peer's next ban longer.
     pub(crate) fn bans(&self) -> Result<Vec<PeerBan>, StateError> {
         Ok(self.fact(BANS)?.unwrap_or_default())
     }

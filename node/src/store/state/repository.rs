@@ -31,7 +31,8 @@ fn repository_filter(table: &str) -> String {
 }
 
 impl StateDb {
-    /// All rows of the repository, each as a list in JSON that begins with the name of its table.
+    /// Returns all database rows that belong to the repository. Each row is a JSON array whose first element is the
+    /// table name.
     pub(crate) fn repository_rows(&self) -> Result<Vec<String>, StateError> {
         let mut rows = Vec::new();
         for (table, columns) in TABLES {

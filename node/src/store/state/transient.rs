@@ -7,8 +7,8 @@ use rusqlite::ErrorCode;
 use super::StateError;
 
 impl StateError {
-    /// The remedy, as a phrase that the database's directory completes. `None` if the fault is not in the database's
-    /// environment.
+    /// Returns advice for fixing the error, as a phrase to which the caller appends the database's directory. Returns
+    /// `None` if the cause is not in the database's environment.
     fn remedy(&self) -> Option<&'static str> {
         let Self::Database(error) = self else { return None };
         match error.sqlite_error_code()? {
@@ -34,7 +34,7 @@ impl StateError {
         format!("{} '{}'", self.remedy().unwrap_or("check what else uses"), directory.display())
     }
 
-    /// The error of a statement on a full disk.
+    /// Builds the error that an SQL statement returns on a full disk.
     #[cfg(test)]
     pub(crate) fn full_disk() -> Self {
         rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_FULL), None).into()

@@ -14,15 +14,17 @@ use updraft_protocol::members::Member;
 
 use crate::common::lock::lock;
 
-/// The membership that a peer proved last, on any of its connections. `None` until it is admitted.
+/// A shared cell with the membership that a peer proved most recently, on any of its connections. Holds `None` until
+/// the peer is admitted.
 type MemberCell = Arc<Mutex<Option<Member>>>;
 
-/// The entries of all peers. Clones share them.
+/// The memberships of all connected peers. Clones share the same table.
 #[derive(Debug, Clone, Default)]
 pub(super) struct AdmittedPeers(Arc<Mutex<HashMap<PeerId, MemberCell>>>);
 
 impl AdmittedPeers {
-    /// Returns the entry of a newly connected peer, and the connection wrapped so that it keeps the entry alive.
+    /// Registers a new connection to `peer`. Returns the peer's membership cell, and the connection in a wrapper that
+    /// keeps the cell alive.
     pub(super) fn connected<M>(&self, peer: PeerId, muxer: M) -> (MemberCell, StreamMuxerBox)
     where
         M: StreamMuxer + Send + Unpin + 'static,
@@ -41,7 +43,7 @@ impl AdmittedPeers {
     }
 }
 
-/// A connection that keeps the entry of its peer alive.
+/// A connection that keeps its peer's membership cell alive.
 struct TrackedMuxer<M> {
     inner: M,
     _entry: MemberCell,

@@ -13,9 +13,10 @@ use tokio::sync::Semaphore;
 use updraft_protocol::limits::MAX_META_REQUEST_BYTES;
 use updraft_protocol::meta::{MetaRequest, MetaResponse};
 
-/// Budget for the responses that all streams together are receiving.
+/// Maximum total size of the responses being received on all streams, in KiB.
 const MAX_RECEIVING_KIB: usize = 64 * 1024;
-/// Memory is allocated in steps of this size as bytes arrive, because the announced length is untrusted.
+/// Step by which a receive buffer grows as data arrives, in bytes. The announced length is untrusted, so it is not
+/// allocated at once.
 const STEP_BYTES: usize = 64 * 1024;
 
 /// A response: encoded when outgoing, decoded when incoming. Identical responses share their bytes, so a file that
@@ -44,7 +45,7 @@ fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
-/// Reads a message whose announced length is within `limit`.
+/// Reads a length-prefixed message. Fails if the announced length exceeds `limit` bytes.
 async fn read_bounded(stream: &mut (impl AsyncRead + Unpin), limit: u64, budget: &Semaphore) -> io::Result<Vec<u8>> {
     let mut header = [0; 4];
     stream.read_exact(&mut header).await?;

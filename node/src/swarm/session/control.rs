@@ -1,4 +1,4 @@
-//! The control stream: frames in, frames out.
+//! Reads and writes the frames of a session's control stream.
 
 use std::io;
 use std::pin::pin;
@@ -13,9 +13,9 @@ use super::{CloseReason, KEEP_ALIVE_FRAME, KEEP_ALIVE_INTERVAL, SessionContext, 
 use crate::engine::io::SwarmInput;
 use crate::swarm::translate;
 
-/// Bytes before each frame's body.
+/// Size of the length prefix before each frame's body, in bytes.
 const HEADER_BYTES: usize = 4;
-/// Bytes read at once, and kept between frames. A longer frame gets as many as it has.
+/// Normal size of the read buffer, in bytes. The buffer grows temporarily to fit a longer frame.
 const READ_BYTES: usize = 4 * 1024;
 
 /// Reads messages and hands them to the engine, until the stream or the peer fails.
@@ -81,7 +81,7 @@ pub(super) async fn receive(
     }
 }
 
-/// Bytes that were read, and the frames in them.
+/// A read buffer that splits the bytes of the control stream into frames.
 #[derive(Debug, Default)]
 struct FrameBuffer {
     bytes: Vec<u8>,
@@ -90,7 +90,7 @@ struct FrameBuffer {
 }
 
 impl FrameBuffer {
-    /// Returns the body of the next complete frame.
+    /// Returns the body of the next frame; `None` if no complete frame is buffered.
     fn next(&mut self) -> Result<Option<&[u8]>, CloseReason> {
         let buffered = &self.bytes[self.start..self.end];
         let Some(header) = buffered.first_chunk() else { return Ok(None) };
@@ -100,7 +100,8 @@ impl FrameBuffer {
         Ok(Some(body))
     }
 
-    /// Returns the space to read into, and whether a frame is partly read. That frame's length was checked already.
+    /// Returns the free part of the buffer to read into, and whether the buffer holds a partial frame. The length of a
+    /// partial frame has been checked already.
     fn spare(&mut self) -> (&mut [u8], bool) {
         self.bytes.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
@@ -114,7 +115,8 @@ impl FrameBuffer {
     }
 }
 
-/// Waits for the next frame for as long as the peer is active on either stream.
+/// Reads the first bytes of the next frame into `buffer`. Keeps waiting as long as the peer is active on the control
+/// stream or the data stream.
 async fn read_first(
     handle: &Arc<SessionHandle>,
     stream: &mut (impl AsyncRead + Unpin),

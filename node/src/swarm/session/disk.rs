@@ -24,13 +24,15 @@ use crate::engine::io::token_bucket::{TokenBucket, TokenRate};
 use crate::swarm::buffers::BlockBuffer;
 use crate::swarm::{BlockIo, BlockWriteResult, ReceivedBlock};
 
-/// Largest block that is stored inline. A larger one is hashed on another thread while the session receives.
+/// Size of the largest block that a session stores on its own task, in bytes. A larger block is hashed on another
+/// thread while the session continues to receive.
 const MAX_INLINE_BYTES: u32 = 512 * 1024;
-/// Milliseconds that hashing and copying may take. Any longer time was spent waiting for the disk or the processor.
+/// Time that hashing and copying one block may take, in milliseconds. Any excess counts as waiting for the disk or the
+/// processor.
 const WORK_MS: u64 = 4;
-/// Milliseconds per second for which the disk may stall all connections.
+/// Budget for the time that inline disk writes may stall all connections, in milliseconds per second.
 const STALL_BUDGET_MS: TokenRate = TokenRate { per_second: 100, burst: 50 };
-/// Cap on what one hanging write is charged to the stall budget.
+/// Maximum time that a single hanging write is charged to `STALL_BUDGET_MS`, in milliseconds.
 const MAX_STALL_MS: u64 = 1_000;
 
 /// A block that was received whole.
@@ -52,7 +54,7 @@ impl BufferedBlock {
     }
 }
 
-/// The store, as the sessions use it.
+/// The sessions' interface to the store, for reading and writing blocks.
 pub(in crate::swarm) struct BlockDisk {
     io: Arc<dyn BlockIo>,
     inputs: mpsc::Sender<SwarmInput>,
@@ -63,14 +65,16 @@ pub(in crate::swarm) struct BlockDisk {
 }
 
 impl BlockDisk {
-    /// Creates the disk access, which uses at most `threads` blocking threads and reports stored blocks to `inputs`.
+    /// Creates the sessions' interface to the store. It uses at most `threads` blocking threads, and reports stored
+    /// blocks to `inputs`.
     pub(in crate::swarm) fn new(io: Arc<dyn BlockIo>, threads: usize, inputs: mpsc::Sender<SwarmInput>) -> Arc<Self> {
         let slots = Arc::new(Semaphore::new(threads));
         let stall_budget = Mutex::new(TokenBucket::full(STALL_BUDGET_MS, 0));
         Arc::new(Self { io, inputs, slots, started: Instant::now(), stall_budget })
     }
 
-    /// Fills a buffer with a part of an artifact. The inner error is the store's.
+    /// Reads `part` of an artifact into `buffer`. The inner error is a read error of the store; the outer error ends
+    /// the session.
     pub(super) async fn read(
         self: &Arc<Self>,
         artifact: Digest,
@@ -114,7 +118,7 @@ impl BlockDisk {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Whether the stall budget permits an inline write.
+    /// Whether a block may be written on the session's own task, which is allowed until the stall budget is used up.
     fn may_write_inline(&self) -> bool {
         lock(&self.stall_budget).has_tokens(self.now_ms())
     }
@@ -127,7 +131,8 @@ impl BlockDisk {
         written
     }
 
-    /// Reports a block to the engine. Its buffer is free after that: a busy engine stops the reading.
+    /// Reports the result of storing a block to the engine. The block's buffer is released only afterwards, so a busy
+    /// engine stops the session from reading more blocks.
     fn report(&self, block: BufferedBlock, written: BlockWriteResult) {
         let mut remaining = written.into_inputs(&block.from.peer, block.artifact, block.block).into_iter();
         while let Some(input) = remaining.next() {

@@ -19,9 +19,9 @@ use crate::common::lock::lock;
 use crate::engine::io::SwarmInput;
 use crate::swarm::buffers::BufferQuota;
 
-/// Unsolicited bytes after which the session ends. Bounds what a peer can make us read.
+/// Number of unsolicited bytes after which the session ends. Bounds what a peer can make this node read.
 const MAX_UNSOLICITED_BYTES: u64 = 64 * 1024 * 1024;
-/// Bytes read at once of a block that is dropped.
+/// Size, in bytes, of each read while an unwanted block is discarded.
 const DROP_CHUNK_BYTES: usize = 64 * 1024;
 
 /// Receives blocks until the stream or the peer fails.
@@ -72,7 +72,7 @@ pub(super) async fn run(
     }
 }
 
-/// Fills `buffer` with bytes of a block.
+/// Fills `buffer` with the next bytes of a block from `stream`.
 async fn receive(
     context: &SessionContext,
     handle: &SessionHandle,

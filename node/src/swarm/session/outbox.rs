@@ -9,12 +9,12 @@ use tokio::sync::Notify;
 use super::QueueFull;
 use crate::common::lock::lock;
 
-/// Maximum of queued bytes: enough for the bitmaps of all artifacts that a session may announce, when each is of usual
-/// size. Bounds what a peer that does not read costs.
+/// Maximum size of one session's queue, in bytes. Bounds the memory that a peer costs if it does not read. Enough for
+/// the bitmaps of all artifacts that a session may announce, when each is of usual size.
 pub(crate) const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of queued frames.
 const MAX_FRAMES: usize = 8192;
-/// Bytes handed to the stream at once.
+/// Size, in bytes, at which a batch of frames for one write is full.
 const BATCH_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Default)]
@@ -24,10 +24,10 @@ struct FrameQueue {
     closed: bool,
 }
 
-/// Bytes that wait in the queues of all sessions.
+/// Shared counter of the bytes that wait in the control queues of all sessions.
 pub(crate) type QueuedBytes = Arc<AtomicUsize>;
 
-/// The queue of one session.
+/// The control frames that wait to be written in one session.
 #[derive(Debug, Default)]
 pub(super) struct ControlOutbox {
     queue: Mutex<FrameQueue>,
@@ -75,13 +75,13 @@ impl ControlOutbox {
         Ok(())
     }
 
-    /// Closes the queue. [`Self::next_batch`] ends once the queue is drained.
+    /// Closes the queue. [`Self::next_batch`] still returns the frames that are already queued.
     pub(super) fn close(&self) {
         lock(&self.queue).closed = true;
         self.changed.notify_one();
     }
 
-    /// Waits for frames and moves some into `batch`, which it clears first; false at the end.
+    /// Clears `batch`, waits for frames, and moves some into `batch`. Returns `false` if the queue is closed and empty.
     pub(super) async fn next_batch(&self, batch: &mut Vec<u8>) -> bool {
         batch.clear();
         loop {

@@ -14,15 +14,15 @@ use super::QueueFull;
 /// The classification of an incoming block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BlockArrival {
-    /// A requested block of this artifact.
+    /// The block was requested. Holds the digest of its artifact.
     Expected(Digest),
-    /// A block of this artifact that was cancelled too late to stop it.
+    /// The block was cancelled too late to stop it. Holds the digest of its artifact.
     Late(Digest),
     /// A block that was never requested, or was sent twice.
     Unsolicited,
 }
 
-/// The requests of one session.
+/// The outstanding and the recently cancelled block requests of one session.
 #[derive(Debug, Default)]
 pub(super) struct BlockRequests {
     requests: HashMap<(u32, BlockRange), Digest>,

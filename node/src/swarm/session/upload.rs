@@ -14,14 +14,15 @@ use crate::common::lock::lock;
 use crate::engine::io::SwarmInput;
 use crate::swarm::buffers::{BlockBuffer, BufferQuota};
 
-/// Bytes of a block that are read at a time. A block can no longer be cancelled once its first part is read.
+/// Maximum number of bytes of a block that are read from the store at once. A block can no longer be cancelled once its
+/// first part is read.
 pub(super) const PART_BYTES: usize = 256 * 1024;
 
 /// The part of a block that is read at once: all of it, unless the block is long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct BlockPart {
     upload: QueuedBlock,
-    /// Offset in the block.
+    /// Offset of this part within the block, in bytes.
     start: u32,
     length: u32,
 }
@@ -31,7 +32,8 @@ impl BlockPart {
         Self { upload, start: 0, length: upload.block.length }
     }
 
-    /// Keeps at most `max_bytes`, in whole leaves, and returns the rest.
+    /// Shortens this part to `max_bytes`, a whole number of hash tree leaves, and returns the remainder. `None` if the
+    /// part is short enough already.
     fn split_off(&mut self, max_bytes: usize) -> Option<Self> {
         let max = u32::try_from(max_bytes).unwrap_or(u32::MAX);
         let rest = self.length.checked_sub(max).filter(|rest| *rest > 0)?;
@@ -86,7 +88,8 @@ async fn send(
     }
 }
 
-/// Reads the next part of the block that was begun, or waits for another block.
+/// Reads the next part of a block from the store. Continues with `rest`, the remainder of the current block, or else
+/// waits for a queued block.
 async fn read_next(
     context: &SessionContext,
     handle: &SessionHandle,
@@ -116,7 +119,7 @@ async fn read_next(
     }
 }
 
-/// Waits until a block is queued. Returns its length.
+/// Waits until a block is queued for upload. Returns the block's length in bytes.
 async fn wait_for_block(handle: &SessionHandle) -> u32 {
     loop {
         let changed = handle.uploads_changed.notified();

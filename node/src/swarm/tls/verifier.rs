@@ -9,8 +9,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
-/// Demands exactly one certificate, now valid and signed by itself, that carries the remote's public
-/// key and a signature by it of the certificate's key.
+/// Verifies a remote's libp2p certificate. There must be exactly one, self-signed and currently valid. It must carry
+/// the remote's identity key, and that key's signature of the certificate's key.
 #[derive(Debug)]
 pub(super) struct PeerCertVerifier;
 
@@ -24,7 +24,7 @@ impl PeerCertVerifier {
     }
 }
 
-/// The signature checks that rustls needs for both sides.
+/// Implements the signature checks that rustls requires of both the client and the server verifier.
 macro_rules! signature_checks {
     () => {
         fn verify_tls12_signature(

@@ -12,7 +12,7 @@ use crate::coder::PatchCoder;
 use crate::model::{BitMixer, BitModel, ByteModel, hash};
 use crate::region::{REGION_KINDS, RegionKind};
 
-/// The outcome at an earlier occurrence of the same 16 old bytes.
+/// The edit that a byte received when the same 16 old bytes around it last occurred.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PriorEdit {
     Unknown = 0,
@@ -22,47 +22,50 @@ enum PriorEdit {
 }
 
 pub(super) struct CorrectionModel {
-    /// Predicts whether a group is right. Context: the kind, the errors in this window, the group's index, and the last
-    /// 5 outcomes.
+    /// Predicts whether a group of bytes is unchanged. Context: the region kind, the errors in this window, the group's
+    /// index, and the last 5 outcomes.
     group_right: Vec<BitModel>,
     group_history: usize,
-    /// Predicts whether a byte changed. Context: the kind, the byte, and the last 4 outcomes.
+    /// Predicts whether a byte changed. Context: the region kind, the old byte, and the last 4 outcomes.
     by_byte: Vec<BitModel>,
-    /// Predicts whether a byte changed. Context: the kind, the neighbour, the last 3 outcomes after it, and the prior
-    /// edit.
+    /// Predicts whether a byte changed. Context: the region kind, the neighbouring byte, the last 3 outcomes after that
+    /// byte, and the `PriorEdit`.
     by_neighbour: Vec<BitModel>,
     mixers: Vec<BitMixer>,
-    /// By hash of an old byte and its neighbours: the last new byte.
+    /// The likely replacement of a changed byte: the most recent one, indexed by a hash of the old byte and its
+    /// neighbours.
     candidates: Vec<u8>,
-    /// Predicts whether the new byte is the candidate. Context: the kind, the prior edit, the last change after the
-    /// same neighbour, and 4 outcomes.
+    /// Predicts whether a changed byte equals its likely replacement (the candidate). Context: the region kind, the
+    /// `PriorEdit`, the last change after the same neighbouring byte, and 4 outcomes.
     is_candidate: Vec<BitModel>,
     candidate_history: usize,
     bytes: ByteModel,
     history: usize,
-    /// For each neighbour: its last outcomes, and the last difference.
+    /// For each value of the neighbouring byte: the recent outcomes after it, and the last difference between a new and
+    /// an old byte.
     neighbours: [(u8, u8); 256],
-    /// Hashes of 16 old bytes, with the new byte in the lowest 8 bits.
+    /// Hash table of earlier edits. Each entry holds a hash of the 16 old bytes around a byte, and that byte's new
+    /// value in the lowest 8 bits.
     edits: Vec<u32>,
 }
 
 const EDIT_BITS: u32 = 16;
 const CANDIDATE_BITS: u32 = 15;
 
-/// Number of bytes that one bit can mark as right.
+/// Size of a group, in bytes. One coded bit can mark a whole group as unchanged.
 pub(super) const GROUP_BYTES: usize = 16;
 
-/// The slot of the edit table for the 16 old bytes around a byte.
+/// The result of looking up the 16 old bytes around a byte in the table of earlier edits.
 #[derive(Clone, Copy, Debug)]
 struct EditSlot {
     slot: u16,
-    /// Hash of those bytes. `entry` belongs to them if its highest 24 bits match.
+    /// Hash of the 16 old bytes. `entry` belongs to these bytes if its highest 24 bits match this hash.
     tag: u32,
     entry: u32,
 }
 
 impl EditSlot {
-    /// The earlier outcome for the middle byte, whose old value is `old`.
+    /// Returns whether the looked-up byte, whose old value is `old`, changed at its previous occurrence.
     fn prior(self, old: u8) -> PriorEdit {
         match self.entry & !0xff == self.tag {
             false => PriorEdit::Unknown,
@@ -90,7 +93,7 @@ impl CorrectionModel {
         }
     }
 
-    /// Looks up all bytes of a group at once, so that the cache misses overlap.
+    /// Looks up the earlier edits of all bytes in the group at `start`. Doing so at once lets the cache misses overlap.
     fn edits(&self, window: &WrongWindow<'_>, start: usize) -> [EditSlot; GROUP_BYTES] {
         from_fn(|index| {
             let at = start + index;
@@ -126,7 +129,8 @@ impl ByteContext {
 }
 
 impl<C: PatchCoder> BodyCoder<'_, '_, C> {
-    /// Codes the group that begins at index `start` of a window. `others` has one bit for each byte outside references.
+    /// Codes the group of 16 bytes that begins at index `start` of a window. `others` is a bit mask of the window's
+    /// bytes outside references.
     pub(super) fn code_group(
         &mut self,
         window: &WrongWindow<'_>,
@@ -189,7 +193,8 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         changed
     }
 
-    /// Codes a byte that changed. More than half of them become what the same byte became the last time.
+    /// Codes and returns the new value of a changed byte. More than half of such bytes get the same replacement as last
+    /// time.
     fn code_new_byte(&mut self, window: &WrongWindow<'_>, site: &ByteContext, bytes: &NewBytes) -> u8 {
         let model = &mut self.models.bytes;
         let &ByteContext { at, old, neighbour, prior, .. } = site;
@@ -213,7 +218,8 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         new
     }
 
-    /// Codes a byte that is not the candidate, predicted from two contexts.
+    /// Codes and returns the new value of a changed byte that differs from its likely replacement. Two contexts predict
+    /// the value.
     fn code_other_byte(&mut self, window: &WrongWindow<'_>, site: &ByteContext, bytes: &NewBytes) -> u8 {
         let &ByteContext { at, old, neighbour, .. } = site;
         let two = |low: u8, high: u8| u32::from(low) | u32::from(high) << 8;

@@ -11,7 +11,7 @@ use crate::model::BitModel;
 use crate::references::{ArmInstruction, FIELD_KINDS, FieldKind, RegisterPages, expects_reference};
 use crate::region::{ImageRegion, RegionKind};
 
-/// Inserted bytes are coded in batches of at most this size.
+/// Maximum number of inserted bytes that are coded in one batch.
 const BATCH_BYTES: usize = 4096;
 
 pub(super) struct InsertModel {
@@ -64,7 +64,7 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         Ok(())
     }
 
-    /// Codes inserted x86-64 code. `bytes` begins with the lookback bytes.
+    /// Codes inserted x86-64 machine code. `bytes` begins with `LOOKBACK` bytes of context.
     fn insert_x86(&mut self, bytes: &mut [u8], address: u32) {
         let mut at = LOOKBACK;
         while at < bytes.len() {
@@ -105,8 +105,8 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         }
     }
 
-    /// Codes one instruction: first without its reference, then the reference. `next`: instructions after it, which
-    /// only the creator knows.
+    /// Codes and returns one inserted `AArch64` instruction: first without its reference, then the reference. `next`
+    /// yields the following instructions, which are known only when a patch is created.
     fn code_instruction(
         &mut self,
         word: u32,

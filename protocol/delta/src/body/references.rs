@@ -9,13 +9,13 @@ use crate::model::BitModel;
 use crate::references::FIELD_KINDS;
 
 pub(super) struct ReferenceModel {
-    /// Predicts whether the first prediction is right. Context: the field, the last 4 outcomes, errors in this window,
-    /// and whether more references follow.
+    /// Predicts whether a reference has its first predicted value. Context: the field kind, the last 4 outcomes, errors
+    /// in this window, and whether more references follow.
     first: Vec<BitModel>,
     history: usize,
     second: [BitModel; FIELD_KINDS],
     unchanged: [BitModel; FIELD_KINDS],
-    /// Predicts whether the new value can be written as an address.
+    /// Predicts whether a reference's new value can be coded as a target address.
     address: [BitModel; FIELD_KINDS],
 }
 

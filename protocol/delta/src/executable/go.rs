@@ -7,21 +7,22 @@
 use super::{LeReader, Section};
 use crate::region::RegionKind;
 
-/// Go 1.20 and later.
+/// The magic number of Go's function table (`pclntab`) in Go 1.20 and later.
 const MAGIC: u64 = 0xffff_fff1;
 const HEADER_LENGTH: u64 = 0x48;
 
-/// Indices of the words of `moduledata` that bound the code.
+/// Indices of the words in Go's `moduledata` that hold the start and the end address of the code.
 const TEXT: u64 = 22;
 const TEXT_END: u64 = 23;
-/// Number of addresses between those words and the address of the types. Some versions of Go have lengths between the
-/// addresses, but the order is always the same.
+/// Number of addresses in Go's `moduledata` between the end of the code and the address of the types. Some versions of
+/// Go have lengths between the addresses, but the order is always the same.
 const ADDRESSES_BEFORE_TYPES: usize = 13;
 /// Number of words of `moduledata` that are inspected.
 const WORDS: u64 = 50;
 
-/// Replaces `pclntab` by its parts, and marks the sections that hold types. Does nothing for other programs than Go.
-/// Returns `false` for a Go program in which not all of these were found.
+/// Splits the function table (`pclntab`) of a Go program into one section per part, and marks the sections that hold
+/// types. Does nothing for other programs. Returns `false` for a Go program in which a part or the types were not
+/// found.
 pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     let Some(table) = find_table(file, sections) else {
         return !sections.iter().any(|section| section.name.ends_with("gopclntab"));
@@ -78,14 +79,15 @@ pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     has_types
 }
 
-/// Positions at multiples of `step` in the data of a section, with at least `length` bytes after them.
+/// The file offsets within `section` that are multiples of `step` and have at least `length` bytes of the section after
+/// them.
 fn positions(section: &Section, step: usize, length: u64) -> impl Iterator<Item = u64> + use<> {
     let start = section.position.unwrap_or_default();
     let end = if section.position.is_some() { start + section.length } else { 0 };
     (start.next_multiple_of(step as u64)..(end + 1).saturating_sub(length)).step_by(step)
 }
 
-/// `pclntab`, up to the end of its section.
+/// Finds Go's function table (`pclntab`). The result extends to the end of the section that contains the table.
 fn find_table(file: LeReader<'_>, sections: &[Section]) -> Option<Section> {
     // The last byte is the size of a pointer, the one before it that of the shortest instruction.
     let is_header = |at: &u64| {
@@ -102,7 +104,7 @@ fn find_table(file: LeReader<'_>, sections: &[Section]) -> Option<Section> {
     })
 }
 
-/// The position of `moduledata`.
+/// Finds the file offset of Go's `moduledata`, by its pointers into the function table `table`.
 fn find_module(file: LeReader<'_>, sections: &[Section], table: &Section) -> Option<u64> {
     let start = table.address?;
     let names = start.wrapping_add(file.u64(table.position? + 8 + 8 * 3));

@@ -3,7 +3,7 @@
 //! Example: `a fox` occurs at 0, 13 and 900. The new content has it where the last copy would continue at 14. Position
 //! 13 is the best, even if a few more bytes are equal at 900.
 
-/// An index of all old positions, by a hash of 6 bytes.
+/// An index of all positions in the old content, by a hash of the 6 bytes at each position.
 pub(super) struct PositionIndex {
     /// Positions, sorted by hash and then by value.
     sorted: Vec<u32>,
@@ -35,7 +35,8 @@ impl PositionIndex {
         Self { sorted, starts, hash_bits }
     }
 
-    /// At most `count` positions on each side of `expected` that begin as `new` does. A few may begin with other bytes.
+    /// Returns old positions whose first 6 bytes hash like those of `new`: at most `count` on each side of `expected`.
+    /// A few may be hash collisions.
     pub(super) fn near(&self, new: &[u8], expected: usize, count: usize) -> &[u32] {
         let hash = hash(new, self.hash_bits);
         let positions = &self.sorted[self.starts[hash] as usize..self.starts[hash + 1] as usize];

@@ -8,9 +8,9 @@ use crate::copies::{CopyOp, MAX_COPIES};
 /// Cost of an inserted byte after compression, in tenths of a bit. Bytes of a short copy often cost less than others,
 /// because they repeat earlier insertions.
 const BYTE_COST: i64 = 14;
-/// Extra cost of a wrong byte in a copy, over an inserted one.
+/// Extra cost of a copied byte that needs a correction, compared with an inserted byte, in tenths of a bit.
 const WRONG_BYTE_COST: i64 = 30;
-/// Cost of a copy without its jump.
+/// Fixed cost of coding a copy, without the jump to its old position, in tenths of a bit.
 const COPY_COST: i64 = 80;
 
 /// A copy and where it begins in the new content.
@@ -60,7 +60,8 @@ pub(super) fn prune(old: &[u8], new: &[u8], copies: Vec<CopyOp>) -> Vec<CopyOp> 
     copies
 }
 
-/// Tenths of a bit that a copy saves.
+/// Estimates how much the copy `this`, between the copies `last` and `next`, saves over inserting its bytes. In tenths
+/// of a bit.
 fn saving(old: &[u8], new: &[u8], last: PositionedCopy, this: PositionedCopy, next: Option<PositionedCopy>) -> i64 {
     let (from, to, length) = (this.copy.from as usize, this.to as usize, this.copy.length as usize);
     let equal = old[from..from + length].iter().zip(&new[to..to + length]).filter(|(a, b)| a == b).count() as i64;

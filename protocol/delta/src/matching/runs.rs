@@ -1,10 +1,10 @@
 //! A Bloom filter of the runs of 13 bytes in the old content. Most runs of new content are absent, which saves a search
 //! that takes ten times as long.
 
-/// Length of a run. Shorter matches are not worth a copy.
+/// Length of the byte sequences (runs) that `RunFilter` indexes. Shorter matches are not worth a copy.
 pub(super) const RUN_BYTES: usize = 13;
 
-/// One bit for each hash of a run. Different runs may have the same bit.
+/// A Bloom filter of all sequences of `RUN_BYTES` bytes in the old content, with one bit per hash.
 pub(super) struct RunFilter(Vec<u64>);
 
 impl RunFilter {
@@ -25,8 +25,8 @@ impl RunFilter {
         ((hash >> 24) as usize & (self.0.len() - 1), 1 << (hash >> 58))
     }
 
-    /// Whether the old content may contain the first run of `new`. False positives are possible, false negatives are
-    /// not.
+    /// Whether the old content may contain the first `RUN_BYTES` bytes of `new`. False positives are possible, false
+    /// negatives are not.
     pub(super) fn may_contain(&self, new: &[u8]) -> bool {
         new.get(..RUN_BYTES).is_some_and(|run| {
             let (slot, bit) = self.locate(run);

@@ -10,7 +10,8 @@ use super::runs::RUN_BYTES;
 use super::suffixes::{ExactMatch, SuffixArray, common_prefix};
 use crate::copies::CopyOp;
 
-/// A copy with its position in the new content. The bytes between copies are inserted.
+/// A range of new bytes at `to` that mostly equals the old bytes at `from`. New bytes between such matches are
+/// inserted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ApproximateMatch {
     pub(super) to: usize,
@@ -18,17 +19,18 @@ pub(super) struct ApproximateMatch {
     pub(super) length: usize,
 }
 
-/// A new copy must win more bytes than this.
+/// Threshold for starting a new copy: it must match more than this many bytes beyond what continuing the current copy
+/// matches.
 const MIN_GAIN: usize = RUN_BYTES - 1;
 
 /// Length of an exact run after which the current copy continues without a search.
 const LONG_RUN_BYTES: usize = 64;
 
-/// After each this many consecutive positions without a match, the scan's stride grows by one. New or compressed
+/// Number of consecutive positions without a match after which the scan's stride grows by one. New or compressed
 /// content would take minutes otherwise. Extending a match backwards recovers its skipped beginning.
 const MISSES_PER_SKIP: usize = 1024;
 
-/// Compares one range of the new content.
+/// Finds the approximate matches in `old` for one `range` of `new`.
 pub(super) fn scan(old: &[u8], new: &[u8], suffixes: &SuffixArray<'_>, range: Range<usize>) -> Vec<ApproximateMatch> {
     let new = &new[..range.end];
     let mut found = Vec::new();
@@ -57,7 +59,8 @@ pub(super) fn scan(old: &[u8], new: &[u8], suffixes: &SuffixArray<'_>, range: Ra
     found
 }
 
-/// The next match, at `search_from` or later, that is worth a new copy.
+/// Finds the next match, at or after `search_from`, that is worth a new copy instead of continuing `last`. Returns the
+/// match with its position in `new`.
 fn next_match(
     old: &[u8],
     new: &[u8],
@@ -112,7 +115,8 @@ fn next_match(
     None
 }
 
-/// The length to which a copy should be extended: as far as more than half of its bytes are right.
+/// Returns the number of bytes by which to extend a copy forwards: as far as more than half of the bytes of `old` and
+/// `new` are equal.
 fn extend_forward(old: &[u8], new: &[u8]) -> usize {
     best_length(old.iter().zip(new).map(|(a, b)| a == b))
 }
@@ -132,7 +136,7 @@ fn best_length(are_equal: impl Iterator<Item = bool>) -> usize {
     length
 }
 
-/// Two copies claim the same `overlap` bytes. Returns how many of them the first one should keep.
+/// Resolves an overlap of `overlap` new bytes between two matches. Returns how many of these bytes `first` should keep.
 fn split(old: &[u8], new: &[u8], first: ApproximateMatch, second: ApproximateMatch, overlap: usize) -> usize {
     let begin = first.length - overlap;
     let (mut score, mut best, mut keep) = (0i64, 0, 0);

@@ -14,12 +14,12 @@ pub(super) struct ExactMatch {
     pub(super) length: usize,
 }
 
-/// An index of old bytes.
+/// A suffix array of the old content, for finding the longest match of new bytes.
 pub(super) struct SuffixArray<'a> {
     old: &'a [u8],
     /// Start of each suffix, in lexicographic order.
     sorted: Vec<i32>,
-    /// For each prefix of `prefix_bits` bits: the first suffix with that prefix.
+    /// For each prefix of `prefix_bits` bits: the index in `sorted` of the first suffix with that prefix.
     starts: Vec<u32>,
     prefix_bits: u32,
     positions: PositionIndex,
@@ -30,14 +30,14 @@ pub(super) struct SuffixArray<'a> {
 const MAX_MATCH_BYTES: usize = 1 << 16;
 /// Number of suffixes tried on each side of the best match.
 const NEIGHBOURS: usize = 12;
-/// Number of positions tried on each side of the expected one.
+/// Number of old positions tried on each side of the position where the previous copy would continue.
 const NEAR_POSITIONS: usize = 8;
 
 fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"))
 }
 
-/// The first `bits` of the three bytes at `at`.
+/// The highest `bits` bits of the three bytes at offset `at`.
 fn prefix(bytes: &[u8], at: usize, bits: u32) -> usize {
     let byte = |index: usize| usize::from(bytes.get(index).copied().unwrap_or(0));
     (byte(at) << 16 | byte(at + 1) << 8 | byte(at + 2)) >> (24 - bits)
@@ -57,7 +57,8 @@ pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     at + a[at..max].iter().zip(&b[at..max]).take_while(|(a, b)| a == b).count()
 }
 
-/// Counts how often each key occurs, and returns where each would begin in a sorted list.
+/// Returns the start index of each key's bucket in a counting sort of `keys`, followed by the total. All keys are below
+/// `count`.
 pub(super) fn bucket_starts(keys: impl Iterator<Item = usize>, count: usize) -> Vec<u32> {
     let mut starts = vec![0u32; count + 1];
     for key in keys {
@@ -91,7 +92,8 @@ impl<'a> SuffixArray<'a> {
         Self { old, sorted, starts, prefix_bits, positions, runs }
     }
 
-    /// The best match for the beginning of `new`. `expected`: where the last copy would continue.
+    /// Finds the best match in the old content for the beginning of `new`. `expected` is the old position where the
+    /// previous copy would continue.
     pub(super) fn find(&self, new: &[u8], expected: usize) -> ExactMatch {
         let Some((best, at)) = self.longest(new) else { return ExactMatch::default() };
         let best = self.nearest_equal(new, best, at, expected);
@@ -102,7 +104,8 @@ impl<'a> SuffixArray<'a> {
         }
     }
 
-    /// A longest match, and its index in the suffix array.
+    /// Finds a longest match for the beginning of `new`, and its index in the suffix array. `None` if no match has more
+    /// than 2 bytes.
     fn longest(&self, new: &[u8]) -> Option<(ExactMatch, usize)> {
         let key = prefix(new, 0, self.prefix_bits);
         let (mut first, mut end) = (self.starts[key] as usize, self.starts[key + 1] as usize);
@@ -129,7 +132,8 @@ impl<'a> SuffixArray<'a> {
         best
     }
 
-    /// Among the neighbouring suffixes that match as well, the one nearest to the expected position.
+    /// Among the suffixes around index `at` that match `new` as far as `best` does, returns the one nearest to the old
+    /// position `expected`.
     fn nearest_equal(&self, new: &[u8], mut best: ExactMatch, at: usize, expected: usize) -> ExactMatch {
         let length = best.length;
         let is_equal = |&&from: &&i32| common_prefix(&self.old[from as usize..], new) >= length;
@@ -144,7 +148,8 @@ impl<'a> SuffixArray<'a> {
         best
     }
 
-    /// A match near the expected position, if it is not much shorter: a jump costs bits, too.
+    /// Returns a match nearer to the old position `expected` if it is not much shorter than `best`, because a long jump
+    /// costs bits, too. Otherwise returns `best`.
     fn nearer(&self, new: &[u8], best: ExactMatch, expected: usize) -> ExactMatch {
         let jump_bits = |from: usize| (usize::BITS - from.abs_diff(expected).leading_zeros()) as usize;
         let best_jump = jump_bits(best.from);

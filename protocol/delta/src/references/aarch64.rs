@@ -9,15 +9,15 @@
 
 use super::{AddressRef, FieldKind, SearchChunk};
 
-/// Maximum distance between the two instructions of an address.
+/// Maximum distance, in instructions, between an `ADRP` and the instruction that adds the page offset.
 const MAX_PAIR_DISTANCE: usize = 8;
 
-/// An instruction as far as addresses are concerned.
+/// An `AArch64` instruction, classified by how it encodes an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ArmInstruction {
     /// A branch, which encodes its whole target.
     Branch(FieldKind),
-    /// Puts a page into a register.
+    /// `ADRP`: loads the address of a page into a register.
     Page {
         register: u32,
     },
@@ -50,7 +50,7 @@ impl ArmInstruction {
         }
     }
 
-    /// The page offset that the next instructions add to the page in `register`.
+    /// Returns the offset that one of the `next` instructions adds to the page address in `register`; 0 if none does.
     pub(crate) fn offset_after(register: u32, next: impl Iterator<Item = u32>) -> u32 {
         for word in next.take(MAX_PAIR_DISTANCE) {
             match Self::new(word) {
@@ -66,7 +66,7 @@ impl ArmInstruction {
     }
 }
 
-/// The addresses that registers got in newly inserted code.
+/// For each register, the address that inserted code last loaded into it, with the position of that instruction.
 #[derive(Debug, Default)]
 pub(crate) struct RegisterPages([Option<(usize, u32)>; 32]);
 
@@ -75,7 +75,8 @@ impl RegisterPages {
         self.0[(register & 31) as usize] = Some((at, address));
     }
 
-    /// The address that a register got shortly before `at`.
+    /// The address that was loaded into `register` at most `MAX_PAIR_DISTANCE` instructions before position `at`, if
+    /// any.
     pub(crate) fn get(&self, register: u32, at: usize) -> Option<u32> {
         let (set_at, address) = self.0[(register & 31) as usize]?;
         (at <= set_at + 4 * MAX_PAIR_DISTANCE).then_some(address)

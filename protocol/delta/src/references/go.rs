@@ -15,7 +15,7 @@
 use super::{AddressRef, FieldKind, SearchChunk};
 use crate::old::OldReader;
 
-/// The table of all functions.
+/// The location of a Go program's table of functions in `pclntab`, and its number of entries.
 #[derive(Clone, Copy)]
 struct FunctionTable {
     position: u32,
@@ -23,7 +23,8 @@ struct FunctionTable {
 }
 
 impl FunctionTable {
-    /// The position of a function's description. It is in the second half of the function's 8-byte table entry.
+    /// Reads the position of the description of function number `index`, from the second half of its 8-byte table
+    /// entry.
     fn description(self, index: u32, old: &mut OldReader) -> u32 {
         let entry = self.position.wrapping_add(index.wrapping_mul(8));
         self.position.wrapping_add(old.word(entry.wrapping_add(4)))
@@ -33,12 +34,13 @@ impl FunctionTable {
         (index + 1 < self.count).then(|| self.description(index + 1, old))
     }
 
-    /// Number of tables in a description. Real programs have a few.
+    /// Reads the number of program counter tables in the function description at `description`, capped at 64. Real
+    /// programs have a few.
     fn table_count(description: u32, old: &mut OldReader) -> u32 {
         old.word(description.wrapping_add(28)).min(64)
     }
 
-    /// The last function whose description begins at or before a position.
+    /// The index of the last function whose description begins at or before `position`.
     fn function_at(self, position: u32, old: &mut OldReader) -> u32 {
         let (mut first, mut end) = (0, self.count);
         while end - first > 1 {
@@ -81,7 +83,7 @@ pub(super) fn find(chunk: &SearchChunk<'_>, old: &mut OldReader, found: &mut Vec
     }
 }
 
-/// The kind of field at word `index` of a description.
+/// The kind of reference in word `index` of a Go function description; `None` if the word holds no reference.
 fn field(index: u32, word: u32, tables: u32) -> Option<FieldKind> {
     match index {
         0 => Some(FieldKind::Offset(0)),

@@ -5,11 +5,13 @@
 
 use super::{AddressRef, FieldKind, SearchChunk};
 
-/// The lowest value that counts as a pointer. Smaller numbers are sizes and flags, and no program is loaded there.
+/// The lowest value that counts as a pointer. Smaller numbers are sizes and flags, and no program is loaded at such
+/// addresses.
 const LOWEST_POINTER: u64 = 0x1000;
 
 impl SearchChunk<'_> {
-    /// The image's address for a pointer at `index`, if it is one.
+    /// Reads the 64 bits at `index` as a pointer, and returns its target address in the image. `None` if the value
+    /// points to nothing loaded.
     fn pointer(&self, index: usize) -> Option<u32> {
         let value = self.near.long(index);
         let target = u32::try_from(value.wrapping_add(self.region.parameters[0])).ok()?;
@@ -27,7 +29,8 @@ pub(super) fn find_pointers(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>
     }
 }
 
-/// `.eh_frame_hdr`, `.pdata`, Go's `functab` and `typelink`: words that count from one or two addresses.
+/// Finds the references in a table of 32-bit offsets from one or two base addresses: `.eh_frame_hdr`, `.pdata`, or Go's
+/// `functab` and `typelink`.
 pub(super) fn find_offsets(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>) {
     let mut at = chunk.aligned(4);
     while at < chunk.begin_before && at + 4 <= chunk.end_by {
@@ -41,7 +44,7 @@ pub(super) fn find_offsets(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>)
     }
 }
 
-/// An ELF symbol has 24 bytes: name (4), kind (4), address (8), size (8).
+/// Finds the references in an ELF symbol table. A symbol has 24 bytes: name (4), kind (4), address (8), size (8).
 pub(super) fn find_symbols(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>) {
     let mut at = chunk.aligned(24);
     while at < chunk.begin_before && at + 24 <= chunk.end_by {
@@ -54,7 +57,8 @@ pub(super) fn find_symbols(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>)
     }
 }
 
-/// Go's types, and data of Windows programs: pointers, and words that count from one of two addresses.
+/// Finds the references in Go's types, or in the data of a Windows program: pointers, and 32-bit offsets from one of
+/// two base addresses.
 pub(super) fn find_mixed(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>) {
     let [_, first, first_end, second, second_end, _] = chunk.region.parameters;
     let lowest = if second == 0 { LOWEST_POINTER } else { 0x40 };

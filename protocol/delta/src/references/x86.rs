@@ -9,7 +9,7 @@
 use super::{AddressRef, FieldKind, SearchChunk};
 use crate::old::NearBytes;
 
-/// Whether a reference usually follows this byte. `before` is the byte before it.
+/// Whether a reference usually follows the two bytes `before` and `byte` in x86-64 code.
 pub(crate) fn expects_reference(before: u8, byte: u8) -> bool {
     let is_call_or_jump = byte & 0xfe == 0xe8;
     let is_conditional_jump = before == 0x0f && byte & 0xf0 == 0x80;
@@ -21,7 +21,7 @@ pub(crate) fn expects_reference(before: u8, byte: u8) -> bool {
 /// Number of positions that are tested together.
 const GROUP_BYTES: usize = 32;
 
-/// One bit for each position from `start` on, set if a reference is expected there.
+/// Returns a bit mask of the 32 positions from `start` on. A bit is set if a reference is expected at its position.
 fn reference_mask(near: NearBytes<'_>, start: usize) -> u32 {
     let mut expected = [0; GROUP_BYTES];
     let bytes = near.before(start, 2, GROUP_BYTES + 1);

@@ -8,26 +8,26 @@ use crate::image::ImageContent;
 /// A part of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileExtent {
-    /// Index among the entries.
+    /// Index of the file among the tree's entries.
     pub(super) file: usize,
     pub(super) start: u64,
     pub(super) length: u64,
 }
 
 impl FileExtent {
-    /// The length including the padding after the extent.
+    /// The length in bytes, including the padding after the extent.
     pub(super) fn padded_length(&self) -> u64 {
         self.length.saturating_add(ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT
     }
 }
 
-/// Reads parts of files, one after the other.
+/// Reads several file extents as one seekable stream, each padded with zeros to the alignment.
 pub(super) struct JoinedReader<'a> {
     tree: SourceTree<'a>,
     /// Each extent, with the position at which it ends.
     extents: Vec<(u64, FileExtent)>,
     position: u64,
-    /// The last file that was read.
+    /// The most recently read file, kept open, with its entry index.
     open: Option<(usize, Box<dyn ReadSeek + 'a>)>,
 }
 
@@ -45,7 +45,7 @@ impl<'a> JoinedReader<'a> {
         self.extents.last().map_or(0, |(end, _)| *end)
     }
 
-    /// Reads all extents into memory. For the creator.
+    /// Reads all extents into memory, to create a patch.
     pub(super) fn read_all(mut self) -> io::Result<JoinedFiles> {
         let mut bytes = Vec::with_capacity(self.length() as usize);
         self.read_to_end(&mut bytes)?;
@@ -92,7 +92,7 @@ impl Seek for JoinedReader<'_> {
     }
 }
 
-/// Joined files in memory.
+/// The concatenated contents of several files, in memory.
 pub(super) struct JoinedFiles {
     bytes: Vec<u8>,
     /// Position and length of each file.

@@ -25,11 +25,11 @@ use crate::header::{read_varint, write_varint};
 /// The origin of a new file's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileSource {
-    /// The content is in an image.
+    /// The content changed, and is coded in one of the patch's images.
     Changed,
-    /// The old file of the same path. After reading, it is `SameAs`.
+    /// The content equals that of the old file with the same path. Decoding turns this variant into `SameAs`.
     SamePath,
-    /// The old entry with this index.
+    /// The content equals that of the old entry with this index.
     SameAs(usize),
 }
 
@@ -67,7 +67,8 @@ pub(super) fn can_encode(entry: &TreeEntry) -> bool {
     columns(entry).0.iter().all(|text| !text.contains('\0'))
 }
 
-/// The bytes of a list. Numbers have 8 bytes, so that a copy of a column stays in step.
+/// Encodes a list of entries, column by column. Numbers have a fixed size of 8 bytes, so that a copy from the old list
+/// stays aligned with its column.
 pub(super) fn write(entries: &[TreeEntry]) -> Vec<u8> {
     let mut bytes = (entries.len() as u64).to_le_bytes().to_vec();
     for column in 0..TEXT_COLUMNS {
@@ -88,7 +89,7 @@ pub(super) fn write(entries: &[TreeEntry]) -> Vec<u8> {
     bytes
 }
 
-/// Appends where each new file comes from.
+/// Appends the source of each new file to `bytes`.
 pub(super) fn write_sources(sources: &[FileSource], bytes: &mut Vec<u8>) {
     for source in sources {
         let number = match source {
@@ -100,7 +101,8 @@ pub(super) fn write_sources(sources: &[FileSource], bytes: &mut Vec<u8>) {
     }
 }
 
-/// Appends the parts of old files that an image is made from. Files are in the order of the list, each at most once.
+/// Appends to `bytes` the extents of old files that an image is made from. The extents must be in the order of `old`,
+/// at most one per file.
 pub(super) fn write_extents(extents: &[FileExtent], old: &[TreeEntry], bytes: &mut Vec<u8>) {
     write_varint(bytes, extents.len() as u64);
     let mut next = 0;
@@ -152,7 +154,7 @@ pub(super) fn read_entries(bytes: &mut &[u8]) -> Result<Vec<TreeEntry>, DeltaErr
     texts.into_iter().zip(numbers).map(|(texts, numbers)| entry(texts, numbers)).collect()
 }
 
-/// Reads where each new file comes from. There is an old file of the same length wherever one is named.
+/// Reads the source of each new file. Checks that each old file that is named exists and has the same length.
 pub(super) fn read_sources(
     bytes: &mut &[u8],
     entries: &[TreeEntry],
@@ -177,7 +179,7 @@ pub(super) fn read_sources(
     Ok(sources)
 }
 
-/// Reads the parts of old files that the next image is made from. There are no more than old files.
+/// Reads the extents of old files that the next image is made from. The result has at most one extent per old file.
 pub(super) fn read_extents(bytes: &mut &[u8], old: &[TreeEntry]) -> Result<Vec<FileExtent>, DeltaError> {
     let mut extents = Vec::new();
     let mut next = 0usize;

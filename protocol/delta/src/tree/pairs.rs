@@ -10,12 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::join::FileExtent;
 use super::{EntryKind, TreeEntry};
 
-/// Larger content is cut into several images, which bounds the creator's memory to some 3 GiB. Tests have small ones.
+/// Maximum size of a new image, in bytes; smaller in tests. More content is cut into several images, which bounds the
+/// memory for creating a patch to some 3 GiB.
 const MAX_NEW_IMAGE_BYTES: usize = if cfg!(test) { 192 << 10 } else { 192 << 20 };
-/// Each image is compared with at most this much old content.
+/// Maximum size, in bytes, of the old content that one new image is compared with.
 const MAX_OLD_IMAGE_BYTES: usize = if cfg!(test) { 256 << 10 } else { 256 << 20 };
 
-/// Files that are patched together.
+/// The extents of old and new files that are patched together, as one image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ImagePlan {
     pub(super) old: Vec<FileExtent>,
@@ -56,7 +57,8 @@ impl<'a> SimilarFiles<'a> {
     }
 }
 
-/// Distributes the `changed` files of the new tree over images. `gone`: old files whose content is not in the new tree.
+/// Distributes the `changed` files of the new tree over images, and chooses the old files for each. `gone` lists the
+/// old files whose content is not in the new tree.
 pub(super) fn plan_images(old: &[TreeEntry], new: &[TreeEntry], changed: &[usize], gone: &[usize]) -> Vec<ImagePlan> {
     let similar = SimilarFiles::new(old, gone);
     let groups = groups(new, changed);
@@ -81,7 +83,8 @@ pub(super) fn plan_images(old: &[TreeEntry], new: &[TreeEntry], changed: &[usize
     images.collect()
 }
 
-/// Groups of files that fit into an image. A larger file is cut.
+/// Splits the `changed` files into groups that each fit into one image. A file that is larger than an image is cut into
+/// several extents.
 fn groups(new: &[TreeEntry], changed: &[usize]) -> Vec<Vec<FileExtent>> {
     let max = MAX_NEW_IMAGE_BYTES as u64;
     let mut groups: Vec<Vec<FileExtent>> = Vec::new();

@@ -20,7 +20,8 @@ impl<'a> SplitWriter<'a> {
         Self { entries: entries.iter(), sources: sources.iter(), new, file_left: 0, zeros_left: 0 }
     }
 
-    /// Announces entries up to the next one that has new content. False if there is none.
+    /// Passes entries to the sink, up to and including the next file with new content. Returns `false` if no such file
+    /// is left.
     fn advance(&mut self) -> io::Result<bool> {
         for entry in self.entries.by_ref() {
             let EntryKind::File { length } = entry.kind else {
@@ -41,7 +42,7 @@ impl<'a> SplitWriter<'a> {
         Ok(false)
     }
 
-    /// Announces the last entries. All content must be there.
+    /// Passes the remaining entries to the sink. Fails if the content of a file is still missing.
     pub(super) fn finish(mut self) -> io::Result<()> {
         if self.file_left > 0 || self.advance()? { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
     }

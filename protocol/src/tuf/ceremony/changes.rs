@@ -37,7 +37,7 @@ pub enum CeremonyChange {
         role: RoleName,
         key_id: KeyId,
     },
-    /// The role needs another number of signatures.
+    /// The number of signatures that the role needs changes.
     Threshold {
         role: RoleName,
         /// The old threshold.
@@ -45,13 +45,13 @@ pub enum CeremonyChange {
         /// The new threshold.
         to: u64,
     },
-    /// A new role may sign.
+    /// A new delegated role may sign targets.
     Delegated {
         role: RoleName,
         /// The target paths that the role may sign.
         paths: Vec<String>,
     },
-    /// A role may no longer sign: what it signed is removed.
+    /// A delegation is removed, and with it the targets that the role signed.
     Undelegated {
         role: RoleName,
     },

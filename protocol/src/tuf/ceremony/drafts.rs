@@ -14,7 +14,7 @@ use super::CeremonyError;
 use crate::limits::{MAX_ROOT_BYTES, MAX_TARGETS_BYTES};
 use crate::time::UtcTime;
 
-/// A draft's content. Unverified: it never leaves a ceremony.
+/// The parsed metadata of a draft. Not verified, so it is never exposed outside a ceremony.
 #[derive(Debug, Clone)]
 pub(super) enum DraftContent {
     Root(Box<Root>),
@@ -28,7 +28,7 @@ pub(super) struct CeremonyDraft {
     pub(super) content: DraftContent,
 }
 
-/// The order in which drafts are checked, shown and applied.
+/// The sort key of a role's draft. Drafts are checked, shown and applied in this order: root, targets, delegated roles.
 pub(super) fn rank(role: &RoleName) -> u8 {
     match role.as_str() {
         "root" => 0,

@@ -14,7 +14,7 @@ use crate::digest::Digest;
 use crate::key::{KeyId, SigningKey};
 use crate::limits::MAX_TARGETS_BYTES;
 
-/// The signatures that one delegator requires for one role, and those given so far.
+/// The signing progress of one drafted role: the signatures that its delegator requires, and those given so far.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Quorum {
     pub role: RoleName,
@@ -33,7 +33,7 @@ pub struct Quorum {
 /// The signed metadata of a finished ceremony.
 #[derive(Debug, Clone)]
 pub struct FinishedCeremony {
-    /// The next root: its version and its exact bytes.
+    /// The version and the exact bytes of the new root; `None` if the ceremony does not change the root.
     pub root: Option<(u64, Vec<u8>)>,
     /// The next targets roles, delegators first.
     pub roles: Vec<Verified<Targets>>,
@@ -68,8 +68,8 @@ impl Ceremony {
         RoleSigners { threshold: 1, keys: keys.into_iter().collect() }
     }
 
-    /// Signs every draft that `keys` may sign. Signing again changes nothing. Returns which signatures
-    /// are new.
+    /// Signs every draft that `keys` may sign. Returns the role and key id of each new signature. Signing again changes
+    /// nothing.
     ///
     /// # Errors
     ///
@@ -101,8 +101,8 @@ impl Ceremony {
     ///
     /// # Errors
     ///
-    /// [`CeremonyError::Different`] if `other` has other bases or drafts; [`CeremonyError::CeremonyDraft`] if a merged
-    /// draft does not parse.
+    /// [`CeremonyError::Different`] if `other` builds on other metadata or has other drafts; [`CeremonyError::Draft`]
+    /// if a merged draft does not parse.
     pub fn merge(&mut self, other: &Self) -> Result<(), CeremonyError> {
         let bases = |ceremony: &Self| -> Vec<Digest> { ceremony.bases.values().map(Verified::signed_digest).collect() };
         let same_base = self.chain.root().signed_digest() == other.chain.root().signed_digest();

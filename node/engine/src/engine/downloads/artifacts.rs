@@ -14,8 +14,8 @@ use crate::transfer::wanted::DownloadStage;
 const RECHECK_INTERVAL_MS: u64 = 60_000;
 
 impl Engine {
-    /// Adds a complete artifact that was packed here. The node serves it, and retains it for a while even if no
-    /// metadata names it.
+    /// Adds a complete artifact that was packed on this node. The node serves it, and retains it for a while even if no
+    /// metadata lists it.
     pub(crate) fn add_artifact(&mut self, manifest: &Arc<Manifest>, now: Now) {
         self.keep_fresh(manifest.artifact(), now);
         let have = Bitmap::full(manifest.piece_count());
@@ -24,8 +24,8 @@ impl Engine {
         }
     }
 
-    /// Tracks a stored artifact, complete or partial, so that it can be served and the rest downloaded. Returns false
-    /// if the node tracks too many.
+    /// Adds a stored artifact to the piece scheduler, so that its pieces can be served and missing ones downloaded.
+    /// Returns false if the scheduler already has too many artifacts.
     pub(crate) fn track(&mut self, manifest: &Arc<Manifest>, have: Bitmap) -> bool {
         self.wanted.add_manifest(manifest);
         let artifact = *manifest.artifact();
@@ -42,7 +42,8 @@ impl Engine {
         }
     }
 
-    /// Checks which pieces of an artifact are left after a read error. Hashing all of them is rate-limited.
+    /// Has the store check which pieces of an artifact it still has after a read error. A full hash check of the
+    /// artifact is rate-limited.
     pub(crate) fn check_artifact(&mut self, artifact: Digest, reason: &str, now: Now) {
         self.checks.retain(|_, again_ms| now.mono_ms < *again_ms);
         let hash = !self.checks.contains_key(&artifact);
@@ -94,7 +95,7 @@ impl Engine {
         }
     }
 
-    /// Handles an artifact that cannot be stored now.
+    /// Reports that the store cannot take an artifact now, and fails the patches and pushes that need the artifact.
     pub(crate) fn on_store_refusal(&mut self, artifact: &Digest, reason: &str, now: Now) {
         self.emit(EventKind::FetchStopped, None, format!("{}: {reason}", artifact.short()));
         self.patch_failed(artifact, reason);
@@ -118,7 +119,7 @@ impl Engine {
         self.reconcile(now);
     }
 
-    /// Resumes the subscriptions that wait for these artifacts.
+    /// Notifies all subscriptions that `artifacts` are complete, so that waiting installs continue.
     pub(crate) fn notify_complete(&mut self, artifacts: &[Digest]) {
         self.each_subscription(|subscription| {
             for artifact in artifacts {

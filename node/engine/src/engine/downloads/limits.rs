@@ -21,9 +21,9 @@ pub(crate) struct ActiveLimits {
     checked_at: Option<UtcTime>,
     /// IP addresses on which this node listens. Addresses in their subnets are local.
     own_ips: BTreeSet<IpAddr>,
-    /// The listen addresses as multiaddresses. Several listeners may share one IP address.
+    /// The multiaddresses on which this node listens. Several of them may share one IP address.
     listeners: BTreeSet<String>,
-    /// The upload cap has just made peers wait.
+    /// Whether the upload cap has recently made neighbours wait.
     is_saturated: bool,
 }
 
@@ -76,12 +76,12 @@ impl ActiveLimits {
         self.own_ips = self.listeners.iter().filter_map(|address| ip_of(address)).collect();
     }
 
-    /// Whether a session with the remote end at `address` is exempt from caps.
+    /// Whether bandwidth caps do not apply to the peer at `address`, because it is on the local network.
     pub(crate) fn exempts(&self, address: &str) -> bool {
         self.limits.lan_exempt && is_lan(address, &self.own_ips)
     }
 
-    /// The limit for HTTP clients: the upload cap, or half of it while neighbours are kept waiting.
+    /// The bandwidth limit for HTTP clients: the upload cap, or half of the cap while neighbours wait for uploads.
     fn http_limit(&self) -> HttpLimit {
         let cap = self.current.upload.bytes_per_second;
         HttpLimit {
@@ -90,7 +90,7 @@ impl ActiveLimits {
         }
     }
 
-    /// Applies the time windows. Returns the previous limits if they changed.
+    /// Updates the caps in effect from the configured time windows. Returns the previous caps if they changed.
     fn apply_windows(&mut self, now: UtcTime) -> Option<EffectiveLimits> {
         // Compute again if the clock was set back or the cached caps have expired.
         let is_valid = |limit: &EffectiveLimit| limit.until.is_none_or(|until| now < until);
@@ -117,7 +117,8 @@ fn describe(subject: &str, limit: &EffectiveLimit) -> String {
 }
 
 impl Engine {
-    /// Updates caps and exemptions from the time windows. Called at every periodic reconciliation.
+    /// Updates the bandwidth caps, and the peers exempt from them, from the configured time windows. Called at every
+    /// periodic reconciliation.
     pub(crate) fn apply_limits(&mut self, now: Now) {
         if let Some(before) = self.limits.apply_windows(now.wall) {
             let after = self.limits.current();
@@ -137,19 +138,19 @@ impl Engine {
         }
     }
 
-    /// Charges bytes that the HTTP server sent to the upload limit.
+    /// Counts bytes that the HTTP server sent against the upload limit.
     pub(crate) fn sent_over_http(&mut self, bytes: u64, now: Now) {
         self.fetch.count_upload(bytes, now.mono_ms);
         self.limits.is_saturated = self.fetch.take_throttled();
     }
 
-    /// The limit of the HTTP server.
+    /// The bandwidth limit that this node's HTTP server must keep to.
     pub fn http_limit(&self) -> HttpLimit {
         self.limits.http_limit()
     }
 
-    /// Records in the scheduler whether a peer is a guest, exempt from caps, or near. Called before the first block is
-    /// requested.
+    /// Records in the piece scheduler whether a peer is a guest, is exempt from bandwidth caps, and is at this node's
+    /// site. Called before the first block is requested.
     pub(crate) fn classify_peer(&mut self, peer: &PeerId) {
         if let Some(session) = self.peers.sessions().get(peer) {
             if session.member.standing == Standing::Guest {
@@ -160,7 +161,7 @@ impl Engine {
         }
     }
 
-    /// The reason why downloads are paused, if the operator's limits cause it.
+    /// A message that explains why the operator's bandwidth limits pause downloads; `None` if they do not.
     pub(crate) fn pause_reason(&self) -> Option<String> {
         let limit = &self.limits.current().download;
         let any_exempt = || self.peers.sessions().values().any(|session| self.limits.exempts(&session.address));

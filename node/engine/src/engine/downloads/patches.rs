@@ -62,7 +62,7 @@ impl Engine {
         }
     }
 
-    /// Whether a release is installed here, so that only other nodes still need its artifact.
+    /// Whether only other nodes still need `artifact`, because its release is already installed on this machine.
     fn is_for_others(&self, artifact: &Digest) -> bool {
         let waits = |subscription: &Subscription| {
             subscription.state == InstallState::Fetching && subscription.pursued() == Some(*artifact)
@@ -73,8 +73,8 @@ impl Engine {
             && self.subscriptions.iter().any(|subscription| subscription.tree_of(artifact).is_some())
     }
 
-    /// Abandons a patch, identified by its own digest or that of the artifact. The next reconciliation fetches the
-    /// artifact.
+    /// Abandons a patch. `file` is the digest of the patch, or of the artifact that it produces. The next
+    /// reconciliation downloads the whole artifact instead.
     pub(crate) fn patch_failed(&mut self, file: &Digest, reason: &str) {
         // An earlier failure to patch the tree is the root cause: the artifact is needed only because of it.
         let cause = self.subscriptions.iter().find_map(|subscription| subscription.why_unpatched(file));
@@ -109,18 +109,18 @@ impl Engine {
         self.reconcile(now);
     }
 
-    /// The patch that is fetched or applied instead of fetching `artifact`.
+    /// The patch that is being downloaded or applied to produce `artifact`; `None` if there is no such patch.
     pub fn patch_under_way(&self, artifact: &Digest) -> Option<&PatchStep> {
         self.patches.active(artifact)
     }
 
-    /// The patch from which `artifact` was reconstructed since the node started.
+    /// The patch from which this run of the node reconstructed `artifact`; `None` if it did not.
     pub fn patched_by(&self, artifact: &Digest) -> Option<&PatchStep> {
         self.patches.applied(artifact)
     }
 
-    /// Describes how an artifact was fetched since the node started, as the end of a sentence. `None` if there was no
-    /// older release.
+    /// Describes how this run of the node obtained an artifact, such as "fetched as a patch from ...". `None` if there
+    /// was no older release to patch.
     pub fn describe_fetch(&self, artifact: &Digest) -> Option<String> {
         let step = self.patches.used(artifact);
         let whole = || Some(format!("fetched as a whole: {}", self.patches.full_fetch_reason(artifact)?));

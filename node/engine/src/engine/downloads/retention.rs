@@ -24,14 +24,15 @@ use crate::install::retention::{Keeper, Need, needed};
 use crate::io::{Effect, EventKind, Now, StoreEffect};
 use crate::metadata::catalog::CatalogView;
 
-/// Interval between two garbage collection scans. An artifact is removed at the second scan that finds it unneeded, so
-/// one that a policy drops only briefly stays.
+/// Interval between two garbage collection scans. An artifact is removed only at the second scan that finds it
+/// unneeded, so it survives a brief change of a channel policy.
 const SCAN_INTERVAL_MS: u64 = 5_000;
-/// Time for which an artifact that was packed or pushed here is retained, signed or not.
+/// Time for which an artifact that was packed on this node or pushed to it is retained, even if no signed metadata
+/// lists it.
 const FRESH_TTL_MS: u64 = 600_000;
 /// Time for which an artifact that an operator requested is retained.
 const PIN_TTL_S: i64 = 7 * 24 * 3_600;
-/// Maximum number of pinned artifacts; beyond it the oldest is unpinned. Bounds disk and memory.
+/// Maximum number of pinned artifacts. A further pin removes the oldest pin. Bounds disk and memory.
 const MAX_PINS: usize = 256;
 
 /// State of garbage collection between two scans.
@@ -42,13 +43,14 @@ pub(crate) struct RetentionState {
     candidates: BTreeSet<Digest>,
     /// Artifacts that an operator requested, each with its expiry.
     pub(crate) pins: BTreeMap<Digest, UtcTime>,
-    /// Artifacts that were packed or pushed here, each with its expiry.
+    /// Artifacts that were recently packed on this node or pushed to it, each with the monotonic time until which it is
+    /// retained.
     fresh: BTreeMap<Digest, u64>,
     /// Artifacts that lost their manifest or some pieces, each with its size in bytes.
     damaged: BTreeMap<Digest, u64>,
-    /// Timestamp version at which small files were last pruned.
+    /// Version of the TUF timestamp at which unused channel policies and release notes were last removed.
     pruned_version: u64,
-    /// Copies were evicted to free space for a wanted artifact.
+    /// Whether artifacts that only other nodes need were evicted, to free space for a wanted artifact.
     pub(crate) has_evicted: bool,
 }
 
@@ -65,8 +67,8 @@ pub struct InventoryEntry {
 }
 
 impl Engine {
-    /// Records stored artifacts whose manifests are corrupt, with their sizes. Needed ones are recovered with a
-    /// neighbour's manifest; the others are removed.
+    /// Records stored artifacts whose manifests are corrupt, with their sizes in bytes. A needed artifact is repaired
+    /// with a neighbour's manifest, and any other is removed.
     pub(crate) fn add_damaged(&mut self, found: Vec<(Digest, u64)>) {
         self.retention.damaged.extend(found);
         if self.config.is_seed {
@@ -90,7 +92,8 @@ impl Engine {
         self.retention.damaged.remove(artifact);
     }
 
-    /// Releases whose artifacts are damaged, still incomplete, and needed for a reason other than the repair itself.
+    /// Releases whose artifacts must be repaired: they are damaged, still incomplete, and needed for more than the
+    /// repair itself.
     pub(crate) fn to_repair(&self, view: &CatalogView) -> Vec<Arc<Release>> {
         if self.retention.damaged.is_empty() {
             return Vec::new();
@@ -104,7 +107,7 @@ impl Engine {
         damaged.filter(is_needed).filter_map(|stored| view.release_of(&stored.artifact).cloned()).collect()
     }
 
-    /// Retains an artifact that was packed or pushed here for a while, whether or not metadata names it yet.
+    /// Retains a newly packed or pushed artifact for `FRESH_TTL_MS`, even if no metadata lists it yet.
     pub(crate) fn keep_fresh(&mut self, artifact: &Digest, now: Now) {
         self.retention.fresh.insert(*artifact, now.mono_ms + FRESH_TTL_MS);
     }
@@ -127,12 +130,14 @@ impl Engine {
         }
     }
 
-    /// Stored artifacts that nothing needs. Empty while the current metadata is not sound.
+    /// The stored artifacts that garbage collection may remove. Empty while the metadata is incomplete or contradicts
+    /// itself.
     pub(crate) fn unneeded(&self) -> Vec<Digest> {
         self.inventory().into_iter().filter(|stored| stored.need.is_none()).map(|stored| stored.artifact).collect()
     }
 
-    /// The current metadata, if it is sound enough to justify removals.
+    /// The current metadata, if removals may be based on it: it is complete, free of contradictions and, on a seed,
+    /// fully readable.
     pub(crate) fn sound_catalog(&self) -> Option<&Arc<CatalogView>> {
         // A seed may have the only copy of a release that only a later version of Updraft can read.
         let is_readable = |view: &CatalogView| !self.config.is_seed || view.refused.is_empty();
@@ -204,7 +209,8 @@ impl Engine {
         self.remove_artifacts(gone);
     }
 
-    /// The rank of an artifact by age: listed ones are in version order, and unlisted ones come first.
+    /// The position of an artifact's release in the list of releases, oldest version first. `None`, which sorts first,
+    /// if the artifact is not listed.
     fn age_rank(&self, artifact: &Digest) -> Option<usize> {
         self.catalog.view()?.releases.iter().position(|release| release.artifact == *artifact)
     }
@@ -215,8 +221,8 @@ impl Engine {
         view.releases.iter().filter(|release| view.offers(release)).map(|release| release.artifact).collect()
     }
 
-    /// Tracks the artifacts found in the store. If there are more than a node can serve, those that no channel points
-    /// to are left out.
+    /// Adds the artifacts found in the store to the piece scheduler. If there are more than a node can serve, artifacts
+    /// that no channel points to are left out.
     pub(crate) fn track_stored(&mut self, artifacts: Vec<(Arc<Manifest>, Option<Bitmap>)>, now: Now) {
         let offered = self.offered_artifacts();
         let (first, others): (Vec<_>, Vec<_>) =
@@ -238,8 +244,8 @@ impl Engine {
         }
     }
 
-    /// Stops serving one artifact that no channel points to, to free a slot for one that was just packed. The artifact
-    /// stays in the store. Returns false if there is none.
+    /// Stops serving the oldest artifact that no channel points to, to free a scheduler slot for a newly packed
+    /// artifact. The old artifact stays in the store. Returns false if no artifact qualifies.
     pub(crate) fn untrack_oldest(&mut self) -> bool {
         let offered = self.offered_artifacts();
         let can_go = |artifact: &&Digest| {

@@ -23,7 +23,7 @@ use crate::transfer::web_seeds::id_of;
 /// Backoff after the first failure of a web seed. It doubles with each consecutive failure.
 const INITIAL_BACKOFF_MS: u64 = 15_000;
 const MAX_BACKOFF_MS: u64 = 600_000;
-/// The longest backoff while the node has no neighbours.
+/// Longest backoff for a failing web seed while this node has no neighbours.
 const MAX_ISOLATED_BACKOFF_MS: u64 = 60_000;
 /// Duration of the ban of a web seed that sent corrupt data. It is short, because some machines have no other source.
 const BAN_PERIOD_MS: u64 = 3_600_000;
@@ -33,7 +33,8 @@ const BAN_PERIOD_MS: u64 = 3_600_000;
 const POLL_INTERVAL_MS: (u64, u64) = (300_000, 600_000);
 /// Range of the poll interval for a web seed that is a local directory.
 const DIRECTORY_INTERVAL_MS: (u64, u64) = (30_000, 60_000);
-/// Range of the delay before the first poll. Neighbours, if there are any, supply new metadata sooner.
+/// Range of the delay before a node first polls a web seed for metadata. Its neighbours, if it has any, supply new
+/// metadata sooner.
 const FIRST_DELAY_MS: (u64, u64) = (500, 2_000);
 
 /// The state of one web seed.
@@ -42,12 +43,12 @@ pub(crate) struct WebSeed {
     url: String,
     /// Bytes received from the web seed.
     bytes_in: u64,
-    /// Consecutive failures.
+    /// Number of consecutive failed requests to the web seed.
     failures: u32,
     retry_at_ms: u64,
     /// The reason of the last failure, unless a request has succeeded since.
     error: Option<String>,
-    /// The web seed sent corrupt data, and is not scheduled until `retry_at_ms`.
+    /// Whether the web seed is banned for sending corrupt data. The ban lasts until `retry_at_ms`.
     is_banned: bool,
 }
 
@@ -60,13 +61,13 @@ impl WebSeed {
 /// The status of one web seed, for display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebSeedView {
-    /// Base URL.
+    /// Base URL of the web seed.
     pub url: String,
     /// Bytes received from the web seed since the start.
     pub bytes_in: u64,
-    /// The current error, if any.
+    /// The reason why the last request to the web seed failed; `None` if the web seed works.
     pub error: Option<String>,
-    /// The end of the backoff; `None` if the web seed may be used now.
+    /// Time until which the web seed is not used after a failure; `None` if it may be used now.
     pub rests_until: Option<UtcTime>,
 }
 
@@ -90,17 +91,18 @@ impl Engine {
         self.web_seeds.values().map(view).collect()
     }
 
-    /// The error of the first failing web seed.
+    /// The error message of the first web seed that is failing; `None` if all work.
     pub(crate) fn web_seed_error(&self) -> Option<&str> {
         self.web_seeds.values().find_map(|seed| seed.error.as_deref())
     }
 
-    /// The URL of the web seed with this synthetic peer id.
+    /// The URL of the web seed that the scheduler knows by the synthetic peer id `id`; `None` if `id` is not a web
+    /// seed.
     pub fn web_seed_url(&self, id: &PeerId) -> Option<&str> {
         self.web_seeds.get(id).map(|seed| seed.url.as_str())
     }
 
-    /// Web seeds from which metadata may be requested now. A seed uses none, because it signs new metadata itself.
+    /// The web seeds from which metadata may be requested now. Empty on a seed, which signs new metadata itself.
     pub(crate) fn available_web_seeds(&self, now: Now) -> impl Iterator<Item = &PeerId> {
         let is_peer = !self.config.is_seed;
         self.web_seeds.iter().filter(move |(_, seed)| is_peer && seed.is_available(now.mono_ms)).map(|(id, _)| id)
@@ -131,8 +133,8 @@ impl Engine {
         self.requests.add(file, Some(&seed));
     }
 
-    /// Makes a poll due and ends all backoffs, after an operator's command. A fault may have been fixed, or another USB
-    /// stick plugged in.
+    /// Ends the backoff of every web seed, and makes a metadata poll due. Called after an operator's command, because
+    /// the operator may have fixed a fault or plugged in another USB stick.
     pub(crate) fn poll_web_seeds_now(&mut self, now: Now) {
         self.poll_at_ms = self.poll_at_ms.map(|at_ms| at_ms.min(now.mono_ms));
         for seed in self.web_seeds.values_mut() {
@@ -147,8 +149,8 @@ impl Engine {
         }
     }
 
-    /// Starts the backoff of a web seed that failed. Of concurrent failures only the first counts. Returns false if
-    /// `id` is not a web seed.
+    /// Starts the backoff of a web seed after a failed request. Further failures during the backoff do not count.
+    /// Returns false if `id` is not a web seed.
     pub(crate) fn back_off_web_seed(&mut self, id: &PeerId, reason: &str, now: Now) -> bool {
         let is_isolated = self.peers.sessions().is_empty();
         let Some(seed) = self.web_seeds.get_mut(id) else { return false };
@@ -195,8 +197,8 @@ impl Engine {
         }
     }
 
-    /// Abandons a patch if `file`, which a web seed lacks, is its manifest, and returns whether it was. The artifact is
-    /// fetched instead.
+    /// Handles a `file` that a web seed lacks. If the file is the manifest of a patch, abandons the patch in favour of
+    /// the whole artifact, and returns true.
     fn drop_missing_patch(&mut self, file: &MetaFile) -> bool {
         let MetaFile::Manifest { sha256 } = file else { return false };
         let view = self.catalog.view();
@@ -204,7 +206,8 @@ impl Engine {
         patch.inspect(|patch| self.patch_failed(&patch.sha256, "the web seed does not have it")).is_some()
     }
 
-    /// Counts a received block as a success, if a web seed sent it.
+    /// Counts the bytes of a block from a web seed, and resets that web seed's backoff. Does nothing if `id` is not a
+    /// web seed.
     pub(crate) fn web_seed_delivered(&mut self, id: &PeerId, block: BlockRange) {
         let Some(seed) = self.web_seeds.get_mut(id) else { return };
         seed.bytes_in += u64::from(block.length);

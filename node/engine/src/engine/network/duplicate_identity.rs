@@ -13,20 +13,20 @@ use updraft_protocol::transfer::ControlMessage;
 use crate::engine::Engine;
 use crate::io::{Effect, EventKind, Now, SwarmEffect};
 
-/// Time without a sign of a duplicate seed after which it counts as stopped.
+/// Time after which a duplicate seed (another seed with the same keys) counts as stopped, unless it is seen again.
 const DUPLICATE_TTL_MS: u64 = 600_000;
 
-/// Another seed with the keys of this one.
+/// Another running seed that has the same signing keys as this seed.
 #[derive(Debug)]
 pub(crate) struct DuplicateSeed {
     location: String,
-    /// The duplicate has connected to this seed. Otherwise only a member has reported it.
+    /// Whether the duplicate seed has connected to this seed. If false, only a member has reported it.
     is_confirmed: bool,
     seen_ms: u64,
 }
 
 impl Engine {
-    /// A warning with advice, if another seed runs with the keys of this one.
+    /// A warning for the operator if another seed runs with the same keys as this seed; otherwise `None`.
     pub fn duplicate_seed(&self, now: Now) -> Option<String> {
         let is_connected = || self.peers.sessions().keys().any(|peer| self.peers.is_seed(peer));
         let DuplicateSeed { location, seen_ms, .. } = self.duplicate_seed.as_ref()?;
@@ -49,7 +49,8 @@ impl Engine {
         }
     }
 
-    /// Handles a peer whose id is also used by `other`. Returns whether the session ends.
+    /// Handles a peer whose peer id a second machine also uses. `other` describes that machine. Returns true if this
+    /// node closes the session.
     pub(crate) fn on_duplicate_identity(&mut self, peer: &PeerId, other: &str) -> bool {
         let is_clone = self.config.is_seed;
         if is_clone || self.peers.is_seed(peer) {

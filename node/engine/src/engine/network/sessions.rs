@@ -15,11 +15,11 @@ use crate::metadata::startup_sync::HeadVersions;
 use crate::peers::{PeerSession, SessionUse};
 use crate::transfer::fetch::{FetchEvent, FetchOutcome};
 
-/// Addresses that the message about a failed dial lists.
+/// Maximum number of addresses that the message about a failed dial lists.
 const MAX_SHOWN_ADDRESSES: usize = 3;
-/// Time without a byte of the wanted releases after which the node connects to a seed.
+/// Time without download progress after which the node connects to a seed.
 const STALL_TIMEOUT_MS: u64 = 4_000;
-/// Longest backoff between two attempts to reach a seed during a stall.
+/// Longest backoff between two attempts to connect to a seed while downloads are stalled.
 const MAX_SEEK_BACKOFF_MS: u64 = 60_000;
 
 impl Engine {
@@ -268,8 +268,8 @@ impl Engine {
         }
     }
 
-    /// Shares a peer's addresses with neighbours and saves them for the next start. Called for both its hello and its
-    /// addresses, which arrive in either order.
+    /// Advertises a peer's addresses to neighbours, and saves them for the next start. Called both when the peer's
+    /// hello arrives and when its addresses do, because they come in either order.
     pub(crate) fn share_peer(&mut self, peer: &PeerId, now: Now) {
         self.peers.advertise(peer, now.mono_ms, &mut self.effects);
         if let Some(addresses) = self.peers.addresses_to_save(peer, now.mono_ms) {
@@ -278,7 +278,7 @@ impl Engine {
         }
     }
 
-    /// Prunes spare neighbours, rotates one, and connects to a seed if necessary.
+    /// Closes surplus sessions, periodically replaces one neighbour, and connects to a seed if necessary.
     pub(crate) fn maintain_neighbours(&mut self, now: Now) {
         let (fetch, pushes, turns) = (&self.fetch, &self.pushes, &self.turns);
         let tie = |peer: &PeerId| match () {
@@ -300,8 +300,8 @@ impl Engine {
         }
     }
 
-    /// Whether neighbours have sent nothing of the wanted releases for so long that the node should connect to a seed.
-    /// Hostile peers may have taken all connection slots (an eclipse attack).
+    /// Whether downloads have been stalled for so long that the node should connect to a seed. Hostile peers may have
+    /// taken all connection slots (an eclipse attack).
     fn check_stalled(&mut self, now: Now) -> bool {
         let received = |artifact| self.fetch.view(artifact).map_or(0, |transfer| transfer.counts.received());
         let bytes = self.wanted.awaited().map(received).reduce(u64::saturating_add);
@@ -330,8 +330,8 @@ impl Engine {
         }
     }
 
-    /// Applies the rate limit on a neighbour's heads, each of which costs a signature verification. Returns whether
-    /// this one is allowed.
+    /// Returns whether a neighbour's rate limit allows one more head, and counts the head. Heads are limited because
+    /// each costs a signature verification.
     fn allow_head(&mut self, peer: &PeerId, now: Now) -> bool {
         let is_allowed = self.peers.session_mut(peer).is_none_or(|session| session.heads.take(1, now.mono_ms));
         self.limited.heads += u64::from(!is_allowed);
@@ -348,7 +348,8 @@ impl Engine {
         }
     }
 
-    /// Counts a fault that may be innocent. Too many end the session, but the peer may reconnect.
+    /// Counts a peer's fault that may be an honest mistake. Too many faults close the session, but the peer may
+    /// reconnect.
     pub(crate) fn record_fault(&mut self, peer: &PeerId, reason: &str, now: Now) {
         if self.peers.count_fault(peer, MAX_FAULTS) {
             self.peers.penalise(peer, now.mono_ms);

@@ -21,7 +21,7 @@ use crate::io::{Activation, Effect, EventKind, InstallEffect, InstallState, Node
 use crate::metadata::catalog::CatalogView;
 use crate::publish::policy::replaced;
 
-/// Delay before a subscription to an assigned product, or a removal, is retried.
+/// Delay before a failed attempt to subscribe to an assigned product, or to remove a product, is retried.
 const RETRY_DELAY_MS: u64 = 60_000;
 
 /// An assigned product that has no subscription yet.
@@ -40,7 +40,7 @@ struct PendingRemoval {
     channel: Channel,
     installed: Option<Version>,
     activation: Option<Activation>,
-    /// Time of the next attempt; `None` while one is under way.
+    /// Monotonic time of the next attempt to remove the product; `None` while an attempt is running.
     retry_ms: Option<u64>,
     /// Reason why the last attempt failed.
     reason: Option<String>,
@@ -50,21 +50,22 @@ struct PendingRemoval {
 #[derive(Debug, Default)]
 pub(crate) struct AssignmentState {
     pending: BTreeMap<Product, PendingAssignment>,
-    /// Removals by install directory.
+    /// Products that are being removed, by install directory.
     removals: BTreeMap<String, PendingRemoval>,
-    /// Products in this machine's own settings that the node cannot follow, each with the reason.
+    /// Products from this machine's own settings that the node could not subscribe to, each with its channel and the
+    /// reason.
     refused: Vec<(Product, Channel, String)>,
 }
 
 impl AssignmentState {
-    /// Whether this machine's own settings name a product that the node cannot follow.
+    /// Whether this machine's own settings name a product that the node could not subscribe to.
     pub(crate) fn has_refused(&self) -> bool {
         !self.refused.is_empty()
     }
 }
 
-/// The products assigned to a machine with these labels, each with its channel. Of several channels the most specific
-/// wins: a label before `all`, and any other channel before `stable`.
+/// The products assigned to a machine with `labels`, each with its channel. If several channels assign a product, an
+/// assignment by label wins over `all`, and any other channel wins over `stable`.
 fn assigned(view: &CatalogView, labels: &Labels) -> BTreeMap<Product, Channel> {
     let stable = Channel::stable();
     let mut found: BTreeMap<&Product, (bool, bool, &Channel)> = BTreeMap::new();
@@ -155,8 +156,9 @@ impl Engine {
         std::mem::take(&mut self.effects)
     }
 
-    /// Drops from `wanted` the products that another assigned product replaces. An installed one stays until its
-    /// replacement may start: the pre-install hook agrees, and this machine has its turn.
+    /// Drops from `wanted` the products that another assigned product replaces. An installed product stays until its
+    /// replacement may start, which needs the pre-install hook's approval and this machine's turn in the rolling
+    /// update.
     fn drop_replaced(&self, view: &CatalogView, wanted: &mut BTreeMap<Product, Channel>) {
         let followed =
             |product: &Product| self.subscriptions.iter().find(|s| s.is_assigned && s.spec.product == *product);
@@ -189,7 +191,7 @@ impl Engine {
         new.filter(waits).cloned().collect()
     }
 
-    /// Removes the products that are no longer wanted. An install that cannot be aborted finishes first.
+    /// Removes the assigned products that are no longer in `wanted`. An install that cannot be aborted finishes first.
     fn remove_unassigned(&mut self, wanted: &BTreeMap<Product, Channel>, now: Now) {
         let is_obsolete = |subscription: &Subscription| {
             let is_idle = !subscription.is_busy() || subscription.state == InstallState::Probation;
@@ -216,8 +218,8 @@ impl Engine {
         }
     }
 
-    /// Whether removal is allowed now: the metadata is sound and fresh, the clock is trusted, and a maintenance window
-    /// is open.
+    /// Whether unassigned products may be removed now: the metadata is complete, consistent and fresh, the clock is
+    /// trusted, and a maintenance window is open.
     fn may_remove(&self, now: Now) -> bool {
         let is_fresh = |view: &CatalogView| {
             matches!(view.trusted.role_freshness(&RoleName::channels(), now.wall), Freshness::Fresh { .. })
@@ -227,7 +229,8 @@ impl Engine {
             && self.windows.at(now.wall).open
     }
 
-    /// Handles the result of a removal. On success, `result` lists the paths of the files that stay.
+    /// Handles the result of removing a product from `directory`. On success, `result` lists the paths of the files
+    /// that were left in place.
     pub(crate) fn on_removed(&mut self, directory: &str, result: Result<Vec<String>, String>, now: Now) {
         let Some(mut removal) = self.assigned.removals.remove(directory) else { return };
         match result {
@@ -251,8 +254,8 @@ impl Engine {
         }
     }
 
-    /// Assigned products that this machine cannot install, and unassigned ones that it cannot remove, each with the
-    /// reason.
+    /// The products that this machine failed to install after their assignment, or to remove after it ended. Each comes
+    /// with its channel and the reason.
     pub fn assignment_errors(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
         let pending = self.assigned.pending.iter();
         let coming =
@@ -262,12 +265,14 @@ impl Engine {
         coming.chain(going)
     }
 
-    /// Records that the node cannot follow a product in this machine's own settings. This is also reported to the seed.
+    /// Records that the node could not subscribe to a product from this machine's own settings. The seed learns of it
+    /// in the status report.
     pub fn refuse_product(&mut self, product: Product, channel: Channel, reason: String) {
         self.assigned.refused.push((product, channel, reason));
     }
 
-    /// All products that could not be subscribed or removed, as reported to the seed.
+    /// All products that this node failed to subscribe to or to remove, each with its channel and the reason, for the
+    /// status report to the seed.
     pub(crate) fn product_errors(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
         let refused = self.assigned.refused.iter();
         self.assignment_errors().chain(refused.map(|(product, channel, reason)| (product, channel, reason.as_str())))

@@ -13,16 +13,17 @@ use crate::fleet::machine_status::MAX_UNSEEN_S;
 use crate::install::gates::GateName;
 use crate::io::{EventKind, NodeRecord, Now};
 
-/// Time for which a blocker may persist before it raises an alarm.
+/// Time for which a blocker (a local problem that prevents updates) may persist before it raises an alarm.
 const ALARM_DELAY_S: u64 = 600;
-/// Time for which a blocker must be absent to count as cleared. A node reports none while it retries.
+/// Time for which a blocker must be absent to count as cleared. The delay is needed because a node reports no blocker
+/// while it retries.
 const CLEAR_DELAY_MS: u64 = 60_000;
 
 /// A local problem that keeps one machine from updating.
 #[derive(Debug)]
 struct MachineBlocker {
     since_ms: u64,
-    /// Time since which the machine no longer reports the blocker.
+    /// Monotonic time since which the machine no longer reports the blocker; `None` while it does.
     absent_ms: Option<u64>,
     has_alarmed: bool,
 }
@@ -34,14 +35,16 @@ pub(crate) struct BlockerTracker {
     overdue: Vec<(PeerId, String)>,
 }
 
-/// The blocker that a machine reports, unless its report is stale.
+/// The local problem that a machine reports as preventing its update; `None` if it reports no such problem, or the
+/// report is stale.
 fn blocker(node: &NodeRecord, now: Now) -> Option<&ClosedGate> {
     let is_recent = now.wall.seconds_since(node.last_seen) <= MAX_UNSEEN_S;
     node.status.closed.iter().find(|closed| is_recent && closed.gate == GateName::Machine.to_string())
 }
 
 impl BlockerTracker {
-    /// Updates a machine's blocker from its record; `None` if the machine was forgotten.
+    /// Updates a machine's blocker from the machine's record. `node` is `None` if the machine was removed from the
+    /// fleet.
     pub(crate) fn update(&mut self, peer: &PeerId, node: Option<&NodeRecord>, now: Now) {
         let is_cleared = |known: &MachineBlocker| {
             known.absent_ms.is_some_and(|since| now.mono_ms.saturating_sub(since) >= CLEAR_DELAY_MS)

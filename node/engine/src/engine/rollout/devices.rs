@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use crate::io::{DeviceKey, DeviceRecord, DeviceReport, Now, StoreEffect};
 
 impl Engine {
-    /// The install records of the devices behind this node.
+    /// The install records of the devices that take their updates from this node through another update client.
     pub fn devices(&self) -> &BTreeMap<DeviceKey, DeviceRecord> {
         self.devices.records()
     }
@@ -18,8 +18,8 @@ impl Engine {
         }
     }
 
-    /// Records the result of a device's install. Seeds learn it from this node's own status, so all its devices share
-    /// one vote.
+    /// Records the result of a device's install. Seeds learn the result from this node's own status report, so all
+    /// devices of this node share one vote in an automatic halt.
     pub(crate) fn device_reported(&mut self, report: &DeviceReport, now: Now) {
         let device = &report.device;
         if let Some(forgotten) = self.devices.evict_for(device, now.wall) {

@@ -30,16 +30,16 @@ use crate::io::{CommandRefusal, Effect, EventKind, NodeEvent, NodeRecord, Now, S
 
 /// Rate limit on one machine's status reports and turn requests.
 const REPORT_RATE: TokenRate = TokenRate { per_second: 1, burst: 96 };
-/// Interval between two scans of the fleet.
+/// Interval between two periodic checks of the fleet's machines.
 const SCAN_INTERVAL_MS: u64 = 2_000;
-/// Node records that are written in one batch.
+/// Maximum number of node records that are written to disk in one batch.
 const WRITE_BATCH_NODES: usize = 512;
 /// Initial backoff before a failed halt is retried. It doubles each time, so that a locked key does not fill the log.
 const HALT_BACKOFF_MS: u64 = 60_000;
 const MAX_HALT_BACKOFF_MS: u64 = 6 * 3_600_000;
 /// Time that machines have to reconnect after the seed was suspended.
 const RECONNECT_GRACE_S: i64 = 3_600;
-/// Machines that an alarm names.
+/// Maximum number of machines that one alarm lists by name.
 const MAX_NAMED_MACHINES: usize = 10;
 
 #[derive(Debug, Default)]
@@ -47,18 +47,19 @@ pub(crate) struct FleetTracker {
     pub(crate) registry: NodeRegistry,
     counters: FleetCounters,
     uptime: ListenerUptime,
-    /// The rate limiter of each connected machine.
+    /// The rate limiter for each connected machine's status reports and turn requests.
     pub(crate) rates: BTreeMap<PeerId, TokenBucket>,
     scan_at_ms: u64,
-    /// Halts that were requested and are not in effect yet, each with the time of its retry and the next backoff.
+    /// Channels whose halt was requested but is not in effect yet. Each maps to the time of the next retry and the next
+    /// backoff, in milliseconds.
     pending_halts: BTreeMap<(Product, Channel), (u64, u64)>,
-    /// Published releases that failed on a machine since the start. Each has raised one alarm.
+    /// Releases that have failed on some machine since this node started. Each has already raised its one alarm.
     failed: BTreeSet<(Product, Version)>,
     /// Number of machines that have begun to install each artifact since the start.
     begun: BTreeMap<Digest, u64>,
 }
 
-/// Lists the first few machine names, for an alarm.
+/// Joins the first `MAX_NAMED_MACHINES` names with commas, and appends "..." if there are more.
 pub(crate) fn truncated_list(names: impl ExactSizeIterator<Item = String>) -> String {
     let more = if names.len() > MAX_NAMED_MACHINES { ", ..." } else { "" };
     format!("{}{more}", names.take(MAX_NAMED_MACHINES).collect::<Vec<_>>().join(", "))
@@ -75,17 +76,18 @@ impl Engine {
         &self.fleet.counters
     }
 
-    /// The reported install results of the release that a channel points to.
+    /// The install results that machines reported for the current release of the channel `followed`.
     pub fn install_tally(&self, followed: &(Product, Channel)) -> InstallTally {
         self.fleet.counters.tally(followed)
     }
 
-    /// Number of machines that have begun to install each artifact since the start. Each of them had to download it.
+    /// For each artifact, the number of machines that have begun to install it since this node started. Each such
+    /// machine had to download the artifact.
     pub fn installs_begun(&self) -> &BTreeMap<Digest, u64> {
         &self.fleet.begun
     }
 
-    /// Whether a machine is connected to this node, away or gone.
+    /// Classifies a machine as connected to this node, away, or gone (not seen for `gone_after_s`).
     pub fn presence(&self, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> MachinePresence {
         if *peer == self.config.me || self.peers.is_ready(peer) {
             MachinePresence::Connected
@@ -138,8 +140,8 @@ impl Engine {
         }
     }
 
-    /// Handles a neighbour's status report. A report beyond its rate limit is dropped, and products that its ticket
-    /// does not cover are ignored.
+    /// Handles a neighbour's status report. A report beyond the rate limit is dropped. Products that the neighbour's
+    /// ticket does not cover are ignored.
     pub(crate) fn on_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
         if self.fleet.rates.get_mut(peer).is_some_and(|rate| rate.take(1, now.mono_ms)) {
             if let Some(grant) = self.peers.member(peer).and_then(|member| member.grant.as_ref()) {
@@ -149,7 +151,7 @@ impl Engine {
         }
     }
 
-    /// Records the status of a machine, which may be this one.
+    /// Records the status of the machine `peer`, which may be this node itself.
     pub(crate) fn record_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
         for ReportedAttempt { product, attempt, is_new_artifact } in
             self.fleet.registry.apply_status(peer, status, now.wall)

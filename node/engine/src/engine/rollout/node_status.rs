@@ -28,23 +28,25 @@ use crate::transfer::wanted::DownloadStage;
 
 /// Range of the delay before a node connects to its seed to report an install.
 const INSTALL_DELAY_MS: (u64, u64) = (2_000, 60_000);
-/// Range of the delay before a node connects to its seed to report any other change.
+/// Range of the delay before a node connects to its seed to report a status change other than an install.
 const CHANGE_DELAY_MS: (u64, u64) = (60_000, 1_800_000);
 /// Range of the interval at which a node connects to its seed although nothing changed.
 pub(crate) const CHECK_IN_INTERVAL_S: (i64, i64) = (18 * 3_600, 24 * 3_600);
-/// A shorter session may have been cut off by an overloaded seed. Reconnecting soon would prolong the overload.
+/// Length below which a session with a seed may have been cut off because the seed is overloaded. Reconnecting soon
+/// would prolong the overload.
 const SHORT_SESSION_MS: u64 = 10_000;
-/// Rate limit on reports to seeds, below the rate at which a seed drops them. A change that exceeds it waits, and goes
-/// into the next report.
+/// Rate limit on status reports to seeds, below the rate at which a seed drops reports. A change that would exceed the
+/// limit goes into the next report.
 const SEND_RATE: TokenRate = TokenRate { per_second: 1, burst: 32 };
-/// Smallest shift of a gate's opening time that is reported to the seed.
+/// Smallest change in the expected opening time of a gate that is worth a new status report, in seconds.
 const OPENS_AT_TOLERANCE_S: i64 = 60;
 
 /// The last status sent to seeds, and the schedule of the next report.
 #[derive(Debug)]
 pub(crate) struct StatusReporter {
     sent: Option<NodeStatus>,
-    /// Time at which to connect to a seed to report a change.
+    /// Monotonic time at which to connect to a seed to report a status change; `None` if no such connection is
+    /// scheduled.
     seek_at_ms: Option<u64>,
     /// Timer for the daily check-in. While it runs, the machine connects to a seed only to report a change.
     check_in: Option<WallTimer>,
@@ -58,8 +60,8 @@ impl Default for StatusReporter {
     }
 }
 
-/// Whether a status has changed enough to be reported. Reasons are not compared: some contain an age, and change all
-/// the time.
+/// Whether a node's status has changed enough to be reported again. The reason texts of gates are not compared, because
+/// some contain an age and change all the time.
 fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
     let is_same = |old: &ClosedGate, new: &ClosedGate| {
         let same_opening = match (old.opens_at, new.opens_at) {
@@ -108,8 +110,8 @@ impl Engine {
         NodeStatus { name: settings.name.clone(), labels: settings.labels.clone(), agent, closed, products }
     }
 
-    /// The gate that keeps a subscription from the offered release; `None` if the release runs, or if its install has
-    /// begun.
+    /// The closed gate that keeps a subscription from installing the offered release; `None` if that release is
+    /// installed or its install has begun.
     fn closed_gate(&self, subscription: &Subscription) -> Option<ClosedGate> {
         let decision = subscription.decision.as_ref().filter(|_| !subscription.is_busy())?;
         let (gate, reason, opens_at) = match decision.verdict {
@@ -128,7 +130,7 @@ impl Engine {
         Some(ClosedGate { product, channel, gate, reason, opens_at })
     }
 
-    /// This node's record as a seed would have it, plus the products that it mirrors.
+    /// Builds the record that a seed would keep of this node, and adds the products that this node mirrors.
     pub fn own_record(&self, now: Now) -> NodeRecord {
         let mut status = self.node_status();
         for last in status.products.values_mut().map(|record| &mut record.last) {
@@ -147,7 +149,8 @@ impl Engine {
         NodeRecord { status, products, ..NodeRecord::new(now.wall) }
     }
 
-    /// The reason why the store refuses an artifact, or the patch to it.
+    /// The reason why the store cannot take an artifact, or the patch that produces it; `None` if there is no such
+    /// problem.
     fn storage_error(&self, artifact: &Digest) -> Option<String> {
         let fetched = self.patches.active(artifact).map_or(artifact, |step| &step.patch.sha256);
         match &self.wanted.get(fetched)?.stage {
@@ -157,14 +160,15 @@ impl Engine {
         }
     }
 
-    /// The seeds to which this machine reports.
+    /// The connected seeds to which this machine sends status reports. Empty on a guest.
     pub(crate) fn seeds(&self) -> Vec<PeerId> {
         let mut seeds = self.peers.ready();
         seeds.retain(|peer| self.peers.is_seed(peer) && self.standing() != Standing::Guest);
         seeds
     }
 
-    /// Sends the full status to a seed whose session has just begun. The seed may have lost the previous one.
+    /// Sends this node's full status to a seed whose session has just begun. The seed may have lost the previous
+    /// report.
     pub(crate) fn resend_status(&mut self, now: Now) {
         self.status.sent = None;
         // The seed's rate limiter also starts full.
@@ -172,8 +176,8 @@ impl Engine {
         self.send_status(now);
     }
 
-    /// Schedules a new report if a seed disconnected without a goodbye: it may not have received or stored the last
-    /// one.
+    /// Schedules a new status report if a seed disconnected without a goodbye message. The seed may not have received
+    /// or stored the last report.
     pub(crate) fn status_disconnected(&mut self, peer: &PeerId, now: Now) {
         if self.config.is_seed || !self.peers.is_seed(peer) {
             return;
@@ -188,7 +192,7 @@ impl Engine {
         }
     }
 
-    /// Sends the status if the pending effects concern an install.
+    /// Sends this node's status to the seeds if a queued effect records the progress of an install.
     pub(crate) fn report_installs(&mut self, now: Now) {
         if self.has_install_effects() {
             self.send_status(now);
@@ -201,7 +205,7 @@ impl Engine {
         self.effects.iter().any(is_install)
     }
 
-    /// Reports the status to the seeds if it has changed.
+    /// Sends this node's status to the seeds if the status has changed since the last report.
     pub(crate) fn send_status(&mut self, now: Now) {
         let status = self.node_status();
         if self.status.sent.as_ref().is_some_and(|sent| !has_changed(sent, &status)) {

@@ -29,23 +29,24 @@ use crate::metadata::catalog::CatalogView;
 
 /// Range of the delay before a machine that was denied its turn requests it again.
 const RETRY_DELAY_MS: (u64, u64) = (2_000, 4_000);
-/// Further delay before the machine dials its seed to send that request. A seed cannot have the whole group as
-/// neighbours.
+/// Time that a machine waits beyond `RETRY_DELAY_MS` before it dials its seed to request a turn again. A seed cannot
+/// keep a whole rolling update group as neighbours.
 const SEEK_DELAY_MS: u64 = 30_000;
 /// Time after which a disconnected machine that holds a turn raises an alarm.
 const MISSING_TIMEOUT_S: u32 = 900;
-/// Time for which the install results of a release in a group are cached.
+/// Time for which a seed caches the install results of a release in a rolling update group.
 const RESULTS_TTL_MS: u64 = 2_000;
 
-/// The state of this machine's own turn.
+/// The state of this machine's own turn (its permission to install in a rolling update).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 enum OwnTurn {
-    /// The machine has sent nothing since the start. It may hold a turn from an earlier run.
+    /// The machine has sent no turn message since it started. It may still hold a turn from an earlier run.
     #[default]
     Initial,
-    /// The session with the seed ended during a request or a turn.
+    /// The seed may or may not count the machine as holding a turn, because their session ended during a request or a
+    /// turn.
     Unknown,
-    /// The machine has no turn. The reason is empty if it needs none.
+    /// The machine has no turn. The text is the reason, and is empty if the machine needs no turn.
     NotGranted(String),
     Granted,
 }
@@ -53,24 +54,27 @@ enum OwnTurn {
 /// The state of rolling updates: this machine's own turn and, on a seed, all granted turns.
 #[derive(Debug, Default)]
 pub(crate) struct TurnState {
-    /// Some channel defines a group.
+    /// Whether any channel defines a rolling update group.
     has_groups: bool,
     own: OwnTurn,
-    /// A request to the seed awaits its response.
+    /// Whether this machine has sent a turn message to the seed and awaits the response.
     is_pending: bool,
     retry_at_ms: u64,
     /// On a seed: the machines that may install now.
     pub(crate) granted: BTreeMap<PeerId, TurnRecord>,
     /// Sequence number of the last change to `granted`.
     sequence: u64,
-    /// Machines that get their response once the change with this sequence number is on disk.
+    /// Machines that await the response to a turn message, by the sequence number of the change that must first reach
+    /// the disk.
     awaiting_save: BTreeMap<u64, PeerId>,
-    /// Cached results: the expiry, then the numbers of failed and of ended installs. Counting them scans the whole
-    /// fleet, and a waiting group sends requests all the time.
+    /// Cached install results of each group and release: the time at which the entry expires, then the numbers of
+    /// failed and of finished installs. Counting scans the whole fleet, and waiting machines request turns all the
+    /// time.
     results: BTreeMap<GroupRelease, (u64, [u64; 2])>,
 }
 
-/// A group's label (key and value), and a release of a channel.
+/// Identifies a release within a rolling update group: the key and value of the group's label, then product, channel
+/// and version.
 type GroupRelease = (Label, Label, Product, Channel, Version);
 
 impl TurnState {
@@ -80,14 +84,15 @@ impl TurnState {
     }
 }
 
-/// The outcome of a release on a machine since the channel began to offer it, unless a resume has forgiven it.
+/// The outcome of a machine's last install of `version`. `None` if the machine has not tried it since the channel began
+/// to offer it, or if the channel was resumed after the install failed.
 fn outcome(node: &NodeRecord, key: &ChannelKey, version: &Version, policy: &ChannelPolicy) -> Option<InstallOutcome> {
     let last = node.product(key)?.last.as_ref()?;
     let counts = last.version == *version && Some(last.at) >= policy.since && !is_forgiven(policy, last);
     counts.then_some(last.outcome)
 }
 
-/// The groups of a machine with these labels.
+/// The rolling update groups that a machine with `labels` belongs to.
 fn groups<'a>(view: &'a CatalogView, labels: &'a Labels) -> impl Iterator<Item = &'a Group> {
     view.channels.values().flat_map(|policy| &policy.turns).filter(move |group| group.covers(labels))
 }
@@ -95,13 +100,14 @@ fn groups<'a>(view: &'a CatalogView, labels: &'a Labels) -> impl Iterator<Item =
 impl Engine {
     // ---- a machine --------------------------------------------------------------------------
 
-    /// Notes whether any channel defines a group, and returns whether this machine is in one. Guests are in none.
+    /// Records whether any channel defines a rolling update group, and returns whether this machine belongs to such a
+    /// group. A guest never does.
     pub(crate) fn update_groups(&mut self, view: &CatalogView) -> bool {
         self.turns.has_groups = view.channels.values().any(|policy| !policy.turns.is_empty());
         self.standing() != Standing::Guest && groups(view, &self.config.settings.labels).next().is_some()
     }
 
-    /// Succeeds if this machine has its turn. The error says why not.
+    /// Succeeds if this machine has its turn in the rolling update. Otherwise the error is the reason, for display.
     pub(crate) fn own_turn(&self, now: Now) -> Result<(), String> {
         let is_late = || now.mono_ms >= self.turns.retry_at_ms + SEEK_DELAY_MS && self.turn_seed().is_none();
         match &self.turns.own {
@@ -112,12 +118,12 @@ impl Engine {
         }
     }
 
-    /// The seed that grants turns to this machine.
+    /// The seed that grants turns to this machine; `None` if no seed is connected.
     fn turn_seed(&self) -> Option<PeerId> {
         if self.config.is_seed { Some(self.config.me.clone()) } else { self.seeds().into_iter().next() }
     }
 
-    /// The request or release of a turn that this machine should send now.
+    /// The message that this machine should send now to request or release its turn; `None` if no message is due.
     fn turn_message(&self, now: Now) -> Option<ControlMessage> {
         let needs = self.subscriptions.iter().filter_map(|subscription| {
             let (version, has_begun) = subscription.needs_turn()?;
@@ -154,7 +160,7 @@ impl Engine {
         }
     }
 
-    /// Whether this machine's turn requires a connection to a seed now.
+    /// Whether this machine must connect to a seed now, to request, hold or release its turn.
     pub(crate) fn turn_needs_seed(&self, now: Now) -> bool {
         let needs_one = || self.subscriptions.iter().any(|subscription| subscription.needs_turn().is_some());
         match self.turns.own {
@@ -180,7 +186,8 @@ impl Engine {
         self.turns.own = OwnTurn::NotGranted(reason);
     }
 
-    /// Handles the end of a session. Its pending requests get no response, and the seed may lose its state.
+    /// Updates the state of turns after the session with `peer` ended. Pending turn requests get no response, and a
+    /// seed may have lost its state.
     pub(crate) fn turn_disconnected(&mut self, peer: &PeerId) {
         self.turns.awaiting_save.retain(|_, waiting| waiting != peer);
         if !self.config.is_seed && self.peers.is_seed(peer) {
@@ -238,7 +245,7 @@ impl Engine {
         self.push(StoreEffect::SaveTurn { peer: peer.clone(), turn, number });
     }
 
-    /// Sends the response that waited for the change with this sequence number to reach the disk.
+    /// Responds to the machine whose turn change has reached the disk. `number` is the sequence number of that change.
     pub(crate) fn turn_saved(&mut self, number: u64, now: Now) {
         let Some(peer) = self.turns.awaiting_save.remove(&number) else { return };
         let granted = self.turns.is_granted(&peer);
@@ -254,7 +261,7 @@ impl Engine {
         }
     }
 
-    /// Succeeds if a machine may have a turn now. The error says why not.
+    /// Succeeds if the machine `peer` may be granted a turn now. Otherwise the error is the reason for the denial.
     fn check_turn(&mut self, peer: &PeerId, followed: &ChannelKey, version: &Version, now: Now) -> Result<(), String> {
         if !self.startup_sync.is_done() {
             return Err("the seed has just started".to_owned());
@@ -289,7 +296,8 @@ impl Engine {
         self.fleet().get(peer).map(|node| &node.status.labels)
     }
 
-    /// Succeeds if a group is below its max unavailable, so that one more machine may install.
+    /// Succeeds if fewer machines of a rolling update group hold a turn than its max unavailable, so that one more may
+    /// install.
     fn check_capacity(&self, group: &Group) -> Result<(), String> {
         let is_in_group = |(peer, turn): &(&PeerId, &TurnRecord)| {
             group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels))
@@ -319,8 +327,8 @@ impl Engine {
         ))
     }
 
-    /// Applies the channel's failure threshold to a group. Its machines install one after another, so no minimum number
-    /// of reports applies.
+    /// Fails if a release has failed on so many machines of a rolling update group that the channel's failure threshold
+    /// is reached. No minimum number of reports applies, because the machines install one after another.
     fn check_failures(
         &mut self,
         group: &Group,
@@ -354,15 +362,16 @@ impl Engine {
         ))
     }
 
-    /// Invalidates the cached results of a machine's groups after it has reported.
+    /// Drops the cached install results of the rolling update groups that `peer` belongs to. Called after a status
+    /// report from `peer`.
     pub(crate) fn invalidate_results(&mut self, peer: &PeerId) {
         if let Some(node) = self.fleet.registry.nodes().get(peer) {
             self.turns.results.retain(|(key, value, ..), _| node.status.labels.get(key) != Some(value));
         }
     }
 
-    /// Ends the turns of machines that were removed from the fleet, and raises an alarm for those that stay
-    /// disconnected.
+    /// Ends the turns of machines that were removed from the fleet. Raises an alarm for machines that hold a turn and
+    /// stay disconnected.
     pub(crate) fn check_turns(&mut self, now: Now) {
         if !self.config.is_seed || self.turns.granted.is_empty() {
             return;
@@ -393,7 +402,8 @@ impl Engine {
         }
     }
 
-    /// Releases the turn of a machine that no longer needs it or has left the fleet. Returns false if it had none.
+    /// Releases the turn of a machine that no longer needs it or has left the fleet. Returns false if the machine held
+    /// no turn.
     pub(crate) fn release_turn(&mut self, peer: &PeerId) -> bool {
         let had_one = self.turns.granted.remove(peer).is_some();
         if had_one {

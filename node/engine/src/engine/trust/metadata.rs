@@ -16,8 +16,8 @@ use crate::metadata::{catalog, evidence};
 use crate::peers::PeerSession;
 use crate::peers::bans::is_wrong_file;
 
-/// Neighbours that are sent a new head unsolicited. The others request it. Sending it to thousands at once would
-/// exhaust a seed's memory, and end sessions.
+/// Maximum number of neighbours to which a new head is sent unsolicited. Other neighbours request the head. Sending it
+/// to thousands at once would exhaust a seed's memory, and end sessions.
 const MAX_HEADS_SENT: usize = 64;
 
 impl Engine {
@@ -110,8 +110,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Stops requesting an optional file that a peer does not have. A file that this node needs is still requested,
-    /// also from other peers.
+    /// Stops requesting an optional metadata file from a peer that lacks it. A file that this node needs is still
+    /// requested, also from other peers.
     fn give_up(&mut self, file: &MetaFile, peer: &PeerId) {
         if self.catalog.view().is_some() && !self.catalog.needed_files().contains(file) {
             self.requests.give_up(file, peer);
@@ -202,8 +202,8 @@ impl Engine {
         }
     }
 
-    /// Sends a new head to neighbours that may lack it, and announces it to all. That includes those whose hello is
-    /// pending, because this node's hello named an older head.
+    /// Sends a new head to neighbours that may lack it, and announces its version to all neighbours. Neighbours whose
+    /// hello is still pending get the announcement too, because this node's hello named an older head.
     fn gossip_head(&mut self, from: Option<&PeerId>) {
         let mut stale = self.stale_peers();
         stale.retain(|peer| Some(peer) != from);
@@ -235,8 +235,8 @@ impl Engine {
         ControlMessage::Head { root_version, timestamp_version, timestamp_sha256: self.catalog.timestamp_sha256() }
     }
 
-    /// Announces the known evidence to one neighbour or to all. They fetch what they lack, check it, and announce it,
-    /// too.
+    /// Announces this node's evidence of equivocation to the neighbour `to`, or to all neighbours if `to` is `None`.
+    /// Each receiver fetches the evidence that it lacks, verifies it, and announces it in turn.
     pub(crate) fn gossip_evidence(&mut self, to: Option<&PeerId>) {
         let sha256 = self.catalog.evidence().ids();
         if sha256.is_empty() {
@@ -249,7 +249,7 @@ impl Engine {
         }
     }
 
-    /// Requests the announced evidence that this node lacks.
+    /// Requests the evidence of equivocation that `peer` announced, unless this node already has it.
     pub(crate) fn on_evidence(&mut self, peer: &PeerId, ids: Vec<Digest>) {
         for sha256 in ids {
             if self.catalog.wants_evidence(&sha256) {
@@ -258,7 +258,7 @@ impl Engine {
         }
     }
 
-    /// Sends the requests for wanted files that are due.
+    /// Sends the metadata requests that are due, to neighbours or web seeds.
     pub(crate) fn send_requests(&mut self, now: Now) {
         if self.requests.is_empty() {
             return;

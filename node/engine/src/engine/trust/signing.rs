@@ -35,18 +35,19 @@ pub(crate) struct ReportedConditions {
 }
 
 impl Engine {
-    /// Facts retained from earlier metadata.
+    /// The facts remembered from earlier metadata: verified releases, security floors and signing times.
     pub fn memory(&self) -> &MetadataMemory {
         self.catalog.memory()
     }
 
-    /// Whether the wall clock can be trusted.
+    /// Checks the wall clock against known signing times, and returns whether it can be trusted.
     pub fn clock(&self, now: Now) -> ClockState {
         let clock = self.catalog.view().map_or(self.memory().clock, |view| view.clock);
         clock.check(now.wall)
     }
 
-    /// The first expired role that keeps this node from installing, and when it expired.
+    /// The first role whose expired metadata keeps this node from installing, and its expiry time; `None` if there is
+    /// no such role.
     pub fn expired_role(&self, now: Now) -> Option<(RoleName, updraft_protocol::time::UtcTime)> {
         let trusted = &self.catalog.view()?.trusted;
         let products = self.subscriptions.iter().map(|subscription| RoleName::releases(&subscription.spec.product));
@@ -111,7 +112,7 @@ impl Engine {
         Ok(())
     }
 
-    /// The versions of the current root and of the last complete head.
+    /// The versions of the current root and of the timestamp in the last complete metadata set.
     pub(crate) fn versions(&self) -> HeadVersions {
         let timestamp = self.catalog.view().map_or(0, |view| view.timestamp_version());
         HeadVersions { root: self.catalog.root_version(), timestamp }
@@ -178,7 +179,8 @@ impl Engine {
         }
     }
 
-    /// Requests newer metadata from peers until the seed may sign.
+    /// Polls the startup sync, in which a seed requests newer metadata from its peers before it may sign. Does nothing
+    /// once the sync is done.
     pub(crate) fn sync_before_signing(&mut self, now: Now) {
         // A seed continues from what it signed last, however long ago that was.
         self.catalog.accepts_expired = !self.startup_sync.is_done();

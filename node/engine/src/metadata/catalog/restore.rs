@@ -14,7 +14,7 @@ use crate::metadata::evidence::EvidenceStore;
 use crate::metadata::memory::MetadataMemory;
 
 impl Catalog {
-    /// Creates a catalog that knows only the ticket.
+    /// Creates a catalog without any metadata, pinned to the root that `ticket` names.
     fn empty(repository: Digest, ticket: Option<&Ticket>, memory: MetadataMemory) -> Self {
         let pin = ticket.map_or_else(TicketPin::default, |ticket| TicketPin {
             root_version: ticket.root_version,
@@ -89,7 +89,7 @@ impl Catalog {
     }
 }
 
-/// Loads the signed set from disk, for commands that work on a stopped node's directory.
+/// Loads the signed metadata set from disk, for commands that work on a stopped node's directory.
 ///
 /// # Errors
 ///

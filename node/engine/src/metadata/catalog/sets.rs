@@ -1,4 +1,4 @@
-//! Sets of roles: reusing roles of the previous set, loading, and the order in which files are saved.
+//! Metadata sets: reusing the roles of the previous set, loading a set, and the order in which its files are saved.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ fn role_file(role: &RoleName, version: u64) -> String {
     format!("{version}.{}.json", role.file_stem())
 }
 
-/// Copies from `known` the unchanged roles that `set` lacks. A new version of a delegating role drops all roles below
-/// it until they are verified again.
+/// Copies the unchanged roles that the metadata set `set` lacks from the older set `known`. They are missing because a
+/// new version of a delegating role drops all roles below it until they are verified again.
 pub fn reuse_roles(set: &mut TrustedMetadata, known: &TrustedMetadata) {
     add_roles(set, |role, version| {
         let unchanged = known.role(role).filter(|role| role.version == version)?;
@@ -27,7 +27,8 @@ pub fn reuse_roles(set: &mut TrustedMetadata, known: &TrustedMetadata) {
     });
 }
 
-/// Adds each missing role of `set` that `find` returns. An added role may delegate to further ones.
+/// Adds to the metadata set `set` each missing role whose bytes `find` returns. Repeats, because an added role may
+/// delegate to further roles.
 fn add_roles<'a>(set: &mut TrustedMetadata, find: impl Fn(&RoleName, u64) -> Option<Cow<'a, [u8]>>) {
     loop {
         let mut added = false;
@@ -42,7 +43,7 @@ fn add_roles<'a>(set: &mut TrustedMetadata, find: impl Fn(&RoleName, u64) -> Opt
     }
 }
 
-/// Queues a set for saving, in an order that is safe against a crash at any point: the timestamp comes last.
+/// Queues a metadata set for saving, in an order that is safe against a crash at any point: the timestamp comes last.
 pub(super) fn save_set(trusted: &TrustedMetadata, files: &BTreeMap<Digest, Arc<Vec<u8>>>, save: &mut Vec<SaveItem>) {
     for sha256 in channel_digests(trusted) {
         if let Some(bytes) = files.get(&sha256) {
@@ -63,7 +64,7 @@ pub(super) fn save_set(trusted: &TrustedMetadata, files: &BTreeMap<Digest, Arc<V
     }
 }
 
-/// Loads the set on disk, as far as it verifies.
+/// Loads the stored metadata set into `trusted`. Files that do not verify are left out.
 pub(super) fn load_set(trusted: &mut TrustedMetadata, read: &dyn Fn(&str) -> Option<Vec<u8>>) {
     let timestamp =
         read("timestamp.json").filter(|bytes| trusted.update_timestamp(bytes, ExpiryCheck::Deferred).is_ok());

@@ -20,7 +20,7 @@ use crate::metadata::clock::ClockBounds;
 /// A signed file that nodes fetch in pieces: the artifact of a release, or a patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DownloadTarget {
-    /// The target path.
+    /// The file's target path in the TUF metadata.
     pub path: String,
     pub sha256: Digest,
     pub length: u64,
@@ -47,33 +47,36 @@ pub struct CatalogView {
     pub trusted: TrustedMetadata,
     /// Every release, oldest version first within a product.
     pub releases: Vec<Arc<Release>>,
-    /// Every patch that this version can use.
+    /// Every listed patch that this version of Updraft can apply.
     pub patches: Vec<Arc<Patch>>,
     /// Every channel policy.
     pub channels: BTreeMap<(Product, Channel), Arc<ChannelPolicy>>,
-    /// Channel files as signed, by target path.
+    /// The channel policy files, byte for byte as signed, by target path.
     pub channel_files: BTreeMap<String, Arc<Vec<u8>>>,
-    /// The reason why each refused target cannot be used, by the target's path.
+    /// Signed targets that this node cannot use: each target path with the reason.
     pub refused: BTreeMap<String, String>,
-    /// Proof that keys of the repository are compromised. The node does not act on metadata of their roles.
+    /// Proof that keys of the repository are compromised. The node does not act on metadata of the affected roles.
     pub contradictions: Vec<EvidenceSummary>,
     /// Paths of releases that changed after they were first seen. They are left out of `releases`.
     pub altered: BTreeSet<String>,
-    /// The lowest version of each product that may be installed: the highest that was ever signed.
+    /// The security floor of each product: the lowest version that may be installed. Each is the highest floor that was
+    /// ever signed for the product.
     pub floors: BTreeMap<Product, Version>,
     /// Signing times against which the wall clock is checked.
     pub clock: ClockBounds,
-    /// Expiry time of newer metadata from other nodes, which was ignored because it had expired by the local clock.
+    /// Expiry time of newer metadata from other nodes that this node ignored, because it had expired by the local
+    /// clock; `None` if no metadata was ignored.
     pub ignored_expiry: Option<UtcTime>,
 }
 
 impl CatalogView {
-    /// Builds the view of a complete set, given its channel files by digest.
+    /// Builds the view of a complete metadata set. `files` are its channel policy files, by digest.
     pub fn new(trusted: &TrustedMetadata, files: &BTreeMap<Digest, Arc<Vec<u8>>>) -> Self {
         Self::from_targets(trusted, &trusted.all_targets(), files)
     }
 
-    /// Like [`CatalogView::new`], with targets that are already resolved.
+    /// Builds the view of a complete metadata set like [`CatalogView::new`], from `targets` that the caller has already
+    /// resolved.
     pub(super) fn from_targets(
         trusted: &TrustedMetadata,
         targets: &[(&str, &TargetInfo, RoleName)],
@@ -131,8 +134,8 @@ impl CatalogView {
     ///
     /// # Errors
     ///
-    /// If this version cannot read the policy. A caller that treated the channel as new would end its pause, and offer
-    /// yanked releases again.
+    /// If this version of Updraft cannot read the policy. A caller that treated the channel as new would end its pause,
+    /// and offer yanked releases again.
     pub(crate) fn policy(&self, product: &Product, channel: &Channel) -> Result<Option<&Arc<ChannelPolicy>>, String> {
         match self.refused.get_key_value(&channel.path(product)) {
             Some((path, reason)) => Err(format!("{path}: {reason}")),
@@ -140,13 +143,14 @@ impl CatalogView {
         }
     }
 
-    /// Whether any channel points to a release.
+    /// Whether any channel points to `release`.
     pub(crate) fn offers(&self, release: &Release) -> bool {
         let mut channels = self.channels_of(&release.id.product);
         channels.any(|(_, policy)| policy.version.as_ref() == Some(&release.id.version))
     }
 
-    /// The build of `version` of `product` for a node of `platform`: its own first, else `any`.
+    /// The build of `version` of `product` that runs on `platform`. A build for exactly that platform is preferred over
+    /// a build for `any`.
     pub fn release(&self, product: &Product, version: &semver::Version, platform: &Platform) -> Option<&Arc<Release>> {
         let releases = self.releases_of(product).iter().filter(|release| release.id.version == *version);
         let mut compatible = releases.filter(|release| release.id.platform.runs_on(platform));
@@ -162,7 +166,7 @@ impl CatalogView {
         self.releases.iter().find(|release| release.artifact == *artifact)
     }
 
-    /// The products of an artifact or of a patch. Several may have the same file.
+    /// The products that the artifact or patch with the digest `file` belongs to. Several products may share one file.
     pub fn products_of(&self, file: &Digest) -> impl Iterator<Item = &Product> {
         let releases = self.releases.iter().filter(move |release| release.artifact == *file);
         let patches = self.patches.iter().filter(move |patch| patch.sha256 == *file);
@@ -191,12 +195,13 @@ impl CatalogView {
         !self.releases_of(product).is_empty() || self.channels_of(product).next().is_some()
     }
 
-    /// Whether every channel file could be read. A later version of Updraft may have written one.
+    /// Whether every channel policy file could be read. A file that a later version of Updraft wrote may be unreadable.
     pub(crate) fn has_all_channels(&self) -> bool {
         !self.refused.keys().any(|path| path.starts_with(CHANNELS_PREFIX))
     }
 
-    /// Describes the age of the newest metadata from other nodes, if it was ignored as expired.
+    /// A message that says how long ago the newest metadata of other nodes expired; `None` unless such metadata was
+    /// ignored as expired.
     pub(crate) fn expiry_note(&self, now: UtcTime) -> Option<String> {
         let age_s = u64::try_from(now.seconds_since(self.ignored_expiry?)).unwrap_or_default();
         let age = duration(age_s.saturating_mul(1_000));
@@ -209,8 +214,8 @@ impl CatalogView {
     }
 }
 
-/// Encodes the head of a set. Channel policies are inlined first, then as much else as fits, so that most nodes learn a
-/// new release from one message.
+/// Encodes the head of a metadata set; `None` if the set is incomplete. Channel policies are inlined first, then as
+/// much else as fits, so that most nodes learn of a new release from one message.
 pub(super) fn encode_head(view: &CatalogView) -> Option<Vec<u8>> {
     if !view.trusted.missing_roles().is_empty() {
         return None;

@@ -15,7 +15,7 @@ use crate::metadata::catalog::DownloadTarget;
 /// The stage that an incoming push has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum IncomingStage {
-    /// The role was requested.
+    /// The seed has requested the pushed role metadata from the publisher, to verify it.
     Checking { request_id: u64 },
     /// The role is valid, and the publisher only queries the base releases for its patches.
     Querying,
@@ -36,7 +36,7 @@ pub(super) struct PendingPush {
     pub(super) began_ms: u64,
     /// Time at which the push was last repeated.
     pub(super) pushed_ms: u64,
-    /// Time at which the download last grew, to `bytes`.
+    /// Time at which the downloaded byte count `bytes` last changed.
     pub(super) progress_ms: u64,
     pub(super) bytes: u64,
     /// Exact bytes of the role, once it is verified.
@@ -46,7 +46,8 @@ pub(super) struct PendingPush {
 }
 
 impl PendingPush {
-    /// Whether the push holds one of the slots for verified pushes.
+    /// Whether the push has passed verification and is to be published. Such a push takes one of the `MAX_VERIFIED`
+    /// slots.
     pub(super) fn is_verified(&self) -> bool {
         !matches!(self.stage, IncomingStage::Checking { .. } | IncomingStage::Querying)
     }
@@ -60,7 +61,7 @@ impl PendingPush {
         self.release.as_ref().map(|release| &release.artifact)
     }
 
-    /// The files that the seed must have before it signs.
+    /// The pushed artifact and patches, which the seed must download before it signs.
     pub(super) fn files(&self) -> impl Iterator<Item = DownloadTarget> {
         let release = self.release.iter().map(|release| DownloadTarget::from(&**release));
         release.chain(self.patches.iter().map(|patch| DownloadTarget::from(&**patch)))

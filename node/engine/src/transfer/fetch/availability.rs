@@ -13,17 +13,17 @@ pub(super) struct PieceAvailability {
     seeds: Vec<u32>,
 }
 
-/// The counters to which a neighbour's pieces contribute.
+/// The piece availability counters to which one neighbour's pieces contribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PeerSupply {
-    /// Other nodes can get the pieces from this neighbour.
+    /// Whether the neighbour's pieces count as available at all, because other nodes can get them from it.
     pub(super) is_counted: bool,
-    /// The neighbour supplies this node's site.
+    /// Whether the neighbour is at this node's site and responsive, so that its pieces count as available at the site.
     pub(super) is_near: bool,
     pub(super) is_seed: bool,
 }
 
-/// Counts one more holder of a piece.
+/// Increments the counter of `piece` in `slots`, which is first grown to `pieces` counters.
 fn increment(slots: &mut Vec<u32>, piece: u32, pieces: u32) {
     slots.resize(pieces as usize, 0);
     slots[piece as usize] += 1;
@@ -34,7 +34,7 @@ impl PieceAvailability {
         Self { pieces, all: Vec::new(), near: Vec::new(), seeds: Vec::new() }
     }
 
-    /// Counts one more piece of a neighbour.
+    /// Counts a neighbour as one more holder of `piece`, in the counters that `supply` selects.
     pub(super) fn add_piece(&mut self, piece: u32, supply: PeerSupply) {
         if !supply.is_counted {
             return;
@@ -71,17 +71,17 @@ impl PieceAvailability {
         }
     }
 
-    /// Neighbours that hold a piece.
+    /// The number of neighbours that hold `piece`.
     pub(super) fn all(&self, piece: u32) -> u32 {
         self.all.get(piece as usize).copied().unwrap_or(0)
     }
 
-    /// Neighbours other than seeds that hold a piece.
+    /// The number of neighbours other than seeds that hold `piece`.
     pub(super) fn peers(&self, piece: u32) -> u32 {
         self.all(piece) - self.seeds.get(piece as usize).copied().unwrap_or(0)
     }
 
-    /// Near neighbours that hold a piece.
+    /// The number of neighbours at this node's site that hold `piece`.
     pub(super) fn near(&self, piece: u32) -> u32 {
         self.near.get(piece as usize).copied().unwrap_or(0)
     }

@@ -13,21 +13,21 @@ use super::tuning::Tuning;
 /// Byte counts by source and outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ByteCounts {
-    /// Useful bytes from seeds.
+    /// Bytes of verified pieces that came from seeds.
     pub from_seed: u64,
-    /// Useful bytes from peers.
+    /// Bytes of verified pieces that came from peers other than seeds.
     pub from_peers: u64,
-    /// Useful bytes from web seeds.
+    /// Bytes of verified pieces that came from web seeds.
     pub from_web_seeds: u64,
-    /// Bytes of incomplete pieces.
+    /// Received bytes of pieces that are still incomplete, and so not yet verified.
     pub unproven: u64,
-    /// Bytes that were already stored, or whose request was cancelled.
+    /// Received bytes that were already stored, or whose request had been cancelled.
     pub duplicate: u64,
     /// Bytes of corrupt pieces.
     pub rejected: u64,
-    /// Bytes sent to others.
+    /// Bytes uploaded to other nodes.
     pub sent: u64,
-    /// The part of `sent` that left this node for the first time.
+    /// The bytes in `sent` that this node had not uploaded to any node before.
     pub sent_first: u64,
 }
 
@@ -70,21 +70,21 @@ struct UnprovenBlock {
 #[derive(Debug, Default)]
 pub(super) struct ByteAccount {
     pub(super) counts: ByteCounts,
-    /// Useful bytes by sender.
+    /// Bytes of verified pieces, by the peer that sent them.
     pub(super) sources: BTreeMap<PeerId, u64>,
-    /// The `unproven` blocks, by piece. Each covers at least one leaf, so their number is bounded by that of the
-    /// leaves.
+    /// The stored blocks of each incomplete piece. Their number is bounded, because each block covers at least one 16
+    /// KiB leaf of the hash tree.
     parts: BTreeMap<u32, Vec<UnprovenBlock>>,
 }
 
 impl ByteAccount {
-    /// Counts a stored block of a piece.
+    /// Counts the bytes of a newly stored block as `unproven`, until its piece is verified or rejected.
     pub(super) fn on_stored(&mut self, piece: u32, from: &PeerId, class: PeerClass, bytes: u64) {
         self.counts.unproven += bytes;
         self.parts.entry(piece).or_default().push(UnprovenBlock { from: from.clone(), class, bytes });
     }
 
-    /// Counts the stored blocks of a verified piece as useful.
+    /// Moves the bytes of a newly verified piece from `unproven` to the counters of their senders.
     pub(super) fn on_verified(&mut self, piece: u32) {
         for UnprovenBlock { from, class, bytes } in self.parts.remove(&piece).unwrap_or_default() {
             self.counts.unproven -= bytes;

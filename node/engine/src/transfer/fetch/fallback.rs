@@ -23,7 +23,8 @@ pub(super) struct WebSeedFallback {
 }
 
 impl WebSeedFallback {
-    /// Restarts the timers, because nothing could arrive until now.
+    /// Restarts the timers that measure how long neighbours have sent nothing. Called after a time in which no data
+    /// could arrive.
     pub(super) fn restart(&mut self, now_ms: u64) {
         *self = Self { alive_ms: now_ms, last_piece_ms: now_ms, ..Self::default() };
     }
@@ -33,7 +34,8 @@ impl WebSeedFallback {
         self.alive_ms = now_ms;
     }
 
-    /// Records a verified piece from neighbours. `from_complete`: one of its senders has the whole artifact.
+    /// Records a verified piece from neighbours. `from_complete` is true if one of its senders has the whole artifact,
+    /// which ends the use of web seeds.
     pub(super) fn on_piece(&mut self, from_complete: bool, now_ms: u64) {
         self.alive_ms = now_ms;
         self.last_piece_ms = now_ms;
@@ -41,7 +43,8 @@ impl WebSeedFallback {
         self.is_open &= !from_complete;
     }
 
-    /// Advances time. `is_alone`: there are no neighbours.
+    /// Starts the use of web seeds if neighbours have sent nothing for too long. `is_alone` is true if the node has no
+    /// neighbours.
     pub(super) fn update(&mut self, is_alone: bool, now_ms: u64) {
         let silence_ms = if is_alone { Tuning::BACKOFF_MS } else { Tuning::IDLE_TIMEOUT_MS };
         self.is_silent = now_ms.saturating_sub(self.alive_ms) >= silence_ms
@@ -49,17 +52,18 @@ impl WebSeedFallback {
         self.is_open |= self.is_silent;
     }
 
-    /// Whether neighbours send nothing.
+    /// Whether neighbours have sent nothing for so long that even pieces that they hold may be requested from web
+    /// seeds.
     pub(super) fn is_silent(&self) -> bool {
         self.is_silent
     }
 
-    /// Whether anything is requested from web seeds.
+    /// Whether the fallback is active, so that pieces may be requested from web seeds.
     pub(super) fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// Whether a piece that `holders` neighbours have may be requested from a web seed.
+    /// Whether a piece may be requested from a web seed. `holders` is the number of neighbours that have the piece.
     pub(super) fn allows(&self, holders: u32) -> bool {
         self.is_open && (holders == 0 || self.is_silent)
     }

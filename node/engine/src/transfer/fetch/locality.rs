@@ -31,9 +31,10 @@ use super::tuning::Tuning;
 pub(super) struct PeerClass {
     /// The neighbour is at the site of this node.
     pub(super) is_near: bool,
-    /// The neighbour owns the repository.
+    /// Whether the neighbour is a seed.
     pub(super) is_seed: bool,
-    /// The source is an HTTP server, used when neighbours do not send a piece. It belongs to no site.
+    /// Whether the source is a web seed: an HTTP server that is used when neighbours do not send a piece. A web seed
+    /// belongs to no site.
     pub(super) is_web_seed: bool,
 }
 
@@ -44,8 +45,8 @@ impl PeerClass {
     }
 }
 
-/// A node's rank in the order in which the nodes of one site download an artifact from other sites (an FNV-1a hash).
-/// All nodes compute the same order, and each artifact has another one.
+/// The priority of `peer` for downloading `artifact` from other sites on behalf of its own site; the lowest rank goes
+/// first. The rank is an FNV-1a hash, so all nodes compute the same order, and the order differs for each artifact.
 pub(super) fn rank(artifact: &Digest, peer: &PeerId) -> u32 {
     let bytes = artifact.as_bytes().iter().chain(peer.as_bytes());
     let hash: u64 =
@@ -53,7 +54,8 @@ pub(super) fn rank(artifact: &Digest, peer: &PeerId) -> u32 {
     u32::try_from(hash >> 32).expect("half of it")
 }
 
-/// Decides, for one artifact, when to use far neighbours.
+/// Decides, for one artifact, when to request pieces from neighbours at other sites (far neighbours) and not from those
+/// at this node's site (near neighbours).
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(super) struct SiteLocality {
@@ -61,28 +63,33 @@ pub(super) struct SiteLocality {
     pub(super) site_fetches: SiteFetches,
     piece_length: u64,
     updated_ms: u64,
-    /// Some neighbours are near and others are far.
+    /// Whether this node has neighbours both at its own site and at other sites.
     is_mixed: bool,
-    /// This node downloads from far neighbours for its site.
+    /// Whether this node downloads from other sites on behalf of its own site.
     is_fetcher: bool,
-    /// Bytes per second of pieces that near neighbours sent.
+    /// The rate at which neighbours at this node's site send verified pieces.
     near_rate: RateEstimator,
-    /// This node requests the pieces that far seeds reveal, even if it does not download for its site.
+    /// Whether this node requests the pieces that seeds at other sites reveal to it (super-seeding), even if it does
+    /// not download on behalf of its site.
     uses_seeds: bool,
-    /// Pieces that near neighbours have or download are requested from them only.
+    /// Whether pieces that neighbours at this node's site have or are downloading are requested only from those
+    /// neighbours.
     prefers_near: bool,
-    /// Time of the last piece from near neighbours alone, and of the last piece from any source.
+    /// Time of the last piece that came entirely from neighbours at this node's site. `any_ms` is the time of the last
+    /// piece from any source.
     near_ms: u64,
     any_ms: u64,
-    /// Time since which there are neighbours of both kinds, and the pieces that near ones have sent since.
+    /// Time since which this node has neighbours both at its own site and at other sites. `near_pieces` counts the
+    /// pieces that its own site has sent since then.
     mixed_ms: u64,
     near_pieces: u64,
-    /// Near neighbours are much slower than a far one.
+    /// Whether the neighbours at this node's site are much slower than some neighbour at another site.
     site_is_slow: bool,
     probe: RateProbe,
 }
 
-/// Schedule for requesting a single block from a far neighbour to measure its rate, regardless of the other rules.
+/// The schedule for requesting a single block from a neighbour at another site, to measure its rate. Such a probe is
+/// exempt from the site locality rules.
 #[derive(Debug, Default)]
 struct RateProbe {
     is_due: bool,
@@ -110,7 +117,8 @@ impl SiteLocality {
         }
     }
 
-    /// Re-evaluates the decisions from what neighbours hold and send now. `have` are the pieces of this node.
+    /// Decides again whether to download from other sites, from what the neighbours hold and send now. `have` are the
+    /// pieces of this node.
     pub(super) fn update(&mut self, peers: &BTreeMap<PeerId, PeerState>, have: &Bitmap, now_ms: u64) {
         self.updated_ms = now_ms;
         let is_mixed = peers.values().any(|peer| peer.class.is_near) && peers.values().any(|peer| peer.class.is_far());
@@ -148,8 +156,8 @@ impl SiteLocality {
         self.probe.is_due = self.prefers_near && is_time && self.is_far_from_end(have, now_ms);
     }
 
-    /// Whether this node is one of those that download for the site: the first in the order, and more of them if
-    /// pieces spread fast.
+    /// Whether this node is chosen to download from other sites on behalf of its site. The node with the lowest rank is
+    /// chosen, and further nodes if pieces spread fast within the site.
     fn is_elected(&mut self, peers: &BTreeMap<PeerId, PeerState>, now_ms: u64) -> bool {
         self.near_rate.update(now_ms);
         let max = self.near_rate.bytes_per_second() / Tuning::RATE_PER_FETCHER;
@@ -162,8 +170,8 @@ impl SiteLocality {
         }
     }
 
-    /// Whether one far neighbour sends much faster than all near ones have so far. Shortly before the end that is no
-    /// reason to leave the near ones, but it is a reason not to return to them.
+    /// Whether one neighbour at another site sends much faster than all neighbours at this site have so far. Near the
+    /// end of the download the result can stay true, but cannot become true.
     fn is_site_slow(&self, peers: &BTreeMap<PeerId, PeerState>, have: &Bitmap, now_ms: u64) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.mixed_ms);
         let received = self.near_pieces.max(1).saturating_mul(self.piece_length).saturating_mul(1_000);
@@ -174,7 +182,8 @@ impl SiteLocality {
             && (received / elapsed_ms).saturating_mul(Tuning::MIN_SPEEDUP) < far_rate
     }
 
-    /// Whether the remaining pieces take long at the rate of near neighbours so far.
+    /// Whether the missing pieces would still take long, at the rate at which neighbours at this node's site have sent
+    /// so far.
     fn is_far_from_end(&self, have: &Bitmap, now_ms: u64) -> bool {
         let left = u64::from(have.count() - have.ones());
         let elapsed_ms = now_ms.saturating_sub(self.mixed_ms);
@@ -183,7 +192,7 @@ impl SiteLocality {
         left * elapsed_ms > Tuning::ISOLATION_TIMEOUT_MS * (self.near_pieces + in_flight).max(1)
     }
 
-    /// Records a verified piece. `from_near`: only near neighbours sent it.
+    /// Records a verified piece. `from_near` is true if only neighbours at this node's site sent it.
     pub(super) fn on_piece(&mut self, piece: u32, from_near: bool, now_ms: u64) {
         self.site_fetches.on_piece(piece);
         self.any_ms = now_ms;
@@ -194,22 +203,26 @@ impl SiteLocality {
         }
     }
 
-    /// Whether any piece at all may be requested from a neighbour.
+    /// Whether the site locality rules allow any request at all to a neighbour of this `class`.
     pub(super) fn may_request_any(&self, class: PeerClass) -> bool {
         self.probe.is_due || !self.is_mixed || class.is_near || self.may_begin(class) || self.site_fetches.has_own()
     }
 
-    /// Whether new pieces may be started with a far neighbour. A seed reveals a piece to this node alone.
+    /// Whether this node may begin new pieces with a neighbour at another site. That is allowed if it downloads on
+    /// behalf of its site, or if the neighbour is a seed and `uses_seeds` is set. A seed reveals each piece to one node
+    /// only.
     fn may_begin(&self, class: PeerClass) -> bool {
         self.is_fetcher || (class.is_seed && self.uses_seeds)
     }
 
-    /// Checks whether a piece that `near` near neighbours have may be requested from a neighbour.
+    /// Checks whether `piece` may be requested from a neighbour of this `class`. `near` is the number of neighbours at
+    /// this node's site that have the piece.
     pub(super) fn may_request(&self, class: PeerClass, piece: u32, near: u32) -> Result<(), SkipReason> {
         if self.probe.is_due { Ok(()) } else { self.check_rules(class, piece, near) }
     }
 
-    /// Like [`Self::may_request`], without the exception for probes.
+    /// Checks the site locality rules for a request like [`Self::may_request`], but makes no exception for a rate
+    /// probe.
     fn check_rules(&self, class: PeerClass, piece: u32, near: u32) -> Result<(), SkipReason> {
         if !self.is_mixed || class.is_near {
             return Ok(());
@@ -228,14 +241,16 @@ impl SiteLocality {
         }
     }
 
-    /// Records that a piece is started with a neighbour. A piece that only serves as a probe is not finished there.
+    /// Records that this node begins `piece` with a neighbour. A piece from another site is marked as fetched on behalf
+    /// of this site, unless it only serves as a rate probe.
     pub(super) fn on_begin(&mut self, class: PeerClass, piece: u32, near: u32) {
         if self.is_shared_link(class) && self.check_rules(class, piece, near).is_ok() {
             self.site_fetches.begin(piece);
         }
     }
 
-    /// Records that a block of a piece was requested from a neighbour.
+    /// Records that a block was requested from a neighbour. If the request was a rate probe, schedules the next probe
+    /// at twice the interval.
     pub(super) fn on_request(&mut self, class: PeerClass, piece: u32, near: u32, now_ms: u64) {
         if self.probe.is_due && class.is_far() && self.check_rules(class, piece, near).is_err() {
             let interval_ms = self.probe.interval_ms * 2;
@@ -243,8 +258,8 @@ impl SiteLocality {
         }
     }
 
-    /// Whether a neighbour is reached over the link that this site shares. That link may be slow, so the window is
-    /// small.
+    /// Whether a neighbour is reached over the link to other sites, which all nodes of this site share. That link may
+    /// be slow, so few bytes are requested over it at once.
     pub(super) fn is_shared_link(&self, class: PeerClass) -> bool {
         self.is_mixed && class.is_far()
     }

@@ -134,8 +134,8 @@ impl PieceScheduler {
         self.reveal(&artifact, now_ms, outcome);
     }
 
-    /// Carries over a neighbour's reach from its last download. If it seemed to reach only this node, others do not
-    /// wait for it in this one.
+    /// Marks a neighbour as isolated for the super-seeding of `artifact`, if it seemed to be connected only to this
+    /// node during its last download. Other neighbours then do not wait for it to pass pieces on.
     fn inherit_isolation(&mut self, peer: &PeerId, artifact: &Digest) {
         let seedings = self.transfers.values().filter_map(|transfer| transfer.super_seeding.as_ref());
         let last = seedings.filter_map(|super_seeding| super_seeding.reach_of(peer)).max();
@@ -170,7 +170,8 @@ impl PieceScheduler {
         push_intents(transfer, now_ms, outcome);
     }
 
-    /// The artifact behind a neighbour's handle. Using a handle without announcing it is misbehaviour.
+    /// The artifact that a neighbour refers to by `handle`. If the neighbour never announced that handle, reports
+    /// misbehaviour in `outcome` and returns `None`.
     pub(super) fn artifact_of(&self, peer: &PeerId, handle: u32, outcome: &mut FetchOutcome) -> Option<Digest> {
         let artifact = self.links.get(peer)?.handles.get(&handle).copied();
         if artifact.is_none() {
@@ -180,7 +181,8 @@ impl PieceScheduler {
         artifact
     }
 
-    /// The transfer behind a neighbour's handle, if there is one and all of `pieces` exist in it.
+    /// The transfer of the artifact that a neighbour refers to by `handle`; `None` if there is no such transfer, or an
+    /// index in `pieces` is out of range.
     fn checked_transfer(
         &mut self,
         peer: &PeerId,

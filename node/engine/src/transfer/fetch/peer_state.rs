@@ -11,34 +11,36 @@ use super::locality::PeerClass;
 use super::rate::RateEstimator;
 use super::tuning::Tuning;
 
-/// One neighbour's part in one transfer.
+/// One neighbour's state in the transfer of one artifact: its pieces, its open requests and its speed.
 #[derive(Debug)]
 pub(super) struct PeerState {
     pub(super) class: PeerClass,
     /// The neighbour's rank in the order in which the nodes of a site download from other sites.
     pub(super) rank: u32,
-    /// Verified pieces that the neighbour holds, or reveals.
+    /// The verified pieces that the neighbour has announced. A super-seeding seed announces only some of its pieces.
     pub(super) have: Bitmap,
     /// The neighbour still wants pieces of this artifact.
     pub(super) wants: bool,
-    /// The neighbour's pieces count as available: other nodes can get them from it.
+    /// Whether the neighbour's pieces count towards piece availability, because other nodes can get them from it.
     pub(super) is_counted: bool,
-    /// Open requests, with the time of each.
+    /// Blocks that were requested from the neighbour and have not arrived, each with the time of its request.
     pub(super) outstanding: BTreeMap<BlockRange, u64>,
     outstanding_bytes: u64,
     /// End offset of the block that was requested last.
     pub(super) last_offset: Option<u64>,
     pub(super) rate: RateEstimator,
-    /// The shortest time from a request to its block.
+    /// The shortest measured time from a request to the arrival of its block; `None` before the first block.
     delay_ms: Option<u64>,
     /// The neighbour gets no request before this time.
     pub(super) retry_at_ms: u64,
     last_arrival_ms: u64,
-    /// Time since which a block is expected from the neighbour. A refused or late block is still expected.
+    /// Time since which a block is expected from the neighbour; `None` if no block is expected. A refused or late block
+    /// is still expected.
     awaited_since_ms: Option<u64>,
     /// The neighbour timed out, and has sent nothing since.
     is_unresponsive: bool,
-    /// Bytes per second of the last block alone: the only measurement for a neighbour that gets few requests.
+    /// The rate at which the neighbour sent its last block, in bytes per second. This is the only measurement for a
+    /// neighbour that gets few requests.
     block_rate: u64,
     /// Milliseconds from the request for the last block to its arrival.
     response_ms: Option<u64>,
@@ -94,7 +96,8 @@ impl PeerState {
         self.pipe_bytes().clamp(min, Tuning::MAX_WINDOW_BYTES)
     }
 
-    /// Whether the neighbour's window allows another request now.
+    /// Whether another block may be requested from the neighbour now: it is not in backoff, and its request window is
+    /// not full.
     pub(super) fn has_capacity(&self, is_shared_link: bool, now_ms: u64) -> bool {
         now_ms >= self.retry_at_ms && self.outstanding_bytes < self.window_bytes(is_shared_link)
     }
@@ -104,8 +107,9 @@ impl PeerState {
         self.bytes_per_second() > 0
     }
 
-    /// Whether the joint window of these neighbours allows another request: they may all be behind one slow link.
-    /// Silent ones do not count, or they would block requests to the others.
+    /// Whether another block may be requested from the neighbours in `behind_link`, which may share one slow link and
+    /// so have a joint request window. Neighbours that timed out without ever sending do not count, or they would block
+    /// requests to the others.
     pub(super) fn link_has_capacity<'a>(behind_link: impl Iterator<Item = &'a Self>) -> bool {
         let (mut open, mut capacity) = (0, 0);
         for peer in behind_link.filter(|peer| peer.has_responded() || !peer.is_unresponsive) {
@@ -115,7 +119,7 @@ impl PeerState {
         open < (2 * capacity).max(Tuning::FIRST_WINDOW_BYTES)
     }
 
-    /// Leaves that the next request should cover.
+    /// The size of the next block to request from the neighbour, in 16 KiB leaves of the hash tree.
     pub(super) fn block_leaves(&self) -> usize {
         let (leaf, max) = (u64::from(LEAF_BYTES), u64::from(MAX_BLOCK_BYTES));
         let bytes = self.rate.bytes_per_second() * Tuning::BLOCK_MS / 1_000;
@@ -134,7 +138,7 @@ impl PeerState {
         self.outstanding_bytes += u64::from(block.length);
     }
 
-    /// Ends the request for `block` through no fault of the neighbour. Returns false if there was none.
+    /// Ends the request for `block` through no fault of the neighbour. Returns false if no such request was open.
     pub(super) fn request_ended(&mut self, block: BlockRange) -> bool {
         let was_open = self.on_block_refused(block);
         if self.outstanding.is_empty() {
@@ -143,7 +147,8 @@ impl PeerState {
         was_open
     }
 
-    /// Ends the request for `block`, which the neighbour should have sent. Returns false if there was none.
+    /// Ends the request for `block`, which the neighbour failed to send, so the timer for an unresponsive neighbour
+    /// keeps running. Returns false if no such request was open.
     pub(super) fn on_block_refused(&mut self, block: BlockRange) -> bool {
         let was_open = self.outstanding.remove(&block).is_some();
         if was_open {
@@ -152,7 +157,7 @@ impl PeerState {
         was_open
     }
 
-    /// Records a received block. Call this before [`PeerState::request_ended`].
+    /// Updates the neighbour's rate and latency with a received block. Call this before [`PeerState::request_ended`].
     pub(super) fn on_block(&mut self, block: BlockRange, now_ms: u64) {
         if let Some(requested_ms) = self.outstanding.get(&block) {
             let response_ms = now_ms.saturating_sub(*requested_ms);
@@ -179,7 +184,8 @@ impl PeerState {
         }
     }
 
-    /// Milliseconds that a block takes, estimated from the last one and the expected one. `None` if none ever arrived.
+    /// The neighbour's current response time in milliseconds: that of its last block, or the wait so far for the next
+    /// block if that is longer. `None` if no block ever arrived.
     pub(super) fn lag_ms(&self, now_ms: u64) -> Option<u64> {
         let awaited_ms = self.awaited_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
         self.response_ms.map(|response_ms| response_ms.max(awaited_ms))
@@ -196,7 +202,7 @@ impl PeerState {
         now_ms >= self.retry_at_ms && !self.is_unresponsive
     }
 
-    /// Whether this node's site can get the neighbour's pieces.
+    /// Whether the neighbour is at this node's site and responsive, so that the site can get pieces from it.
     pub(super) fn supplies_site(&self) -> bool {
         self.class.is_near && !self.is_unresponsive
     }
@@ -216,8 +222,8 @@ impl PeerState {
         }
     }
 
-    /// Milliseconds until all open requests and `more` bytes should have arrived. If the rate is unknown: as long as
-    /// the last block took, and at least as long again as the wait so far.
+    /// Estimated milliseconds until the neighbour has sent all requested blocks and `more` further bytes. If its rate
+    /// is unknown, the estimate is the response time of its last block, or the wait so far if that is longer.
     pub(super) fn eta_ms(&self, more: u64, now_ms: u64) -> u64 {
         let rate = self.rate.bytes_per_second();
         if rate > 0 {
@@ -228,8 +234,8 @@ impl PeerState {
         self.response_ms.unwrap_or(0).max(awaited_ms)
     }
 
-    /// Blocks that have timed out, given this neighbour's own rate. Web seeds have none: their requests time out by
-    /// themselves, and a proxy may scan a whole file before it sends anything.
+    /// The requested blocks that are overdue, given this neighbour's own rate. Always empty for a web seed: HTTP
+    /// requests time out by themselves, and a proxy may scan a whole file before it sends anything.
     pub(super) fn late_blocks(&self, now_ms: u64) -> Vec<BlockRange> {
         if self.class.is_web_seed || now_ms.saturating_sub(self.last_arrival_ms) < Tuning::BLOCK_TIMEOUT_MS {
             return Vec::new();

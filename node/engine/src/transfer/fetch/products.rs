@@ -12,7 +12,8 @@ use super::transfer::ArtifactTransfer;
 use super::{PieceScheduler, TransferLink};
 
 impl TransferLink {
-    /// Whether this neighbour may receive an artifact. An artifact that no metadata names may be of any product.
+    /// Whether this neighbour's ticket permits a product of the artifact. An artifact that no metadata lists may belong
+    /// to any product, so only unrestricted neighbours may receive it.
     pub(super) fn has_access(&self, transfer: &ArtifactTransfer) -> bool {
         self.products.is_empty() || !self.products.is_disjoint(&transfer.products)
     }
@@ -25,7 +26,8 @@ impl PieceScheduler {
         self.links.entry(peer.clone()).or_default().products.clone_from(products);
     }
 
-    /// Adds a product to those of an artifact. Returns false if the artifact is unknown, or already has the product.
+    /// Records that an artifact belongs to `product`. Returns false if the artifact is unknown, or the product was
+    /// already recorded.
     pub(crate) fn add_product(&mut self, artifact: &Digest, product: &Product) -> bool {
         self.transfers.get_mut(artifact).is_some_and(|transfer| transfer.products.insert(product.clone()))
     }

@@ -1,4 +1,5 @@
-//! Progress of one piece: its requested and stored leaves, and their senders.
+//! Download progress of one piece: which of its leaves (the units that blocks consist of) are requested or stored, and
+//! which neighbours sent them.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,23 +11,23 @@ use updraft_protocol::transfer::BlockRange;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LeafProgress {
-    /// Requested from this many neighbours.
+    /// The leaf is not stored yet, and is requested from this number of neighbours.
     Requested(u8),
     Stored,
 }
 
 const MISSING: LeafProgress = LeafProgress::Requested(0);
 
-/// A piece that is being fetched.
+/// Download progress of a piece that is started and not yet verified.
 #[derive(Debug, Clone)]
 pub(super) struct PieceProgress {
     offset: u64,
     length: u32,
     leaves: Vec<LeafProgress>,
-    /// Neighbours whose blocks were reported as stored. They are the suspects if the piece is corrupt.
+    /// Neighbours that sent stored blocks of the piece. These neighbours are the suspects if the piece is corrupt.
     pub(super) contributors: BTreeSet<PeerId>,
-    /// The only neighbour that gets requests, because the piece was corrupt once or the neighbour contributed to
-    /// corrupt ones.
+    /// The only neighbour from which the piece may be requested; `None` allows any. Set if the piece was corrupt
+    /// before, or the neighbour contributed to other corrupt pieces.
     pub(super) sole_source: Option<PeerId>,
     /// Time at which a block of the piece was last requested or stored.
     pub(super) active_ms: u64,
@@ -61,12 +62,12 @@ impl PieceProgress {
         Some(self.block(start..start + count))
     }
 
-    /// The next unrequested block, of at most `max` leaves.
+    /// Returns the next block of the piece that is neither requested nor stored, at most `max` leaves long.
     pub(super) fn next_missing(&self, max: usize) -> Option<BlockRange> {
         self.run(max.max(1), |leaf| leaf == MISSING)
     }
 
-    /// Whether some leaf is not requested yet.
+    /// Whether any part of the piece is neither requested nor stored.
     pub(super) fn has_missing(&self) -> bool {
         self.leaves.contains(&MISSING)
     }
@@ -80,7 +81,7 @@ impl PieceProgress {
         self.leaves.iter().filter(|leaf| **leaf == LeafProgress::Stored).count()
     }
 
-    /// The highest number of open requests for a leaf of `block`; `None` if all its leaves are stored.
+    /// Returns the highest number of open requests for any part of `block`; `None` if the whole block is stored.
     pub(super) fn request_count(&self, block: BlockRange) -> Option<u8> {
         let requests = self.leaves[self.span(block)].iter().filter_map(|leaf| match leaf {
             LeafProgress::Requested(count) => Some(*count),
@@ -89,7 +90,7 @@ impl PieceProgress {
         requests.max()
     }
 
-    /// Whether this neighbour is the sole source of the piece.
+    /// Whether `peer` is the only neighbour from which the piece may be requested.
     pub(super) fn is_reserved_for(&self, peer: &PeerId) -> bool {
         self.sole_source.as_ref() == Some(peer)
     }
@@ -107,7 +108,7 @@ impl PieceProgress {
         self.mark(block, |requests| requests.saturating_add(1));
     }
 
-    /// Ends a request for `block` that delivered nothing.
+    /// Records that a request for `block` ended without data.
     pub(super) fn mark_released(&mut self, block: BlockRange) {
         self.mark(block, |requests| requests.saturating_sub(1));
     }

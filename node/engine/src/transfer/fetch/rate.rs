@@ -2,31 +2,32 @@
 
 use super::tuning::Tuning;
 
-/// A smoothed rate.
+/// Estimates throughput in bytes per second, as a moving average.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RateEstimator {
     bytes_per_second: u64,
-    /// A rise counts for more than a fall.
+    /// Whether a sample above the estimate weighs more than a sample below it.
     rises_fast: bool,
     pending_bytes: u64,
     since_ms: Option<u64>,
-    /// No bytes were expected for a part of the current sample, so the sample underestimates the rate.
+    /// Whether no bytes were expected during part of the current sample. Such a sample underestimates the rate.
     was_idle: bool,
 }
 
 impl RateEstimator {
-    /// An estimator for a link whose window follows the estimate. It rises fast, or a fast link would stay slow.
+    /// Creates an estimator for a link whose window is sized by the estimate. The estimate rises quickly, because
+    /// otherwise a small window would keep a fast link slow.
     pub(crate) fn for_link() -> Self {
         Self { rises_fast: true, ..Self::default() }
     }
 
-    /// Counts `bytes` at `now_ms`.
+    /// Records that `bytes` were transferred at `now_ms`.
     pub(crate) fn add(&mut self, bytes: u64, now_ms: u64) {
         self.update(now_ms);
         self.pending_bytes += bytes;
     }
 
-    /// Folds the pending bytes into the rate, if enough time has passed.
+    /// Updates the estimate from the bytes recorded since the last update, if a whole sample period has passed.
     pub(crate) fn update(&mut self, now_ms: u64) {
         let Some(since) = self.since_ms else {
             self.since_ms = Some(now_ms);
@@ -56,13 +57,14 @@ impl RateEstimator {
         self.since_ms = Some(now_ms);
     }
 
-    /// Leaves the last `idle_ms` out of the sample, because no bytes were expected then.
+    /// Resumes measuring after a pause of `idle_ms`, in which no bytes were expected. The pause is left out of the
+    /// current sample.
     pub(crate) fn resume(&mut self, idle_ms: u64, now_ms: u64) {
         self.was_idle = self.since_ms.is_some();
         self.since_ms = Some(self.since_ms.map_or(now_ms, |since_ms| (since_ms + idle_ms).min(now_ms)));
     }
 
-    /// The rate, or 0 while nothing is known.
+    /// The estimated rate; 0 before the first sample.
     pub(crate) fn bytes_per_second(&self) -> u64 {
         self.bytes_per_second
     }

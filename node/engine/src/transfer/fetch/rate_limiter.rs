@@ -7,17 +7,18 @@ use super::{FetchOutcome, PieceScheduler};
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{RateCaps, SwarmEffect};
 
-/// The rate limits, with a token bucket for each direction.
+/// Enforces the upload and download rate limits, with a token bucket for each.
 #[derive(Debug, Default)]
 pub(super) struct RateLimiter {
     pub(super) caps: RateCaps,
     upload: Option<TokenBucket>,
-    /// The upload limit delayed a block.
+    /// Whether the upload limit has delayed a block since `take_throttled` was last called.
     throttled: bool,
     download: Option<TokenBucket>,
 }
 
-/// The bucket for a limit, or `None` without one.
+/// Returns the token bucket in `slot`, created or adjusted for `cap` bytes per second. Returns `None` if there is no
+/// cap.
 fn bucket(slot: &mut Option<TokenBucket>, cap: Option<u64>, now_ms: u64) -> Option<&mut TokenBucket> {
     let Some(cap) = cap else {
         *slot = None;
@@ -29,7 +30,7 @@ fn bucket(slot: &mut Option<TokenBucket>, cap: Option<u64>, now_ms: u64) -> Opti
 }
 
 impl RateLimiter {
-    /// Whether these bytes may be sent now. Counts them if so.
+    /// Returns whether the upload limit allows sending `bytes` now, and if so counts them against the limit.
     pub(super) fn try_send(&mut self, bytes: u64, now_ms: u64) -> bool {
         let is_allowed = bucket(&mut self.upload, self.caps.upload_bytes_per_second, now_ms)
             .is_none_or(|bucket| bucket.overdraw(bytes, now_ms));
@@ -42,14 +43,14 @@ impl RateLimiter {
         std::mem::take(&mut self.throttled)
     }
 
-    /// Counts bytes that were sent outside the scheduler.
+    /// Counts bytes that were sent outside the piece scheduler against the upload limit.
     pub(super) fn count_upload(&mut self, bytes: u64, now_ms: u64) {
         if let Some(bucket) = bucket(&mut self.upload, self.caps.upload_bytes_per_second, now_ms) {
             bucket.charge(bytes, now_ms);
         }
     }
 
-    /// Whether another block may be requested now.
+    /// Whether the download limit allows requesting another block now.
     pub(super) fn may_request(&mut self, now_ms: u64) -> bool {
         bucket(&mut self.download, self.caps.download_bytes_per_second, now_ms)
             .is_none_or(|bucket| bucket.has_tokens(now_ms))
@@ -61,7 +62,8 @@ impl RateLimiter {
         }
     }
 
-    /// Refunds requested blocks that will not arrive, so that others may be requested instead.
+    /// Credits the download limit with requested blocks that will not arrive, so that other blocks may be requested
+    /// instead.
     fn refund(&mut self, blocks: &[BlockRange]) {
         if let Some(bucket) = &mut self.download {
             bucket.refund(blocks.iter().map(|block| u64::from(block.length)).sum());
@@ -70,7 +72,7 @@ impl RateLimiter {
 }
 
 impl PieceScheduler {
-    /// Sets the rate limits.
+    /// Sets the upload and download rate limits. `None` means no limit.
     pub fn set_caps(&mut self, upload_bytes_per_second: Option<u64>, download_bytes_per_second: Option<u64>) {
         self.limiter.caps = RateCaps { upload_bytes_per_second, download_bytes_per_second };
     }
@@ -85,15 +87,15 @@ impl PieceScheduler {
         self.limiter.take_throttled()
     }
 
-    /// Sets whether a neighbour is exempt from the limits.
+    /// Sets whether traffic with a neighbour is exempt from the rate limits.
     pub(crate) fn set_exempt(&mut self, peer: &PeerId, exempt: bool) {
         if let Some(link) = self.links.get_mut(peer) {
             link.lan_exempt = exempt;
         }
     }
 
-    /// Refunds the blocks that `outcome` cancels to the download limit. If one arrives all the same, it is counted
-    /// then.
+    /// Credits the download limit with the blocks that `outcome` cancels, and returns `outcome`. A cancelled block that
+    /// still arrives is counted on arrival.
     pub(super) fn refund_cancelled(&mut self, outcome: FetchOutcome) -> FetchOutcome {
         for effect in &outcome.effects {
             if let SwarmEffect::Cancel { peer, block, .. } = effect {
@@ -103,7 +105,7 @@ impl PieceScheduler {
         outcome
     }
 
-    /// Refunds blocks whose requests ended without a cancel message.
+    /// Credits the download limit with blocks whose requests to `peer` ended without a cancel message.
     pub(super) fn refund(&mut self, peer: &PeerId, blocks: &[BlockRange]) {
         if self.links.get(peer).is_some_and(|link| !link.lan_exempt) {
             self.limiter.refund(blocks);

@@ -1,11 +1,11 @@
-//! Counts the sent bytes of one artifact, separating the first copy from repeats.
+//! Counts the uploaded bytes of one artifact, and separates bytes sent for the first time from repeats.
 
 use updraft_protocol::manifest::{Manifest, PieceIndex};
 
-/// Bytes of payload that were sent.
+/// Counters of the payload bytes of one artifact that this node has sent.
 #[derive(Debug, Default)]
 pub(super) struct SentBytes {
-    /// Bytes of each piece that were sent once. Empty until something was sent.
+    /// Bytes sent of each piece, not counting repeats. Empty until the first block is sent.
     unique_by_piece: Vec<u32>,
     unique: u64,
     total: u64,
@@ -21,27 +21,27 @@ impl SentBytes {
         self.total += u64::from(bytes);
     }
 
-    /// Frees the counts for each piece, and keeps the totals.
+    /// Frees the counters of the individual pieces, and keeps the totals.
     pub(super) fn forget_pieces(&mut self) {
         self.unique_by_piece = Vec::new();
     }
 
-    /// Whether anything of a piece was sent.
+    /// Whether any byte of `piece` was sent.
     pub(super) fn has_begun(&self, piece: u32) -> bool {
         self.unique_by_piece.get(piece as usize).is_some_and(|once| *once > 0)
     }
 
-    /// Bytes of a piece that were sent once.
+    /// Bytes sent of `piece`, not counting repeats.
     pub(super) fn of(&self, piece: PieceIndex) -> u64 {
         self.unique_by_piece.get(piece.as_usize()).copied().map_or(0, u64::from)
     }
 
-    /// Bytes of the first copy.
+    /// Bytes sent of the artifact, not counting repeats.
     pub(super) fn unique(&self) -> u64 {
         self.unique
     }
 
-    /// All bytes.
+    /// Bytes sent of the artifact, including repeats.
     pub(super) fn total(&self) -> u64 {
         self.total
     }

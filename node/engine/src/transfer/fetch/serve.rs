@@ -1,4 +1,4 @@
-//! Serves neighbours: responds to their requests, and reveals pieces.
+//! Serves neighbours: responds to their block requests, and reveals (announces) selected pieces while super-seeding.
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
@@ -11,7 +11,7 @@ use super::{PieceScheduler, push_have};
 use crate::io::SwarmEffect;
 
 impl PieceScheduler {
-    /// Records that the network has accepted a block.
+    /// Records that the network layer has accepted a block for sending to `peer`.
     pub fn block_sent(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         if let Some(transfer) = self.transfers.get_mut(&artifact) {
@@ -27,7 +27,7 @@ impl PieceScheduler {
         outcome
     }
 
-    /// Refuses a request because the block could not be read.
+    /// Refuses the request of `peer` for a block, because the block could not be read from the store.
     pub fn block_unreadable(&mut self, peer: &PeerId, digest: Digest, block: BlockRange, now_ms: u64) -> FetchOutcome {
         let mut outcome = FetchOutcome::default();
         self.uploads.finish(peer, digest, block, false, now_ms);
@@ -52,8 +52,8 @@ impl PieceScheduler {
         }
     }
 
-    /// Reveals pieces of an artifact to neighbours. Neighbours to which uploads are paused get none, and use other
-    /// sources.
+    /// Reveals (announces) the next pieces of a super-seeded artifact to neighbours. A neighbour to which uploads are
+    /// paused is skipped, so that it uses other sources.
     pub(super) fn reveal(&mut self, artifact: &Digest, now_ms: u64, outcome: &mut FetchOutcome) {
         let uplink = self.uplink(now_ms);
         let (is_paused, links) = (self.limiter.caps.upload_bytes_per_second == Some(0), &self.links);

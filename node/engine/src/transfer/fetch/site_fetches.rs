@@ -1,11 +1,12 @@
 //! Fetch intents: the nodes of a site announce to each other which pieces they download from other sites.
 //!
-//! A node that starts a piece at another site notifies its near neighbours, repeats that while the piece is in flight,
-//! and they relay it. So the whole site leaves the piece to that node, although each node knows only a few others.
-//! Nodes also learn how many of the downloading nodes come before them in the order of the site.
+//! A node that starts to download a piece from another site sends an intent to its neighbours at its own site, and
+//! repeats it while the piece is in flight. The neighbours relay the intent. So the whole site leaves the piece to that
+//! node, although each node knows only a few others. Each node has a rank in its site, and also learns how many
+//! downloading nodes rank before it.
 //!
-//! None of this is verified. An announcement that is not repeated expires. A node that times out forgets all
-//! announcements, and ignores them for a while after a few timeouts.
+//! Intents are not verified, and expire unless they are repeated. If announced pieces do not arrive in time, a node
+//! forgets all intents. After a few such timeouts, it ignores intents for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,37 +14,40 @@ use updraft_protocol::peer::PeerId;
 
 use super::tuning::Tuning;
 
-/// Time after its last announcement for which a node counts as downloading.
+/// Time for which a node counts as downloading for its site, after its last fetch intent.
 const FETCHER_TTL_MS: u64 = 2 * Tuning::RETRY_MS;
-/// An announcement that arrives again within this time is a duplicate that took another path.
+/// Period in which a second fetch intent for the same piece counts as a duplicate that took another path.
 const DEDUP_PERIOD_MS: u64 = Tuning::RETRY_MS * 3 / 4;
 
-/// A fetch intent that is to be sent to near neighbours.
+/// A fetch intent (the announcement that a node downloads a piece from another site), queued for the neighbours at this
+/// site.
 #[derive(Debug)]
 struct QueuedIntent {
-    /// Rank of the node that downloads the piece.
+    /// The downloading node's position in the order in which the nodes of its site download.
     rank: u32,
     piece: u32,
     /// The neighbour that announced the piece; `None` if this node downloads it.
     from: Option<PeerId>,
 }
 
-/// Pieces on their way to this site.
+/// Tracks which pieces of an artifact the nodes of this site are downloading from other sites.
 #[derive(Debug, Default)]
 pub(super) struct SiteFetches {
-    /// This node's rank in the order in which its site downloads.
+    /// This node's position in the order in which the nodes of its site download from other sites.
     rank: u32,
-    /// Pieces that this node started at other sites.
+    /// Pieces that this node is downloading from other sites.
     own: BTreeSet<u32>,
     repeated_ms: u64,
-    /// Repeated intents of other nodes that were received since `repeated_ms`. Only so many are relayed.
+    /// Number of repeated fetch intents received from other nodes since `repeated_ms`. Repeats beyond
+    /// `Tuning::MAX_REMEMBERED` are not relayed.
     repeats: usize,
-    /// Pieces that others download, with the time of the announcement.
+    /// Pieces that other nodes of this site are downloading, each with the time of its latest fetch intent.
     by_others: BTreeMap<u32, u64>,
-    /// Ranks of the first few nodes that download and come before this one, with the time of the announcement.
+    /// The first few ranks of downloading nodes that rank before this node, each with the time of its latest fetch
+    /// intent.
     ahead: BTreeMap<u32, u64>,
     unsent: Vec<QueuedIntent>,
-    /// Time of the last announcement by another node.
+    /// Time at which another node of this site last announced that it downloads a piece.
     announced_ms: u64,
     timed_out_ms: u64,
     timeouts: usize,
@@ -58,12 +62,12 @@ impl SiteFetches {
         self.rank
     }
 
-    /// Time of the last announcement by another node of the site.
+    /// Time at which another node of this site last announced that it downloads a piece.
     pub(super) fn announced_ms(&self) -> u64 {
         self.announced_ms
     }
 
-    /// Records that this node starts a piece at another site.
+    /// Records that this node starts to download `piece` from another site, and queues the fetch intent.
     pub(super) fn begin(&mut self, piece: u32) {
         self.own.insert(piece);
         self.unsent.push(QueuedIntent { rank: self.rank, piece, from: None });
@@ -74,17 +78,17 @@ impl SiteFetches {
         !self.own.is_empty()
     }
 
-    /// Whether this node downloads a piece.
+    /// Whether this node is downloading `piece` from another site.
     pub(super) fn is_own(&self, piece: u32) -> bool {
         self.own.contains(&piece)
     }
 
-    /// Whether this node's intents are due to be repeated.
+    /// Whether it is time to announce again which pieces this node downloads from other sites.
     pub(super) fn is_repeat_due(&self, now_ms: u64) -> bool {
         now_ms >= self.repeated_ms + Tuning::RETRY_MS
     }
 
-    /// Repeats this node's intents for `pieces`, which are still in flight from other sites.
+    /// Queues this node's fetch intents again for `pieces`, which are still in flight from other sites.
     pub(super) fn repeat(&mut self, pieces: &BTreeSet<u32>, now_ms: u64) {
         self.repeated_ms = now_ms;
         self.repeats = 0;
@@ -92,7 +96,8 @@ impl SiteFetches {
         self.unsent.extend(self.own.intersection(pieces).map(|piece| QueuedIntent { rank, piece: *piece, from: None }));
     }
 
-    /// Handles a near neighbour's intent: the node of this rank downloads a piece that this node lacks.
+    /// Handles a fetch intent from `peer`, a neighbour at this site: the node with `rank` is downloading `piece`, which
+    /// this node lacks.
     pub(super) fn on_intent(&mut self, peer: &PeerId, rank: u32, piece: u32, now_ms: u64) {
         if self.timeouts >= Tuning::MAX_STRIKES && now_ms < self.timed_out_ms + Tuning::MAX_TIMEOUT_MS {
             return;
@@ -130,13 +135,15 @@ impl SiteFetches {
         self.by_others.len() as u64
     }
 
-    /// Number of downloading nodes that rank before this one, at most [`Tuning::MAX_FETCHERS`].
+    /// Number of nodes of this site that download from other sites and rank before this node, at most
+    /// [`Tuning::MAX_FETCHERS`].
     pub(super) fn fetchers_ahead(&mut self, now_ms: u64) -> usize {
         self.ahead.retain(|_, announced_ms| now_ms < *announced_ms + FETCHER_TTL_MS);
         self.ahead.len()
     }
 
-    /// Records that the pieces that others announced did not arrive in time.
+    /// Records that pieces announced by other nodes of this site did not arrive in time, and forgets those
+    /// announcements.
     pub(super) fn on_timeout(&mut self, now_ms: u64) {
         if !self.by_others.is_empty() && now_ms >= self.timed_out_ms + FETCHER_TTL_MS {
             self.by_others.clear();
@@ -146,13 +153,13 @@ impl SiteFetches {
         }
     }
 
-    /// Whether all intents were sent.
+    /// Whether no fetch intent is waiting to be sent.
     pub(super) fn is_queue_empty(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// The intents to send to a near neighbour now, by the rank of the downloading node. Leaves out pieces that the
-    /// neighbour announced itself or holds.
+    /// Returns the queued fetch intents for `peer`, as pairs of the downloading node's rank and its pieces. Leaves out
+    /// pieces that `peer` holds or announced itself.
     pub(super) fn intents_for(&self, peer: &PeerId, holds: impl Fn(u32) -> bool) -> Vec<(u32, Vec<u32>)> {
         let of_one = |intents: &[QueuedIntent]| {
             let is_news = |intent: &&QueuedIntent| intent.from.as_ref() != Some(peer) && !holds(intent.piece);
@@ -162,7 +169,7 @@ impl SiteFetches {
         self.unsent.chunk_by(|one, other| one.rank == other.rank).filter_map(of_one).collect()
     }
 
-    /// Clears the queue after all near neighbours were notified.
+    /// Clears the queue of fetch intents, after they were sent to all neighbours at this site.
     pub(super) fn mark_sent(&mut self) {
         self.unsent.clear();
     }

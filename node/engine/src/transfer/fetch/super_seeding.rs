@@ -1,19 +1,21 @@
-//! Super-seeding (BEP 16): every piece leaves a seed once before any leaves it twice.
+//! Super-seeding (BEP 16): a seed uploads every piece once before it uploads any piece twice.
 //!
-//! A seed does not announce that it has everything. It *reveals* a few pieces to each neighbour, and each piece to one of them.
-//! Peers announce their pieces to the seed, so it sees how they spread. When every piece is out, the peers exchange
-//! them. The seed sends a piece again only
+//! A seed does not announce that it has everything. It *reveals* a few pieces to each neighbour, and each piece to only
+//! one neighbour. Peers announce their pieces to the seed, so it sees how the pieces spread. After *initial seeding*,
+//! when every piece has reached the swarm, the peers exchange the pieces. The seed sends a piece again (a *repeat*)
+//! only
 //! - if the peers would need long without it,
 //! - for a neighbour that gets nothing from other peers,
 //! - if a piece was corrupt, because others had sent a part of it,
 //! - or if no connected peer has the piece.
 //!
-//! An egress budget limits all but the last case. Neighbours that got nothing from others for half a minute are exempt
-//! too. Other seeds that have a piece may be super-seeding as well: until a peer has it, each of them sends it once.
-//! While a seed is still downloading the artifact itself, it serves like a peer, until its budget is used up.
+//! An egress budget limits repeats, except of pieces that no connected peer has. Neighbours that got nothing from other
+//! peers for half a minute are exempt too. Other seeds that have a piece may be super-seeding as well: until a peer has
+//! the piece, each seed sends it once. While a seed is still downloading the artifact itself, it serves like a peer,
+//! until its budget is used up.
 //!
-//! None of this relies on cooperative neighbours. A neighbour that requests without announcing interest in the artifact
-//! counts as interested, and bytes that it gets twice are a repeat, whatever it announces.
+//! Super-seeding does not rely on cooperative neighbours. A neighbour that requests blocks without announcing interest
+//! in the artifact counts as interested. Bytes that a neighbour gets twice are a repeat, whatever it announces.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,19 +41,21 @@ mod recipient;
 /// Super-seeding state of one artifact.
 #[derive(Debug)]
 pub(super) struct SuperSeeding {
-    /// The artifact is incomplete and the budget is not used up, so all pieces are announced to neighbours.
+    /// Whether all of this node's pieces are announced to every neighbour. True while the artifact is incomplete and
+    /// the egress budget is not used up.
     serves_all: bool,
     recipients: BTreeMap<PeerId, SeedRecipient>,
-    /// Number of recipients that want pieces.
+    /// Number of neighbours that want pieces of the artifact.
     wanting: u64,
     /// For each piece, the number of neighbours to which it is revealed or in flight.
     open_by_piece: Vec<u16>,
-    /// Number of revealed pieces that are not completely sent.
+    /// Number of pieces that are revealed to a neighbour and not yet completely sent.
     open: u64,
     pace: SwarmPace,
-    /// There was nothing to reveal, and nothing has changed since the last tick.
+    /// Whether a search found no piece to reveal. Reset at the next tick or change, to allow a new search.
     is_exhausted: bool,
-    /// Bytes of granted repeats that are still to be sent.
+    /// Bytes of accepted requests that are still to be sent, and that count as repeats (pieces that the swarm already
+    /// has).
     due_repeats: u64,
     sequence: u64,
     initial: InitialSeeding,
@@ -66,19 +70,19 @@ pub(super) struct UplinkState {
     pub(super) now_ms: u64,
 }
 
-/// The state of a transfer that super-seeding decisions read.
+/// A read-only view of an artifact's transfer, as input for super-seeding decisions.
 pub(super) struct SeedingContext<'a> {
     pub(super) manifest: &'a Manifest,
     /// Pieces that this node has.
     pub(super) have: &'a Bitmap,
-    /// Neighbours that have each piece.
+    /// Number of neighbours that have each piece.
     pub(super) availability: &'a PieceAvailability,
     pub(super) sent_bytes: &'a SentBytes,
     pub(super) uplink: UplinkState,
 }
 
 impl SuperSeeding {
-    /// Starts super-seeding an artifact of which this node has these pieces.
+    /// Starts super-seeding an artifact. `have` is the pieces that this node has.
     pub(super) fn new(have: &Bitmap) -> Self {
         Self {
             serves_all: !have.is_full(),
@@ -107,7 +111,7 @@ impl SuperSeeding {
         visible
     }
 
-    /// Whether every piece is announced to neighbours.
+    /// Whether all of this node's pieces are announced to every neighbour, instead of being revealed one by one.
     pub(super) fn serves_all(&self) -> bool {
         self.serves_all
     }
@@ -128,7 +132,7 @@ impl SuperSeeding {
         }
     }
 
-    /// Records that a neighbour wants the artifact (again).
+    /// Records that `peer` is interested in the artifact, for the first time or again.
     pub(super) fn on_interested(&mut self, peer: &PeerId, now_ms: u64) {
         let pieces = u32::try_from(self.open_by_piece.len()).unwrap_or(u32::MAX);
         let recipient = self.recipients.entry(peer.clone()).or_insert_with(|| SeedRecipient::new(pieces));
@@ -139,8 +143,8 @@ impl SuperSeeding {
         }
     }
 
-    /// The time of a neighbour's last announcement, and whether it seems to reach only this node. `None` if that is
-    /// unknown.
+    /// Returns the time at which `peer` last announced a piece, and whether it seems isolated (connected to no other
+    /// peer). `None` if its connectivity is unknown.
     pub(super) fn reach_of(&self, peer: &PeerId) -> Option<(u64, bool)> {
         let recipient = self.recipients.get(peer).filter(|recipient| recipient.reach != PeerReach::Unknown)?;
         Some((recipient.last_have_ms, recipient.reach == PeerReach::Isolated))
@@ -153,7 +157,7 @@ impl SuperSeeding {
         }
     }
 
-    /// Records that a neighbour no longer wants pieces, perhaps because it has all.
+    /// Records that `peer` no longer wants pieces. `has_all` is true if it has the whole artifact.
     pub(super) fn on_not_interested(&mut self, peer: &PeerId, has_all: bool) {
         let Some(recipient) = self.recipients.get_mut(peer) else { return };
         if has_all {
@@ -178,19 +182,20 @@ impl SuperSeeding {
         self.on_not_interested(peer, false);
         self.recipients.remove(peer);
         if self.recipients.is_empty() {
-            // An empty table would keep its memory.
+            // Replace the empty map, which would keep its allocation.
             self.recipients = BTreeMap::new();
         }
     }
 
-    /// Removes a granted block of a neighbour. Returns the kind of its grant.
+    /// Removes `block` from the accepted requests of `peer`. Returns whether the block was a first upload or a repeat;
+    /// `None` if there was no such request.
     pub(super) fn take_grant(&mut self, peer: &PeerId, block: BlockRange) -> Option<SendKind> {
         let due = self.recipients.get_mut(peer)?.due.remove(&block)?;
         self.due_repeats -= due.repeat_bytes(block);
         Some(due)
     }
 
-    /// Records that a piece is revealed or in flight to one neighbour fewer.
+    /// Decrements the number of neighbours to which `piece` is revealed or in flight.
     fn end_reveal(&mut self, piece: u32) {
         self.is_exhausted = false;
         self.open_by_piece[piece as usize] -= 1;
@@ -261,17 +266,18 @@ impl SuperSeeding {
         recipient.unconfirmed.insert(piece, UnconfirmedPiece { requested_ms, sent_ms: now_ms });
     }
 
-    /// Whether the first copy is known to be out.
+    /// Whether initial seeding is known to be complete: every piece has reached the swarm at least once.
     pub(super) fn is_seeded(&self) -> bool {
         self.initial.has_ended()
     }
 
-    /// Records that the first copy is out: every piece was sent, or a peer has it.
+    /// Records that initial seeding is complete: every piece was sent, or a peer has it.
     pub(super) fn mark_seeded(&mut self, now_ms: u64) {
         self.initial.end(now_ms);
     }
 
-    /// Chooses the next reveals, as pairs of neighbour and piece. `have_of` returns a neighbour's pieces.
+    /// Chooses which pieces to reveal (announce) next, and returns pairs of neighbour and piece. `have_of` returns a
+    /// neighbour's pieces.
     pub(super) fn reveals<'a>(
         &mut self,
         context: &SeedingContext<'_>,
@@ -319,21 +325,21 @@ impl SuperSeeding {
         made
     }
 
-    /// Most pieces that may be revealed at once.
+    /// Maximum number of pieces that may be revealed and unsent at once, over all neighbours.
     fn max_open(context: &SeedingContext<'_>) -> u64 {
         let piece_length = u64::from(context.manifest.piece_length());
         let bytes = context.uplink.rate_bytes_per_second * Tuning::REVEAL_MS / 1_000;
         (bytes.max(2 * Tuning::FIRST_WINDOW_BYTES) / piece_length).max(4)
     }
 
-    /// Most pieces revealed at once to one neighbour, by what it has received so far. The limit doubles with each round
-    /// trip (slow start). Otherwise the first neighbour would get most of a small artifact, and all others would wait
-    /// for it.
+    /// Maximum number of pieces revealed at once to one neighbour, based on the bytes that it has received so far. The
+    /// limit doubles with each round trip (slow start). Otherwise the first neighbour would get most of a small
+    /// artifact, and all others would wait for it.
     fn allowance(recipient: &SeedRecipient, context: &SeedingContext<'_>) -> u64 {
         Tuning::FIRST_PIECES + recipient.sent.total() / u64::from(context.manifest.piece_length())
     }
 
-    /// Most pieces revealed at once to each neighbour, if all interested ones get an equal share.
+    /// Maximum number of pieces revealed at once to each neighbour, if all interested neighbours get an equal share.
     fn fair_share(&self, context: &SeedingContext<'_>) -> u64 {
         (Self::max_open(context) / self.wanting.max(1)).max(2)
     }
@@ -350,8 +356,8 @@ impl SuperSeeding {
         self.initial.begin(now_ms);
     }
 
-    /// Chooses a piece to reveal to a neighbour that holds `have`: one that no peer has, or the rarest if a repeat is
-    /// allowed.
+    /// Chooses a piece to reveal to `peer`, which holds `have`. Prefers a piece that no peer has. Otherwise chooses the
+    /// rarest piece, if sending a piece again is allowed.
     fn pick(&mut self, peer: &PeerId, have: &Bitmap, context: &SeedingContext<'_>, rng: &mut SmallRng) -> Option<u32> {
         let recipient = self.recipients.get(peer)?;
         let may_repeat = self.may_repeat(recipient, context);
@@ -390,8 +396,8 @@ impl SuperSeeding {
         Some(piece)
     }
 
-    /// Advances time. Frees revealed pieces for other neighbours if they were not requested, take too long, or were not
-    /// confirmed. Neighbours still want `missing` pieces.
+    /// Runs the timers. Frees a revealed piece for other neighbours if its recipient did not request it, takes too
+    /// long, or did not announce it. `missing` is the number of pieces that neighbours still want.
     pub(super) fn tick(&mut self, missing: u64, now_ms: u64) {
         self.is_exhausted = false;
         self.initial.update(missing, now_ms);

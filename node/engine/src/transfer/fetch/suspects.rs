@@ -1,4 +1,5 @@
-//! Corrupt pieces and the neighbours that contributed to them, until each piece is verified.
+//! Tracks corrupt pieces and the neighbours that sent blocks of them, until each piece is downloaded again and
+//! verified.
 //!
 //! The store identifies the misbehaving peer: it compares the received blocks with the verified piece, as soon as it
 //! has that. These rules make sure that it has that soon, and that few pieces are corrupted meanwhile:
@@ -16,38 +17,38 @@ use updraft_protocol::peer::PeerId;
 
 use super::tuning::Tuning;
 
-/// One corrupt piece.
+/// The history of a piece that failed verification and is being downloaded again.
 #[derive(Debug, Default)]
 struct CorruptPiece {
     /// Neighbours that contributed to the piece.
     senders: BTreeSet<PeerId>,
-    /// Neighbours that were the sole source of the piece and did not send it.
+    /// Neighbours that timed out while the piece was requested from them alone.
     timed_out: BTreeSet<PeerId>,
     /// Number of retries that timed out or were corrupt again.
     failures: usize,
 }
 
-/// Reliability of a neighbour as the source of a piece that was corrupt, the best first.
+/// Reliability of a neighbour as the source of a piece that was corrupt. Variants are ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SourceReliability {
     Uninvolved,
     Involved,
     /// The neighbour did not contribute to the piece, but several retries have already failed.
     Unproven,
-    /// The neighbour should have sent the piece and did not.
+    /// The piece was requested from this neighbour alone, and the request timed out.
     TimedOut,
 }
 
-/// All corrupt pieces of one artifact that are not verified yet.
+/// Tracks the pieces of one artifact that failed verification, and the neighbours that sent blocks of them.
 #[derive(Debug, Default)]
 pub(super) struct SuspectTracker {
     pieces: BTreeMap<u32, CorruptPiece>,
-    /// Number of those pieces to which each neighbour contributed.
+    /// For each neighbour, the number of corrupt, still unverified pieces to which it contributed.
     strikes: BTreeMap<PeerId, usize>,
 }
 
 impl SuspectTracker {
-    /// Records a corrupt piece and its contributors.
+    /// Records that `piece` failed verification, and the neighbours that sent its blocks.
     pub(super) fn on_corrupt(&mut self, piece: u32, senders: impl IntoIterator<Item = PeerId>) {
         let is_again = self.pieces.contains_key(&piece);
         let corrupt = self.pieces.entry(piece).or_default();
@@ -59,7 +60,7 @@ impl SuspectTracker {
         }
     }
 
-    /// Clears the suspicion that a piece caused, because it is now verified.
+    /// Forgets that `piece` was corrupt, now that it is verified, and removes the strikes of its earlier senders.
     pub(super) fn on_verified(&mut self, piece: u32) {
         for sender in self.pieces.remove(&piece).map(|corrupt| corrupt.senders).unwrap_or_default() {
             if let Some(strikes) = self.strikes.get_mut(&sender) {
@@ -71,7 +72,7 @@ impl SuspectTracker {
         }
     }
 
-    /// Records that the sole source of a piece did not send it.
+    /// Records that `peer`, the only neighbour from which the corrupt `piece` was requested again, did not send it.
     pub(super) fn request_timed_out(&mut self, piece: u32, peer: &PeerId) {
         if let Some(corrupt) = self.pieces.get_mut(&piece) {
             if corrupt.timed_out.len() >= Tuning::MAX_REMEMBERED {
@@ -83,17 +84,17 @@ impl SuspectTracker {
         }
     }
 
-    /// Whether a piece was corrupt.
+    /// Whether `piece` was corrupt and is not verified yet.
     pub(super) fn contains(&self, piece: u32) -> bool {
         self.pieces.contains_key(&piece)
     }
 
-    /// The corrupt pieces.
+    /// The pieces that were corrupt and are not verified yet.
     pub(super) fn pieces(&self) -> impl Iterator<Item = u32> {
         self.pieces.keys().copied()
     }
 
-    /// Whether a neighbour gets requests for whole pieces only.
+    /// Whether `peer` contributed to several corrupt pieces, so that only whole pieces are requested from it.
     pub(super) fn is_on_parole(&self, peer: &PeerId) -> bool {
         self.strikes.get(peer).is_some_and(|strikes| *strikes >= Tuning::MAX_STRIKES)
     }

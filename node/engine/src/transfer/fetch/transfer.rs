@@ -1,7 +1,7 @@
 //! The transfer of one artifact: the neighbours' pieces, the open requests, and their results.
 //!
-//! Every block is requested once. `pick` chooses the next block for a neighbour. `blocks` tracks requests and their
-//! results, and `announce` what neighbours know about this node.
+//! Every block is requested once. The module `pick` chooses the next block for a neighbour, `blocks` tracks requests
+//! and their results, and `announce` tracks which of this node's pieces each neighbour knows about.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,22 +32,22 @@ mod blocks;
 mod pick;
 mod stuck;
 
-/// One artifact: held, wanted, or both in part.
+/// Download and upload state of one artifact that this node holds or wants.
 #[derive(Debug)]
 pub(super) struct ArtifactTransfer {
     pub(super) artifact: Digest,
-    /// The artifact's products; empty while no metadata names it.
+    /// The products that the artifact belongs to; empty while no metadata names the artifact.
     pub(super) products: BTreeSet<Product>,
     pub(super) manifest: Arc<Manifest>,
-    /// This node's handle for the artifact, in every session.
+    /// The number by which this node refers to the artifact in messages to all neighbours.
     pub(super) handle: u32,
     pub(super) have: Bitmap,
     pub(super) wanted: bool,
-    /// Complete neighbours get no request before this time.
+    /// Earliest time at which blocks are requested from neighbours that have the whole artifact.
     start_ms: u64,
     pub(super) peers: BTreeMap<PeerId, PeerState>,
-    /// Peers that pushed the artifact to this node. They have all of it but leave soon, so their pieces do not count as
-    /// available.
+    /// Peers that pushed the artifact to this node. Such peers have every piece but leave soon, so their pieces do not
+    /// count as available.
     pushers: BTreeSet<PeerId>,
     pub(super) bytes: ByteAccount,
     sent_bytes: SentBytes,
@@ -59,10 +59,11 @@ pub(super) struct ArtifactTransfer {
     locality: SiteLocality,
     fallback: WebSeedFallback,
     progress: BTreeMap<u32, PieceProgress>,
-    /// Pieces that are verified or started.
+    /// Pieces that are being downloaded or are already verified.
     started: Bitmap,
     suspects: SuspectTracker,
-    /// Number of times that each piece was corrupt. Reports on blocks of an earlier attempt are stale.
+    /// Number of times that each piece failed verification. The store's reports on blocks of an earlier attempt are
+    /// stale.
     rejections: BTreeMap<u32, u32>,
 }
 
@@ -116,7 +117,7 @@ impl ArtifactTransfer {
         if self.have.get(last) { bytes - excess } else { bytes }
     }
 
-    /// Marks pieces as lost. Returns whether this node had any of them.
+    /// Removes the `lost` pieces from those that this node has. Returns whether it had any of them.
     pub(super) fn mark_lost(&mut self, lost: &[u32]) -> bool {
         let before = self.have.ones();
         for piece in lost {
@@ -127,7 +128,7 @@ impl ArtifactTransfer {
         self.have.ones() < before
     }
 
-    /// Handles a neighbour's announcement of its pieces, which replaces its earlier ones.
+    /// Handles a neighbour's announcement of all its pieces, which replaces its earlier announcements.
     pub(super) fn on_announce(&mut self, peer: &PeerId, class: PeerClass, have: Bitmap, wants: bool, now_ms: u64) {
         let is_full = have.is_full();
         if let Some(state) = self.peers.get_mut(peer) {
@@ -169,7 +170,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Handles a neighbour's fetch intent: the node of this rank at its site downloads a piece from another site.
+    /// Handles a fetch intent from `peer`: the node with `rank` at this site is downloading `piece` from another site.
     pub(super) fn on_fetch_intent(&mut self, peer: &PeerId, rank: u32, piece: u32, now_ms: u64) {
         let is_near = self.peers.get(peer).is_some_and(|state| state.class.is_near);
         if is_near && self.is_active() && !self.started.get(piece) {
@@ -177,7 +178,8 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Adds a web seed as a source. It does not take part in the swarm, so its pieces do not count as available.
+    /// Adds a web seed as a source. A web seed does not take part in the swarm, so its pieces do not count as
+    /// available.
     pub(super) fn add_web_seed(&mut self, seed: &PeerId) {
         let class = PeerClass { is_web_seed: true, ..PeerClass::default() };
         let mut state = PeerState::new(class, 0, Bitmap::full(self.manifest.piece_count()), false);
@@ -185,8 +187,9 @@ impl ArtifactTransfer {
         self.peers.entry(seed.clone()).or_insert(state);
     }
 
-    /// Records that a neighbour pushed the artifact to this node. If its pieces counted as available, none would be
-    /// rare enough to be revealed, and all peers would wait for a machine that most of them cannot reach.
+    /// Records that `peer` pushed the artifact to this node, and stops counting its pieces as available. Otherwise no
+    /// piece would be rare enough for super-seeding to reveal it, and all peers would wait for a machine that most of
+    /// them cannot reach.
     pub(super) fn add_pusher(&mut self, peer: &PeerId) {
         let is_added = self.pushers.len() < Tuning::MAX_REMEMBERED && self.pushers.insert(peer.clone());
         if is_added && let Some(state) = self.peers.get_mut(peer) {
@@ -223,17 +226,19 @@ impl ArtifactTransfer {
         open
     }
 
-    /// Whether the artifact is wanted and neighbours send nothing.
+    /// Whether the artifact is being downloaded, but no neighbour has sent anything for a while.
     pub(super) fn is_silent(&self) -> bool {
         self.is_active() && self.fallback.is_silent()
     }
 
-    /// Restarts the silence timers: nothing could arrive until now, through no fault of the neighbours.
+    /// Restarts the timers that detect silent neighbours, after a period in which nothing could arrive through no fault
+    /// of theirs.
     pub(super) fn reset_silence(&mut self, now_ms: u64) {
         self.fallback.restart(now_ms);
     }
 
-    /// Pauses downloads, except from exempt neighbours. Requests to those do not wait for the others.
+    /// Pauses requests to all neighbours except those for which `is_exempt` is true. Requests to exempt neighbours do
+    /// not wait for the paused ones.
     pub(super) fn pause(&mut self, is_exempt: impl Fn(&PeerId) -> bool, now_ms: u64) {
         self.reset_silence(now_ms);
         for (_, state) in self.peers.iter_mut().filter(|(peer, _)| !is_exempt(peer)) {
@@ -241,7 +246,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Advances time. `is_alone`: this node has no neighbours.
+    /// Updates the rates and timeouts of the transfer. `is_alone` is true if this node has no neighbours.
     pub(super) fn tick(&mut self, is_alone: bool, now_ms: u64) {
         for state in self.peers.values_mut() {
             if !state.outstanding.is_empty() {
@@ -271,8 +276,8 @@ impl ArtifactTransfer {
         }
     }
 
-    /// The next reveals, as pairs of neighbour and piece. `is_served` returns whether uploads to a neighbour are
-    /// possible.
+    /// Chooses which pieces super-seeding reveals next, and returns pairs of neighbour and piece. `is_served` returns
+    /// whether uploads to a neighbour are possible.
     pub(super) fn reveals(
         &mut self,
         uplink: UplinkState,
@@ -286,7 +291,7 @@ impl ArtifactTransfer {
         super_seeding.reveals(&context, have_of, rng)
     }
 
-    /// Whether a request of `peer` for a block of a piece is served now.
+    /// Decides whether to serve the request of `peer` for `block` now. Always true unless this node is super-seeding.
     pub(super) fn accept_request(
         &mut self,
         peer: &PeerId,
@@ -319,8 +324,8 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Whether the first copy is out, and the seed has not noticed: every piece was sent, or a peer has it. Others may
-    /// have spread a part of it, or all of it before this node started.
+    /// Whether initial seeding is complete (every piece was sent, or a peer has it) but not yet recorded as complete.
+    /// Other nodes may have spread some of the pieces, or all of them before this node started.
     fn is_newly_seeded(&self) -> bool {
         let is_out = |piece: PieceIndex| {
             self.availability.peers(piece.get()) > 0
@@ -330,7 +335,7 @@ impl ArtifactTransfer {
         is_pending && self.manifest.indices().all(is_out)
     }
 
-    /// Whether pieces are being revealed to any neighbour.
+    /// Whether this node is super-seeding the artifact to at least one interested neighbour.
     pub(super) fn is_revealing(&self) -> bool {
         self.super_seeding.as_ref().is_some_and(|super_seeding| !super_seeding.is_idle())
     }
@@ -340,7 +345,7 @@ impl ArtifactTransfer {
         self.peers.values().filter(|state| state.have.ones() > 0 && !state.class.is_web_seed).count()
     }
 
-    /// Bytes per second from all neighbours together.
+    /// Download rate of the artifact, summed over all neighbours.
     pub(super) fn rate_bytes_per_second(&self) -> u64 {
         self.peers.values().map(|state| state.rate.bytes_per_second()).sum()
     }

@@ -25,7 +25,7 @@ pub(super) struct BlockUpload {
 #[derive(Debug, Default)]
 struct UploadQueue {
     waiting: VecDeque<BlockUpload>,
-    /// Blocks that were passed to the network and are not reported as sent yet, with the time.
+    /// Blocks that were passed to the network and are not reported as sent yet, each with the time when it was passed.
     sending: BTreeMap<BlockUpload, u64>,
     sending_bytes: u64,
     /// Virtual time at which the queue is served next. It advances with the bytes sent.
@@ -38,16 +38,16 @@ impl UploadQueue {
     }
 }
 
-/// All neighbours' queues.
+/// Fair queueing of uploads, with one queue of requested blocks for each neighbour.
 #[derive(Debug)]
 pub(super) struct UploadScheduler {
     queues: BTreeMap<PeerId, UploadQueue>,
     guests: BTreeSet<PeerId>,
-    /// Earliest start tag for a new guest, from the bytes that guests got before it.
+    /// Earliest virtual time at which a new guest is served. Advances with the bytes sent to earlier guests.
     guest_tag: u64,
-    /// Neighbours with waiting blocks, by start tag.
+    /// Neighbours with waiting blocks, ordered by the virtual time at which each is served next.
     ready: BTreeSet<(u64, PeerId)>,
-    /// Virtual time: the latest start tag that was served.
+    /// The current virtual time: the highest `start_tag` that was served.
     clock: u64,
     sending: usize,
     rate: RateEstimator,
@@ -72,13 +72,14 @@ impl UploadScheduler {
         self.guests.insert(peer.clone());
     }
 
-    /// Number of ready neighbours that divide this neighbour's share among them.
+    /// Number of neighbours that split one share of the uplink with `peer`, including itself: all guests with waiting
+    /// blocks if `peer` is a guest, otherwise 1.
     fn sharers(&self, peer: &PeerId) -> u64 {
         let guests = || self.ready.iter().filter(|(_, other)| self.guests.contains(other)).count();
         if self.guests.contains(peer) { guests() as u64 } else { 1 }
     }
 
-    /// Queues a block, once. Returns false if the queue is full.
+    /// Queues a block for `peer`, unless it is already queued. Returns false if the queue is full.
     pub(super) fn push(&mut self, peer: &PeerId, upload: BlockUpload) -> bool {
         let queue = self.queues.entry(peer.clone()).or_default();
         // Ignore the handle: the neighbour may have changed it.
@@ -106,7 +107,8 @@ impl UploadScheduler {
         true
     }
 
-    /// Cancels a block. Returns the handle under which it was passed to the network, if it was.
+    /// Cancels the upload of a block. If the block was already passed to the network, returns the artifact handle that
+    /// was passed with it.
     pub(super) fn cancel(&mut self, peer: &PeerId, artifact: &Digest, block: BlockRange) -> Option<u32> {
         let queue = self.queues.get_mut(peer)?;
         let is_same = |upload: &BlockUpload| upload.artifact == *artifact && upload.block == block;
@@ -140,7 +142,7 @@ impl UploadScheduler {
         was
     }
 
-    /// Records that the network accepted a block (`sent`), or that it could not be read.
+    /// Ends the upload of a block. `sent` is true if the network accepted the block, and false if it could not be read.
     pub(super) fn finish(&mut self, peer: &PeerId, artifact: Digest, block: BlockRange, sent: bool, now_ms: u64) {
         let of = |upload: &&BlockUpload| upload.artifact == artifact && upload.block == block;
         let upload = self.queues.get(peer).and_then(|queue| queue.sending.keys().find(of)).copied();
@@ -190,7 +192,7 @@ impl UploadScheduler {
         self.rate.update(now_ms);
     }
 
-    /// Bytes that are being sent, without blocks that are stuck.
+    /// Total bytes that are being sent, not counting blocks that have been stuck in the network layer for a while.
     fn sending_bytes(&self, now_ms: u64) -> u64 {
         if self.sending == 0 {
             return 0;

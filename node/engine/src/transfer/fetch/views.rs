@@ -33,34 +33,34 @@ pub struct TransferView {
     /// Verified bytes.
     pub bytes_done: u64,
     pub bytes_total: u64,
-    /// Bytes by source and outcome.
+    /// Byte counts of the transfer, by source and by outcome.
     pub counts: ByteCounts,
-    /// Bytes per second, now.
+    /// Current download rate.
     pub rate_bytes_per_second: u64,
-    /// Neighbours that hold at least one piece.
+    /// Number of neighbours that hold at least one piece.
     pub holders: usize,
-    /// Still fetching.
+    /// Whether the artifact is still being downloaded.
     pub active: bool,
-    /// The artifact is being fetched, and no holder has sent anything for a while.
+    /// Whether the artifact is being downloaded, but no neighbour has sent anything for a while.
     pub is_silent: bool,
     /// The reason why fetching stopped, if it did.
     pub stopped: Option<String>,
 }
 
-/// Statistics of one session. Byte counts cover blocks only.
+/// Traffic statistics of the connection to one neighbour. Byte counts cover blocks only.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LinkView {
     pub rate_in_bytes_per_second: u64,
     pub rate_out_bytes_per_second: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// Bytes of verified pieces.
+    /// Received bytes that became part of verified pieces.
     pub bytes_useful: u64,
-    /// Bytes that this node already had, or had requested from another peer by then.
+    /// Received bytes that this node already had, or had meanwhile requested from another peer.
     pub bytes_duplicate: u64,
-    /// Bytes of corrupt pieces. Another peer may have sent the corrupt block.
+    /// Received bytes of pieces that failed verification. Another peer may have sent the corrupt block.
     pub bytes_rejected: u64,
-    /// Bytes that this node did not request. They are not in `bytes_in`.
+    /// Received bytes that this node did not request. Not included in `bytes_in`.
     pub bytes_unsolicited: u64,
     /// The artifacts that the peer has, completely or in part.
     pub artifacts: Vec<PeerArtifact>,
@@ -99,7 +99,7 @@ impl PieceScheduler {
         self.transfers.values().fold(self.removed, |sum, transfer| sum.plus(transfer.bytes.counts))
     }
 
-    /// Statistics of one session.
+    /// Traffic statistics of the connection to `peer`.
     pub(crate) fn link_view(&self, peer: &PeerId) -> LinkView {
         let Some(link) = self.links.get(peer) else { return LinkView::default() };
         LinkView {

@@ -1,4 +1,5 @@
-//! Web seeds in the scheduler: neighbours that hold everything, send no messages, and are used last.
+//! Web seeds in the piece scheduler, which treats them as neighbours that have every piece, send no messages, and are
+//! the last resort.
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::peer::PeerId;
@@ -18,7 +19,8 @@ impl PieceScheduler {
         }
     }
 
-    /// Removes a web seed and cancels its requests, since there is no session whose end would do so.
+    /// Removes a web seed and cancels its open requests. Unlike a neighbour, a web seed has no session whose end would
+    /// cancel them.
     pub(crate) fn remove_web_seed(&mut self, seed: &PeerId, now_ms: u64) -> FetchOutcome {
         let mut cancels = Vec::new();
         for transfer in self.transfers.values_mut() {
@@ -32,7 +34,8 @@ impl PieceScheduler {
         outcome
     }
 
-    /// Handles a block that a web seed did not deliver. It gets no request for that artifact before `retry_at_ms`.
+    /// Handles a block that a web seed did not deliver. The web seed gets no request for that artifact before
+    /// `retry_at_ms`.
     pub(crate) fn web_seed_failed(
         &mut self,
         seed: &PeerId,

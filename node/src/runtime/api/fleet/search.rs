@@ -21,7 +21,7 @@ use crate::control::fleet::{
 use crate::engine::fleet::machine_status::{MachinePresence, machine_status};
 use crate::engine::io::NodeRecord;
 
-/// All machines at one moment.
+/// A snapshot of all known machines, for one search.
 pub(super) struct FleetSnapshot<'a> {
     pub(super) known: &'a BTreeMap<PeerId, NodeRecord>,
     pub(super) channels: &'a BTreeMap<(Product, Channel), Arc<ChannelPolicy>>,
@@ -36,7 +36,7 @@ struct ProductEntry<'a> {
     status: MachineStatus<&'a str>,
 }
 
-/// A machine that matches a request.
+/// A machine that matches a fleet search.
 struct MachineMatch<'a> {
     peer: &'a PeerId,
     node: &'a NodeRecord,
@@ -63,17 +63,18 @@ impl MachineMatch<'_> {
     }
 }
 
-/// The parsed filter of a request.
+/// The parsed filter of a fleet search.
 struct FleetFilter<'a> {
     request: &'a FleetRequest,
     /// The search words, in lower case.
     words: Vec<String>,
-    /// The machine, if the request has its whole id.
+    /// The id of the wanted machine, if the request names a known machine by its full id.
     peer: Option<PeerId>,
 }
 
 impl<'a> FleetSnapshot<'a> {
-    /// Returns the number of matching machines and one page of them, each with its matching products.
+    /// Returns the number of machines that match `request`, and one page of those machines, each with its matching
+    /// products.
     pub(super) fn search(&self, request: &FleetRequest) -> (u64, Vec<FleetNode>) {
         let words = request.search.iter().flat_map(|words| words.split_whitespace()).map(str::to_lowercase).collect();
         let peer = request.name.as_ref().and_then(|name| name.parse::<PeerId>().ok());
@@ -173,7 +174,8 @@ impl FleetFilter<'_> {
             && self.request.ticket.as_ref().is_none_or(|name| node.terms.as_ref().is_some_and(|t| t.ticket == *name))
     }
 
-    /// Whether a product matches the filter. A machine without products is matched by its `state`.
+    /// Whether a machine's product `entry` matches the filter. For a machine without products, `entry` is `None` and
+    /// the machine's `state` is compared instead.
     fn matches_entry(&self, node: &NodeRecord, entry: Option<&ProductEntry<'_>>, state: Option<MachineState>) -> bool {
         fn is<T: PartialEq>(wanted: Option<&T>, found: Option<&T>) -> bool {
             wanted.is_none() || wanted == found
@@ -190,7 +192,7 @@ impl FleetFilter<'_> {
     }
 }
 
-/// Whether every word occurs in the displayed text of a machine and this product.
+/// Whether each of the search `words` occurs in the text displayed for a machine and its product `entry`.
 fn contains_words(node: &NodeRecord, entry: Option<&ProductEntry<'_>>, words: &[String]) -> bool {
     let mut text = String::new();
     let mut add = |part: &dyn Display| {

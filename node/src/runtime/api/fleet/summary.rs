@@ -9,9 +9,10 @@ use updraft_protocol::time::UtcTime;
 use crate::control::fleet::{CountRow, FleetChannel, GateName, MachineState, ReasonRow};
 use crate::engine::fleet::counters::{FleetCounters, StatusGroup};
 
-/// Most reasons shown for a channel. Machines supply the text, so there can be any number.
+/// Maximum number of distinct status reasons shown for a channel. Machines supply the text, so there could be any
+/// number.
 const MAX_REASONS: usize = 20;
-/// Most points in the curve of installs.
+/// Maximum number of points in the chart of installs over time.
 const MAX_POINTS: u64 = 60;
 
 type StatusCounts = BTreeMap<Arc<StatusGroup>, u64>;

@@ -40,16 +40,16 @@ impl InstallWorker {
         });
     }
 
-    /// Resets the refusal when a release starts, with or without the hook's approval. The hook may then delay the next
-    /// release for the full time.
+    /// Clears the record of the pre-install hook's refusals when a release starts, with or without the hook's approval.
+    /// The hook may then delay the next release for the full time.
     pub(super) fn forget_refusal(&self) {
         refused_since(&self.storage.state, &self.directory, "", 0, wall_clock());
     }
 }
 
-/// Records and returns the time since which the hook has refused the release `refused`, which is empty after an
-/// approval. The count must not restart each morning on a machine that is off at night, nor each day on one that is
-/// offered a release daily.
+/// Records that the pre-install hook refuses the release `refused`, and returns the time at which the refusals began.
+/// An empty `refused` records an approval. The start time is kept across restarts and new releases, for machines that
+/// are off at night or are offered a release daily.
 fn refused_since(state: &StateDb, directory: &str, refused: &str, max_delay_s: u32, now: UtcTime) -> UtcTime {
     let key = format!("{KEY_PREFIX}{directory}");
     let before: Option<(String, UtcTime)> = state.fact(&key).ok().flatten();

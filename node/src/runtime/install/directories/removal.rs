@@ -9,7 +9,7 @@ use crate::installer;
 use crate::store::state::StateError;
 
 impl InstallWorkers {
-    /// Registers the shared data of one more install directory.
+    /// Registers a subscription's settings for data that persists across the releases in its install directory.
     pub(crate) fn register_shared(&mut self, subscription: &SubscriptionConfig) {
         let directory = subscription.directory.clone();
         self.shared.extend(directory.map(|directory| (directory, subscription.shared.clone())));
@@ -17,7 +17,7 @@ impl InstallWorkers {
 }
 
 impl InstallWorker {
-    /// Stops a product, removes it and forgets it. Returns the paths of the files that remain.
+    /// Stops a product and removes its files and database records. Returns the paths of the files that remain.
     pub(super) fn remove(&self, activation: Option<&Activation>) -> Result<Vec<String>, String> {
         let (root, state) = (Path::new(&self.directory), &self.storage.state);
         let text = |error: installer::InstallError| error.to_string();

@@ -14,19 +14,20 @@ use crate::runtime::startup::open::wall_clock;
 use crate::runtime::storage::worker::DiskJob;
 use crate::store::state::StateDb;
 
-/// Database key of the totals.
+/// Database key of the lifetime traffic totals.
 const KEY: &str = "traffic";
-/// Interval between two samples of the counters.
+/// Interval between two samples of the traffic counters.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval between two saves. This much is lost if the node is killed.
+/// Interval between two saves of the traffic totals. If the node is killed, the traffic since the last save is not
+/// counted.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
-/// Most releases with a row of their own. Only the sum is kept of older ones.
+/// Maximum number of releases with their own traffic totals. The totals of older releases are merged into one sum.
 const MAX_RELEASES: usize = 32;
 
 /// Product, version and size of a release.
 type ReleaseInfo = (Product, String, u64);
 
-/// Counters since the start.
+/// A sample of the traffic counters, which count from the start of this process.
 #[derive(Debug, Clone, Default)]
 struct TrafficSample {
     all: TrafficView,
@@ -58,8 +59,8 @@ impl LifetimeTraffic {
         Self { view, seen: TrafficSample::default(), next_sample: Duration::ZERO, next_save: SAVE_INTERVAL }
     }
 
-    /// Adds the increase since the last sample. `release` finds the release of an artifact, or the one to which a patch
-    /// leads.
+    /// Adds the increase of the counters since the last sample to the totals. `release` finds the release that an
+    /// artifact belongs to, or that a patch produces.
     fn add(&mut self, now: TrafficSample, release: impl Fn(&Digest) -> Option<ReleaseInfo>) {
         let before = std::mem::replace(&mut self.seen, now);
         let (view, now) = (&mut self.view, &self.seen);
@@ -87,7 +88,7 @@ impl LifetimeTraffic {
     }
 }
 
-/// The row of a release.
+/// Returns the traffic totals of a release, and creates them if they are missing.
 fn row(view: &mut LifetimeView, product: Product, version: String) -> &mut TrafficTotals {
     let is_match = |row: &ReleaseTraffic| row.product == product && row.version == version;
     let at = view.releases.iter().position(is_match).unwrap_or_else(|| {

@@ -1,28 +1,30 @@
-//! Decides when a seed begins to send repeats freely.
+//! Tracks initial seeding (the first complete upload of an artifact to the swarm), and decides when a seed may freely
+//! send pieces again.
 //!
-//! The seed sends no repeats while neighbours are about to finish without it. It helps if, at their pace so far, they
-//! would need longer than the first copy took: its uplink is faster than theirs, they came late, or a peer that claims
-//! to hold everything sends nothing.
+//! The seed repeats no pieces while neighbours are about to finish without it. The seed helps if, at their pace so far,
+//! the neighbours would need longer than initial seeding took. That happens if its uplink is faster than theirs, if
+//! they came late, or if a peer that claims to hold everything sends nothing.
 
 use crate::transfer::fetch::tuning::Tuning;
 
-/// Timing of the first copy, and the neighbours' progress with it.
+/// Timing of initial seeding (the first complete upload of an artifact to the swarm), and the neighbours' progress.
 #[derive(Debug, Default)]
 pub(super) struct InitialSeeding {
     began_ms: Option<u64>,
     ended_ms: Option<u64>,
-    /// Number of pieces that neighbours announced.
+    /// Number of piece announcements received from neighbours.
     announced: u64,
     allows_repeats: bool,
 }
 
 impl InitialSeeding {
-    /// Records that a piece is revealed or sent.
+    /// Records the start of initial seeding, when a piece is revealed or sent. Later calls have no effect.
     pub(super) fn begin(&mut self, now_ms: u64) {
         self.began_ms.get_or_insert(now_ms);
     }
 
-    /// Records that the first copy is out, from this node or from others before this node began.
+    /// Records the end of initial seeding: every piece has reached the swarm, from this node or earlier from other
+    /// nodes.
     pub(super) fn end(&mut self, now_ms: u64) {
         self.begin(now_ms);
         self.ended_ms.get_or_insert(now_ms);
@@ -33,7 +35,7 @@ impl InitialSeeding {
         self.announced += 1;
     }
 
-    /// Advances time. Neighbours still want `missing` pieces.
+    /// Decides again whether the seed may repeat pieces. `missing` is the number of pieces that neighbours still want.
     pub(super) fn update(&mut self, missing: u64, now_ms: u64) {
         let (Some(began_ms), Some(out_ms)) = (self.began_ms, self.ended_ms) else { return };
         let took_ms = out_ms.saturating_sub(began_ms).max(Tuning::REVEAL_MS);
@@ -44,12 +46,12 @@ impl InitialSeeding {
         self.allows_repeats |= now_ms.saturating_sub(out_ms) >= took_ms || (is_pace_known && left_ms > took_ms);
     }
 
-    /// Whether the first copy is out.
+    /// Whether initial seeding is complete: every piece has reached the swarm at least once.
     pub(super) fn has_ended(&self) -> bool {
         self.ended_ms.is_some()
     }
 
-    /// Whether neighbours may get pieces that other peers already hold.
+    /// Whether the seed may send pieces that other peers already hold.
     pub(super) fn allows_repeats(&self) -> bool {
         self.allows_repeats
     }

@@ -1,4 +1,4 @@
-//! Decides whether a seed may send a piece, on request or as its next reveal.
+//! Decides whether a super-seeding node may send a piece that a neighbour requests, or reveal a piece to a neighbour.
 
 use updraft_protocol::manifest::PieceIndex;
 use updraft_protocol::peer::PeerId;
@@ -12,7 +12,7 @@ use crate::transfer::fetch::tuning::Tuning;
 const WIRE_PERCENT: u64 = 105;
 
 impl SuperSeeding {
-    /// Whether a repeat is within the budget.
+    /// Whether the egress budget allows sending a piece again. Counts the bytes that are sent, revealed or promised.
     pub(super) fn within_budget(&self, context: &SeedingContext<'_>) -> bool {
         let Some(percent) = context.uplink.budget_percent else { return true };
         let open = self.open * u64::from(context.manifest.piece_length());
@@ -20,8 +20,8 @@ impl SuperSeeding {
         u128::from(spent) * u128::from(WIRE_PERCENT) < u128::from(context.manifest.length()) * u128::from(percent)
     }
 
-    /// Whether no neighbour has a piece or is getting it from this node. Other seeds count only once this node has sent
-    /// it too.
+    /// Whether no neighbour has `piece` or is getting it from this node. Another seed counts as having the piece only
+    /// after this node has also sent it once.
     pub(super) fn is_unique(&self, piece: u32, context: &SeedingContext<'_>) -> bool {
         let is_out = |index| context.sent_bytes.of(index) >= u64::from(context.manifest.length_of(index));
         let has_left = context.manifest.index(piece).is_some_and(is_out);
@@ -29,13 +29,14 @@ impl SuperSeeding {
         holders == 0 && self.open_by_piece[piece as usize] == 0
     }
 
-    /// Whether a neighbour got nothing for so long that it seems to reach no other peer.
+    /// Whether a neighbour has announced no new piece for so long that it seems to reach no other peer.
     pub(super) fn is_starving(&self, recipient: &SeedRecipient, now_ms: u64) -> bool {
         now_ms.saturating_sub(recipient.last_have_ms) >= self.pace.timeout_ms(Tuning::STALL_TIMEOUT_MS)
     }
 
-    /// Neighbours that seem to reach only this node. If `waiting` is starving, that includes all that got bytes from
-    /// this node and nothing from others.
+    /// Returns the neighbours that seem to reach only this node, and so cannot pass pieces on. If the neighbour
+    /// `waiting` has long received no piece, the result includes all neighbours that got bytes from this node and none
+    /// from other peers.
     pub(super) fn dead_ends(&self, waiting: &SeedRecipient, now_ms: u64) -> Vec<(&PeerId, &SeedRecipient)> {
         let starves = self.is_starving(waiting, now_ms);
         let is_dead_end = |recipient: &SeedRecipient| match recipient.reach {
@@ -46,7 +47,8 @@ impl SuperSeeding {
         self.recipients.iter().filter(|(_, recipient)| is_dead_end(recipient)).collect()
     }
 
-    /// Whether only `dead_ends` have a piece, so that the other neighbours cannot get it from them.
+    /// Whether the only holders of `piece` are `dead_ends`: neighbours that reach only this node, and so cannot pass it
+    /// on.
     pub(super) fn is_stranded(
         &self,
         piece: u32,
@@ -70,7 +72,7 @@ impl SuperSeeding {
             && !recipient.had_two_copies(context.manifest)
     }
 
-    /// Whether a request is served. Counts the block as due if so.
+    /// Decides whether to serve the request of `peer` for `block`. If so, records the block as due and returns true.
     pub(in crate::transfer::fetch) fn accept_request(
         &mut self,
         peer: &PeerId,

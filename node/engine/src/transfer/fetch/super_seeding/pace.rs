@@ -1,24 +1,27 @@
-//! Measures how long neighbours take for a piece from a seed. All timeouts of super-seeding follow from that.
+//! Measures how long neighbours take to download a piece from this seed. All timeouts of super-seeding are derived from
+//! these times.
 //!
-//! Slow neighbours must not keep the uplink from fast ones.
+//! The timeouts keep slow neighbours from occupying the uplink while fast neighbours wait.
 
 use crate::transfer::fetch::tuning::Tuning;
 
-/// Time that neighbours take for a piece, over all of them.
+/// Statistics, over all neighbours, of the time to download one piece from this seed.
 #[derive(Debug, Default)]
 pub(super) struct SwarmPace {
-    /// Time from revealing a piece to its last byte, for the fastest recent neighbour.
+    /// Time from revealing a piece to sending its last byte, for the fastest recent neighbour. `None` before the first
+    /// piece.
     fastest_ms: Option<u64>,
-    /// Typical time from a request to the announcement of the piece: the lower quartile of the neighbours.
+    /// Typical time (lower quartile) from a neighbour's request for a piece to its announcement of that piece. `None`
+    /// until measured.
     usual_ms: Option<u64>,
 }
 
-/// Mean milliseconds from a request to the announcement of the piece, of one neighbour.
+/// One neighbour's mean time from requesting a piece to announcing it, in milliseconds. `None` until measured.
 #[derive(Debug, Default)]
 pub(super) struct ResponseTime(Option<u64>);
 
 impl ResponseTime {
-    /// Whether the neighbour has announced any piece.
+    /// Whether a time was measured, which needs the neighbour to have announced a piece.
     pub(super) fn is_known(&self) -> bool {
         self.0.is_some()
     }
@@ -29,7 +32,7 @@ impl ResponseTime {
     }
 }
 
-/// Moves a mean by one measurement.
+/// Returns the moving mean `mean_ms`, updated with the new measurement `ms`.
 fn moving_mean(mean_ms: u64, ms: u64) -> u64 {
     (mean_ms * (Tuning::MEAN_SAMPLES - 1) + ms).div_ceil(Tuning::MEAN_SAMPLES)
 }
@@ -41,8 +44,8 @@ impl SwarmPace {
             Some(self.fastest_ms.map_or(took_ms, |fastest_ms| took_ms.min(moving_mean(fastest_ms, took_ms))));
     }
 
-    /// Updates the typical time from all neighbours that got anything. It is their lower quartile, so a neighbour that
-    /// pretends to be slow changes it little.
+    /// Updates the typical download time of a piece from the neighbours' response times. Takes the lower quartile, so
+    /// that a neighbour that pretends to be slow has little influence.
     pub(super) fn update<'a>(&mut self, responses: impl Iterator<Item = &'a ResponseTime>) {
         let mut times: Vec<u64> = responses.map(|response| response.0.unwrap_or(u64::MAX)).collect();
         times.sort_unstable();
@@ -50,7 +53,7 @@ impl SwarmPace {
         self.usual_ms = usual_ms.filter(|ms| *ms != u64::MAX).or(self.usual_ms);
     }
 
-    /// Whether the typical time is known.
+    /// Whether the typical download time of a piece has been measured.
     pub(super) fn is_known(&self) -> bool {
         self.usual_ms.is_some()
     }
@@ -61,7 +64,7 @@ impl SwarmPace {
             && self.fastest_ms.is_some_and(|fastest_ms| took_ms > Tuning::SLOW_FACTOR * fastest_ms)
     }
 
-    /// A timeout of `min_ms`, or longer if neighbours usually take long.
+    /// Returns a timeout of at least `min_ms`, which grows with the time that neighbours typically need for a piece.
     pub(super) fn timeout_ms(&self, min_ms: u64) -> u64 {
         min_ms.max((Tuning::LATE_FACTOR * self.usual_ms.unwrap_or(0)).min(Tuning::MAX_TIMEOUT_MS))
     }

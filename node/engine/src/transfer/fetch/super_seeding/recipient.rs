@@ -1,4 +1,4 @@
-//! Super-seeding state of one neighbour: revealed pieces, sent bytes, and granted blocks.
+//! Super-seeding state of one neighbour: the pieces revealed to it, the bytes sent to it, and its accepted requests.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,9 @@ use super::pace::ResponseTime;
 #[expect(clippy::struct_field_names, reason = "times end with their unit")]
 pub(super) struct RevealedPiece {
     pub(super) revealed_ms: u64,
-    /// Time of the neighbour's first request for the piece.
+    /// Time of the neighbour's first request for the piece; `None` if it has not requested the piece yet.
     pub(super) requested_ms: Option<u64>,
-    /// Time of the last block sent, or of the reveal.
+    /// Time at which a block of the piece was last sent, or else at which the piece was revealed.
     pub(super) active_ms: u64,
 }
 
@@ -27,61 +27,61 @@ pub(super) struct UnconfirmedPiece {
     pub(super) sent_ms: u64,
 }
 
-/// The kind of a granted block: part of the first copy, or a repeat.
+/// Whether a block that a seed agreed to send belongs to the first upload of its piece, or is a repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::transfer::fetch) enum SendKind {
-    /// The piece is revealed, or no other neighbour has it.
+    /// First upload: the piece is revealed to the neighbour, or no other neighbour has it.
     First,
     Repeat,
 }
 
 impl SendKind {
-    /// Bytes of a block that are a repeat.
+    /// Bytes of `block` that count as sent again: its length for a repeat, otherwise 0.
     pub(super) fn repeat_bytes(self, block: BlockRange) -> u64 {
         if self == Self::Repeat { u64::from(block.length) } else { 0 }
     }
 }
 
-/// Whether other peers can get a neighbour's pieces from it.
+/// A neighbour's connectivity: whether it can exchange pieces with peers other than this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PeerReach {
     Unknown,
-    /// Others reach this neighbour: the last piece that it announced may have come from one of them.
+    /// The neighbour seems to reach other peers: the last piece that it announced may have come from one of them.
     Connected,
-    /// Only this node seems to reach the neighbour. It got no piece from others for a while, or others waited in vain for
-    /// its pieces. Until it gets a piece from others, this node sends it everything.
+    /// The neighbour seems to reach only this node: it got no piece from other peers for a while, or they waited in
+    /// vain for its pieces. This node sends it every piece until it gets one from another peer.
     Isolated,
 }
 
 /// Super-seeding state of one connected neighbour.
 #[derive(Debug)]
 pub(super) struct SeedRecipient {
-    /// The neighbour wants pieces. Most other fields matter only then.
+    /// Whether the neighbour wants pieces. Most other fields matter only while this is true.
     pub(super) wants: bool,
     /// Pieces that were announced to the neighbour.
     pub(super) visible: Bitmap,
     pub(super) open: BTreeMap<u32, RevealedPiece>,
-    /// The neighbour takes far longer for a piece than others.
+    /// Whether the neighbour takes far longer than other neighbours to download a piece.
     pub(super) is_slow: bool,
     pub(super) unconfirmed: BTreeMap<u32, UnconfirmedPiece>,
-    /// Time at which the neighbour last announced an unconfirmed piece.
+    /// Time at which the neighbour last confirmed a piece from this node, by announcing it.
     pub(super) confirmed_ms: u64,
     pub(super) response: ResponseTime,
     /// Time at which the neighbour last announced a piece, or began to want pieces.
     pub(super) last_have_ms: u64,
-    /// Time at which the neighbour last announced a piece from another peer, or began to want pieces.
+    /// Time at which the neighbour last announced a piece that it got from another peer, or else began to want pieces.
     pub(super) reached_ms: u64,
     pub(super) reach: PeerReach,
     pub(super) sent: SentBytes,
-    /// The neighbour once announced the whole artifact, so all its requests are repeats.
+    /// Whether the neighbour has ever announced the whole artifact. If so, every block sent to it counts as a repeat.
     pub(super) had_all: bool,
-    /// Granted blocks that are still to be sent.
+    /// Blocks that this node agreed to send to the neighbour and has not sent yet.
     pub(super) due: BTreeMap<BlockRange, SendKind>,
     pub(super) position: u64,
 }
 
 impl SeedRecipient {
-    /// A neighbour that wants nothing yet.
+    /// Creates the state of a neighbour that wants nothing yet. `pieces` is the artifact's number of pieces.
     pub(super) fn new(pieces: u32) -> Self {
         Self {
             wants: false,
@@ -108,12 +108,13 @@ impl SeedRecipient {
         self.response = ResponseTime::default();
     }
 
-    /// Whether the bytes sent or granted to this neighbour add up to the whole piece.
+    /// Whether the bytes sent or promised to this neighbour add up to the whole piece, or it once had the whole
+    /// artifact.
     pub(super) fn got_piece(&self, manifest: &Manifest, index: PieceIndex) -> bool {
         self.had_all || self.bytes_of(manifest, index) >= u64::from(manifest.length_of(index))
     }
 
-    /// Bytes of a piece that were sent or granted to the neighbour.
+    /// Bytes of the piece `index` that were sent or promised to the neighbour.
     pub(super) fn bytes_of(&self, manifest: &Manifest, index: PieceIndex) -> u64 {
         let length = u64::from(manifest.length_of(index));
         let start = manifest.offset_of(index);
@@ -122,13 +123,13 @@ impl SeedRecipient {
         self.sent.of(index) + due.map(|(block, _)| u64::from(block.length)).sum::<u64>()
     }
 
-    /// Whether the neighbour got two copies' worth of bytes. Then neither a reveal nor isolation is a reason for more:
-    /// one copy may be lost or corrupt, but hardly two.
+    /// Whether the neighbour was sent or promised twice the artifact's length. From then on, neither a revealed piece
+    /// nor isolation justifies sending it more: one copy may be lost or corrupt, but hardly two.
     pub(super) fn had_two_copies(&self, manifest: &Manifest) -> bool {
         self.bytes() >= 2 * manifest.length()
     }
 
-    /// All bytes that were sent or granted to the neighbour.
+    /// Total bytes of the artifact that were sent or promised to the neighbour.
     pub(super) fn bytes(&self) -> u64 {
         self.sent.total() + self.due.keys().map(|block| u64::from(block.length)).sum::<u64>()
     }

@@ -10,7 +10,8 @@ use super::ArtifactTransfer;
 use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
-    /// The pieces that are announced to `peer`. A neighbour that may send pieces that this node lacks learns of all.
+    /// The pieces of this node that are announced to `peer`. Super-seeding hides no pieces from a neighbour that may
+    /// send pieces that this node lacks.
     pub(in crate::transfer::fetch) fn visible_to(&self, peer: &PeerId, is_seed: bool) -> Bitmap {
         let reveals = || is_seed || self.peers.get(peer).is_some_and(|state| !state.wants);
         let is_source = self.is_active() && reveals();
@@ -20,8 +21,9 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Queues the announcement of a verified piece. It goes to neighbours that lack the piece, unless it will be
-    /// revealed to them, and to those that may be super-seeding: a seed watches how its pieces spread.
+    /// Queues the announcement of a verified piece for neighbours that lack it, unless this node is revealing pieces
+    /// one by one. Neighbours that may be super-seeding always get the announcement, because a seed watches how its
+    /// pieces spread.
     pub(in crate::transfer::fetch) fn announce_piece(&mut self, piece: u32) {
         let reveals = self.super_seeding.as_ref().is_some_and(|super_seeding| !super_seeding.serves_all());
         for state in self.peers.values_mut() {
@@ -33,7 +35,7 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Takes the pieces that were not yet announced to one neighbour.
+    /// Removes and returns the pieces that are queued for announcement to `peer`.
     pub(in crate::transfer::fetch) fn take_announcement_for(&mut self, peer: &PeerId, now_ms: u64) -> Vec<u32> {
         let Some(state) = self.peers.get_mut(peer).filter(|state| !state.unannounced.is_empty()) else {
             return Vec::new();
@@ -42,7 +44,7 @@ impl ArtifactTransfer {
         std::mem::take(&mut state.unannounced)
     }
 
-    /// Takes the announcements that are due, by neighbour.
+    /// Removes and returns the piece announcements that are due, as pairs of neighbour and pieces.
     pub(in crate::transfer::fetch) fn take_announcements(&mut self, now_ms: u64) -> Vec<(PeerId, Vec<u32>)> {
         let at_once = self.have.is_full();
         let elapsed_ms = now_ms.saturating_sub(self.start_ms);
@@ -58,7 +60,8 @@ impl ArtifactTransfer {
         due
     }
 
-    /// Takes the fetch intents that are due: the near neighbour, the rank of the downloading node, and the pieces.
+    /// Removes and returns the fetch intents that are due. Each consists of the recipient (a neighbour at this site),
+    /// the rank of the downloading node, and the pieces that it downloads.
     pub(in crate::transfer::fetch) fn take_fetch_intents(&mut self, now_ms: u64) -> Vec<(PeerId, u32, Vec<u32>)> {
         let site_fetches = &mut self.locality.site_fetches;
         if site_fetches.is_repeat_due(now_ms) {

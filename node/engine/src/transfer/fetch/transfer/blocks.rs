@@ -9,7 +9,8 @@ use crate::transfer::fetch::peer_state::PeerState;
 use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
-    /// Records a stored block. Returns the other neighbours whose request for it is now redundant.
+    /// Records that a block from `peer` was stored. Returns the other neighbours from which the same block is still
+    /// requested.
     pub(crate) fn on_block_stored(
         &mut self,
         peer: &PeerId,
@@ -37,14 +38,15 @@ impl ArtifactTransfer {
         redundant
     }
 
-    /// Whether the report of a block from this `attempt` is stale, because its piece has been rejected since. Reports
-    /// may arrive in another order than the store wrote the blocks.
+    /// Whether the store's report on `block` is stale: its piece has failed verification since download attempt number
+    /// `attempt`. Reports may arrive in another order than the store wrote the blocks.
     pub(in crate::transfer::fetch) fn is_stale(&self, block: BlockRange, attempt: u32) -> bool {
         let piece = self.manifest.piece_at(block.offset);
         piece.and_then(|piece| self.rejections.get(&piece.get())).is_some_and(|times| attempt < *times)
     }
 
-    /// Counts the block of a stale report as rejected. Its request ended with the piece; there may be a new one by now.
+    /// Counts a block as rejected bytes, because its piece failed verification before the store reported the block.
+    /// Ends no request: the old one ended with the piece, and there may be a new one by now.
     pub(in crate::transfer::fetch) fn count_stale(&mut self, block: BlockRange) {
         self.bytes.counts.rejected += u64::from(block.length);
     }
@@ -138,13 +140,13 @@ impl ArtifactTransfer {
         self.suspects.is_on_parole(peer)
     }
 
-    /// Frees a block to be requested from another neighbour.
+    /// Undoes the request of `block` from `peer`, so that the block can be requested from another neighbour.
     pub(super) fn release(&mut self, peer: &PeerId, block: BlockRange) {
         if let Some(piece) = self.manifest.piece_at(block.offset)
             && let Some(progress) = self.progress.get_mut(&piece.get())
         {
             progress.mark_released(block);
-            // The only source of a piece must send it, or others get a chance.
+            // A neighbour that is the sole source of a piece must send it, or other neighbours get a chance.
             if progress.is_reserved_for(peer) {
                 progress.sole_source = None;
                 self.suspects.request_timed_out(piece.get(), peer);

@@ -24,33 +24,35 @@ use crate::transfer::fetch::tuning::Tuning;
 pub(in crate::transfer::fetch) enum SkipReason {
     /// The neighbour does not have the piece.
     NotHeld,
-    /// The source is a web seed, and neighbours may still send the piece.
+    /// The source is a web seed, which is the last resort, and neighbours may still send the piece.
     WebSeedIsLast,
-    /// The neighbour is at another site, and one at this site has the piece.
+    /// The neighbour is at another site, and a neighbour at this node's site has the piece.
     HeldAtSite,
     /// The neighbour is at another site, and another node of this site is downloading the piece.
     FetchedForSite,
-    /// The neighbour is at another site, and other nodes of this site download from there.
+    /// The neighbour is at another site, and this node leaves downloads from other sites to other nodes of its site.
     NotFetcher,
-    /// Another neighbour is the sole source, because the piece was corrupt before or that neighbour is on parole.
+    /// The piece is reserved for another neighbour, because the piece was corrupt before, or that neighbour contributed
+    /// to several corrupt pieces.
     Reserved,
     /// The piece was corrupt before, and a more reliable neighbour can send it.
     LessReliable,
-    /// The neighbour is on parole, so it gets whole pieces only, and this one was started.
+    /// The piece is already started, and only whole pieces are requested from this neighbour, because it contributed to
+    /// several corrupt pieces.
     WholePiecesOnly,
 }
 
-/// The next request to a neighbour.
+/// The block to request next from a neighbour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::transfer::fetch) struct BlockPick {
     pub(in crate::transfer::fetch) block: BlockRange,
-    /// The neighbour whose request for the block is cancelled.
+    /// The slower neighbour whose request for the same block is cancelled, if any.
     pub(in crate::transfer::fetch) instead_of: Option<PeerId>,
 }
 
 impl ArtifactTransfer {
-    /// The next block to request from `peer`, marked as requested. `None` if there is none for it, or its window is
-    /// full.
+    /// Chooses the next block to request from `peer`, and marks it as requested. Returns `None` if no block can be
+    /// requested from `peer`, or its request window is full.
     pub(crate) fn next_request(&mut self, peer: &PeerId, now_ms: u64, rng: &mut SmallRng) -> Option<BlockPick> {
         if !self.is_active() || !self.has_capacity(peer, now_ms) {
             return None;
@@ -104,7 +106,7 @@ impl ArtifactTransfer {
             && (!is_shared_link || PeerState::link_has_capacity(others_behind_link))
     }
 
-    /// Whether any piece at all may be requested from a neighbour. Saves a search through all pieces.
+    /// Whether any piece at all may be requested from a neighbour. This quick check avoids a search through all pieces.
     fn may_request_any(&self, state: &PeerState) -> bool {
         if state.class.is_web_seed { self.fallback.is_open() } else { self.locality.may_request_any(state.class) }
     }
@@ -125,7 +127,8 @@ impl ArtifactTransfer {
         Ok(())
     }
 
-    /// The checks of [`Self::may_request`] that do not depend on corrupt pieces.
+    /// Checks whether a neighbour is an allowed source of `piece`. Unlike [`Self::may_request`], ignores the rules for
+    /// corrupt pieces.
     fn check_source(&self, state: &PeerState, piece: u32) -> Result<(), SkipReason> {
         if !state.have.get(piece) {
             Err(SkipReason::NotHeld)
@@ -138,7 +141,8 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Whether no available neighbour is more reliable for a piece that was corrupt.
+    /// Whether `peer` is at least as reliable a source of the formerly corrupt `piece` as every other available
+    /// neighbour.
     fn is_best_for(&self, peer: &PeerId, piece: u32, now_ms: u64) -> bool {
         let reliability = self.suspects.reliability(piece, peer);
         let is_better = |other: &PeerId| self.suspects.reliability(piece, other) < reliability;
@@ -150,7 +154,8 @@ impl ArtifactTransfer {
         self.suspects.pieces().find(|piece| !self.started.get(*piece) && self.may_request(peer, *piece, now_ms).is_ok())
     }
 
-    /// A block of a started piece for a neighbour on parole, if no other neighbour can send it.
+    /// Picks a block of a started piece that no other neighbour can send. Used if `peer` is on parole, and so normally
+    /// gets requests for whole pieces only.
     fn pick_abandoned(&self, peer: &PeerId, leaves: usize, now_ms: u64) -> Option<BlockRange> {
         let state = self.peers.get(peer)?;
         let others_can = |piece: u32| {
@@ -167,7 +172,7 @@ impl ArtifactTransfer {
         progress.next_missing(leaves)
     }
 
-    /// Started pieces of which some block is not requested.
+    /// Started pieces that still have unrequested blocks.
     fn partly_requested(&self) -> impl Iterator<Item = (u32, &PieceProgress)> {
         self.progress.iter().filter(|(_, progress)| progress.has_missing()).map(|(piece, progress)| (*piece, progress))
     }
@@ -178,7 +183,8 @@ impl ArtifactTransfer {
         progress.next_missing(leaves)
     }
 
-    /// The piece after the last one requested from a web seed: one HTTP request can bring both.
+    /// If `peer` is a web seed, picks the piece that follows the last requested one, so that one HTTP request can fetch
+    /// both.
     fn pick_following(&self, peer: &PeerId, now_ms: u64) -> Option<u32> {
         let state = self.peers.get(peer).filter(|state| state.class.is_web_seed)?;
         let piece = self.manifest.piece_at(state.last_offset?)?.get();
@@ -204,9 +210,10 @@ impl ArtifactTransfer {
         block
     }
 
-    /// A block that was requested from another neighbour and that `peer` can send much sooner. The other loses the last
-    /// request in its queue. Its only request may be served already: if all pieces were started, such a block is
-    /// requested twice.
+    /// Picks a block that is requested from another neighbour and that `peer` can send much sooner (endgame). Returns
+    /// the block, and the neighbour whose request is to be cancelled. The block is the last in that neighbour's queue.
+    /// A neighbour's only request may already be in flight, so once all pieces are started it is not cancelled, and the
+    /// block is requested twice.
     fn take_over(&self, peer: &PeerId, now_ms: u64) -> Option<(BlockRange, Option<PeerId>)> {
         let mine = self.peers.get(peer)?;
         if !mine.has_responded() && !mine.outstanding.is_empty() {

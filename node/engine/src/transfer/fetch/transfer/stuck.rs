@@ -1,15 +1,15 @@
 //! Recovery of pieces that would otherwise never complete.
 //!
-//! Some wait for nothing: every block was requested, and no request is open. That is normal for a moment, until the
-//! store reports the last block. It lasts for ever if the disk failed and the store lost blocks that it had
-//! reported. Others wait for the only neighbour that may send them, and it does not.
+//! A piece is stuck if all its blocks were requested but no request is open. That is normal for a moment, until the
+//! store reports the last block. It lasts for ever if the disk failed and the store lost blocks that it had reported. A
+//! piece is also stuck if the only neighbour that may send it stays silent.
 
 use super::ArtifactTransfer;
 use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
-    /// Takes pieces away from a sole source that does not send them, and restarts pieces that wait for nothing. The
-    /// store drops the blocks of them that it already has.
+    /// Frees pieces that are reserved for a silent neighbour, and restarts unfinished pieces that have no open request.
+    /// The store drops those blocks of a restarted piece that it already has.
     pub(super) fn free_stuck(&mut self, now_ms: u64) {
         if !self.is_active() {
             return;
