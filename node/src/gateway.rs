@@ -155,7 +155,7 @@ pub(crate) trait ServedRepository: Send + Sync + 'static {
     /// Verifies an access token and returns its claims. `None` if the token is invalid, or no longer valid.
     fn token_claims(&self, token: &Signed) -> Option<Terms>;
 
-    /// Handles an [admission request](crate::common::admission::Question) from a machine at this address. Reads private keys
+    /// Handles an [admission request](crate::common::admission::AdmissionRequest) from a machine at this address. Reads private keys
     /// through [`run_blocking`].
     fn admit<'a>(&'a self, request: &'a str, address: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>>;
 

@@ -217,7 +217,7 @@ pub(crate) fn memory_for_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> io::
 ///
 /// # Errors
 ///
-/// [`PatchError::Unsupported`] if `new` has file capabilities or names that are not UTF-8. [`PatchError::Delta`] if the
+/// `PatchError::Unsupported` if `new` has file capabilities or names that are not UTF-8. `PatchError::Delta` if the
 /// files cannot be read or exceed the limits of the format.
 pub fn make_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> Result<Vec<u8>, PatchError> {
     if let Some(what) = new.unsupported {

@@ -57,11 +57,11 @@ pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 
 /// Like [`write()`], but the first line of the file is its own creation time (birth time). No tool can set that time,
 /// so in a copy the line does not match: see [`is_copy`].
-pub(crate) fn write_with_birth(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+pub(crate) fn write_original(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_synced(path, mode, |new| Ok([birth_line(new)?.as_bytes(), bytes].concat()))
 }
 
-/// Whether the file at `path`, which [`write_with_birth`] made, was copied since.
+/// Whether the file at `path` is a copy, and not the original that [`write_original`] wrote.
 pub(crate) fn is_copy(path: &Path) -> io::Result<bool> {
     let mut stated = String::new();
     BufReader::new(File::open(path)?).read_line(&mut stated)?;

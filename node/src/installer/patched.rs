@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::Release;
 
-use super::listing::{ListedStamp, TreeListing, changed_error};
+use super::listing::{HashedStat, TreeListing, changed_error};
 use super::{InstallDir, InstallError};
 use crate::archive::{self, ArchiveError, BaseTree, EntryList, PatchError};
 use crate::common::atomic;
@@ -31,7 +31,7 @@ impl BaseTree for PatchBaseTree {
     fn copy(&self, path: &str, to: &mut File) -> io::Result<()> {
         let (mut file, stamp) = self.listing.open(&self.tree, path)?;
         io::copy(&mut file, to)?;
-        if ListedStamp::of(&FileStat::of(&file)?) == stamp { Ok(()) } else { Err(changed_error(path)) }
+        if HashedStat::of(&FileStat::of(&file)?) == stamp { Ok(()) } else { Err(changed_error(path)) }
     }
 }
 
@@ -55,7 +55,7 @@ impl InstallDir {
     ///
     /// # Errors
     ///
-    /// As [`Self::stage`], and [`InstallError::Patch`] if the patch is invalid, or a file that it needs is missing or
+    /// As [`Self::stage`], and `InstallError::Patch` if the patch is invalid, or a file that it needs is missing or
     /// was changed.
     pub fn stage_patched(
         &self,

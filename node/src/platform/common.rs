@@ -8,8 +8,8 @@ use std::path::Path;
 pub(super) const NS_PER_SECOND: i128 = 1_000_000_000;
 
 /// Size of one write to a large file, in bytes. Linux caches each write in contiguous memory. Large contiguous areas
-/// are rare, and a virtual machine has to get them from its host. Measured there, writing 1 GiB took 1.1 s in chunks of
-/// 1 MiB, and 0.35 s in chunks of this size. Smaller chunks cost more system calls: 0.5 s in chunks of 16 KiB.
+/// are rare, and a virtual machine has to get them from its host. Small writes cost more system calls. In a virtual
+/// machine, writing 1 GiB took 0.5 s in chunks of 16 KiB, 0.35 s in chunks of 64 KiB, and 1.1 s in chunks of 1 MiB.
 pub(crate) const WRITE_CHUNK_BYTES: usize = 64 * 1024;
 
 /// The type of a file system entry.

@@ -31,13 +31,13 @@ pub(crate) fn is_copy(directory: &Path) -> bool {
 impl MetadataDir {
     /// Writes `set` to the file `signed`, as the metadata set that this seed signed last.
     pub(crate) fn record_signed(&self, set: &SignedSet) -> Result<(), StoreError> {
-        self.write_signed(set, atomic::write_with_birth)
+        self.write_signed(set, atomic::write_original)
     }
 
     /// Records that the current metadata set was signed by another seed. A directory that is a copy stays marked as a
     /// copy, because newer metadata may exist.
     pub(crate) fn mark_foreign(&self) -> Result<(), StoreError> {
-        let write = if is_copy(self.path()) { atomic::write } else { atomic::write_with_birth };
+        let write = if is_copy(self.path()) { atomic::write } else { atomic::write_original };
         self.write_signed(&SignedSet::new(), write)
     }
 

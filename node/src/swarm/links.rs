@@ -5,7 +5,7 @@
 //! connection that has none, and may move it; the other side follows. Each side closes the surplus connections that it
 //! dialled itself as soon as it has a session on another one. This lets the chooser detect a peer that came back after
 //! a crash or with another address while the old connection looks alive: such a peer does *not* close the connection
-//! that it just dialled, so after [`SURPLUS_GRACE`] the chooser moves the session there.
+//! that it just dialled, so after [`DUPLICATE_GRACE`] the chooser moves the session there.
 //!
 //! A connection that was dialled from the listening port shows the remote where others reach this node. So it replaces
 //! one that was dialled from another port.
@@ -19,9 +19,9 @@ use tokio::time::Instant;
 
 use super::streams::OPEN_TIMEOUT;
 
-/// Time that the dialler of a surplus connection has to close it. If the connection stays open, the dialler evidently
-/// knows of no other session.
-pub(super) const SURPLUS_GRACE: Duration = Duration::from_secs(3);
+/// Time to wait for the dialler to close a duplicate connection. After that, the dialler is assumed to have lost the
+/// earlier connection, and the session moves to the new one.
+pub(super) const DUPLICATE_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LinkAction {
@@ -79,7 +79,7 @@ impl PeerLinks {
                 link.phase = LinkPhase::Failed("a connection from the listening port replaces it".to_owned());
             }
         }
-        let wait = if self.chooser && self.has_session() { SURPLUS_GRACE } else { OPEN_TIMEOUT };
+        let wait = if self.chooser && self.has_session() { DUPLICATE_GRACE } else { OPEN_TIMEOUT };
         self.links.push(PeerLink { connection, endpoint, phase: LinkPhase::Idle, deadline: now + wait });
     }
 
@@ -98,7 +98,7 @@ impl PeerLinks {
                 LinkPhase::Session => {
                     link.phase = LinkPhase::Failed("a newer connection took over".to_owned());
                 }
-                LinkPhase::Idle if self.chooser => link.deadline = now + SURPLUS_GRACE,
+                LinkPhase::Idle if self.chooser => link.deadline = now + DUPLICATE_GRACE,
                 _ => {}
             }
         }
@@ -225,7 +225,7 @@ mod tests {
         assert!(links.on_opened(id(0), now).is_some());
         links.add(id(1), inbound(), now);
         assert_eq!(links.next_action(now), None);
-        let later = now + SURPLUS_GRACE;
+        let later = now + DUPLICATE_GRACE;
         assert_eq!(links.next_deadline(), Some(later));
         assert_eq!(links.next_action(later), Some(LinkAction::Open(id(1))));
         assert!(links.on_opened(id(1), later).is_some());

@@ -161,7 +161,7 @@ fn a_power_cut_loses_nothing_that_was_reported() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let rig = CrashRig::prepare(PROGRAM, scratch.path(), &scratch.path().join("home"), &[]);
     let mut rng = SmallRng::seed_from_u64(random_seed());
-    let stats = CrashStats::default();
+    let totals = CrashStats::default();
     let (mut trees, mut nodes, mut violations, mut without_syncs) = (0_u64, 0_u64, Vec::new(), 0_u64);
     for scenario in CrashScenario::PLAIN {
         let record = scratch.path().join(format!("steps-{scenario:?}"));
@@ -226,10 +226,10 @@ fn a_power_cut_loses_nothing_that_was_reported() {
                 }
             }
             nodes += 1;
-            ScenarioRun::resume(&rig, scenario, &stats, &format!("power lost after step {}", at + 1)).end();
+            ScenarioRun::resume(&rig, scenario, &totals, &format!("power lost after step {}", at + 1)).end();
         }
     }
-    violations.extend(stats.violations());
+    violations.extend(totals.violations());
     let (seconds, wrong) = (started.elapsed().as_secs_f64(), violations.len());
     print_note(&format!(
         "{trees} power cuts, {nodes} nodes started after one, {wrong} violations ({without_syncs} if nobody synced), in {seconds:.0} s"

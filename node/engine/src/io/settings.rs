@@ -26,7 +26,7 @@ pub struct LiveSettings {
     pub keep_releases: u32,
     /// The windows in which installs may begin.
     pub maintenance: MaintenanceSchedule,
-    /// Maximum number of connections of the node.
+    /// Maximum number of neighbours that the node is connected to at once.
     pub max_peers: usize,
     /// The name of the machine's site, for networks in which addresses do not show which peers are near.
     pub site: Option<String>,

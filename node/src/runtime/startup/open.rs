@@ -188,7 +188,7 @@ impl NodeStorage {
     ///
     /// # Errors
     ///
-    /// [`OpenError::HasRepository`] if the directory has one already. Also fails if the keys, the store or the database
+    /// `OpenError::HasRepository` if the directory has one already. Also fails if the keys, the store or the database
     /// cannot be written.
     pub fn create(data_dir: &Path, products: &[Product]) -> Result<Self, OpenError> {
         let store = Store::open(data_dir)?;

@@ -28,8 +28,8 @@ impl Tuning {
 impl Tuning {
     /// Lowest rate that is assumed for a neighbour, in bytes per second.
     pub(super) const MIN_RATE: u64 = 16 * 1024;
-    /// Time without traffic after which a neighbour counts as stalled, and is no longer waited for. Also the transfer
-    /// time of a block at which a link counts as saturated.
+    /// A neighbour that sends nothing for this long counts as stalled, and is no longer waited for. A link counts as
+    /// saturated if one block takes this long to arrive.
     pub(super) const STALL_TIMEOUT_MS: u64 = 1_500;
     /// Base timeout of a block request, to which [`Self::LATE_FACTOR`] times the expected queueing time is added. Also
     /// the minimum time saving for moving a request to a faster neighbour, because the block may be in flight already
